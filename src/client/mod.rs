@@ -102,10 +102,10 @@ fn first_address(attempt: u64, addresses: usize) -> usize {
 const TIMEOUT_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// Why a request failed that got no answer.
-const TOO_LATE: &str = "no answer in time";
+const TOO_LATE: &str = "no reply arrived in time";
 
 /// Why an operation ended in a forked process that had inherited it.
-const BELONGS_TO_PARENT: &str = "the process was forked while this was in flight: only the parent gets the answer";
+const BELONGS_TO_PARENT: &str = "the process was forked while this was in flight: only the parent gets the reply";
 
 /// Why a client's call failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -220,8 +220,8 @@ impl ClientError {
 
 fn describe_unanswered(increments: u64) -> String {
     match increments {
-        1 => "an increment was sent but not answered".to_owned(),
-        _ => format!("{increments} increments were sent but not answered"),
+        1 => "an increment was sent but got no reply".to_owned(),
+        _ => format!("{increments} increments were sent but got no reply"),
     }
 }
 
@@ -353,7 +353,7 @@ fn pack<K: AsRef<[u8]>>(keys: &[K]) -> Result<PackedKeys, ClientError> {
 
 /// Never happens: the pipeline checks that each reply fits its request, but the types do not show that.
 fn unexpected_reply() -> ClientError {
-    ClientError::Protocol { reason: "the answer does not fit the request".to_owned() }
+    ClientError::Protocol { reason: "the reply does not match the request".to_owned() }
 }
 
 #[cfg(test)]

@@ -246,9 +246,8 @@ impl Pipeline {
                 Ok(None) => return Ok(()),
                 Err(error) => {
                     self.is_other_protocol = !self.has_received_frame;
-                    let http = || {
-                        "an HTTP server answers there: is it the port for metrics? Clients use another port".to_owned()
-                    };
+                    let http =
+                        || "an HTTP server replied: is this the admin port? Clients use a different port".to_owned();
                     return Err(violation(if speaks_http { http() } else { error.to_string() }));
                 }
             };
@@ -274,7 +273,7 @@ impl Pipeline {
                 });
             };
             if !request.expected.fits(&reply) {
-                return Err(violation(format!("the reply to request {} does not fit the request", frame.request_id)));
+                return Err(violation(format!("the reply to request {} does not match the request", frame.request_id)));
             }
 
             if matches!(reply, Reply::Status(_)) {

@@ -13,7 +13,7 @@ use crate::wire::client::IncrementReply;
 /// The result of a throttle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[must_use = "a refusal is no error: check `allowed`"]
+#[must_use = "a refusal is not an error: check `allowed`"]
 pub struct Decision {
     /// Whether the tokens were taken. Otherwise nothing has changed.
     pub allowed: bool,

@@ -223,8 +223,8 @@ fn explain(error: &TlsError) -> ClientError {
              cluster's CA with `dkc-server ca`"
                 .to_owned()
         }
-        TlsError::CertificateRefused => "the server wants a client certificate, as the port for other nodes does; use \
-                                         the port for clients"
+        TlsError::CertificateRefused => "the server wants a client certificate, as the peer port does; use the client \
+                                         port"
             .to_owned(),
         TlsError::Configuration(_) => error.to_string(),
     };

@@ -296,7 +296,7 @@ impl Namespaces {
             free => format!("keep at most {}", free - 1),
         };
         Err(ChangeError::BadSetting(format!(
-            "all namespaces together have at most {NAMESPACE_PERIODS_MAX} periods, the present ones included; the \
+            "all namespaces together have at most {NAMESPACE_PERIODS_MAX} periods, including the current ones; the \
              others have {others}, and this one would have {}; {advice}",
             period_count(wanted, calendar)
         )))

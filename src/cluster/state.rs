@@ -123,8 +123,8 @@ pub enum ChangeError {
     NoSuchNode(NodeNumber),
     /// It was removed.
     #[error(
-        "node {0} was removed from the cluster for ever; to add its machine again, use a new invitation and an empty \
-         data directory"
+        "node {0} was permanently removed from the cluster; to add its machine again, use a new invitation and an \
+         empty data directory"
     )]
     Removed(NodeNumber),
     /// It is already leaving, or is not leaving.
@@ -144,7 +144,7 @@ pub enum ChangeError {
     AddressInUse(NodeNumber, String),
     /// A node and its successor both have the address, and an invitation replaces only one node.
     #[error(
-        "node {0} and its successor, node {1}, both have the address {2} until they are removed; join with other \
+        "node {0} and its replacement, node {1}, both have the address {2} until they are removed; join with other \
          addresses (other ports are enough) and an empty data directory. If node {1} is lost, too, invite with \
          `dkc-server invite --replaces {1}`"
     )]
@@ -182,7 +182,7 @@ pub enum ChangeError {
     #[error("namespace {0:?} is being dropped, which ends when every shard has a leader; try again")]
     NamespaceDropping(String),
     /// No such namespace.
-    #[error("there is no such namespace any more; `dkc namespace list` shows all")]
+    #[error("the namespace no longer exists; `dkc namespace list` shows the existing ones")]
     NoSuchNamespace,
     /// It was computed from an older state.
     #[error("the cluster state has changed meanwhile; try again")]

@@ -22,7 +22,7 @@ pub struct Users(Arc<UserList>);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UsersError {
     /// The name is in use.
-    #[error("there is a user {0} already; to change a token or rights, create a new user, and then drop the old user")]
+    #[error("user {0} already exists; to change a token or permissions, create a new user, and then drop the old user")]
     NameTaken(String),
     /// The name has a special meaning.
     #[error("the name {0} is reserved; choose another one")]

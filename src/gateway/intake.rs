@@ -259,7 +259,7 @@ impl Gateway {
                 && self.connections.get_mut(connection).is_some_and(|state| !state.begin_opening(context.info.since))
             {
                 let text = "this connection has opened too many sessions within two minutes; open one and number all \
-                        requests in it, or close those that are not needed any more";
+                            requests in it, or close those that are no longer needed";
                 (ErrorCode::Overloaded, text)
             } else {
                 return true;

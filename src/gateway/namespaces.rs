@@ -74,7 +74,7 @@ impl KnownNamespaces {
             Request::Increment(increment) => increment.stamp.is_some(),
             Request::Operate(operate) => operate.options.stamp.is_some(),
             Request::TopK { k: 1, scope, .. } if self.is_last_expired_slot(*scope, &time) => {
-                let text = "this calendar period is not kept any more; for `export --all`, upgrade the client";
+                let text = "this calendar period is no longer kept; for `export --all`, upgrade the client";
                 return Err((ErrorCode::Unsupported, text));
             }
             _ => false,
@@ -84,7 +84,8 @@ impl KnownNamespaces {
 
         // A namespace with periods has neither trending keys nor deadlines.
         if scope.periods.is_some() && matches!(request, Request::TopRecent { .. }) {
-            let text = "`--last` does not work in a namespace that resets; read a period, such as with `top --at 1d`";
+            let text = "a namespace with periods has no trending keys; read a period instead, for example with `dkc \
+                        top --at 1d`";
             return Err((ErrorCode::Unsupported, text));
         }
         if scope.periods.is_some()
@@ -92,14 +93,14 @@ impl KnownNamespaces {
         {
             return Err((
                 ErrorCode::Unsupported,
-                "keys cannot have a TTL in a namespace that resets; they end with their period",
+                "keys cannot have a TTL in a namespace with periods; they end with their period",
             ));
         }
         if scope.periods.is_some()
             && matches!(request, Request::Operate(operate) if operate.operations.first_throttle().is_some())
             && !mutant!("buckets-in-periods")
         {
-            let text = "a namespace that resets cannot have token buckets; use a namespace without periods";
+            let text = "a namespace with periods cannot have token buckets; use a namespace without periods";
             return Err((ErrorCode::Unsupported, text));
         }
 
@@ -117,7 +118,7 @@ impl KnownNamespaces {
             && !mutant!("event-ids-without-a-time")
         {
             let text = "in a namespace with periods, an event id needs the time of the event (`at`); otherwise a \
-                        duplicate would count in the next period";
+                        duplicate would be applied in the next period";
             return Err((ErrorCode::Unsupported, text));
         }
         Ok((scope, bounds))

@@ -266,7 +266,7 @@ impl Gateway {
 
         // A read has changed nothing, so it is safe to repeat.
         let (code, text) = match context.is_read {
-            true => (ErrorCode::Unavailable, "a shard did not answer in time; try again"),
+            true => (ErrorCode::Unavailable, "a shard did not reply in time; try again"),
             false => (ErrorCode::Unknown, ErrorCode::Unknown.advice()),
         };
         context.info.wait = Wait::Timeout;

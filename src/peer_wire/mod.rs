@@ -631,7 +631,7 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartResult, PayloadError> {
         fb::AnswerKind::CallRefused => {
             PartResult::CallRefused { code: refusal_code(&table), text: refusal_text(&table)? }
         }
-        other => return Err(unknown("an answer", other.0)),
+        other => return Err(unknown("a reply", other.0)),
     })
 }
 

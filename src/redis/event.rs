@@ -24,7 +24,7 @@ use crate::wire::resp::Replies;
 pub(super) const NO_NAMESPACE: &str = "ERR there is no such namespace; `dkc namespace create` creates one";
 
 const TOO_EARLY: &str = "UNAVAILABLE the event's period has not begun by the cluster's clock; this attempt was not \
-                         counted, so send it again";
+                         applied, so send it again";
 
 /// A period that begins later than this is refused for good. Otherwise a time in milliseconds would block a queue.
 const EARLY_SECONDS_MAX: u64 = 300;

@@ -92,7 +92,7 @@ const REPLY_BYTES_AHEAD_MAX: usize = 256 << 10;
 const BATCH_STEPS_MAX: usize = 8 * script::STEPS_MAX;
 
 const NOT_HTTP: &str = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\n\r\n\
-                        This port counts, and speaks no HTTP. Metrics and status are on the port for operators, \
+                        This is the client port, which does not speak HTTP. Metrics and status are on the admin port, \
                         usually 2000 above this one.\n";
 
 /// Scratch buffers and caches. The connections of a store share them.

@@ -14,7 +14,7 @@ use crate::wire::resp::{Replies, RespVersion};
 
 /// The first word of the error for a missing right.
 pub(super) const LACKS_RIGHT: &str = "NOPERM";
-pub(super) const NO_TOTALS: &str = "ERR some node has an older program, which does not know the number of keys";
+pub(super) const NO_TOTALS: &str = "ERR a node runs an older version that cannot report the number of keys";
 
 /// The result of a request for one key.
 #[derive(Clone, Copy, Debug)]
@@ -89,7 +89,7 @@ impl Failure {
     /// The user lacks a right for a key. The text is the same whether it exists or not.
     pub(super) fn lacks(right: Right) -> Failure {
         Failure::Forbidden(format!(
-            "the user lacks the right `{}` for this key; an admin can create a user that has it",
+            "the user does not have the `{}` permission for this key; an admin can create a user that has it",
             right.name()
         ))
     }
@@ -108,13 +108,14 @@ impl Failure {
         Some(match self {
             Failure::Code(ErrorCode::Overloaded) => "the server is overloaded",
             Failure::Code(ErrorCode::Unavailable) => {
-                "the shard has no leader, or cannot serve yet, or waits for the cluster's clock (see `dkc status`)"
+                "the shard has no leader, cannot serve requests yet, or is waiting for the cluster's clock (see `dkc \
+                 status`)"
             }
             Failure::Code(ErrorCode::ShuttingDown) => "the server is stopping",
             Failure::Code(ErrorCode::WrongShard) => "the shard has moved",
             Failure::Code(ErrorCode::NoNamespace) => "the sorted set was just deleted",
-            Failure::Code(ErrorCode::Unknown) | Failure::Late => "no answer in time",
-            Failure::Skipped => "another command of the pipeline got no answer from its shard",
+            Failure::Code(ErrorCode::Unknown) | Failure::Late => "no reply arrived in time",
+            Failure::Skipped => "another command in the pipeline got no reply from its shard",
             Failure::CutOff => "this node is cut off from the cluster, so connect to another one",
             Failure::NoClusterTime => NO_CLUSTER_TIME,
             Failure::Code(_) | Failure::Refused(_) | Failure::Forbidden(_) => return None,
@@ -146,19 +147,20 @@ impl Failure {
         };
         match effect {
             Effect::CountsOnce if matches!(self, Failure::CutOff) => {
-                format!("LOADING {cause}; send it again with the same number, it counts once").into()
+                format!("LOADING {cause}; retry with the same number, and it will be applied only once").into()
             }
             Effect::CountsOnce => {
-                "LOADING no definite answer yet; send it again with the same number, it counts once".into()
+                "LOADING the outcome is not known yet; retry with the same number, and it will be applied only once"
+                    .into()
             }
-            Effect::Counts if is_unknown => "UNKNOWN it may have been counted: no answer came".into(),
-            Effect::Counts => format!("UNAVAILABLE {cause}; this attempt was not counted").into(),
+            Effect::Counts if is_unknown => "UNKNOWN no reply arrived, so the increment may have been applied".into(),
+            Effect::Counts => format!("UNAVAILABLE {cause}; this attempt was not applied").into(),
             Effect::Deletes if is_unknown => partly_deleted(self),
             Effect::Deletes => format!("UNAVAILABLE {cause}; this attempt deleted nothing").into(),
-            Effect::Writes if is_unknown => "UNKNOWN it may have been applied: no answer came".into(),
+            Effect::Writes if is_unknown => "UNKNOWN no reply arrived, so the command may have been applied".into(),
             Effect::Writes => format!("UNAVAILABLE {cause}; this attempt was not applied").into(),
             Effect::Reads => format!("UNAVAILABLE {cause}; try again").into(),
-            Effect::Resolves => format!("UNAVAILABLE no answer; ask again: {cause}").into(),
+            Effect::Resolves => format!("UNAVAILABLE the outcome is not known yet; ask again: {cause}").into(),
         }
     }
 }
@@ -168,28 +170,30 @@ fn lasting_refusal(code: ErrorCode) -> Cow<'static, str> {
     let text = match code {
         ErrorCode::Overflow => "ERR increment or decrement would overflow",
         ErrorCode::MemoryFull => {
-            "OOM the memory limit or a memory quota is reached: there is no room for new keys or event ids; \
+            "OOM the memory limit or a memory quota has been reached, so there is no room for new keys or event ids; \
              `dkc status` says which"
         }
         ErrorCode::DiskFull => {
             "MISCONF the log's disk is full or not writable; free space and try again, or see `dkc status`"
         }
         ErrorCode::Forgotten => {
-            "UNKNOWN FORGOTTEN it may have been counted: the session has gone on to much later numbers; do not retry"
+            "UNKNOWN FORGOTTEN the increment may have been applied: the session has since used much higher numbers; do \
+             not retry"
         }
         ErrorCode::SessionExpired | ErrorCode::SessionTaken => {
-            "UNKNOWN FORGOTTEN it may have been counted: the session has ended; DKC.SESSION opens another one"
+            "UNKNOWN FORGOTTEN the increment may have been applied: the session has ended; open a new one with \
+             DKC.SESSION"
         }
         ErrorCode::OtherContent => {
-            "ERR the session has used this number for another increment; the new increment was not counted"
+            "ERR the session already used this number for a different increment; the new increment was not applied"
         }
         ErrorCode::Fenced => "ERR the number was resolved as not applied; use the next one",
-        ErrorCode::BadSession => "ERR no such session; DKC.SESSION opens one",
+        ErrorCode::BadSession => "ERR no such session; open one with DKC.SESSION",
         ErrorCode::Unsupported => {
             "ERR the cluster's format level is too low for this; finish the upgrade with `dkc cluster finalize`"
         }
         ErrorCode::Unauthenticated => "NOAUTH the user of this connection was dropped",
-        ErrorCode::TooLarge => "ERR the request is too large; send less at once",
+        ErrorCode::TooLarge => "ERR the request is too large; split it into smaller ones",
         code => return format!("ERR {}", code.cause()).into(),
     };
     text.into()
@@ -311,7 +315,10 @@ pub(super) fn resolution(reply: &ResolveReply, replies: &mut Replies<'_>) {
     match (is(Resolution::Applied), is(Resolution::Forgotten)) {
         (true, _) => replies.simple("applied"),
         (false, true) => {
-            replies.error("UNKNOWN FORGOTTEN it may have been counted: a later number has ended the wait for it");
+            replies.error(
+                "UNKNOWN FORGOTTEN the increment may have been applied: the session has used a later number, \
+                           and no longer remembers this one",
+            );
         }
         (false, false) => replies.simple("not applied"),
     }

@@ -29,10 +29,10 @@ const fn data(names: &'static str, advice: &'static str) -> Family {
 }
 
 const FAMILIES: &[Family] = &[
-    data("mset msetnx msetex", "keys are in different shards, and cannot be set at once; send a pipeline of SET"),
+    data("mset msetnx msetex", "keys are in different shards, and cannot be set atomically; send a pipeline of SET"),
     data(
         "append incrbyfloat setrange getrange substr strlen lcs delex digest",
-        "values are whole numbers; use INCRBY, SET, GET and DEL",
+        "values are integers; use INCRBY, SET, GET and DEL",
     ),
     data("eval_ro evalsha_ro function fcall fcall_ro", "use EVAL or EVALSHA"),
     data(
@@ -49,7 +49,7 @@ const FAMILIES: &[Family] = &[
         "sorted sets have ZINCRBY, ZADD, ZSCORE, ZMSCORE, ZREVRANGE, ZREVRANK, ZCARD and ZREM",
     ),
     data("scan keys randomkey", "DKC.TOP returns the highest counts, and `dkc list` all keys"),
-    data("wait waitaof", "what is answered is durable on a majority already"),
+    data("wait waitaof", "every acknowledged write is already durable on a majority"),
     data("watch unwatch", "INCREX with bounds, or a script, compares and writes in one step"),
     data(
         "subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe publish spublish pubsub monitor",
@@ -69,7 +69,7 @@ const FAMILIES: &[Family] = &[
     data(
         "sadd srem scard sismember smismember smembers smove spop srandmember sscan sdiff sdiffstore sinter sintercard \
          sinterstore sunion sunionstore pfadd pfcount pfmerge",
-        "`DKC.INCR page 1 ID visitor` counts different visitors exactly, if IDTTL covers the time that you count",
+        "`DKC.INCR page 1 ID visitor` counts unique visitors exactly, if IDTTL covers the time that you count",
     ),
     data(
         "lpush rpush lpushx rpushx lpop rpop blpop brpop lmpop blmpop lmove blmove rpoplpush brpoplpush llen lrange \

@@ -264,7 +264,7 @@ impl Disk {
         let started = match (&self.closed, free) {
             (Some(reason), _) => Err(Refusal { error: DiskError::Failed(reason.clone()), buffer: buffer_of(action) }),
             (None, None) => {
-                let text = format!("more than {DISK_OPERATIONS_MAX} disk operations at once");
+                let text = format!("more than {DISK_OPERATIONS_MAX} concurrent disk operations");
                 Err(Refusal { error: DiskError::Failed(text), buffer: buffer_of(action) })
             }
             (None, Some(index)) => self.plan(action).map(|work| (index, work)),
@@ -286,7 +286,7 @@ impl Disk {
         let planned = match (&self.closed, &mut self.checkpoints, free) {
             (Some(reason), ..) => refused(reason),
             (None, None, _) => refused("there is no directory for checkpoints"),
-            (None, _, None) => refused("too many disk operations at once"),
+            (None, _, None) => refused("too many concurrent disk operations"),
             (None, Some(site), Some(index)) => site.plan(action).map(|step| match step.removed_name() {
                 Some(name) => {
                     let directory = site.directory();

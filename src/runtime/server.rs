@@ -593,7 +593,10 @@ impl Server {
         loop {
             match self.next_event(None)? {
                 Some(ServerEvent::Signal(signal)) => {
-                    tracing::info!(signal, "shutting down: finishing accepted requests; a second signal stops at once");
+                    tracing::info!(
+                        signal,
+                        "shutting down: finishing accepted requests; a second signal stops the server immediately"
+                    );
                     return Ok(());
                 }
                 Some(ServerEvent::NodeRemoved(why)) => {
@@ -707,7 +710,7 @@ impl Server {
         tracing::warn!(
             why,
             %data,
-            "this node was removed from the cluster for ever, and stops; its data directory can be deleted"
+            "this node was permanently removed from the cluster, and is stopping; its data directory can be deleted"
         );
     }
 

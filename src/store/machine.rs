@@ -35,7 +35,7 @@ pub(crate) enum ApplyError {
     #[error("{0}")]
     Map(&'static str),
     #[error(
-        "the cluster has format level {0}, but this program supports only {newest}; run a newer version",
+        "the cluster has format level {0}, but this binary supports only {newest}; run a newer version",
         newest = FormatLevel::NEWEST
     )]
     Level(FormatLevel),

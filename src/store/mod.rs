@@ -232,7 +232,7 @@ pub enum OpenError {
     Log(#[from] RecoveryError),
     /// The log has entries of a shard that does not belong to this store.
     #[error(
-        "the log has entries of shard {0}, which node.toml does not assign to this store; is this the right data \
+        "the log has entries of shard {0}, which node.toml does not assign to this store; is this the correct data \
          directory?"
     )]
     UnexpectedShard(ShardId),
@@ -250,7 +250,7 @@ pub enum OpenError {
     #[error("cannot list the checkpoint files: {0}")]
     Checkpoints(DiskError),
     /// The cluster map in the log is not the configured one.
-    #[error("the cluster map in the log differs from the one in node.toml; restore the right node.toml")]
+    #[error("the cluster map in the log differs from the one in node.toml; restore the correct node.toml")]
     FoundingMapMismatch,
 }
 

@@ -38,7 +38,7 @@ impl Store {
         let clock_warning = self.clock.at(self.now, &self.cluster).warning();
         warnings.extend(clock_warning.map(|text| Warning { kind: WarningKind::ClockSkew, text }));
         if self.checkpoints.transfers.lacks_disk_space(self.now) {
-            let text = "no disk space to receive replicas: free or add space";
+            let text = "not enough disk space to receive replicas: free or add space";
             warnings.push(Warning { kind: WarningKind::DiskSpace, text: text.into() });
         }
         warnings.extend(self.elections.warning(self.now));
@@ -243,8 +243,12 @@ fn memory_warning(used_bytes: u64, largest: Option<(String, u64)>, session_bytes
         text += &format!(". The largest namespace is {namespace}, with {own} of {all} MiB");
     }
     let shares = [
-        ("Sessions", session_bytes, "clients should close theirs; large ones without a name end after 2 idle minutes"),
-        ("Event ids", id_bytes, "only their TTL, or a clear or drop of their namespace, frees them"),
+        (
+            "Sessions",
+            session_bytes,
+            "clients should close their sessions; large unnamed ones expire after 2 idle minutes",
+        ),
+        ("Event ids", id_bytes, "they are freed only when their TTL ends, or their namespace is cleared or dropped"),
     ];
     for (what, bytes, remedy) in shares.into_iter().filter(|(_, bytes, _)| *bytes > used_bytes / 8) {
         text += &format!(". {what} use {} of {} MiB: {remedy}", bytes.div_ceil(1 << 20), used_bytes.div_ceil(1 << 20));
@@ -260,7 +264,7 @@ fn names_warning(names: usize) -> Option<Warning> {
     is_almost_full(names, SESSION_NAMES_MAX).then(|| Warning {
         kind: WarningKind::SessionNames,
         text: format!(
-            "{names} of {SESSION_NAMES_MAX} session names are used, and at the limit new imports and named jobs are \
+            "{names} of {SESSION_NAMES_MAX} session names are in use; at the limit, new imports and named jobs are \
              refused: find old names with `dkc session list`, and remove them with `dkc session forget`"
         ),
     })
@@ -268,13 +272,15 @@ fn names_warning(names: usize) -> Option<Warning> {
 
 fn namespaces_warning(namespaces: usize, capacity: usize) -> Option<Warning> {
     let remedy = match capacity {
-        NAMESPACES_MAX => "give sets that reset one namespace with `--every`",
-        _ => "lower a long retention with `dkc namespace set --keep`, because each namespace needs a period",
+        NAMESPACES_MAX => "replace per-period sorted sets with one namespace that has periods (`--every`)",
+        _ => {
+            "shorten a long retention with `dkc namespace set --keep`, because each namespace needs at least one period"
+        }
     };
     is_almost_full(namespaces, capacity).then(|| Warning {
         kind: WarningKind::Namespaces,
         text: format!(
-            "{namespaces} of {capacity} namespaces are used, and at the limit new namespaces and sorted sets are \
+            "{namespaces} of {capacity} namespaces are in use; at the limit, new namespaces and sorted sets are \
              refused: find old ones with `dkc namespace list` and drop them, or {remedy}"
         ),
     })
@@ -284,7 +290,7 @@ fn calendars_warning(calendars: usize) -> Option<Warning> {
     is_almost_full(calendars, CALENDARS_MAX).then(|| Warning {
         kind: WarningKind::Namespaces,
         text: format!(
-            "{calendars} of {CALENDARS_MAX} calendar namespaces are used, and at the limit new ones are refused: find \
+            "{calendars} of {CALENDARS_MAX} calendar namespaces are in use; at the limit, new ones are refused: find \
              old ones with `dkc namespace list`, and drop them"
         ),
     })
@@ -294,7 +300,7 @@ fn nodes_warning(nodes: usize) -> Option<Warning> {
     is_almost_full(nodes, NODES_MAX).then(|| Warning {
         kind: WarningKind::NodeNumbers,
         text: format!(
-            "the cluster has had {nodes} of at most {NODES_MAX} nodes, removed ones included, and at the limit no node \
+            "the cluster has had {nodes} of at most {NODES_MAX} nodes, including removed ones; at the limit, no node \
              can join or be replaced: move to a new cluster with `dkc backup` and `dkc restore`"
         ),
     })

@@ -162,36 +162,36 @@ impl ErrorCode {
     #[must_use]
     pub const fn cause(self) -> &'static str {
         match self {
-            ErrorCode::Ok => "it was answered",
+            ErrorCode::Ok => "the server replied",
             ErrorCode::Malformed => "the request does not follow the protocol",
             ErrorCode::TooLarge => "the request is too large",
-            ErrorCode::Unsupported => "the server does not know this request",
+            ErrorCode::Unsupported => "the server does not support this request",
             ErrorCode::Overflow => "the count would leave the range of a signed 64-bit integer",
             ErrorCode::Overloaded => "the server is overloaded",
             ErrorCode::Unavailable => "the shard has no leader that can commit at the moment",
-            ErrorCode::MemoryFull => "the server's memory or a memory quota is used up",
+            ErrorCode::MemoryFull => "the server's memory or a memory quota is exhausted",
             ErrorCode::DiskFull => "the log's disk is full or not writable",
-            ErrorCode::Unknown => "the server had no answer in time",
+            ErrorCode::Unknown => "the request timed out in the server",
             ErrorCode::WrongShard => "the shard does not own the key, or does not exist",
             ErrorCode::ShuttingDown => "the server is stopping",
-            ErrorCode::Forgotten => "the outcome is forgotten",
+            ErrorCode::Forgotten => "the server no longer remembers the outcome",
             ErrorCode::SessionExpired => "the session has ended",
-            ErrorCode::OtherContent => "the session has used the number for another request",
+            ErrorCode::OtherContent => "the session already used this number for a different request",
             ErrorCode::Fenced => "the request was resolved before it arrived",
             ErrorCode::SessionTaken => "the named session was opened again elsewhere",
             ErrorCode::BadSession => "the session does not exist",
             ErrorCode::ScanLost => "the scan cannot continue",
-            ErrorCode::Refused => "the cluster refuses the change",
+            ErrorCode::Refused => "the cluster refused the change",
             ErrorCode::NodeRemoved => "the node was removed from the cluster",
             ErrorCode::OutOfBounds => "the count would leave its bounds",
             ErrorCode::NoKey => "there is no such key",
             ErrorCode::NoNamespace => "there is no such namespace",
-            ErrorCode::NoPeriod => "the period is not kept, or has not begun",
-            ErrorCode::Forbidden => "the user lacks the right for this",
+            ErrorCode::NoPeriod => "the period is no longer kept, or has not begun",
+            ErrorCode::Forbidden => "the user does not have permission for this request",
             ErrorCode::Unauthenticated => "the client is not logged in",
-            ErrorCode::Duplicate => "the event was counted before",
-            ErrorCode::RefusedBefore => "the event was refused before",
-            ErrorCode::OtherDelta => "the event id is known with another delta",
+            ErrorCode::Duplicate => "the event was already counted",
+            ErrorCode::RefusedBefore => "the event was already refused",
+            ErrorCode::OtherDelta => "the event id was already used with a different delta",
         }
     }
 
@@ -208,44 +208,44 @@ impl ErrorCode {
         match self {
             ErrorCode::Ok => "no error",
             ErrorCode::Malformed => {
-                "the request does not follow the protocol; the client has a bug or is of another version"
+                "the request does not follow the protocol; the client has a bug, or its version is incompatible"
             }
-            ErrorCode::TooLarge => {
-                "a key is empty or too long, or a batch, a k or a frame is too large; send less at once"
-            }
+            ErrorCode::TooLarge => "a key is empty or too long, or the request exceeds a size limit",
             ErrorCode::Unsupported => {
-                "the server does not know this request or protocol version; upgrade the older side"
+                "the server does not support this request or protocol version; upgrade the older side"
             }
             ErrorCode::Overflow => "the count would leave the range of a signed 64-bit integer; it was not changed",
             ErrorCode::Overloaded => "the server is overloaded; try again later",
             ErrorCode::Unavailable => {
-                "the shard has no leader that can commit at the moment, or waits for the cluster's clock; try again"
+                "the shard has no leader that can commit at the moment, or is waiting for the cluster's clock; try \
+                 again, or run `dkc status`"
             }
             ErrorCode::MemoryFull => {
-                "the memory limit or a memory quota is reached: there is no room for new keys, event ids or sessions; \
-                 `dkc status` says which"
+                "the memory limit or a memory quota has been reached, so there is no room for new keys, event ids or \
+                 sessions; `dkc status` says which"
             }
             ErrorCode::DiskFull => {
                 "the log's disk is full or not writable; free space and try again, or see `dkc status`"
             }
-            ErrorCode::Unknown => "no answer in time: the request may have been applied, or may still be",
-            ErrorCode::WrongShard => "the shard does not own the key, or does not exist; fetch the map again",
+            ErrorCode::Unknown => "no reply arrived in time, so the request may have been applied, or may still be",
+            ErrorCode::WrongShard => "the shard does not own the key, or does not exist; fetch the cluster map again",
             ErrorCode::ShuttingDown => "the server is stopping; try another node or try again later",
             ErrorCode::Forgotten => {
-                "the client has said that it has the answers to all requests up to this number, so their outcomes are \
-                 forgotten; this attempt was not applied, an earlier one may have been"
+                "the client has acknowledged all replies up to this number, so the server no longer remembers the \
+                 outcome; this attempt was not applied, but an earlier one may have been"
             }
             ErrorCode::SessionExpired => {
-                "the session has ended; this attempt was not applied, an earlier one may have been; open a new session"
+                "the session has ended; this attempt was not applied, but an earlier one may have been; open a new \
+                 session"
             }
             ErrorCode::OtherContent => {
-                "the session has used this number for a request with other content; this one was not applied; the \
-                 client has a bug, or its source has changed"
+                "the session already used this number for a request with different content; this one was not applied; \
+                 the client has a bug, or its source has changed"
             }
             ErrorCode::Fenced => "the request was resolved before it arrived: it was not applied, and never will be",
             ErrorCode::SessionTaken => {
-                "the named session was opened again elsewhere; this attempt was not applied, an earlier one may have \
-                 been"
+                "the named session was opened again elsewhere; this attempt was not applied, but an earlier one may \
+                 have been"
             }
             ErrorCode::BadSession => "the session does not exist, or its token is wrong",
             ErrorCode::ScanLost => {
@@ -253,19 +253,21 @@ impl ErrorCode {
                  restarted, or the shard was moved or split; start it again"
             }
             ErrorCode::Refused => "the cluster cannot be changed in this way now; nothing was changed",
-            ErrorCode::NodeRemoved => "the node was removed from the cluster for ever; use another one",
-            ErrorCode::OutOfBounds => "the count would leave its bounds, which the request or the namespace sets",
+            ErrorCode::NodeRemoved => "the node was permanently removed from the cluster; use another node",
+            ErrorCode::OutOfBounds => "the count would leave its bounds, which are set by the request or the namespace",
             ErrorCode::NoKey => "there is no such key; nothing was deleted",
-            ErrorCode::NoNamespace => "there is no such namespace any more; `dkc namespace list` shows all",
-            ErrorCode::NoPeriod => "the period is not kept any more, or has not begun",
-            ErrorCode::Forbidden => "the user lacks the right for this; an admin can create a user that has it",
+            ErrorCode::NoNamespace => "the namespace no longer exists; `dkc namespace list` shows the existing ones",
+            ErrorCode::NoPeriod => "the period is no longer kept, or has not begun",
+            ErrorCode::Forbidden => {
+                "the user does not have permission for this request; an admin can create a user that has it"
+            }
             ErrorCode::Unauthenticated => {
                 "the token is missing or wrong, or its user was dropped; check the credentials"
             }
-            ErrorCode::Duplicate => "the event was counted before; nothing was changed",
-            ErrorCode::RefusedBefore => "the event was refused before, and stays refused; a new event needs a new id",
+            ErrorCode::Duplicate => "the event was already counted; nothing was changed",
+            ErrorCode::RefusedBefore => "the event was already refused, and stays refused; a new event needs a new id",
             ErrorCode::OtherDelta => {
-                "the event id is known with another delta; nothing was changed; give each event its own id"
+                "the event id was already used with a different delta; nothing was changed; give each event its own id"
             }
         }
     }

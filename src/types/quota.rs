@@ -129,7 +129,7 @@ impl FromStr for QuotaSize {
             None => parse_bytes(text).map(QuotaSize::Bytes),
         };
         size.filter(|size| size.is_valid()).ok_or_else(|| {
-            "a quota is a whole number with a unit, such as 4GiB or 1536MiB, or a share from 0.01% to 100% of a node's \
+            "a quota is an integer with a unit, such as 4GiB or 1536MiB, or a share from 0.01% to 100% of a node's \
              memory limit; `none` removes it"
                 .to_owned()
         })

@@ -131,11 +131,11 @@ impl Rights {
     /// Why not, for people.
     pub fn check(&self) -> Result<(), String> {
         if !(1..=Right::ALL.len()).contains(&self.may.len()) {
-            return Err("a user needs at least one right, and each right only once".into());
+            return Err("a user needs at least one permission, and can have each only once".into());
         }
         let Some(NamespaceFilter { patterns, has_default }) = &self.namespaces else { return Ok(()) };
         if self.has(Right::Admin) || !self.has(Right::Read) {
-            return Err("only the rights read, count and manage can be limited to namespaces".into());
+            return Err("only the read, count and manage permissions can be limited to namespaces".into());
         }
         if patterns.len() > USER_PATTERNS_MAX || (patterns.is_empty() && !has_default) {
             return Err(format!("a user can be limited to between 1 and {USER_PATTERNS_MAX} names of namespaces"));

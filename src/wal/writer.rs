@@ -173,7 +173,7 @@ enum PrepareStep {
 impl std::fmt::Display for PrepareStep {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            PrepareStep::Zero { .. } => "cannot write zeros to the file",
+            PrepareStep::Zero { .. } => "cannot zero-fill the file",
             PrepareStep::SyncFile => "cannot sync the file",
             PrepareStep::Publish => "cannot rename the file",
             PrepareStep::SyncDir => "cannot sync the log's directory",

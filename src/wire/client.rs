@@ -631,7 +631,7 @@ fn stamp(stamp: &fb::SessionStamp) -> Result<SessionStamp, PayloadError> {
     let low_water = stamp.low_water();
     match sequence.checked_sub(low_water) {
         None | Some(0) => Err(PayloadError::malformed(format!(
-            "request number {sequence} is not above low_water ({low_water}), up to which all answers are acknowledged"
+            "request number {sequence} is not above low_water ({low_water}), up to which all replies are acknowledged"
         ))),
         Some(span) if span > SESSION_SPAN_MAX => Err(PayloadError::too_large(
             "distance of a request number from low_water",

@@ -240,7 +240,7 @@ pub enum FrameError {
     #[error("a frame header's checksum is wrong: the peer speaks another protocol, or bytes were damaged")]
     HeaderChecksum,
     /// The header has a version that this program does not know.
-    #[error("the frame version is {version}, this program supports only {FRAME_VERSION}")]
+    #[error("the frame version is {version}, but this binary supports only {FRAME_VERSION}")]
     Version {
         /// The version in the header.
         version: u8,

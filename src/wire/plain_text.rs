@@ -7,9 +7,8 @@ use crate::types::error::ErrorCode;
 use crate::types::limits::{BEFORE_LOGIN_BYTES_MAX, FRAME_HEADER_BYTES};
 use crate::types::user::Token;
 
-const FRAME_REMEDY: &str = "this port needs TLS and a login: give the client a credentials file \
-                            (dkc --credentials FILE). `dkc-server credentials` prints one on a node; clients of \
-                            version 0.0.1 have no TLS";
+const FRAME_REMEDY: &str = "this port needs TLS and a login: give the client a credentials file (dkc --credentials \
+                            FILE). `dkc-server credentials` prints one on a node";
 /// `NOAUTH` is the error that Redis libraries report instead of retrying.
 const REDIS_REMEDY: &[u8] =
     b"-NOAUTH this port needs TLS and a login: connect to rediss://USER:TOKEN@HOST:PORT, with the \

@@ -218,7 +218,7 @@ fn verify_reports_what_a_start_finds_and_changes_nothing() {
     let output = verify(&other.path().join("not there"));
     assert_eq!(output.status.code(), Some(1));
     assert!(
-        text(&output).contains("no data directory") && !other.path().join("not there").exists(),
+        text(&output).contains("not a data directory") && !other.path().join("not there").exists(),
         "{}",
         text(&output)
     );

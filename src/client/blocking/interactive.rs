@@ -160,7 +160,7 @@ mod tests {
         let on_refusal = Arc::clone(&told);
         client.tell_refusals(move |reason| on_refusal.lock().expect("no panic").push(reason.to_owned()));
         assert!(client.increment("a", 1).is_err());
-        assert_eq!(*told.lock().expect("no panic"), ["the server's memory or a memory quota is used up"]);
+        assert_eq!(*told.lock().expect("no panic"), ["the server's memory or a memory quota is exhausted"]);
         server.fill_memory_after(None);
         assert_eq!(client.increment("a", 1), Ok(1));
     }

@@ -969,7 +969,7 @@ fn a_cancelled_operation_says_what_that_means() {
     assert_eq!(
         said,
         [
-            "an increment was sent but not answered, and may have been applied: cancelled before the answer came",
+            "an increment was sent but got no reply, and may have been applied: cancelled before the answer came",
             "cancelled",
             "refused: cancelled; the last answer was: busy",
             "cancelled before it was sent; nothing was applied",

@@ -16,7 +16,7 @@ use crate::types::operation::{Case, Operations};
 use crate::wire::resp::Replies;
 
 const NAMES_A_SET: &str = "UNSUPPORTED this key is a sorted set. Sets do not expire, and are not possible in a \
-                           transaction; for a set that resets, use `dkc namespace create NAME --every 1d` with a new \
+                           transaction; for a set with periods, use `dkc namespace create NAME --every 1d` with a new \
                            name";
 
 /// A plan and its key.

@@ -101,7 +101,7 @@ pub(in crate::redis) fn canonical(word: &[u8]) -> Option<i64> {
 
 /// The value of `SET`. `GET` has to return the same bytes.
 fn count(word: &[u8]) -> Result<i64, Rejection> {
-    canonical(word).ok_or_else(|| unsupported("values are whole numbers of 64 bits, without leading zeros or spaces"))
+    canonical(word).ok_or_else(|| unsupported("values are 64-bit integers, without leading zeros or spaces"))
 }
 
 /// How a time is given.
@@ -236,7 +236,7 @@ fn increx(words: &[&[u8]]) -> Result<KeyCommand, Rejection> {
             _ if is(word, "SATURATE") && !saturates => saturates = true,
             _ if is(word, "ENX") && !only_if_none && !persists => only_if_none = true,
             _ if is(word, "PERSIST") && time.is_none() && !only_if_none && !persists => persists = true,
-            _ if is(word, "BYFLOAT") => return Err(unsupported("counts are whole numbers; use BYINT")),
+            _ if is(word, "BYFLOAT") => return Err(unsupported("counts are integers; use BYINT")),
             _ => return Err(invalid(SYNTAX)),
         }
     }

@@ -65,11 +65,11 @@ pub(super) fn oversized(skip: Skip) -> Refusal {
     match skip {
         Skip::Line => format!(
             "ERR the inline command is too large, and was not applied: the limit is {INLINE_BYTES_MAX} bytes (64 KiB); \
-             send it as an array, or send fewer keys at once"
+             send it as an array, or send fewer keys per command"
         ),
         Skip::Array { .. } => format!(
             "ERR the command is too large, and was not applied: the limit is {COMMAND_BYTES_MAX} bytes (1 MiB); send \
-             fewer keys at once"
+             fewer keys per command"
         ),
     }
     .into()

@@ -11,7 +11,7 @@ use crate::types::ids::UnixSeconds;
 use crate::types::limits::NAMESPACE_NAME_BYTES_MAX;
 use crate::wire::resp::{WordsOf, number};
 
-const WRITE_WITH_TIME: &str = "ERR AT is only for reads: ZADD, ZINCRBY and ZREM change the present period. For another \
+const WRITE_WITH_TIME: &str = "ERR AT is only for reads: ZADD, ZINCRBY and ZREM change the current period. For another \
                                period, use DKC.INCR or `dkc --at`";
 
 /// The members of a command, and its work.
@@ -115,7 +115,9 @@ fn new_scores<'a>(set: &[u8], mut rest: WordsOf<'a>) -> Parsed<'a> {
     }
     check_name(set)?;
     if !Size::of_members(members.clone().step_by(2)).fits() {
-        return Err("ERR too many members for one ZADD: send at most 5,000 at once, and fewer if they are long".into());
+        return Err(
+            "ERR too many members for one ZADD: send at most 5,000 per command, and fewer if they are long".into()
+        );
     }
     Ok((Some(members), Work::SetScores(NewScores { scores, creates: !only_existing, replaces, counts_changes })))
 }
@@ -175,7 +177,7 @@ fn score(words: &mut WordsOf<'_>) -> Result<i64, Refusal> {
         Some(whole) => Ok(whole),
         None => match float() {
             Some(float) if float.fract() == 0.0 && float.abs() < -(i64::MIN as f64) => Ok(float as i64),
-            Some(_) => Err("ERR scores are whole numbers from -2^63 to 2^63 - 1".into()),
+            Some(_) => Err("ERR scores are integers from -2^63 to 2^63 - 1".into()),
             None => Err("ERR value is not a valid float".into()),
         },
     }

@@ -118,7 +118,7 @@ impl<'a> Lexer<'a> {
                         return Ok(Token::Text(text));
                     }
                     let symbol = SYMBOLS.into_iter().find(|symbol| self.rest.starts_with(symbol.as_bytes()));
-                    let symbol = symbol.ok_or_else(|| format!("`{}` is no part of Lua", first.escape_ascii()))?;
+                    let symbol = symbol.ok_or_else(|| format!("`{}` is not valid Lua", first.escape_ascii()))?;
                     self.take(symbol.len());
                     return Ok(Token::Fixed(symbol));
                 }

@@ -288,7 +288,7 @@ impl<'a> Parser<'a> {
         let targets = self.list(|parser| {
             let name = parser.name()?;
             let slot = parser.slot_of(name).filter(|slot| *slot >= GLOBALS.len());
-            slot.ok_or_else(|| parser.error(format!("`{}` is no local variable", readable(name.as_bytes()))))
+            slot.ok_or_else(|| parser.error(format!("`{}` is not a local variable", readable(name.as_bytes()))))
         })?;
         self.expect("=")?;
         Ok(Statement::Assign(targets, self.list(Self::expression)?))

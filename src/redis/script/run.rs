@@ -279,7 +279,7 @@ fn wrong_type(action: &str, value: &Value<'_>) -> Exit {
 
 /// The text of a status or an error.
 fn message(value: &Value<'_>) -> Result<String, Stop> {
-    let Value::Text(text) = value else { return Err(refused("a status or an error is no constant string")) };
+    let Value::Text(text) = value else { return Err(refused("a status or an error is not a constant string")) };
     if text.contains(&0) {
         // Redis would cut it there.
         return Err(refused("a status or an error contains a NUL byte"));

@@ -81,7 +81,10 @@ fn set_and_its_relatives_clear_or_keep_the_deadline() {
 fn set_takes_only_what_get_returns() {
     for value in ["007", "-0", "+1", "1.0", "' 1'", "''", "9223372036854775808", "text"] {
         let said = talk(&[&format!("SET k {value}"), "EXISTS k"]);
-        assert!(said[0].starts_with("-UNSUPPORTED values are whole numbers") && said[1] == ":0 ", "{value}: {said:?}");
+        assert!(
+            said[0].starts_with("-UNSUPPORTED values are 64-bit integers") && said[1] == ":0 ",
+            "{value}: {said:?}"
+        );
     }
 }
 
@@ -177,7 +180,7 @@ fn a_transaction_with_a_refused_command_applies_nothing() {
         ("EVAL \"return redis.call('incr', 'b')\" 0\n".into(), "only one key"),
         ("ZINCRBY a 1 m\n".into(), "ZINCRBY in MULTI"),
         ("HINCRBY a f 1\n".into(), "there are no hashes"),
-        ("SET a text\n".into(), "whole numbers"),
+        ("SET a text\n".into(), "64-bit integers"),
         ("GET\n".into(), "previous errors."),
         ("INCR \"a\n".into(), "previous errors."),
         ("INCR a\n".repeat(TRANSACTION_COMMANDS_MAX - 1) + "GET a\n", "too large"),
@@ -202,7 +205,10 @@ fn a_transaction_is_never_cut_where_a_request_is_full() {
 
 #[test]
 fn a_transaction_without_an_answer_has_one_error() {
-    for (code, error) in [(ErrorCode::Unknown, "-UNKNOWN it may have been applied"), (ErrorCode::MemoryFull, "-OOM")] {
+    for (code, error) in [
+        (ErrorCode::Unknown, "-UNKNOWN no reply arrived, so the command may have been applied"),
+        (ErrorCode::MemoryFull, "-OOM"),
+    ] {
         let mut subject = Subject::new();
         subject.failing_key = Some((b"a", code));
         let replies = subject.ask("MULTI\nINCR a\nEXPIRE a 1\nEXEC\nSET b 1\n");

@@ -123,7 +123,7 @@ fn a_set_that_is_not_found_in_time_counts_nothing() {
     subject.answer(None);
     subject.time_out();
     let replies = subject.say("");
-    assert_eq!(replies, "-UNAVAILABLE no answer in time; this attempt was not counted :1 ");
+    assert_eq!(replies, "-UNAVAILABLE no reply arrived in time; this attempt was not applied :1 ");
     assert!(subject.sets.is_empty());
 }
 
@@ -182,7 +182,10 @@ fn a_resolve_without_an_answer_gives_no_verdict() {
         subject.send("dkc.resolve a-1-5 7\n");
         subject.answer(Some(code));
         let said = subject.take();
-        assert!(said.starts_with("-UNAVAILABLE no answer; ask again") && !said.contains("counted"), "{said}");
+        assert!(
+            said.starts_with("-UNAVAILABLE the outcome is not known yet; ask again") && !said.contains("applied"),
+            "{said}"
+        );
     }
 }
 

@@ -44,8 +44,8 @@ fn a_wrong_zadd_gets_a_clear_error_and_sends_nothing() {
         ("s GT LT 1 a", "GT, LT, and/or NX"),
         ("s NX GT 1 a", "GT, LT, and/or NX"),
         ("s 1 a x b", "not a valid float"),
-        ("s 1 a 1.5 b", "whole numbers"),
-        ("s 1 a 1e19 b", "whole numbers"),
+        ("s 1 a 1.5 b", "scores are integers"),
+        ("s 1 a 1e19 b", "scores are integers"),
         ("s 1 a 2 ''", "the key is empty"),
         ("'' 1 a", "the name of a sorted set"),
         (&format!("s{}", " 1 a".repeat(8_000)), "too many members"),
@@ -203,7 +203,7 @@ fn a_period_that_cannot_be_read_is_an_error_and_never_an_empty_reply() {
         assert!(subject.say(format!("{read} at -1\n")).starts_with("-ERR AT takes whole seconds"), "{read}");
         subject.send(format!("{read} at 5\n"));
         subject.answer(Some(ErrorCode::NoPeriod));
-        assert!(subject.say("").starts_with("-ERR the period is not kept"), "{read}");
+        assert!(subject.say("").starts_with("-ERR the period is no longer kept"), "{read}");
     }
     assert!(subject_with_periods().say("zscore hourly '' at 5\n").starts_with("-ERR the key is empty"));
 }

@@ -525,7 +525,7 @@ pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport], has_old_names: 
     metrics.numbers(STORES, &statuses);
     let doings: Vec<_> = reports.iter().map(|report| (label(report), report)).collect();
     metrics.numbers(DRIVER_METRICS, &doings);
-    metrics.metric("dkc_requests_total", "Requests answered, by kind and result code.");
+    metrics.metric("dkc_requests_total", "Requests completed, by kind and result code.");
     for report in reports {
         for (kind, code, count) in report.metrics.answers() {
             metrics.sample(format_args!("{{{},kind=\"{kind}\",code=\"{code:?}\"}} {count}", label(report)));

@@ -59,8 +59,8 @@ fn check_is_own(data_dir: &Path, found: &Node, wanted: &Node) -> Result<(), Node
     let whose = match address(found) {
         // A single server that has got other nodes lists no founders either.
         _ if found.cluster != wanted.cluster && found.nodes.is_empty() && state.nodes().len() < 2 => {
-            "a single server. A start without `member = true` makes one. If it has no counts to keep, stop it and empty \
-             the directory; otherwise"
+            "a single server. Starting without `member = true` creates one. If it has no counts to keep, stop it and \
+             empty the directory; otherwise"
                 .to_owned()
         }
         other if found.cluster != wanted.cluster => {

@@ -305,7 +305,7 @@ impl Nodes {
         let failed = |action| move |error| ServeError::Process(action, error);
         let log = node_log(&self.folder, number);
         let log = OpenOptions::new().append(true).create(true).open(log).map_err(failed("open a node's log"))?;
-        let program = std::env::current_exe().map_err(failed("find this program"))?;
+        let program = std::env::current_exe().map_err(failed("find this binary"))?;
         let mut command = Command::new(program);
         as_original_user(&mut command).arg("--data-dir").arg(node_folder(&self.folder, number)).args(&self.flags);
         command.env(PARENT_VARIABLE, std::process::id().to_string());

@@ -112,7 +112,7 @@ fn write(
         say(&format!("reading {}\n", directory.display()));
         match nodes_file::read(directory) {
             Ok(state) => salvage.add_cluster_state(state),
-            Err(why) => say(&format!("{why}; going on without it\n")),
+            Err(why) => say(&format!("{why}; continuing without it\n")),
         }
 
         let founding_map = node.cluster_map();
@@ -207,7 +207,7 @@ fn summary(node: &Node, replicas: &[SalvagedReplica], totals: Totals, file: &Pat
         text += &format!("salvaged {}\n", counted(totals.ids, "event id"));
     }
     text += &describe_losses(replicas, totals.ids > 0);
-    text += "Requests that were never answered may be included.\n";
+    text += "Requests that never got a reply may be included.\n";
 
     let file = if is_standard_output(file) || !file.is_file() { Path::new("FILE") } else { file }.display();
     if node.member().is_some() {
@@ -237,7 +237,8 @@ fn describe_losses(replicas: &[SalvagedReplica], has_ids: bool) -> String {
         "These replicas have lost no entry to damage.\n"
     };
     if has_ids && (is_damaged || has_lost || may_lack_more) {
-        text += "The damage may have taken event ids without their counts. Copies of these events would count again.\n";
+        text += "The damage may have taken event ids without their counts. Duplicates of these events would be applied \
+                 again.\n";
         // The log has no verdicts. Without its id, an event that was counted would count twice.
         text += "The damage may have taken refusals, too. An event that was refused may now be stored as counted.\n";
     }

@@ -177,7 +177,7 @@ fn read_file(command: &Command, path: &Path) -> Result<BTreeMap<String, (OsStrin
             Value::String(text) => text,
             Value::Integer(number) => number.to_string(),
             Value::Boolean(truth) => truth.to_string(),
-            _ => return Err(format!("{origin}: {setting} has to be text, a whole number, true or false")),
+            _ => return Err(format!("{origin}: {setting} has to be text, an integer, true or false")),
         };
         // As in the environment, an empty value counts as not set.
         if value.is_empty() {
@@ -334,7 +334,7 @@ mod tests {
             ("stores = 'three'\n", 1, "invalid value 'three'"),
             ("log_format = 'xml'\n", 1, "[possible values: text, json]"),
             ("session_age = '1y'\n", 1, "such as 90s or 24h"),
-            ("stores = 1.5\n", 1, "stores has to be text, a whole number"),
+            ("stores = 1.5\n", 1, "stores has to be text, an integer"),
             ("stores = 1\n[limits]\nx = 1\n", 2, "there is no setting limits"),
             ("stores = 1\nstores = 2\n", 2, "duplicate key"),
             ("stores = 1\nlisten =\n", 2, ""),

@@ -118,7 +118,7 @@ pub(super) fn parse_zone(text: &str) -> Result<String, String> {
 }
 
 fn parse_size(text: &str) -> Result<u64, String> {
-    parse_bytes(text).ok_or_else(|| "expected a whole number of B, KiB, MiB, GiB or TiB, such as 512MiB".into())
+    parse_bytes(text).ok_or_else(|| "expected an integer followed by B, KiB, MiB, GiB or TiB, such as 512MiB".into())
 }
 
 pub(super) fn parse_memory(text: &str) -> Result<u64, String> {
@@ -157,7 +157,7 @@ pub(super) fn parse_filter(text: &str) -> Result<String, String> {
 
 /// A duration in microseconds, from a whole number and its unit.
 pub(super) fn parse_duration(text: &str, allowed: RangeInclusive<u64>) -> Result<u64, String> {
-    let micros = parse_micros(text).ok_or("expected a whole number of ms, s, m, h or d, such as 90s or 24h")?;
+    let micros = parse_micros(text).ok_or("expected an integer followed by ms, s, m, h or d, such as 90s or 24h")?;
     if !allowed.contains(&micros) {
         return Err(format!(
             "expected a time from {} to {}",

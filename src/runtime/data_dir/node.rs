@@ -114,13 +114,13 @@ pub enum NodeError {
     )]
     ForeignDirectory { directory: PathBuf, entry: String },
     #[error(
-        "{directory} belongs to a node that was removed from its cluster for ever. The directory can be deleted. To \
+        "{directory} belongs to a node that was permanently removed from its cluster. The directory can be deleted. To \
          add this machine again, invite it as a new node (`dkc-server invite`), and let it join with an empty \
          --data-dir",
         directory = .directory.display()
     )]
     Removed { directory: PathBuf },
-    #[error("{directory} is no data directory: it has no {FILE}", directory = .directory.display())]
+    #[error("{directory} is not a data directory: it has no {FILE}", directory = .directory.display())]
     NoDataDirectory { directory: PathBuf },
     #[error(
         "{path}, the log of a store, is missing, although this node has used it; is its disk mounted? If the log is \
@@ -323,7 +323,7 @@ impl Node {
         if fs::remove_file(directory.join(COPY_FILE)).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
             return Err(error);
         }
-        tracing::warn!(%error, "node.toml has no copy until the next start");
+        tracing::warn!(%error, "node.toml has no copy until the next restart");
         Ok(sync(directory)?)
     }
 

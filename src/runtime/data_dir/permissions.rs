@@ -23,8 +23,8 @@ const STORE_DIRECTORIES: [&str; 2] = ["wal", "checkpoint"];
 /// A file or directory that this user may not use.
 #[derive(Debug, Error)]
 #[error(
-    "permission denied for {path}{owner}; that is no damage, and nothing was changed. Give the files to the user of \
-     the server, and run this as that user: `sudo chown -R USER: {directory}`. This is user {user}",
+    "permission denied for {path}{owner}; this is not a sign of damage, and nothing was changed. Give the files to the \
+     user of the server, and run this as that user: `sudo chown -R USER: {directory}`. This is user {user}",
     path = .path.display(), directory = .directory.display(),
     owner = .owner.map_or_else(String::new, |owner| format!(", which belongs to user {owner}"))
 )]

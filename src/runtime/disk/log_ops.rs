@@ -282,7 +282,7 @@ impl std::fmt::Display for LogStep {
             LogStep::Clear { name, .. } | LogStep::Discard { name } => write!(f, "remove {}", name.to_string_lossy()),
             LogStep::Open { name, .. } => write!(f, "open {}", name.to_string_lossy()),
             LogStep::Fill { offset, blank, .. } | LogStep::Pause { offset, blank, .. } => {
-                write!(f, "write zeros at {offset} of {}", unfinished_file_name(blank.epoch))
+                write!(f, "zero-fill at offset {offset} of {}", unfinished_file_name(blank.epoch))
             }
             LogStep::Sync { name, .. } => write!(f, "sync {name}"),
         }

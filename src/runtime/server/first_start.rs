@@ -36,7 +36,7 @@ pub(super) fn open_or_format(config: &Config) -> Result<OpenedNode, ServeError> 
             Ok(Node::open_or_format(directory, requested)?)
         }
         Ok(node) if has_never_served(directory, &node) => {
-            tracing::info!(data = %directory.display(), "the first start did not finish; formatting again");
+            tracing::info!(data = %directory.display(), "the first startup did not finish; formatting again");
             remove_stores(directory, node.shape.stores).map_err(NodeError::from)?;
             // The identity stays, because credentials may have been printed already.
             let node = Node { shape: checked_shape(config)?, ..node };

@@ -107,10 +107,10 @@ fn large_shards_warning(node: &Node, inviter_stores: u16) -> Option<String> {
     let is_successor = node.join.as_ref().is_some_and(|join| join.replaces != 0);
     (is_successor && stores > inviter_stores && replicas < usize::from(stores)).then(|| {
         format!(
-            "this successor has {stores} stores, but holds only {replicas} shards unless they were split; `dkc node \
-             list` shows the replicas of the node that it replaces. Each store gets 1/{stores} of the memory and of a \
-             quota, and no shard splits while a replica is missing, so the shards may never fit. If this node \
-             was only formatted, empty its directory, join with --stores {inviter_stores}, and run `dkc-server rebuild \
+            "this replacement node has {stores} stores, but holds only {replicas} shards unless they were split; `dkc \
+             node list` shows the replicas of the node that it replaces. Each store gets 1/{stores} of the memory and \
+             of a quota, and no shard splits while a replica is missing, so the shards may never fit. If this node was \
+             only formatted, empty its directory, join with --stores {inviter_stores}, and run `dkc-server rebuild \
              --stores {stores}` later. Otherwise check that `dkc node list` shows progress"
         )
     })

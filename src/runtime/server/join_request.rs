@@ -31,7 +31,7 @@ pub(super) type Pause<'a> = &'a mut dyn FnMut(Duration) -> bool;
 pub(super) fn pause_until_signal(events: &Receiver<ServerEvent>, manager: &ServiceManager, time: Duration) -> bool {
     manager.extend_timeout();
     let Ok(ServerEvent::Signal(signal)) = events.recv_timeout(time) else { return true };
-    tracing::info!(signal, "stopped before the cluster has admitted this node; the next start continues");
+    tracing::info!(signal, "stopped before the cluster admitted this node; joining continues at the next startup");
     false
 }
 

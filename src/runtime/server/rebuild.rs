@@ -86,7 +86,7 @@ pub(super) fn restart_process() -> ServeError {
     let name = arguments.next().unwrap_or_default();
     let restart = |path| as_original_user(&mut Command::new(path)).arg0(name).args(arguments).exec();
     let error = std::env::current_exe().map_or_else(|error| error, restart);
-    ServeError::Process("restart for the rebuild, which the next start continues", error)
+    ServeError::Process("restart for the rebuild, which continues at the next startup", error)
 }
 
 /// Why no rebuild may begin by itself after this one.
@@ -111,10 +111,11 @@ pub(super) fn delete_old_files_if_unneeded(data_dir: &Path, state: &ClusterState
     let data_dir = data_dir.to_path_buf();
     let delete = move || match rebuild_file::delete_old_files(&data_dir) {
         Ok(()) => tracing::info!("the rebuild is complete; deleted the files of the old node"),
-        Err(error) => tracing::warn!(%error, "cannot delete the files of the old node; the next start tries again"),
+        Err(error) => tracing::warn!(%error, "cannot delete the files of the old node; will retry at the next startup"),
     };
     if let Err(error) = std::thread::Builder::new().name("rebuild".into()).spawn(delete) {
-        tracing::warn!(%error, "cannot start a thread to delete the files of the old node; the next start tries again");
+        tracing::warn!(%error, "cannot start a thread to delete the files of the old node; will retry at the next \
+                                startup");
     }
 }
 

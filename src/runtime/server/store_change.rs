@@ -183,8 +183,8 @@ impl StoreChange<'_> {
         let needed = self.new.shape.log_bytes_min().saturating_add(data_bytes);
         match free_bytes_for(&config.data_dir) {
             Some(free) if free < needed => Err(refused(format!(
-                "the disk of {} has {} MiB free, and the new logs and checkpoints need {} MiB beside the old files; \
-                 free space, or choose fewer --stores",
+                "the disk of {} has {} MiB free, and the new logs and checkpoints need {} MiB in addition to the old \
+                 files; free space, or choose fewer --stores",
                 config.data_dir.display(),
                 free >> 20,
                 needed >> 20
@@ -226,8 +226,8 @@ impl StoreChange<'_> {
                 },
                 Err(ClientError::Refused { code, text }) if !code.is_transient() => {
                     return Err(refused(format!(
-                        "the cluster does not tell its status ({text}); start this node, so that it learns the present \
-                         users, and try again"
+                        "the cluster did not report its status ({text}); start this node, so that it learns the \
+                         current users, and try again"
                     )));
                 }
                 Err(error) => format!("no majority of the cluster has replied ({error})"),

@@ -86,7 +86,7 @@ impl SessionRegistry {
             ..SessionRegistry::default()
         };
         if registry.level > FormatLevel::NEWEST {
-            return Err("the cluster has a newer format level than this program knows; run a newer one");
+            return Err("the cluster has a newer format level than this binary supports; run a newer version");
         }
 
         registry.add_opened(pieces, ended)?;

@@ -278,7 +278,8 @@ fn user(table: fb::User<'_>) -> Result<User, PayloadError> {
         patterns: table.namespaces().unwrap_or_default().iter().map(str::to_owned).collect(),
         has_default,
     });
-    let rights = Rights { may: may.ok_or_else(|| PayloadError::malformed("a user has an unknown right"))?, namespaces };
+    let rights =
+        Rights { may: may.ok_or_else(|| PayloadError::malformed("a user has an unknown permission"))?, namespaces };
     rights.check().map_err(PayloadError::malformed)?;
     Ok(User { name: name(table.name())?, hash: TokenHash(hash), rights, revision: Revision(number(table.revision())?) })
 }

@@ -129,11 +129,11 @@ fn redis_clients_and_dkc_share_the_ids_and_the_quota_of_a_calendar_month() {
         (format!("5 ID c AT {early}"), &over),
         (format!("9 ID d AT {month}"), "*2 :9 :1"),
         (format!("4 ID a AT {late}"), "*2 :6 :0"),
-        (format!("5 ID c AT {early} UBOUND 20"), &format!("{refused} event was refused before")),
+        (format!("5 ID c AT {early} UBOUND 20"), &format!("{refused} event was already refused")),
         (format!("5 ID e AT {early} UBOUND 20"), "*2 :11 :1"),
-        (format!("1 ID a AT {early}"), "-ERR the event id is known with another delta"),
-        ("1 ID f AT 0".to_owned(), "-ERR the period is not kept"),
-        (format!("1 ID f AT {}", i64::MAX), "-ERR the period is not kept"),
+        (format!("1 ID a AT {early}"), "-ERR the event id was already used with a different delta"),
+        ("1 ID f AT 0".to_owned(), "-ERR the period is no longer kept"),
+        (format!("1 ID f AT {}", i64::MAX), "-ERR the period is no longer kept"),
     ];
     let commands = steps.each_ref().map(|(words, _)| array(format!("DKC.INCR acme {words} IN usage").split(' ')));
     for (reply, (words, expected)) in RedisClient::connect(&server.address).pipeline(&commands).iter().zip(&steps) {

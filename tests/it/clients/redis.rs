@@ -126,9 +126,9 @@ fn a_redis_client_alone_bills_last_month_and_lists_the_best_scores_of_last_week(
         (format!("ZREVRANGE best 0 9 WITHSCORES AT {last_week}"), "*4 $3 bob $2 80 $3 ann $2 70"),
         (format!("ZREVRANK best ann AT {last_week}"), ":1"),
         (format!("ZSCORE best ann AT {}", last_week + 1), "$2 90"),
-        (format!("ZCARD best AT {}", last_week - 14 * 86_400), "-ERR the period is not kept"),
-        ("ZSCORE usage acme AT 0".to_owned(), "-ERR the period is not kept"),
-        (format!("ZREVRANGE usage 0 9 AT {}", i64::MAX), "-ERR the period is not kept"),
+        (format!("ZCARD best AT {}", last_week - 14 * 86_400), "-ERR the period is no longer kept"),
+        ("ZSCORE usage acme AT 0".to_owned(), "-ERR the period is no longer kept"),
+        (format!("ZREVRANGE usage 0 9 AT {}", i64::MAX), "-ERR the period is no longer kept"),
     ];
     let commands = steps.each_ref().map(|(command, _)| array(command.split(' ')));
     for (reply, (command, expected)) in RedisClient::connect(&server.address).pipeline(&commands).iter().zip(&steps) {

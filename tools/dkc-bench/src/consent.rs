@@ -57,7 +57,7 @@ fn notice(plan: &Plan, endpoint: &str, there: u64) -> Vec<String> {
         let ttl = show_micros(u64::from(plan.event_ids.ttl_seconds) * 1_000_000);
         let total = match ids_kept(plan) {
             Some(ids) => format!("{} MB for this run", (ids * ID_MEMORY_BYTES as f64 / 1e6).ceil()),
-            None => format!("{ID_MEMORY_BYTES} MB for each million events; --rate limits that"),
+            None => format!("{ID_MEMORY_BYTES} MB per million events; --rate limits that"),
         };
         lines.push(format!(
             "each event id takes about {ID_MEMORY_BYTES} bytes of memory on each replica, for {ttl} (--id-ttl): {total}"
@@ -85,7 +85,7 @@ fn ids_kept(plan: &Plan) -> Option<f64> {
 fn decide(notice: &[String], there: u64, answers: Option<impl BufRead>, out: &mut impl Write) -> io::Result<bool> {
     notice.iter().try_for_each(|line| writeln!(out, "dkc-bench: {line}"))?;
     let Some(mut answers) = answers.filter(|_| there > 0) else { return Ok(true) };
-    write!(out, "The server already has keys. Add test data to it anyway, and go on? [y/N]: ")?;
+    write!(out, "The server already has keys. Add test data to it anyway, and continue? [y/N]: ")?;
     out.flush()?;
     let mut answer = String::new();
     answers.read_line(&mut answer)?;
@@ -131,7 +131,7 @@ mod tests {
             let goes_on = decide(&notice, there, answer.map(str::as_bytes), &mut out).expect("a Vec takes everything");
             let text = String::from_utf8(out).expect("text");
             assert!(text.contains("up to 1000 keys of this run stay in a:1"), "{text}");
-            (goes_on, text.contains("go on"))
+            (goes_on, text.contains("and continue?"))
         };
         assert_eq!(decided(7, None), (true, false), "a script");
         assert_eq!(decided(0, Some("")), (true, false), "a new server");
@@ -149,7 +149,7 @@ mod tests {
             [
                 "up to 5 keys of this run stay in the namespace \"a\\u{1b}\" of a:1, which has 7 keys now in all \
                  namespaces",
-                "each event id takes about 39 bytes of memory on each replica, for 1m (--id-ttl): 39 MB for each \
+                "each event id takes about 39 bytes of memory on each replica, for 1m (--id-ttl): 39 MB per \
                  million events; --rate limits that",
                 "until they are full again, up to 5 token buckets stay in the namespace \"a\\u{1b}\" of a:1, which has \
                  7 keys now in all namespaces",

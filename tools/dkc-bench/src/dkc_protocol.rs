@@ -189,7 +189,7 @@ impl Protocol for DkcProtocol {
                 return Err(format!("the server closed the connection with {code:?}: {text}"));
             }
             Reply::Error { code, .. } => Answer::Refused(code),
-            _ => return Err(format!("unexpected type of answer to request {id}")),
+            _ => return Err(format!("unexpected type of reply to request {id}")),
         };
         Ok(Some((id, answer)))
     }
@@ -236,7 +236,7 @@ fn counts(reply: &GetReply) -> Answer {
 fn unexpected(reply: &Reply) -> String {
     match reply {
         Reply::Error { code, text } => format!("refused with {code:?}: {text}"),
-        _ => "unexpected type of answer".to_owned(),
+        _ => "unexpected type of reply".to_owned(),
     }
 }
 

@@ -49,7 +49,8 @@ impl Folder {
         static CREATED: AtomicU32 = AtomicU32::new(0);
         let number = CREATED.fetch_add(1, Ordering::Relaxed);
         let path = parent.join(format!("dkc-bench-{}-{number}", std::process::id()));
-        fs::create_dir(&path).with_context(|| format!("cannot make {}; choose a folder with --dir", path.display()))?;
+        fs::create_dir(&path)
+            .with_context(|| format!("cannot create {}; choose a directory with --dir", path.display()))?;
         Ok(Folder(path))
     }
 }

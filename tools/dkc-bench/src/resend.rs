@@ -50,7 +50,7 @@ pub(crate) fn resend(
     }
     client.select(Scope { namespace: plan.namespace.id, at: attempt.time });
     let outcomes = client.increment_events(events).context(
-        "cannot validate: events without an answer could not be sent again; see `dkc status`, or raise --timeout",
+        "cannot validate: events without a reply could not be sent again; see `dkc status`, or raise --timeout",
     )?;
     ensure!(outcomes.len() == positions.len(), "cannot validate: the reply to events does not match their request");
 

@@ -56,15 +56,15 @@ impl Validation {
         let Validation { acknowledged, unknown, resent, wrong, .. } = self;
         let retries = match resent {
             0 => String::new(),
-            _ => format!(", after {resent} events without an answer were sent again"),
+            _ => format!(", after {resent} events without a reply were sent again"),
         };
         match (wrong, unknown) {
             (0, 0) => {
                 format!("validated: {acknowledged} increments, every count equals what was acknowledged{retries}")
             }
             (0, _) => format!(
-                "validated: {acknowledged} increments, every count has what was acknowledged, and at most its share \
-                 of the {unknown} increments without an answer{retries}"
+                "validated: {acknowledged} increments, every count has what was acknowledged, and at most its share of \
+                 the {unknown} increments without a reply{retries}"
             ),
             _ => format!(
                 "NOT VALID: {wrong} counts differ from what was acknowledged ({acknowledged} increments){retries}; has \

@@ -225,7 +225,7 @@ impl Replica {
             )
         } else if self.checks.leads(&self.group) && self.checks.leader.warning_passes > 0 {
             format!(
-                "the replicas of shard {shard} differ, and no majority shows which one is right: start unreachable \
+                "the replicas of shard {shard} differ, and no majority shows which one is correct: start unreachable \
                  nodes, and see \"Replica checks\" in docs/operating/recovery.md before you run `dkc-server rebuild` \
                  on any"
             )

@@ -447,7 +447,7 @@ fn drive<P: Protocol>(
         anyhow::bail!("{name}: {count} increments were refused with {code}");
     }
     anyhow::ensure!(tally.unknown == 0, "{name}: {} increments have an unknown outcome", tally.unknown);
-    anyhow::ensure!(tally.requests > 0, "{name}: no answer within a slice; use more --seconds");
+    anyhow::ensure!(tally.requests > 0, "{name}: no reply within a slice; use more --seconds");
     // The processor time includes the warm-up.
     let processor = used.map(|used| used.as_secs_f64() * 1e6 / measured.cost.requests as f64);
     let done = if operation == Operation::Top {

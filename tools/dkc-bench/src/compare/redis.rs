@@ -108,10 +108,10 @@ impl Protocol for Redis {
             let line = &received.pending()[..length];
             if line.first() != Some(&b':') {
                 let line = String::from_utf8_lossy(line.trim_ascii_end());
-                return Err(format!("unexpected answer of Redis to an increment: {line:?}"));
+                return Err(format!("unexpected reply from Redis to an increment: {line:?}"));
             }
             received.consume(length + 1);
-            let waiting = self.waiting.front_mut().ok_or("Redis sent an answer without a request")?;
+            let waiting = self.waiting.front_mut().ok_or("Redis sent a reply without a request")?;
             waiting.answered += 1;
         }
 
@@ -182,7 +182,7 @@ pub(super) fn receive(socket: &mut Socket, deadline: Instant) -> anyhow::Result<
 /// Takes the next reply from the received bytes, if it is complete.
 pub(crate) fn take_value(received: &mut Decoder) -> anyhow::Result<Option<Value>> {
     let pending = received.pending();
-    let Some((value, rest)) = value(pending, LIST_DEPTH_MAX).context("cannot parse an answer of Redis")? else {
+    let Some((value, rest)) = value(pending, LIST_DEPTH_MAX).context("cannot parse a reply from Redis")? else {
         return Ok(None);
     };
     let length = pending.len() - rest.len();
@@ -222,7 +222,7 @@ impl RedisSettings {
         let mut socket = connect(options, endpoint, deadline)?;
         let mut ask = |words: &[&str]| call(&mut socket, words, deadline);
         let info = ask(&["INFO", "server"])?;
-        let Value::Text(info) = info else { bail!("unexpected answer of Redis to INFO: {info:?}") };
+        let Value::Text(info) = info else { bail!("unexpected reply from Redis to INFO: {info:?}") };
         let (product, version) = product_of(&info);
         let mut setting = |name| Ok::<_, anyhow::Error>(setting(&ask(&["CONFIG", "GET", name])?, name));
         let (appendonly, appendfsync) = (setting("appendonly")?, setting("appendfsync")?);
@@ -234,7 +234,7 @@ impl RedisSettings {
         let RedisSettings { product, appendonly, appendfsync, .. } = self;
         (appendonly != "yes" || appendfsync != "always").then(|| {
             format!(
-                "{product} runs with appendonly {appendonly} and appendfsync {appendfsync}, so it answers before \
+                "{product} runs with appendonly {appendonly} and appendfsync {appendfsync}, so it replies before \
                  anything is durable; a fair comparison needs yes and always"
             )
         })

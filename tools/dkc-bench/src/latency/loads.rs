@@ -69,18 +69,18 @@ impl Load {
         match self {
             Load::None => "Without other work",
             Load::Count => "While a file is counted",
-            Load::NewKeys => "Beside batches of new keys at full speed",
-            Load::OldKeys => "Beside batches of existing keys at full speed",
-            Load::OneBatch => "Beside one batch at a time",
-            Load::Steady => "Beside 300 batches a second",
+            Load::NewKeys => "Alongside batches of new keys at full speed",
+            Load::OldKeys => "Alongside batches of existing keys at full speed",
+            Load::OneBatch => "Alongside one batch at a time",
+            Load::Steady => "Alongside 300 batches per second",
             Load::LargeBatches => "Under overload by large batches",
-            Load::Hour => "Beside busy sorted sets at the full hour",
+            Load::Hour => "Alongside busy sorted sets at the full hour",
             Load::Checkpoints => "While checkpoints are written",
-            Load::TopEqual => "Beside TopK of equal counts",
-            Load::TopZipf => "Beside TopK of different counts",
+            Load::TopEqual => "Alongside TopK of equal counts",
+            Load::TopZipf => "Alongside TopK of different counts",
             Load::Expiry => "While all keys expire",
             Load::Delete => "While keys are deleted",
-            Load::Pipelines => "Beside pipelines of INCRBY",
+            Load::Pipelines => "Alongside pipelines of INCRBY",
         }
     }
 
@@ -176,7 +176,7 @@ fn count(args: &LatencyArgs, server: &Server) -> anyhow::Result<Sample> {
     // Otherwise the kernel might write the file during the measurement.
     file.into_inner()?.sync_all()?;
 
-    let path = path.to_str().context("the path of --dir is not UTF-8; choose another folder")?;
+    let path = path.to_str().context("the path of --dir is not UTF-8; choose another directory")?;
     beside(server, || server.run_dkc(&["count", path]).map(|()| Work { done: args.keys, errors: 0 }))
 }
 

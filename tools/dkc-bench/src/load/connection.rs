@@ -217,10 +217,10 @@ impl<P: Protocol> LoadConnection<P> {
         let now = Instant::now();
         while let Some((id, answer)) = self.protocol.next_answer(self.socket.received())? {
             let request =
-                self.slots.take(id).ok_or_else(|| format!("an answer to request {id}, which is not in flight"))?;
+                self.slots.take(id).ok_or_else(|| format!("a reply to request {id}, which is not in flight"))?;
             if !answer.fits(request.operation, request.keys) {
                 self.note_whole(plan, tallies, &request, ErrorCode::Unknown);
-                return Err(format!("the answer to request {id} does not match the request"));
+                return Err(format!("the reply to request {id} does not match the request"));
             }
             self.last_progress = now;
             self.note(plan, tallies, &request, answer, now);

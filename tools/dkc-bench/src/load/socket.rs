@@ -10,7 +10,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
 /// The reason after a timeout.
-pub(crate) const TIMED_OUT: &str = "timed out waiting for an answer";
+pub(crate) const TIMED_OUT: &str = "timed out waiting for a reply";
 
 /// A connected socket.
 #[derive(Debug)]

@@ -141,7 +141,7 @@ pub(super) fn verify_top(client: &mut Client, before: &TopKReply) -> anyhow::Res
     let since = Instant::now();
     let top = client.top_k(TOP_KEYS)?;
     let time = since.elapsed();
-    ensure!(top.totals == before.totals, "after the start there are {:?} instead of {:?}", top.totals, before.totals);
-    ensure!(top.keys == before.keys && top.counts == before.counts, "after the start the highest counts differ");
+    ensure!(top.totals == before.totals, "after the restart there are {:?} instead of {:?}", top.totals, before.totals);
+    ensure!(top.keys == before.keys && top.counts == before.counts, "after the restart the highest counts differ");
     Ok(time)
 }

@@ -94,7 +94,7 @@ impl Source {
             Source::File(path) => {
                 let context = || format!("cannot read keys from {}", path.display());
                 // A pipe could be read only once.
-                ensure!(path.metadata().with_context(context)?.is_file(), "{}: it is no regular file", context());
+                ensure!(path.metadata().with_context(context)?.is_file(), "{}: it is not a regular file", context());
                 let mut file = BufReader::new(File::open(path).with_context(context)?);
                 let (mut line, mut left) = (0, count);
                 while left > 0 && read_key(&mut file, &mut line, &mut key).with_context(context)? {

@@ -123,7 +123,7 @@ pub(crate) fn execute(args: &LargeArgs) -> anyhow::Result<()> {
     let mut builds: Vec<Build> = args.servers()?.into_iter().map(|server| Build { server, runs: Vec::new() }).collect();
     // A wrong folder should not end the benchmark after minutes.
     for Build { server, .. } in &builds {
-        ensure!(server.is_file(), "there is no {}; name a folder with the programs of a build", server.display());
+        ensure!(server.is_file(), "there is no {}; name a directory with the binaries of a build", server.display());
     }
     let mut last_status = None;
     for round in 1..=args.rounds {
@@ -186,7 +186,7 @@ fn run(args: &LargeArgs, server: &Path) -> anyhow::Result<(Vec<Step>, Status)> {
     dkc_server::verify_top(&mut client, &top)?;
     steps.push(Step::per_request("start and first TopK(100)", process.cost()?, 1));
     let status = client.status()?;
-    steps.push(Step::of_memory("memory after the start", &status, process.resident_bytes()?, loaded.keys));
+    steps.push(Step::of_memory("memory after startup", &status, process.resident_bytes()?, loaded.keys));
     for (name, requests) in [("first TopK(10,000)", 1), ("next TopK(10,000)", LARGE_TOP_REPEATS)] {
         let read = || Ok((0..requests).try_for_each(|_| client.top_k(LARGE_TOP_KEYS).map(drop))?);
         steps.push(Step::per_request(name, process.measure(read)?.1, requests));

@@ -211,7 +211,7 @@ fn latencies_beside_loads_are_drawn_by_percentile_and_gaps_are_named() {
     assert_row(&html, "Redis, p99", &[&redis["get_micros"]["p99"], &redis["incr_micros"]["p99"]]);
     assert!(svg.contains("While all keys expire, 1 node") && svg.contains("dkc, p99.9"));
     assert!(
-        html.contains("Beside busy sorted sets at the full hour, 3 nodes: dkc was not measured: no libfaketime"),
+        html.contains("Alongside busy sorted sets at the full hour, 3 nodes: dkc was not measured: no libfaketime"),
         "{html}"
     );
     assert!(html.contains("the light client of dkc got 6 errors"), "{html}");
@@ -227,8 +227,8 @@ fn a_bad_file_is_an_error_that_says_what_is_wrong() {
     let hgrm = hgrm_text();
     for (text, expected) in [
         ("\n", "it is empty"),
-        ("increment: connections 4", "it is no result of dkc-bench"),
-        ("{\"nodes\": []}", "it is no result of dkc-bench"),
+        ("increment: connections 4", "it is not a result of dkc-bench"),
+        ("{\"nodes\": []}", "it is not a result of dkc-bench"),
         (&RELEASED_RUN[..200], "not one complete JSON object"),
         (&"{\"a\":".repeat(1_000), "not one complete JSON object"),
         (&changed("/timeline/3/requests", json!(-1)), ".timeline[3].requests is not a number from 0"),

@@ -163,7 +163,7 @@ impl Timeline<'_> {
     }
 
     fn over_limit(&self) -> Option<Panel> {
-        let title = "Keys over the limit of a bound or bucket, per second. That is no failure";
+        let title = "Keys over the limit of a bound or bucket, per second. These are not failures";
         let has_any = self.intervals.iter().any(|interval| interval.over_limit > 0.0);
         has_any.then(|| self.columns(title, 160.0, [("c2", |at| at.over_limit)]).panel)
     }

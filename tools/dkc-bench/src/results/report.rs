@@ -155,7 +155,7 @@ impl Report<'_> {
                 writeln!(
                     out,
                     "{name}: {count} more keys ({per_second} per second) were over the limit of their {limit}; that is \
-                     no failure"
+                     not a failure"
                 )?;
             }
             for (code, count) in tally.refused_by_name() {
@@ -300,7 +300,7 @@ fn plan_json(plan: &Plan, addresses: &[String]) -> Value {
 fn describe(plan: &Plan) -> String {
     let loop_ = match plan.loop_kind {
         LoopKind::Closed => format!("depth {}", plan.depth),
-        LoopKind::Open { rate, arrivals } => format!("{} requests a second, {}", HumanCount(rate), arrivals.name()),
+        LoopKind::Open { rate, arrivals } => format!("{} requests per second, {}", HumanCount(rate), arrivals.name()),
     };
     let mut text = plan.mix.to_string();
     if !plan.namespace.name.is_empty() {
@@ -316,7 +316,7 @@ fn describe(plan: &Plan) -> String {
         text += ", each sent to its owner";
     }
     if plan.mix.has(Operation::Increment) {
-        text += if plan.want_values { ", answered with new counts" } else { ", acknowledged only" };
+        text += if plan.want_values { ", replies with new counts" } else { ", acknowledged only" };
     }
     if plan.mix.has(Operation::Event) {
         text += &format!(", ids kept for {}", show_micros(u64::from(plan.event_ids.ttl_seconds) * 1_000_000));
@@ -421,7 +421,7 @@ mod tests {
         assert_eq!(
             described(&["--distribution", "zipf:0.99", "--values"]),
             "increment: connections 4, depth 8, batch 1,024, 1,000,000 keys of 16 bytes, \
-             zipf:0.99, answered with new counts, exactly once"
+             zipf:0.99, replies with new counts, exactly once"
         );
         assert_eq!(
             described(&["--mix", "event=2,throttle=1", "-n", "a\n", "--keys", "9"]),
@@ -431,7 +431,7 @@ mod tests {
         assert_eq!(described(&["--op", "top", "--k", "5"]), "top: connections 4, depth 8, top 5");
         assert_eq!(
             described(&["--mix", "get=9,top=1", "--rate", "2000", "--batch", "1", "--arrivals", "poisson"]),
-            "get=9,top=1: connections 4, 2,000 requests a second, poisson, batch 1, 1,000,000 keys of 16 bytes, \
+            "get=9,top=1: connections 4, 2,000 requests per second, poisson, batch 1, 1,000,000 keys of 16 bytes, \
              uniform, top 10"
         );
     }

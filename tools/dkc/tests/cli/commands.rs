@@ -282,7 +282,7 @@ fn what_is_never_answered_is_unknown() {
 fn a_session_that_does_not_open_has_counted_nothing() {
     let start = || start_holding(FrameKind::OpenSession, 0);
     let (_, output) = timed_out(start, &["count", "--session", "job"], "a\n", "a server was reached");
-    assert_fails(&output, 3, "no answer in time");
+    assert_fails(&output, 3, "no reply arrived in time");
 }
 
 #[test]
@@ -646,7 +646,7 @@ fn an_upgrade_is_finalized_although_an_election_is_under_way() {
 fn a_port_that_is_no_servers_is_said_at_once() {
     let endpoint = start_http_server();
     // The timeout is far longer than the test, so only an early error can end the call.
-    assert_fails(&dkc(&endpoint, &["--timeout", "24h", "get", "a"]), 3, "an HTTP server answers there");
+    assert_fails(&dkc(&endpoint, &["--timeout", "24h", "get", "a"]), 3, "an HTTP server replied");
 }
 
 #[test]

@@ -120,9 +120,7 @@ fn times_before_all_periods_are_not_the_present() {
     cluster.printed(&["namespace", "create", "daily", "--every", "1d"]);
     cluster.printed(&["-n", "daily", "incr", "a", "3"]);
     for at in ["1960-05-05", "1970-01-01", "99999d", "9999-12-31"] {
-        assert!(
-            cluster.said(4, &["-n", "daily", "--at", at, "get", "a"]).contains("not kept any more, or has not begun")
-        );
+        assert!(cluster.said(4, &["-n", "daily", "--at", at, "get", "a"]).contains("no longer kept, or has not begun"));
     }
     assert!(cluster.said(2, &["-n", "daily", "--at", "1d", "namespace", "clear", "daily"]).contains("--at"));
 }
@@ -269,7 +267,7 @@ fn an_event_counts_once_and_a_duplicate_has_the_same_exit_code() {
         ("6 --id a --at 2026-01-01", 0, r#""new":false"#),
         ("5 --id b --at 2026-01-01 --min 0", 4, r#""max":10"#),
         ("5 --id b --at 2026-01-01 --max 20", 4, r#""new":false"#),
-        ("1 --id a --at 2026-01-01", 4, "known with another delta"),
+        ("1 --id a --at 2026-01-01", 4, "already used with a different delta"),
         ("--id c", 4, "needs the time of the event"),
         ("--id c --at 2025-01-01", 4, "period"),
         ("--id c --at 1h", 2, "a fixed time"),

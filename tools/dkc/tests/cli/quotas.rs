@@ -127,7 +127,7 @@ fn a_refused_quota_changes_no_setting() {
     let before = site.printed(&format!("{SET} {}", most.join(" ")));
     for (quota, code, said) in [
         ("*-eu=1GiB", 2, "only at its end"),
-        ("n2=4", 2, "a whole number with a unit"),
+        ("n2=4", 2, "an integer with a unit"),
         ("n2=101%", 2, "from 0.01% to 100%"),
         ("n2", 2, "PATTERN=SIZE"),
         ("n1=none", 2, "names \"n1\" twice"),

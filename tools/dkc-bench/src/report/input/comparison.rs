@@ -182,7 +182,7 @@ pub(super) fn of_latency(root: &Field<'_>, origin: &mut Origin) -> Result<Compar
     for case in root.get("latency_cases").each(Ok)? {
         let load = case.get("load").text()?;
         let load =
-            Load::from_str(load, false).map_or_else(|_| format!("Beside {load}"), |load| load.title().to_owned());
+            Load::from_str(load, false).map_or_else(|_| format!("Alongside {load}"), |load| load.title().to_owned());
         let title = format!("{load}, {}", counted(case.get("nodes").number()?, "node"));
 
         // Each percentile of a server is a row. Errors have no latency, so the bars alone would hide them.
@@ -210,7 +210,7 @@ pub(super) fn of_latency(root: &Field<'_>, origin: &mut Origin) -> Result<Compar
         }
     }
     let summary = format!("Percentiles of all requests in {} rounds.", root.get("rounds").number()?);
-    Ok(Comparison { title: "A light client beside other work", summary, cases })
+    Ok(Comparison { title: "A light client alongside other work", summary, cases })
 }
 
 pub(super) fn of_clusters(root: &Field<'_>) -> Result<Comparison> {

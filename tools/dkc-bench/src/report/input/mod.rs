@@ -19,7 +19,7 @@ use std::path::Path;
 
 /// A comparison of 1,000 rounds, the largest result, has a few MiB.
 const FILE_BYTES_MAX: u64 = 16 << 20;
-const NOT_A_RESULT: &str = "it is no result of dkc-bench; make one with --save FILE or --hgrm FILE";
+const NOT_A_RESULT: &str = "it is not a result of dkc-bench; make one with --save FILE or --hgrm FILE";
 const NOT_RECORDED: &str = "not recorded in this file";
 
 /// One file.
