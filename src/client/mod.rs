@@ -239,10 +239,17 @@ fn single_count(reply: &IncrementReply) -> Result<i64, ClientError> {
     match (reply.outcome(0), reply.values.first()) {
         (ErrorCode::Ok, Some(&count)) => Ok(count),
         (ErrorCode::Ok, None) => Err(unexpected_reply()),
-        (code @ ErrorCode::OutOfBounds, Some(&count)) if let Some(limit) = reply.limit => {
-            Err(ClientError::Refused { code, text: limit.explain(count) })
-        }
         (code, _) => Err(ClientError::from_code(code, code.advice().to_owned(), 1)),
+    }
+}
+
+/// The new count after an increment without bounds of its own, for which those of the namespace are an error.
+fn plain_count(reply: &IncrementReply, delta: i64) -> Result<i64, ClientError> {
+    match (reply.outcome(0), reply.values.first(), reply.limit) {
+        (code @ ErrorCode::OutOfBounds, Some(&count), Some(limit)) => {
+            Err(ClientError::Refused { code, text: limit.explain_increment(count, delta) })
+        }
+        _ => single_count(reply),
     }
 }
 

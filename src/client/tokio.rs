@@ -124,7 +124,7 @@ impl Client {
     /// [`ClientError::Refused`] (such as an overflow) and [`ClientError::Unreachable`]: it was not counted.
     /// [`ClientError::Unknown`]: it may have been counted; [`Client::resolve`] finds out.
     pub async fn increment(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, ClientError> {
-        super::single_count(&self.increment_many(&[(key, delta)]).await?)
+        super::plain_count(&self.increment_many(&[(key, delta)]).await?, delta)
     }
 
     /// Adds deltas to counts, in order, each exactly once, and returns the new counts. Each increment succeeds or fails

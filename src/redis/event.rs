@@ -108,7 +108,7 @@ impl Event {
             ErrorCode::OutOfBounds => {
                 let reported = limit.unwrap_or(Limit { bounds: Bounds::NONE, resets_at: None });
                 let limit = Limit { bounds: self.update.bounds_in(reported.bounds), ..reported };
-                replies.error(&format!("ERR {out_of_bounds}: {}", limit.explain(value)));
+                replies.error(&format!("ERR {out_of_bounds}: {}", limit.explain_increment(value, self.delta)));
             }
             ErrorCode::RefusedBefore => replies.error(&format!("ERR {out_of_bounds}: {}", code.advice())),
             ErrorCode::OtherDelta => replies.error(&format!("ERR {}", code.advice())),

@@ -199,12 +199,13 @@ fn lasting_refusal(code: ErrorCode) -> Cow<'static, str> {
     text.into()
 }
 
-/// The error for a count that would leave its bounds. `limit` is that of the namespace.
-pub(super) fn refused_count(count: i64, limit: Option<Limit>) -> String {
+/// The error for a count that would leave its bounds. `delta` is that of the command, if it only increments.
+pub(super) fn refused_count(count: i64, delta: Option<i64>, limit: Option<Limit>) -> String {
     let cause = ErrorCode::OutOfBounds.cause();
-    match limit {
-        Some(limit) => format!("ERR {cause}: {}", limit.explain(count)),
-        None => format!("ERR {cause}"),
+    match (limit, delta) {
+        (Some(limit), Some(delta)) => format!("ERR {cause}: {}", limit.explain_increment(count, delta)),
+        (Some(limit), None) => format!("ERR {cause}: {}", limit.explain(count)),
+        (None, _) => format!("ERR {cause}"),
     }
 }
 

@@ -281,12 +281,14 @@ impl Task {
 fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut Replies<'_>) {
     match (work, outcome) {
         // Commands on keys have a result for each key.
-        (Work::Add(_) | Work::Numbered { .. }, Outcome::Keys(&[KeyResult { code, value, .. }], limit)) => match code {
-            ErrorCode::Ok if is_score => replies.score(value),
-            ErrorCode::Ok => replies.integer(value),
-            ErrorCode::OutOfBounds => replies.error(&reply::refused_count(value, limit)),
-            code => replies.error(&Failure::Code(code).text(work.effect())),
-        },
+        (Work::Add(delta) | Work::Numbered { delta, .. }, Outcome::Keys(&[KeyResult { code, value, .. }], limit)) => {
+            match code {
+                ErrorCode::Ok if is_score => replies.score(value),
+                ErrorCode::Ok => replies.integer(value),
+                ErrorCode::OutOfBounds => replies.error(&reply::refused_count(value, Some(*delta), limit)),
+                code => replies.error(&Failure::Code(code).text(work.effect())),
+            }
+        }
         (Work::Bounded { delta, update }, Outcome::Keys(&[result], _)) => {
             reply::bounded(*delta, *update, result, replies);
         }

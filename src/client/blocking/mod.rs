@@ -73,7 +73,7 @@ use super::request_id::RequestId;
 use super::resolved::Resolved;
 use super::{
     BoundedCount, ClientError, IncrementOptions, Incremented, Options, SaturatedCount, batch_of, bounded_count,
-    deleted_counts, deletion_of, find_namespace, pack, saturated_count, single, single_count, whole_seconds,
+    deleted_counts, deletion_of, find_namespace, pack, plain_count, saturated_count, single, whole_seconds,
 };
 use crate::client::batch::Batch;
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
@@ -202,7 +202,7 @@ impl Client {
     /// [`ClientError::Refused`] (such as an overflow) and [`ClientError::Unreachable`]: it was not counted.
     /// [`ClientError::Unknown`]: it may have been counted; [`Client::resolve`] finds out.
     pub fn increment(&mut self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, ClientError> {
-        single_count(&self.increment_many(&[(key, delta)])?)
+        plain_count(&self.increment_many(&[(key, delta)])?, delta)
     }
 
     /// Adds deltas to counts, in order, each exactly once, and returns the new counts. Each increment succeeds or fails

@@ -163,7 +163,7 @@ impl Plan {
         }
         for (operation, result) in self.body.operations().iter().zip(results.iter().cycle()) {
             match result.state() {
-                _ if result.code == ErrorCode::OutOfBounds => replies.error(&refused_count(result.value, limit)),
+                _ if result.code == ErrorCode::OutOfBounds => replies.error(&refused_count(result.value, None, limit)),
                 None if self.names_set && operation.applies_to_sets() => replies.error(NAMES_A_SET),
                 before => operation.returned(before, result.time).write(replies),
             }

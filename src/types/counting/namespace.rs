@@ -102,8 +102,24 @@ impl Limit {
             Bounds { minimum, maximum: i64::MAX } => format!("may not go below {minimum}"),
             Bounds { minimum, maximum } => format!("may not go below {minimum} or above {maximum}"),
         };
-        let end = self.resets_at.map_or(String::new(), |end| format!("; the period ends at Unix time {}", end.0));
-        format!("the count is {count}, and {rule}{end}")
+        format!("the count is {count}, and {rule}{}", self.period_note())
+    }
+
+    /// Like [`Limit::explain`], for an increment: it names the delta, and the bound that the sum would have crossed.
+    #[must_use]
+    pub fn explain_increment(self, count: i64, delta: i64) -> String {
+        let Bounds { minimum, maximum } = self.bounds;
+        let result = match i128::from(count) + i128::from(delta) {
+            sum if sum > maximum.into() => format!("exceed {maximum}"),
+            sum if sum < minimum.into() => format!("go below {minimum}"),
+            // A reply has one limit for all of its keys, and the namespace's bounds may have changed between them.
+            _ => return self.explain(count),
+        };
+        format!("adding {delta} to {count} would {result}{}", self.period_note())
+    }
+
+    fn period_note(self) -> String {
+        self.resets_at.map_or(String::new(), |end| format!("; the period ends at Unix time {}", end.0))
     }
 }
 
@@ -293,5 +309,31 @@ impl NamespaceList {
     #[must_use]
     pub fn was_dropped(&self, id: NamespaceId) -> bool {
         id != NamespaceId::DEFAULT && id <= self.last && self.cleared(id).is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_increment_names_its_delta_and_the_bound_that_it_would_cross() {
+        let limit = Limit::of_numbers([0, 700, 0]);
+        assert_eq!(limit.explain_increment(0, 701), "adding 701 to 0 would exceed 700");
+        assert_eq!(limit.explain_increment(7, -9), "adding -9 to 7 would go below 0");
+        assert_eq!(limit.explain_increment(900, -1), "adding -1 to 900 would exceed 700");
+        assert!(limit.explain_increment(1, i64::MAX).ends_with("would exceed 700"), "the sum does not wrap");
+        assert_eq!(
+            Limit::of_numbers([0, 700, 60]).explain_increment(700, 1),
+            "adding 1 to 700 would exceed 700; the period ends at Unix time 60"
+        );
+    }
+
+    #[test]
+    fn a_sum_within_the_bounds_is_not_said_to_cross_one() {
+        let limit = Limit::of_numbers([0, 700, 0]);
+        for delta in [-5, 695] {
+            assert_eq!(limit.explain_increment(5, delta), "the count is 5, and may not go below 0 or above 700");
+        }
     }
 }

@@ -121,15 +121,15 @@ fn redis_clients_and_dkc_share_the_ids_and_the_quota_of_a_calendar_month() {
     let month = client.top_k(1).expect("read").period.expect("it has periods").0;
     // Both are in the month before.
     let (early, late) = (month - 20 * 86_400, month - 1);
-    let refused = "-ERR the count would leave its bounds: the";
-    let over = format!("{refused} count is 6, and may not go above 10; the period ends at Unix time {month}");
+    let refused = "-ERR the count would leave its bounds:";
+    let over = format!("{refused} adding 5 to 6 would exceed 10; the period ends at Unix time {month}");
     let steps = [
         (format!("4 ID a AT {early}"), "*2 :4 :1"),
         (format!("2 ID b AT {late}"), "*2 :6 :1"),
         (format!("5 ID c AT {early}"), &over),
         (format!("9 ID d AT {month}"), "*2 :9 :1"),
         (format!("4 ID a AT {late}"), "*2 :6 :0"),
-        (format!("5 ID c AT {early} UBOUND 20"), &format!("{refused} event was already refused")),
+        (format!("5 ID c AT {early} UBOUND 20"), &format!("{refused} the event was already refused")),
         (format!("5 ID e AT {early} UBOUND 20"), "*2 :11 :1"),
         (format!("1 ID a AT {early}"), "-ERR the event id was already used with a different delta"),
         ("1 ID f AT 0".to_owned(), "-ERR the period is no longer kept"),

@@ -72,7 +72,7 @@ fn statistics_scripts_and_sets_are_those_of_the_whole_node() {
     stdout(&run_dkc(&server, &["namespace", "create", "logins", "--every", "366d", "--max", "3"]));
     assert_eq!((ask("ZINCRBY logins 2 ann").as_str(), ask("INCR c").as_str()), ("$1 2", ":1"));
     let refusal = ask("ZINCRBY logins 2 ann");
-    assert!(refusal.starts_with("-ERR the count would leave its bounds: the count is 2"), "{refusal}");
+    assert!(refusal.starts_with("-ERR the count would leave its bounds: adding 2 to 2 would exceed 3"), "{refusal}");
     assert!(ask("DEL c logins").starts_with("-ERR this is a sorted set") && ask("EXISTS c logins") == ":2");
 }
 

@@ -29,6 +29,7 @@ const ATTEMPTS_MAX: u32 = 1_000;
 pub(crate) struct AtLimit {
     /// The unchanged count.
     count: i64,
+    delta: i64,
     /// Only the bound that the increment would have crossed.
     bound: Bounds,
     /// The end of the period.
@@ -47,6 +48,7 @@ impl AtLimit {
         let is_too_low = i128::from(count) + i128::from(delta) < i128::from(bounds.minimum);
         AtLimit {
             count,
+            delta,
             bound: if is_too_low { (bounds.minimum..).into() } else { (..=bounds.maximum).into() },
             resets_at,
             time_left,
@@ -69,7 +71,7 @@ impl AtLimit {
             (None, Some(left)) => format!("; it expires in {} s", whole_seconds(left)),
             (None, None) => String::new(),
         };
-        Limit { bounds: self.bound, resets_at: None }.explain(self.count) + &end
+        Limit { bounds: self.bound, resets_at: None }.explain_increment(self.count, self.delta) + &end
     }
 
     pub(crate) fn json_without_limit(key: &[u8], count: i64) -> Value {

@@ -761,8 +761,8 @@ fn counts_stay_within_bounds_and_can_be_set_and_deleted() {
     let said = |args: &[&str]| String::from_utf8(dkc(&server.endpoint(), args).stdout).expect("text");
     assert_eq!(said(&["incr", "stock", "3", "--min", "0", "--max", "5"]), "3\n");
     let refused = dkc(&server.endpoint(), &["incr", "stock", "-4", "--min", "0"]);
-    assert_fails(&refused, 4, "the count is 3, and may not go below 0");
-    assert_fails(&dkc(&server.endpoint(), &["incr", "stock", "9", "--max", "5"]), 4, "may not go above 5");
+    assert_fails(&refused, 4, "adding -4 to 3 would go below 0");
+    assert_fails(&dkc(&server.endpoint(), &["incr", "stock", "9", "--max", "5"]), 4, "would exceed 5");
     assert_eq!(said(&["incr", "stock", "-4", "--min", "0", "--saturate"]), "0\n");
     assert_eq!(said(&["incr", "stock", "9", "--max", "5", "--saturate"]), "5\n");
     assert_fails(&dkc(&server.endpoint(), &["incr", "stock", "--min", "2", "--max", "1"]), 2, "--min is above --max");

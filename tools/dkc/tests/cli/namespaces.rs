@@ -98,11 +98,7 @@ fn a_namespace_with_a_highest_count_is_a_limit() {
     for count in ["1\n", "2\n"] {
         assert_eq!(cluster.printed(&["-n", "limit", "--at", at, "incr", "user"]), count);
     }
-    assert!(
-        cluster
-            .said(4, &["-n", "limit", "--at", at, "incr", "user"])
-            .contains("the count is 2, and may not go above 2")
-    );
+    assert!(cluster.said(4, &["-n", "limit", "--at", at, "incr", "user"]).contains("adding 1 to 2 would exceed 2"));
     assert!(cluster.said(4, &["-n", "limit", "--at", at, "incr", "user", "--min", "0"]).contains("above 2"));
     assert_eq!(cluster.printed(&["-n", "limit", "--at", at, "incr", "user", "9", "--saturate"]), "2\n");
     assert_eq!(cluster.printed(&["-n", "limit", "--at", at, "incr", "user", "9", "--max", "20"]), "11\n");
@@ -249,7 +245,7 @@ fn limits_and_retention_change_in_place() {
     );
     assert_eq!(cluster.run(&["-n", "a", "incr", "k"]).stdout, b"");
     assert_eq!(cluster.printed(&["-n", "a", "incr", "k", "-1", "--min", "5"]), "8\n", "a step towards the bounds");
-    assert!(cluster.said(4, &["-n", "a", "incr", "k", "-1", "--max", "5"]).contains("may not go above 5"));
+    assert!(cluster.said(4, &["-n", "a", "incr", "k", "-1", "--max", "5"]).contains("would exceed 5"));
     assert!(cluster.said(4, &["namespace", "set", "a", "--min", "3"]).contains("is above the highest"));
     cluster.said(2, &["namespace", "set", "a"]);
     cluster.printed(&["namespace", "set", "a", "--min", "none", "--max", "none"]);

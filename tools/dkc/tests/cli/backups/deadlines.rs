@@ -52,7 +52,7 @@ fn a_limit_says_when_it_ends_and_then_ends() {
     assert_eq!(site.printed("incr login --max 2 --ttl 1h"), "1\n");
     assert_eq!(site.printed("incr login --max 2 --ttl 9h"), "2\n");
     site.assert_ttl("login", HOUR);
-    site.assert_says(4, "incr login --max 2 --ttl 1h", "the count is 2, and may not go above 2; it expires in 3");
+    site.assert_says(4, "incr login --max 2 --ttl 1h", "adding 1 to 2 would exceed 2; it expires in 3");
     let refused = site.json(4, "incr login --max 2 --ttl 1h");
     assert!(
         refused["max"] == 2 && refused["ttl_millis"].as_u64().is_some_and(|left| left <= 1_000 * HOUR),
@@ -64,7 +64,7 @@ fn a_limit_says_when_it_ends_and_then_ends() {
     assert_eq!(site.json(0, "incr login --max 2 --ttl 1.5"), counted);
 
     site.run_all(&["namespace create quota --max 1", "-n quota incr a --ttl 1h", "namespace create daily --every 1d"]);
-    site.assert_says(4, "-n quota incr a --ttl 1h", "may not go above 1; it expires in");
+    site.assert_says(4, "-n quota incr a --ttl 1h", "would exceed 1; it expires in");
     site.assert_says(4, "-n quota set a 2 --ttl 1h", "at most 1");
     site.assert_says(4, "-n daily incr a --ttl 1h", "period");
 }
