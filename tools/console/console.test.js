@@ -123,7 +123,7 @@ test("a cluster of three nodes", async (t) => {
         await page.selectOption("#namespace", { label: "<i>daily</i> #1" });
         await shows(page, "#highest .key", "today");
         await page.reload();
-        await shows(page, "#trending", "This namespace resets");
+        await shows(page, "#trending", "A namespace with periods has no trending keys");
         await page.selectOption("#namespace", { label: "(default)" });
     });
 
@@ -167,7 +167,7 @@ test("a cluster of three nodes", async (t) => {
 
     await t.test("does not pretend to be live when its own node is killed", async () => {
         cluster.kill(1);
-        await shows(page, ".banner", "This node does not reply. What you see is from");
+        await shows(page, ".banner", "This node is not responding. The data shown is from");
         await page.locator("#cluster.stale").waitFor();
     });
     assert.deepEqual(faults, []);
@@ -190,13 +190,13 @@ test("a secure node", async (t) => {
     };
     const has = async (/** @type {RegExp} */ text) => text.test((await page.locator("main").textContent()) ?? "");
 
-    await t.test("shows no keys without the right to read", async () => {
+    await t.test("shows no keys without the read permission", async () => {
         await page.goto(url);
-        await shows(page, "#login", "Keys need a token");
+        await shows(page, "#login", "Viewing keys requires the read permission");
         await shows(page, ".banner.good", "the node is reachable");
         await checkLayout(page, "sign-in");
         await signIn(monitor);
-        await shows(page, "#login", "This user lacks the right read");
+        await shows(page, "#login", "This user does not have the read permission");
         assert.ok(!(await has(/views|salaries/)));
     });
 

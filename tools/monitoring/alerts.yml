@@ -147,7 +147,7 @@ groups:
         annotations:
           summary: 'Node {{ $labels.peer_number }} has lost acknowledged data'
           description: >-
-            Stop that node for good, and run `dkc-server invite --replaces {{ $labels.peer_number }}` on another one.
+            Stop that node permanently, and run `dkc-server invite --replaces {{ $labels.peer_number }}` on another one.
             See "Replace a lost node" in docs/operating/nodes.md.
 
       - alert: DkcReplicaMismatch
@@ -316,7 +316,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $value }} of 1048576 possible sessions are open'
-          description: '`dkc status --details` shows the sessions. Find the clients that open one for each request.'
+          description: '`dkc status --details` shows the sessions. Find the clients that open one per request.'
 
   - name: dkc-operations
     rules:

@@ -69,7 +69,7 @@ tests:
             exp_annotations:
               summary: Node 2 has lost acknowledged data
               description: >-
-                Stop that node for good, and run `dkc-server invite --replaces 2` on another one.
+                Stop that node permanently, and run `dkc-server invite --replaces 2` on another one.
                 See "Replace a lost node" in docs/operating/nodes.md.
 
   # In each of the following tests one alert fires, and no other.

@@ -54,7 +54,7 @@ impl<K: Copy + Ord + Send + 'static> Feeds<K> {
             return feed.respond(now);
         }
         if running.len() >= self.count_max {
-            return unavailable(&format!("this node shows {} other views already; use another node", self.count_max));
+            return unavailable(&format!("this node already serves {} other views; use another node", self.count_max));
         }
 
         // The thread reads the source until nobody requests the feed any more.

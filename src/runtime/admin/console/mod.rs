@@ -186,7 +186,7 @@ impl Console {
             self.own.source(
                 |options| Surveyor::new(options).with_user_load(),
                 move |surveyor| {
-                    let survey = surveyor.survey().map_err(|error| format!("the node does not reply: {error}"))?;
+                    let survey = surveyor.survey().map_err(|error| format!("the node did not reply: {error}"))?;
                     Ok(viewer.render(survey, surveyor.quotas(), surveyor.user_load(), &logins.cluster()))
                 },
             )

@@ -225,7 +225,7 @@ async function request(route) {
         const response = await fetch(url, { headers, signal: AbortSignal.timeout(TIMEOUT_MILLIS) });
         return { code: response.status, text: (await response.text()).trim() };
     } catch {
-        return { code: 0, text: "this node does not reply" };
+        return { code: 0, text: "this node is not responding" };
     }
 }
 
@@ -284,14 +284,14 @@ function health() {
     const { value: view, failure } = cluster;
     if (failure?.code === 401) return false;
     if (failure) {
-        const age = view ? ` What you see is from ${showTime(cluster.at)}.` : "";
+        const age = view ? ` The data shown is from ${showTime(cluster.at)}.` : "";
         const advice = cluster.isRefused ? "" : " Every other node has a console, too.";
         return banner("notice", `${capitalized(failure.text)}.${age}${advice}`, []);
     }
     if (!view) return empty("Reading the status of all nodes…");
     const text = `${counted(view.findings_omitted, "more finding")}.`;
     /** @type {Finding[]} */
-    const more = view.findings_omitted ? [{ severity: "notice", text, remedy: "`dkc status` lists all." }] : [];
+    const more = view.findings_omitted ? [{ severity: "notice", text, remedy: "`dkc status` lists them." }] : [];
     const isPartial = toneOf(view) === "critical" && view.shards.some(([, leader]) => leader !== null);
     const title = isPartial ? "Partly unavailable" : undefined;
     return banner(toneOf(view), `${view.summary}.`, [...view.findings, ...more], title);
@@ -472,7 +472,7 @@ function tasks(view) {
     return [
         splits,
         ...moves.slice(0, MOVES_LISTED_MAX),
-        more > 0 && h("p", { class: "task muted" }, `Replicas also move on ${counted(more, "other node")}.`),
+        more > 0 && h("p", { class: "task muted" }, `Replicas are also moving on ${counted(more, "other node")}.`),
     ];
 }
 
@@ -567,7 +567,7 @@ const REASONS = {
     bucket: "empty bucket",
     namespace: "no such namespace or period",
     memory: "memory or quota full",
-    right: "no right",
+    right: "no permission",
     overload: "overload",
 };
 
@@ -616,7 +616,7 @@ function onCluster() {
 function drawCluster() {
     const view = cluster.value;
     draw(part("health"), health());
-    draw(part("origin"), view ? `Cluster ${view.cluster_id.slice(0, 8)}, as node ${view.node} sees it` : "");
+    draw(part("origin"), view ? `Cluster ${view.cluster_id.slice(0, 8)}, as seen by node ${view.node}` : "");
     for (const id of ["cluster", "users"]) {
         part(id).hidden = !view;
         part(id).classList.toggle("stale", cluster.failure !== null);
@@ -688,7 +688,7 @@ function highestKeys(list) {
 
 /** @param {Keys["trending"]} list */
 function trendingKeys(list) {
-    if (!list) return [heading("h3", "Trending", ""), empty("This namespace resets, so it tracks no trends.")];
+    if (!list) return [heading("h3", "Trending", ""), empty("A namespace with periods has no trending keys.")];
     if ("error" in list) return [heading("h3", "Trending", ""), empty(capitalized(list.error))];
     const since = `increase since ${showTime((list.since ?? 0) * 1000)}`;
     // The sketch forgets keys that rise evenly, so only a bound of 0 means that the list is complete.
@@ -706,7 +706,7 @@ function drawKeys() {
     const { value, failure } = keys;
     part("keys").hidden = !namespaces.value;
     part("keys").classList.toggle("stale", failure?.code === 0);
-    if (!chosen) return draw(part("lists"), empty("This user may read no namespace that exists."));
+    if (!chosen) return draw(part("lists"), empty("This user cannot read any existing namespace."));
     if (!value) return draw(part("lists"), empty(failure ? `No keys: ${failure.text}` : "Reading the keys…"));
     const age = value.highest.age_micros;
     const isOld = age > FRESH_MICROS;
@@ -733,19 +733,20 @@ function drawLogin() {
     const isSignedIn = sessionStorage.getItem(TOKEN_ITEM) !== null;
     const needs =
         cluster.failure?.code === 401
-            ? "The status needs a token with the right `monitor`, and keys need `read`."
-            : "Keys need a token with the right `read`.";
+            ? "Viewing the status requires the `monitor` permission, and viewing keys requires `read`."
+            : "Viewing keys requires the `read` permission.";
+    const denied = "This user does not have the `read` permission, so no keys are shown.";
     const secure = `https://${location.host}${location.pathname}`;
     part("sign-out").hidden = !isSignedIn;
     part("login").hidden = !namespaces.isRefused;
     part("login-form").hidden = !isPrivate;
     draw(
         part("login-text"),
-        h("p", {}, ...prose(isSignedIn ? "This user lacks the right `read`, so no keys are shown." : needs)),
+        h("p", {}, ...prose(isSignedIn ? denied : needs)),
         h(
             "p",
             {},
-            ...prose("The token stays in this tab. To make one: `dkc user create NAME --may monitor --may read`"),
+            ...prose("The token stays in this tab. To create one: `dkc user create NAME --may monitor --may read`"),
         ),
         !isPrivate &&
             h("p", {}, "This connection is not encrypted. Sign in at ", h("a", { href: secure }, secure), "."),
@@ -776,7 +777,7 @@ part("login-form").addEventListener("submit", (event) => {
     // People may paste a whole credentials file.
     const token = /dkc_\d+_[0-9a-f]{32}|^[0-9a-f]{32}$/.exec(input.value.trim())?.[0];
     input.value = "";
-    setToken(token ?? "", token ? "" : "That is no token. A token begins with dkc_.");
+    setToken(token ?? "", token ? "" : "That is not a token. A token begins with dkc_.");
 });
 part("sign-out").addEventListener("click", () => setToken(""));
 namespaceSelect.addEventListener("change", () => {
