@@ -85,7 +85,7 @@ impl Credentials {
     /// Reads a credentials file.
     ///
     /// # Errors
-    /// It cannot be read, or is no credentials file.
+    /// It cannot be read, or is not a credentials file.
     pub fn read(path: impl AsRef<Path>) -> Result<Credentials, CredentialsError> {
         let path = path.as_ref();
         let mut bytes = Vec::new();
@@ -102,7 +102,7 @@ impl Credentials {
     /// Parses the text of a credentials file. Fields that a later version has added are ignored.
     ///
     /// # Errors
-    /// It is no credentials file.
+    /// It is not a credentials file.
     pub fn parse(text: &str) -> Result<Credentials, CredentialsError> {
         parse(text).map_err(|reason| CredentialsError::Invalid { reason })
     }

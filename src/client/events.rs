@@ -1,5 +1,5 @@
-//! *Events* are increments that the application names. An event counts once, whichever process sends it again within
-//! the TTL of its id.
+//! *Events* are increments that the application names. An event is applied only once, whichever process sends it again
+//! within the TTL of its id.
 
 #[cfg(all(test, feature = "sim"))]
 mod tests;
@@ -23,7 +23,7 @@ pub struct EventOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EventOutcome {
-    /// Whether the event was counted or refused when it first arrived, and the present count.
+    /// Whether the event was counted or refused when it first arrived, and the current count.
     pub count: BoundedCount,
     /// False for a duplicate, which has changed nothing.
     pub is_new: bool,
@@ -81,8 +81,8 @@ impl EventOptions {
     /// The result of the event at a position of a batch with these options.
     ///
     /// # Errors
-    /// [`ErrorCode::OtherContent`]: the id is known with another delta. Otherwise the count would overflow, or the
-    /// shard has refused its part of the batch.
+    /// [`ErrorCode::OtherContent`]: the id was already used with a different delta. Otherwise the count would overflow,
+    /// or the shard has refused its part of the batch.
     pub fn outcome(self, reply: &IncrementReply, position: usize) -> Result<EventOutcome, ClientError> {
         let count = *reply.values.get(position).ok_or_else(unexpected_reply)?;
         let (count, is_new, limit) = match reply.outcome(position) {

@@ -15,23 +15,24 @@
 //! | [`blocking::Connection`] | one low-level connection without a session, for tests and measurements |
 //!
 //! **Exactly once.** Requests are idempotent. The client retries an increment until the call's timeout, and servers
-//! deduplicate the retries: it counts once, and a retry gets the original answer. A call ends in one of four ways:
+//! deduplicate the retries: it is applied only once, and a retry gets the original reply. A call ends in one of four
+//! ways:
 //!
 //! | result | the increments |
 //! |---|---|
-//! | an answer | each succeeded or failed by itself; one that failed was not counted |
+//! | a reply | each succeeded or failed by itself; one that failed was not counted |
 //! | [`ClientError::Refused`] | were not counted, and never will be |
 //! | [`ClientError::Unreachable`], [`ClientError::Tls`] | were not sent |
 //! | [`ClientError::Unknown`] | were counted once or not at all; `resolve` finds out which, by the request's id |
 //!
 //! Changes of nodes, namespaces and session names end with [`ClientError::InDoubt`] instead of `Unknown`.
 //!
-//! A timeout does not mean that an increment failed: if it was sent and not answered in time, its outcome is unknown.
+//! A timeout does not mean that an increment failed: if it was sent but got no reply in time, its outcome is unknown.
 //! To resolve a request also cancels it: what was not counted by then never will be. Servers keep the outcome for as
 //! long as the session may live.
 //!
 //! **At most once.** Increments can also be sent without a session ([`core::Delivery::AtMostOnce`]). Servers then
-//! remember nothing, so the client never retries, and if the connection breaks before the answer, the outcome stays
+//! remember nothing, so the client never retries, and if the connection breaks before the reply, the outcome stays
 //! unknown.
 //!
 //! **Fork.** A client that is copied into a forked process starts over there, with connections and a session of its
@@ -111,7 +112,7 @@ const BELONGS_TO_PARENT: &str = "the process was forked while this was in flight
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// No server could be reached, none answered in time, or the call ended before it was sent. No increment was
+    /// No server could be reached, none replied in time, or the call ended before it was sent. No increment was
     /// applied.
     #[error("{reason}")]
     Unreachable {
@@ -126,14 +127,15 @@ pub enum ClientError {
         /// A message of one line.
         text: String,
     },
-    /// Increments were sent, but no definite answer came: each was applied once or not at all, or may still be applied.
+    /// Increments were sent, but no definite reply arrived: each was applied once or not at all, or may still be
+    /// applied.
     #[error("{}, and may have been applied: {reason}", describe_unanswered(*increments))]
     Unknown {
         /// How many increments.
         increments: u64,
         /// What happened to the connection, or what the server said.
         reason: String,
-        /// The last error code that a server answered, if any. It speaks of one attempt: another one may have been
+        /// The last error code that a server returned, if any. It speaks of one attempt: another one may have been
         /// applied.
         last: Option<ErrorCode>,
         /// Pass it to `resolve` later, to find out what happened. `None` if that is impossible: the increments were
@@ -178,13 +180,13 @@ impl ClientError {
         }
     }
 
-    /// Whether something was sent that may have been done, though there is no definite answer.
+    /// Whether something was sent that may have been done, though there is no definite reply.
     #[must_use]
     pub fn may_be_done(&self) -> bool {
         matches!(self, ClientError::Unknown { .. } | ClientError::InDoubt { .. })
     }
 
-    /// The last error code that a server answered, if any.
+    /// The last error code that a server returned, if any.
     #[must_use]
     pub fn code(&self) -> Option<ErrorCode> {
         match self {

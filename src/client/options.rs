@@ -175,7 +175,7 @@ impl Options {
 /// Parses a host and an optional port. Whether the host exists is only known when connecting.
 ///
 /// # Errors
-/// The text is no address.
+/// The text is not an address.
 pub fn parse_endpoint(text: &str) -> Result<String, String> {
     const EXPECTED: &str = "expected HOST or HOST:PORT, with an IPv6 address in brackets";
     let text = text.trim();

@@ -1,4 +1,4 @@
-//! Request pipelining on one connection, without I/O: which bytes to send, and which request each reply answers.
+//! Request pipelining on one connection, without I/O: which bytes to send, and which request each reply belongs to.
 //!
 //! Replies may come in another order than the requests, and are matched by request id. Each must have the kind and the
 //! size that its request asks for. Anything else means that the two sides do not understand each other, and ends the

@@ -1,5 +1,5 @@
-//! Detects that the process was forked. A fork copies clients with all their state. Both copies would go on in the same
-//! session with the same sequence numbers: servers would take increments of one for retries of the other, and
+//! Detects that the process was forked. A fork copies clients with all their state. Both copies would continue in the
+//! same session with the same sequence numbers: servers would take increments of one for retries of the other, and
 //! acknowledge them without counting them. So everything that belongs to one process remembers which process that is.
 //!
 //! The check costs one load: a page of memory holds a number that the kernel clears in each child (`MADV_WIPEONFORK`,

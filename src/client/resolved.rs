@@ -29,7 +29,7 @@ pub enum Fate {
         /// Increments refused because the count would have left its range.
         overflowed: u32,
     },
-    /// The client had received the answer and acknowledged it, so servers have dropped the outcome.
+    /// The client had received the reply and acknowledged it, so servers have dropped the outcome.
     Forgotten,
 }
 

@@ -49,8 +49,8 @@ pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 29] = [
 ];
 
 /// Why a request, or one increment of it, was refused. Numbers are never reused.
-/// A refusal is about one copy of the request. An earlier copy that had no answer, or Unknown, may still be applied.
-/// README.md in this folder says for each code what a client should do.
+/// A refusal is about one copy of the request. An earlier copy that had no reply, or Unknown, may still be applied.
+/// README.md in this directory says for each code what a client should do.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[repr(transparent)]
 pub struct ErrorCode(pub u8);
@@ -76,13 +76,13 @@ impl ErrorCode {
   pub const MemoryFull: Self = Self(7);
   /// The disk is full. Reads still work. This copy was not applied.
   pub const DiskFull: Self = Self(8);
-  /// No answer in time. This copy may have been applied, or may yet be.
+  /// No reply in time. This copy may have been applied, or may yet be.
   pub const Unknown: Self = Self(9);
   /// The shard does not own the key, or there is no such shard. This copy was not applied.
   pub const WrongShard: Self = Self(10);
   /// The server is stopping. This copy was not applied.
   pub const ShuttingDown: Self = Self(11);
-  /// The client has said that it has the answers to all requests up to this number (`low_water`), so the shard has
+  /// The client has acknowledged the replies to all requests up to this number (`low_water`), so the shard has
   /// forgotten the outcome. This copy was not applied. An earlier one may have been.
   pub const Forgotten: Self = Self(12);
   /// The session has ended: it expired, was closed, or made room for another one. This copy was not applied; an earlier
@@ -106,17 +106,18 @@ impl ErrorCode {
   /// The new count would be outside the bounds of the request or of the namespace. No copy of the request
   /// changes it further.
   pub const OutOfBounds: Self = Self(21);
-  /// Answers to UpdateRequest only. There was no such key to delete.
+  /// Only in replies to UpdateRequest. There was no such key to delete.
   pub const NoKey: Self = Self(22);
-  /// There is no such namespace any more. This copy was not applied; an earlier one may have been.
+  /// The namespace no longer exists. This copy was not applied; an earlier one may have been.
   pub const NoNamespace: Self = Self(23);
-  /// The period is not kept any more, or has not begun. This copy was not applied; an earlier one may have been.
+  /// The period is no longer kept, or has not begun. This copy was not applied; an earlier one may have been.
   pub const NoPeriod: Self = Self(24);
-  /// The user lacks the right for this request. This attempt was not applied; an earlier one may have been.
+  /// The user does not have permission for this request. This attempt was not applied; an earlier one may have been.
   pub const Forbidden: Self = Self(25);
   /// The port needs a login, the token is wrong, or its user was dropped. The server closes the connection.
   pub const Unauthenticated: Self = Self(26);
-  /// Outcomes in the answer to EventsRequest only. The key knows the id, so nothing has changed. The event was counted before.
+  /// Only as outcomes in the reply to EventsRequest. The key knows the id, so nothing has changed. The event was
+  /// already counted.
   pub const Duplicate: Self = Self(27);
   /// The event was refused before, with OutOfBounds.
   pub const RefusedBefore: Self = Self(28);
@@ -491,7 +492,7 @@ impl NoteKind {
   pub const SessionMark: Self = Self(0);
   /// A question: does this replica still belong to its group?
   pub const Belongs: Self = Self(1);
-  /// The answer: it does not.
+  /// The reply: it does not.
   pub const Removed: Self = Self(2);
   /// The sessions in the ranges `ended_firsts` to `ended_lasts` have ended. Needs format level 1.
   pub const SessionsEnded: Self = Self(3);
@@ -623,11 +624,11 @@ impl PartKind {
   pub const ListSessions: Self = Self(8);
   /// Forgets the session name `bytes`.
   pub const ForgetSession: Self = Self(9);
-  /// Level 1: save that programs that know less than `level` must not start on this node.
+  /// Level 1: save that versions that know less than `level` must not start on this node.
   pub const AdoptLevel: Self = Self(10);
   /// Level 1: raise the cluster's format level.
   pub const RaiseLevel: Self = Self(11);
-  /// Level 1: ask which level the node has saved. Only for programs that know `level`.
+  /// Level 1: ask which level the node has saved. Only for versions that know `level`.
   pub const AskLevel: Self = Self(12);
   /// Level 1: describe the cluster.
   pub const DescribeCluster: Self = Self(13);
@@ -883,7 +884,7 @@ impl AnswerKind {
   /// Session names in `keys`. `numbers` has three numbers for each (progress, state, age), followed by the number of
   /// open sessions and its limit.
   pub const Sessions: Self = Self(9);
-  /// Answers AskLevel and AdoptLevel with the level that the node has saved, and RaiseLevel with the cluster's level.
+  /// For AskLevel and AdoptLevel, the level that the node has saved. For RaiseLevel, the cluster's level.
   pub const Level: Self = Self(10);
   /// The state of the cluster. `content` is encoded as in src/cluster/codec.rs.
   pub const Cluster: Self = Self(11);
@@ -895,7 +896,7 @@ impl AnswerKind {
   pub const ChangeRefused: Self = Self(14);
   /// The namespaces. `content` is encoded like the state of the cluster.
   pub const Namespaces: Self = Self(15);
-  /// Answers LearnNamespaces.
+  /// The reply to LearnNamespaces.
   pub const NamespacesLearned: Self = Self(16);
   /// `content` is the reply to a call.
   pub const Called: Self = Self(17);
@@ -1369,7 +1370,7 @@ impl<'a> Totals {
 
 }
 
-/// One shard's part of an answer: the log index at which it was computed, and how many keys of the request it covers.
+/// One shard's part of a reply: the log index at which it was computed, and how many keys of the request it covers.
 // struct Part, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
@@ -2080,7 +2081,7 @@ impl<'a> Start {
 
 }
 
-/// The heartbeat of one group, or the answer to it.
+/// The heartbeat of one group, or the reply to it.
 // struct Beat, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
@@ -2285,7 +2286,7 @@ impl<'a> Beat {
     }
   }
 
-  /// The leader's commit index. In an answer: the index up to which the logs are known to match.
+  /// The leader's commit index. In a reply: the index up to which the logs are known to match.
   pub fn index(&self) -> u64 {
     let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -2344,7 +2345,7 @@ impl<'a> Beat {
     }
   }
 
-  /// 1 for an answer.
+  /// 1 for a reply.
   pub fn is_reply(&self) -> u8 {
     let mut mem = ::core::mem::MaybeUninit::<<u8 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -2767,7 +2768,7 @@ impl<'a> PeerHello<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PeerHello::VT_MAP_DIGEST, Some(0)).unwrap()}
   }
-  /// The highest format level that the store's program knows. It gets no message that is newer than this level.
+  /// The highest format level that the store's binary knows. It gets no message that is newer than this level.
   #[inline]
   pub fn level(&self) -> u32 {
     // Safety:
@@ -2793,7 +2794,7 @@ impl<'a> PeerHello<'a> {
     unsafe { self._tab.get::<Start>(PeerHello::VT_REMEMBERED, None)}
   }
   /// The incarnation that `from` remembers of the node of `to`; 0: none. If `to` has another one, its node was formatted
-  /// again, and is no old copy.
+  /// again, and is not an old copy.
   #[inline]
   pub fn remembered_incarnation(&self) -> u64 {
     // Safety:
@@ -2944,7 +2945,7 @@ impl ::core::fmt::Debug for PeerHello<'_> {
 pub enum PeerWelcomeOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// The answer to PeerHello. Kind 192. If the connection is refused, a PeerRefusal comes instead.
+/// The reply to PeerHello. Kind 192. If the connection is refused, a PeerRefusal comes instead.
 pub struct PeerWelcome<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -3375,7 +3376,7 @@ impl<'a> RaftMessage<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(RaftMessage::VT_CAMPAIGN, Some(0)).unwrap()}
   }
-  /// Whether the answer is yes: the vote is granted, or the read index is known. ChunkReply: whether the checkpoint
+  /// Whether the reply is positive: the vote is granted, or the read index is known. ChunkReply: whether the checkpoint
   /// arrived damaged.
   #[inline]
   pub fn granted(&self) -> bool {
@@ -3465,7 +3466,7 @@ impl<'a> RaftMessage<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(RaftMessage::VT_CHECKPOINT_NUMBER, Some(0)).unwrap()}
   }
-  /// The offset of this piece. In the answer: the offset of the next piece.
+  /// The offset of this piece. In the reply: the offset of the next piece.
   #[inline]
   pub fn offset(&self) -> u64 {
     // Safety:
@@ -3927,9 +3928,9 @@ impl<'a> Beats<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, Beat>>>(Beats::VT_BEATS, None).unwrap()}
   }
-  /// Absent, or one for each heartbeat. In an answer: the number of a follower's question about the age of its state.
-  /// In a heartbeat: the last question that arrived before a round that a quorum has answered. So when it was asked,
-  /// nothing after `index` was committed. 0: none.
+  /// Absent, or one for each heartbeat. In a reply: the number of a follower's question about the age of its state.
+  /// In a heartbeat: the last question that arrived before a round that a quorum has acknowledged. So when it was
+  /// asked, nothing after `index` was committed. 0: none.
   #[inline]
   pub fn questions(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:
@@ -3978,7 +3979,7 @@ impl<'a> Beats<'a> {
     unsafe { self._tab.get::<u32>(Beats::VT_BACKLOG_BYTES_MAX, Some(0)).unwrap()}
   }
   /// The revisions of the memory quotas that the sender has reached, so leaders refuse new keys in their namespaces.
-  /// Absent if no quota is reached. When the list changes, a store sends it at once, even if no heartbeat is due.
+  /// Absent if no quota is reached. When the list changes, a store sends it immediately, even if no heartbeat is due.
   #[inline]
   pub fn reached_quotas(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:
@@ -4614,7 +4615,7 @@ impl<'a> PartBody<'a> {
     unsafe { self._tab.get::<u64>(PartBody::VT_PERIOD, Some(0)).unwrap()}
   }
   /// TopK, from level 8 on: wait only for due keys with at least this count, and leave other due keys out of the
-  /// answer. An older program waits for all due keys.
+  /// reply. An older version waits for all due keys.
   #[inline]
   pub fn floor(&self) -> Option<i64> {
     // Safety:
@@ -4917,7 +4918,7 @@ impl<'a> PartRequest<'a> {
   }
 
 
-  /// Identifies the part; the answer repeats it.
+  /// Identifies the part; the reply repeats it.
   #[inline]
   pub fn slot(&self) -> u32 {
     // Safety:
@@ -5077,7 +5078,7 @@ impl ::core::fmt::Debug for PartRequest<'_> {
 pub enum PartReplyOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// The answer to a part. Kind 196.
+/// The reply to a part. Kind 196.
 pub struct PartReply<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -5497,7 +5498,7 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<Totals>(PartReply::VT_TOTALS, None)}
   }
-  /// Answers TopRecent, as in TopKReply.
+  /// The reply to TopRecent, as in TopKReply.
   #[inline]
   pub fn errors(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:

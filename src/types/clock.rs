@@ -77,7 +77,7 @@ impl ClockBounds {
     /// majority.
     ///
     /// A majority is not later than the upper bound, and a majority is not earlier than the lower one. If only a
-    /// minority of the clocks is wrong, each of these majorities has a right clock.
+    /// minority of the clocks is wrong, each of these majorities has a correct clock.
     #[must_use]
     pub fn of_median(samples: &[ClockBounds], voters: usize) -> Option<ClockBounds> {
         let majority = voters / 2 + 1;

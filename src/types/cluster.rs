@@ -34,7 +34,7 @@ pub enum NodeState {
     Active = 0,
     /// It is decommissioned: its replicas move to other nodes, and then it is removed.
     Leaving = 1,
-    /// It was removed for ever. All other nodes refuse it.
+    /// It was permanently removed. All other nodes refuse it.
     Removed = 2,
 }
 
@@ -126,7 +126,7 @@ pub fn is_loopback(address: &str) -> bool {
 /// A change that an operator asks for, or a new node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterChange {
-    /// A new node joins. Asking again gets the same answer.
+    /// A new node joins. Asking again gets the same reply.
     Join {
         /// The number of its invitation, which admits one node.
         invitation: u64,
@@ -142,7 +142,7 @@ pub enum ClusterChange {
         /// For how long, microseconds.
         micros: u64,
     },
-    /// Move all replicas of a node to others, and then remove it for ever.
+    /// Move all replicas of a node to others, and then remove it permanently.
     Decommission(NodeNumber),
     /// Cancel a decommission. What has moved does not move back by itself.
     Recommission(NodeNumber),
@@ -158,7 +158,7 @@ pub enum ClusterChange {
         /// does no harm.
         after: Revision,
     },
-    /// Remove a namespace for ever.
+    /// Remove a namespace permanently.
     DropNamespace(NamespaceId),
     /// Remove a namespace, but only if it has neither periods nor bounds. Needs format level 4, like the next two.
     DropPlainNamespace(NamespaceId),
@@ -231,7 +231,7 @@ pub struct ClusterStatus {
     pub shards: u32,
     /// Shards with fewer live replicas than wanted.
     pub shards_lacking_copies: u32,
-    /// Shards without a leader that answers.
+    /// Shards without a reachable leader.
     pub shards_without_leader: u32,
     /// What cannot be done at the moment, and why: one line for people each.
     pub problems: Vec<String>,
@@ -254,7 +254,7 @@ pub struct NodeStatus {
     pub state: NodeState,
     /// How much longer it is drained, microseconds; 0: it is not.
     pub drained_micros: u64,
-    /// How long ago it was last heard, microseconds.
+    /// How long ago it was last seen, microseconds.
     pub silent_micros: u64,
     /// Number of its replicas.
     pub replicas: u32,
@@ -315,7 +315,7 @@ pub struct MemberLoad {
     pub is_voter: bool,
     /// Whether it has almost all of the log.
     pub is_caught_up: bool,
-    /// How long ago it last answered, microseconds. `u64::MAX` if it has lost its log.
+    /// How long ago it last replied, microseconds. `u64::MAX` if it has lost its log.
     pub silent_micros: u64,
 }
 

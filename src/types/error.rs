@@ -1,6 +1,6 @@
 //! The error codes of the wire protocol, which clients see.
 //!
-//! Each module also has a small error type of its own, beside its code.
+//! Each module also has a small error type of its own, next to its code.
 
 use std::fmt;
 
@@ -29,17 +29,17 @@ pub enum ErrorCode {
     Overloaded = 5,
     /// The shard has no leader that can commit at the moment.
     Unavailable = 6,
-    /// The configured memory, or a memory quota, is used up.
+    /// The configured memory, or a memory quota, is exhausted.
     MemoryFull = 7,
     /// The disk is full, or the store is read-only because it cannot write its files.
     DiskFull = 8,
-    /// No answer in time. The request may have been applied, or may still be.
+    /// No reply arrived in time. The request may have been applied, or may still be.
     Unknown = 9,
     /// The shard does not own the key, or there is no such shard.
     WrongShard = 10,
     /// The server is stopping.
     ShuttingDown = 11,
-    /// The client has said that it has the answers to all requests up to this number, so the shard has forgotten the
+    /// The client has acknowledged the replies to all requests up to this number, so the shard has forgotten the
     /// outcome. This copy was not applied; an earlier one may have been.
     Forgotten = 12,
     /// The session has ended: it expired, was closed, or made room for another one. This copy was not applied; an
@@ -58,7 +58,7 @@ pub enum ErrorCode {
     ScanLost = 18,
     /// The cluster cannot be changed in this way now, or the operator's key or the invitation is wrong.
     Refused = 19,
-    /// The node was removed from the cluster for ever. Only nodes are told this.
+    /// The node was permanently removed from the cluster. Only nodes are told this.
     NodeRemoved = 20,
     /// The count would leave the bounds of the request or of the namespace.
     OutOfBounds = 21,
@@ -66,17 +66,17 @@ pub enum ErrorCode {
     NoKey = 22,
     /// The namespace was dropped.
     NoNamespace = 23,
-    /// The period is not kept any more, or has not begun.
+    /// The period is no longer kept, or has not begun.
     NoPeriod = 24,
-    /// The user lacks the right for this request. This attempt was not applied; an earlier one may have been.
+    /// The user does not have permission for this request. This attempt was not applied; an earlier one may have been.
     Forbidden = 25,
     /// The port needs a login, the token is wrong, or its user was dropped.
     Unauthenticated = 26,
-    /// The event was counted before. Like the next two codes, it is the outcome of one event, never of a request.
+    /// The event was already counted. Like the next two codes, it is the outcome of one event, never of a request.
     Duplicate = 27,
-    /// A bound has refused the event before.
+    /// A bound already refused the event.
     RefusedBefore = 28,
-    /// The id of the event is known with another delta.
+    /// The event id was already used with a different delta.
     OtherDelta = 29,
 }
 

@@ -69,7 +69,7 @@ id! {
     Round(u64)
 }
 id! {
-    /// Identifies a local caller's read, to match it with its answer. Unique while the read waits.
+    /// Identifies a local caller's read, to match it with its reply. Unique while the read waits.
     ReadToken(u64)
 }
 id! {
@@ -122,8 +122,8 @@ id! {
     ShardEpoch(u64)
 }
 id! {
-    /// The format level of a cluster: which formats its nodes may write. A format that an older program could not read
-    /// is written only from its level on. An operator raises the level when every node runs the new program
+    /// The format level of a cluster: which formats its nodes may write. A format that an older version could not read
+    /// is written only from its level on. An operator raises the level when every node runs the new version
     /// (`dkc cluster finalize`). It is never lowered.
     FormatLevel(u32)
 }
@@ -205,7 +205,7 @@ impl FormatLevel {
     pub const DROP_ENDS_NAMES: FormatLevel = FormatLevel(8);
     /// The controller marks sick nodes, so that other nodes lead.
     pub const SICK_NODES: FormatLevel = FormatLevel(8);
-    /// A TopK can wait only for the due keys that would be in its answer.
+    /// A TopK can wait only for the due keys that would be in its reply.
     pub const TOP_FLOORS: FormatLevel = FormatLevel(8);
     /// An invitation has the number of stores of the inviting node.
     pub const INVITER_STORES: FormatLevel = FormatLevel(8);
@@ -217,7 +217,7 @@ impl FormatLevel {
     pub const QUOTAS: FormatLevel = FormatLevel(10);
     /// The log reuses segment files without zero-filling them.
     pub const LOG_REUSE: FormatLevel = FormatLevel(11);
-    /// The highest level that this program knows.
+    /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(11);
 }
 

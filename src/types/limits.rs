@@ -66,7 +66,7 @@ pub const BUCKET_REFILL_MILLIS_MAX: u64 = DEADLINE_MILLIS_MAX / 2;
 pub const TOP_KEYS_MAX: usize = 10_000;
 /// Maximum length of a namespace's name, bytes.
 pub const NAMESPACE_NAME_BYTES_MAX: usize = 128;
-/// Maximum number of namespaces, beside the default one.
+/// Maximum number of namespaces, not counting the default one.
 pub const NAMESPACES_MAX: usize = 1_024;
 /// Maximum number of memory quotas.
 pub const QUOTAS_MAX: usize = 256;
@@ -74,7 +74,7 @@ pub const QUOTAS_MAX: usize = 256;
 pub const QUOTA_BYTES_MAX: usize = NAMESPACE_NAME_BYTES_MAX + 128;
 /// Near a quota, a store measures its use again when its tables have grown or shrunk by this many bytes.
 pub const QUOTA_STEP_BYTES: u64 = 64 << 10;
-/// Maximum number of periods that all namespaces together keep, with the present ones.
+/// Maximum number of periods that all namespaces together keep, with the current ones.
 pub const NAMESPACE_PERIODS_MAX: usize = 4_096;
 /// Longest period of a namespace, in seconds.
 pub const NAMESPACE_PERIOD_SECONDS_MAX: u32 = 366 * 86_400;
@@ -101,7 +101,7 @@ pub const FRAME_HEADER_BYTES: usize = 24;
 pub const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// Maximum payload of a frame from a server, bytes.
 pub const REPLY_BYTES_MAX: usize = 16 << 20;
-/// Maximum payload of a frame between stores, bytes: an answer to a part can be as large as one to a client.
+/// Maximum payload of a frame between stores, bytes: a reply to a part can be as large as one to a client.
 pub const PEER_FRAME_BYTES_MAX: usize = REPLY_BYTES_MAX;
 /// Terms, indexes, request numbers and other numbers from outside must be below this, so that adding to them cannot
 /// overflow.
@@ -129,14 +129,14 @@ pub const CLIENT_NAME_BYTES_MAX: usize = 64;
 /// Maximum size of the text in an error reply, bytes.
 pub const ERROR_TEXT_BYTES_MAX: usize = 512;
 
-/// Backpressure: when this many requests of a connection wait for answers, the server stops reading from it.
+/// Backpressure: when this many requests of a connection wait for replies, the server stops reading from it.
 pub const CONNECTION_REQUESTS_MAX: usize = 1_024;
-/// Backpressure: when the waiting requests of a connection and the largest answers that they may get have this many
+/// Backpressure: when the waiting requests of a connection and the largest replies that they may get have this many
 /// bytes, the server stops reading from it. One request may exceed the limit; otherwise a large one could never be
 /// accepted.
 pub const CONNECTION_REQUEST_BYTES_MAX: usize = 32 << 20;
 /// Backpressure: when this many bytes of replies are queued for a connection, the server stops reading from it.
-/// Requests that it has already read are still answered.
+/// Requests that it has already read still get their replies.
 pub const CONNECTION_REPLY_BYTES_MAX: usize = 1 << 20;
 /// A partial frame of at most this many bytes is copied to a small buffer until the rest arrives. A larger one keeps
 /// its receive buffer.
@@ -163,7 +163,7 @@ pub const CLIENT_REQUESTS_DEFAULT: usize = 1_024;
 pub const CLIENT_WAITING_REQUESTS_DEFAULT: usize = 16_384;
 /// This long before its deadline, a request that would wait stops letting others pass.
 pub const CLIENT_LAST_CHANCE_MICROS: u64 = 500_000;
-/// Maximum number of sessions that a client uses at once.
+/// Maximum number of sessions that a client uses concurrently.
 pub const CLIENT_SESSIONS_MAX: usize = 64;
 /// Default limit of the bytes in flight of a client.
 pub const CLIENT_REQUEST_BYTES_DEFAULT: usize = 64 << 20;
@@ -182,22 +182,22 @@ pub const CLIENT_DIAL_STAGGER_MICROS: u64 = 250_000;
 pub const CLIENT_DIAL_BACK_OFF_MICROS_MIN: u64 = 25_000;
 /// Longest pause before a client reconnects to a server that failed.
 pub const CLIENT_DIAL_BACK_OFF_MICROS_MAX: u64 = 2_000_000;
-/// How long a client waits for an answer before it retries: an eighth of the request's timeout, but at least this. It
+/// How long a client waits for a reply before it retries: an eighth of the request's timeout, but at least this. It
 /// doubles with each retry.
 pub const CLIENT_RETRY_MICROS_MIN: u64 = 20_000;
-/// How long a client waits for an answer before the first retry, at most. See [`CLIENT_RETRY_MICROS_MIN`].
+/// How long a client waits for a reply before the first retry, at most. See [`CLIENT_RETRY_MICROS_MIN`].
 pub const CLIENT_RETRY_MICROS_MAX: u64 = 1_000_000;
 /// How often the time between two retries of a client doubles.
 pub const CLIENT_RETRY_DOUBLINGS_MAX: u32 = 3;
-/// A client sends a hedged request, to another server, when an answer takes much longer than usual, but never sooner
+/// A client sends a hedged request, to another server, when a reply takes much longer than usual, but never sooner
 /// than this.
 pub const CLIENT_HEDGE_MICROS_MIN: u64 = 100_000;
-/// Budget for hedged requests: a client may send one for this many answers.
+/// Budget for hedged requests: a client may send one for this many replies.
 pub const CLIENT_ANSWERS_PER_HEDGE: u32 = 16;
 /// Budget for hedged requests: how many a client may send in a row.
 pub const CLIENT_HEDGES_MAX: u32 = 16;
 /// When requests wait and a server sends nothing at all for this long, a client closes the connection. A healthy server
-/// answers every request sooner, if only with an error.
+/// replies to every request sooner, if only with an error.
 pub const CLIENT_SILENCE_MICROS_MAX: u64 = REQUEST_WAIT_MICROS_MAX + 2_000_000;
 /// When a client avoids all nodes that it is connected to, it connects to further ones until it has this many.
 pub const CLIENT_AVOIDED_NODES_MAX: usize = 8;
@@ -231,7 +231,7 @@ pub const SESSION_AGE_MICROS_MIN: u64 = 1_000_000;
 pub const SESSION_AGE_MICROS_MAX: u64 = 366 * 24 * 3_600_000_000;
 /// Maximum number of requests in flight in one store's gateway, over all connections.
 pub const STORE_REQUESTS_MAX: usize = 65_536;
-/// Maximum size of the requests in flight in one store's gateway, with the largest answers that they may get, bytes.
+/// Maximum size of the requests in flight in one store's gateway, with the largest replies that they may get, bytes.
 pub const STORE_REQUEST_BYTES_MAX: usize = 256 << 20;
 /// The longest stall of all disks that causes no error and no election.
 pub const DISK_STALL_MICROS_MAX: u64 = 1_500_000;
@@ -250,7 +250,7 @@ pub const REDIS_REPLY_MICROS_MAX: u64 = 2_600_000;
 pub const OVERLOADED_REPLY_MICROS: u64 = 3_000_000;
 /// How long a part of a native request waits at most, for a leader or in a store, where elections are slow.
 pub const PART_WAIT_MICROS_MAX: u64 = 8_000_000;
-/// Timeout of a request in a gateway. After that it is answered with `Unknown`, a read with `Unavailable`.
+/// Timeout of a request in a gateway. After that it fails with `Unknown`, and a read with `Unavailable`.
 pub const REQUEST_WAIT_MICROS_MAX: u64 = 10_000_000;
 // Each wait outlasts the one before it. So a disk stall causes no error, and a refusal arrives before a timeout leaves
 // the outcome of a write unknown.
@@ -266,9 +266,9 @@ const _: () = assert!(
 /// A node's clock that differs from the cluster's by more than this gets a warning. A store takes a first time only if
 /// it is known this exactly.
 pub const CLOCK_SKEW_MICROS_MAX: u64 = 1_000_000;
-/// After a start or a step of the clock, no period is deleted until the new time has held for this long.
+/// After a restart or a step of the clock, no period is deleted until the new time has held for this long.
 pub const CLOCK_HOLD_MICROS: u64 = 15 * 60 * 1_000_000;
-/// When a leader has answered none of a gateway's parts for this long, the gateway asks another replica who leads.
+/// When a leader has replied to none of a gateway's parts for this long, the gateway asks another replica who leads.
 pub const LEADER_SILENCE_MICROS_MAX: u64 = 1_000_000;
 /// Fairness: for how long after a light request a store limits heavy clients.
 pub const LIGHT_CLIENT_MICROS: u64 = 20_000;
@@ -379,7 +379,7 @@ pub const CONNECTION_SESSIONS_MAX: u32 = 4_096;
 /// Maximum number of sessions in a shard's deduplication table. Sessions that have ended may stay there until the
 /// shard's leader learns of it.
 pub const SHARD_SESSIONS_MAX: usize = 2 * SESSIONS_MAX;
-/// Maximum number of session names in one answer.
+/// Maximum number of session names in one reply.
 pub const SESSIONS_LISTED_MAX: usize = 1_000;
 /// Maximum number of ranges of ended sessions in one message between stores.
 pub const SESSION_RANGES_MAX: usize = 4_096;
@@ -455,10 +455,10 @@ pub const STORE_CACHE_PINNED_FACTOR: usize = 8;
 /// The smallest share of a replica in that memory, however many replicas there are, bytes.
 pub const REPLICA_CACHE_BYTES_MIN: usize = 256 << 10;
 /// If something waits for a store's log and the log makes no progress for this long, the store's replicas stop
-/// campaigning, and its leaders look for successors.
+/// campaigning, and its leaders try to transfer leadership.
 pub const LOG_STALL_MICROS_MAX: u64 = 1_000_000;
 /// Interval of a replica's maintenance: whether it still belongs to its group, whether another replica should lead,
-/// whether the group's replicas are in the right stores.
+/// whether the group's replicas are in the correct stores.
 pub const MAINTENANCE_MICROS: u64 = 500_000;
 /// How often the meta shard's leader repeats to other nodes which sessions have expired.
 pub const SESSION_EXPIRY_MICROS: u64 = 10_000_000;
@@ -477,7 +477,7 @@ pub const WAL_SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 pub const WAL_SEGMENT_BYTES_MIN: u64 = 16 << 20;
 /// Largest size of a log segment that can be configured, bytes.
 pub const WAL_SEGMENT_BYTES_MAX: u64 = 256 << 20;
-/// The log segments that each store creates at its first start.
+/// The log segments that each store creates when it first starts.
 pub const WAL_SEGMENTS_MIN: u64 = 3;
 /// How many segments are prepared before they are needed: zeroed, synced and named. The last one is reserved for
 /// entries that must be logged even if the disk is full (terms, votes, no-ops, configurations). Increments that would
@@ -488,7 +488,7 @@ pub const WAL_PREPARE_RETRY_MICROS: u64 = 1_000_000;
 /// After a store has lacked disk space, all logs of its node keep only [`WAL_SEGMENTS_AHEAD`] files for reuse for this
 /// long. It outlasts the backoff of the operation that has failed.
 pub const WAL_POOL_SHRUNK_MICROS: u64 = 2 * CHECKPOINT_RETRY_MICROS_MAX;
-/// How many zeros are written at a time while a segment is prepared, so that a log write never waits for much more.
+/// How many bytes are zero-filled at a time while a segment is prepared, so that a log write never waits for much more.
 pub const WAL_ZERO_BYTES_MAX: usize = 1 << 20;
 /// How many disk operations of a store may be in flight. The log needs two, one write and one step of preparing a
 /// segment; checkpoints need one.
@@ -499,7 +499,7 @@ pub const DISK_OPERATIONS_MAX: usize = 4;
 pub const SCAN_CHANGES_BYTES_MAX: usize = 64 << 20;
 /// How many scans of a shard can be in progress.
 pub const SHARD_SCANS_MAX: usize = 8;
-/// Memory of a store for its scans: saved counts, and the last answer of each. When it is used up, the scan that was
+/// Memory of a store for its scans: saved counts, and the last reply of each. When it is used up, the scan that was
 /// idle longest is lost.
 pub const STORE_SCANS_BYTES_MAX: usize = 4 * SCAN_CHANGES_BYTES_MAX;
 /// How many table pages one piece of a scan covers, at most.
@@ -508,7 +508,7 @@ pub const SCAN_PAGES_MAX: usize = 4;
 pub const SCAN_PIECE_KEYS_MAX: usize = SCAN_PAGES_MAX * PAGE_KEYS_MAX;
 /// Size from which on a piece of a scan is complete, bytes. It may be larger by one page.
 pub const SCAN_PIECE_BYTES: usize = 256 << 10;
-/// Maximum size of the answer with a piece of a scan, bytes.
+/// Maximum size of the reply with a piece of a scan, bytes.
 pub const SCAN_REPLY_BYTES_MAX: usize =
     SCAN_PIECE_BYTES + PAGE_KEYS_MAX * (KEY_BYTES_MAX + 12) + SCAN_PIECE_KEYS_MAX * 8 + 4_096;
 /// Size from which on a client returns the listed keys, although their shard has more, bytes.

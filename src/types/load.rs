@@ -4,8 +4,8 @@ use std::ops::AddAssign;
 
 use crate::types::error::ErrorCode;
 
-/// Why a key was refused. Duplicates and failed conditions are answers, and failures such as a lost leader are not the
-/// user's doing. So neither has a reason here.
+/// Why a key was refused. Duplicates and failed conditions are normal results, and failures such as a lost leader are
+/// not the user's doing. So neither has a reason here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RefusalReason {
@@ -17,7 +17,7 @@ pub enum RefusalReason {
     Namespace,
     /// The memory limit or a memory quota is reached.
     Memory,
-    /// The client lacks a right or a login.
+    /// The client does not have a permission, or is not logged in.
     Right,
     /// The node is overloaded.
     Overload,

@@ -7,11 +7,12 @@ use super::cluster::NodeDescription;
 use super::ids::{NodeId, NodeNumber, UnixSeconds};
 use super::limits::CLUSTER_PROBLEMS_MAX;
 
-/// Proves the right to change the cluster. As text it has 32 hexadecimal digits. Its `Debug` output does not reveal it.
+/// Proves permission to change the cluster. As text it has 32 hexadecimal digits. Its `Debug` output does not reveal
+/// it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct OperatorKey(pub u128);
 
-/// A text is no operator's key.
+/// The text is not an operator's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an operator's key has 32 hexadecimal digits")]
 pub struct OperatorKeyError;

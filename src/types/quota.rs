@@ -11,8 +11,8 @@ use super::user::{NamespaceFilter, pattern_matches};
 /// A whole, in hundredths of a percent.
 const WHOLE: u16 = 10_000;
 
-/// The namespaces of a quota: a name, or a prefix and `*`, as in the rights of users. The empty pattern is the default
-/// namespace.
+/// The namespaces of a quota: a name, or a prefix and `*`, as in the permissions of users. The empty pattern is the
+/// default namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct QuotaPattern(String);
 
@@ -35,7 +35,7 @@ impl QuotaPattern {
         self == other || (!other.0.is_empty() && covers(&self.0, &other.0))
     }
 
-    /// Whether a namespace can be in both the quota and the rights of a user.
+    /// Whether a namespace can be in both the quota and the permissions of a user.
     #[must_use]
     pub fn overlaps(&self, filter: &NamespaceFilter) -> bool {
         if self.0.is_empty() {

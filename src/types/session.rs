@@ -2,8 +2,8 @@
 
 use crate::types::ids::{NamespaceId, Sequence, SessionEpoch, SessionId, SessionToken};
 
-/// A session name that ends with these words and a number belongs to the namespace with that number. Rights depend on
-/// it.
+/// A session name that ends with these words and a number belongs to the namespace with that number. Permissions depend
+/// on it.
 pub const SESSION_NAMESPACE_MARK: &str = " in namespace ";
 
 /// `dkc` adds this to the name of a session that continues the job of an older version.
@@ -34,7 +34,7 @@ pub struct Credentials {
     pub token: SessionToken,
 }
 
-/// The answer to a client that opens a session.
+/// The reply to a client that opens a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Opened {
     /// The session.
@@ -60,7 +60,7 @@ pub struct InputProgress {
 }
 
 /// The number of a request, for deduplication by the shards. It has no token: the gateway has already checked the
-/// client's right to use the session.
+/// client's permission to use the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestSeq {
     /// The session.
@@ -69,7 +69,7 @@ pub struct RequestSeq {
     pub epoch: SessionEpoch,
     /// The request's number.
     pub sequence: Sequence,
-    /// Acknowledged up to: the client has the answers to all requests up to this number.
+    /// Acknowledged up to: the client has the replies to all requests up to this number.
     pub acked_up_to: Sequence,
 }
 

@@ -1,5 +1,5 @@
 //! The state of a store, as `dkc status` shows it. Plain owned values, because a report crosses threads on its way to
-//! the gateway that answers.
+//! the gateway that replies.
 
 use super::latency::LatencyHistogram;
 use super::location::StoreLocation;
@@ -131,7 +131,7 @@ pub struct PeerStatus {
     pub is_voter: bool,
     /// The last index up to which its durable log matches the leader's.
     pub matched_index: Index,
-    /// How long ago it last answered.
+    /// How long ago it last replied.
     #[cfg_attr(feature = "serde", serde(flatten, serialize_with = "json::silent"))]
     pub silent_micros: u64,
     /// It has lost log entries that it had acknowledged. The leader sends it nothing more: its node has to be replaced.

@@ -1,4 +1,4 @@
-//! Users, their tokens, and their rights.
+//! Users, their tokens, and their permissions.
 
 use std::fmt;
 use std::str::FromStr;
@@ -29,7 +29,7 @@ pub enum Right {
 }
 
 impl Right {
-    /// All rights, by their numbers.
+    /// All permissions, by their numbers.
     pub const ALL: [Right; 5] = [Right::Monitor, Right::Read, Right::Count, Right::Manage, Right::Admin];
 
     /// The name in commands and messages.
@@ -44,7 +44,7 @@ impl Right {
         }
     }
 
-    /// Whether a user with this right also has `other`.
+    /// Whether a user with this permission also has `other`.
     #[must_use]
     pub fn includes(self, other: Right) -> bool {
         match other {
@@ -54,7 +54,7 @@ impl Right {
     }
 }
 
-/// The namespaces to which the rights `read`, `count` and `manage` are limited.
+/// The namespaces to which the `read`, `count` and `manage` permissions are limited.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NamespaceFilter {
     /// Names of namespaces. A `*` at the end matches any ending.
@@ -80,7 +80,7 @@ pub(super) fn pattern_matches(pattern: &str, name: &str) -> bool {
     }
 }
 
-/// The rights of a user.
+/// The permissions of a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rights {
     /// What the user may do.
@@ -90,32 +90,32 @@ pub struct Rights {
 }
 
 impl Rights {
-    /// One right, in all namespaces.
+    /// One permission, in all namespaces.
     #[must_use]
     pub fn of(right: Right) -> Rights {
         Rights { may: vec![right], namespaces: None }
     }
 
-    /// Whether the user has a right in at least one namespace.
+    /// Whether the user has a permission in at least one namespace.
     #[must_use]
     pub fn has(&self, right: Right) -> bool {
         self.may.iter().any(|held| held.includes(right))
     }
 
-    /// Whether the user has a right in the namespace with this name; `None` is the default namespace.
+    /// Whether the user has a permission in the namespace with this name; `None` is the default namespace.
     #[must_use]
     pub fn has_in(&self, right: Right, name: Option<&str>) -> bool {
         self.has(right) && self.namespaces.as_ref().is_none_or(|filter| filter.matches(name))
     }
 
-    /// Whether the user has a right in every namespace, whatever its name.
+    /// Whether the user has a permission in every namespace, whatever its name.
     #[must_use]
     pub fn has_everywhere(&self, right: Right) -> bool {
         let matches_all = |filter: &NamespaceFilter| filter.has_default && filter.patterns.iter().any(|one| one == "*");
         self.has(right) && self.namespaces.as_ref().is_none_or(matches_all)
     }
 
-    /// The name of the namespace, if the rights are limited to exactly one that is not the default one. The Redis
+    /// The name of the namespace, if the permissions are limited to exactly one that is not the default one. The Redis
     /// strings of such a user live there.
     #[must_use]
     pub fn sole_namespace(&self) -> Option<&str> {
@@ -125,7 +125,7 @@ impl Rights {
         is_sole.then_some(name.as_str())
     }
 
-    /// Checks that a user can have these rights.
+    /// Checks that a user can have these permissions.
     ///
     /// # Errors
     /// Why not, for people.
@@ -222,7 +222,7 @@ pub struct User {
     pub name: String,
     /// The hash of the token. All zeros in a list without hashes.
     pub hash: TokenHash,
-    /// The rights.
+    /// The permissions.
     pub rights: Rights,
     /// The revision of the users in which it was created.
     pub revision: Revision,

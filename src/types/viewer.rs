@@ -10,7 +10,7 @@ use crate::types::user::{Right, Rights};
 pub enum Viewer {
     /// The server's log, its metrics, or a client without a login on an open port.
     Operator,
-    /// A user with these rights.
+    /// A user with these permissions.
     User(Arc<Rights>),
 }
 

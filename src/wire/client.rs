@@ -58,9 +58,9 @@ use crate::wire::payload::{cluster_id, elements, number, root};
 use flatbuffers::Vector;
 use std::num::NonZero;
 
-/// The version of the client protocol that this program speaks.
+/// The version of the client protocol that this library speaks.
 pub const PROTOCOL_VERSION: u16 = 1;
-/// The name of a client that only reads the status. A node answers it even if it has no room for more connections.
+/// The name of a client that only reads the status. A node replies to it even if it has no room for more connections.
 pub const STATUS_CLIENT_NAME: &str = "dkc-status";
 
 /// A request, borrowed from its payload.
@@ -84,7 +84,7 @@ pub enum Request<'a> {
         k: u32,
         /// Read consistency.
         reading: ReadConsistency,
-        /// Whether the totals may include due keys that are too low for the answer.
+        /// Whether the totals may include due keys that are too low for the reply.
         keys_only: bool,
         /// Whether the reply lists the shards.
         wants_parts: bool,
@@ -197,7 +197,7 @@ pub struct ScanRequest {
     pub scan: u64,
     /// The number of the piece, starting at 0.
     pub piece: u64,
-    /// The cursor from the answers so far. Ignored for piece 0.
+    /// The cursor from the replies so far. Ignored for piece 0.
     pub cursor: u64,
 }
 
@@ -220,11 +220,11 @@ impl Request<'_> {
 /// client has acknowledged less than the request's own number, by [`SESSION_SPAN_MAX`] at most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionStamp {
-    /// The session, with the token that proves the right to use it.
+    /// The session, with the token that proves permission to use it.
     pub credentials: Credentials,
     /// The request's number.
     pub sequence: Sequence,
-    /// Acknowledged up to: the client has the answers to all requests up to this number.
+    /// Acknowledged up to: the client has the replies to all requests up to this number.
     pub acked_up_to: Sequence,
 }
 
@@ -363,9 +363,9 @@ pub enum NamespacesRequest {
         /// When it was last cleared.
         after: Revision,
     },
-    /// Remove one for ever.
+    /// Remove one permanently.
     Drop(NamespaceId),
-    /// Remove one for ever, but only if it has neither periods nor bounds.
+    /// Remove one permanently, but only if it has neither periods nor bounds.
     DropPlain(NamespaceId),
     /// Change the settings of one.
     Set {
@@ -381,7 +381,7 @@ pub enum NamespacesRequest {
 /// Decodes the payload of a request frame.
 ///
 /// # Errors
-/// What to answer if the kind is no request, or the payload breaks a rule or a limit.
+/// The error to reply with if the kind is not a request, or the payload breaks a rule or a limit.
 pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadError> {
     if payload.len() > REQUEST_BYTES_MAX {
         return Err(PayloadError::too_large("bytes of a request", payload.len(), REQUEST_BYTES_MAX));

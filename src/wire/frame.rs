@@ -11,8 +11,8 @@
 //! ```
 //!
 //! Both checksums are CRC-32 (IEEE). The header's checksum covers its other 20 bytes. It is checked as soon as the
-//! header has arrived, so a damaged length is refused at once: it can never make a reader wait for bytes that will not
-//! come, or allocate memory for them. The client chooses the request id, and the answer repeats it.
+//! header has arrived, so a damaged length is refused immediately: it can never make a reader wait for bytes that will
+//! not come, or allocate memory for them. The client chooses the request id, and the reply repeats it.
 //!
 //! The first error ends the stream, because the next frame cannot be found behind a damaged one. The decoder stays in
 //! the failed state, and the connection has to be closed, after an error reply if [`FrameError::request_id`] is known.
@@ -25,7 +25,7 @@ use thiserror::Error;
 /// The version of the header and of the numbers in [`FrameKind`].
 pub const FRAME_VERSION: u8 = 1;
 
-/// The type of a frame's payload. Requests are below 128, answers are 128 and above.
+/// The type of a frame's payload. Requests are below 128, replies are 128 and above.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum FrameKind {
@@ -90,53 +90,53 @@ pub enum FrameKind {
     PeerRelay = 69,
     /// Checks that a relayed connection still reaches the other store.
     PeerPing = 70,
-    /// Answers `Hello`.
+    /// The reply to `Hello`.
     Welcome = 129,
-    /// Answers `Increment`, `Update`, `Operate` and `Events`.
+    /// The reply to `Increment`, `Update`, `Operate` and `Events`.
     IncrementReply = 130,
-    /// Answers `Get`.
+    /// The reply to `Get`.
     GetReply = 131,
-    /// Answers `TopK` and `TopRecent`.
+    /// The reply to `TopK` and `TopRecent`.
     TopKReply = 132,
-    /// Answers `Status`.
+    /// The reply to `Status`.
     StatusReply = 133,
-    /// Answers `OpenSession`.
+    /// The reply to `OpenSession`.
     OpenSessionReply = 134,
-    /// Answers `AttachSession`.
+    /// The reply to `AttachSession`.
     AttachSessionReply = 135,
-    /// Answers `CloseSession`.
+    /// The reply to `CloseSession`.
     CloseSessionReply = 136,
-    /// Answers `Resolve`.
+    /// The reply to `Resolve`.
     ResolveReply = 137,
-    /// Answers `Scan`.
+    /// The reply to `Scan`.
     ScanReply = 138,
-    /// Answers nothing. Some shards have other leaders than the last `Welcome` said.
+    /// Not a reply to any request. Some shards have other leaders than the last `Welcome` said.
     MapChanged = 139,
-    /// Answers `ListSessions`.
+    /// The reply to `ListSessions`.
     ListSessionsReply = 140,
-    /// Answers `ForgetSession`.
+    /// The reply to `ForgetSession`.
     ForgetSessionReply = 141,
-    /// Answers `Finalize`.
+    /// The reply to `Finalize`.
     FinalizeReply = 142,
-    /// Answers `ClusterStatus`.
+    /// The reply to `ClusterStatus`.
     ClusterStatusReply = 143,
-    /// Answers `ChangeCluster`.
+    /// The reply to `ChangeCluster`.
     ChangeClusterReply = 144,
-    /// Answers `PlanCluster`.
+    /// The reply to `PlanCluster`.
     PlanClusterReply = 145,
-    /// Answers `JoinCluster`.
+    /// The reply to `JoinCluster`.
     JoinClusterReply = 146,
-    /// Answers `Namespaces`.
+    /// The reply to `Namespaces`.
     NamespacesReply = 149,
-    /// Answers `Call`.
+    /// The reply to `Call`.
     CallReply = 150,
-    /// Answers `PeerHello`.
+    /// The reply to `PeerHello`.
     PeerWelcome = 192,
-    /// Answers `Part`.
+    /// The reply to `Part`.
     PartReply = 196,
-    /// Answers `PeerPing`.
+    /// The reply to `PeerPing`.
     PeerPong = 198,
-    /// Answers any request that is refused as a whole.
+    /// The reply to any request that is refused as a whole.
     Error = 255,
 }
 
@@ -208,9 +208,9 @@ impl FrameKind {
 /// One frame whose checksums are correct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
-    /// The number of its kind. It is not decoded, so that an unknown kind can be answered with `Unsupported`.
+    /// The number of its kind. It is not decoded, so that an unknown kind can be refused with `Unsupported`.
     pub kind: u8,
-    /// Chosen by the client, repeated in the answer.
+    /// Chosen by the client, repeated in the reply.
     pub request_id: u64,
     /// The flatbuffer: undamaged, but not verified yet.
     pub payload: &'a [u8],
@@ -236,15 +236,15 @@ impl<'a> Frame<'a> {
 /// Why a stream of frames cannot be read any further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum FrameError {
-    /// The bytes are no frame header, or the header was damaged.
+    /// The bytes are not a frame header, or the header was damaged.
     #[error("a frame header's checksum is wrong: the peer speaks another protocol, or bytes were damaged")]
     HeaderChecksum,
-    /// The header has a version that this program does not know.
+    /// The header has a version that this library does not know.
     #[error("the frame version is {version}, but this binary supports only {FRAME_VERSION}")]
     Version {
         /// The version in the header.
         version: u8,
-        /// The request to answer.
+        /// The request to reply to.
         request_id: u64,
     },
     /// The header's reserved field is not zero.
@@ -252,7 +252,7 @@ pub enum FrameError {
     Reserved {
         /// What the field holds.
         value: u16,
-        /// The request to answer.
+        /// The request to reply to.
         request_id: u64,
     },
     /// The payload is longer than this side accepts.
@@ -262,19 +262,19 @@ pub enum FrameError {
         length: u32,
         /// The longest payload that is accepted, bytes.
         length_max: usize,
-        /// The request to answer.
+        /// The request to reply to.
         request_id: u64,
     },
     /// The payload was damaged.
     #[error("a frame payload's checksum is wrong: bytes were damaged")]
     PayloadChecksum {
-        /// The request to answer.
+        /// The request to reply to.
         request_id: u64,
     },
 }
 
 impl FrameError {
-    /// The request that the error can be sent to as an answer, if the header was undamaged.
+    /// The request that the error can be sent to as a reply, if the header was undamaged.
     #[must_use]
     pub fn request_id(&self) -> Option<u64> {
         match *self {

@@ -49,8 +49,8 @@ pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 29] = [
 ];
 
 /// Why a request, or one increment of it, was refused. Numbers are never reused.
-/// A refusal is about one copy of the request. An earlier copy that had no answer, or Unknown, may still be applied.
-/// README.md in this folder says for each code what a client should do.
+/// A refusal is about one copy of the request. An earlier copy that had no reply, or Unknown, may still be applied.
+/// README.md in this directory says for each code what a client should do.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[repr(transparent)]
 pub struct ErrorCode(pub u8);
@@ -76,13 +76,13 @@ impl ErrorCode {
   pub const MemoryFull: Self = Self(7);
   /// The disk is full. Reads still work. This copy was not applied.
   pub const DiskFull: Self = Self(8);
-  /// No answer in time. This copy may have been applied, or may yet be.
+  /// No reply in time. This copy may have been applied, or may yet be.
   pub const Unknown: Self = Self(9);
   /// The shard does not own the key, or there is no such shard. This copy was not applied.
   pub const WrongShard: Self = Self(10);
   /// The server is stopping. This copy was not applied.
   pub const ShuttingDown: Self = Self(11);
-  /// The client has said that it has the answers to all requests up to this number (`low_water`), so the shard has
+  /// The client has acknowledged the replies to all requests up to this number (`low_water`), so the shard has
   /// forgotten the outcome. This copy was not applied. An earlier one may have been.
   pub const Forgotten: Self = Self(12);
   /// The session has ended: it expired, was closed, or made room for another one. This copy was not applied; an earlier
@@ -106,17 +106,18 @@ impl ErrorCode {
   /// The new count would be outside the bounds of the request or of the namespace. No copy of the request
   /// changes it further.
   pub const OutOfBounds: Self = Self(21);
-  /// Answers to UpdateRequest only. There was no such key to delete.
+  /// Only in replies to UpdateRequest. There was no such key to delete.
   pub const NoKey: Self = Self(22);
-  /// There is no such namespace any more. This copy was not applied; an earlier one may have been.
+  /// The namespace no longer exists. This copy was not applied; an earlier one may have been.
   pub const NoNamespace: Self = Self(23);
-  /// The period is not kept any more, or has not begun. This copy was not applied; an earlier one may have been.
+  /// The period is no longer kept, or has not begun. This copy was not applied; an earlier one may have been.
   pub const NoPeriod: Self = Self(24);
-  /// The user lacks the right for this request. This attempt was not applied; an earlier one may have been.
+  /// The user does not have permission for this request. This attempt was not applied; an earlier one may have been.
   pub const Forbidden: Self = Self(25);
   /// The port needs a login, the token is wrong, or its user was dropped. The server closes the connection.
   pub const Unauthenticated: Self = Self(26);
-  /// Outcomes in the answer to EventsRequest only. The key knows the id, so nothing has changed. The event was counted before.
+  /// Only as outcomes in the reply to EventsRequest. The key knows the id, so nothing has changed. The event was
+  /// already counted.
   pub const Duplicate: Self = Self(27);
   /// The event was refused before, with OutOfBounds.
   pub const RefusedBefore: Self = Self(28);
@@ -949,7 +950,7 @@ impl Resolution {
   pub const Applied: Self = Self(0);
   /// It was not applied in this shard, and never will be.
   pub const Fenced: Self = Self(1);
-  /// The client has acknowledged the answer to this request, so the shard has forgotten the outcome.
+  /// The client has acknowledged the reply to this request, so the shard has forgotten the outcome.
   pub const Forgotten: Self = Self(2);
 
   pub const ENUM_MIN: u8 = 0;
@@ -1045,7 +1046,7 @@ impl NamespacesVerb {
   pub const Create: Self = Self(1);
   /// Delete all keys of `namespace`, unless that was done since `cleared`. So a late copy of the request does no harm.
   pub const Clear: Self = Self(2);
-  /// Remove `namespace` with all its keys, for ever.
+  /// Permanently remove `namespace` with all its keys.
   pub const Drop: Self = Self(3);
   /// Like Drop, but Refused if `namespace` has periods or bounds. Needs format level 4.
   pub const DropPlain: Self = Self(4);
@@ -1239,9 +1240,9 @@ impl Readiness {
   pub const Ready: Self = Self(0);
   /// It is saving that: ask again.
   pub const Writing: Self = Self(1);
-  /// It runs an older program, which does not know the level.
+  /// It runs an older version, which does not know the level.
   pub const OlderProgram: Self = Self(2);
-  /// It has not answered.
+  /// It has not replied.
   pub const Silent: Self = Self(3);
 
   pub const ENUM_MIN: u8 = 0;
@@ -1334,7 +1335,7 @@ impl NodeState {
   pub const Active: Self = Self(0);
   /// It is decommissioned: its replicas move to other nodes, and then it is removed.
   pub const Leaving: Self = Self(1);
-  /// It was removed for ever.
+  /// It was permanently removed.
   pub const Removed: Self = Self(2);
 
   pub const ENUM_MIN: u8 = 0;
@@ -1425,7 +1426,7 @@ pub struct ClusterChangeKind(pub u8);
 impl ClusterChangeKind {
   /// For `micros` from now, `node` leads nothing, and its shards are not re-replicated. 0 ends that.
   pub const Drain: Self = Self(0);
-  /// Move all replicas of `node` to other nodes, and then remove it for ever.
+  /// Move all replicas of `node` to other nodes, and then remove it permanently.
   pub const Decommission: Self = Self(1);
   /// Cancel the decommission of `node`. What has moved does not move back by itself.
   pub const Recommission: Self = Self(2);
@@ -1851,7 +1852,7 @@ impl<'a> Totals {
 
 }
 
-/// One shard's part of an answer: the log index at which it was computed, and how many keys of the request it covers.
+/// One shard's part of a reply: the log index at which it was computed, and how many keys of the request it covers.
 // struct Part, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
@@ -2304,7 +2305,7 @@ impl<'a> ShardRange {
 
 }
 
-/// Identifies one request of a session and makes it idempotent: however often it is sent, it counts once.
+/// Identifies one request of a session and makes it idempotent: however often it is sent, it is applied only once.
 // struct SessionStamp, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
@@ -3900,7 +3901,7 @@ impl<'a> PeerStatus {
     }
   }
 
-  /// How long ago it last answered.
+  /// How long ago it last replied.
   pub fn silent_micros(&self) -> u64 {
     let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -5006,7 +5007,7 @@ impl<'a> Hello<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u16>(Hello::VT_PROTOCOL_MAX, Some(0)).unwrap()}
   }
-  /// The cluster that the client expects, or zeros for any.
+  /// The cluster that the client expects, or all zeros for any.
   #[inline]
   pub fn cluster_id(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:
@@ -5256,7 +5257,7 @@ impl ::core::fmt::Debug for StoreAddress<'_> {
 pub enum WelcomeOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Answer to Hello. Kind 129.
+/// The reply to Hello. Kind 129.
 pub struct Welcome<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -5556,7 +5557,7 @@ impl<'a> IncrementRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(IncrementRequest::VT_WANT_VALUES, Some(false)).unwrap()}
   }
-  /// Session and number. With them, a retry of a request that was applied gets the original answer.
+  /// Session and number. With them, a retry of a request that was applied gets the original reply.
   #[inline]
   pub fn stamp(&self) -> Option<&'a SessionStamp> {
     // Safety:
@@ -5574,7 +5575,7 @@ impl<'a> IncrementRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(IncrementRequest::VT_INPUT_DIGEST, Some(0)).unwrap()}
   }
-  /// The namespace, and a time in the period that is meant, in seconds since 1970. 0: the default one, and the present
+  /// The namespace, and a time in the period that is meant, in seconds since 1970. 0: the default one, and the current
   /// period. See NamespacesRequest.
   #[inline]
   pub fn namespace(&self) -> u32 {
@@ -5725,8 +5726,8 @@ impl ::core::fmt::Debug for IncrementRequest<'_> {
 pub enum UpdateRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Increments with bounds, or deletes. Kind 19. Needs format level 2. Answered by an IncrementReply (kind 130) with
-/// `values`. A server that does not know this kind answers Unsupported, so no bound is ever ignored.
+/// Increments with bounds, or deletes. Kind 19. Needs format level 2. The reply is an IncrementReply (kind 130) with
+/// `values`. A server that does not know this kind replies with Unsupported, so no bound is ever ignored.
 ///
 /// If a count would leave its bounds, the outcome is OutOfBounds. With AddWithin, the value is then the unchanged count; a
 /// key that does not exist counts as 0, and is not created. With Saturate, the value is what was added instead of the
@@ -5991,9 +5992,9 @@ impl ::core::fmt::Debug for UpdateRequest<'_> {
 pub enum EventsRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Events: increments with ids. Kind 24. Needs format level 7. Answered by an IncrementReply (kind 130), whose `values` are
-/// the present counts. An event with a known id changes nothing: its outcome is Duplicate, RefusedBefore, OtherDelta, or
-/// Overflow again.
+/// Events: increments with ids. Kind 24. Needs format level 7. The reply is an IncrementReply (kind 130), whose
+/// `values` are the current counts. An event with a known id changes nothing: its outcome is Duplicate, RefusedBefore,
+/// OtherDelta, or Overflow again.
 pub struct EventsRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -6103,7 +6104,7 @@ impl<'a> EventsRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<i64>(EventsRequest::VT_MAXIMUM, None)}
   }
-  /// As in IncrementRequest. A retry without a stamp counts once too, but is reported as a duplicate.
+  /// As in IncrementRequest. A retry without a stamp is also applied only once, but is reported as a duplicate.
   #[inline]
   pub fn stamp(&self) -> Option<&'a SessionStamp> {
     // Safety:
@@ -6271,9 +6272,10 @@ impl ::core::fmt::Debug for EventsRequest<'_> {
 pub enum OperateRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Conditional operations, each on one key. Kind 23. Needs format level 6. Answered by an IncrementReply (kind 130) with
-/// `operations`. Each operation applies the first of its cases whose guard holds, or nothing. All operations of one key are
-/// applied in order, in one log entry. A namespace with periods refuses cases that set a deadline (Unsupported).
+/// Conditional operations, each on one key. Kind 23. Needs format level 6. The reply is an IncrementReply (kind 130)
+/// with `operations`. Each operation applies the first of its cases whose guard holds, or nothing. All operations of
+/// one key are applied in order, in one log entry. A namespace with periods refuses cases that set a deadline
+/// (Unsupported).
 pub struct OperateRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -6614,7 +6616,7 @@ impl<'a> IncrementReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(IncrementReply::VT_RESETS_AT, Some(0)).unwrap()}
   }
-  /// Answers OperateRequest instead of `values`, in the order of the request.
+  /// Replaces `values` in the reply to OperateRequest, in the order of the request.
   #[inline]
   pub fn operations(&self) -> Option<::flatbuffers::Vector<'a, OperationOutcome>> {
     // Safety:
@@ -6792,7 +6794,7 @@ impl<'a> GetRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(GetRequest::VT_KEY_ENDS, None).unwrap()}
   }
-  /// False: the read is linearizable. True: any replica answers at once with what it has applied, even if it cannot
+  /// False: the read is linearizable. True: any replica replies immediately with what it has applied, even if it cannot
   /// reach the others.
   #[inline]
   pub fn local(&self) -> bool {
@@ -7239,7 +7241,7 @@ impl<'a> TopKRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(TopKRequest::VT_SIZE_ONLY, Some(false)).unwrap()}
   }
-  /// Waits only for due keys whose counts reach the last count of the answer. The keys and counts are exact, but
+  /// Waits only for due keys whose counts reach the last count of the reply. The keys and counts are exact, but
   /// `totals` and `expiring` may include other due keys. An older server, or one below format level 8, waits for all
   /// due keys.
   #[inline]
@@ -7417,7 +7419,7 @@ impl<'a> TopKReply<'a> {
 
 
   /// The index at which each shard was read; all shards are in the list. `keys` says how many of the shard's keys are
-  /// in the answer. Empty after `without_parts`.
+  /// in the reply. Empty after `without_parts`.
   #[inline]
   pub fn parts(&self) -> ::flatbuffers::Vector<'a, Part> {
     // Safety:
@@ -7454,8 +7456,8 @@ impl<'a> TopKReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(TopKReply::VT_AGE_MICROS, Some(0)).unwrap()}
   }
-  /// Absent if a node with an older program has answered for some shard. For TopRecentRequest, the sum is that by which all
-  /// counts changed.
+  /// Absent if a node with an older version has replied for some shard. For TopRecentRequest, the sum is that by which
+  /// all counts changed.
   #[inline]
   pub fn totals(&self) -> Option<&'a Totals> {
     // Safety:
@@ -7463,7 +7465,8 @@ impl<'a> TopKReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<Totals>(TopKReply::VT_TOTALS, None)}
   }
-  /// The following answer TopRecentRequest. For each key: it may have risen by so much more than `counts` says.
+  /// The following fields are only for TopRecentRequest. For each key: it may have risen by so much more than `counts`
+  /// says.
   #[inline]
   pub fn errors(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:
@@ -7471,7 +7474,7 @@ impl<'a> TopKReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(TopKReply::VT_ERRORS, None)}
   }
-  /// No key that is not in the answer rose by more.
+  /// No key that is not in the reply rose by more.
   #[inline]
   pub fn unlisted_max(&self) -> u64 {
     // Safety:
@@ -7649,9 +7652,9 @@ pub enum TopRecentRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
 /// The keys whose counts rose most in the last minutes, hours or days, from the lowest count that each had since. Kind 20.
-/// Needs format level 3. Answered by a TopKReply (kind 132): `counts` has by how much each key rose, at least. There may be
-/// fewer than `k` keys, because only keys that are known to have risen are listed. Others may have risen by up to
-/// `unlisted_max`, even if the list is empty, and that can be more than a listed key rose.
+/// Needs format level 3. The reply is a TopKReply (kind 132): `counts` has by how much each key rose, at least. There
+/// may be fewer than `k` keys, because only keys that are known to have risen are listed. Others may have risen by up
+/// to `unlisted_max`, even if the list is empty, and that can be more than a listed key rose.
 pub struct TopRecentRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -8417,7 +8420,7 @@ impl<'a> AttachSessionReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, Part>>>(AttachSessionReply::VT_PARTS, None).unwrap()}
   }
-  /// Acknowledged up to: an earlier holder had the answers to all requests up to this number. Later ones may have been
+  /// Acknowledged up to: an earlier holder had the replies to all requests up to this number. Later ones may have been
   /// applied or not. Send them again with the same number and content: they count once.
   #[inline]
   pub fn floor(&self) -> u64 {
@@ -9172,7 +9175,7 @@ impl ::core::fmt::Debug for ListSessionsReply<'_> {
 pub enum ForgetSessionRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Forgets the name of a session, and ends the session. If the same input is sent again later, it counts again.
+/// Forgets the name of a session, and ends the session. If the same input is sent again later, it is applied again.
 /// Kind 13. Needs format level 1. This takes two requests, so that a late copy of either cannot end a later run: the
 /// first one only asks for the name's version, and the second one is refused if that has changed since (SessionTaken).
 pub struct ForgetSessionRequest<'a> {
@@ -9214,7 +9217,7 @@ impl<'a> ForgetSessionRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(ForgetSessionRequest::VT_NAME, None).unwrap()}
   }
-  /// The version from the answer to the first request. 0, the default: this is the first request.
+  /// The version from the reply to the first request. 0, the default: this is the first request.
   #[inline]
   pub fn version(&self) -> u64 {
     // Safety:
@@ -9332,7 +9335,7 @@ impl<'a> ForgetSessionReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(ForgetSessionReply::VT_WAS_KNOWN, Some(false)).unwrap()}
   }
-  /// Answer to the first request: the version of the name, which changes whenever its session is opened or closed.
+  /// The reply to the first request: the version of the name, which changes whenever its session is opened or closed.
   /// Nothing was forgotten yet. 0: there is no such name, or no longer.
   #[inline]
   pub fn version(&self) -> u64 {
@@ -9702,7 +9705,7 @@ impl<'a> ScanRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ScanRequest::VT_SCAN, Some(0)).unwrap()}
   }
-  /// Starts at 0; piece 0 begins the scan. Ask for the pieces one after another. The last piece that was answered may
+  /// Starts at 0; piece 0 begins the scan. Ask for the pieces one after another. The last piece that was returned may
   /// be asked for again.
   #[inline]
   pub fn piece(&self) -> u64 {
@@ -9711,7 +9714,7 @@ impl<'a> ScanRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ScanRequest::VT_PIECE, Some(0)).unwrap()}
   }
-  /// The cursor from the answers so far. Ignored for piece 0.
+  /// The cursor from the replies so far. Ignored for piece 0.
   #[inline]
   pub fn cursor(&self) -> u64 {
     // Safety:
@@ -9719,7 +9722,7 @@ impl<'a> ScanRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ScanRequest::VT_CURSOR, Some(0)).unwrap()}
   }
-  /// Only keys that begin with these bytes. Send them with each piece. A server with an older program returns all keys,
+  /// Only keys that begin with these bytes. Send them with each piece. A server with an older version returns all keys,
   /// so check them.
   #[inline]
   pub fn prefix(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
@@ -10204,7 +10207,7 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(NamespacesRequest::VT_NAMESPACE, Some(0)).unwrap()}
   }
-  /// To clear one: as in the answer to an earlier request.
+  /// To clear one: as in the reply to an earlier request.
   #[inline]
   pub fn cleared(&self) -> u64 {
     // Safety:
@@ -11614,7 +11617,8 @@ impl<'a> StoreStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(StoreStatus::VT_SECRET_FINGERPRINTS, None)}
   }
-  /// Keys in the increments and in the reads that the store's clients have had answered since the server was started.
+  /// Keys in the increments and in the reads that the store has completed for its clients since the server was
+  /// started.
   #[inline]
   pub fn keys_incremented(&self) -> u64 {
     // Safety:
@@ -12047,7 +12051,7 @@ impl<'a> StatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<StoreStatus>>>>(StatusReply::VT_STORES, None)}
   }
-  /// The highest format level that the node's program knows. If the cluster's level is lower, finish the upgrade with
+  /// The highest format level that the node's binary knows. If the cluster's level is lower, finish the upgrade with
   /// FinalizeRequest.
   #[inline]
   pub fn level_newest(&self) -> u32 {
@@ -12181,7 +12185,7 @@ pub enum FinalizeRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
 /// Finishes an upgrade. Kind 14. Raises the cluster's format level to the newest that the server knows, once every node
-/// has saved that no older program may start there. It may be sent again at any time, and continues where the last one
+/// has saved that no older version may start there. It may be sent again at any time, and continues where the last one
 /// ended.
 pub struct FinalizeRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
@@ -12324,7 +12328,7 @@ impl<'a> FinalizeReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(FinalizeReply::VT_LEVEL, Some(0)).unwrap()}
   }
-  /// Whether the cluster has this level now. If not, some node is not ready, or the meta shard did not answer.
+  /// Whether the cluster has this level now. If not, some node is not ready, or the meta shard did not reply.
   #[inline]
   pub fn is_raised(&self) -> bool {
     // Safety:
@@ -12618,7 +12622,7 @@ impl<'a> ClusterNode<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ClusterNode::VT_DRAINED_MICROS, Some(0)).unwrap()}
   }
-  /// How long ago it was last heard, microseconds.
+  /// How long ago it was last seen, microseconds.
   #[inline]
   pub fn silent_micros(&self) -> u64 {
     // Safety:
@@ -13049,8 +13053,8 @@ impl<'a> ClusterStatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ClusterNode>>>>(ClusterStatusReply::VT_NODES, None).unwrap()}
   }
-  /// Number of shards, with the meta shard; how many have fewer live replicas than wanted; how many have no leader that
-  /// answers.
+  /// Number of shards, with the meta shard; how many have fewer live replicas than wanted; how many have no reachable
+  /// leader.
   #[inline]
   pub fn shards(&self) -> u32 {
     // Safety:
@@ -14216,7 +14220,7 @@ impl ::core::fmt::Debug for JoinClusterReply<'_> {
 pub enum ErrorReplyOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Kind 255. Answers any request that is refused as a whole.
+/// Kind 255. The reply to any request that is refused as a whole.
 pub struct ErrorReply<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -14332,8 +14336,8 @@ impl ::core::fmt::Debug for ErrorReply<'_> {
 pub enum CallRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// A control request, from format level 5 on. Kind 22. The payload of the answer, a frame of kind 150, is the reply table
-/// of the call itself. README.md lists the calls.
+/// A control request, from format level 5 on. Kind 22. The payload of the reply, a frame of kind 150, is the reply
+/// table of the call itself. README.md lists the calls.
 pub struct CallRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -15471,7 +15475,7 @@ impl ::core::fmt::Debug for ConfirmUsers<'_> {
 pub enum ShardLocationsOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Answers call 31, which has no body. Gateways send it to find shards that have moved. From format level 6 on.
+/// The reply to call 31, which has no body. Gateways send it to find shards that have moved. From format level 6 on.
 pub struct ShardLocations<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -15776,7 +15780,7 @@ impl<'a> AdmitReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AdmitReply::VT_STATE, None).unwrap()}
   }
-  /// 16 bytes each: the key of session tokens, and the cluster's present secret. Absent for a rebuild.
+  /// 16 bytes each: the key of session tokens, and the cluster's current secret. Absent for a rebuild.
   #[inline]
   pub fn session_secret(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:
@@ -20140,8 +20144,8 @@ impl<'a> UserLoad<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(UserLoad::VT_USER, None).unwrap()}
   }
-  /// Requests, keys, and the keys refused for a bound, a bucket, a namespace, memory, a right, and overload. A later
-  /// version may add counts.
+  /// Requests, keys, and the keys refused for a bound, a bucket, a namespace, memory, a permission, and overload. A
+  /// later version may add counts.
   #[inline]
   pub fn counts(&self) -> ::flatbuffers::Vector<'a, u64> {
     // Safety:
@@ -20255,7 +20259,7 @@ impl<'a> UserLoadList<'a> {
 
 
   /// The length of the window, which ended within the last 2 seconds. It began where the previous one ended, so the
-  /// first call after a pause gets a long one. 0 in the first 2 seconds after a start.
+  /// first call after a pause gets a long one. 0 in the first 2 seconds after startup.
   #[inline]
   pub fn window_micros(&self) -> u64 {
     // Safety:

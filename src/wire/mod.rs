@@ -8,7 +8,7 @@
 //!
 //! Nothing here does I/O: bytes in, values out. Both sides of a connection use the same code, and neither trusts the
 //! other. Checksums find damaged bytes. The flatbuffer verifier and the checks on top of it find invalid messages
-//! before any field is used. Outside this folder, only `peer_wire` uses the `flatbuffers` crate.
+//! before any field is used. Outside this directory, only `peer_wire` uses the `flatbuffers` crate.
 //!
 //! `generated.rs` is generated from `schema/`; its `README.md` says how.
 

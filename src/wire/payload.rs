@@ -15,7 +15,7 @@ use thiserror::Error;
 /// Maximum nesting of tables in a flatbuffer.
 const FLATBUFFER_DEPTH_MAX: usize = 8;
 
-/// Why a payload is invalid. A server sends this to the client as the answer.
+/// Why a payload is invalid. A server sends this to the client as the reply.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{text}")]
 pub struct PayloadError {

@@ -17,7 +17,7 @@ const LENGTH_DIGITS_MAX: usize = 20;
 /// Bytes of the shortest word in an array: `$0`, nothing, and the ends of both lines.
 const WORD_BYTES_MIN: usize = 6;
 
-/// Why bytes are no command. The next command cannot be found behind them, so the connection has to be closed.
+/// Why bytes are not a command. The next command cannot be found behind them, so the connection has to be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RespError {
     /// The number of words is not a number.
@@ -159,7 +159,7 @@ impl ExactSizeIterator for WordsOf<'_> {}
 /// Reads the first command.
 ///
 /// # Errors
-/// The bytes are no command.
+/// The bytes are not a command.
 pub fn parse(bytes: &[u8], words: &mut Words) -> Result<Parsed, RespError> {
     words.ranges.clear();
     words.unquoted.clear();
@@ -242,7 +242,7 @@ fn any_length(bytes: &[u8], start: usize, error: RespError) -> Result<Option<(i6
     }
 }
 
-/// A whole number as Redis writes it: digits, perhaps behind a minus sign.
+/// An integer as Redis writes it: digits, perhaps behind a minus sign.
 #[must_use]
 pub fn number(text: &[u8]) -> Option<i64> {
     let (digits, is_negative) = text.strip_prefix(b"-").map_or((text, false), |digits| (digits, true));
@@ -381,7 +381,7 @@ impl Replies<'_> {
         self.text_line(b'-', text);
     }
 
-    /// A whole number.
+    /// An integer.
     pub fn integer(&mut self, number: i64) {
         self.number_line(b':', number);
     }
@@ -393,7 +393,7 @@ impl Replies<'_> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// A whole number where Redis has a floating-point number.
+    /// An integer where Redis has a floating-point number.
     pub fn score(&mut self, number: i64) {
         match self.version {
             RespVersion::Two => self.string(itoa::Buffer::new().format(number).as_bytes()),

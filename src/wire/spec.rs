@@ -45,13 +45,13 @@ pub enum Access<'a> {
     Anyone,
     /// Any user.
     AnyUser,
-    /// A user with this right, in whichever namespaces.
+    /// A user with this permission, in whichever namespaces.
     Cluster(Right),
-    /// A user with this right in the namespace.
+    /// A user with this permission in the namespace.
     Namespace(Right, NamespaceId),
-    /// A user with this right in the namespace of this name, whether it exists or not.
+    /// A user with this permission in the namespace of this name, whether it exists or not.
     NamespaceNamed(Right, &'a str),
-    /// A user with this right in all namespaces.
+    /// A user with this permission in all namespaces.
     AllNamespaces(Right),
     /// A user who may count in the namespace that this session name belongs to.
     SessionName(&'a [u8]),
@@ -80,7 +80,7 @@ pub enum Route {
     Meta,
     /// To the meta shard. The reply waits until all stores have the change, for a limited time.
     MetaThenAllStores,
-    /// To the leader of the meta shard, which answers from the reports that it has collected.
+    /// To the leader of the meta shard, which replies from the reports that it has collected.
     Controller,
     /// To the counting shards that own the request's keys.
     Keys,

@@ -7,7 +7,7 @@ use crate::types::error::ErrorCode;
 
 impl Client {
     /// Creates a namespace whose periods are days, weeks or months in a time zone. Needs a cluster of format level 7.
-    /// With [`CreateCalendar::accepts_changes`], it needs the right `manage` only if the namespace is missing.
+    /// With [`CreateCalendar::accepts_changes`], it needs the `manage` permission only if the namespace is missing.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with other settings, the zone is unknown, or a limit was reached.

@@ -2,7 +2,7 @@
 //!
 //! The socket is non-blocking, and one loop waits until it can be read or written, whichever comes first. Without that,
 //! pipelining could deadlock: a server applies backpressure by not reading until its replies are taken. A client that
-//! wrote all its requests before reading would then wait for ever, once the socket buffers are full.
+//! wrote all its requests before reading would then wait forever, once the socket buffers are full.
 //!
 //! Each call is bounded by the connection's timeout. After a failure the connection stays failed, but replies that
 //! arrived before can still be received.
@@ -48,7 +48,7 @@ pub struct Connection {
     pipeline: Pipeline,
     welcome: Welcome,
     failure: Option<ClientError>,
-    /// Why writing to the socket failed. It is still read to the end: it may have answers, and perhaps the reason.
+    /// Why writing to the socket failed. It is still read to the end: it may have replies, and perhaps the reason.
     send_failure: Option<String>,
 }
 
@@ -127,8 +127,8 @@ impl Connection {
     }
 
     /// The addresses for further connections: those of all stores, in the order of the welcome. If a single server
-    /// advertises another place than the one where it was reached, it may be a copy; then this is only the endpoint.
-    /// To find that out takes `timeout` at most.
+    /// advertises an address other than the one at which it was reached, it may be a copy; then this is only the
+    /// endpoint. To find that out takes `timeout` at most.
     #[must_use]
     pub fn store_addresses(&self, timeout: Duration) -> Vec<String> {
         let given = vec![self.endpoint.clone()];

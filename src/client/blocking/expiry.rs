@@ -44,7 +44,7 @@ impl Client {
         increment.result(&self.update(increment.batch(key.as_ref())?)?)
     }
 
-    /// Takes tokens from the bucket of a key, exactly once, if it has them by the cluster's clock. A refusal is no
+    /// Takes tokens from the bucket of a key, exactly once, if it has them by the cluster's clock. A refusal is not an
     /// error. Needs a cluster of format level 9.
     ///
     /// ```
@@ -52,7 +52,7 @@ impl Client {
     /// # use std::time::Duration;
     /// # let server = dkc::sim::host::Server::start();
     /// # let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(10))?;
-    /// // Ten tokens a day, and five at once. A new rate needs a new key, so the key names it.
+    /// // Ten tokens per day, in bursts of up to five. A new rate needs a new key, so the key names it.
     /// let throttle = Throttle::new(10, Duration::from_secs(86_400), 5)?;
     /// assert_eq!(client.throttle("api:7:10/1d", throttle)?.remaining, 4);
     /// let refused = client.throttle("api:7:10/1d", throttle.cost(5))?;
@@ -62,8 +62,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// As for [`Client::increment`], but full memory or a full disk ends the call at once. A key without a deadline is
-    /// refused, and so is a namespace with periods.
+    /// As for [`Client::increment`], but full memory or a full disk ends the call immediately. A key without a deadline
+    /// is refused, and so is a namespace with periods.
     pub fn throttle(&mut self, key: impl AsRef<[u8]>, throttle: Throttle) -> Result<Decision, ClientError> {
         throttle.result(&self.update(throttle.batch(key.as_ref())?)?)
     }
@@ -116,7 +116,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// As for [`Client::increment`]. A count that is not allowed is no error: see [`Outcome::verdict`].
+    /// As for [`Client::increment`]. A count that is not allowed is not an error: see [`Outcome::verdict`].
     pub fn operate(&mut self, key: impl AsRef<[u8]>, cases: &[Case]) -> Result<Outcome, ClientError> {
         expiry::single_outcome(&self.update(expiry::single_operation(key.as_ref(), cases)?)?)
     }

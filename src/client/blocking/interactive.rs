@@ -77,8 +77,8 @@ impl Client {
     /// Sets a callback that is told why no server can be reached, once a call has waited for half a second. It is
     /// called once for each outage. The call itself continues until its timeout, since servers may come back.
     ///
-    /// With this callback set, a call fails at once if no server was ever reached and waiting cannot help: the host
-    /// names do not exist, or something else than a server answers.
+    /// With this callback set, a call fails immediately if no server was ever reached and waiting cannot help: the host
+    /// names do not exist, or something other than a server replies.
     pub fn tell_outages(&mut self, on_outage: impl FnMut(&str) + Send + 'static) {
         self.interactive.on_outage = Some(Box::new(on_outage));
     }
@@ -90,7 +90,7 @@ impl Client {
     }
 
     /// Sets a condition that cancels calls. Soon after `stop` returns true, and for as long as it does, calls end with
-    /// an error that says so. Increments that were sent and not answered are then unknown.
+    /// an error that says so. Increments that were sent but got no reply are then unknown.
     pub fn stop_when(&mut self, stop: impl Fn() -> bool + Send + 'static) {
         self.interactive.stop = Some(Box::new(stop));
     }

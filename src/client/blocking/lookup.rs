@@ -1,7 +1,7 @@
 //! Resolves a host name on a thread of its own.
 //!
 //! `getaddrinfo` has no timeout, and a name server may not reply for many seconds. Meanwhile a client has to keep its
-//! own timeout, and to try its other endpoints. A lookup that nobody waits for any more ends by itself.
+//! own timeout, and to try its other endpoints. A lookup that has been abandoned ends by itself.
 
 use super::fork_safe::ForkSafe;
 use std::io;

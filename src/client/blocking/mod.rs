@@ -127,7 +127,7 @@ pub struct Client {
 struct RoundTrips {
     count: u64,
     last_submitted: Option<OpId>,
-    /// The last operation that was submitted before the present round trip.
+    /// The last operation that was submitted before the current round trip.
     last_counted: Option<OpId>,
 }
 
@@ -290,7 +290,7 @@ impl Client {
     }
 
     /// Reads the TopK of a time window: the `k` keys whose counts increased most in it, from 1 to
-    /// [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX). The answer has the increase of each key instead of its
+    /// [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX). The reply has the increase of each key instead of its
     /// count, and [`TopKReply::window`] has the error bounds. The window begins with a whole minute, hour or day,
     /// depending on its length, which is 30 days at most.
     ///
@@ -304,9 +304,9 @@ impl Client {
             .into_top()
     }
 
-    /// Reads counts from any replica, without asking its leader. It answers at once, even if that replica is cut off
-    /// from the others, but the counts may be stale: the reply says how long ago the replica last had everything that
-    /// was committed, or `u64::MAX` if it cannot tell.
+    /// Reads counts from any replica, without asking its leader. It replies immediately, even if that replica is cut
+    /// off from the others, but the counts may be stale: the reply says how long ago the replica last had everything
+    /// that was committed, or `u64::MAX` if it cannot tell.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -343,7 +343,7 @@ impl Client {
     /// let views = client.create_namespace(Namespace { name: "views".into(), periods, ..Namespace::default() })?;
     /// client.select(views.scope());
     /// client.increment("page", 1)?;
-    /// // The cluster's clock chooses periods. Replies to reads name the present one.
+    /// // The cluster's clock chooses periods. Replies to reads name the current one.
     /// let today = client.top_k(10)?.period.expect("the namespace has periods");
     /// client.select(views.checked_at(today.0 - 86_400).expect("the namespace has periods"));
     /// let top = client.top_k(10)?;
@@ -386,8 +386,8 @@ impl Client {
     }
 
     /// Like [`Client::create_namespace`], but an existing namespace may have other bounds and another retention, and
-    /// keeps them. Call this when an application starts: an operator may have changed the settings. It needs the right
-    /// `manage` only if the namespace is missing.
+    /// keeps them. Call this when an application starts: an operator may have changed the settings. It needs the
+    /// `manage` permission only if the namespace is missing.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with periods of another length, or a limit was reached.
@@ -412,7 +412,7 @@ impl Client {
         find_namespace(self.call(Op::Namespaces(request))?.into_namespaces()?, &namespace.name)
     }
 
-    /// Deletes all keys of a namespace at once.
+    /// Deletes all keys of a namespace in one step.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -515,8 +515,8 @@ impl Client {
         self.core.keep_outcomes_after(number);
     }
 
-    /// Closes the named session. All of its requests must have been answered. When the name is opened again, however
-    /// much later, numbers continue after them.
+    /// Closes the named session. All of its requests must have received their replies. When the name is opened again,
+    /// however much later, numbers continue after them.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -548,7 +548,7 @@ impl Client {
     /// Waits for the result of one operation that was submitted. Those of others stay for [`Client::next_done`].
     ///
     /// # Errors
-    /// Those of the operation; also if its result was taken before.
+    /// Those of the operation, even if its result was taken before.
     pub fn wait_for(&mut self, id: OpId) -> Result<Answer, ClientError> {
         self.resume();
         self.await_result(id)
@@ -587,7 +587,7 @@ impl Client {
         self.submit_any(op.into())
     }
 
-    /// Like [`Client::submit`], also for calls that are no [`Op`].
+    /// Like [`Client::submit`], but also accepts calls that are not an [`Op`].
     ///
     /// # Errors
     /// As for [`Client::submit`].

@@ -63,7 +63,7 @@ impl Polled {
         self.start(scope, deadline, |core, now, deadline| core.submit(now, op, deadline)).inspect(|_| self.flush())
     }
 
-    /// Like [`Polled::submit`], also for calls that are no [`Op`].
+    /// Like [`Polled::submit`], but also accepts calls that are not an [`Op`].
     ///
     /// # Errors
     /// As for [`Polled::submit`].
@@ -177,7 +177,7 @@ impl Polled {
         self.0.descriptor.is_some()
     }
 
-    /// Ends a round of calls, and updates the descriptor. With `wake`, that becomes readable at once.
+    /// Ends a round of calls, and updates the descriptor. With `wake`, that becomes readable immediately.
     pub fn suspend(&mut self, wake: bool) {
         if !self.has_descriptor() {
             return;

@@ -165,11 +165,11 @@ impl<'a, F: FnMut(Failed<'_>)> Producer<'a, F> {
         batches.into_iter().for_each(|batch| self.send(batch));
     }
 
-    /// Waits until one of `files` is readable, for input that may pause, such as a pipe. Meanwhile answers are handled,
+    /// Waits until one of `files` is readable, for input that may pause, such as a pipe. Meanwhile replies are handled,
     /// and no increment waits longer than `linger` to be sent (as with Kafka's `linger.ms`), unless too many requests
     /// are in flight. Call it before each read.
     ///
-    /// Returns whether a file is readable. If not, there were answers, and failures may have been reported: call it
+    /// Returns whether a file is readable. If not, there were replies, and failures may have been reported: call it
     /// again to continue.
     pub fn wait_readable(&mut self, files: &[BorrowedFd<'_>], linger: Duration) -> bool {
         self.notice_fork();
@@ -195,21 +195,21 @@ impl<'a, F: FnMut(Failed<'_>)> Producer<'a, F> {
         }
     }
 
-    /// Sends all batches, and waits until everything is answered.
+    /// Sends all batches, and waits for all replies.
     pub fn finish(mut self) -> Tally {
         self.flush();
         self.settle();
         self.tally
     }
 
-    /// Waits until everything that was sent is answered. Increments that were not sent are dropped.
+    /// Waits for the replies to everything that was sent. Increments that were not sent are dropped.
     pub fn abandon(mut self) -> Tally {
         self.settle();
         self.unsent.batcher.drain().for_each(drop);
         self.tally
     }
 
-    /// Waits until everything that was sent is answered.
+    /// Waits for the replies to everything that was sent.
     pub fn settle(&mut self) {
         self.notice_fork();
         while !self.in_flight.is_empty() {
@@ -223,7 +223,7 @@ impl<'a, F: FnMut(Failed<'_>)> Producer<'a, F> {
         self.unsent.batcher.len()
     }
 
-    /// How many of the increments answered so far had which outcome.
+    /// How many of the increments completed so far had which outcome.
     #[must_use]
     pub fn tally(&self) -> Tally {
         self.tally

@@ -10,8 +10,8 @@
 //! | `namespace_local` | a namespace as one node knows it | `namespaces` |
 //!
 //! Each report is a state machine without I/O, so all clients share it. It sends one request at a time. Each read of
-//! counts is linearizable and has the client's whole timeout, but a report is no snapshot: counts can change between its
-//! requests.
+//! counts is linearizable and has the client's whole timeout, but a report is not a snapshot: counts can change between
+//! its requests.
 
 mod items;
 mod namespaces;

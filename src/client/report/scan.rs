@@ -16,7 +16,7 @@ const SCANS_PER_SHARD_MAX: u32 = 10;
 /// The progress of a scan of all shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scan {
-    /// The shards that are not complete. Together they own each of the remaining hashes once, also after splits.
+    /// The shards that are not complete. Together they own each of the remaining hashes once, even after splits.
     remaining: VecDeque<(ShardId, KeyHash)>,
     /// Lost scans of the current shard.
     lost: u32,
@@ -88,7 +88,8 @@ impl Scan {
 
     /// A request has failed. Returns whether the current shard starts again; if it was split, its children do.
     ///
-    /// The client has requested the map only now. So the first retry after a split may fail too, which it does at once.
+    /// The client has requested the map only now. So the first retry after a split may fail too, which it does
+    /// immediately.
     pub fn retry(&mut self, error: &ClientError, shards: &ShardStarts) -> bool {
         self.id = Prng::new(self.id).bits();
         self.piece = 0;

@@ -6,7 +6,7 @@ pub enum ReadConsistency {
     /// Every increment that was acknowledged before the read was sent.
     #[default]
     Linearizable,
-    /// Whatever the replica has applied. It answers even if it cannot reach any other replica, and says how old its
+    /// Whatever the replica has applied. It replies even if it cannot reach any other replica, and says how old its
     /// state may be.
     Local,
 }

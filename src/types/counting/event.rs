@@ -1,4 +1,4 @@
-//! Event ids: the application names an increment, and it counts once within the id's TTL.
+//! Event ids: the application names an increment, and it is applied only once within the id's TTL.
 //!
 //! An id belongs to its key and its table. Shards see only a digest of key and id.
 

@@ -35,7 +35,7 @@ impl Namespace {
         self.periods.is_some_and(|periods| periods.seconds == SLOT_SECONDS && periods.kept >= 86_400 / SLOT_SECONDS)
     }
 
-    /// Its counters, and if it has periods, those of the present one.
+    /// Its counters, and if it has periods, those of the current one.
     #[must_use]
     pub fn scope(&self) -> Scope {
         Scope { namespace: self.id, at: None }
@@ -163,7 +163,7 @@ impl Periods {
 pub struct Scope {
     /// The namespace.
     pub namespace: NamespaceId,
-    /// A time in the period; `None` for the present one. Ignored if the namespace has no periods.
+    /// A time in the period; `None` for the current one. Ignored if the namespace has no periods.
     pub at: Option<UnixSeconds>,
 }
 
@@ -218,7 +218,7 @@ impl PartScope {
         TableKey { namespace: self.namespace, period: self.period }
     }
 
-    /// The same namespace in a period that never begins. A shard counts nothing there, but it repeats the answer to a
+    /// The same namespace in a period that never begins. A shard counts nothing there, but it repeats the reply to a
     /// request that it has applied before.
     #[must_use]
     pub fn for_retries_only(self) -> PartScope {

@@ -5,7 +5,7 @@
 //! nothing of buckets.
 //!
 //! The *debt* is the tokens that a bucket lacks, times the period. The count gives the remainder of the deadline's
-//! rounding, so the debt is exact, also if many tokens come in one millisecond:
+//! rounding, so the debt is exact, even if many tokens come in one millisecond:
 //!
 //! ```text
 //! debt      (deadline − time) × rate − (−count × period) mod rate

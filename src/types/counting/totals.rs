@@ -1,4 +1,4 @@
-//! The totals of many counters, and what is known of those that an answer leaves out.
+//! The totals of many counters, and what is known of those that a reply leaves out.
 
 use std::ops::Add;
 
@@ -14,12 +14,12 @@ pub struct Totals {
     pub sum: i128,
 }
 
-/// What an answer about a window of time says besides the keys and by how much they rose.
+/// What a reply about a window of time says besides the keys and by how much they rose.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopWindow {
     /// When the window begins.
     pub since: UnixSeconds,
-    /// For each key: it may have risen by this much more than the answer says.
+    /// For each key: it may have risen by this much more than the reply says.
     pub errors: Vec<u64>,
     /// No key that is not listed rose by more.
     pub unlisted_max: u64,

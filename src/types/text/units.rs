@@ -1,4 +1,5 @@
-//! Times and sizes as people write them in flags and settings. All programs read them here, and check their own ranges.
+//! Times and sizes as people write them in flags and settings. All binaries parse them here, and check their own
+//! ranges.
 
 /// Units of time in microseconds, the longest first.
 const TIME_UNITS: [(&str, u64); 6] = [
@@ -19,7 +20,7 @@ fn unit_micros(unit: &str) -> Option<u64> {
     TIME_UNITS.iter().find(|(name, _)| *name == unit).map(|(_, micros)| *micros)
 }
 
-/// Parses a whole number with one of the units `ms`, `s`, `m`, `h`, `d` and `w`, such as `30m`. Returns microseconds.
+/// Parses an integer with one of the units `ms`, `s`, `m`, `h`, `d` and `w`, such as `30m`. Returns microseconds.
 #[must_use]
 pub fn parse_micros(text: &str) -> Option<u64> {
     let (number, unit) = split_unit(text);
@@ -35,7 +36,7 @@ pub fn parse_seconds(text: &str) -> Option<u64> {
     (0.0..u64::MAX as f64).contains(&micros).then(|| micros.round() as u64)
 }
 
-/// A time in the largest unit up to days that gives a whole number.
+/// A time in the largest unit up to days that gives an integer.
 #[must_use]
 pub fn show_micros(micros: u64) -> String {
     let (name, unit) = TIME_UNITS[1..].iter().find(|(_, unit)| micros.is_multiple_of(*unit)).unwrap_or(&("µs", 1));

@@ -41,7 +41,7 @@ pub struct Admitted {
 pub struct GrantedSecrets {
     /// The key of session tokens.
     pub session: [u8; 16],
-    /// The cluster's present secret.
+    /// The cluster's current secret.
     pub signing: [u8; 16],
 }
 

@@ -8,7 +8,7 @@ use crate::types::limits::{HOT_KEYS_MAX, HOT_KEYS_SECONDS_MAX, KEY_BYTES_MAX, NA
 use crate::wire::client::namespaces::checked_name;
 use crate::wire::payload::{PayloadError, create_bytes, root};
 
-/// Makes a node sample the keys that its clients send, or reads that sample. Needs the right `admin`.
+/// Makes a node sample the keys that its clients send, or reads that sample. Needs the `admin` permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SampleKeys {

@@ -212,7 +212,7 @@ impl Encoder {
         push_frame(out, FrameKind::Call, request_id, &call.encode());
     }
 
-    /// Answers a call with its encoded reply.
+    /// Encodes the reply to a call.
     pub fn call_reply(&mut self, out: &mut Vec<u8>, request_id: u64, reply: &[u8]) {
         push_frame(out, FrameKind::CallReply, request_id, reply);
     }

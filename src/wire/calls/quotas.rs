@@ -33,8 +33,8 @@ impl SetQuotas {
     }
 }
 
-/// Asks a node for the use of each quota in its fullest store. A user without the right `monitor` gets only the quotas
-/// of its own namespaces.
+/// Asks a node for the use of each quota in its fullest store. A user without the `monitor` permission gets only the
+/// quotas of its own namespaces.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadQuotaUse;
 

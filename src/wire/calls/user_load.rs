@@ -7,7 +7,7 @@ use crate::types::limits::{BUSIEST_USERS_MAX, USER_NAME_BYTES_MAX};
 use crate::types::load::{Load, UserLoad};
 use crate::wire::payload::{PayloadError, root};
 
-/// Asks a node what its busiest users have sent in a recent time window. Needs the right `monitor`.
+/// Asks a node what its busiest users have sent in a recent time window. Needs the `monitor` permission.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadUserLoad;
 

@@ -1,4 +1,4 @@
-//! Requests about the cluster and its nodes, and their answers.
+//! Requests about the cluster and its nodes, and their replies.
 
 use super::encode::{Encoder, words};
 use super::{PayloadError, Request, fb};
@@ -82,7 +82,7 @@ impl Encoder {
         self.finish(out, FrameKind::JoinCluster, request_id, root);
     }
 
-    /// Answers `ClusterStatus`. Leaves out the incarnations of the nodes.
+    /// Encodes the reply to `ClusterStatus`. Leaves out the incarnations of the nodes.
     pub fn cluster_status_reply(&mut self, out: &mut Vec<u8>, request_id: u64, status: &ClusterStatus) {
         let nodes: Vec<_> = status.nodes.iter().map(|node| self.node(node)).collect();
         let args = fb::ClusterStatusReplyArgs {
@@ -101,18 +101,18 @@ impl Encoder {
         self.finish(out, FrameKind::ClusterStatusReply, request_id, root);
     }
 
-    /// Answers `ChangeCluster`.
+    /// Encodes the reply to `ChangeCluster`.
     pub fn change_cluster_reply(&mut self, out: &mut Vec<u8>, request_id: u64, node: NodeNumber) {
         let root = fb::ChangeClusterReply::create(&mut self.builder, &fb::ChangeClusterReplyArgs { node: node.0 });
         self.finish(out, FrameKind::ChangeClusterReply, request_id, root);
     }
 
-    /// Answers `PlanCluster`.
+    /// Encodes the reply to `PlanCluster`.
     pub fn plan_cluster_reply(&mut self, out: &mut Vec<u8>, request_id: u64, plan: &ClusterPlan) {
         push_frame(out, FrameKind::PlanClusterReply, request_id, &plan.encode());
     }
 
-    /// Answers `JoinCluster`.
+    /// Encodes the reply to `JoinCluster`.
     pub fn join_cluster_reply(&mut self, out: &mut Vec<u8>, request_id: u64, number: NodeNumber, state: &[u8]) {
         let args = fb::JoinClusterReplyArgs { number: number.0, state: Some(self.builder.create_vector(state)) };
         let root = fb::JoinClusterReply::create(&mut self.builder, &args);

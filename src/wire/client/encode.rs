@@ -86,7 +86,8 @@ impl Encoder {
         self.finish(out, FrameKind::Hello, request_id, root);
     }
 
-    /// A batch of increments, one delta for each key. With a stamp it is idempotent: it can be retried and counts once.
+    /// A batch of increments, one delta for each key. With a stamp it is idempotent: it can be retried, and is applied
+    /// only once.
     ///
     /// # Panics
     /// If there are not as many deltas as keys.
@@ -205,7 +206,7 @@ impl Encoder {
         self.top_k_request(out, request_id, reading, &fb::TopKRequestArgs { k, ..Default::default() });
     }
 
-    /// Asks for a linearizable TopK that waits only for the due keys that would be in its answer. Its totals may
+    /// Asks for a linearizable TopK that waits only for the due keys that would be in its reply. Its totals may
     /// include other due keys.
     pub fn top_keys(&mut self, out: &mut Vec<u8>, request_id: u64, k: u32) {
         let fields = fb::TopKRequestArgs { k, keys_only: true, ..Default::default() };
@@ -354,7 +355,7 @@ impl Encoder {
         push_frame(out, FrameKind::MapChanged, 0, &[]);
     }
 
-    /// Answers `Hello`.
+    /// Encodes the reply to `Hello`.
     pub fn welcome(&mut self, out: &mut Vec<u8>, request_id: u64, welcome: &Welcome) {
         let mut stores = Vec::with_capacity(welcome.stores.len());
         for store in &welcome.stores {
@@ -381,7 +382,7 @@ impl Encoder {
         self.finish(out, FrameKind::Welcome, request_id, root);
     }
 
-    /// Answers a batch of increments.
+    /// Encodes the reply to a batch of increments.
     pub fn increment_reply(&mut self, out: &mut Vec<u8>, request_id: u64, reply: &IncrementReply) {
         let Bounds { minimum, maximum } = reply.limit.map_or(Bounds::NONE, |limit| limit.bounds);
         let operations = reply.operations.iter().copied().map(encode_outcome);
@@ -399,7 +400,7 @@ impl Encoder {
         self.finish(out, FrameKind::IncrementReply, request_id, root);
     }
 
-    /// Answers a batch of keys to read.
+    /// Encodes the reply to a batch of keys to read.
     pub fn get_reply(&mut self, out: &mut Vec<u8>, request_id: u64, reply: &GetReply) {
         let args = fb::GetReplyArgs {
             parts: self.parts(&reply.parts),
@@ -416,7 +417,7 @@ impl Encoder {
         self.finish(out, FrameKind::GetReply, request_id, root);
     }
 
-    /// Answers a request for a TopK, of all counts or of a time window.
+    /// Encodes the reply to a request for a TopK, of all counts or of a time window.
     pub fn top_k_reply(&mut self, out: &mut Vec<u8>, request_id: u64, reply: &TopKReply) {
         let totals = reply.totals.map(totals);
         let window = reply.window.as_ref();
@@ -449,7 +450,7 @@ impl Encoder {
         self.finish(out, FrameKind::Finalize, request_id, root);
     }
 
-    /// Answers `Finalize`.
+    /// Encodes the reply to `Finalize`.
     pub fn finalize_reply(&mut self, out: &mut Vec<u8>, request_id: u64, reply: &FinalizeReply) {
         let node = |one: &NodeReadiness| fb::NodeReadiness::new(one.node.0, one.readiness as u8, 0, 0, 0);
         let nodes = Some(self.builder.create_vector_from_iter(reply.nodes.iter().map(node)));
@@ -458,12 +459,12 @@ impl Encoder {
         self.finish(out, FrameKind::FinalizeReply, request_id, root);
     }
 
-    /// Answers a status request.
+    /// Encodes the reply to a status request.
     pub fn status_reply(&mut self, out: &mut Vec<u8>, request_id: u64, status: &Status) {
         self.status_reply_with(out, request_id, status, None);
     }
 
-    /// Answers a request for the status, and names the node's disk back end.
+    /// Encodes the reply to a request for the status, and names the node's disk back end.
     pub fn status_reply_with(&mut self, out: &mut Vec<u8>, request_id: u64, status: &Status, disk_io: Option<DiskIo>) {
         let stores: Vec<_> = status.stores.iter().map(|store| self.store_status(store)).collect();
         let args = fb::StatusReplyArgs {
@@ -581,7 +582,7 @@ impl Encoder {
         fb::ShardStatus::create(&mut self.builder, &args)
     }
 
-    /// Answers `OpenSession`.
+    /// Encodes the reply to `OpenSession`.
     pub fn open_session_reply(&mut self, out: &mut Vec<u8>, request_id: u64, opened: &Opened) {
         let (token_low, token_high) = words(opened.credentials.token.0);
         let args = fb::OpenSessionReplyArgs {
@@ -600,7 +601,7 @@ impl Encoder {
         self.finish(out, FrameKind::OpenSessionReply, request_id, root);
     }
 
-    /// Answers `AttachSession`.
+    /// Encodes the reply to `AttachSession`.
     pub fn attach_session_reply(&mut self, out: &mut Vec<u8>, request_id: u64, reply: &AttachReply) {
         let args = fb::AttachSessionReplyArgs {
             parts: self.parts(&reply.parts),
@@ -613,13 +614,13 @@ impl Encoder {
         self.finish(out, FrameKind::AttachSessionReply, request_id, root);
     }
 
-    /// Answers `CloseSession`.
+    /// Encodes the reply to `CloseSession`.
     pub fn close_session_reply(&mut self, out: &mut Vec<u8>, request_id: u64) {
         let root = fb::CloseSessionReply::create(&mut self.builder, &fb::CloseSessionReplyArgs {});
         self.finish(out, FrameKind::CloseSessionReply, request_id, root);
     }
 
-    /// Answers `ListSessions`.
+    /// Encodes the reply to `ListSessions`.
     pub fn list_sessions_reply(&mut self, out: &mut Vec<u8>, request_id: u64, list: &SessionList) {
         let mut names = PackedKeys::default();
         list.names.iter().for_each(|one| names.push(&one.name));
@@ -639,14 +640,14 @@ impl Encoder {
         self.finish(out, FrameKind::ListSessionsReply, request_id, root);
     }
 
-    /// Answers `ForgetSession`.
+    /// Encodes the reply to `ForgetSession`.
     pub fn forget_session_reply(&mut self, out: &mut Vec<u8>, request_id: u64, was_known: bool, version: NameVersion) {
         let args = fb::ForgetSessionReplyArgs { was_known, version: version.0 };
         let root = fb::ForgetSessionReply::create(&mut self.builder, &args);
         self.finish(out, FrameKind::ForgetSessionReply, request_id, root);
     }
 
-    /// Answers `Resolve`.
+    /// Encodes the reply to `Resolve`.
     pub fn resolve_reply(&mut self, out: &mut Vec<u8>, request_id: u64, reply: &ResolveReply) {
         let part = |part: &super::ResolvedPart| {
             let index = part.applied_index.0;
@@ -659,7 +660,7 @@ impl Encoder {
         self.finish(out, FrameKind::ResolveReply, request_id, root);
     }
 
-    /// Answers `Scan`.
+    /// Encodes the reply to `Scan`.
     pub fn scan_reply(&mut self, out: &mut Vec<u8>, request_id: u64, reply: &ScanReply) {
         let args = fb::ScanReplyArgs {
             shard: reply.shard.0,

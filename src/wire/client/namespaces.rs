@@ -1,4 +1,4 @@
-//! Requests about namespaces, and their answers.
+//! Requests about namespaces, and their replies.
 
 use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
@@ -58,7 +58,7 @@ impl Encoder {
         self.finish(out, FrameKind::Namespaces, request_id, root);
     }
 
-    /// Answers `Namespaces`.
+    /// Encodes the reply to `Namespaces`.
     pub fn namespaces_reply(&mut self, out: &mut Vec<u8>, request_id: u64, namespaces: &[Namespace]) {
         let root = create_reply(&mut self.builder, namespaces);
         self.finish(out, FrameKind::NamespacesReply, request_id, root);

@@ -33,53 +33,53 @@ use flatbuffers::Vector;
 /// A reply of any kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// Answers `Hello`.
+    /// The reply to `Hello`.
     Welcome(Welcome),
-    /// Answers `Increment`.
+    /// The reply to `Increment`.
     Increment(IncrementReply),
-    /// Answers `Get`.
+    /// The reply to `Get`.
     Get(GetReply),
-    /// Answers `TopK`.
+    /// The reply to `TopK`.
     TopK(TopKReply),
-    /// Answers `Namespaces`: all that exist now.
+    /// The reply to `Namespaces`: all that exist now.
     Namespaces(Vec<Namespace>),
-    /// Answers `Status`.
+    /// The reply to `Status`.
     Status(Status),
-    /// Answers `Finalize`.
+    /// The reply to `Finalize`.
     Finalize(FinalizeReply),
-    /// Answers `ClusterStatus`. The incarnations of the nodes are 0: only nodes need them.
+    /// The reply to `ClusterStatus`. The incarnations of the nodes are 0: only nodes need them.
     ClusterStatus(ClusterStatus),
-    /// Answers `ChangeCluster`, with the node that the change is about; 0: none.
+    /// The reply to `ChangeCluster`, with the node that the change is about; 0: none.
     ChangeCluster(NodeNumber),
-    /// Answers `PlanCluster`.
+    /// The reply to `PlanCluster`.
     PlanCluster(ClusterPlan),
-    /// Answers a call, with its encoded [`Control::Reply`](crate::wire::calls::Control::Reply).
+    /// The reply to a call, with its encoded [`Control::Reply`](crate::wire::calls::Control::Reply).
     Call(Vec<u8>),
-    /// Answers `JoinCluster`.
+    /// The reply to `JoinCluster`.
     JoinCluster {
         /// The number of the new node.
         number: NodeNumber,
         /// The cluster state, encoded.
         state: Vec<u8>,
     },
-    /// Answers `OpenSession`.
+    /// The reply to `OpenSession`.
     OpenSession(Opened),
-    /// Answers `AttachSession`.
+    /// The reply to `AttachSession`.
     AttachSession(AttachReply),
-    /// Answers `CloseSession`.
+    /// The reply to `CloseSession`.
     CloseSession,
-    /// Answers `ListSessions`.
+    /// The reply to `ListSessions`.
     ListSessions(SessionList),
-    /// Answers `ForgetSession`.
+    /// The reply to `ForgetSession`.
     ForgetSession {
         /// Whether there was such a name.
         was_known: bool,
         /// If not 0: nothing was forgotten yet. To forget the name, ask again with this version.
         version: NameVersion,
     },
-    /// Answers `Resolve`.
+    /// The reply to `Resolve`.
     Resolve(ResolveReply),
-    /// Answers `Scan`.
+    /// The reply to `Scan`.
     Scan(ScanReply),
     /// The request was refused as a whole.
     Error {
@@ -90,12 +90,12 @@ pub enum Reply {
     },
 }
 
-/// One shard's part of an answer, and the log index at which it was computed.
+/// One shard's part of a reply, and the log index at which it was computed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Part {
     /// The shard.
     pub shard: ShardId,
-    /// How many keys of the answer are its own.
+    /// How many keys of the reply are its own.
     pub keys: u32,
     /// Index of the log entry that was applied. For reads: the last index that was applied when the counts were read. 0
     /// if the part was refused as a whole.
@@ -104,7 +104,7 @@ pub struct Part {
     pub first_position: u32,
 }
 
-/// Answers a batch of increments. Each increment has an outcome of its own.
+/// The reply to a batch of increments. Each increment has an outcome of its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IncrementReply {
     /// One for each shard that has keys of the request. Their keys add up to those of the request.
@@ -140,20 +140,20 @@ impl IncrementReply {
         }
     }
 
-    /// Number of increments that were answered.
+    /// Number of increments in the reply.
     #[must_use]
     pub fn len(&self) -> usize {
         self.parts.iter().map(|part| part.keys as usize).sum()
     }
 
-    /// Whether no increment was answered. Never true in an answer to a request.
+    /// Whether the reply has no increments. Never true in a reply to a request.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// Answers a batch of keys to read.
+/// The reply to a batch of keys to read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GetReply {
     /// As in [`IncrementReply`].
@@ -209,10 +209,10 @@ pub struct TopKReply {
     pub counts: Vec<i64>,
     /// As in [`GetReply`].
     pub age_micros: u64,
-    /// All keys of the cluster. `None` if a server with an older program has answered for some of them. For a window,
+    /// All keys of the cluster. `None` if a server with an older version has replied for some of them. For a window,
     /// the sum is that by which the counts changed.
     pub totals: Option<Totals>,
-    /// If the answer is about a window of time: the counts are then by how much the keys rose.
+    /// If the reply is about a window of time: the counts are then by how much the keys rose.
     pub window: Option<TopWindow>,
     /// As in [`GetReply`].
     pub period: Option<UnixSeconds>,
@@ -220,12 +220,12 @@ pub struct TopKReply {
     pub expiring: u64,
 }
 
-/// Answers the takeover of a named session: its earlier holders are refused from now on.
+/// The reply to the takeover of a named session: its earlier holders are refused from now on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AttachReply {
     /// For each shard, the log entry from which on it refuses them.
     pub parts: Vec<Part>,
-    /// Acknowledged up to: an earlier holder had the answers to all requests up to this number.
+    /// Acknowledged up to: an earlier holder had the replies to all requests up to this number.
     pub floor: Sequence,
     /// The highest request number that any shard has decided. No later request of an earlier holder will be applied.
     pub reached: Sequence,
@@ -257,7 +257,7 @@ pub enum Resolution {
     Applied = 0,
     /// It was not applied, and never will be.
     Fenced = 1,
-    /// The client has acknowledged the answer to this request, so the shard has forgotten the outcome.
+    /// The client has acknowledged the reply to this request, so the shard has forgotten the outcome.
     #[default]
     Forgotten = 2,
 }
@@ -279,7 +279,7 @@ pub struct ResolvedPart {
     pub overflowed: u32,
 }
 
-/// Answers `Resolve`. The outcome is final: no copy of the request can change it in these shards.
+/// The reply to `Resolve`. The outcome is final: no copy of the request can change it in these shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResolveReply {
     /// One for each shard that was asked.
@@ -295,7 +295,7 @@ pub struct Welcome {
     pub server_version: String,
     /// The cluster.
     pub cluster_id: ClusterId,
-    /// The node that answers.
+    /// The node that replies.
     pub node: NodeId,
     /// Seed of [`KeyHash::of`], for clients that send requests to the leader themselves.
     pub routing_seed: u64,
@@ -352,13 +352,13 @@ pub struct NodeReadiness {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Readiness {
-    /// It has saved that no older program may start there.
+    /// It has saved that no older version may start there.
     Ready = 0,
     /// It is saving that.
     Writing = 1,
-    /// It runs an older program, which does not know the level.
+    /// It runs an older version, which does not know the level.
     OlderProgram = 2,
-    /// It has not answered, or not in a way that this program knows.
+    /// It has not replied, or not in a way that this version knows.
     Silent = 3,
 }
 
@@ -377,13 +377,13 @@ pub struct Status {
     /// The cluster.
     #[cfg_attr(feature = "serde", serde(serialize_with = "as_hex"))]
     pub cluster_id: ClusterId,
-    /// The node that answers.
+    /// The node that replies.
     pub node: NodeId,
     /// How long it has been running, microseconds.
     pub uptime_micros: u64,
     /// Version of its cluster map.
     pub map_epoch: u64,
-    /// The highest format level that the node's program knows. If the cluster's level is lower, an upgrade is not
+    /// The highest format level that the node's binary knows. If the cluster's level is lower, an upgrade is not
     /// finished.
     pub level_newest: FormatLevel,
     /// Its stores.
@@ -399,7 +399,7 @@ fn as_hex<S: serde::Serializer>(id: &ClusterId, serializer: S) -> Result<S::Ok, 
 /// Decodes the payload of a reply frame.
 ///
 /// # Errors
-/// The kind is no reply that this version knows, or the payload breaks a rule or a limit.
+/// The kind is not a reply that this version knows, or the payload breaks a rule or a limit.
 pub fn decode_reply(kind: u8, payload: &[u8]) -> Result<Reply, PayloadError> {
     if payload.len() > REPLY_BYTES_MAX {
         return Err(PayloadError::too_large("bytes of a reply", payload.len(), REPLY_BYTES_MAX));
