@@ -84,8 +84,8 @@ impl KnownNamespaces {
 
         // A namespace with periods has neither trending keys nor deadlines.
         if scope.periods.is_some() && matches!(request, Request::TopRecent { .. }) {
-            let text = "a namespace with periods has no trending keys; read a period instead, for example with `dkc \
-                        top --at 1d`";
+            let text = "a namespace with periods has no trending keys; read a period instead, for example with \
+                        `dkc top --at 1d`";
             return Err((ErrorCode::Unsupported, text));
         }
         if scope.periods.is_some()

@@ -108,8 +108,8 @@ impl Failure {
         Some(match self {
             Failure::Code(ErrorCode::Overloaded) => "the server is overloaded",
             Failure::Code(ErrorCode::Unavailable) => {
-                "the shard has no leader, cannot serve requests yet, or is waiting for the cluster's clock (see `dkc \
-                 status`)"
+                "the shard has no leader, cannot serve requests yet, or is waiting for the cluster's clock \
+                 (see `dkc status`)"
             }
             Failure::Code(ErrorCode::ShuttingDown) => "the server is stopping",
             Failure::Code(ErrorCode::WrongShard) => "the shard has moved",
@@ -177,8 +177,8 @@ fn lasting_refusal(code: ErrorCode) -> Cow<'static, str> {
             "MISCONF the log's disk is full or not writable; free space and try again, or see `dkc status`"
         }
         ErrorCode::Forgotten => {
-            "UNKNOWN FORGOTTEN the increment may have been applied: the session has since used much higher numbers; do \
-             not retry"
+            "UNKNOWN FORGOTTEN the increment may have been applied: the session has since used much higher numbers; \
+             do not retry"
         }
         ErrorCode::SessionExpired | ErrorCode::SessionTaken => {
             "UNKNOWN FORGOTTEN the increment may have been applied: the session has ended; open a new one with \
@@ -317,8 +317,8 @@ pub(super) fn resolution(reply: &ResolveReply, replies: &mut Replies<'_>) {
         (true, _) => replies.simple("applied"),
         (false, true) => {
             replies.error(
-                "UNKNOWN FORGOTTEN the increment may have been applied: the session has used a later number, \
-                           and no longer remembers this one",
+                "UNKNOWN FORGOTTEN the increment may have been applied: the session has used a later number, and no \
+                 longer remembers this one",
             );
         }
         (false, false) => replies.simple("not applied"),

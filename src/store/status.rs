@@ -243,11 +243,7 @@ fn memory_warning(used_bytes: u64, largest: Option<(String, u64)>, session_bytes
         text += &format!(". The largest namespace is {namespace}, with {own} of {all} MiB");
     }
     let shares = [
-        (
-            "Sessions",
-            session_bytes,
-            "clients should close their sessions; large unnamed ones expire after 2 idle minutes",
-        ),
+        ("Sessions", session_bytes, "clients should close them; large unnamed ones expire after 2 idle minutes"),
         ("Event ids", id_bytes, "they are freed only when their TTL ends, or their namespace is cleared or dropped"),
     ];
     for (what, bytes, remedy) in shares.into_iter().filter(|(_, bytes, _)| *bytes > used_bytes / 8) {
@@ -273,9 +269,7 @@ fn names_warning(names: usize) -> Option<Warning> {
 fn namespaces_warning(namespaces: usize, capacity: usize) -> Option<Warning> {
     let remedy = match capacity {
         NAMESPACES_MAX => "replace per-period sorted sets with one namespace that has periods (`--every`)",
-        _ => {
-            "shorten a long retention with `dkc namespace set --keep`, because each namespace needs at least one period"
-        }
+        _ => "shorten a long retention with `dkc namespace set --keep`, because each namespace needs a period",
     };
     is_almost_full(namespaces, capacity).then(|| Warning {
         kind: WarningKind::Namespaces,

@@ -171,7 +171,7 @@ impl ErrorCode {
             ErrorCode::Unavailable => "the shard has no leader that can commit at the moment",
             ErrorCode::MemoryFull => "the server's memory or a memory quota is exhausted",
             ErrorCode::DiskFull => "the log's disk is full or not writable",
-            ErrorCode::Unknown => "the request timed out in the server",
+            ErrorCode::Unknown => "the request timed out on the server",
             ErrorCode::WrongShard => "the shard does not own the key, or does not exist",
             ErrorCode::ShuttingDown => "the server is stopping",
             ErrorCode::Forgotten => "the server no longer remembers the outcome",
@@ -217,8 +217,8 @@ impl ErrorCode {
             ErrorCode::Overflow => "the count would leave the range of a signed 64-bit integer; it was not changed",
             ErrorCode::Overloaded => "the server is overloaded; try again later",
             ErrorCode::Unavailable => {
-                "the shard has no leader that can commit at the moment, or is waiting for the cluster's clock; try \
-                 again, or run `dkc status`"
+                "the shard has no leader that can commit at the moment, or is waiting for the cluster's clock; \
+                 try again, or run `dkc status`"
             }
             ErrorCode::MemoryFull => {
                 "the memory limit or a memory quota has been reached, so there is no room for new keys, event ids or \

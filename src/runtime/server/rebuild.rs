@@ -114,8 +114,10 @@ pub(super) fn delete_old_files_if_unneeded(data_dir: &Path, state: &ClusterState
         Err(error) => tracing::warn!(%error, "cannot delete the files of the old node; will retry at the next startup"),
     };
     if let Err(error) = std::thread::Builder::new().name("rebuild".into()).spawn(delete) {
-        tracing::warn!(%error, "cannot start a thread to delete the files of the old node; will retry at the next \
-                                startup");
+        tracing::warn!(
+            %error,
+            "cannot start a thread to delete the files of the old node; will retry at the next startup"
+        );
     }
 }
 
