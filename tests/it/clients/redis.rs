@@ -72,7 +72,7 @@ fn statistics_scripts_and_sets_are_those_of_the_whole_node() {
     stdout(&run_dkc(&server, &["namespace", "create", "logins", "--every", "366d", "--max", "3"]));
     assert_eq!((ask("ZINCRBY logins 2 ann").as_str(), ask("INCR c").as_str()), ("$1 2", ":1"));
     let refusal = ask("ZINCRBY logins 2 ann");
-    assert!(refusal.starts_with("-ERR the count would leave its bounds: the count is 2"), "{refusal}");
+    assert!(refusal.starts_with("-ERR the count would leave its bounds: adding 2 to 2 would exceed 3"), "{refusal}");
     assert!(ask("DEL c logins").starts_with("-ERR this is a sorted set") && ask("EXISTS c logins") == ":2");
 }
 
@@ -126,9 +126,9 @@ fn a_redis_client_alone_bills_last_month_and_lists_the_best_scores_of_last_week(
         (format!("ZREVRANGE best 0 9 WITHSCORES AT {last_week}"), "*4 $3 bob $2 80 $3 ann $2 70"),
         (format!("ZREVRANK best ann AT {last_week}"), ":1"),
         (format!("ZSCORE best ann AT {}", last_week + 1), "$2 90"),
-        (format!("ZCARD best AT {}", last_week - 14 * 86_400), "-ERR the period is not kept"),
-        ("ZSCORE usage acme AT 0".to_owned(), "-ERR the period is not kept"),
-        (format!("ZREVRANGE usage 0 9 AT {}", i64::MAX), "-ERR the period is not kept"),
+        (format!("ZCARD best AT {}", last_week - 14 * 86_400), "-ERR the period is no longer kept"),
+        ("ZSCORE usage acme AT 0".to_owned(), "-ERR the period is no longer kept"),
+        (format!("ZREVRANGE usage 0 9 AT {}", i64::MAX), "-ERR the period is no longer kept"),
     ];
     let commands = steps.each_ref().map(|(command, _)| array(command.split(' ')));
     for (reply, (command, expected)) in RedisClient::connect(&server.address).pipeline(&commands).iter().zip(&steps) {

@@ -282,7 +282,7 @@ fn what_is_never_answered_is_unknown() {
 fn a_session_that_does_not_open_has_counted_nothing() {
     let start = || start_holding(FrameKind::OpenSession, 0);
     let (_, output) = timed_out(start, &["count", "--session", "job"], "a\n", "a server was reached");
-    assert_fails(&output, 3, "no answer in time");
+    assert_fails(&output, 3, "no reply arrived in time");
 }
 
 #[test]
@@ -646,7 +646,7 @@ fn an_upgrade_is_finalized_although_an_election_is_under_way() {
 fn a_port_that_is_no_servers_is_said_at_once() {
     let endpoint = start_http_server();
     // The timeout is far longer than the test, so only an early error can end the call.
-    assert_fails(&dkc(&endpoint, &["--timeout", "24h", "get", "a"]), 3, "an HTTP server answers there");
+    assert_fails(&dkc(&endpoint, &["--timeout", "24h", "get", "a"]), 3, "an HTTP server replied");
 }
 
 #[test]
@@ -761,8 +761,8 @@ fn counts_stay_within_bounds_and_can_be_set_and_deleted() {
     let said = |args: &[&str]| String::from_utf8(dkc(&server.endpoint(), args).stdout).expect("text");
     assert_eq!(said(&["incr", "stock", "3", "--min", "0", "--max", "5"]), "3\n");
     let refused = dkc(&server.endpoint(), &["incr", "stock", "-4", "--min", "0"]);
-    assert_fails(&refused, 4, "the count is 3, and may not go below 0");
-    assert_fails(&dkc(&server.endpoint(), &["incr", "stock", "9", "--max", "5"]), 4, "may not go above 5");
+    assert_fails(&refused, 4, "adding -4 to 3 would go below 0");
+    assert_fails(&dkc(&server.endpoint(), &["incr", "stock", "9", "--max", "5"]), 4, "would exceed 5");
     assert_eq!(said(&["incr", "stock", "-4", "--min", "0", "--saturate"]), "0\n");
     assert_eq!(said(&["incr", "stock", "9", "--max", "5", "--saturate"]), "5\n");
     assert_fails(&dkc(&server.endpoint(), &["incr", "stock", "--min", "2", "--max", "1"]), 2, "--min is above --max");

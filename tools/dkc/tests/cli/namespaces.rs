@@ -98,11 +98,7 @@ fn a_namespace_with_a_highest_count_is_a_limit() {
     for count in ["1\n", "2\n"] {
         assert_eq!(cluster.printed(&["-n", "limit", "--at", at, "incr", "user"]), count);
     }
-    assert!(
-        cluster
-            .said(4, &["-n", "limit", "--at", at, "incr", "user"])
-            .contains("the count is 2, and may not go above 2")
-    );
+    assert!(cluster.said(4, &["-n", "limit", "--at", at, "incr", "user"]).contains("adding 1 to 2 would exceed 2"));
     assert!(cluster.said(4, &["-n", "limit", "--at", at, "incr", "user", "--min", "0"]).contains("above 2"));
     assert_eq!(cluster.printed(&["-n", "limit", "--at", at, "incr", "user", "9", "--saturate"]), "2\n");
     assert_eq!(cluster.printed(&["-n", "limit", "--at", at, "incr", "user", "9", "--max", "20"]), "11\n");
@@ -120,9 +116,7 @@ fn times_before_all_periods_are_not_the_present() {
     cluster.printed(&["namespace", "create", "daily", "--every", "1d"]);
     cluster.printed(&["-n", "daily", "incr", "a", "3"]);
     for at in ["1960-05-05", "1970-01-01", "99999d", "9999-12-31"] {
-        assert!(
-            cluster.said(4, &["-n", "daily", "--at", at, "get", "a"]).contains("not kept any more, or has not begun")
-        );
+        assert!(cluster.said(4, &["-n", "daily", "--at", at, "get", "a"]).contains("no longer kept, or has not begun"));
     }
     assert!(cluster.said(2, &["-n", "daily", "--at", "1d", "namespace", "clear", "daily"]).contains("--at"));
 }
@@ -251,7 +245,7 @@ fn limits_and_retention_change_in_place() {
     );
     assert_eq!(cluster.run(&["-n", "a", "incr", "k"]).stdout, b"");
     assert_eq!(cluster.printed(&["-n", "a", "incr", "k", "-1", "--min", "5"]), "8\n", "a step towards the bounds");
-    assert!(cluster.said(4, &["-n", "a", "incr", "k", "-1", "--max", "5"]).contains("may not go above 5"));
+    assert!(cluster.said(4, &["-n", "a", "incr", "k", "-1", "--max", "5"]).contains("would exceed 5"));
     assert!(cluster.said(4, &["namespace", "set", "a", "--min", "3"]).contains("is above the highest"));
     cluster.said(2, &["namespace", "set", "a"]);
     cluster.printed(&["namespace", "set", "a", "--min", "none", "--max", "none"]);
@@ -269,7 +263,7 @@ fn an_event_counts_once_and_a_duplicate_has_the_same_exit_code() {
         ("6 --id a --at 2026-01-01", 0, r#""new":false"#),
         ("5 --id b --at 2026-01-01 --min 0", 4, r#""max":10"#),
         ("5 --id b --at 2026-01-01 --max 20", 4, r#""new":false"#),
-        ("1 --id a --at 2026-01-01", 4, "known with another delta"),
+        ("1 --id a --at 2026-01-01", 4, "already used with a different delta"),
         ("--id c", 4, "needs the time of the event"),
         ("--id c --at 2025-01-01", 4, "period"),
         ("--id c --at 1h", 2, "a fixed time"),
