@@ -154,8 +154,8 @@ pub const CONNECTION_SEND_BYTES_MAX: usize = 256 << 10;
 pub const STORE_REPLY_BYTES_MAX: usize = 512 << 20;
 /// Pause after accepting a connection failed, because there were no file descriptors or no memory.
 pub const ACCEPT_RETRY_MICROS: u64 = 100_000;
-/// How many closed connections of a store may wait for the client to read the last reply. When there are more, the oldest
-/// is cut off.
+/// How many closed connections of a store may wait for the client to read the last reply. When there are more, one is
+/// cut off, except during a stop.
 pub const LINGERING_CONNECTIONS_MAX: usize = 256;
 /// Default limit of the requests in flight of a client.
 pub const CLIENT_REQUESTS_DEFAULT: usize = 1_024;
@@ -287,7 +287,7 @@ pub const ROUND_REQUESTS_MAX: usize = 64;
 /// The expected size of the replies of a round, bytes. The slowest supported link carries that in a quarter of a
 /// second.
 pub const ROUND_REPLY_BYTES_TARGET: usize = 640 << 10;
-/// How long a stopping server gives the requests that it has accepted.
+/// How long a stopping server gives the requests that it has accepted. It waits slightly less for clients to read.
 pub const SHUTDOWN_MICROS_MAX: u64 = 5_000_000;
 
 /// Signals within this time of the first one are a single request to stop, and do not force an immediate exit.

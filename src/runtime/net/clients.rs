@@ -32,7 +32,9 @@ use crate::runtime::reactor::places::{ClientPlaces, Place};
 use crate::runtime::reactor::source::Source;
 use crate::store::peer::handshake::PortSecurity;
 use crate::types::ids::{Micros, StoreId};
-use crate::types::limits::{LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, STORE_PARTIAL_FRAME_BYTES_MAX};
+use crate::types::limits::{
+    CONNECTION_SEND_BYTES_MAX, LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, STORE_PARTIAL_FRAME_BYTES_MAX,
+};
 use intake::{Intake, take_requests};
 
 pub(super) use closing::Cause;
@@ -255,6 +257,9 @@ impl Clients {
         let needs_place = socket.place.is_none();
         if needs_place {
             self.evict_stale(now, gateway);
+            if self.places.is_full() {
+                self.lingering.free_overdue_place(now);
+            }
         }
         if ((needs_place && self.places.is_full()) || self.served() >= self.limits.connections)
             && let Some((_, oldest)) = self.evictable.pop_first()
@@ -347,6 +352,9 @@ impl Clients {
         }
         let Intake { left, visit } = intake;
         allowance.settle(share, left);
+        if !all_sent {
+            allowance.spend(CONNECTION_SEND_BYTES_MAX);
+        }
 
         // A new Redis connection may move to another store first. A TLS handshake waits in its own queue.
         if visit.may_move {

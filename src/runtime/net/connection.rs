@@ -84,6 +84,8 @@ pub(super) struct Connection {
     pub(super) has_spoken: bool,
     /// Whether the port is secure, and the client has not logged in yet.
     pub(super) awaits_login: bool,
+    /// Whether the port is open, or the client has ever logged in. Only then can it have counted anything.
+    pub(super) was_admitted: bool,
     /// The client's address.
     pub(super) address: SocketAddr,
     pub(super) accepted_at: Micros,
@@ -143,6 +145,7 @@ impl Connection {
             was_late: false,
             has_spoken: false,
             awaits_login,
+            was_admitted: !awaits_login,
             address,
             accepted_at: now,
             active_at: now,
@@ -183,9 +186,10 @@ impl Connection {
         } else {
             CONNECTION_REPLY_BYTES_MAX
         };
+        // A closing session takes no further command, but has to run until it has written its last reply.
         self.waiting < CONNECTION_REQUESTS_MAX
             && self.waiting_bytes < self.waiting_bytes_max
-            && self.queue_bytes() < reply_bytes_max
+            && (self.queue_bytes() < reply_bytes_max || self.is_ending())
     }
 
     /// Whether a throttled connection can go on. If not, it is checked again when an answer comes or replies are sent.
@@ -412,7 +416,7 @@ impl Connection {
         true
     }
 
-    /// Whether the client of a closing connection still sends. It may not read its replies until it has sent everything.
+    /// Whether the client of a closing connection still sends. It may read only after it has sent everything.
     pub(super) fn has_input_to_discard(&self) -> bool {
         self.state == ConnectionPhase::Closing && self.socket.has_input()
     }

@@ -3,12 +3,12 @@
 //! If a socket is closed with unread input, or input arrives afterwards, the kernel resets the connection and discards
 //! the replies that it has not delivered. So the server only shuts down its own direction, and discards input until:
 //!
-//! | | |
+//! | end | when it applies |
 //! |---|---|
-//! | the client closes | always |
+//! | the client closes | always; but a stopping server first delivers the replies, as its network may go away with it |
 //! | the client has read nothing for `--reply-timeout` | while replies are undelivered |
-//! | [`LINGER_MICROS`] have passed | once they are delivered; before a login, from the start |
-//! | the client has paused for [`STOP_PAUSE_MICROS`] | instead, if the server is stopping; before a login, at once |
+//! | [`LINGER_MICROS`] have passed | once they are delivered, or if the client has never logged in |
+//! | the client has paused for [`STOP_PAUSE_MICROS`] | instead, if the server is stopping |
 
 use std::collections::BTreeMap;
 use std::net::Shutdown;
@@ -38,12 +38,15 @@ pub(super) struct Lingering {
     last_id: u64,
     sweep_at: Micros,
     rules: Rules,
+    /// How many were cut off because there were too many.
+    #[cfg(test)]
+    pub(super) evictions: u64,
 }
 
 #[derive(Clone, Copy)]
 struct Rules {
     reply_micros: u64,
-    /// Beyond this many, the oldest is cut off. It does not apply to a stop, which closes all connections together.
+    /// Beyond this many, one is cut off. It does not apply to a stop, which closes all connections together.
     count_max: usize,
     is_stopping: bool,
 }
@@ -55,9 +58,10 @@ struct ClosedSocket {
     backlog: Option<Backlog>,
     /// The bytes behind the last reply: `close_notify` and the FIN. A client that has vanished never acknowledges them.
     trailer_bytes: usize,
+    closed_at: Micros,
     /// When it was closed, or last had undelivered replies.
     since: Micros,
-    /// When the client was last active. `None` for a client without a login.
+    /// When the client was last active. `None` if a stop need not wait for its input: it has no login, or has closed.
     active_at: Option<Micros>,
 }
 
@@ -83,7 +87,15 @@ impl ClosedSocket {
 impl Lingering {
     pub(super) fn new(inbox: Rc<Inbox>, reply_micros: u64, count_max: usize) -> Lingering {
         let rules = Rules { reply_micros, count_max, is_stopping: false };
-        Lingering { inbox, sockets: BTreeMap::new(), last_id: 0, sweep_at: Micros(0), rules }
+        Lingering {
+            inbox,
+            sockets: BTreeMap::new(),
+            last_id: 0,
+            sweep_at: Micros(0),
+            rules,
+            #[cfg(test)]
+            evictions: 0,
+        }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -97,7 +109,7 @@ impl Lingering {
 
     /// Shuts down the server's side of a connection whose replies the kernel has taken.
     pub(super) fn add(&mut self, now: Micros, connection: Connection, place: Place) {
-        let active_at = (!connection.awaits_login).then_some(connection.active_at);
+        let active_at = connection.was_admitted.then_some(connection.active_at);
         let mut socket = connection.into_socket();
         let trailer_bytes = socket.close_tls() + 1;
         if socket.stream().shutdown(Shutdown::Write).is_err() {
@@ -107,38 +119,59 @@ impl Lingering {
         if self.sockets.is_empty() {
             self.sweep_at = now.plus(SWEEP_MICROS);
         } else if self.count() >= self.rules.count_max && !self.rules.is_stopping {
-            self.sockets.pop_first();
+            self.evict();
         }
         self.last_id += 1;
         let id = LingeringId(self.last_id);
         socket.set_source(Source::Lingering(id));
         let backlog = active_at.map(|_| Backlog::new(now));
-        self.sockets.insert(id, ClosedSocket { socket, place, backlog, trailer_bytes, since: now, active_at });
+        self.sockets
+            .insert(id, ClosedSocket { socket, place, backlog, trailer_bytes, closed_at: now, since: now, active_at });
 
-        // What has come already is not reported again.
-        self.visit(now, id, &mut TurnBudget::of_a_turn());
+        // What has come already is not reported again. Most of it is left to a visit, which has a budget.
+        self.discard(now, id, 1);
+    }
 
-        // Idle connections must not delay a stop.
-        let rules = self.rules;
-        if rules.is_stopping && self.sockets.get_mut(&id).is_some_and(|closed| closed.is_over(now, rules)) {
-            self.sockets.remove(&id);
+    /// Cuts off one connection: if possible one that loses no reply. Otherwise the newest, so that a burst of closes
+    /// does not hit a slow reader.
+    fn evict(&mut self) {
+        if self.sockets.extract_if(.., |_, closed| closed.backlog.is_none()).next().is_none() {
+            self.sockets.pop_last();
+        }
+        #[cfg(test)]
+        {
+            self.evictions += 1;
         }
     }
 
     /// Discards the input of a connection that can be read.
     pub(super) fn visit(&mut self, now: Micros, id: LingeringId, allowance: &mut TurnBudget) {
-        let Some(closed) = self.sockets.get_mut(&id) else { return };
-        let (received, bytes) = closed.socket.discard(VISIT_BYTES_MAX);
-        allowance.spend(bytes);
-        if bytes > 0 {
-            closed.active_at = closed.active_at.map(|_| now);
-        }
+        allowance.spend(self.discard(now, id, VISIT_BYTES_MAX));
+    }
+
+    /// Discards about `bytes_max` bytes at most, and returns their number.
+    fn discard(&mut self, now: Micros, id: LingeringId, bytes_max: usize) -> usize {
+        let Some(closed) = self.sockets.get_mut(&id) else { return 0 };
+        let (received, bytes) = closed.socket.discard(bytes_max);
         match received {
-            Received::Some => self.inbox.wake_deferred(Source::Lingering(id)),
-            // No input can follow, so the kernel delivers the rest by itself.
-            Received::End | Received::Broken => drop(self.sockets.remove(&id)),
-            Received::Nothing => {}
+            Received::End => closed.active_at = None,
+            _ if bytes > 0 => closed.active_at = closed.active_at.map(|_| now),
+            _ => {}
         }
+
+        let is_over = match received {
+            Received::Broken => true,
+            // Idle connections must not delay a stop, so they do not wait for a sweep.
+            _ if self.rules.is_stopping => closed.is_over(now, self.rules),
+            // No input can follow, so the kernel delivers the rest by itself.
+            received => received == Received::End,
+        };
+        if is_over {
+            self.sockets.remove(&id);
+        } else if received == Received::Some {
+            self.inbox.wake_deferred(Source::Lingering(id));
+        }
+        bytes
     }
 
     /// When to call [`Lingering::sweep`].
@@ -158,6 +191,12 @@ impl Lingering {
     /// one.
     pub(super) fn free_place(&mut self, is_served: bool) -> bool {
         self.sockets.extract_if(.., |_, closed| closed.place.is_served() == is_served).next().is_some()
+    }
+
+    /// Cuts off a slow reader whose place a new client needs. Others end within [`LINGER_MICROS`] anyway.
+    pub(super) fn free_overdue_place(&mut self, now: Micros) {
+        let is_overdue = |closed: &ClosedSocket| closed.place.is_served() && closed.closed_at.plus(LINGER_MICROS) < now;
+        self.sockets.extract_if(.., |_, closed| is_overdue(closed)).next();
     }
 
     /// Cuts off all connections.

@@ -58,6 +58,7 @@ impl Clients {
         let Some(connection) = connection_mut(&mut self.slots, id) else { return };
         if gateway.is_logged_in(id) {
             connection.awaits_login = false;
+            connection.was_admitted = true;
             self.evictable.remove(&(connection.accepted_at, id));
         } else if connection.partial_bytes() > BEFORE_LOGIN_BYTES_MAX {
             let text = format!("before the login, a request may have at most {BEFORE_LOGIN_BYTES_MAX} bytes");

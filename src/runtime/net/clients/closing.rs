@@ -228,7 +228,10 @@ impl Clients {
         self.partial_frames.forget(id);
         let Some(connection) = connection_mut(&mut self.slots, id) else { return };
         connection.unfinished = PartialFrame::Nothing;
-        if connection.tell_session(|session, _| session.finish()) {
+        if !connection.was_admitted && connection.reply_bytes() > 0 {
+            // A client without a login must not be able to delay the stop.
+            connection.abort();
+        } else if connection.tell_session(|session, _| session.finish()) {
             connection.throttle();
         } else if connection.state == ConnectionPhase::Open {
             connection.state = ConnectionPhase::Closing;
@@ -261,6 +264,7 @@ impl Clients {
         let Some((connection, place)) = self.free_slot(id, gateway) else { return };
         match connection.state {
             ConnectionPhase::Closing => self.lingering.add(now, connection, place),
+            ConnectionPhase::Finishing if self.give_up_at.is_some() => self.lingering.add(now, connection, place),
             ConnectionPhase::Finishing => _ = connection.into_socket().close_tls(),
             ConnectionPhase::Open | ConnectionPhase::Broken => {}
         }

@@ -21,6 +21,10 @@ impl Clients {
         self.lingering.count()
     }
 
+    pub(in crate::runtime::net) fn has_evicted_lingering(&self) -> bool {
+        self.lingering.evictions > 0
+    }
+
     /// Whether the kernel has taken all replies.
     pub(in crate::runtime::net) fn is_flushed(&self) -> bool {
         self.connections().all(|connection| connection.reply_bytes() == 0)

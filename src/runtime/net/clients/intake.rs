@@ -120,6 +120,7 @@ fn detect_protocol(
         // The bytes may be whole commands, however many receives it took to tell their protocol.
         if is_redis && !mutant!("first-pipeline-taken-for-partial") {
             connection.no_frame_left(now, false);
+            connection.active_at = now;
         }
         connection.begin(id, is_redis);
         intake.visit.may_move = is_redis && connection.state == ConnectionPhase::Open;

@@ -16,6 +16,7 @@ struct TestStore {
     clients: Clients,
     gateway: Gateway,
     inbox: Rc<Inbox>,
+    places: Arc<ClientPlaces>,
     now: Micros,
 }
 
@@ -30,10 +31,10 @@ impl TestStore {
         let inbox = Rc::new(Inbox::new().expect("a descriptor"));
         let limits = ClientLimits { reply_micros: REPLY_MICROS, ..limits };
         let (memory, redis_shared) = (ReplyMemory::new(0, 0, 1), Arc::new(RedisShared::new(1)));
-        let security = Security::for_tests(port);
-        let clients = Clients::new(inbox.clone(), limits, places(1_000, 9), memory, StoreId(0), redis_shared, security);
+        let (security, places) = (Security::for_tests(port), places(1_000, 9));
+        let clients = Clients::new(inbox.clone(), limits, places.clone(), memory, StoreId(0), redis_shared, security);
         let config = GatewayConfig { requires_login: port == PortSecurity::Secure, ..gateway_config() };
-        TestStore { clients, gateway: Gateway::new(config, Micros(0)), inbox, now: Micros(0) }
+        TestStore { clients, gateway: Gateway::new(config, Micros(0)), inbox, places, now: Micros(0) }
     }
 
     fn open() -> TestStore {
@@ -177,6 +178,52 @@ fn a_stop_waits_for_a_client_that_reads_nothing_but_ends_in_time() {
         store.pass(1);
         assert!(store.clients.is_drained());
     }
+}
+
+#[test]
+fn a_stop_delivers_the_replies_of_a_client_that_has_closed_its_side() {
+    let mut store = TestStore::open();
+    let mut reader = store.add_slow_reader("", 100 << 10);
+    store.clients.stop(store.now);
+    reader.stream.shutdown(Shutdown::Write).expect("open");
+    store.pass(STOP_WAIT_MICROS_MAX / 2);
+    assert!(!store.clients.is_drained());
+
+    assert_eq!(reader.stream.read_to_end(&mut Vec::new()).ok(), Some(100 << 10));
+    SockRef::from(&reader.stream).set_tcp_quickack(true).expect("set");
+    while unacknowledged_bytes(std::os::fd::AsFd::as_fd(&reader.server)) > 1 {
+        std::thread::yield_now();
+    }
+    store.pass(100_000);
+    assert!(store.clients.is_drained());
+}
+
+#[test]
+fn a_stop_closes_a_client_at_its_reply_limit_and_does_not_wait_for_a_stranger() {
+    for (port, is_drained) in [(PortSecurity::Open, false), (PortSecurity::Secure, true)] {
+        let mut store = TestStore::new(port, PATIENT);
+        store.clients.set_capacity(Capacity { redis_reply_bytes: 1 << 20, ..Capacity::DEFAULT });
+        let _reader = store.add_slow_reader("PING\r\n", 4 << 20);
+        store.clients.stop(store.now);
+        store.pass(0);
+        assert_eq!(store.clients.is_drained(), is_drained);
+        assert!(store.clients.connections().all(|connection| connection.state == ConnectionPhase::Closing));
+    }
+}
+
+#[test]
+fn a_lingering_slow_reader_outlasts_other_closes_but_yields_its_place_to_a_new_client() {
+    let mut store = TestStore::open();
+    store.clients.set_capacity(Capacity { lingering_connections: 2, ..Capacity::DEFAULT });
+    let _reader = store.add_slow_reader("QUIT\r\n", 100 << 10);
+    let _others: Vec<_> = (0..5).map(|_| store.add_slow_reader("QUIT\r\n", 0)).collect();
+    store.pass(2 * LINGER_MICROS);
+    assert_eq!(store.clients.lingering_count(), 1);
+
+    store.places.resize(1, 1);
+    let (_client, server) = sockets();
+    store.clients.admit(store.now, server, &mut store.gateway);
+    assert!(store.clients.lingering_count() == 0 && store.clients.connections().all(|new| !new.is_refused));
 }
 
 #[test]

@@ -198,9 +198,7 @@ fn a_client_without_a_login_cannot_pile_up_replies() {
         let socket = MovedSocket { unsent: vec![0; unsent_bytes], ..moved(server) };
         store.clients.admit_redis(store.now, socket, b"PING\r\n", &mut store.gateway);
         let Some(Source::Connection(id)) = store.inbox.next() else { panic!("it has a command") };
-        let mut budget = TurnBudget::of_a_turn();
-        store.clients.visit(store.now, id, &mut store.gateway, &mut budget);
-        budget != TurnBudget::of_a_turn()
+        store.clients.visit(store.now, id, &mut store.gateway, &mut TurnBudget::of_a_turn()).asked
     };
     assert!(is_served(0));
     // More than the kernel takes, and less than a user may leave unread.

@@ -75,8 +75,7 @@ impl Caller {
             // With the segment size of loopback, a small window would open again only by the kernel's timers.
             socket.set_tcp_mss(1_400).and_then(|()| socket.set_recv_buffer_size(8 << 10)).expect("set");
         }
-        let connected = socket.connect(&to.into());
-        assert!(connected.is_ok() || scene.stopped_at.is_some(), "{connected:?}");
+        socket.connect(&to.into()).expect("it listens");
         socket.set_nonblocking(true).expect("set");
         let stream = TcpStream::from(socket);
 
@@ -117,9 +116,6 @@ impl Caller {
         if leaving == Leaving::UnfinishedHandshake {
             caller.wire.truncate(1 + dice.below(100));
             caller.model.abandon_handshake();
-        }
-        if connected.is_err() {
-            caller.abort();
         }
         caller
     }

@@ -1,9 +1,9 @@
 //! A seeded test of the client port: the real connection code of several stores, on real sockets.
 //!
 //! A seed chooses a node with its limits (`shape`), and clients with their requests (`script`). It then chooses who
-//! acts next (`world`): a client writes or reads a chunk (`caller`), a store runs a turn (`node`), a shard answers, time
-//! passes, or the node stops. Time is simulated. The kernel is not, so a seed repeats these choices, but not always the
-//! moments at which bytes arrive.
+//! acts next (`world`): a client writes or reads a chunk (`caller`), a store runs a turn (`node`), a shard answers,
+//! time passes, or the node stops. Time is simulated. The kernel is not, so a seed repeats these choices, but not
+//! always the moments at which bytes arrive.
 //!
 //! The `model` checks that each request gets its own reply, and that a connection ends only for a reason that its
 //! client has given. After each turn the store's counters must match its connections, and at the end nothing may be

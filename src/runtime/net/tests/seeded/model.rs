@@ -3,7 +3,7 @@
 //! 1. Each reply belongs to a request that was sent, and is correct. Redis replies come in order.
 //! 2. The server acts on a timeout or a limit only if the client and the node have given it that reason.
 //! 3. A connection ends only for such a reason, or because the client has asked for it. After a timeout, it does end.
-//! 4. An increment that was refused is not applied. One that was applied is answered, unless the connection was cut off.
+//! 4. A refused increment is not applied. An applied one is answered, unless the connection was cut off.
 
 use std::fmt;
 
@@ -297,10 +297,11 @@ impl Model {
                 Cause::TimedOut(Timeout::Reply) | Cause::UnreadReplies | Cause::Evicted | Cause::StopTimedOut
             )
         };
+        let may_be_stranger = shape.is_secure && self.script.requests.get(1).is_none_or(|next| next.lacks_login);
+        let may_be_stranger = may_be_stranger && !self.has_login();
         self.may_lack_replies = self.causes.iter().any(cuts_off)
             || self.connected_at.plus(shape.limits.reply_micros) <= scene.now
-            || self.script.logs_out
-            || (shape.is_secure && self.script.requests.iter().all(|request| request.lacks_login))
+            || may_be_stranger
             || shape.few_places.is_some()
             || shape.capacity.lingering_connections < Capacity::DEFAULT.lingering_connections
             || has_stop_timed_out(scene);

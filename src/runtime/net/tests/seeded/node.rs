@@ -186,7 +186,7 @@ impl Store {
         }
         let lingering = self.clients.lingering_count();
         coverage.reach_if(lingering > 0 && self.is_stopping, "state: lingering during a stop");
-        coverage.reach_if(lingering == shape.capacity.lingering_connections, "limit: lingering connections");
+        coverage.reach_if(self.clients.has_evicted_lingering(), "limit: lingering connections");
     }
 
     /// Lets the shards answer the parts that `is_due` selects. Returns whether there was one.
