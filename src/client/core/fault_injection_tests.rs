@@ -9,6 +9,7 @@
 //! - Checked at the end, when late attempts have arrived, too: what was acknowledged counts once, what was refused does
 //!   not count, what is unknown counts at most once, and what was resolved is as it was reported.
 
+use crate::client::batch::Batch;
 use crate::client::core::*;
 use crate::sessions::window::{Applied, Decision, DedupTable, IncrementResults};
 use crate::types::ids::{ClusterId, Index, KeyHash, NodeId, SessionEpoch, SessionToken, ShardId, StoreId};

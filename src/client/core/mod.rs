@@ -27,7 +27,7 @@
 //! | `periods` | whether to retry a request for a period that has not begun |
 //! | `rejection` | when a wrong token or certificate ends operations before their deadline |
 //! | `cluster` | how to ask about the cluster as a whole, and to change it |
-//! | `outcome` | nothing: these are the types of results |
+//! | `inputs`, `outcome` | which operations are valid; otherwise these are the types of operations, events and results |
 //!
 //! **Sequence numbers.** An increment that counts exactly once gets the next sequence number of the client's session
 //! when it is first sent, and keeps it while any attempt may be applied: each retry has the same number and the same
@@ -55,6 +55,7 @@ mod call;
 mod cluster;
 mod flow;
 mod hedging;
+mod inputs;
 mod links;
 mod numbers;
 mod operation;
@@ -72,27 +73,21 @@ mod fault_injection_tests;
 #[cfg(test)]
 mod tests;
 
-use super::batch::Batch;
 pub use super::options::Config;
 use super::options::Options;
 use super::request_id::RequestId;
-use super::{BELONGS_TO_PARENT, ClientError, check_top_k};
+use super::{BELONGS_TO_PARENT, ClientError};
 use crate::mutant::mutant;
-use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, OpeningId, Sequence, SessionId, ShardId};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{SESSION_NAME_BYTES_MAX, SESSIONS_LISTED_MAX, TOP_RECENT_SECONDS_MAX};
 use crate::types::namespace::Scope;
 use crate::types::prng::Prng;
-use crate::types::session::{Credentials, InputProgress};
-use crate::types::update::{Bounds, Update};
-use crate::wire::calls::AnyCall;
-use crate::wire::client::{NamespacesRequest, ScanRequest};
+use crate::types::session::Credentials;
 pub use any_op::{AnyOp, Rejected};
 pub use call::Operation;
 pub use cluster::{ClusterAnswer, ClusterOp};
 use hedging::HedgePolicy;
+pub use inputs::{Delivery, Event, Op};
 use links::Links;
 use numbers::{NumberState, SequenceNumbers};
 use operation::{Pending, Request, Stage};
@@ -136,150 +131,6 @@ struct Closing {
     credentials: Credentials,
     /// Its last sequence number.
     progress: Sequence,
-}
-
-/// The delivery guarantee of increments.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Delivery {
-    /// Exactly once: the client retries the request, and servers deduplicate it.
-    ExactlyOnce,
-    /// Exactly once, under this sequence number of the named session. The content must be the same each time that the
-    /// number is sent, in this process and in later ones.
-    Numbered(Sequence),
-    /// Exactly once, in a named session that tracks its input. Each sending of a number must have the same
-    /// `want_values`, also in a later process: shards repeat their first answer, and otherwise it stays unknown.
-    Tracked {
-        /// The sequence number.
-        number: Sequence,
-        /// Digest of all input up to the end of this request. Servers compare it to tell whether a retry has the same
-        /// content. Never 0.
-        input_digest: u64,
-    },
-    /// At most once, without a session. The client never retries the request, because servers could not tell a retry
-    /// from a new request. If the connection breaks before the answer, the outcome stays unknown.
-    AtMostOnce,
-}
-
-impl Delivery {
-    /// The sequence number, if the caller chose it.
-    fn number(self) -> Option<Sequence> {
-        match self {
-            Delivery::Numbered(number) | Delivery::Tracked { number, .. } => Some(number),
-            Delivery::ExactlyOnce | Delivery::AtMostOnce => None,
-        }
-    }
-}
-
-/// An operation that a client can run.
-#[derive(Clone, Debug)]
-pub enum Op {
-    /// Add deltas to counts. Answered by [`Answer::Incremented`].
-    Increment {
-        /// At least one increment.
-        batch: Batch,
-        /// Whether to answer with the new counts.
-        want_values: bool,
-        /// The delivery guarantee.
-        delivery: Delivery,
-    },
-    /// Read counts. Answered by [`Answer::Counts`].
-    Get {
-        /// At least one key, within the limits of a batch.
-        keys: PackedKeys,
-        /// The read consistency.
-        reading: ReadConsistency,
-    },
-    /// Read the highest counts. Answered by [`Answer::Top`].
-    TopK {
-        /// From 1 to [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX).
-        k: u32,
-        /// The read consistency.
-        reading: ReadConsistency,
-    },
-    /// Read the TopK of a time window: the keys whose counts increased most. Answered by [`Answer::Top`].
-    TopRecent {
-        /// From 1 to [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX).
-        k: u32,
-        /// The length of the window, from 1 to [`TOP_RECENT_SECONDS_MAX`].
-        last_seconds: u32,
-        /// The read consistency.
-        reading: ReadConsistency,
-    },
-    /// Read a piece of a scan, which is a consistent snapshot of a shard. Answered by [`Answer::Scanned`].
-    Scan(ScanRequest),
-    /// Like [`Op::Scan`], for the keys that begin with these bytes. An older server returns all keys, so check them.
-    ScanPrefix {
-        /// Which piece.
-        scan: ScanRequest,
-        /// The first bytes of the keys.
-        prefix: Vec<u8>,
-    },
-    /// Read the status of a server. Answered by [`Answer::Status`].
-    Status,
-    /// Find out what happened to a request, and fence it: if it was not applied yet, it never will be. Answered by
-    /// [`Answer::Resolved`].
-    Resolve {
-        /// The request.
-        id: RequestId,
-        /// Its keys, if they are known; otherwise every shard is asked.
-        keys: Option<PackedKeys>,
-    },
-    /// Open a named session, or take it over from the client that has it. Answered by [`Answer::Opened`].
-    Open {
-        /// The name, from 1 to [`SESSION_NAME_BYTES_MAX`] bytes.
-        name: Vec<u8>,
-    },
-    /// Close the named session. All of its requests must have been answered, and it accepts no more. If this fails, the
-    /// session may have been closed or not: open it again to find out. Answered by [`Answer::Closed`].
-    Close,
-    /// Like [`Op::Open`], for a session that tracks its input, so that a later run can check that it has the same
-    /// input. A session that was first opened without tracking continues without it: see [`Named::input`].
-    OpenTracked {
-        /// The name, from 1 to [`SESSION_NAME_BYTES_MAX`] bytes.
-        name: Vec<u8>,
-    },
-    /// Like [`Op::Close`], for a session that tracks its input.
-    CloseTracked {
-        /// The input up to the end of the last request.
-        input: InputProgress,
-    },
-    /// List named sessions. Answered by [`Answer::Sessions`].
-    ListSessions {
-        /// Only names after this name, in byte order; if empty, all names.
-        after: Vec<u8>,
-        /// Names in the answer, at most: from 1 to [`SESSIONS_LISTED_MAX`].
-        limit: u32,
-    },
-    /// End a named session and forget its name. The same input would then count again. Answered by
-    /// [`Answer::Forgotten`].
-    ForgetSession {
-        /// The name, from 1 to [`SESSION_NAME_BYTES_MAX`] bytes.
-        name: Vec<u8>,
-    },
-    /// List the namespaces, or change them. Answered by [`Answer::Namespaces`].
-    Namespaces(NamespacesRequest),
-    /// Ask about the cluster as a whole, or change it. Answered by [`Answer::Cluster`].
-    Cluster(Box<ClusterOp>),
-    /// A control request. Answered by [`Answer::Called`]. It is retried until it has a definite result.
-    Call(AnyCall),
-    /// Wait until the client is connected to a server. Answered by [`Answer::Connected`].
-    Connect,
-}
-
-/// Something that happened, as the caller reports it.
-#[derive(Clone, Debug)]
-pub enum Event {
-    /// A connection that was asked for is established.
-    Connected(LinkId),
-    /// A connection could not be established, or broke.
-    Disconnected(LinkId, String),
-    /// This many bytes were read into [`Client::space`].
-    Received(LinkId, usize),
-    /// This many bytes of [`Client::unsent`] were sent.
-    Sent(LinkId, usize),
-    /// Time has passed. Report everything that has arrived before this event: only this one makes operations and
-    /// connections time out.
-    Tick,
 }
 
 /// What the caller has to do. The bytes to send are in [`Client::unsent`], for each connection.
@@ -430,7 +281,7 @@ impl Client {
     /// # Errors
     /// Too much is in flight, or the operation is invalid. It was not sent.
     pub fn submit(&mut self, now: Micros, op: Op, deadline: Micros) -> Result<OpId, SubmitError> {
-        check(&op)?;
+        inputs::check(&op)?;
 
         // A numbered request that was answered before is not sent again.
         let number = match &op {
@@ -865,62 +716,4 @@ impl Client {
 
 fn refused(code: ErrorCode, text: String) -> SubmitError {
     SubmitError::Refused(ClientError::Refused { code, text })
-}
-
-/// Checks the rules that need no server.
-fn check(op: &Op) -> Result<(), SubmitError> {
-    match op {
-        // Increments.
-        Op::Increment { batch, .. } if batch.is_empty() => {
-            Err(refused(ErrorCode::Malformed, "the batch is empty".to_owned()))
-        }
-        Op::Increment { batch, want_values, delivery }
-            if let Some(ids) = batch.event_ids()
-                && (ids.len() != batch.len() || !*want_values || matches!(delivery, Delivery::Tracked { .. })) =>
-        {
-            let text = "a request with events has an id for each increment, returns counts, and cannot track input";
-            Err(refused(ErrorCode::Malformed, text.to_owned()))
-        }
-        // Without any bounds, not even those of the namespace.
-        Op::Increment { batch, delivery: Delivery::Tracked { .. }, .. }
-            if batch.update() == Update::AddWithin(Bounds::NONE) =>
-        {
-            Ok(())
-        }
-        Op::Increment { batch, want_values, delivery }
-            if batch.update() != Update::Add && (!*want_values || matches!(delivery, Delivery::Tracked { .. })) =>
-        {
-            let text = "a request with bounds, or that deletes keys, returns counts, and cannot track input";
-            Err(refused(ErrorCode::Malformed, text.to_owned()))
-        }
-
-        // Reads.
-        Op::Get { keys, .. } if keys.is_empty() => Err(refused(ErrorCode::Malformed, "no key is given".to_owned())),
-        Op::TopK { k, .. } => check_top_k(*k).map_err(SubmitError::Refused),
-        Op::TopRecent { last_seconds, .. } if !(1..=TOP_RECENT_SECONDS_MAX).contains(last_seconds) => {
-            let text = format!("the window has {last_seconds} seconds, from 1 to {TOP_RECENT_SECONDS_MAX} are allowed");
-            Err(refused(ErrorCode::TooLarge, text))
-        }
-        Op::TopRecent { k, .. } => check_top_k(*k).map_err(SubmitError::Refused),
-
-        // Increments of tracked input.
-        Op::Increment { delivery: Delivery::Tracked { input_digest: 0, .. }, .. } => {
-            Err(refused(ErrorCode::Malformed, "a request of tracked input needs a digest".to_owned()))
-        }
-
-        // Sessions.
-        Op::ListSessions { limit, .. } if *limit == 0 || *limit as usize > SESSIONS_LISTED_MAX => Err(refused(
-            ErrorCode::TooLarge,
-            format!("the limit is {limit}, from 1 to {SESSIONS_LISTED_MAX} is allowed"),
-        )),
-        Op::Open { name } | Op::OpenTracked { name } | Op::ForgetSession { name }
-            if name.is_empty() || name.len() > SESSION_NAME_BYTES_MAX =>
-        {
-            let text = format!("a session's name has from 1 to {SESSION_NAME_BYTES_MAX} bytes, not {}", name.len());
-            Err(refused(ErrorCode::TooLarge, text))
-        }
-
-        Op::Cluster(op) => op.check(),
-        _ => Ok(()),
-    }
 }

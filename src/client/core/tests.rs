@@ -12,16 +12,19 @@ mod spread;
 #[cfg(feature = "server")]
 mod tls;
 
+use crate::client::batch::Batch;
 use crate::client::core::*;
 use crate::mutant;
+use crate::types::consistency::ReadConsistency;
 use crate::types::ids::{ClusterId, KeyHash, NameVersion, NodeId, SessionEpoch, SessionToken, ShardId, StoreId};
+use crate::types::keys::PackedKeys;
 use crate::types::limits::{
     CLIENT_ANSWERS_PER_HEDGE, CLIENT_AVOID_MICROS_MIN, CLIENT_BACK_OFF_MICROS_MAX, CLIENT_DIAL_AFTER,
     CLIENT_DIAL_BACK_OFF_MICROS_MIN, CLIENT_DIAL_MICROS_MAX, CLIENT_DIAL_STAGGER_MICROS, CLIENT_HEDGE_MICROS_MIN,
     CLIENT_HEDGES_MAX, CLIENT_RETRY_MICROS_MAX, CLIENT_SESSION_MICROS_MAX, CLIENT_SESSION_WAIT_MICROS,
     CLIENT_SILENCE_MICROS_MAX, REQUEST_BYTES_MAX, SESSION_SPAN_MAX,
 };
-use crate::types::session::Opened;
+use crate::types::session::{InputProgress, Opened};
 use crate::wire::client::{
     AttachReply, Encoder, IncrementReply, Part, Request as WireRequest, SessionStamp, ShardRange, StoreAddress,
     Welcome, decode_request,
