@@ -4,7 +4,9 @@
 //! Dropping a future does not cancel its operation once that was accepted: it continues, and only its result is lost.
 //! The task ends when the last handle is dropped and all operations have ended.
 //!
-//! Calls that wait for a lost shard or a quota let the others pass: see [`core::Places`].
+//! Calls that are stalled on a lost shard or a quota do not block other calls: see [`core::Places`]. A write that is
+//! refused for memory or disk space ends before its timeout if waiting would harm other calls. If it is a batch, it may
+//! be partly applied, so resend only the keys that were refused.
 //!
 //! ```
 //! # use dkc::client::tokio::Client;

@@ -219,6 +219,9 @@ pub const CLIENT_SESSION_MICROS_MAX: u64 = 60_000_000;
 pub const CLIENT_SESSION_WAIT_MICROS: u64 = 1_000_000;
 /// How many bytes of outcomes a client lets a shard keep for one session, by its own estimate. The shard allows more.
 pub const CLIENT_WINDOW_BYTES_MAX: usize = SESSION_WINDOW_BYTES_MAX / 2;
+/// How many bytes of outcomes a client with many callers pins behind partly applied batches that wait for memory or
+/// disk space, over all its sessions. Beyond that, such a batch ends with its partial result.
+pub const CLIENT_PINNED_BYTES_MAX: usize = 2 * CLIENT_WINDOW_BYTES_MAX;
 /// Default limit of a store's client connections. A further one gets `Overloaded` and is closed.
 pub const STORE_CONNECTIONS_MAX: usize = 16_384;
 /// Shortest timeout of client connections that can be configured.

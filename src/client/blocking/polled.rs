@@ -2,7 +2,7 @@
 
 use super::descriptor::Descriptor;
 use super::{Client, Wakeup};
-use crate::client::core::{Answer, AnyOp, Client as Core, Op, OpId, Rejected, SubmitError, Taken};
+use crate::client::core::{Answer, AnyOp, Client as Core, Op, OpId, Patience, Rejected, SubmitError, Taken};
 use crate::client::{ClientError, Options, Scope, TIMEOUT_MAX};
 use crate::types::ids::{KeyHash, Micros, ShardId};
 use rustix::event::epoll::EventFlags;
@@ -101,6 +101,11 @@ impl Polled {
         let id = submit(&mut client.core, now, deadline.max(now.plus(1)))?;
         client.take_output();
         Ok(id)
+    }
+
+    /// See [`Core::set_patience`].
+    pub fn set_patience(&mut self, id: OpId, patience: Patience) {
+        self.0.core.set_patience(id, patience);
     }
 
     /// Ends an operation now. Its result says whether it may have been applied.

@@ -240,13 +240,14 @@ impl Client {
     }
 
     fn apply_verdict(&mut self, now: Micros, id: OpId, verdict: Verdict) {
+        let ends_early = verdict == Verdict::Retry && self.ends_early(id);
         let Some(pending) = self.operations.get_mut(&id) else { return };
         match (verdict, pending.delivery()) {
             (Verdict::Retry, Some(Delivery::AtMostOnce)) => {
                 let verdict = pending.history.end();
                 self.end_increment(id, verdict);
             }
-            (Verdict::Retry, _) if pending.is_throttle_without_room() => {
+            (Verdict::Retry, _) if ends_early => {
                 let verdict = pending.history.end();
                 self.apply_verdict(now, id, verdict);
             }

@@ -465,7 +465,7 @@ impl Client {
         self.pacer.release(&mut pending.window_bytes);
         self.timers.remove(&(pending.wake, id));
         self.bytes -= pending.bytes;
-        self.waiting.note_end(&pending);
+        self.waiting.remove(&pending);
         if self.operations.is_empty() {
             self.waiting.check_at = None;
             self.links.timeout_micros_min = u64::MAX;

@@ -17,6 +17,7 @@
 //! | `sessions` | in which session a write gets its number, and when to open the next one |
 //! | `waiting` | which operations wait for a lost shard or a quota, and how often they are retried |
 //! | `places` | which request is accepted, and which has to let others pass |
+//! | `patience` | whether a write that was refused for memory or disk space is retried |
 //! | `links` | which servers to connect to, on which connection to send a request, and when to replace one |
 //! | `advertised` | whether the addresses that a server advertises may be used |
 //! | `hedging` | when to send a hedged request |
@@ -61,6 +62,7 @@ mod numbers;
 mod operation;
 mod outcome;
 mod pacing;
+mod patience;
 mod periods;
 mod places;
 mod rejection;
@@ -93,6 +95,7 @@ use numbers::{NumberState, SequenceNumbers};
 use operation::{Pending, Request, Stage};
 pub use outcome::{Answer, Named};
 use pacing::Pacer;
+pub use patience::Patience;
 pub use places::{Places, Taken};
 use sessions::CurrentSessions;
 pub(crate) use sessions::SessionSizes;

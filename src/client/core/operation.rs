@@ -2,7 +2,7 @@
 
 use super::verdict::AttemptHistory;
 use super::waiting::{LaneId, LaneKind};
-use super::{Closing, ClusterOp, Delivery, LinkId, Op, SessionNumber};
+use super::{Closing, ClusterOp, Delivery, LinkId, Op, Patience, SessionNumber};
 use crate::client::batch::Batch;
 use crate::client::pipeline::{Expected, Pipeline};
 use crate::client::request_id::RequestId;
@@ -170,6 +170,7 @@ pub(super) struct Pending {
     pub(super) lane_kind: Option<LaneKind>,
     /// Its lane, if it waits for a fault to end.
     pub(super) waits_in: Option<LaneId>,
+    pub(super) patience: Patience,
 }
 
 impl Pending {
@@ -194,6 +195,7 @@ impl Pending {
             window_bytes: 0,
             lane_kind: None,
             waits_in: None,
+            patience: Patience::default(),
         }
     }
 
@@ -358,13 +360,6 @@ impl Pending {
             Request::Increment { batch, .. } => batch.len(),
             _ => 0,
         }
-    }
-
-    /// Whether it has a throttle, and memory or a disk is full. Retries would hold each worker of a web server until
-    /// its timeout.
-    pub(super) fn is_throttle_without_room(&self) -> bool {
-        let Request::Increment { batch, .. } = &self.request else { return false };
-        self.history.is_storage_full() && batch.operations().and_then(Operations::first_throttle).is_some()
     }
 
     /// How its increments are delivered, if it has any.

@@ -45,9 +45,19 @@ impl Places {
     /// Whether a request that would wait has to let others pass, if this time is left until its deadline.
     #[must_use]
     pub fn must_yield(self, waiting: Taken, micros_left: u64) -> bool {
-        let is_share_taken =
-            waiting.requests >= self.extra + self.requests_max.div_ceil(2) || waiting.bytes > self.bytes_max / 2;
-        is_share_taken && micros_left > CLIENT_LAST_CHANCE_MICROS
+        let share = self.share();
+        (waiting.requests >= share.requests || waiting.bytes > share.bytes) && micros_left > CLIENT_LAST_CHANCE_MICROS
+    }
+
+    /// Whether waiting requests have half of their share. The other half is kept for those that cannot end early.
+    pub(super) fn is_share_short(self, waiting: Taken) -> bool {
+        let share = self.share();
+        waiting.requests >= share.requests.div_ceil(2) || waiting.bytes > share.bytes / 2
+    }
+
+    /// What waiting requests may take.
+    fn share(self) -> Taken {
+        Taken { requests: self.extra + self.requests_max.div_ceil(2), bytes: self.bytes_max / 2 }
     }
 }
 
@@ -70,5 +80,11 @@ mod tests {
         let early = CLIENT_LAST_CHANCE_MICROS + 1;
         assert!(must_yield(4, 0, early) && must_yield(1, 51, early));
         assert!(!must_yield(3, 50, early) && !must_yield(8, 100, CLIENT_LAST_CHANCE_MICROS));
+    }
+
+    #[test]
+    fn the_share_runs_short_at_a_quarter_of_a_limit() {
+        let is_short = |requests, bytes| Places::new(Some(8), 100).is_share_short(Taken { requests, bytes });
+        assert!(is_short(2, 0) && is_short(1, 26) && !is_short(1, 25));
     }
 }

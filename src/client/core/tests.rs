@@ -6,6 +6,7 @@ mod cluster;
 mod login;
 mod outage;
 mod partial_failures;
+mod patience;
 mod periods;
 mod replacement;
 mod spread;

@@ -26,6 +26,7 @@
 //! - Row 1: *decided* means `Ok`, `Overflow`, `Fenced`, `OutOfBounds`, `NoKey`, or a known event id. The shards speak
 //!   of the sequence number, and so of every attempt.
 //! - Row 3: shards that have applied their part repeat their answer.
+//! - Rows 3 and 4: if memory or a disk is full, `patience` may end the request instead, as its deadline would.
 //! - Rows 6 and 9: what was refused was not applied.
 //! - Row 10 includes `SessionExpired` and `Forgotten`. In a new session the request might count twice.
 //! - Row 14: no server acts on half a frame.
@@ -85,6 +86,11 @@ impl AttemptHistory {
     /// Whether some attempt has no definite answer.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.in_doubt > 0
+    }
+
+    /// Whether some shards have applied their part, and others have refused theirs.
+    pub(super) fn is_partial(&self) -> bool {
+        self.partial.is_some()
     }
 
     /// An attempt was answered, increment by increment.

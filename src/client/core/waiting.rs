@@ -7,6 +7,9 @@
 //! - It is late, its shard answers nothing, and a later operation has got its result.
 //! - It is submitted while its lane is *stopped*: some operation there waits, and none gets a result.
 //!
+//! A write that [gives way](super::patience) waits in a lane of its own, to which nothing is submitted. A further write
+//! needs no share there: it either has known keys and succeeds, or it ends with its refusal.
+//!
 //! `Overloaded` is no such event: overload needs backpressure. Requests of a named session never wait in this sense,
 //! because they keep their order.
 //!
@@ -52,6 +55,8 @@ pub(super) enum LaneKind {
     Read,
     Resolve,
     ListNamespaces,
+    /// Writes that were refused for memory or disk space, and give way to other calls.
+    RefusedWrite,
 }
 
 impl LaneKind {
@@ -143,7 +148,9 @@ impl Waiting {
 
     /// An operation was refused for a fault, or is late.
     pub(super) fn note_fault(&mut self, now: Micros, links: &Links, pending: &mut Pending) {
-        let Some(id) = LaneId::of(links, pending) else { return };
+        let (Some(id), Some(kind)) = (LaneId::of(links, pending), pending.lane_kind) else { return };
+        let gives_way = pending.gives_way() && !mutant!("refused-writes-hold-back-their-lane");
+        let id = LaneId { kind: if gives_way { LaneKind::RefusedWrite } else { kind }, ..id };
         if !self.lanes.contains_key(&id) {
             self.forget_lanes_without_fault(now);
         }
@@ -154,14 +161,16 @@ impl Waiting {
         }
     }
 
+    /// Puts an operation into a lane, and takes it out of any other.
     fn add(&mut self, now: Micros, id: LaneId, pending: &mut Pending) -> &mut Lane {
+        self.remove(pending);
+        pending.waits_in = Some(id);
+        self.taken.requests += 1;
+        self.taken.bytes += pending.bytes;
+
         let lane = self.lanes.entry(id).or_default();
         lane.last_waited = now;
-        if pending.waits_in.replace(id).is_none() {
-            lane.operations += 1;
-            self.taken.requests += 1;
-            self.taken.bytes += pending.bytes;
-        }
+        lane.operations += 1;
         lane
     }
 
@@ -196,8 +205,8 @@ impl Waiting {
         }
     }
 
-    /// An operation has ended.
-    pub(super) fn note_end(&mut self, pending: &Pending) {
+    /// Takes an operation out of its lane, if it has one.
+    pub(super) fn remove(&mut self, pending: &Pending) {
         if let Some(lane) = pending.waits_in.and_then(|id| self.lanes.get_mut(&id)) {
             lane.operations -= 1;
             self.taken.requests -= 1;

@@ -1,7 +1,7 @@
 //! The task of a tokio client: it owns the sockets, and drives the core.
 
 use super::{Command, Reply};
-use crate::client::core::{self, Event, LinkId, NO_ROOM, OpId, Rejected};
+use crate::client::core::{self, Event, LinkId, NO_ROOM, OpId, Patience, Rejected};
 use crate::client::process::{self, Process};
 use crate::client::{Options, first_address};
 use crate::types::ids::Micros;
@@ -159,6 +159,7 @@ impl Driver {
             self.core.select(scope);
             match self.core.submit_any(now, op, until) {
                 Ok(id) => {
+                    self.core.set_patience(id, Patience::WhileHarmless(self.core.places()));
                     self.replies.insert(id, reply);
                     busy = true;
                 }

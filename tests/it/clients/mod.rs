@@ -12,6 +12,7 @@ pub(crate) mod exports;
 pub(crate) mod fork;
 pub(crate) mod namespaces;
 pub(crate) mod outsiders;
+pub(crate) mod quota_callers;
 pub(crate) mod redis;
 pub(crate) mod released_api;
 pub(crate) mod secure;

@@ -59,11 +59,13 @@ type Options struct {
 	// Requests that wait for a lost shard or a quota get half of these places, and by default
 	// 16,384 more. A further such call lets the others pass while its Timeout runs. If it has found
 	// no room by then, it ends with [ErrUnreachable], and nothing was applied.
+	//
+	// Once stalled requests hold half of their share, a write that is refused with [ErrMemoryFull]
+	// or [ErrDiskFull] ends immediately instead of being retried.
 	MaxRequests int
 	// ShareEvents lets concurrent calls of [Counters.IncrementOnce] share a batch, if they have the
 	// same namespace, time and options. Each caller gets its own count, and learns whether its
-	// event is new. If a server's memory or disk is full, a duplicate may wait for the Timeout of
-	// its batch before it gets its reply. See also [Client.Resolve].
+	// event is new. See also [Client.Resolve].
 	ShareEvents bool
 }
 

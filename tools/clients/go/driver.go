@@ -9,10 +9,6 @@ import (
 	"time"
 )
 
-// sharingPause is how long increments are sent alone after a server's memory or disk was full.
-// Such a server refuses a whole batch if one of its keys is new.
-const sharingPause = time.Minute
-
 const (
 	// The pauses of a call that lets others pass.
 	minPause = 20 * time.Millisecond
@@ -33,15 +29,14 @@ type driver struct {
 	failure error // Why the driver stopped by itself. Written before stopped is closed.
 
 	// Only the driver's goroutine uses the rest.
-	library    library
-	events     *os.File
-	lastTag    uint64
-	inFlight   map[uint64]group
-	ready      []group         // Taken from the queue, and not yet accepted by the library.
-	full       bool            // The library has no room for the first group in ready.
-	finished   int             // Calls that have ended since the queue was last read.
-	routed     map[string]bool // Namespaces in which the library knows the shards of keys.
-	aloneUntil time.Time
+	library  library
+	events   *os.File
+	lastTag  uint64
+	inFlight map[uint64]group
+	ready    []group         // Taken from the queue, and not yet accepted by the library.
+	full     bool            // The library has no room for the first group in ready.
+	finished int             // Calls that have ended since the queue was last read.
+	routed   map[string]bool // Namespaces in which the library knows the shards of keys.
 	// Buffers, reused for each shared batch.
 	sharedKeys, sharedIDs batch
 }
@@ -146,7 +141,7 @@ func (d *driver) takeCalls() {
 	// A lone call leaves at once. Several are sent together, by receive at the latest.
 	more := count > 1
 	var open map[destination]group
-	if more && time.Now().After(d.aloneUntil) {
+	if more {
 		open = map[destination]group{}
 	}
 	for ; count > 0 && !d.full; count-- {
@@ -194,6 +189,9 @@ func (d *driver) submit(g group, more bool) bool {
 			}
 		}
 		d.sharedKeys, d.sharedIDs = r.batch, r.ids
+		// A full server refuses the whole batch if one of its keys is new. The others must not wait for that key.
+		r.flags |= failFastFlag
+		g[0].submitted = time.Now()
 	}
 	if c := g[0]; !c.deadline.IsZero() {
 		if r.timeout = time.Until(c.deadline); r.timeout < minTimeLeft {
@@ -256,7 +254,7 @@ func (d *driver) expire(c *call) {
 
 func timedOutUnsent() *Error {
 	failure := notApplied(os.ErrDeadlineExceeded)
-	failure.Message += ", because too many calls wait for a lost shard, a quota or a full disk"
+	failure.Message += ", because too many calls are stalled on a lost shard, a quota or a full disk"
 	return failure
 }
 
@@ -292,29 +290,26 @@ func (d *driver) finish(g group, r reply) {
 		if len(g) > 1 {
 			part = r.part(i)
 		}
-		if f := part.failure; f != nil && (f.Code == ErrMemoryFull || f.Code == ErrDiskFull) {
-			d.aloneUntil = time.Now().Add(sharingPause)
-			if len(g) > 1 {
-				// The refusal is final, so this cannot count twice. It may be due to another key.
-				d.startTimeout(c, resendTimeout(d.library.timeout))
-				d.ready = append(d.ready, group{c})
-				continue
-			}
+		if f := part.failure; len(g) > 1 && f != nil && (f.Code == ErrMemoryFull || f.Code == ErrDiskFull) {
+			// The refusal is final, so this cannot count twice. It may be due to another key.
+			d.startTimeout(c, resendTimeout(d.library.timeout, time.Since(g[0].submitted)))
+			d.ready = append(d.ready, group{c})
+			continue
 		}
 		c.finish(part)
 	}
 }
 
-// resendTimeout is the time that a call gets alone after its shared batch was refused. The batch has
-// used up the client's timeout, and a known key needs only one attempt.
-func resendTimeout(timeout time.Duration) time.Duration {
+// resendTimeout is the time that a call gets alone after its shared batch was refused: the rest of
+// its timeout, but enough for one attempt. An older library reports the refusal only at the timeout.
+func resendTimeout(timeout, elapsed time.Duration) time.Duration {
 	switch {
 	case timeout < minResendTimeout:
 		return timeout
-	case timeout/4 < minResendTimeout:
+	case timeout-elapsed < minResendTimeout:
 		return minResendTimeout
 	}
-	return timeout / 4
+	return timeout - elapsed
 }
 
 // shutDown ends all calls, and frees the library.

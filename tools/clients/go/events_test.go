@@ -188,7 +188,9 @@ func TestAfterARefusalForMemoryADuplicateGetsItsReply(t *testing.T) {
 	old := m.enqueueEvent(background, m.Counters, Event{key, 1, "old"})
 	fresh := m.enqueueEvent(background, m.Counters, Event{key, 1, "fresh"})
 	refusal := reply{failure: &Error{Kind: ErrRefused, Code: ErrMemoryFull}}
-	m.driver.finish(group{m.driver.queue.pop(), m.driver.queue.pop()}, refusal)
+	shared := group{m.driver.queue.pop(), m.driver.queue.pop()}
+	shared[0].submitted = time.Now()
+	m.driver.finish(shared, refusal)
 	m.run()
 	duplicate := <-old
 	check(t, duplicate.err)

@@ -135,6 +135,22 @@ const (
 	lastChance      = 500 * time.Millisecond
 )
 
+// DKC_FAIL_FAST, and the first version that has it. Older headers lack the name.
+const (
+	flagFailFast      = 2048
+	versionOfFailFast = 10000
+)
+
+// failFastFlag ends a write as soon as it is refused for memory or disk space. It is 0 if the library cannot.
+var failFastFlag = failFastFlagOf(uint32(C.dkc_version()))
+
+func failFastFlagOf(version uint32) uint32 {
+	if version < versionOfFailFast {
+		return 0
+	}
+	return flagFailFast
+}
+
 // admission is what the library's backpressure says about a request.
 type admission int
 

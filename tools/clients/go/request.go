@@ -180,11 +180,12 @@ func (r *reply) explain(failure *Error) {
 // call is a request with a goroutine that waits for it.
 type call struct {
 	request
-	place    *list.Element // In the queue, whose mutex guards this field.
-	deadline time.Time     // Set by the driver, if the call has let others pass or is resent alone.
-	expiry   *time.Timer   // Ends the call at that deadline, unless the library has accepted it.
-	reply    reply         // Written before done is closed.
-	done     chan struct{}
+	place     *list.Element // In the queue, whose mutex guards this field.
+	deadline  time.Time     // Set by the driver, if the call has let others pass or is resent alone.
+	expiry    *time.Timer   // Ends the call at that deadline, unless the library has accepted it.
+	submitted time.Time     // When the shared batch that it leads was submitted.
+	reply     reply         // Written before done is closed.
+	done      chan struct{}
 }
 
 func (c *call) finish(r reply) {

@@ -1,8 +1,11 @@
-//! When the client's task yields to callers, and when it does I/O.
+//! When the client's task yields to callers, when it does I/O, and how long it lets a refused write wait.
 
 use super::*;
-use crate::client::Scope;
-use crate::client::core::Op;
+use crate::client::core::{Config, Op};
+use crate::client::tokio::Client;
+use crate::client::{ClientError, Scope};
+use crate::sim::host::Server;
+use crate::types::error::ErrorCode;
 use ::tokio::sync::oneshot;
 use std::net::TcpListener;
 use std::task::Waker;
@@ -41,4 +44,23 @@ fn the_task_yields_only_while_commands_keep_coming() {
 #[test]
 fn callers_that_never_pause_cannot_hold_back_a_request() {
     assert_eq!(yields_before_io(&[2; 10]), Some(YIELDS_MAX as usize));
+}
+
+#[test]
+fn one_refused_write_waits_and_the_next_ends_when_the_share_runs_short() {
+    let server = Server::start();
+    server.fill_memory_after(Some(0));
+    let runtime = ::tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(async {
+        let client = Client::new(Config { requests_max: 4, ..Config::new(&[server.endpoint()]) }, TIMER_MAX);
+        let mut calls = ::tokio::task::JoinSet::new();
+        for client in [client.clone(), client] {
+            calls.spawn(async move { client.increment("new", 1).await });
+        }
+
+        let first = ::tokio::time::timeout(Duration::from_secs(60), calls.join_next()).await.expect("it ends early");
+        assert!(matches!(first, Some(Ok(Err(ClientError::Refused { code: ErrorCode::MemoryFull, .. })))), "{first:?}");
+        server.fill_memory_after(None);
+        assert_eq!(calls.join_all().await, [Ok(1)]);
+    });
 }

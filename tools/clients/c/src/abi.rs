@@ -37,6 +37,7 @@ pub(crate) const AT_DATE: u32 = 128;
 pub(crate) const MORE: u32 = 256;
 pub(crate) const MORE_PER_CONNECTION: u32 = 512;
 pub(crate) const YIELD: u32 = 1024;
+pub(crate) const FAIL_FAST: u32 = 2048;
 
 pub(crate) const KEY_OVERHEAD_BYTES: usize = 12;
 pub(crate) const TTL_KEY_OVERHEAD_BYTES: usize = 256;

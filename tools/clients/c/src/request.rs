@@ -51,6 +51,8 @@ pub(crate) struct Parameters<'a> {
     pub(crate) gathering: Option<GatheringLimit>,
     /// `DKC_YIELD`.
     pub(crate) yields: bool,
+    /// `DKC_FAIL_FAST`.
+    pub(crate) fails_fast: bool,
 }
 
 /// The columns of `dkc_batch`. `ends` ascends up to the length of `keys`, and `deltas` is as long as `ends`.
@@ -74,6 +76,8 @@ pub(crate) struct Request<'a> {
     pub(crate) gathering: Option<GatheringLimit>,
     /// `DKC_YIELD`.
     pub(crate) yields: bool,
+    /// `DKC_FAIL_FAST`.
+    pub(crate) fails_fast: bool,
 }
 
 impl Columns<'_> {
@@ -333,7 +337,7 @@ impl<'a> Parameters<'a> {
     }
 
     fn with_work(&self, work: Work, kind: Kind, bytes: usize) -> Request<'a> {
-        let Parameters { namespace, at, timeout, gathering, yields, .. } = *self;
-        Request { work, kind, namespace, at, timeout, bytes, gathering, yields }
+        let Parameters { namespace, at, timeout, gathering, yields, fails_fast, .. } = *self;
+        Request { work, kind, namespace, at, timeout, bytes, gathering, yields, fails_fast }
     }
 }

@@ -1,4 +1,5 @@
-//! Backpressure: whether a request is accepted, or gets `DKC_FULL` or `DKC_WOULD_WAIT`.
+//! Backpressure: whether a request is accepted, or gets `DKC_FULL` or `DKC_WOULD_WAIT`, and how long it may keep its
+//! slot at a quota.
 
 use super::Client;
 use crate::abi::Status;
@@ -6,10 +7,11 @@ use crate::outcome::Failure;
 use crate::request::Request;
 use crate::work::Work;
 use dkc::client::Namespace;
-use dkc::client::core::Taken;
+use dkc::client::core::{Patience, Taken};
 
 const FULL: &str = "too many requests are pending; take a result first";
-const WOULD_WAIT: &str = "too many requests wait for a lost shard, a quota or a full disk; submit it again later";
+const WOULD_WAIT: &str =
+    "too many requests are stalled on a lost shard, a quota or a full disk; resubmit this one later";
 
 impl Client {
     pub(super) fn admit(&mut self, request: &Request<'_>) -> Result<(), Failure> {
@@ -20,6 +22,14 @@ impl Client {
         match self.places.is_full(self.pending(), waiting, self.bytes + request.bytes) {
             true => Err(Failure::new(Status::Full, FULL)),
             false => Ok(()),
+        }
+    }
+
+    pub(super) fn patience_of(&self, request: &Request<'_>) -> Patience {
+        match (request.fails_fast, request.yields) {
+            (true, _) => Patience::FailFast,
+            (false, true) => Patience::WhileHarmless(self.places),
+            (false, false) => Patience::UntilDeadline,
         }
     }
 
@@ -64,7 +74,7 @@ impl Client {
 mod tests {
     use super::super::tests::{KEY, next, submit};
     use super::*;
-    use crate::request::Parameters;
+    use crate::request::{GatheringLimit, Parameters};
     use dkc::client::Options;
     use dkc::client::core::Config;
     use dkc::sim::host::Server;
@@ -75,12 +85,12 @@ mod tests {
         Parameters { yields: true, ..Parameters::default() }
     }
 
-    /// A client with one write that waits for memory.
+    /// A client with one write that waits for memory until its deadline, because it lacks the flag.
     fn with_waiting_write(server: &Server, requests_max: Option<usize>) -> Client {
         let config = Config { requests_max: usize::MAX, ..Config::new(&[server.endpoint()]) };
         let mut client = Client::new(&Options::from(config).timeout(Duration::from_secs(60)), requests_max);
         server.fill_memory_after(Some(0));
-        assert_eq!(submit(&mut client, yielding().increment(&KEY), 0), Status::Ok);
+        assert_eq!(submit(&mut client, Parameters::default().increment(&KEY), 0), Status::Ok);
         while client.waiting().requests == 0 {
             assert!(client.ready.is_empty());
             client.enter(|client| client.wait(Some(Duration::from_millis(1))));
@@ -92,8 +102,8 @@ mod tests {
     fn waiting_requests_get_half_of_a_limit_until_their_last_chance() {
         let server = Server::start();
         let mut client = with_waiting_write(&server, Some(4));
-        let writes = [1, 2].map(|tag| submit(&mut client, yielding().increment(&KEY), tag));
-        assert_eq!(writes, [Status::Ok, Status::WouldWait]);
+        assert_eq!(submit(&mut client, Parameters::default().increment(&KEY), 1), Status::Ok);
+        assert_eq!(submit(&mut client, yielding().increment(&KEY), 2), Status::WouldWait);
         assert_eq!(submit(&mut client, yielding().get(&KEY), 3), Status::Ok);
         assert_eq!(next(&mut client), Some((3, Status::Ok)));
 
@@ -101,6 +111,27 @@ mod tests {
         assert_eq!(submit(&mut client, late.increment(&KEY), 4), Status::Ok);
         assert_eq!(submit(&mut client, Parameters::default().increment(&KEY), 5), Status::Ok, "it lacks the flag");
         assert_eq!(submit(&mut client, yielding().get(&KEY), 6), Status::Full, "the limit counts every request");
+    }
+
+    #[test]
+    fn the_flags_end_a_refused_write_early_however_it_was_started() {
+        let server = Server::start();
+        let mut client = with_waiting_write(&server, Some(4));
+        let named = || Parameters { namespace: Some("a"), ..Parameters::default() };
+
+        for (yields, fails_fast) in [(true, false), (false, true)] {
+            // This also makes the next request look the name up.
+            assert_eq!(submit(&mut client, named().create_namespace(0, 0), 1), Status::Ok);
+            assert_eq!(next(&mut client), Some((1, Status::Ok)));
+
+            // The first write is deferred, the second is sent directly, and the third is gathered.
+            for gathering in [None, None, Some(GatheringLimit::PerClient)] {
+                let write = Parameters { yields, fails_fast, gathering, ..named() }.increment(&KEY);
+                assert_eq!(submit(&mut client, write, 2), Status::Ok);
+                assert_eq!(next(&mut client), Some((2, Status::Refused)));
+            }
+        }
+        assert_eq!(client.pending(), 1, "the write without a flag still waits");
     }
 
     #[test]

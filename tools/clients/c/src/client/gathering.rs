@@ -87,7 +87,7 @@ impl Client {
 
             let pending = self.gathered.remove(0);
             match started {
-                Ok(id) => drop(self.in_flight.insert(id, pending)),
+                Ok(id) => self.keep_in_flight(id, pending),
                 Err(failure) => {
                     self.finish(&pending, failure.into());
                     self.wake = true;
@@ -114,6 +114,7 @@ mod tests {
     use crate::outcome::Kind;
     use crate::request::{Parameters, Request};
     use dkc::client::Options;
+    use dkc::client::core::Patience;
     use dkc::sim::host::Server;
     use dkc::types::ids::Micros;
     use std::time::Duration;
@@ -150,6 +151,7 @@ mod tests {
                 bytes,
                 timeout: None,
                 deadline: Micros(0),
+                patience: Patience::default(),
                 report: None,
                 retry: None,
                 unsent_read: None,

@@ -52,7 +52,7 @@ impl Client {
     /// Keeps a request until its operation ends, or ends it if that was not sent.
     fn await_operation(&mut self, sent: Result<OpId, Failure>, pending: Box<Pending>) {
         match sent {
-            Ok(id) => drop(self.in_flight.insert(id, pending)),
+            Ok(id) => self.keep_in_flight(id, pending),
             Err(failure) => {
                 self.finish(&pending, failure.into());
                 self.wake = true;

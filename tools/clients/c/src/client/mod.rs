@@ -22,7 +22,7 @@ use crate::outcome::{Failure, Kind, Outcome, PeriodLength};
 use crate::request::Request;
 use crate::work::{AnyReport, Start};
 use dkc::client::blocking::{Polled, Wakeup};
-use dkc::client::core::{Answer, AnyOp, OpId, Places, Rejected};
+use dkc::client::core::{Answer, AnyOp, OpId, Patience, Places, Rejected};
 use dkc::client::{ClientError, Namespace, Options, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::Micros;
@@ -75,6 +75,7 @@ struct Pending {
     bytes: usize,
     timeout: Option<Duration>,
     deadline: Micros,
+    patience: Patience,
     report: Option<Box<dyn AnyReport>>,
     /// A copy of the request, if it was sent with a cached id.
     retry: Option<Named>,
@@ -301,13 +302,23 @@ impl Client {
             return Err(Failure::new(Status::Failed, text.as_str()));
         }
 
+        let patience = self.patience_of(&request);
         let Request { work, kind, namespace: name, at, timeout, bytes, gathering, .. } = request;
         if gathering.is_none() {
             self.start_gathered();
         }
         let deadline = self.polled.deadline(timeout);
-        let mut pending =
-            Box::new(Pending { tag, kind, bytes, timeout, deadline, report: None, retry: None, unsent_read: None });
+        let mut pending = Box::new(Pending {
+            tag,
+            kind,
+            bytes,
+            timeout,
+            deadline,
+            patience,
+            report: None,
+            retry: None,
+            unsent_read: None,
+        });
 
         // A request in a named namespace starts with the cached id, or is deferred until a lookup has found the id.
         let Start { op, scope, report } = match name {
@@ -344,9 +355,15 @@ impl Client {
         }
 
         let id = self.send(op, scope, deadline)?;
-        self.in_flight.insert(id, pending);
+        self.keep_in_flight(id, pending);
         self.bytes += bytes;
         Ok(())
+    }
+
+    /// Keeps a request until the operation that was just sent for it ends.
+    fn keep_in_flight(&mut self, id: OpId, pending: Box<Pending>) {
+        self.polled.set_patience(id, pending.patience);
+        self.in_flight.insert(id, pending);
     }
 
     /// The operation leaves with the next turn, or at the end of `enter`. So those of one call share a system call.

@@ -170,7 +170,7 @@ impl Client {
 
             let pending = self.deferred.pop_front().expect("the loop counts them").pending;
             match decision {
-                Ok(id) => drop(self.in_flight.insert(id, pending)),
+                Ok(id) => self.keep_in_flight(id, pending),
                 Err(failure) => self.finish(&pending, failure.into()),
             }
         }

@@ -107,7 +107,7 @@ fn render() -> Vec<String> {
         KEY_OVERHEAD_BYTES = abi::KEY_OVERHEAD_BYTES, TTL_KEY_OVERHEAD_BYTES = abi::TTL_KEY_OVERHEAD_BYTES,
         TOP_KEYS_MAX = TOP_KEYS_MAX, ID_BYTES_MAX = EVENT_ID_BYTES_MAX, EVENT_OVERHEAD_BYTES = abi::EVENT_OVERHEAD_BYTES,
         AT_DATE = abi::AT_DATE, DAY = CalendarUnit::Day, WEEK = CalendarUnit::Week, MONTH = CalendarUnit::Month,
-        MORE = abi::MORE, MORE_PER_CONNECTION = abi::MORE_PER_CONNECTION, YIELD = abi::YIELD,
+        MORE = abi::MORE, MORE_PER_CONNECTION = abi::MORE_PER_CONNECTION, YIELD = abi::YIELD, FAIL_FAST = abi::FAIL_FAST,
         LAST_CHANCE_US = dkc::types::limits::CLIENT_LAST_CHANCE_MICROS
     };
     let fields = [

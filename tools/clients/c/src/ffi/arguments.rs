@@ -3,7 +3,9 @@
 //! Each function needs what the header demands of its caller: a pointer is NULL, or valid for its type and length
 //! during the call.
 
-use crate::abi::{AT_DATE, DkcBatch, DkcBucket, DkcEventIds, DkcOptions, DkcRequest, MORE, MORE_PER_CONNECTION, YIELD};
+use crate::abi::{
+    AT_DATE, DkcBatch, DkcBucket, DkcEventIds, DkcOptions, DkcRequest, FAIL_FAST, MORE, MORE_PER_CONNECTION, YIELD,
+};
 use crate::options::Settings;
 use crate::outcome::Failure;
 use crate::request::{At, Columns, GatheringLimit, Parameters};
@@ -129,8 +131,9 @@ pub(super) unsafe fn parameters<'a>(request: *const DkcRequest) -> Result<Parame
     // SAFETY: the caller passes the struct.
     let request = unsafe { read_struct(request) }?;
     Ok(Parameters {
-        flags: request.flags & !(AT_DATE | MORE | MORE_PER_CONNECTION | YIELD),
+        flags: request.flags & !(AT_DATE | MORE | MORE_PER_CONNECTION | YIELD | FAIL_FAST),
         yields: request.flags & YIELD != 0,
+        fails_fast: request.flags & FAIL_FAST != 0,
         // SAFETY: the caller passes the string in it.
         namespace: unsafe { text(request.namespace_name, "namespace_name") }?,
         at: positive(request.at).map(UnixSeconds).map(if request.flags & AT_DATE == 0 { At::Time } else { At::Date }),
