@@ -123,14 +123,14 @@ impl Client {
     /// Adds to the count of a key, exactly once, and returns the new count.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] (such as an overflow) and [`ClientError::Unreachable`]: it was not counted.
-    /// [`ClientError::Unknown`]: it may have been counted; [`Client::resolve`] finds out.
+    /// [`ClientError::Refused`] (such as an overflow) and [`ClientError::Unreachable`]: it was not applied.
+    /// [`ClientError::Unknown`]: it may have been applied; [`Client::resolve`] finds out.
     pub async fn increment(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, ClientError> {
         super::single_count(&self.increment_many(&[(key, delta)]).await?)
     }
 
     /// Adds deltas to counts, in order, each exactly once, and returns the new counts. Each increment succeeds or fails
-    /// by itself: see [`IncrementReply::outcome`].
+    /// individually: see [`IncrementReply::outcome`].
     ///
     /// # Errors
     /// As for [`Client::increment`], for all of them together.
@@ -170,7 +170,8 @@ impl Client {
     }
 
     /// Adds to the count of a key, exactly once. Unlike in [`Client::increment_within`], a bound that is not given is
-    /// the namespace's. To inherit one bound, or to cap at the namespace's bounds, needs a cluster of format level 7.
+    /// inherited from the namespace. Inheriting one bound, or capping at the namespace's bounds, requires a cluster of
+    /// format level 7.
     ///
     /// # Errors
     /// As for [`Client::increment`].
@@ -184,7 +185,7 @@ impl Client {
         options.result(delta, &self.update(batch).await?)
     }
 
-    /// Deletes keys, and returns what each had counted; `None` for a key that did not exist. Needs a cluster of format
+    /// Deletes keys, and returns their last counts; `None` for a key that did not exist. Needs a cluster of format
     /// level 2.
     ///
     /// # Errors
@@ -212,7 +213,7 @@ impl Client {
         increment.result(&self.update(batch).await?)
     }
 
-    /// Sets the count of a key, exactly once. The key expires after `ttl`, or never. Returns the count before.
+    /// Sets the count of a key, exactly once. The key expires after `ttl`, or never. Returns the previous count.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -262,14 +263,14 @@ impl Client {
     /// [`blocking::Client::operate`](super::blocking::Client::operate).
     ///
     /// # Errors
-    /// As for [`Client::increment`]. A count that is not allowed is no error: see [`operation::Outcome::verdict`].
+    /// As for [`Client::increment`]. A count that is not allowed is not an error: see [`operation::Outcome::verdict`].
     pub async fn operate(&self, key: impl AsRef<[u8]>, cases: &[Case]) -> Result<operation::Outcome, ClientError> {
         let batch = expiry::single_operation(key.as_ref(), cases)?;
         expiry::single_outcome(&self.update(batch).await?)
     }
 
-    /// Takes tokens from the bucket of a key, exactly once, if it has them by the cluster's clock. A refusal is no
-    /// error. Needs a cluster of format level 9.
+    /// Takes tokens from the bucket of a key, exactly once, if it has enough according to the cluster's clock. A
+    /// refusal is not an error. Needs a cluster of format level 9.
     ///
     /// ```
     /// # use dkc::client::Throttle;
@@ -314,9 +315,9 @@ impl Client {
     }
 
     /// Reads the TopK of a time window: the `k` keys whose counts increased most in it, from 1 to
-    /// [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX). The answer has the increase of each key instead of its
-    /// count, and [`TopKReply::window`] has the error bounds. The window begins with a whole minute, hour or day,
-    /// depending on its length, which is 30 days at most.
+    /// [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX). The reply has the increase of each key instead of its
+    /// count, and [`TopKReply::window`] has the error bounds. The window is at most 30 days long, and its start is
+    /// rounded down to a minute, hour or day, depending on its length.
     ///
     /// A short or empty list does not mean that no other key increased: each may have, by up to
     /// [`unlisted_max`](crate::types::totals::TopWindow::unlisted_max).
@@ -328,9 +329,9 @@ impl Client {
         self.call(Op::TopRecent { k, last_seconds, reading: ReadConsistency::Linearizable }).await?.into_top()
     }
 
-    /// Reads counts from any replica, without asking its leader. It answers at once, even if that replica is cut off
-    /// from the others, but the counts may be stale: the reply says how long ago the replica last had everything that
-    /// was committed, or `u64::MAX` if it cannot tell.
+    /// Reads counts from any replica, without asking its leader. It replies immediately, even if that replica is cut
+    /// off from the others, but the counts may be stale: the reply says how long ago the replica last had everything
+    /// that was committed, or `u64::MAX` if it cannot tell.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -356,7 +357,7 @@ impl Client {
         self.call(Op::TopRecent { k, last_seconds, reading: ReadConsistency::Local }).await?.into_top()
     }
 
-    /// A handle of the same client whose calls are about these counters: see
+    /// A handle of the same client whose calls use these counters: see
     /// [`blocking::Client::select`](super::blocking::Client::select).
     #[must_use]
     pub fn within(&self, scope: Scope) -> Client {
@@ -379,20 +380,20 @@ impl Client {
         super::find_namespace(self.namespaces().await?, name)
     }
 
-    /// Creates a namespace, or returns the one that has this name and the same settings. Its number is given out by the
-    /// cluster. Needs a cluster of format level 3.
+    /// Creates a namespace, or returns the one that has this name and the same settings. The cluster assigns its id.
+    /// Needs a cluster of format level 3.
     ///
     /// # Errors
-    /// [`ErrorCode::Refused`]: there is one with other settings, or a limit was reached.
+    /// [`ErrorCode::Refused`]: it exists with different settings, or a limit was reached.
     pub async fn create_namespace(&self, namespace: Namespace) -> Result<Namespace, ClientError> {
         let name = namespace.name.clone();
         let all = self.call(Op::Namespaces(NamespacesRequest::Create(namespace))).await?.into_namespaces()?;
         super::find_namespace(all, &name)
     }
 
-    /// Like [`Client::create_namespace`], but an existing namespace may have other bounds and another retention, and
-    /// keeps them. Call this when an application starts: an operator may have changed the settings. It needs the right
-    /// `manage` only if the namespace is missing.
+    /// Like [`Client::create_namespace`], but an existing namespace may have different bounds and retention, which stay
+    /// unchanged. Call this when an application starts: an operator may have changed the settings. It requires the
+    /// `manage` permission only if the namespace does not exist.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with periods of another length, or a limit was reached.
@@ -410,7 +411,7 @@ impl Client {
     /// the new settings. Needs a cluster of format level 4.
     ///
     /// # Errors
-    /// [`ErrorCode::Refused`]: the settings are not possible, or the namespace was dropped.
+    /// [`ErrorCode::Refused`]: the settings are invalid, or the namespace was dropped.
     pub async fn set_namespace(
         &self,
         namespace: &Namespace,
@@ -420,7 +421,7 @@ impl Client {
         super::find_namespace(self.call(Op::Namespaces(request)).await?.into_namespaces()?, &namespace.name)
     }
 
-    /// Deletes all keys of a namespace at once.
+    /// Deletes all keys of a namespace.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -429,7 +430,7 @@ impl Client {
         self.call(Op::Namespaces(NamespacesRequest::Clear { id, after })).await.map(|_| ())
     }
 
-    /// Removes a namespace with all its keys. One that is created later under the same name is another one.
+    /// Removes a namespace with all its keys. A namespace that is later created with the same name is a different one.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -458,7 +459,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: the change is not possible, or the key is wrong. [`ClientError::InDoubt`]: it may have
-    /// been made. It can be repeated, because asking twice leads to the same state.
+    /// been made. It can be retried, because it is idempotent.
     pub async fn change_cluster(&self, key: OperatorKey, change: ClusterChange) -> Result<NodeNumber, ClientError> {
         self.call(Op::Cluster(Box::new(ClusterOp::Change { key, change }))).await?.into_changed()
     }
@@ -508,7 +509,7 @@ impl Client {
         self.call(Op::Open { name: name.to_vec() }).await?.into_named()
     }
 
-    /// Closes the named session. All of its requests must have been answered.
+    /// Closes the named session. All of its requests must be complete.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -75,7 +75,7 @@ impl Client {
                     }
                     Err(ClientError::Refused { code, text })
                 }
-                _ => Err(violation("the server did not answer Hello with Welcome".to_owned())),
+                _ => Err(violation("the server did not reply to Hello with Welcome".to_owned())),
             };
         }
         if let Some(probe) = self.probes.remove(&(link_id, request_id)) {
@@ -335,7 +335,7 @@ impl Client {
                 return self.install_named(now, id, &opened, named, rotate_at);
             }
 
-            _ => return Err("the reply does not fit the request".to_owned()),
+            _ => return Err("the reply does not match the request".to_owned()),
         };
 
         self.end(id, Ok(answer));
@@ -356,7 +356,7 @@ impl Client {
         if !is_named {
             if session <= self.newest || opened.resumed || opened.progress != Sequence(0) {
                 self.retry_unless_in_flight(now, id);
-                return Err(format!("the server gave out session {session} twice"));
+                return Err(format!("the server assigned session {session} twice"));
             }
 
             self.newest = session;

@@ -32,7 +32,7 @@ impl<C: Control> From<C> for AnyOp {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Rejected {
-    /// Too much is in flight. Here is the operation again: submit it after something was answered.
+    /// Too much is in flight. The operation is handed back: resubmit it after another one has ended.
     Full(AnyOp),
     /// The operation is invalid, or its deadline has passed.
     Refused(ClientError),
@@ -42,7 +42,7 @@ impl Answer {
     /// The reply to a call of type `C`.
     ///
     /// # Errors
-    /// The server's reply does not fit the request.
+    /// The server's reply does not match the request.
     pub fn into_reply<C: Control>(self) -> Result<C::Reply, ClientError> {
         self.decode()
     }
@@ -54,7 +54,7 @@ impl Answer {
 }
 
 impl Client {
-    /// Like [`Client::submit`], also for calls that are no [`Op`].
+    /// Like [`Client::submit`], but also accepts calls that are not an [`Op`].
     ///
     /// # Errors
     /// Too much is in flight, or the operation is invalid. It was not sent.

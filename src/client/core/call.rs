@@ -13,10 +13,10 @@ pub trait Operation {
     /// The operation to submit.
     fn into_op(self) -> Op;
 
-    /// The result, from the answer to that operation.
+    /// Extracts the result from that operation's [`Answer`].
     ///
     /// # Errors
-    /// The server's reply does not fit the request.
+    /// The server's reply does not match the request.
     fn output(answer: Answer) -> Result<Self::Output, ClientError>;
 }
 

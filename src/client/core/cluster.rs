@@ -12,26 +12,26 @@ use crate::types::ids::NodeNumber;
 use crate::types::limits::PLANNED_NODES_MAX;
 use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
 
-/// An operation about the cluster as a whole.
+/// A cluster-wide operation.
 #[derive(Clone, Debug)]
 pub enum ClusterOp {
-    /// Read the nodes, the settings and the problems. Answered by [`ClusterAnswer::Status`].
+    /// Read the nodes, the settings and the problems. Returns [`ClusterAnswer::Status`].
     Status,
-    /// Change the nodes or the settings. Answered by [`ClusterAnswer::Changed`].
+    /// Change the nodes or the settings. Returns [`ClusterAnswer::Changed`].
     Change {
         /// The operator's key.
         key: OperatorKey,
         /// Anything but a new node.
         change: ClusterChange,
     },
-    /// Find out what would move if nodes left and others joined. Answered by [`ClusterAnswer::Planned`].
+    /// Find out what would move if nodes left and others joined. Returns [`ClusterAnswer::Planned`].
     Plan {
         /// The nodes that would leave, at most [`PLANNED_NODES_MAX`].
         leaving: Vec<NodeNumber>,
         /// The nodes that would join, at most [`PLANNED_NODES_MAX`].
         joining: Vec<PlannedNode>,
     },
-    /// Join the cluster as a new node. Answered by [`ClusterAnswer::Joined`].
+    /// Join the cluster as a new node. Returns [`ClusterAnswer::Joined`].
     Join {
         /// The invitation.
         invitation: Invitation,
@@ -40,7 +40,7 @@ pub enum ClusterOp {
     },
 }
 
-/// The result of an operation about the cluster as a whole.
+/// The result of a cluster-wide operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterAnswer {
     /// The state of the cluster.

@@ -387,7 +387,7 @@ impl Client {
 
         let result = match pending.refusal.take() {
             Some((code, text)) if in_doubt => {
-                Err(unanswered(format!("no definite answer in time; last error: {}", code.cause_in(&text)), Some(code)))
+                Err(unanswered(format!("no definite reply in time; last error: {}", code.cause_in(&text)), Some(code)))
             }
             Some((code, text)) => Err(ClientError::from_code(code, text, 0)),
             None if sent => Err(unanswered(self.no_answer(), None)),

@@ -24,8 +24,9 @@ pub enum Delivery {
     /// Exactly once, under this sequence number of the named session. The content must be the same each time that the
     /// number is sent, in this process and in later ones.
     Numbered(Sequence),
-    /// Exactly once, in a named session that tracks its input. Each sending of a number must have the same
-    /// `want_values`, also in a later process: shards repeat their first answer, and otherwise it stays unknown.
+    /// Exactly once, in a named session that tracks its input. Every attempt with a number must have the same
+    /// `want_values`, even in a later process: shards repeat their first reply, so the outcome would otherwise stay
+    /// unknown.
     Tracked {
         /// The sequence number.
         number: Sequence,
@@ -34,7 +35,7 @@ pub enum Delivery {
         input_digest: u64,
     },
     /// At most once, without a session. The client never retries the request, because servers could not tell a retry
-    /// from a new request. If the connection breaks before the answer, the outcome stays unknown.
+    /// from a new request. If the connection breaks before the reply, the outcome stays unknown.
     AtMostOnce,
 }
 
@@ -51,30 +52,30 @@ impl Delivery {
 /// An operation that a client can run.
 #[derive(Clone, Debug)]
 pub enum Op {
-    /// Add deltas to counts. Answered by [`Answer::Incremented`].
+    /// Add deltas to counts. Returns [`Answer::Incremented`].
     Increment {
         /// At least one increment.
         batch: Batch,
-        /// Whether to answer with the new counts.
+        /// Whether to return the new counts.
         want_values: bool,
         /// The delivery guarantee.
         delivery: Delivery,
     },
-    /// Read counts. Answered by [`Answer::Counts`].
+    /// Read counts. Returns [`Answer::Counts`].
     Get {
         /// At least one key, within the limits of a batch.
         keys: PackedKeys,
         /// The read consistency.
         reading: ReadConsistency,
     },
-    /// Read the highest counts. Answered by [`Answer::Top`].
+    /// Read the highest counts. Returns [`Answer::Top`].
     TopK {
         /// From 1 to [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX).
         k: u32,
         /// The read consistency.
         reading: ReadConsistency,
     },
-    /// Read the TopK of a time window: the keys whose counts increased most. Answered by [`Answer::Top`].
+    /// Read the TopK of a time window: the keys whose counts increased most. Returns [`Answer::Top`].
     TopRecent {
         /// From 1 to [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX).
         k: u32,
@@ -83,7 +84,7 @@ pub enum Op {
         /// The read consistency.
         reading: ReadConsistency,
     },
-    /// Read a piece of a scan, which is a consistent snapshot of a shard. Answered by [`Answer::Scanned`].
+    /// Read a piece of a scan, which is a consistent snapshot of a shard. Returns [`Answer::Scanned`].
     Scan(ScanRequest),
     /// Like [`Op::Scan`], for the keys that begin with these bytes. An older server returns all keys, so check them.
     ScanPrefix {
@@ -92,9 +93,9 @@ pub enum Op {
         /// The first bytes of the keys.
         prefix: Vec<u8>,
     },
-    /// Read the status of a server. Answered by [`Answer::Status`].
+    /// Read the status of a server. Returns [`Answer::Status`].
     Status,
-    /// Find out what happened to a request, and fence it: if it was not applied yet, it never will be. Answered by
+    /// Find out what happened to a request, and fence it: if it was not applied yet, it never will be. Returns
     /// [`Answer::Resolved`].
     Resolve {
         /// The request.
@@ -102,13 +103,13 @@ pub enum Op {
         /// Its keys, if they are known; otherwise every shard is asked.
         keys: Option<PackedKeys>,
     },
-    /// Open a named session, or take it over from the client that has it. Answered by [`Answer::Opened`].
+    /// Open a named session, or take it over from the client that has it. Returns [`Answer::Opened`].
     Open {
         /// The name, from 1 to [`SESSION_NAME_BYTES_MAX`] bytes.
         name: Vec<u8>,
     },
-    /// Close the named session. All of its requests must have been answered, and it accepts no more. If this fails, the
-    /// session may have been closed or not: open it again to find out. Answered by [`Answer::Closed`].
+    /// Close the named session. All of its requests must be complete, and it accepts no more. If this fails, the
+    /// session may or may not have been closed: open it again to find out. Returns [`Answer::Closed`].
     Close,
     /// Like [`Op::Open`], for a session that tracks its input, so that a later run can check that it has the same
     /// input. A session that was first opened without tracking continues without it: see [`Named::input`].
@@ -121,26 +122,26 @@ pub enum Op {
         /// The input up to the end of the last request.
         input: InputProgress,
     },
-    /// List named sessions. Answered by [`Answer::Sessions`].
+    /// List named sessions. Returns [`Answer::Sessions`].
     ListSessions {
         /// Only names after this name, in byte order; if empty, all names.
         after: Vec<u8>,
-        /// Names in the answer, at most: from 1 to [`SESSIONS_LISTED_MAX`].
+        /// The maximum number of names to return: from 1 to [`SESSIONS_LISTED_MAX`].
         limit: u32,
     },
-    /// End a named session and forget its name. The same input would then count again. Answered by
+    /// End a named session and forget its name. The same input would then be applied again. Returns
     /// [`Answer::Forgotten`].
     ForgetSession {
         /// The name, from 1 to [`SESSION_NAME_BYTES_MAX`] bytes.
         name: Vec<u8>,
     },
-    /// List the namespaces, or change them. Answered by [`Answer::Namespaces`].
+    /// List the namespaces, or change them. Returns [`Answer::Namespaces`].
     Namespaces(NamespacesRequest),
-    /// Ask about the cluster as a whole, or change it. Answered by [`Answer::Cluster`].
+    /// Ask about the cluster as a whole, or change it. Returns [`Answer::Cluster`].
     Cluster(Box<ClusterOp>),
-    /// A control request. Answered by [`Answer::Called`]. It is retried until it has a definite result.
+    /// A control request. Returns [`Answer::Called`]. It is retried until it has a definite result.
     Call(AnyCall),
-    /// Wait until the client is connected to a server. Answered by [`Answer::Connected`].
+    /// Wait until the client is connected to a server. Returns [`Answer::Connected`].
     Connect,
 }
 
@@ -171,7 +172,7 @@ pub(super) fn check(op: &Op) -> Result<(), SubmitError> {
             if let Some(ids) = batch.event_ids()
                 && (ids.len() != batch.len() || !*want_values || matches!(delivery, Delivery::Tracked { .. })) =>
         {
-            let text = "a request with events has an id for each increment, returns counts, and cannot track input";
+            let text = "a request with events needs one id per increment, must return counts, and cannot track input";
             Err(refused(ErrorCode::Malformed, text.to_owned()))
         }
         // Without any bounds, not even those of the namespace.
@@ -183,15 +184,15 @@ pub(super) fn check(op: &Op) -> Result<(), SubmitError> {
         Op::Increment { batch, want_values, delivery }
             if batch.update() != Update::Add && (!*want_values || matches!(delivery, Delivery::Tracked { .. })) =>
         {
-            let text = "a request with bounds, or that deletes keys, returns counts, and cannot track input";
+            let text = "a request that has bounds or deletes keys must return counts, and cannot track input";
             Err(refused(ErrorCode::Malformed, text.to_owned()))
         }
 
         // Reads.
-        Op::Get { keys, .. } if keys.is_empty() => Err(refused(ErrorCode::Malformed, "no key is given".to_owned())),
+        Op::Get { keys, .. } if keys.is_empty() => Err(refused(ErrorCode::Malformed, "no key was given".to_owned())),
         Op::TopK { k, .. } => check_top_k(*k).map_err(SubmitError::Refused),
         Op::TopRecent { last_seconds, .. } if !(1..=TOP_RECENT_SECONDS_MAX).contains(last_seconds) => {
-            let text = format!("the window has {last_seconds} seconds, from 1 to {TOP_RECENT_SECONDS_MAX} are allowed");
+            let text = format!("the window must be 1 to {TOP_RECENT_SECONDS_MAX} seconds long, not {last_seconds}");
             Err(refused(ErrorCode::TooLarge, text))
         }
         Op::TopRecent { k, .. } => check_top_k(*k).map_err(SubmitError::Refused),
@@ -202,14 +203,13 @@ pub(super) fn check(op: &Op) -> Result<(), SubmitError> {
         }
 
         // Sessions.
-        Op::ListSessions { limit, .. } if *limit == 0 || *limit as usize > SESSIONS_LISTED_MAX => Err(refused(
-            ErrorCode::TooLarge,
-            format!("the limit is {limit}, from 1 to {SESSIONS_LISTED_MAX} is allowed"),
-        )),
+        Op::ListSessions { limit, .. } if *limit == 0 || *limit as usize > SESSIONS_LISTED_MAX => {
+            Err(refused(ErrorCode::TooLarge, format!("the limit must be from 1 to {SESSIONS_LISTED_MAX}, not {limit}")))
+        }
         Op::Open { name } | Op::OpenTracked { name } | Op::ForgetSession { name }
             if name.is_empty() || name.len() > SESSION_NAME_BYTES_MAX =>
         {
-            let text = format!("a session's name has from 1 to {SESSION_NAME_BYTES_MAX} bytes, not {}", name.len());
+            let text = format!("a session name must have 1 to {SESSION_NAME_BYTES_MAX} bytes, not {}", name.len());
             Err(refused(ErrorCode::TooLarge, text))
         }
 

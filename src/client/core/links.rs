@@ -360,7 +360,7 @@ impl Links {
         let is_astray = |link: &Link| !self.is_seed(&link.endpoint) && !self.advertised.allows(link.remote.as_deref());
         if self.links.get(&id).is_some_and(is_astray) {
             self.list_only_seeds();
-            return Err(ClientError::Unreachable { reason: "it is not the server that was named".to_owned() });
+            return Err(ClientError::Unreachable { reason: "it is not the expected server".to_owned() });
         }
 
         let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
@@ -829,7 +829,7 @@ impl Links {
             Phase::LookingUp { until } if until <= now => Some("timed out while looking up the host name"),
             Phase::Dialling { until } if until <= now => Some("timed out while connecting"),
             Phase::Greeting { until } if until <= now => Some("timed out waiting for the server's welcome"),
-            Phase::Up if link.is_clogged() => Some("most requests were not answered"),
+            Phase::Up if link.is_clogged() => Some("most requests got no reply"),
             Phase::Up if link.silence_deadline().is_some_and(|until| until <= now) => {
                 Some("the server did not reply in time")
             }

@@ -107,7 +107,7 @@ use waiting::{LaneKind, Waiting};
 const REASON_CHARACTERS_MAX: usize = 300;
 /// Endpoints that an error names, each with its reason.
 const REASONS_MAX: usize = 8;
-pub(super) const NO_ROOM: &str = "timed out: too many requests were in flight to send it";
+pub(super) const NO_ROOM: &str = "timed out: the request was not sent, because too many others were in flight";
 
 /// Identifies an operation. Never reused in a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -152,7 +152,7 @@ pub struct Output {
 /// Why an operation was not accepted.
 #[derive(Debug)]
 pub enum SubmitError {
-    /// Too much is in flight. Here is the operation again: submit it after something was answered.
+    /// Too much is in flight. The operation is handed back: resubmit it after another one has ended.
     Full(Op),
     /// The operation is invalid, or its deadline has passed.
     Refused(ClientError),
@@ -162,7 +162,7 @@ pub enum SubmitError {
 #[derive(Debug)]
 pub struct Client {
     prng: Prng,
-    /// The counters that new operations are about.
+    /// The counters that new operations use.
     scope: Scope,
     links: Links,
     hedging: HedgePolicy,
@@ -267,13 +267,13 @@ impl Client {
         }
     }
 
-    /// Later operations are about these counters, also those that [`Client::shard_of`] routes. At first they are about
-    /// the default namespace.
+    /// Selects the counters for later operations and for [`Client::shard_of`]. Initially, this is the default
+    /// namespace.
     pub fn select(&mut self, scope: Scope) {
         self.scope = scope;
     }
 
-    /// The counters that new operations are about.
+    /// The counters that new operations use.
     #[must_use]
     pub fn scope(&self) -> Scope {
         self.scope
@@ -452,7 +452,7 @@ impl Client {
         self.links.get_mut(link).map_or(&mut [], |link| link.pipeline.space())
     }
 
-    /// All links, also those that are being established.
+    /// All links, including those that are being established.
     pub fn links(&self) -> impl Iterator<Item = LinkId> {
         self.links.ids()
     }
@@ -488,7 +488,7 @@ impl Client {
             ClientError::Unreachable { reason }
             | ClientError::Unknown { reason, .. }
             | ClientError::InDoubt { reason, .. } => cancellation.clone_into(reason),
-            ClientError::Refused { text, .. } => text.insert_str(0, "cancelled; the last answer was: "),
+            ClientError::Refused { text, .. } => text.insert_str(0, "cancelled; the last reply was: "),
             _ => {}
         }
     }
@@ -511,8 +511,8 @@ impl Client {
         self.operations.values().next()?.history.hindrance()
     }
 
-    /// Whether no server was ever reached and waiting cannot help: the host names do not exist, or something else than
-    /// a server answers.
+    /// Whether no server was ever reached and waiting cannot help: the host names do not exist, or the peer is not a
+    /// dkc server.
     #[must_use]
     pub fn is_misdirected(&self) -> bool {
         self.links.is_misdirected()
@@ -569,7 +569,7 @@ impl Client {
     }
 
     /// Closes the client's sessions, except those with an unanswered request. Call this before dropping the client,
-    /// and then send what is in [`Client::unsent`]. There is no need to wait for the answer.
+    /// and then send what is in [`Client::unsent`]. There is no need to wait for the reply.
     pub fn leave(&mut self, now: Micros) {
         for key in [self.current.main, self.current.side].into_iter().flatten() {
             self.retire(key);
@@ -614,7 +614,7 @@ impl Client {
         self.sessions.get(&self.named?).filter(|numbers| !numbers.closing).map(SequenceNumbers::next)
     }
 
-    /// Counts a request of the named session as answered, because its outcome does not matter any more: its period has
+    /// Marks a request of the named session as complete, because its outcome no longer matters: its period has
     /// expired. The number is the next one, or that of a request that has failed. Any other number is ignored.
     pub fn skip_number(&mut self, number: Sequence) {
         let numbers = self.named.and_then(|key| self.sessions.get_mut(&key));
@@ -627,9 +627,9 @@ impl Client {
         numbers.mark_answered(number);
     }
 
-    /// Makes the shards keep the outcomes of the named session's requests after this number, although they are
-    /// answered. A run that resumes then gets the same replies. `None` ends that. Keep it to a few requests: shards
-    /// have little room.
+    /// Makes the shards keep the outcomes of the named session's requests after this number, even if they are complete.
+    /// A run that resumes then gets the same replies. `None` ends that. Keep it to a few requests: shards have little
+    /// room.
     pub fn keep_outcomes_after(&mut self, number: Option<Sequence>) {
         if let Some(numbers) = self.named.and_then(|key| self.sessions.get_mut(&key)) {
             numbers.acknowledged_max = number;
@@ -701,7 +701,7 @@ impl Client {
 
         let answered = numbers.acked_up_to();
         if numbers.next() != answered.next() {
-            let text = format!("request {} was not answered, so the session cannot be closed yet", answered.next());
+            let text = format!("request {} has no reply, so the session cannot be closed yet", answered.next());
             return Err(refused(ErrorCode::Malformed, text));
         }
 
@@ -709,7 +709,7 @@ impl Client {
         if answered < numbers.reached && !mutant!("closed-short-of-former-holder") {
             let reached = numbers.reached;
             let text = format!(
-                "an earlier run sent requests up to {reached}, answered up to {answered}; send the others again"
+                "an earlier run sent requests up to {reached}, with replies up to {answered}; resend the others"
             );
             return Err(refused(ErrorCode::Malformed, text));
         }

@@ -281,9 +281,9 @@ impl Pending {
     /// What it means for the operation if the caller cancels it now.
     pub(super) fn cancellation(&self) -> &'static str {
         match self.request {
-            Request::Increment { .. } if self.history.may_be_applied() => "cancelled before the answer came",
+            Request::Increment { .. } if self.history.may_be_applied() => "cancelled before the reply arrived",
             Request::Increment { .. } => "cancelled before it was sent; nothing was applied",
-            _ if self.may_be_done() => "cancelled before the answer came",
+            _ if self.may_be_done() => "cancelled before the reply arrived",
             _ => "cancelled",
         }
     }

@@ -13,10 +13,10 @@ use crate::wire::client::{GetReply, IncrementReply, ScanReply, SessionList, Stat
 /// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Each increment succeeded or failed by itself: see [`IncrementReply::outcome`]. Those that failed were not
+    /// Each increment succeeded or failed individually: see [`IncrementReply::outcome`]. Those that failed were not
     /// applied.
     Incremented(IncrementReply),
-    /// A request with this number was answered before, in this process or an earlier one, so it was not sent again.
+    /// A request with this number has already completed, in this process or an earlier one, so it was not sent again.
     Settled,
     /// Counts.
     Counts(GetReply),
@@ -36,11 +36,11 @@ pub enum Answer {
     Sessions(SessionList),
     /// The name was forgotten.
     Forgotten {
-        /// Whether the name was in use. After a retry this can be false although it was: the first attempt may have
+        /// Whether the name was in use. After a retry this can be false even if it was: the first attempt may have
         /// removed it.
         was_known: bool,
     },
-    /// The result of an operation about the cluster as a whole.
+    /// The result of a cluster-wide operation.
     Cluster(ClusterAnswer),
     /// All namespaces, after the change if one was asked for.
     Namespaces(Vec<Namespace>),
@@ -57,11 +57,11 @@ pub struct Named {
     pub session: SessionId,
     /// All requests up to this number are done (acknowledged up to here). Continue with the next number.
     pub settled: Sequence,
-    /// The highest number that was used before. The session cannot be closed until all requests up to this number were
-    /// sent again and answered.
+    /// The highest number that was used before. The session cannot be closed until all requests up to this number have
+    /// been resent and have completed.
     pub reached: Sequence,
     /// The session had not been closed, so the client that had it may have sent requests above `settled`. Send them
-    /// again with the same numbers and the same content: each counts once.
+    /// again with the same numbers and the same content: each is applied once.
     pub resumed: bool,
     /// The input up to `reached`, if the session tracks its input; the digest is 0 if it is not known. If the input is
     /// complete, all of it was counted, and no session was opened.

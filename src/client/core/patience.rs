@@ -6,7 +6,7 @@
 //! | the write | what it holds | it ends at a refusal if |
 //! |---|---|---|
 //! | was wholly refused | an in-flight slot | other stalled calls have half of their share of the slots |
-//! | was partly applied | its sequence number, so servers keep all later outcomes | those exceed [`CLIENT_PINNED_BYTES_MAX`] |
+//! | was partly applied | its number, so servers keep later outcomes | those exceed [`CLIENT_PINNED_BYTES_MAX`] |
 //! | has an attempt in doubt | both | never: only a retry can find out what happened |
 
 use super::operation::{Pending, Request};

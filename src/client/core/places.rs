@@ -6,7 +6,7 @@
 
 use crate::types::limits::{CLIENT_LAST_CHANCE_MICROS, CLIENT_REQUESTS_DEFAULT, CLIENT_WAITING_REQUESTS_DEFAULT};
 
-/// The places that some requests take.
+/// The in-flight slots that some requests hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Taken {
@@ -26,23 +26,23 @@ pub struct Places {
 }
 
 impl Places {
-    /// A `requests_max` counts every request, and so does `bytes_max`. The default has extra places for requests that
-    /// wait.
+    /// A `requests_max` counts every request, and so does `bytes_max`. The default has extra slots for stalled
+    /// requests.
     #[must_use]
     pub fn new(requests_max: Option<usize>, bytes_max: usize) -> Places {
         let extra = if requests_max.is_some() { 0 } else { CLIENT_WAITING_REQUESTS_DEFAULT };
         Places { requests_max: requests_max.unwrap_or(CLIENT_REQUESTS_DEFAULT), extra, bytes_max }
     }
 
-    /// Whether there is no room for a further request. `waiting` says how many of the `requests` in flight wait for a
-    /// fault, and `bytes` includes the further request.
+    /// Whether there is no room for another request. `waiting` is how many of the `requests` in flight are stalled, and
+    /// `bytes` includes the new request.
     #[must_use]
     pub fn is_full(self, requests: usize, waiting: usize, bytes: usize) -> bool {
         requests.saturating_sub(waiting.min(self.extra)) >= self.requests_max
             || (requests > 0 && bytes > self.bytes_max)
     }
 
-    /// Whether a request that would wait has to let others pass, if this time is left until its deadline.
+    /// Whether a request that would stall has to be held back, given the time left until its deadline.
     #[must_use]
     pub fn must_yield(self, waiting: Taken, micros_left: u64) -> bool {
         let share = self.share();

@@ -973,9 +973,9 @@ fn a_cancelled_operation_says_what_that_means() {
     assert_eq!(
         said,
         [
-            "an increment was sent but not answered, and may have been applied: cancelled before the answer came",
+            "an increment was sent but not answered, and may have been applied: cancelled before the reply arrived",
             "cancelled",
-            "refused: cancelled; the last answer was: busy",
+            "refused: cancelled; the last reply was: busy",
             "cancelled before it was sent; nothing was applied",
         ]
     );

@@ -159,7 +159,7 @@ impl AttemptHistory {
             let last = self.refusal.as_ref().map(|(code, _)| *code);
             // Not the server's message: what it says about the attempt that was refused may be wrong for the others.
             let said = self.refusal.as_ref().map(|(code, text)| format!("; last error: {}", code.cause_in(text)));
-            return Verdict::Unknown(format!("no definite answer came{}", said.unwrap_or_default()), last);
+            return Verdict::Unknown(format!("no definite reply arrived{}", said.unwrap_or_default()), last);
         }
         if let Some(reply) = self.partial.take() {
             return Verdict::Done(reply);

@@ -286,7 +286,7 @@ impl Pending {
 }
 
 impl Client {
-    /// The operations in flight that wait for a lost shard, a quota or a similar fault.
+    /// The operations in flight that are stalled on a lost shard, a quota or a similar fault.
     #[must_use]
     pub fn waiting(&self) -> Taken {
         self.waiting.taken
@@ -298,7 +298,8 @@ impl Client {
         self.operations.get(&id).is_some_and(|pending| pending.waits_in.is_some())
     }
 
-    /// Whether an operation would probably wait, because others of its kind wait for the same namespace and shard.
+    /// Whether an operation would probably stall, because others of its kind are stalled on the same namespace and
+    /// shard.
     #[must_use]
     pub fn would_wait(&self, now: Micros, scope: Scope, op: &AnyOp) -> bool {
         let (AnyOp::Op(op), false) = (op, self.waiting.lanes.is_empty()) else { return false };

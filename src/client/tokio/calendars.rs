@@ -7,10 +7,11 @@ use crate::types::error::ErrorCode;
 
 impl Client {
     /// Creates a namespace whose periods are days, weeks or months in a time zone. Needs a cluster of format level 7.
-    /// With [`CreateCalendar::accepts_changes`], it needs the right `manage` only if the namespace is missing.
+    /// With [`CreateCalendar::accepts_changes`], it requires the `manage` permission only if the namespace does not
+    /// exist.
     ///
     /// # Errors
-    /// [`ErrorCode::Refused`]: it exists with other settings, the zone is unknown, or a limit was reached.
+    /// [`ErrorCode::Refused`]: it exists with different settings, the zone is unknown, or a limit was reached.
     pub async fn create_calendar(&self, settings: CreateCalendar) -> Result<NamespaceInfo, ClientError> {
         match self.control(settings.clone()).await {
             Err(refusal @ ClientError::Refused { code: ErrorCode::Forbidden, .. }) if settings.accepts_changes => {
@@ -23,7 +24,8 @@ impl Client {
         }
     }
 
-    /// Gives a calendar namespace another time zone, or the newest rules of its zone. They apply after the next period.
+    /// Gives a calendar namespace a different time zone, or the newest rules of its zone. They apply after the next
+    /// period.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: the namespace has no calendar, or the zone is unknown.

@@ -4,26 +4,26 @@
 // It wraps the C library libdkc, which routes requests to the leaders and retries them. A write
 // is applied exactly once, however often it is retried.
 //
-// A [Client] is safe for any number of goroutines. Open one for each cluster, and keep it.
+// A [Client] is safe for concurrent use. Open one per cluster, and reuse it.
 //
 // # Shared batches
 //
-// Concurrent calls of [Counters.Increment] without options are sent together, one batch for each
-// shard. No call waits for a batch to fill. Each caller gets its own count or its own error, and
-// to cancel one call does not affect the others. With [Options.ShareEvents], calls of
+// Concurrent calls of [Counters.Increment] without options are sent together, one batch per shard.
+// No call waits for a batch to fill. Each caller gets its own count or its own error, and
+// cancelling one call does not affect the others. With [Options.ShareEvents], calls of
 // [Counters.IncrementOnce] share batches too.
 //
 // # Timeouts and cancellation
 //
 // A call returns as soon as its context ends. If a write was submitted by then, the error is
-// [ErrUnknown]. The write goes on in the background, and [Error.Wait] returns its outcome. Do not
-// repeat it: that could count twice. The error has no request id, because to resolve it would
+// [ErrUnknown]. The write continues in the background, and [Error.Wait] returns its outcome. Do not
+// retry it: it could be applied twice. The error has no request id, because resolving it would
 // fence the whole batch.
 //
 // A request is retried until [Options.Timeout]. If a write was sent and has no reply by then, the
 // error is ErrUnknown too, and has a request id for [Client.Resolve].
 //
-// [Counters.IncrementOnce] and [Counters.IncrementEvents] are safe to repeat after any error.
+// [Counters.IncrementOnce] and [Counters.IncrementEvents] are safe to retry after any error.
 //
 // Series, TopOfPeriods, Rank and Items make several requests. Use the context to limit their total time.
 package dkc
@@ -34,31 +34,31 @@ import (
 	"time"
 )
 
-// Options configure a client. The zero value takes its settings from the environment, as the
-// command dkc does.
+// Options configure a client. The zero value takes its settings from the environment, as the dkc
+// command does.
 type Options struct {
 	// Endpoints are servers of the cluster, as "host" or "host:port". One is enough. The default
 	// is $DKC_ENDPOINTS, the servers in the credentials, or 127.0.0.1:7400.
 	Endpoints []string
 	// Name is what servers show for this client.
 	Name string
-	// CredentialsFile is the path of a file that "dkc user create" has printed. With credentials,
+	// CredentialsFile is the path of a file with the output of "dkc user create". With credentials,
 	// the client uses only TLS. The default is $DKC_CREDENTIALS.
 	CredentialsFile string
 	// Credentials is the content of such a file, or a CA's certificate in PEM. Set only one of
 	// Credentials and CredentialsFile.
 	Credentials string
-	// Token replaces the token of the credentials. Without credentials, it is sent in plain text.
+	// Token overrides the token in the credentials. Without credentials, it is sent in plain text.
 	Token string
-	// Timeout limits each request with all its retries, even if its context allows more. The
+	// Timeout limits each request including all retries, even if its context allows more. The
 	// default is $DKC_TIMEOUT, or 15 s.
 	Timeout time.Duration
 	// MaxRequests limits the requests in flight; the default is 1,024. Further calls wait in
-	// order, until there is room or their context ends. Their Timeout begins after this wait.
+	// order, until a slot is free or their context ends. Their Timeout begins after this wait.
 	//
-	// Requests that wait for a lost shard or a quota get half of these places, and by default
-	// 16,384 more. A further such call lets the others pass while its Timeout runs. If it has found
-	// no room by then, it ends with [ErrUnreachable], and nothing was applied.
+	// Requests that are stalled on a lost shard or a quota get half of these slots, plus 16,384
+	// extra slots by default. Beyond that, a call that would stall is held back while its Timeout
+	// runs. If no slot becomes free in time, it fails with [ErrUnreachable] and is not applied.
 	//
 	// Once stalled requests hold half of their share, a write that is refused with [ErrMemoryFull]
 	// or [ErrDiskFull] ends immediately instead of being retried.
@@ -103,7 +103,7 @@ func (c *Client) Namespace(name string) Counters {
 }
 
 // CreateNamespace creates a namespace, and returns its counters. It succeeds if the namespace
-// exists with the same settings, so it can be repeated after any error.
+// exists with the same settings, so it can be retried after any error.
 //
 // Options: [Min], [Max], [ResetEvery], [Calendar], [ExistOK].
 func (c *Client) CreateNamespace(ctx context.Context, name string, options ...Option) (Counters, error) {
@@ -159,7 +159,7 @@ type Fate uint32
 const (
 	// Applied: all keys were applied, except for [Resolution.Refused] of them.
 	Applied Fate = fateApplied
-	// NotApplied: nothing was applied, and nothing will be. The write can be repeated.
+	// NotApplied: nothing was applied, and nothing will be. The write can be retried.
 	NotApplied Fate = fateNotApplied
 	// PartlyApplied: some shards have applied their keys, and the others never will.
 	PartlyApplied Fate = fatePartlyApplied
@@ -190,13 +190,13 @@ type Resolution struct {
 	Refused int
 }
 
-// Resolve finds out what happened to the write with this [Error.RequestID], and fences it: what
-// was not applied yet never will be. Any client of the cluster can do this, also in another
+// Resolve finds out what happened to the write with this [Error.RequestID], and fences it: whatever
+// has not been applied yet never will be. Any client of the cluster can do this, even in another
 // process.
 //
-// Increments that shared a batch ([Error.Shared]) have one id and one resolution. It holds for
-// each of them, with two exceptions: Refused is above 0, or their shard was split meanwhile and
-// the fate is [PartlyApplied]. Use [Unshared] if an increment must be resolved in these cases too.
+// Increments that shared a batch ([Error.Shared]) have one id and one resolution. It applies to
+// each of them, with two exceptions: Refused is above 0, or their shard was split meanwhile and the
+// fate is [PartlyApplied]. Use [Unshared] if an increment must be resolved in these cases too.
 func (c *Client) Resolve(ctx context.Context, requestID string) (Resolution, error) {
 	reply, err := c.do(ctx, request{operation: opResolve, id: requestID}, nil)
 	return reply.resolution, err

@@ -38,7 +38,7 @@ type Result struct {
 // Entry is one key of a [Reading].
 type Entry struct {
 	Key string
-	// Count is 0 if the key does not exist. With [Last], it is the increase that is certain.
+	// Count is 0 if the key does not exist. With [Last], it is the guaranteed minimum increase.
 	Count  int64
 	Exists bool
 	// TTL is the time until the key expires; 0 means never. [Counters.Top] does not set it.
@@ -87,10 +87,10 @@ func (c Counters) Increment(ctx context.Context, key string, delta int64, option
 }
 
 // IncrementMany applies increments in one request, each exactly once, and returns their results
-// in the same order. A batch has [MaxBatchKeys] keys and about 1 MiB at most.
+// in the same order. A batch is limited to [MaxBatchKeys] keys and about 1 MiB.
 //
-// A batch is not atomic. If only some keys are refused, the error is [ErrPartial]. The results
-// are returned with it, and say which.
+// A batch is not atomic. If only some keys are refused, the error is [ErrPartial]. The results are
+// returned too, and show which keys were refused. Resend only those keys.
 //
 // Options: [Min], [Max], [InheritBounds], [Saturate], [TTL], [NoCounts].
 func (c Counters) IncrementMany(ctx context.Context, increments []Increment, options ...Option) ([]Result, error) {
@@ -109,7 +109,7 @@ func (c Counters) IncrementMany(ctx context.Context, increments []Increment, opt
 	return reply.results, err
 }
 
-// Set replaces the count of a key, and returns the count before; 0 for a new key. Without the
+// Set replaces the count of a key, and returns the previous count, or 0 for a new key. Without the
 // option [TTL], the key no longer expires; the command "dkc set" keeps the TTL instead.
 //
 // Options: [TTL].
@@ -125,7 +125,7 @@ func (c Counters) Expire(ctx context.Context, key string, ttl time.Duration) (bo
 }
 
 // Delete deletes keys, and returns their last counts. A key that did not exist has the code
-// [NoKey], which is no error. Limits and partial results are as in [Counters.IncrementMany].
+// [NoKey], which is not an error. Limits and partial results are as in [Counters.IncrementMany].
 func (c Counters) Delete(ctx context.Context, keys ...string) ([]Result, error) {
 	reply, err := c.doKeys(ctx, opDelete, keys, nil)
 	return reply.results, err
@@ -179,7 +179,7 @@ func (c Counters) do(ctx context.Context, r request, options []Option) (reply, e
 	call := &call{request: r, done: make(chan struct{})}
 	call.scope = c.scope
 	call.require(c.scope.at >= 0, "the time must be after the start of 1970")
-	call.require(isCString(c.scope.namespace) && isCString(r.id), "a name or an id has a zero byte")
+	call.require(isCString(c.scope.namespace) && isCString(r.id), "a name or an id contains a NUL byte")
 	for _, option := range options {
 		option(&call.request)
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // The kinds of errors. With [errors.Is], each error of a call matches exactly one of them.
-// Only after ErrUnknown and ErrPartial may anything have been applied.
+// A write can have been applied only after ErrUnknown or ErrPartial.
 var (
 	// ErrInvalid: an argument or an option is invalid.
 	ErrInvalid = errors.New("dkc: invalid argument")
@@ -24,7 +24,7 @@ var (
 	// ErrUnknown: a write may have been applied, or may still be. See [Error.Wait] and
 	// [Client.Resolve].
 	ErrUnknown = errors.New("dkc: outcome unknown")
-	// ErrFailed: an error of the system, the protocol or the library. Nothing was applied.
+	// ErrFailed: a system, protocol or library error. Nothing was applied.
 	ErrFailed = errors.New("dkc: failed")
 )
 
@@ -36,7 +36,7 @@ var ErrClosed = errors.New("the client is closed")
 // send codes that have no name here.
 type Code uint8
 
-// These codes are no refusals.
+// These codes are not refusals.
 const (
 	OK    Code = codeOK
 	NoKey Code = codeNoKey // The key did not exist.
@@ -45,9 +45,9 @@ const (
 // The reasons for a refusal.
 const (
 	ErrMalformed       Code = codeMalformed       // The request violates the protocol.
-	ErrTooLarge        Code = codeTooLarge        // A key or an id is empty or too long, or a batch, k or a window is too large.
+	ErrTooLarge        Code = codeTooLarge        // A key or an id is empty or too long, or the request exceeds a size limit.
 	ErrUnsupported     Code = codeUnsupported     // The cluster is too old for the request.
-	ErrOverflow        Code = codeOverflow        // The count would not fit into an int64.
+	ErrOverflow        Code = codeOverflow        // The count would not fit in an int64.
 	ErrOverloaded      Code = codeOverloaded      // The server was overloaded until the timeout.
 	ErrUnavailable     Code = codeUnavailable     // The shard had no leader until the timeout.
 	ErrMemoryFull      Code = codeMemoryFull      // The server's memory or a memory quota has no room for a new key or id.
@@ -56,16 +56,16 @@ const (
 	ErrShuttingDown    Code = codeShuttingDown    // The server was stopping.
 	ErrForgotten       Code = codeForgotten       // Servers have dropped the outcome.
 	ErrSessionExpired  Code = codeSessionExpired  // The session of the request has ended.
-	ErrOtherContent    Code = codeOtherContent    // The event id is known with another delta.
+	ErrOtherContent    Code = codeOtherContent    // The event id was already used with a different delta.
 	ErrFenced          Code = codeFenced          // [Client.Resolve] has cancelled the request.
 	ErrSessionTaken    Code = codeSessionTaken    // Another client has the session.
-	ErrBadSession      Code = codeBadSession      // The request id is not of this cluster.
+	ErrBadSession      Code = codeBadSession      // The request id does not belong to this cluster.
 	ErrScanLost        Code = codeScanLost        // [Counters.Items] cannot continue.
-	ErrSettings        Code = codeRefused         // The namespace exists with other settings, or they are not possible.
-	ErrOutOfBounds     Code = codeOutOfBounds     // The count would leave the bounds of the call or the namespace.
+	ErrSettings        Code = codeRefused         // The namespace exists with different settings, or the settings are invalid.
+	ErrOutOfBounds     Code = codeOutOfBounds     // The count would be outside the bounds of the call or the namespace.
 	ErrNoNamespace     Code = codeNoNamespace     // The namespace does not exist.
 	ErrNoPeriod        Code = codeNoPeriod        // The period is no longer retained, or has not begun.
-	ErrForbidden       Code = codeForbidden       // The user lacks the right.
+	ErrForbidden       Code = codeForbidden       // The user does not have the required permission.
 	ErrUnauthenticated Code = codeUnauthenticated // The token is missing or wrong.
 )
 
@@ -74,7 +74,7 @@ func (c Code) Error() string {
 	return codeText(c)
 }
 
-// Limit describes the bounds that have refused a count.
+// Limit describes the bounds that caused a refusal.
 type Limit struct {
 	// Min and Max are the bounds of the call or the namespace. The smallest and the largest int64
 	// mean none.
@@ -85,7 +85,7 @@ type Limit struct {
 	TTL time.Duration
 }
 
-// Error is the type of all errors of calls. Get it with [errors.As].
+// Error is the type of all errors that calls return. Get it with [errors.As].
 type Error struct {
 	// Kind is ErrInvalid, ErrUnreachable, ErrRefused, ErrPartial, ErrUnknown or ErrFailed.
 	Kind error
@@ -96,7 +96,7 @@ type Error struct {
 	// Limit is set with [ErrOutOfBounds].
 	Limit Limit
 	// RequestID is the argument for [Client.Resolve], with ErrUnknown. It is empty while the write
-	// is still in flight; see [Error.Wait]. Keep it secret: it has the token of a session.
+	// is still in flight; see [Error.Wait]. Keep it secret: it contains a session token.
 	RequestID string
 	// Shared is true if RequestID also covers increments of other callers.
 	Shared bool
@@ -125,7 +125,7 @@ func (e *Error) Unwrap() error {
 
 // Wait returns the outcome of a write whose context ended while it was in flight. It waits until
 // the write or ctx ends. The results are as for [Counters.IncrementMany]. For any other error,
-// Wait returns that error at once.
+// Wait returns that error immediately.
 func (e *Error) Wait(ctx context.Context) ([]Result, error) {
 	call := e.inFlight
 	if call == nil {

@@ -4,7 +4,7 @@ package dkc
 
 import "context"
 
-// Event is an increment that the application has named.
+// Event is an increment with an id that the application chooses.
 type Event struct {
 	Key   string
 	Delta int64
@@ -16,20 +16,22 @@ type Event struct {
 type EventResult struct {
 	// Code is [OK] if the event is in the count, or why it was refused.
 	Code Code
-	// Count is the present count, with OK and [ErrOutOfBounds].
+	// Count is the current count, with OK and [ErrOutOfBounds].
 	Count int64
-	// IsNew is true if this call has counted the event, or has found it out of bounds.
+	// IsNew is true if this call applied the event, or found it out of bounds.
 	IsNew bool
 }
 
 // IncrementOnce adds delta to the count of a key, once for this event id, even if other processes
-// send it too. So it is safe to repeat after any error. It returns the present count, and whether
+// send it too. So it is safe to retry after any error. It returns the current count, and whether
 // the event is new.
 //
-// An event that was refused with [ErrOutOfBounds] stays refused. A duplicate with another delta
-// is [ErrOtherContent]. In a namespace with periods, give the event's time with [Counters.At].
+// An event that was refused with [ErrOutOfBounds] stays refused. A duplicate with a different delta
+// fails with [ErrOtherContent]. In a namespace with periods, give the event's time with
+// [Counters.At].
 //
-// Options: [Min], [Max], [IDTTL], [Unshared]. A bound that is not given is the namespace's.
+// Options: [Min], [Max], [IDTTL], [Unshared]. A bound that is not given is inherited from the
+// namespace.
 func (c Counters) IncrementOnce(ctx context.Context, key string, delta int64, id string, options ...Option) (count int64, isNew bool, err error) {
 	// An invalid key or id would fail the whole batch.
 	shareable := c.driver.sharesEvents && hasValidLength(key, MaxKeyBytes) && hasValidLength(id, MaxIDBytes)
@@ -40,7 +42,7 @@ func (c Counters) IncrementOnce(ctx context.Context, key string, delta int64, id
 	return results[0].Count, results[0].IsNew, err
 }
 
-// IncrementEvents counts events of one period in one request, as [Counters.IncrementOnce] does,
+// IncrementEvents applies events of one period in one request, as [Counters.IncrementOnce] does,
 // and returns their results in the same order. Limits and partial results are as in
 // [Counters.IncrementMany]; the ids count towards the size.
 func (c Counters) IncrementEvents(ctx context.Context, events []Event, options ...Option) ([]EventResult, error) {

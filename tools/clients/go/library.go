@@ -64,10 +64,10 @@ import (
 
 // Limits of requests.
 const (
-	MaxKeyBytes  = C.DKC_KEY_BYTES_MAX  // The length of a key: 1,024.
-	MaxBatchKeys = C.DKC_BATCH_KEYS_MAX // The keys in a batch: 16,384.
-	MaxTopKeys   = C.DKC_TOP_KEYS_MAX   // The k of [Counters.Top]: 10,000.
-	MaxIDBytes   = C.DKC_ID_BYTES_MAX   // The length of an event id: 256.
+	MaxKeyBytes  = C.DKC_KEY_BYTES_MAX  // The maximum length of a key: 1,024.
+	MaxBatchKeys = C.DKC_BATCH_KEYS_MAX // The maximum number of keys in a batch: 16,384.
+	MaxTopKeys   = C.DKC_TOP_KEYS_MAX   // The largest k for [Counters.Top]: 10,000.
+	MaxIDBytes   = C.DKC_ID_BYTES_MAX   // The maximum length of an event id: 256.
 )
 
 const (
@@ -223,7 +223,7 @@ func openLibrary(options Options) (library, error) {
 		&o.token:            options.Token,
 	} {
 		if !isCString(text) {
-			return library{}, &Error{Kind: ErrInvalid, Message: "an option has a zero byte"}
+			return library{}, &Error{Kind: ErrInvalid, Message: "an option contains a NUL byte"}
 		}
 		*field = C.CString(text)
 		defer C.free(unsafe.Pointer(*field))

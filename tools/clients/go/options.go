@@ -8,7 +8,7 @@ import "time"
 type Option func(*request)
 
 // Min refuses a new count below the minimum, with [ErrOutOfBounds]. A key that does not exist
-// counts as 0. Min or [Max] in a call replaces both bounds of the namespace, unless the call has
+// counts as 0. Min or [Max] in a call overrides both bounds of the namespace, unless the call has
 // [InheritBounds] or event ids.
 func Min(minimum int64) Option {
 	return func(r *request) {
@@ -25,14 +25,15 @@ func Max(maximum int64) Option {
 	}
 }
 
-// InheritBounds keeps the namespace's bound where the call gives none. If a bound is inherited, a
-// batch with [Saturate] has one key, and with [TTL] all deltas are positive or all are negative.
+// InheritBounds keeps the namespace's bound where the call does not set one. If a bound is
+// inherited, a batch with [Saturate] must have a single key, and with [TTL] all deltas must have
+// the same sign.
 func InheritBounds() Option {
 	return func(r *request) { r.flags |= flagInheritBounds }
 }
 
-// ExistOK accepts an existing namespace with other bounds, retention or zone, and keeps them.
-// The right manage is then needed only if the namespace is missing.
+// ExistOK accepts an existing namespace with different bounds, retention or time zone, and leaves
+// them unchanged. The manage permission is then required only if the namespace does not exist.
 // Use it when an application starts: an operator may have changed the settings.
 func ExistOK() Option {
 	return func(r *request) { r.flags |= flagExistOK }
@@ -53,12 +54,12 @@ func TTL(ttl time.Duration) Option {
 	}
 }
 
-// IDTTL keeps new event ids for at least this time, instead of 24 hours. The limit is 35 days.
+// IDTTL keeps new event ids for at least this long, instead of 24 hours. The limit is 35 days.
 func IDTTL(ttl time.Duration) Option {
 	return func(r *request) {
 		seconds := roundUp(ttl, time.Second)
 		r.require(r.operation == opIncrementOnce, "only IncrementOnce and IncrementEvents take IDTTL")
-		r.require(ttl > 0 && fitsUint32(int64(seconds)), "the TTL of ids is out of range")
+		r.require(ttl > 0 && fitsUint32(int64(seconds)), "the id TTL is out of range")
 		r.idTTLSeconds = uint32(seconds)
 	}
 }
@@ -79,8 +80,8 @@ func Local() Option {
 	return func(r *request) { r.flags |= flagLocal }
 }
 
-// Last ranks keys by their increase in this window instead of by their counts. The window has
-// 30 days at most, and begins with a whole minute, hour or day; see [Reading.Since].
+// Last ranks keys by their increase in this window instead of by their counts. The window is at
+// most 30 days long, and its start is rounded down to a minute, hour or day; see [Reading.Since].
 //
 // The list is approximate: a short or empty one does not mean that no other key increased.
 func Last(window time.Duration) Option {
@@ -96,7 +97,7 @@ func ResetEvery(period time.Duration, keep int) Option {
 	return func(r *request) {
 		seconds := int64(period / time.Second)
 		r.require(r.operation == opCreateNamespace, "only CreateNamespace takes ResetEvery")
-		r.require(seconds > 0 && period%time.Second == 0, "a period has whole seconds, and at least one")
+		r.require(seconds > 0 && period%time.Second == 0, "the period must be a positive integer number of seconds")
 		r.require(fitsUint32(seconds) && fitsUint32(int64(keep)), "the period or the retention is out of range")
 		r.unit, r.periodSeconds, r.periodsKept = 0, uint32(seconds), int64(keep)
 	}
@@ -118,7 +119,7 @@ func Calendar(unit CalendarUnit, zone string, keep int) Option {
 	return func(r *request) {
 		r.require(r.operation == opCreateNamespace, "only CreateNamespace takes Calendar")
 		r.require(unit != 0 && fitsUint32(int64(keep)), "the unit or the retention is out of range")
-		r.require(isCString(zone), "the zone has a zero byte")
+		r.require(isCString(zone), "the time zone contains a NUL byte")
 		r.unit, r.zone, r.periodsKept = unit, zone, int64(keep)
 	}
 }

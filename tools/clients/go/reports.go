@@ -25,8 +25,8 @@ func (c Counters) Series(ctx context.Context, key string, periods int) ([]Period
 }
 
 // TopOfPeriods is like [Counters.Top], for the sums over the same periods as [Counters.Series].
-// The result is exact. With evenly spread counts, it lists the periods. If their sums need more
-// than 64 MiB, the error is [ErrTooLarge].
+// The result is exact. With evenly spread counts, it has to list all keys of those periods. If
+// their sums need more than 64 MiB, the error is [ErrTooLarge].
 func (c Counters) TopOfPeriods(ctx context.Context, k, periods int) (Reading, error) {
 	r := request{operation: opTopOfPeriods, k: uint32(k), periods: uint32(periods)}
 	r.require(fitsUint32(int64(k)) && fitsUint32(int64(periods)), "k or periods is out of range")
@@ -45,7 +45,7 @@ func (c Counters) Rank(ctx context.Context, key string) (int, error) {
 }
 
 // Items calls each for every key that begins with prefix, in no particular order. It stops at the
-// first error, and returns it. All keys are from one period, and none comes twice. After
+// first error, and returns it. All keys are from one period, and none appears twice. After
 // [ErrScanLost], start the listing again.
 func (c Counters) Items(ctx context.Context, prefix string, each func(key string, count int64) error) error {
 	r := request{operation: opList, batch: batchOfOne(prefix, 0)}

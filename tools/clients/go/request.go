@@ -97,7 +97,7 @@ func batchOf(count int, key func(int) string) (batch, error) {
 		bytes += len(key(i))
 	}
 	if count > MaxBatchKeys || bytes > maxBatchBytes {
-		message := fmt.Sprintf("a batch has at most %d keys and %d bytes; send smaller ones", MaxBatchKeys, maxBatchBytes)
+		message := fmt.Sprintf("a batch is limited to %d keys and %d bytes; send smaller batches", MaxBatchKeys, maxBatchBytes)
 		return batch{}, &Error{Kind: ErrRefused, Code: ErrTooLarge, Message: message}
 	}
 	b := batch{keys: make([]byte, 0, bytes), ends: make([]uint32, count)}

@@ -182,7 +182,8 @@ impl<'a> Parameters<'a> {
 
     pub(crate) fn set(&self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
         self.allow(0, true)?;
-        let counts = columns.deltas.ok_or_else(|| Failure::usage("`deltas` is NULL; it must have the new counts"))?;
+        let counts =
+            columns.deltas.ok_or_else(|| Failure::usage("`deltas` is NULL; it must contain the new counts"))?;
         let push = |batch: &mut Batch, key: &[u8], position: usize| {
             batch.push_operation(key, &[set_case(counts[position], self.ttl)])
         };
@@ -205,14 +206,14 @@ impl<'a> Parameters<'a> {
     pub(crate) fn top(&self, k: u32) -> Result<Request<'a>, Failure> {
         Parameters { last_seconds: None, ..*self }.allow(LOCAL, false)?;
         if !(1..=TOP_KEYS_MAX).contains(&(k as usize)) {
-            return Err(Failure::too_large(format!("k is {k}; from 1 to {TOP_KEYS_MAX} is allowed")));
+            return Err(Failure::too_large(format!("k is {k}, but must be from 1 to {TOP_KEYS_MAX}")));
         }
         let reading = self.consistency();
         let op = match self.last_seconds.map(u32::try_from) {
             None => Op::TopK { k, reading },
             Some(Ok(last_seconds @ ..=TOP_RECENT_SECONDS_MAX)) => Op::TopRecent { k, last_seconds, reading },
             Some(_) => {
-                return Err(Failure::too_large(format!("a window has {TOP_RECENT_SECONDS_MAX} seconds at most")));
+                return Err(Failure::too_large(format!("the window is limited to {TOP_RECENT_SECONDS_MAX} seconds")));
             }
         };
         Ok(self.request(op, Kind::Read, 0))
@@ -226,7 +227,7 @@ impl<'a> Parameters<'a> {
     pub(crate) fn create_namespace(&self, period_seconds: u32, periods_kept: u32) -> Result<Request<'a>, Failure> {
         self.allow(MINIMUM | MAXIMUM | EXIST_OK, false)?;
         if period_seconds == 0 && periods_kept > 0 {
-            return Err(Failure::usage("a namespace without periods cannot keep any"));
+            return Err(Failure::usage("a namespace without periods cannot have a retention"));
         }
 
         let namespace = Namespace {

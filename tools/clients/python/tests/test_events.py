@@ -83,7 +83,7 @@ def test_dates_and_the_starts_of_months_are_local(client: dkc.Client, key: str, 
 
 
 def test_a_zone_needs_a_calendar_unit(client: dkc.Client, key: str) -> None:
-    with pytest.raises(ValueError, match="zone needs"):
+    with pytest.raises(ValueError, match="zone requires"):
         client.create_namespace(key, every=timedelta(days=1), zone="Europe/Berlin")
     with pytest.raises(ValueError, match="every must be"):
         client.create_namespace(key, every="year")  # type: ignore[arg-type]

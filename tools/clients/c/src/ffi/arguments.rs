@@ -193,7 +193,9 @@ unsafe fn packed<'a>(name: &str, first: *const c_void, ends: *const u32, count: 
     let ends = unsafe { slice(ends, count) };
     let bytes = *ends.last().ok_or_else(|| Failure::usage(format!("the batch has no {name}")))? as usize;
     if !ends.is_sorted() {
-        return Err(Failure::usage(format!("`ends` must ascend: it has where the {name} end, not their lengths")));
+        return Err(Failure::usage(format!(
+            "`ends` must be ascending: it holds the end offsets of the {name}, not their lengths"
+        )));
     }
     if first.is_null() && bytes > 0 {
         return Err(Failure::usage(format!("`{name}` is NULL")));

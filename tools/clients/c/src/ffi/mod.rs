@@ -79,7 +79,7 @@ extern "C" fn dkc_code_text(code: u32) -> *const c_char {
     match CODE_TEXTS.get(code as usize) {
         _ if code == 0 => c"no error".as_ptr(),
         Some(text) if text[0] != 0 => text.as_ptr().cast(),
-        _ => c"an error that this version does not know".as_ptr(),
+        _ => c"an error code that is unknown to this version of libdkc".as_ptr(),
     }
 }
 

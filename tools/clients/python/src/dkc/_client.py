@@ -16,10 +16,11 @@ from dkc._types import CalendarUnit, Capped, Counted, Decision, Duration, Event,
 class Namespace:
     """A set of counters. Get one from `Client.namespace`; the client itself is the default namespace.
 
-    Each method retries until its `timeout`, which is the client's by default. A write is applied once, however often it
-    is retried. Failures raise `Refused`, `Unreachable` or `Unknown`.
+    Each method retries until its `timeout`, which defaults to the client's. A write is applied once, however often it
+    is retried. Failures raise `Refused`, `Unreachable` or `Unknown`. A write that is refused for memory or disk space
+    ends before its timeout if waiting would harm other calls.
 
-    `series`, `rank`, `items` and `top` with periods make several reads, each with the whole timeout.
+    `series`, `rank`, `items` and `top` with periods make several reads, each with the full timeout.
     """
 
     def __init__(self, driver: Driver, scope: Scope) -> None:
@@ -27,7 +28,7 @@ class Namespace:
         self._scope = scope
 
     def at(self, when: datetime | date | float) -> "Namespace":
-        """Returns the counters of the period that contains this time, to read or to change them.
+        """Returns the counters of the period that contains this time, for reading or writing.
 
         Calls raise `ValueError` if the namespace has no periods. If the period has not begun, but the cluster's clock
         reaches this time within a call's timeout, the call waits.
@@ -56,8 +57,8 @@ class Namespace:
             delta: What to add; it may be negative.
             minimum: The lowest allowed new count.
             maximum: The highest allowed new count.
-            inherit_bounds: Whether a bound that is not given is the namespace's. Otherwise either bound replaces both.
-                With a TTL and an inherited bound, the deltas of a call must be all positive or all negative.
+            inherit_bounds: Whether an omitted bound is inherited from the namespace. Otherwise, either overrides both.
+                With a TTL and an inherited bound, the deltas of a call must all have the same sign.
             ttl: The time after which the key is deleted. It is set only if the key has no TTL.
             timeout: How long to retry.
 
@@ -99,11 +100,11 @@ class Namespace:
     ) -> dict[K, int]:
         """Adds to many counts, as `increment` does, and returns the new counts.
 
-        The batch is not atomic. One of more than 16,384 keys or 1 MiB is sent in several requests, each with the whole
-        timeout. All of them count in the period in which the call began, as long as that is kept.
+        The batch is not atomic. One of more than 16,384 keys or 1 MiB is sent in several requests, each with the full
+        timeout. All of them are applied to the period in which the call began, as long as that period is retained.
 
         Raises:
-            Partial: Only some keys were applied.
+            Partial: Only some keys were applied. Do not resend those.
         """
         flags = lib.DKC_INHERIT_BOUNDS if inherit_bounds else 0
         request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl, flags)
@@ -120,18 +121,18 @@ class Namespace:
         id_ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> Counted:
-        """Adds to a count, once for this event id. Returns the present count, and whether the event is new.
+        """Adds to a count, once for this event id. Returns the current count, and whether the event is new.
 
-        A duplicate changes nothing, even if another process sends it. So the call is safe to repeat after any error.
+        A duplicate changes nothing, even if another process sends it. So the call is safe to retry after any error.
         In a namespace with periods, give the time of the event with `at`.
 
         Args:
             key: The counter. An id belongs to its key and period.
-            delta: What to add. A duplicate with another delta raises `Refused` with `Code.OTHER_CONTENT`.
-            id: The name of the event: 1 to 256 bytes.
+            delta: What to add. A duplicate with a different delta raises `Refused` with `Code.OTHER_CONTENT`.
+            id: The event id: 1 to 256 bytes.
             minimum: The lowest allowed new count, instead of the namespace's.
             maximum: The highest allowed new count, instead of the namespace's.
-            id_ttl: A new id is kept for at least this time: 24 hours by default, 35 days at most.
+            id_ttl: A new id is kept for at least this long: 24 hours by default, and up to 35 days.
             timeout: How long to retry.
 
         Raises:
@@ -149,9 +150,9 @@ class Namespace:
         id_ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> list[Counted]:
-        """Counts events of one period, as `increment_once` does. Returns their results in the same order.
+        """Applies events of one period, as `increment_once` does. Returns their results in the same order.
 
-        The batch is not atomic. A large batch is sent in several requests, each with the whole timeout.
+        The batch is not atomic. A large batch is sent in several requests, each with the full timeout.
 
         Raises:
             Partial: Some or all events have an error of their own, such as `OutOfBounds`.
@@ -170,16 +171,16 @@ class Namespace:
         force: bool = False,
         timeout: Duration | None = None,
     ) -> Decision:
-        """Takes tokens from a token bucket, if it has them by the cluster's clock. A refusal raises nothing.
+        """Takes tokens from a token bucket, if it has enough. The result says whether they were taken.
 
         Args:
             key: The bucket. It exists only while it is not full.
-            rate: The tokens that it gains in each `per`, evenly.
+            rate: How many tokens it gains in each `per`, at an even rate. For 0.5 per second, use `rate=1, per=2`.
             per: The period of the rate.
-            burst: The tokens of a full bucket.
-            cost: The tokens to take. 0 only looks, and a negative cost is a refund.
-            force: Whether to take the tokens even if the bucket lacks them. Later calls wait until that debt is paid.
-            timeout: How long to retry. Full memory, a reached quota or a full disk ends the call at once.
+            burst: The capacity of the bucket.
+            cost: The tokens to take. 0 only checks the bucket, and a negative cost is a refund.
+            force: Whether to take the tokens even if the bucket has too few. Later calls wait until that debt is paid.
+            timeout: How long to retry. Full memory, an exhausted quota or a full disk ends the call immediately.
 
         Raises:
             Refused: The key is a counter without a TTL, or the namespace has periods.
@@ -190,7 +191,7 @@ class Namespace:
     def get(self, key: Key, *, local: bool = False, timeout: Duration | None = None) -> int | None:
         """Returns a count, or None if the key does not exist.
 
-        The read is linearizable. With `local`, any replica answers, and the count may be stale.
+        The read is linearizable. With `local`, any replica can reply, and the count may be stale.
         """
         request = self._scope.request(lib.dkc_get, timeout, flags=lib.DKC_LOCAL if local else 0)
         return self._driver.run(operations.one_key(request, key))
@@ -205,10 +206,11 @@ class Namespace:
     def top(
         self, k: int = 10, *, periods: int | None = None, local: bool = False, timeout: Duration | None = None
     ) -> list[tuple[str, int]]:
-        """Returns the `k` keys with the highest counts, highest first. `k` is 10,000 at most.
+        """Returns the `k` keys with the highest counts, highest first. `k` can be up to 10,000.
 
-        With `periods`, these are the exact sums over the same periods as in `series`. With evenly spread counts, it
-        lists the periods. If their sums need more than 64 MiB, it raises `Refused` with `Code.TOO_LARGE`.
+        With `periods`, these are the exact sums over the same periods as in `series`. With evenly spread counts, it has
+        to list all keys of those periods. If their sums need more than 64 MiB, it raises `Refused` with
+        `Code.TOO_LARGE`.
         """
         request = self._scope.request(lib.dkc_top, timeout, flags=lib.DKC_LOCAL if local else 0)
         return self._driver.run(operations.top(request, k, periods))
@@ -216,7 +218,7 @@ class Namespace:
     def series(self, key: Key, *, periods: int, timeout: Duration | None = None) -> list[tuple[datetime, int]]:
         """Returns the start of each period and the key's count in it, oldest first.
 
-        The last period is the present one, or that of `at`. A missing key counts 0; an expired period raises `Refused`.
+        The last period is the current one, or that of `at`. A missing key counts 0; an expired period raises `Refused`.
         The start of a calendar period has the UTC offset of the namespace's zone.
         """
         return self._driver.run(operations.series(self._scope.request(lib.dkc_series, timeout), key, periods))
@@ -231,7 +233,8 @@ class Namespace:
     def items(self, prefix: Key = "", *, timeout: Duration | None = None) -> Iterator[tuple[str, int]]:
         """Yields the keys that begin with `prefix`, with their counts, in no particular order.
 
-        All are from one period, and no key comes twice. After `Refused` with `Code.SCAN_LOST`, start the listing again.
+        All are from one period, and no key appears twice. After `Refused` with `Code.SCAN_LOST`, start the listing
+        again.
         """
         cursor: str | None = None
         while True:
@@ -245,7 +248,7 @@ class Namespace:
         """Returns up to `k` keys with the largest increase in the window `last`, which is at most 30 days.
 
         The list is approximate: a short or empty one does not mean that no other key increased. The start of the
-        window is rounded down to a minute; above an hour to an hour, and above a day to a day. Not available in a
+        window is rounded down to a minute, or to an hour or a day if the window is longer than that. Not available in a
         namespace with periods, where `top` gives the exact counts of a period.
         """
         return self._driver.run(operations.trending(self._scope.request(lib.dkc_top, timeout), k, last))
@@ -281,20 +284,20 @@ class Client(Namespace):
 
     One client is enough for a program. Threads can share it, and their requests are in flight together. A forked child
     can use it too, and gets its own connections. So does a pickled copy. A call that waits releases the GIL. Ctrl-C
-    ends it; a write may then have been applied or not.
+    ends it; a write may or may not have been applied.
 
     Args:
         endpoints: One or more servers, as "HOST[:PORT]". The default is $DKC_ENDPOINTS, those in the credentials, or
             127.0.0.1:7400.
         credentials: The path of a credentials file; $DKC_CREDENTIALS by default. With credentials, only TLS is used.
         credentials_text: The content of such a file, or a CA's certificate in PEM, instead of the path.
-        token: A user's token. It replaces that of the credentials. Without credentials it is sent in plain text.
+        token: A user's token. It overrides the one in the credentials. Without credentials it is sent in plain text.
         name: The name that servers show for this client.
         timeout: How long each call retries, unless it has its own timeout. The default is $DKC_TIMEOUT, or 15 s.
-        requests_max: The limit of requests in flight. Further calls wait in order, for their timeout at most. Each
-            then has its whole timeout again, so that a long queue does not turn outcomes into `Unknown`. Requests that
-            wait for a lost shard or a quota get half of the places; a further such call lets the others pass. The
-            default is 1,024, and 16,384 more for requests that wait.
+        requests_max: The maximum number of requests in flight. Further calls wait in order, for up to their timeout.
+            Each then gets its full timeout again, so that a long queue does not turn outcomes into `Unknown`. Requests
+            that are stalled on a lost shard or a quota get half of the slots; beyond that, a call that would stall is
+            held back. The default is 1,024, plus 16,384 extra slots for stalled requests.
 
     Raises:
         ValueError: An argument is invalid.
@@ -322,7 +325,7 @@ class Client(Namespace):
         self.close()
 
     def close(self) -> None:
-        """Closes the connections. Calls that still wait end with an error, as do later ones."""
+        """Closes the connections. Pending calls and all later ones raise an error."""
         self._driver.close()
 
     def namespace(self, name: str) -> Namespace:
@@ -341,7 +344,7 @@ class Client(Namespace):
         exist_ok: bool = False,
         timeout: Duration | None = None,
     ) -> Namespace:
-        """Creates a namespace, and returns it. Succeeds also if it exists with the same settings.
+        """Creates a namespace, and returns it. Also succeeds if it already exists with the same settings.
 
         Args:
             name: Its name.
@@ -351,8 +354,8 @@ class Client(Namespace):
             keep: The retention: how many past periods stay readable. The default is 1.
             minimum: The lowest allowed count of each key.
             maximum: The highest allowed count. With `every`, this makes a rate limiter.
-            exist_ok: Whether an existing namespace may have other bounds, retention and zone. It keeps them.
-                The right `manage` is then needed only if the namespace is missing.
+            exist_ok: Whether an existing namespace may have different bounds, retention and time zone, which stay
+                unchanged. The `manage` permission is then required only if the namespace does not exist.
             timeout: How long to retry.
         """
         scope = self._scope.named(name)
@@ -389,8 +392,8 @@ class Client(Namespace):
         self._driver.run(operations.without_result(request))
 
     def resolve(self, request_id: str, *, timeout: Duration | None = None) -> Resolved:
-        """Returns the outcome of a write that raised `Unknown`. What was not applied yet never will be.
+        """Returns the outcome of a write that raised `Unknown`. Whatever has not been applied yet never will be.
 
-        Any client of the cluster can resolve it, also in another process.
+        Any client of the cluster can resolve it, even in another process.
         """
         return self._driver.run(operations.resolve(self._scope.request(lib.dkc_resolve, timeout), request_id))

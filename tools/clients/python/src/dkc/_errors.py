@@ -1,4 +1,4 @@
-"""The exceptions. Each class says whether the call has changed anything. All can be pickled."""
+"""The exceptions. Each class says whether the call changed anything. All can be pickled."""
 
 from datetime import datetime
 from enum import IntEnum
@@ -37,11 +37,11 @@ class Code(IntEnum):
 
 
 class Error(Exception):
-    """The base class. It is raised itself for a closed client, or an error of the system; nothing was applied."""
+    """The base class. It is raised directly for a closed client or a system error; nothing was applied."""
 
 
 class Unreachable(Error):
-    """No trusted server replied in time. Nothing was applied, so it is safe to repeat the call."""
+    """No trusted server replied in time. Nothing was applied, so it is safe to retry the call."""
 
 
 class Refused(Error):
@@ -55,7 +55,7 @@ class Refused(Error):
 
 
 class OutOfBounds(Refused):
-    """The count would have left the bounds of the request or of the namespace.
+    """The count would have been outside the bounds of the request or the namespace.
 
     Attributes:
         count: The unchanged count.
@@ -75,9 +75,9 @@ class OutOfBounds(Refused):
 
 
 class Unknown(Error):
-    """A write was sent, but no reply came. It was applied once or not at all, or may still be.
+    """A write was sent, but no reply arrived. It was applied once or not at all, or may still be.
 
-    A repeated call could count twice, unless it has event ids. Pass the id to `resolve` first.
+    A retry could be applied twice, unless it has event ids. Pass the id to `resolve` first.
 
     Attributes:
         request_id: The id, if the request can be resolved. It is a secret, so the message does not contain it.
@@ -89,7 +89,7 @@ class Unknown(Error):
 class Partial(Error):
     """The keys of a batch had different outcomes. Each key is in one of the two attributes.
 
-    After `increment_events`, both have the positions of the events instead of keys.
+    After `increment_events`, both are indexed by the position of the event instead of by key.
 
     Attributes:
         counts: The results of the keys that were applied.

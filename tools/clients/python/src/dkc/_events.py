@@ -45,7 +45,8 @@ def counted(reply: Reply, index: int) -> Counted:
 def refusal(reply: Reply, index: int) -> Error:
     """The exception for a refused event of a batch."""
     code = reply.codes[index]
-    text = "the id is known with another delta" if code == Code.OTHER_CONTENT else read_string(lib.dkc_code_text(code))
+    is_reused = code == Code.OTHER_CONTENT
+    text = "the event id was already used with a different delta" if is_reused else read_string(lib.dkc_code_text(code))
     return operations.refusal(reply, index, code, text)
 
 

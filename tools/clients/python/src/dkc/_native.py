@@ -72,7 +72,7 @@ def c_string(name: str, text: str | None) -> CData:
     if not isinstance(text, str):
         raise TypeError(f"{name} must be a str, not {type(text).__name__}")
     if not text or "\0" in text:
-        raise ValueError(f"{name} must not be empty or contain a zero byte")
+        raise ValueError(f"{name} must not be empty or contain a NUL byte")
     return ffi.new("char[]", text.encode("utf-8", "surrogateescape"))
 
 
@@ -150,7 +150,7 @@ class Reply:
 
 
 CLOSED = Reply(lib.DKC_FAILED, "the client is closed")
-ABANDONED = Reply(lib.DKC_UNKNOWN, "the client was closed before the reply came")
+ABANDONED = Reply(lib.DKC_UNKNOWN, "the client was closed before the reply arrived")
 QUEUE_TIMEOUT = Reply(lib.DKC_UNREACHABLE, "not sent: too many other requests were in flight until the timeout")
 
 

@@ -301,7 +301,7 @@ def throttle(
     # Rounding to microseconds comes first, because 1.1 * 1000 is a little above 1100.
     period_ms = round((per.total_seconds() if isinstance(per, timedelta) else per) * 1000, 3)
     if not all(0 < number <= COUNT_MAX for number in (rate, period_ms, burst)):
-        raise ValueError(f"rate, per and burst must be positive and fit into 63 bits, not {rate}, {per} and {burst}")
+        raise ValueError(f"rate, per and burst must be positive and fit in 63 bits, not {rate}, {per} and {burst}")
     with_key(request, key, cost)
     request.arguments += (ffi.new(BUCKET_TYPE, (BUCKET_SIZE, bool(force), rate, math.ceil(period_ms), burst)),)
 
@@ -328,7 +328,7 @@ def top(request: Request, k: int, periods: int | None) -> Operation[list[tuple[s
     request.arguments = (k,)
     if periods is not None:
         if request.options.flags & lib.DKC_LOCAL:
-            raise ValueError("a top of periods cannot be local")
+            raise ValueError("top cannot take both periods and local")
         request.function, request.arguments = lib.dkc_top_of_periods, (k, period_count(periods))
     reply = checked((yield request))
     return list(zip(keys_of(reply), reply.counts, strict=True))
@@ -392,15 +392,15 @@ def create_namespace(
         request.function = lib.dkc_create_calendar_namespace
         request.arguments = (UNITS[every], c_string("zone", zone), 1 if keep is None else period_count(keep))
     elif zone is not None:
-        raise ValueError('zone needs every="day", "week" or "month"')
+        raise ValueError('zone requires every="day", "week" or "month"')
     elif every is None:
         if keep is not None:
-            raise ValueError("keep needs every")
+            raise ValueError("keep requires every")
         request.arguments = (0, 0)
     else:
         period = seconds("every", every)
         if period % 1:
-            raise ValueError(f"every must be whole seconds, not {every!r}")
+            raise ValueError(f"every must be an integer number of seconds, not {every!r}")
         request.arguments = (int(period), 1 if keep is None else keep)
     checked((yield request))
 

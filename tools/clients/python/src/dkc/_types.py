@@ -34,7 +34,7 @@ class Event(NamedTuple):
 
 
 class Counted(NamedTuple):
-    """The present count after an event, and whether this call has counted the event."""
+    """The current count after an event, and whether this call applied the event."""
 
     value: int
     is_new: bool
@@ -46,8 +46,8 @@ class Decision:
 
     Attributes:
         allowed: Whether the tokens were taken. Otherwise nothing has changed.
-        remaining: The whole tokens that are left.
-        retry_after: The seconds until the bucket has the tokens: 0 if they were taken, and `math.inf` if the cost is
+        remaining: The number of tokens left, rounded down.
+        retry_after: The seconds until the tokens are available: 0 if they were taken, and `math.inf` if the cost is
             above the burst.
         reset_after: The seconds until the bucket is full.
     """
@@ -86,7 +86,7 @@ class Fate(Enum):
     APPLIED = 1
     """All of it was applied, except for keys that were refused."""
     NOT_APPLIED = 2
-    """Nothing was applied, and nothing will be. It is safe to repeat the call."""
+    """Nothing was applied, and nothing will be. It is safe to retry the call."""
     PARTLY_APPLIED = 3
     """Some shards have applied their keys of a batch; the others never will."""
     FORGOTTEN = 4
@@ -98,7 +98,7 @@ class Resolved(NamedTuple):
 
     Attributes:
         fate: Whether the request was applied.
-        refused: How many of its keys were unchanged all the same: out of bounds, overflowed, or missing in a deletion.
+        refused: How many of its keys were nevertheless unchanged: out of bounds, overflowed, or missing in a deletion.
             Servers cannot tell this for `set`, `expire` or an increment with a TTL; read the key instead.
     """
 

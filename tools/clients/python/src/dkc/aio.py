@@ -27,7 +27,7 @@ class Namespace:
         self._scope = scope
 
     def at(self, when: datetime | date | float) -> "Namespace":
-        """Returns the counters of the period that contains this time, to read or to change them.
+        """Returns the counters of the period that contains this time, for reading or writing.
 
         See `dkc.Namespace.at`.
         """
@@ -99,7 +99,7 @@ class Namespace:
         id_ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> Counted:
-        """Adds to a count, once for this event id. Returns the present count, and whether the event is new.
+        """Adds to a count, once for this event id. Returns the current count, and whether the event is new.
 
         See `dkc.Namespace.increment_once`.
         """
@@ -115,7 +115,7 @@ class Namespace:
         id_ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> list[Counted]:
-        """Counts events of one period, as `increment_once` does. Returns their results in the same order.
+        """Applies events of one period, as `increment_once` does. Returns their results in the same order.
 
         See `dkc.Namespace.increment_events`.
         """
@@ -133,7 +133,7 @@ class Namespace:
         force: bool = False,
         timeout: Duration | None = None,
     ) -> Decision:
-        """Takes tokens from a token bucket, if it has them by the cluster's clock. A refusal raises nothing.
+        """Takes tokens from a token bucket, if it has enough. The result says whether they were taken.
 
         See `dkc.Namespace.throttle`.
         """
@@ -158,7 +158,7 @@ class Namespace:
     async def top(
         self, k: int = 10, *, periods: int | None = None, local: bool = False, timeout: Duration | None = None
     ) -> list[tuple[str, int]]:
-        """Returns the `k` keys with the highest counts, highest first. `k` is 10,000 at most.
+        """Returns the `k` keys with the highest counts, highest first. `k` can be up to 10,000.
 
         See `dkc.Namespace.top`.
         """
@@ -197,7 +197,7 @@ class Namespace:
         """Returns up to `k` keys with the largest increase in the window `last`, which is at most 30 days.
 
         The list is approximate: a short or empty one does not mean that no other key increased. The start of the
-        window is rounded down to a minute; above an hour to an hour, and above a day to a day. Not available in a
+        window is rounded down to a minute, or to an hour or a day if the window is longer than that. Not available in a
         namespace with periods, where `top` gives the exact counts of a period.
         """
         return await self._driver.run(operations.trending(self._scope.request(lib.dkc_top, timeout), k, last))
@@ -261,7 +261,7 @@ class Client(Namespace):
         await self.aclose()
 
     async def aclose(self) -> None:
-        """Closes the connections. Calls that still wait end with an error, as do later ones."""
+        """Closes the connections. Pending calls and all later ones raise an error."""
         self._driver.close()
 
     def namespace(self, name: str) -> Namespace:
@@ -280,7 +280,7 @@ class Client(Namespace):
         exist_ok: bool = False,
         timeout: Duration | None = None,
     ) -> Namespace:
-        """Creates a namespace, and returns it. Succeeds also if it exists with the same settings.
+        """Creates a namespace, and returns it. Also succeeds if it already exists with the same settings.
 
         See `dkc.Client.create_namespace`.
         """
@@ -318,7 +318,7 @@ class Client(Namespace):
         await self._driver.run(operations.without_result(request))
 
     async def resolve(self, request_id: str, *, timeout: Duration | None = None) -> Resolved:
-        """Returns the outcome of a write that raised `Unknown`. What was not applied yet never will be.
+        """Returns the outcome of a write that raised `Unknown`. Whatever has not been applied yet never will be.
 
         See `dkc.Client.resolve`.
         """
