@@ -145,7 +145,7 @@ fn a_script_that_is_stopped_names_the_request_in_flight_and_runs_no_more_command
     let (code, said) = run.end();
     assert_eq!(code, Some(5), "{said}");
     assert!(said.contains("dkc resolve ") && said.contains("stopped at line 1"), "{said}");
-    assert!(said.contains("may have been applied: cancelled before the answer came"), "{said}");
+    assert!(said.contains("may have been applied: cancelled before the reply arrived"), "{said}");
     assert_eq!(client(&server).get(&["b"]), Ok(vec![None]));
 }
 
