@@ -71,8 +71,6 @@ mod verdict;
 mod waiting;
 
 #[cfg(test)]
-mod fault_injection_tests;
-#[cfg(test)]
 mod tests;
 
 pub use super::options::Config;

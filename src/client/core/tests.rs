@@ -3,6 +3,7 @@
 mod advertised;
 mod bulk;
 mod cluster;
+mod fault_injection;
 mod login;
 mod outage;
 mod partial_failures;

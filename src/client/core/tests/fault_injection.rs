@@ -115,7 +115,7 @@ struct World {
     numbers: BTreeMap<(SessionId, Sequence), (u64, OpId)>,
     by_key: BTreeMap<Vec<u8>, OpId>,
     resolving: BTreeMap<OpId, OpId>,
-    fates: BTreeMap<OpId, super::super::resolved::Fate>,
+    fates: BTreeMap<OpId, crate::client::resolved::Fate>,
     deadline: Option<Micros>,
 }
 
@@ -606,7 +606,7 @@ impl World {
                     Err(_) => assert!(times <= 1, "{what}: unknown"),
                 }
             }
-            use super::super::resolved::Fate;
+            use crate::client::resolved::Fate;
             let applied = keys.iter().filter(|key| times(key) == 1).count();
             match self.fates.get(id) {
                 Some(Fate::Applied { .. }) => assert_eq!(applied, keys.len(), "{what}: resolved as applied"),
