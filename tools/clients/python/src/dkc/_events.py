@@ -7,7 +7,7 @@ from itertools import accumulate
 
 from dkc import _operations as operations
 from dkc._errors import Code, Error, Unreachable
-from dkc._native import Reply, Request, ffi, lib, read_string, seconds
+from dkc._native import Reply, Request, ffi, integer, lib, read_string, seconds
 from dkc._operations import Operation
 from dkc._types import Counted, Duration, Event
 
@@ -32,7 +32,7 @@ def columns(events: Iterable[Event]) -> tuple[list[bytes], "array[int]", list[by
     keys, deltas, ids = [], array("q"), []
     for key, delta, event_id in events:
         keys.append(operations.encode(key))
-        deltas.append(delta)
+        deltas.append(integer("delta", delta))
         ids.append(operations.encode(event_id))
     return keys, deltas, ids
 

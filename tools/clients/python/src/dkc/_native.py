@@ -45,9 +45,25 @@ def library_version() -> str:
     return f"{number // 1_000_000}.{number // 1_000 % 1_000}.{number % 1_000}"
 
 
+def integer(name: str, number: int) -> int:
+    """Checks the type of an argument. cffi would refuse the same values, but without naming the argument."""
+    if isinstance(number, float) or not hasattr(number, "__int__"):
+        raise TypeError(f"{name} must be an integer, not {number!r}")
+    return number
+
+
+def total_seconds(name: str, duration: Duration) -> float:
+    """Converts a duration of any sign and length."""
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
+    if not hasattr(duration, "__float__"):
+        raise TypeError(f"{name} must be a number of seconds or a timedelta, not {duration!r}")
+    return duration
+
+
 def seconds(name: str, duration: Duration) -> float:
     """Converts a duration. Refuses 0, which the library would take for its default."""
-    value = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    value = total_seconds(name, duration)
     if not value > 0:
         raise ValueError(f"{name} must be positive, not {duration!r}")
     return min(value, SECONDS_MAX)
@@ -223,7 +239,7 @@ class Handle:
             "token": options.token,
             "name": options.name,
         }
-        if options.requests_max is not None and options.requests_max < 1:
+        if options.requests_max is not None and integer("requests_max", options.requests_max) < 1:
             raise ValueError(f"requests_max must be positive, not {options.requests_max}")
         fields = {name: c_string(name, text) for name, text in texts.items()}
         fields |= {"size": ffi.sizeof("dkc_options"), "requests_max": options.requests_max or 0}

@@ -14,7 +14,7 @@ from types import EllipsisType
 from typing import Any, TypeAlias
 
 from dkc._errors import Code, Error, OutOfBounds, Partial, Refused, Unknown, Unreachable
-from dkc._native import YIELD, CData, Reply, Request, c_string, ffi, lib, read_string, seconds
+from dkc._native import YIELD, CData, Reply, Request, c_string, ffi, integer, lib, read_string, seconds, total_seconds
 from dkc._types import CalendarUnit, Capped, Decision, Duration, Fate, K, Key, Resolved, Settings, T, Trend
 
 Operation: TypeAlias = Generator[Request, Reply, T]
@@ -87,10 +87,10 @@ class Scope:
         options = ffi.new(REQUEST_TYPE, (REQUEST_SIZE, flags | self.flags | YIELD, self.namespace, self.unix_time))
         if minimum is not None:
             options.flags |= lib.DKC_MINIMUM
-            options.minimum = minimum
+            options.minimum = integer("minimum", minimum)
         if maximum is not None:
             options.flags |= lib.DKC_MAXIMUM
-            options.maximum = maximum
+            options.maximum = integer("maximum", maximum)
         if ttl is not None:
             options.ttl_ms = math.ceil(seconds("ttl", ttl) * 1000)
         timeout = self.timeout if timeout is None else seconds("timeout", timeout)
@@ -278,12 +278,12 @@ def distinct(keys: Iterable[K]) -> list[K]:
 
 def increment(request: Request, key: Key, delta: int) -> Operation[int]:
     """Returns the new count."""
-    return checked((yield with_key(request, key, delta))).counts[0]
+    return checked((yield with_key(request, key, integer("delta", delta)))).counts[0]
 
 
 def increment_capped(request: Request, key: Key, delta: int) -> Operation[Capped]:
     """Returns the new count, and what was added."""
-    reply = checked((yield with_key(request, key, delta)))
+    reply = checked((yield with_key(request, key, integer("delta", delta))))
     return Capped(reply.counts[0], reply.added[0])
 
 
@@ -299,10 +299,10 @@ def throttle(
 ) -> Operation[Decision]:
     """Returns whether the tokens were taken, and the state of the bucket."""
     # Rounding to microseconds comes first, because 1.1 * 1000 is a little above 1100.
-    period_ms = round((per.total_seconds() if isinstance(per, timedelta) else per) * 1000, 3)
-    if not all(0 < number <= COUNT_MAX for number in (rate, period_ms, burst)):
+    period_ms = round(total_seconds("per", per) * 1000, 3)
+    if not all(0 < number <= COUNT_MAX for number in (integer("rate", rate), period_ms, integer("burst", burst))):
         raise ValueError(f"rate, per and burst must be positive and fit in 63 bits, not {rate}, {per} and {burst}")
-    with_key(request, key, cost)
+    with_key(request, key, integer("cost", cost))
     request.arguments += (ffi.new(BUCKET_TYPE, (BUCKET_SIZE, bool(force), rate, math.ceil(period_ms), burst)),)
 
     reply = checked((yield request))
@@ -313,7 +313,7 @@ def throttle(
 
 def one_key(request: Request, key: Key, value: int = 0) -> Operation[int | None]:
     """Returns the count that the key had, if it existed."""
-    reply = checked((yield with_key(request, key, value)))
+    reply = checked((yield with_key(request, key, integer("count", value))))
     return None if reply.codes[0] else reply.counts[0]
 
 
@@ -325,26 +325,26 @@ def ttl(request: Request, key: Key) -> Operation[float | None]:
 
 def top(request: Request, k: int, periods: int | None) -> Operation[list[tuple[str, int]]]:
     """Returns keys and their counts or sums."""
-    request.arguments = (k,)
+    request.arguments = (integer("k", k),)
     if periods is not None:
         if request.options.flags & lib.DKC_LOCAL:
             raise ValueError("top cannot take both periods and local")
-        request.function, request.arguments = lib.dkc_top_of_periods, (k, period_count(periods))
+        request.function, request.arguments = lib.dkc_top_of_periods, (k, period_count("periods", periods))
     reply = checked((yield request))
     return list(zip(keys_of(reply), reply.counts, strict=True))
 
 
 def trending(request: Request, k: int, last: Duration) -> Operation[list[Trend]]:
     """Returns keys and their increases."""
-    request.arguments = (k,)
+    request.arguments = (integer("k", k),)
     request.options.last_seconds = math.ceil(seconds("last", last))
     reply = checked((yield request))
     return list(map(Trend, keys_of(reply), reply.counts, reply.errors))
 
 
-def period_count(periods: int) -> int:
+def period_count(name: str, periods: int) -> int:
     """Checks that the library can take the number."""
-    if not 0 <= periods < 2**32:
+    if not 0 <= integer(name, periods) < 2**32:
         raise ValueError(f"{periods} is not a valid number of periods")
     return periods
 
@@ -357,7 +357,7 @@ def key_arguments(key: Key) -> tuple[CData, int]:
 
 def series(request: Request, key: Key, periods: int) -> Operation[list[tuple[datetime, int]]]:
     """Returns the start and the count of each period."""
-    request.arguments = (*key_arguments(key), period_count(periods))
+    request.arguments = (*key_arguments(key), period_count("periods", periods))
     reply = checked((yield request))
     zones = (timezone(timedelta(seconds=offset)) for offset in reply.utc_offsets)
     starts = map(datetime.fromtimestamp, reply.starts, zones)
@@ -390,7 +390,7 @@ def create_namespace(
         if every not in UNITS:
             raise ValueError(f'every must be "day", "week", "month" or a duration, not {every!r}')
         request.function = lib.dkc_create_calendar_namespace
-        request.arguments = (UNITS[every], c_string("zone", zone), 1 if keep is None else period_count(keep))
+        request.arguments = (UNITS[every], c_string("zone", zone), 1 if keep is None else period_count("keep", keep))
     elif zone is not None:
         raise ValueError('zone requires every="day", "week" or "month"')
     elif every is None:
@@ -401,7 +401,7 @@ def create_namespace(
         period = seconds("every", every)
         if period % 1:
             raise ValueError(f"every must be an integer number of seconds, not {every!r}")
-        request.arguments = (int(period), 1 if keep is None else keep)
+        request.arguments = (int(period), 1 if keep is None else integer("keep", keep))
     checked((yield request))
 
 
@@ -426,11 +426,11 @@ def set_namespace(
     """Changes the settings of the request's namespace."""
     if minimum is not ...:
         request.options.flags |= lib.DKC_MINIMUM
-        request.options.minimum = COUNT_MIN if minimum is None else minimum
+        request.options.minimum = COUNT_MIN if minimum is None else integer("minimum", minimum)
     if maximum is not ...:
         request.options.flags |= lib.DKC_MAXIMUM
-        request.options.maximum = COUNT_MAX if maximum is None else maximum
-    request.arguments = (-1 if keep is None else period_count(keep),)
+        request.options.maximum = COUNT_MAX if maximum is None else integer("maximum", maximum)
+    request.arguments = (-1 if keep is None else period_count("keep", keep),)
     checked((yield request))
 
 
