@@ -124,7 +124,7 @@ fn mixed_batches_at_a_quota_leave_memory_for_other_teams() {
             let (client, mixed) = (client.clone(), [&batch[..], &[("new".to_owned(), 1)]].concat());
             mixed_calls.spawn(async move { client.increment_many(&mixed).await.expect("some shards apply it") });
             // A throttle is not retried, so it shows every refusal.
-            other.throttle(number.to_string(), bucket).await.expect("the other team has room");
+            assert!(other.throttle(number.to_string(), bucket).await.expect("the other team has room").allowed);
         }
 
         teams.lift_quota();
