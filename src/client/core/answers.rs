@@ -75,7 +75,7 @@ impl Client {
                     }
                     Err(ClientError::Refused { code, text })
                 }
-                _ => Err(violation("the server did not answer Hello with Welcome".to_owned())),
+                _ => Err(violation("the server did not reply to Hello with Welcome".to_owned())),
             };
         }
         if let Some(probe) = self.probes.remove(&(link_id, request_id)) {
@@ -240,13 +240,14 @@ impl Client {
     }
 
     fn apply_verdict(&mut self, now: Micros, id: OpId, verdict: Verdict) {
+        let ends_early = verdict == Verdict::Retry && self.ends_early(id);
         let Some(pending) = self.operations.get_mut(&id) else { return };
         match (verdict, pending.delivery()) {
             (Verdict::Retry, Some(Delivery::AtMostOnce)) => {
                 let verdict = pending.history.end();
                 self.end_increment(id, verdict);
             }
-            (Verdict::Retry, _) if pending.is_throttle_without_room() => {
+            (Verdict::Retry, _) if ends_early => {
                 let verdict = pending.history.end();
                 self.apply_verdict(now, id, verdict);
             }
@@ -334,7 +335,7 @@ impl Client {
                 return self.install_named(now, id, &opened, named, rotate_at);
             }
 
-            _ => return Err("the reply does not fit the request".to_owned()),
+            _ => return Err("the reply does not match the request".to_owned()),
         };
 
         self.end(id, Ok(answer));
@@ -355,7 +356,7 @@ impl Client {
         if !is_named {
             if session <= self.newest || opened.resumed || opened.progress != Sequence(0) {
                 self.retry_unless_in_flight(now, id);
-                return Err(format!("the server gave out session {session} twice"));
+                return Err(format!("the server assigned session {session} twice"));
             }
 
             self.newest = session;

@@ -387,7 +387,7 @@ impl Client {
 
         let result = match pending.refusal.take() {
             Some((code, text)) if in_doubt => {
-                Err(unanswered(format!("no definite answer in time; last error: {}", code.cause_in(&text)), Some(code)))
+                Err(unanswered(format!("no definite reply in time; last error: {}", code.cause_in(&text)), Some(code)))
             }
             Some((code, text)) => Err(ClientError::from_code(code, text, 0)),
             None if sent => Err(unanswered(self.no_answer(), None)),
@@ -465,7 +465,7 @@ impl Client {
         self.pacer.release(&mut pending.window_bytes);
         self.timers.remove(&(pending.wake, id));
         self.bytes -= pending.bytes;
-        self.waiting.note_end(&pending);
+        self.waiting.remove(&pending);
         if self.operations.is_empty() {
             self.waiting.check_at = None;
             self.links.timeout_micros_min = u64::MAX;

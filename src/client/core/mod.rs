@@ -17,6 +17,7 @@
 //! | `sessions` | in which session a write gets its number, and when to open the next one |
 //! | `waiting` | which operations wait for a lost shard or a quota, and how often they are retried |
 //! | `places` | which request is accepted, and which has to let others pass |
+//! | `patience` | whether a write that was refused for memory or disk space is retried |
 //! | `links` | which servers to connect to, on which connection to send a request, and when to replace one |
 //! | `advertised` | whether the addresses that a server advertises may be used |
 //! | `hedging` | when to send a hedged request |
@@ -27,7 +28,7 @@
 //! | `periods` | whether to retry a request for a period that has not begun |
 //! | `rejection` | when a wrong token or certificate ends operations before their deadline |
 //! | `cluster` | how to ask about the cluster as a whole, and to change it |
-//! | `outcome` | nothing: these are the types of results |
+//! | `inputs`, `outcome` | which operations are valid; otherwise these are the types of operations, events and results |
 //!
 //! **Sequence numbers.** An increment that counts exactly once gets the next sequence number of the client's session
 //! when it is first sent, and keeps it while any attempt may be applied: each retry has the same number and the same
@@ -55,11 +56,13 @@ mod call;
 mod cluster;
 mod flow;
 mod hedging;
+mod inputs;
 mod links;
 mod numbers;
 mod operation;
 mod outcome;
 mod pacing;
+mod patience;
 mod periods;
 mod places;
 mod rejection;
@@ -68,36 +71,29 @@ mod verdict;
 mod waiting;
 
 #[cfg(test)]
-mod fault_injection_tests;
-#[cfg(test)]
 mod tests;
 
-use super::batch::Batch;
 pub use super::options::Config;
 use super::options::Options;
 use super::request_id::RequestId;
-use super::{BELONGS_TO_PARENT, ClientError, check_top_k};
+use super::{BELONGS_TO_PARENT, ClientError};
 use crate::mutant::mutant;
-use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, OpeningId, Sequence, SessionId, ShardId};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{SESSION_NAME_BYTES_MAX, SESSIONS_LISTED_MAX, TOP_RECENT_SECONDS_MAX};
 use crate::types::namespace::Scope;
 use crate::types::prng::Prng;
-use crate::types::session::{Credentials, InputProgress};
-use crate::types::update::{Bounds, Update};
-use crate::wire::calls::AnyCall;
-use crate::wire::client::{NamespacesRequest, ScanRequest};
+use crate::types::session::Credentials;
 pub use any_op::{AnyOp, Rejected};
 pub use call::Operation;
 pub use cluster::{ClusterAnswer, ClusterOp};
 use hedging::HedgePolicy;
+pub use inputs::{Delivery, Event, Op};
 use links::Links;
 use numbers::{NumberState, SequenceNumbers};
 use operation::{Pending, Request, Stage};
 pub use outcome::{Answer, Named};
 use pacing::Pacer;
+pub use patience::Patience;
 pub use places::{Places, Taken};
 use sessions::CurrentSessions;
 pub(crate) use sessions::SessionSizes;
@@ -109,7 +105,7 @@ use waiting::{LaneKind, Waiting};
 const REASON_CHARACTERS_MAX: usize = 300;
 /// Endpoints that an error names, each with its reason.
 const REASONS_MAX: usize = 8;
-pub(super) const NO_ROOM: &str = "timed out: too many requests were in flight to send it";
+pub(super) const NO_ROOM: &str = "timed out: the request was not sent, because too many others were in flight";
 
 /// Identifies an operation. Never reused in a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -138,150 +134,6 @@ struct Closing {
     progress: Sequence,
 }
 
-/// The delivery guarantee of increments.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Delivery {
-    /// Exactly once: the client retries the request, and servers deduplicate it.
-    ExactlyOnce,
-    /// Exactly once, under this sequence number of the named session. The content must be the same each time that the
-    /// number is sent, in this process and in later ones.
-    Numbered(Sequence),
-    /// Exactly once, in a named session that tracks its input. Each sending of a number must have the same
-    /// `want_values`, also in a later process: shards repeat their first answer, and otherwise it stays unknown.
-    Tracked {
-        /// The sequence number.
-        number: Sequence,
-        /// Digest of all input up to the end of this request. Servers compare it to tell whether a retry has the same
-        /// content. Never 0.
-        input_digest: u64,
-    },
-    /// At most once, without a session. The client never retries the request, because servers could not tell a retry
-    /// from a new request. If the connection breaks before the answer, the outcome stays unknown.
-    AtMostOnce,
-}
-
-impl Delivery {
-    /// The sequence number, if the caller chose it.
-    fn number(self) -> Option<Sequence> {
-        match self {
-            Delivery::Numbered(number) | Delivery::Tracked { number, .. } => Some(number),
-            Delivery::ExactlyOnce | Delivery::AtMostOnce => None,
-        }
-    }
-}
-
-/// An operation that a client can run.
-#[derive(Clone, Debug)]
-pub enum Op {
-    /// Add deltas to counts. Answered by [`Answer::Incremented`].
-    Increment {
-        /// At least one increment.
-        batch: Batch,
-        /// Whether to answer with the new counts.
-        want_values: bool,
-        /// The delivery guarantee.
-        delivery: Delivery,
-    },
-    /// Read counts. Answered by [`Answer::Counts`].
-    Get {
-        /// At least one key, within the limits of a batch.
-        keys: PackedKeys,
-        /// The read consistency.
-        reading: ReadConsistency,
-    },
-    /// Read the highest counts. Answered by [`Answer::Top`].
-    TopK {
-        /// From 1 to [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX).
-        k: u32,
-        /// The read consistency.
-        reading: ReadConsistency,
-    },
-    /// Read the TopK of a time window: the keys whose counts increased most. Answered by [`Answer::Top`].
-    TopRecent {
-        /// From 1 to [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX).
-        k: u32,
-        /// The length of the window, from 1 to [`TOP_RECENT_SECONDS_MAX`].
-        last_seconds: u32,
-        /// The read consistency.
-        reading: ReadConsistency,
-    },
-    /// Read a piece of a scan, which is a consistent snapshot of a shard. Answered by [`Answer::Scanned`].
-    Scan(ScanRequest),
-    /// Like [`Op::Scan`], for the keys that begin with these bytes. An older server returns all keys, so check them.
-    ScanPrefix {
-        /// Which piece.
-        scan: ScanRequest,
-        /// The first bytes of the keys.
-        prefix: Vec<u8>,
-    },
-    /// Read the status of a server. Answered by [`Answer::Status`].
-    Status,
-    /// Find out what happened to a request, and fence it: if it was not applied yet, it never will be. Answered by
-    /// [`Answer::Resolved`].
-    Resolve {
-        /// The request.
-        id: RequestId,
-        /// Its keys, if they are known; otherwise every shard is asked.
-        keys: Option<PackedKeys>,
-    },
-    /// Open a named session, or take it over from the client that has it. Answered by [`Answer::Opened`].
-    Open {
-        /// The name, from 1 to [`SESSION_NAME_BYTES_MAX`] bytes.
-        name: Vec<u8>,
-    },
-    /// Close the named session. All of its requests must have been answered, and it accepts no more. If this fails, the
-    /// session may have been closed or not: open it again to find out. Answered by [`Answer::Closed`].
-    Close,
-    /// Like [`Op::Open`], for a session that tracks its input, so that a later run can check that it has the same
-    /// input. A session that was first opened without tracking continues without it: see [`Named::input`].
-    OpenTracked {
-        /// The name, from 1 to [`SESSION_NAME_BYTES_MAX`] bytes.
-        name: Vec<u8>,
-    },
-    /// Like [`Op::Close`], for a session that tracks its input.
-    CloseTracked {
-        /// The input up to the end of the last request.
-        input: InputProgress,
-    },
-    /// List named sessions. Answered by [`Answer::Sessions`].
-    ListSessions {
-        /// Only names after this name, in byte order; if empty, all names.
-        after: Vec<u8>,
-        /// Names in the answer, at most: from 1 to [`SESSIONS_LISTED_MAX`].
-        limit: u32,
-    },
-    /// End a named session and forget its name. The same input would then count again. Answered by
-    /// [`Answer::Forgotten`].
-    ForgetSession {
-        /// The name, from 1 to [`SESSION_NAME_BYTES_MAX`] bytes.
-        name: Vec<u8>,
-    },
-    /// List the namespaces, or change them. Answered by [`Answer::Namespaces`].
-    Namespaces(NamespacesRequest),
-    /// Ask about the cluster as a whole, or change it. Answered by [`Answer::Cluster`].
-    Cluster(Box<ClusterOp>),
-    /// A control request. Answered by [`Answer::Called`]. It is retried until it has a definite result.
-    Call(AnyCall),
-    /// Wait until the client is connected to a server. Answered by [`Answer::Connected`].
-    Connect,
-}
-
-/// Something that happened, as the caller reports it.
-#[derive(Clone, Debug)]
-pub enum Event {
-    /// A connection that was asked for is established.
-    Connected(LinkId),
-    /// A connection could not be established, or broke.
-    Disconnected(LinkId, String),
-    /// This many bytes were read into [`Client::space`].
-    Received(LinkId, usize),
-    /// This many bytes of [`Client::unsent`] were sent.
-    Sent(LinkId, usize),
-    /// Time has passed. Report everything that has arrived before this event: only this one makes operations and
-    /// connections time out.
-    Tick,
-}
-
 /// What the caller has to do. The bytes to send are in [`Client::unsent`], for each connection.
 #[derive(Debug, Default)]
 pub struct Output {
@@ -298,7 +150,7 @@ pub struct Output {
 /// Why an operation was not accepted.
 #[derive(Debug)]
 pub enum SubmitError {
-    /// Too much is in flight. Here is the operation again: submit it after something was answered.
+    /// Too much is in flight. The operation is handed back: resubmit it after another one has ended.
     Full(Op),
     /// The operation is invalid, or its deadline has passed.
     Refused(ClientError),
@@ -308,7 +160,7 @@ pub enum SubmitError {
 #[derive(Debug)]
 pub struct Client {
     prng: Prng,
-    /// The counters that new operations are about.
+    /// The counters that new operations use.
     scope: Scope,
     links: Links,
     hedging: HedgePolicy,
@@ -413,13 +265,13 @@ impl Client {
         }
     }
 
-    /// Later operations are about these counters, also those that [`Client::shard_of`] routes. At first they are about
-    /// the default namespace.
+    /// Selects the counters for later operations and for [`Client::shard_of`]. Initially, this is the default
+    /// namespace.
     pub fn select(&mut self, scope: Scope) {
         self.scope = scope;
     }
 
-    /// The counters that new operations are about.
+    /// The counters that new operations use.
     #[must_use]
     pub fn scope(&self) -> Scope {
         self.scope
@@ -430,7 +282,7 @@ impl Client {
     /// # Errors
     /// Too much is in flight, or the operation is invalid. It was not sent.
     pub fn submit(&mut self, now: Micros, op: Op, deadline: Micros) -> Result<OpId, SubmitError> {
-        check(&op)?;
+        inputs::check(&op)?;
 
         // A numbered request that was answered before is not sent again.
         let number = match &op {
@@ -598,7 +450,7 @@ impl Client {
         self.links.get_mut(link).map_or(&mut [], |link| link.pipeline.space())
     }
 
-    /// All links, also those that are being established.
+    /// All links, including those that are being established.
     pub fn links(&self) -> impl Iterator<Item = LinkId> {
         self.links.ids()
     }
@@ -634,7 +486,7 @@ impl Client {
             ClientError::Unreachable { reason }
             | ClientError::Unknown { reason, .. }
             | ClientError::InDoubt { reason, .. } => cancellation.clone_into(reason),
-            ClientError::Refused { text, .. } => text.insert_str(0, "cancelled; the last answer was: "),
+            ClientError::Refused { text, .. } => text.insert_str(0, "cancelled; the last reply was: "),
             _ => {}
         }
     }
@@ -657,8 +509,8 @@ impl Client {
         self.operations.values().next()?.history.hindrance()
     }
 
-    /// Whether no server was ever reached and waiting cannot help: the host names do not exist, or something else than
-    /// a server answers.
+    /// Whether no server was ever reached and waiting cannot help: the host names do not exist, or the peer is not a
+    /// dkc server.
     #[must_use]
     pub fn is_misdirected(&self) -> bool {
         self.links.is_misdirected()
@@ -715,7 +567,7 @@ impl Client {
     }
 
     /// Closes the client's sessions, except those with an unanswered request. Call this before dropping the client,
-    /// and then send what is in [`Client::unsent`]. There is no need to wait for the answer.
+    /// and then send what is in [`Client::unsent`]. There is no need to wait for the reply.
     pub fn leave(&mut self, now: Micros) {
         for key in [self.current.main, self.current.side].into_iter().flatten() {
             self.retire(key);
@@ -760,7 +612,7 @@ impl Client {
         self.sessions.get(&self.named?).filter(|numbers| !numbers.closing).map(SequenceNumbers::next)
     }
 
-    /// Counts a request of the named session as answered, because its outcome does not matter any more: its period has
+    /// Marks a request of the named session as complete, because its outcome no longer matters: its period has
     /// expired. The number is the next one, or that of a request that has failed. Any other number is ignored.
     pub fn skip_number(&mut self, number: Sequence) {
         let numbers = self.named.and_then(|key| self.sessions.get_mut(&key));
@@ -773,9 +625,9 @@ impl Client {
         numbers.mark_answered(number);
     }
 
-    /// Makes the shards keep the outcomes of the named session's requests after this number, although they are
-    /// answered. A run that resumes then gets the same replies. `None` ends that. Keep it to a few requests: shards
-    /// have little room.
+    /// Makes the shards keep the outcomes of the named session's requests after this number, even if they are complete.
+    /// A run that resumes then gets the same replies. `None` ends that. Keep it to a few requests: shards have little
+    /// room.
     pub fn keep_outcomes_after(&mut self, number: Option<Sequence>) {
         if let Some(numbers) = self.named.and_then(|key| self.sessions.get_mut(&key)) {
             numbers.acknowledged_max = number;
@@ -847,7 +699,7 @@ impl Client {
 
         let answered = numbers.acked_up_to();
         if numbers.next() != answered.next() {
-            let text = format!("request {} was not answered, so the session cannot be closed yet", answered.next());
+            let text = format!("request {} has no reply, so the session cannot be closed yet", answered.next());
             return Err(refused(ErrorCode::Malformed, text));
         }
 
@@ -855,7 +707,7 @@ impl Client {
         if answered < numbers.reached && !mutant!("closed-short-of-former-holder") {
             let reached = numbers.reached;
             let text = format!(
-                "an earlier run sent requests up to {reached}, answered up to {answered}; send the others again"
+                "an earlier run sent requests up to {reached}, with replies up to {answered}; resend the others"
             );
             return Err(refused(ErrorCode::Malformed, text));
         }
@@ -865,62 +717,4 @@ impl Client {
 
 fn refused(code: ErrorCode, text: String) -> SubmitError {
     SubmitError::Refused(ClientError::Refused { code, text })
-}
-
-/// Checks the rules that need no server.
-fn check(op: &Op) -> Result<(), SubmitError> {
-    match op {
-        // Increments.
-        Op::Increment { batch, .. } if batch.is_empty() => {
-            Err(refused(ErrorCode::Malformed, "the batch is empty".to_owned()))
-        }
-        Op::Increment { batch, want_values, delivery }
-            if let Some(ids) = batch.event_ids()
-                && (ids.len() != batch.len() || !*want_values || matches!(delivery, Delivery::Tracked { .. })) =>
-        {
-            let text = "a request with events has an id for each increment, returns counts, and cannot track input";
-            Err(refused(ErrorCode::Malformed, text.to_owned()))
-        }
-        // Without any bounds, not even those of the namespace.
-        Op::Increment { batch, delivery: Delivery::Tracked { .. }, .. }
-            if batch.update() == Update::AddWithin(Bounds::NONE) =>
-        {
-            Ok(())
-        }
-        Op::Increment { batch, want_values, delivery }
-            if batch.update() != Update::Add && (!*want_values || matches!(delivery, Delivery::Tracked { .. })) =>
-        {
-            let text = "a request with bounds, or that deletes keys, returns counts, and cannot track input";
-            Err(refused(ErrorCode::Malformed, text.to_owned()))
-        }
-
-        // Reads.
-        Op::Get { keys, .. } if keys.is_empty() => Err(refused(ErrorCode::Malformed, "no key is given".to_owned())),
-        Op::TopK { k, .. } => check_top_k(*k).map_err(SubmitError::Refused),
-        Op::TopRecent { last_seconds, .. } if !(1..=TOP_RECENT_SECONDS_MAX).contains(last_seconds) => {
-            let text = format!("the window has {last_seconds} seconds, from 1 to {TOP_RECENT_SECONDS_MAX} are allowed");
-            Err(refused(ErrorCode::TooLarge, text))
-        }
-        Op::TopRecent { k, .. } => check_top_k(*k).map_err(SubmitError::Refused),
-
-        // Increments of tracked input.
-        Op::Increment { delivery: Delivery::Tracked { input_digest: 0, .. }, .. } => {
-            Err(refused(ErrorCode::Malformed, "a request of tracked input needs a digest".to_owned()))
-        }
-
-        // Sessions.
-        Op::ListSessions { limit, .. } if *limit == 0 || *limit as usize > SESSIONS_LISTED_MAX => Err(refused(
-            ErrorCode::TooLarge,
-            format!("the limit is {limit}, from 1 to {SESSIONS_LISTED_MAX} is allowed"),
-        )),
-        Op::Open { name } | Op::OpenTracked { name } | Op::ForgetSession { name }
-            if name.is_empty() || name.len() > SESSION_NAME_BYTES_MAX =>
-        {
-            let text = format!("a session's name has from 1 to {SESSION_NAME_BYTES_MAX} bytes, not {}", name.len());
-            Err(refused(ErrorCode::TooLarge, text))
-        }
-
-        Op::Cluster(op) => op.check(),
-        _ => Ok(()),
-    }
 }

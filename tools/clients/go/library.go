@@ -64,10 +64,10 @@ import (
 
 // Limits of requests.
 const (
-	MaxKeyBytes  = C.DKC_KEY_BYTES_MAX  // The length of a key: 1,024.
-	MaxBatchKeys = C.DKC_BATCH_KEYS_MAX // The keys in a batch: 16,384.
-	MaxTopKeys   = C.DKC_TOP_KEYS_MAX   // The k of [Counters.Top]: 10,000.
-	MaxIDBytes   = C.DKC_ID_BYTES_MAX   // The length of an event id: 256.
+	MaxKeyBytes  = C.DKC_KEY_BYTES_MAX  // The maximum length of a key: 1,024.
+	MaxBatchKeys = C.DKC_BATCH_KEYS_MAX // The maximum number of keys in a batch: 16,384.
+	MaxTopKeys   = C.DKC_TOP_KEYS_MAX   // The largest k for [Counters.Top]: 10,000.
+	MaxIDBytes   = C.DKC_ID_BYTES_MAX   // The maximum length of an event id: 256.
 )
 
 const (
@@ -134,6 +134,22 @@ const (
 	statusWouldWait = 8
 	lastChance      = 500 * time.Millisecond
 )
+
+// DKC_FAIL_FAST, and the first version that has it. Older headers lack the name.
+const (
+	flagFailFast      = 2048
+	versionOfFailFast = 10000
+)
+
+// failFastFlag ends a write as soon as it is refused for memory or disk space. It is 0 if the library cannot.
+var failFastFlag = failFastFlagOf(uint32(C.dkc_version()))
+
+func failFastFlagOf(version uint32) uint32 {
+	if version < versionOfFailFast {
+		return 0
+	}
+	return flagFailFast
+}
 
 // admission is what the library's backpressure says about a request.
 type admission int
@@ -207,7 +223,7 @@ func openLibrary(options Options) (library, error) {
 		&o.token:            options.Token,
 	} {
 		if !isCString(text) {
-			return library{}, &Error{Kind: ErrInvalid, Message: "an option has a zero byte"}
+			return library{}, &Error{Kind: ErrInvalid, Message: "an option contains a NUL byte"}
 		}
 		*field = C.CString(text)
 		defer C.free(unsafe.Pointer(*field))

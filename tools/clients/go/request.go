@@ -97,7 +97,7 @@ func batchOf(count int, key func(int) string) (batch, error) {
 		bytes += len(key(i))
 	}
 	if count > MaxBatchKeys || bytes > maxBatchBytes {
-		message := fmt.Sprintf("a batch has at most %d keys and %d bytes; send smaller ones", MaxBatchKeys, maxBatchBytes)
+		message := fmt.Sprintf("a batch is limited to %d keys and %d bytes; send smaller batches", MaxBatchKeys, maxBatchBytes)
 		return batch{}, &Error{Kind: ErrRefused, Code: ErrTooLarge, Message: message}
 	}
 	b := batch{keys: make([]byte, 0, bytes), ends: make([]uint32, count)}
@@ -180,11 +180,12 @@ func (r *reply) explain(failure *Error) {
 // call is a request with a goroutine that waits for it.
 type call struct {
 	request
-	place    *list.Element // In the queue, whose mutex guards this field.
-	deadline time.Time     // Set by the driver, if the call has let others pass or is resent alone.
-	expiry   *time.Timer   // Ends the call at that deadline, unless the library has accepted it.
-	reply    reply         // Written before done is closed.
-	done     chan struct{}
+	place     *list.Element // In the queue, whose mutex guards this field.
+	deadline  time.Time     // Set by the driver, if the call has let others pass or is resent alone.
+	expiry    *time.Timer   // Ends the call at that deadline, unless the library has accepted it.
+	submitted time.Time     // When the shared batch that it leads was submitted.
+	reply     reply         // Written before done is closed.
+	done      chan struct{}
 }
 
 func (c *call) finish(r reply) {
