@@ -43,6 +43,7 @@ mod problems;
 mod repair;
 mod splits;
 mod successors;
+mod target;
 
 pub use splits::{shards_max, splits_pending};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::leaders::leader_weight;
-use super::problems::{Obstacle, Problem, Problems};
+use super::problems::{Problem, Problems};
 use super::{
     ANSWER_MICROS_MAX, FULL_PERCENT, NODE_UNREACHABLE_MICROS_MAX, Observed, PLACEMENTS_MAX, RECEIVED_BYTES_MAX,
     RECEIVED_REPLICAS_MAX, REPLICA_BYTES_MIN, RETURN_MICROS_MAX, SHARD_BYTES_MAX, TARGET_UNREACHABLE_MICROS_MAX,
@@ -75,9 +75,9 @@ pub(super) struct StoreEntry {
     /// Whether a replica here has not answered for long.
     is_suspect: bool,
     /// Whether a replica here does not answer at the moment.
-    is_silent: bool,
+    pub(super) is_silent: bool,
     /// Whether a move to it is taking much longer than its size explains.
-    is_overdue: bool,
+    pub(super) is_overdue: bool,
     /// The shards that should have a replica here, their bytes, and their weight for balancing.
     pub(super) shards: Vec<usize>,
     pub(super) bytes: u64,
@@ -170,26 +170,7 @@ pub(super) struct Layout {
     /// For each node a bit for each node with which it has a shard in common.
     near: Vec<u64>,
     /// Whether placements are only imagined: replicas are there at once.
-    is_forecast: bool,
-}
-
-/// One of the stores that could get a replica. The smallest is the best.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Candidate {
-    is_blocked: bool,
-    /// Number of other replicas in its zone.
-    in_zone: usize,
-    /// Number of other replicas on its host.
-    on_host: usize,
-    /// False for the successor of the node that the replica leaves.
-    is_elsewhere: bool,
-    /// Its share of memory in use, rounded.
-    level: u64,
-    /// Nodes of other replicas with which its node has no shard in common yet.
-    strangers: usize,
-    /// The bits of its share of memory in use. They compare like the number, which is never negative.
-    share_bits: u64,
-    store: usize,
+    pub(super) is_forecast: bool,
 }
 
 impl Layout {
@@ -665,92 +646,6 @@ impl Layout {
     /// The node of a store.
     pub(super) fn node_of(&self, store: usize) -> &NodeEntry {
         &self.nodes[self.stores[store].node]
-    }
-
-    /// The best store for another replica of a shard that has some in the stores `others`. If a much better one only
-    /// has to finish receiving, the shard waits for that, unless it is urgent: so nothing moves twice.
-    pub(super) fn target(&self, shard: usize, others: &[usize], is_urgent: bool) -> Result<usize, Obstacle> {
-        let bytes = self.shards[shard].bytes;
-        let step = self.step();
-        let successor = self.successor_for(shard, others);
-        let is_eligible = |node: usize| self.nodes[node].is_usable || successor == Some(node);
-
-        // Find the best of all stores, and the best of those that are not busy. A node has only one replica of a shard.
-        let mut best: Option<Candidate> = None;
-        let mut best_free: Option<Candidate> = None;
-        let is_other = |node: usize| others.iter().any(|other| self.stores[*other].node == node);
-        let mut obstacle = self.drained_without(shard).map_or(Obstacle::Nodes, Obstacle::Drained);
-        for (at, node) in self.nodes.iter().enumerate().filter(|(at, _)| is_eligible(*at) && !is_other(*at)) {
-            let in_zone = self.in_zone(at, others.iter().copied());
-            let on_host = self.on_host(at, others.iter().copied());
-            let is_elsewhere = successor != Some(at);
-            let strangers = self.strangers(at, others.iter().copied());
-            for store in node.stores.clone().filter(|store| self.may_receive(*store, shard)) {
-                if self.shards[shard].replicas.iter().any(|replica| replica.store == store) {
-                    continue;
-                }
-                obstacle = Obstacle::Memory;
-                // The meta shard has no counters.
-                if shard != 0 && !self.fits(store, bytes) {
-                    continue;
-                }
-
-                let share = self.share(store) + self.share_of(shard, store);
-                let level = (share / step) as u64;
-                let is_blocked = node.is_blocked();
-                let share_bits = share.to_bits();
-                let candidate =
-                    Candidate { is_blocked, in_zone, on_host, is_elsewhere, level, strangers, share_bits, store };
-                if best.is_none_or(|best| candidate < best) {
-                    best = Some(candidate);
-                }
-                let is_free = !self.is_busy(store) && (node.is_usable || self.is_forecast);
-                if is_free && best_free.is_none_or(|best| candidate < best) {
-                    best_free = Some(candidate);
-                }
-            }
-        }
-
-        // A forecast takes it that the successor starts.
-        let best = best.ok_or(obstacle)?;
-        if self.node_of(best.store).is_awaited && !self.is_forecast {
-            return Err(Obstacle::Successor(self.node_of(best.store).number));
-        }
-
-        // Even an urgent replica waits for a busy store, rather than go to a blocked node, or to the host of another
-        // replica: nothing would move it away from there.
-        let is_as_safe = |free: &Candidate| free.is_blocked == best.is_blocked && free.on_host <= best.on_host;
-        let free = best_free.filter(is_as_safe).ok_or(Obstacle::Busy)?;
-        let excess = f64::from_bits(free.share_bits) - f64::from_bits(best.share_bits);
-
-        // The stores of a node share its network and disk, so another one would not be done much earlier. And each has
-        // only its part of the memory and of a quota. So they are filled evenly, unless the emptiest is held up.
-        let emptiest = &self.stores[best.store];
-        let is_worth_waiting =
-            !emptiest.is_silent && (!emptiest.is_overdue || mutant!("overdue-moves-hold-up-repairs"));
-        let is_uneven = emptiest.node == self.stores[free.store].node && excess > self.step();
-        if is_uneven && is_worth_waiting && !mutant!("fast-stores-get-more") {
-            return Err(Obstacle::Busy);
-        }
-
-        // A replica that may wait for a successor also waits while that is busy, or while a better zone is. From another
-        // node, it would have to move again.
-        let is_detour = (free.in_zone, free.is_elsewhere) > (best.in_zone, best.is_elsewhere);
-        if successor.is_some() && is_detour && is_worth_waiting {
-            return Err(Obstacle::Busy);
-        }
-
-        let is_much_fuller = excess > self.slack().max(self.share_of(shard, free.store));
-        let is_worse = free.in_zone != best.in_zone || is_much_fuller;
-        if is_worse && !is_urgent { Err(Obstacle::Busy) } else { Ok(free.store) }
-    }
-
-    /// A drained node that has no replica of the shard.
-    fn drained_without(&self, shard: usize) -> Option<NodeNumber> {
-        let has_replica =
-            |node: &NodeEntry| self.shards[shard].replicas.iter().any(|one| node.stores.contains(&one.store));
-        let is_held_back = |node: &&NodeEntry| node.state == NodeState::Active && node.is_drained && !has_replica(node);
-        self.nodes.iter().find(is_held_back).map(|node| node.number)
     }
 
     /// By how much the shares of two stores may differ before something moves: a tenth of the mean.
