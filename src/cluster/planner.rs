@@ -18,14 +18,15 @@
 //! wants it. The planner remembers nothing: it can stop after any step, on any node, and go on elsewhere.
 //!
 //! A new replica goes to a host without another one if possible, and balancing never raises their number on a host. But
-//! hosts are not zones: no replica moves only because it shares a host, and a lost host does not pause repair.
+//! hosts are not zones: no replica moves only because it shares a host, and a lost host does not pause repair. So a
+//! shard waits for a node with a passing fault rather than give another host its majority (`hosts`).
 //!
 //! The replicas of a leaving node go to its *successor*, the active node at the same address, unless memory, disk space,
 //! zones or hosts favour another node. They wait a minute for it to start, except in shards that miss another replica.
 //!
 //! A node without disk space or with stalled links is the last choice for a replica, even as a successor, and moves to it
-//! are redirected if another node has room. A move that is only slow is never cancelled, but once it is overdue, other
-//! repairs no longer queue behind it.
+//! are redirected if another node has room, subject to the rule for hosts. A move that is only slow is never cancelled,
+//! but once it is overdue, other repairs no longer queue behind it.
 //!
 //! The stores of a returning node start one after another, and each replica counts as dead until its own leader has
 //! reached it. So these replicas get a minute to answer. They move to another store of their own node only when that
@@ -37,6 +38,7 @@
 //! one whose node has shards in common with the nodes of the other replicas.
 
 mod balance;
+mod hosts;
 mod layout;
 mod leaders;
 mod problems;

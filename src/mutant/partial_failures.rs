@@ -18,4 +18,5 @@ pub const PARTIAL_FAILURES: &[Mutant] = &[
     Mutant { name: "old-routes-taken-for-losses", what: "a gateway refuses at once for a shard that has only moved" },
     Mutant { name: "lost-writes-taken-for-answers", what: "a gateway keeps a route on which each write is lost" },
     Mutant { name: "route-avoids-local-leader", what: "a wrong route stays if the leader is on the gateway's node" },
+    Mutant { name: "faults-give-hosts-majorities", what: "a passing fault leaves a shard's majority on one host" },
 ];

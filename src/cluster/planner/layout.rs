@@ -37,7 +37,7 @@ pub(super) struct NodeEntry {
     /// Whether it has no disk space for replicas.
     pub(super) is_disk_full: bool,
     /// Whether it is marked for stalled links.
-    is_stalled: bool,
+    pub(super) is_stalled: bool,
     /// Its address for other nodes, or nothing. Replicas need one also to move between the node's own stores.
     pub(super) peer_address: String,
     /// If it is leaving: the active node at its address.
@@ -73,7 +73,7 @@ pub(super) struct StoreEntry {
     /// Whether a placement of this plan adds a replica here.
     receives_next: bool,
     /// Whether a replica here has not answered for long.
-    is_suspect: bool,
+    pub(super) is_suspect: bool,
     /// Whether a replica here does not answer at the moment.
     pub(super) is_silent: bool,
     /// Whether a move to it is taking much longer than its size explains.
@@ -470,7 +470,7 @@ impl Layout {
 
     /// How long a store that should get a replica may be unreachable. A dead node gets none, however short `dead-after`
     /// is.
-    fn target_unreachable_max(&self) -> u64 {
+    pub(super) fn target_unreachable_max(&self) -> u64 {
         TARGET_UNREACHABLE_MICROS_MAX.min(self.dead_after_micros)
     }
 

@@ -20,6 +20,8 @@ pub(super) enum Obstacle {
     Drained(NodeNumber),
     /// It should go to this successor of its node, which has not started yet.
     Successor(NodeNumber),
+    /// One host would get the shard's majority, unless the shard waits for this node to recover.
+    HostMajority(NodeNumber),
     /// No store has enough memory.
     Memory,
     /// Too few of its other replicas are reachable.
@@ -53,6 +55,8 @@ pub(super) enum Problem {
     SlowSplit,
     /// The shard has this number of replicas, and should have more.
     Copies(usize, Obstacle),
+    /// The shard has more replicas than it should.
+    Surplus(Obstacle),
     /// The node has a store that is almost full, and nothing can leave it.
     Full(NodeNumber),
     /// The node has the only replica of every shard, and the other nodes get none.
@@ -65,13 +69,13 @@ impl Problem {
     fn kind(&self) -> WarningKind {
         use Problem::{
             Awaited, Copies, Dead, DiskFull, Full, Leaderless, Leaving, Paused, PortClosed, SingleServer, Slow,
-            SlowSplit, Stalled, Waiting, Zone,
+            SlowSplit, Stalled, Surplus, Waiting, Zone,
         };
         match self {
             Leaderless => WarningKind::Leaderless,
             Paused(_) | Dead(..) | Copies(..) | SingleServer(_) => WarningKind::UnderReplicated,
             Leaving(..) | Awaited(..) | Waiting(_) | PortClosed(..) | DiskFull(_) | Stalled(_) | Slow(_)
-            | SlowSplit => WarningKind::MoveBlocked,
+            | SlowSplit | Surplus(_) => WarningKind::MoveBlocked,
             Full(_) => WarningKind::MemoryLow,
             Zone(_) => WarningKind::Zones,
         }
@@ -160,6 +164,7 @@ impl fmt::Display for Problem {
             ),
             Problem::Copies(1, why) => write!(f, "under-replicated with 1 replica: {why}"),
             Problem::Copies(count, why) => write!(f, "under-replicated with {count} replicas: {why}"),
+            Problem::Surplus(why) => write!(f, "cannot remove surplus replicas: {why}"),
             Problem::SingleServer(node) => write!(
                 f,
                 "node {node} keeps the only replica of each shard: when there are three nodes, run `dkc cluster set \
@@ -189,6 +194,11 @@ impl fmt::Display for Obstacle {
                 write!(f, "only drained nodes can take replicas; wait, or run `dkc node drain {node} --end`")
             }
             Obstacle::Successor(node) => write!(f, "they wait up to a minute for its successor; start node {node}"),
+            Obstacle::HostMajority(node) => write!(
+                f,
+                "without node {node}, one host would hold a majority of the replicas; start or repair node {node}, or \
+                 add a node on another host"
+            ),
             Obstacle::Memory => f.write_str("no other store has enough memory; add a node, or raise --memory-max"),
             Obstacle::Members => f.write_str("too few of the other replicas are reachable; start their nodes"),
         }

@@ -237,7 +237,9 @@ impl Layout {
             let Some(worst) = (0..replicas.len()).min_by_key(value) else { return };
             replicas.remove(worst);
         }
-        if is_safe(before, &replicas) {
+        if let Some(node) = self.awaited_voter(shard, &replicas) {
+            self.problems.add(Problem::Surplus(Obstacle::HostMajority(node)), self.shards[shard].id);
+        } else if is_safe(before, &replicas) {
             self.place(shard, replicas);
         }
     }

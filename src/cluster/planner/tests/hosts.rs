@@ -134,3 +134,133 @@ fn no_replica_moves_only_because_it_shares_a_host() {
     assert!(world.host_majorities() > 0);
     assert_eq!(plan(&world.state, &world.map, &world.observe()), Plan::default());
 }
+
+/// Five nodes on the hosts a, b, c, a and b. No host has the majority of a shard.
+fn with_shared_hosts() -> World {
+    let mut world = founded_on(&["a", "b", "c"]);
+    world.join_on(4, "a", PLAIN);
+    world.join_on(5, "b", PLAIN);
+    world.settle_on_different_hosts(false);
+    world
+}
+
+impl World {
+    fn has_problem(&self, text: &str) -> bool {
+        self.problems.iter().any(|problem| problem.contains(text))
+    }
+}
+
+#[test]
+fn a_decommission_waits_for_a_stalled_node_rather_than_give_a_host_the_majority() {
+    // The first moves may begin before the node is marked.
+    for steps_before_mark in [0, 1] {
+        let mut world = with_shared_hosts();
+        assert!(world.change(ClusterChange::Decommission(NodeNumber(2))));
+        (0..steps_before_mark).for_each(|_| _ = world.step(false));
+        world.stalled.insert(NodeId(5));
+        world.settle_on_different_hosts(true);
+        assert!(world.has_problem("a move waits for node 5"), "{:?}", world.problems);
+
+        world.stalled.clear();
+        world.settle_on_different_hosts(true);
+        assert_eq!((world.replicas_on(5), &world.problems[..]), (24, &[][..]));
+    }
+}
+
+#[test]
+fn a_rebuild_waits_for_its_stalled_successor_rather_than_give_a_host_the_majority() {
+    let mut world = founded_on(&["a", "b", "c"]);
+    world.join_on(4, "a", PLAIN);
+    world.settle_on_different_hosts(false);
+    let description = NodeDescription { node: NodeId(5), incarnation: 5, ..on_host(2, "b", PLAIN) };
+    assert!(world.change(ClusterChange::Join { invitation: 5, replaces: Some(NodeNumber(2)), description }));
+    world.silent_micros.extend([(NodeId(2), STEP_MICROS), (NodeId(5), 0)]);
+    world.stalled.insert(NodeId(5));
+    world.settle_on_different_hosts(true);
+
+    world.stalled.clear();
+    world.settle_on_different_hosts(true);
+    assert_eq!((world.replicas_on(5), &world.problems[..]), (24, &[][..]));
+}
+
+/// With four nodes, the meta shard also drops two of its five replicas.
+#[test]
+fn a_decommission_waits_for_a_node_that_restarts() {
+    let mut world = with_shared_hosts();
+    world.silent_micros.insert(NodeId(5), STEP_MICROS);
+    assert!(world.change(ClusterChange::Decommission(NodeNumber(2))));
+    (0..2).for_each(|_| _ = world.step(false));
+    assert!(world.has_problem("cannot move replicas off node 2: without node 5, one host"), "{:?}", world.problems);
+    assert!(world.has_problem("cannot remove surplus replicas: without node 5, one host"), "{:?}", world.problems);
+
+    world.silent_micros.insert(NodeId(5), 0);
+    world.settle_on_different_hosts(false);
+    assert_eq!((world.replicas_on(5), &world.problems[..]), (24, &[][..]));
+}
+
+#[test]
+fn a_majority_that_a_passing_fault_gives_to_a_host_is_noticed() {
+    for test in [
+        a_decommission_waits_for_a_stalled_node_rather_than_give_a_host_the_majority,
+        a_rebuild_waits_for_its_stalled_successor_rather_than_give_a_host_the_majority,
+        a_decommission_waits_for_a_node_that_restarts,
+    ] {
+        assert_caught("faults-give-hosts-majorities", test);
+    }
+}
+
+#[test]
+fn no_move_waits_for_a_node_that_is_not_expected_to_recover() {
+    let faults: [fn(&mut World); 3] = [
+        |world| _ = world.silent_micros.insert(NodeId(4), TARGET_UNREACHABLE_MICROS_MAX),
+        |world| world.disk_full.extend([NodeId(4)]),
+        |world| {
+            world.stalled.insert(NodeId(4));
+            assert!(world.change(ClusterChange::Drain { node: NodeNumber(4), micros: 1 }));
+        },
+    ];
+    for (number, fault) in faults.into_iter().enumerate() {
+        let mut world = founded_on(&["a", "b", "c"]);
+        world.join_on(4, "b", PLAIN);
+        world.join_on(5, "a", PLAIN);
+        fault(&mut world);
+        assert!(world.change(ClusterChange::Decommission(NodeNumber(2))));
+        assert!(world.step(false), "fault {number}");
+        world.settle(false);
+        assert_eq!((world.replicas_on(2), world.replicas_on(5)), (0, 24), "fault {number}");
+    }
+}
+
+/// The other node is on a host of its own, or on one whose two replicas are no majority, or all share one host.
+#[test]
+fn a_repair_avoids_a_stalled_node_if_that_gives_no_host_a_new_majority() {
+    for (founders, [stalled, other]) in
+        [(&["a", "b", "c"][..], ["b", "d"]), (&["a", "b", "c", "d", "e"], ["b", "a"]), (&["a"; 3], ["a", "a"])]
+    {
+        let mut world = founded_on(founders);
+        assert!(world.set_replication_factor(founders.len() as u8));
+        world.settle(false);
+        world.change(ClusterChange::Configure(ClusterSettings { balance: false, ..*world.state.settings() }));
+        world.join_on(6, stalled, PLAIN);
+        world.join_on(7, other, PLAIN);
+        world.stalled.insert(NodeId(6));
+        world.silent_micros.insert(NodeId(2), DEAD_AFTER_MICROS + 1);
+        world.settle(true);
+        assert_eq!([2, 6, 7].map(|node| world.replicas_on(node)), [0, 0, 24], "{founders:?}");
+    }
+}
+
+/// This is the remedy that `dkc status` suggests.
+#[test]
+fn a_zone_for_each_host_separates_replicas_that_share_one() {
+    let hosts = ["a", "a", "b", "c"];
+    let mut world = founded_on(&hosts);
+    world.settle(false);
+    assert!(world.host_majorities() > 0);
+    for (node, host) in (1..).zip(hosts) {
+        let description = NodeDescription { zone: host.into(), ..on_host(node, host, PLAIN) };
+        world.state.apply(&ClusterCommand::Describe(description)).expect("the same node");
+    }
+    world.settle(false);
+    assert_eq!(world.host_majorities(), 0);
+}

@@ -1,0 +1,51 @@
+//! Keeps a passing fault from giving one host the majority of a shard's replicas.
+//!
+//! No replica moves only because it shares a host, so such a majority would outlast the fault. The shard waits for the
+//! faulty node instead. It waits as long as that node has stalled links, but only a minute for one that is unreachable.
+//! A full disk is not expected to pass, and to drain or decommission the node ends the wait.
+
+use super::layout::{Health, Layout, ReplicaEntry};
+use crate::mutant::mutant;
+use crate::types::cluster::NodeState;
+use crate::types::ids::NodeNumber;
+
+impl Layout {
+    /// Whether a replica gives its host the majority, if that host has `on_host` other replicas of the shard.
+    pub(super) fn gives_host_majority(&self, shard: usize, on_host: usize) -> bool {
+        2 * (on_host + 1) > self.replication_factor_of(shard)
+    }
+
+    /// A node with a passing fault that could later take the replica which is not in the stores `others`.
+    pub(super) fn awaited_node(&self, shard: usize, others: &[usize]) -> Option<NodeNumber> {
+        let faulty = self.nodes.iter().filter(|node| node.is_stalled || !node.is_usable);
+        let mut free = faulty.filter(|node| !others.iter().any(|other| node.stores.contains(other)));
+        let could_take = |store| self.has_room(shard, store) && self.is_worth_awaiting(shard, store, others);
+        free.find(|node| node.stores.clone().any(could_take)).map(|node| node.number)
+    }
+
+    /// If a shard kept only these replicas: a node whose passing fault would leave the majority to another host.
+    pub(super) fn awaited_voter(&self, shard: usize, kept: &[ReplicaEntry]) -> Option<NodeNumber> {
+        let kept: Vec<usize> = kept.iter().map(|replica| replica.store).collect();
+        let on_host = |store: &usize| self.on_host(self.stores[*store].node, kept.iter().copied());
+        if kept.iter().all(|store| 2 * on_host(store) <= kept.len()) {
+            return None;
+        }
+        let mut dropped = self.shards[shard].replicas.iter().filter(|replica| !kept.contains(&replica.store));
+        let awaited = dropped.find(|one| one.health < Health::Ready && self.is_worth_awaiting(shard, one.store, &kept));
+        awaited.map(|replica| self.node_of(replica.store).number)
+    }
+
+    /// Whether a faulty store is expected to recover, and a replica there would not give its own host the majority.
+    fn is_worth_awaiting(&self, shard: usize, store: usize, others: &[usize]) -> bool {
+        let node = self.node_of(store);
+        let is_wanted = node.state == NodeState::Active && !node.is_drained && !node.is_disk_full;
+        // The reports of a node with stalled links may be too large to arrive.
+        let is_alive = node.is_stalled || node.silent_micros < self.target_unreachable_max();
+        let on_host = self.on_host(self.stores[store].node, others.iter().copied());
+        is_wanted
+            && is_alive
+            && !self.stores[store].is_suspect
+            && !self.gives_host_majority(shard, on_host)
+            && !mutant!("faults-give-hosts-majorities")
+    }
+}
