@@ -134,6 +134,7 @@ impl Core {
             self.gateway.set_timing(GatewayTiming { round_trip_micros, sync_micros, election_micros });
         }
         self.gateway.set_clock(self.store.clock());
+        self.gateway.set_sick_nodes(self.store.sick_nodes(now));
     }
 
     /// Handles a part of a request from any gateway.

@@ -172,6 +172,14 @@ impl Gateway {
         }
     }
 
+    /// Sets the nodes that are marked as sick. This node is left out, because its own replicas need no link.
+    #[inline]
+    pub(crate) fn set_sick_nodes(&mut self, nodes: impl Iterator<Item = NodeId>) {
+        let routes = &mut self.router.routes;
+        routes.sick_nodes.clear();
+        routes.sick_nodes.extend(nodes.filter(|node| *node != routes.here.node));
+    }
+
     /// The process of another node has died, so its shards need new leaders.
     pub fn peer_down(&mut self, node: NodeId) {
         self.router.routes.peer_down(self.now, node);

@@ -15,6 +15,7 @@ mod rights;
 mod routes;
 mod scans;
 mod settings;
+mod sick_nodes;
 mod splits;
 mod top_rounds;
 mod unframed;

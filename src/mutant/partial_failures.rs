@@ -19,4 +19,6 @@ pub const PARTIAL_FAILURES: &[Mutant] = &[
     Mutant { name: "lost-writes-taken-for-answers", what: "a gateway keeps a route on which each write is lost" },
     Mutant { name: "route-avoids-local-leader", what: "a wrong route stays if the leader is on the gateway's node" },
     Mutant { name: "faults-give-hosts-majorities", what: "a passing fault leaves a shard's majority on one host" },
+    Mutant { name: "sick-nodes-guessed", what: "during a change of leader, a gateway sends writes to a sick node" },
+    Mutant { name: "sick-nodes-never-guessed", what: "a gateway never finds a sick leader that no replica names" },
 ];

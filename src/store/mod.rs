@@ -608,6 +608,11 @@ impl Store {
         self.clock.at(self.now, &self.cluster).clock()
     }
 
+    /// The nodes that the controller has marked as sick.
+    pub(crate) fn sick_nodes(&self, now: Micros) -> impl Iterator<Item = NodeId> {
+        self.health.marks.at(now).map(|mark| mark.node)
+    }
+
     /// The longest wait for the log in the last seconds, including one that goes on. Microseconds.
     #[must_use]
     pub fn recent_log_wait_micros(&self, now: Micros) -> u64 {

@@ -5,6 +5,9 @@
 //! knows a leader, all replicas may have moved since this node last had contact with them. Then the controller is asked
 //! (`lookups`), and if that does not help, every store of the cluster is tried. So the cache may be wrong or old; that
 //! costs an extra hop, never a wrong answer.
+//!
+//! A guess skips nodes that are marked as sick. They rarely lead, and may lose a write, whose outcome is then unknown.
+//! A sick node that does lead is named by the other replicas, and is also guessed if those do not help.
 
 use std::sync::Arc;
 
@@ -18,6 +21,8 @@ use crate::types::prng::mix;
 /// How long only the known replicas of a shard without a leader are tried, if the controller can be asked. Most
 /// elections are over by then.
 const SEARCH_AFTER_MICROS: u64 = LEADER_WAIT_MICROS_MAX / 2;
+/// How long the guesses for a shard skip sick nodes. The rest of a request's wait is left to try them.
+pub(crate) const SICK_SKIP_MICROS_MAX: u64 = LEADER_WAIT_MICROS_MAX * 3 / 4;
 
 pub(crate) struct Routes {
     /// The gateway's own store.
@@ -27,6 +32,8 @@ pub(crate) struct Routes {
     pub(crate) all_stores: Vec<StoreLocation>,
     /// Whether the controller answers lookups.
     pub(crate) has_lookups: bool,
+    /// The other nodes that are marked as sick.
+    pub(crate) sick_nodes: Vec<NodeId>,
     /// The share of a write's latency that is no queueing delay.
     pub(crate) transit_micros: u64,
     shards: ShardRoutes,
@@ -65,6 +72,7 @@ struct ShardRoute {
     is_guess: bool,
     /// The last leader that this node was told of. A late redirect may have moved `leader` away from it.
     announced: Option<StoreLocation>,
+    announced_at: Micros,
     /// How many replicas in a row knew of no leader, and when the first and the last of them were counted.
     without_leader: usize,
     leaderless_since: Micros,
@@ -90,6 +98,7 @@ impl Routes {
             map: ShardMap::new(Arc::clone(map)),
             all_stores,
             has_lookups: false,
+            sick_nodes: Vec::new(),
             transit_micros: 0,
             shards,
             changes: 0,
@@ -139,6 +148,12 @@ impl Routes {
     /// tried in turn.
     pub(crate) fn route_to_leader(&mut self, now: Micros, shard: ShardId) -> StoreLocation {
         let Some(route) = self.shards.get_mut(shard) else { return self.here };
+        let search = Search::new(shard, &self.all_stores, &self.sick_nodes, self.has_lookups);
+        // The first guess comes from the founding map, or from the shard's parent.
+        if route.is_guess && route.without_leader == 0 && search.is_sick(route.leader) {
+            route.try_next_replica(now, search);
+        }
+
         if route
             .unanswered_since
             .is_some_and(|since| since.plus(LEADER_SILENCE_MICROS_MAX + self.transit_micros) <= now)
@@ -152,7 +167,7 @@ impl Routes {
                 }
                 return *near;
             }
-            route.try_next_replica(now, Search::new(shard, &self.all_stores, self.has_lookups));
+            route.try_next_replica(now, search);
         }
         route.unanswered_since.get_or_insert(now);
         route.leader
@@ -194,6 +209,7 @@ impl Routes {
         self.redirected(now, shard, Some(leader), Vec::new());
         if let Some(route) = self.shards.get_mut(shard) {
             route.announced = Some(leader);
+            route.announced_at = now;
         }
     }
 
@@ -224,7 +240,9 @@ impl Routes {
                 self.changes += 1;
             }
             Some(_) => {}
-            None => route.try_next_replica(now, Search::new(shard, &self.all_stores, self.has_lookups)),
+            None => {
+                route.try_next_replica(now, Search::new(shard, &self.all_stores, &self.sick_nodes, self.has_lookups))
+            }
         }
         leader.is_some()
     }
@@ -254,7 +272,7 @@ impl Routes {
     pub(crate) fn peer_down(&mut self, now: Micros, node: NodeId) {
         for (shard, route) in (0..).map(ShardId).zip(&mut self.shards.0) {
             if let Some(route) = route.as_mut().filter(|route| route.leader.node == node) {
-                route.try_next_replica(now, Search::new(shard, &self.all_stores, self.has_lookups));
+                route.try_next_replica(now, Search::new(shard, &self.all_stores, &self.sick_nodes, self.has_lookups));
             }
         }
     }
@@ -273,13 +291,18 @@ impl Routes {
 #[derive(Clone, Copy)]
 struct Search<'a> {
     stores: &'a [StoreLocation],
+    sick_nodes: &'a [NodeId],
     /// Whether the controller is asked first.
     is_delayed: bool,
 }
 
-impl Search<'_> {
-    fn new(shard: ShardId, stores: &[StoreLocation], has_lookups: bool) -> Search<'_> {
-        Search { stores, is_delayed: has_lookups && shard != ShardId::META }
+impl<'a> Search<'a> {
+    fn new(shard: ShardId, stores: &'a [StoreLocation], sick_nodes: &'a [NodeId], has_lookups: bool) -> Search<'a> {
+        Search { stores, sick_nodes, is_delayed: has_lookups && shard != ShardId::META }
+    }
+
+    fn is_sick(&self, store: StoreLocation) -> bool {
+        self.sick_nodes.contains(&store.node) && !mutant!("sick-nodes-guessed")
     }
 }
 
@@ -291,6 +314,7 @@ impl ShardRoute {
             leader,
             is_guess: true,
             announced: None,
+            announced_at: Micros(0),
             misses: 0,
             returned_at: None,
             leaderless_since: Micros(0),
@@ -322,6 +346,13 @@ impl ShardRoute {
         self.without_leader > 0 && self.leaderless_since.plus(SEARCH_AFTER_MICROS) <= now
     }
 
+    /// Whether a guess should skip sick nodes: this change of leader is recent, and other replicas can be reached.
+    fn skips_sick_nodes(&self, now: Micros) -> bool {
+        let is_recent = now < self.leaderless_since.max(self.announced_at).plus(SICK_SKIP_MICROS_MAX);
+        let reaches_others = self.has_replica_answered(now) || self.misses < self.members.len();
+        (is_recent && reaches_others) || mutant!("sick-nodes-never-guessed")
+    }
+
     fn try_next_replica(&mut self, now: Micros, search: Search<'_>) {
         self.is_guess = true;
         let before = std::mem::replace(&mut self.tried_at, now);
@@ -342,22 +373,30 @@ impl ShardRoute {
         let has_tried_all = self.without_leader > 2 * self.members.len();
         let searches = has_tried_all && !search.stores.is_empty() && (!search.is_delayed || self.is_overdue(now));
 
+        let skips_sick_nodes = self.skips_sick_nodes(now);
+        let is_skipped = |store| skips_sick_nodes && search.is_sick(store);
+
         // While a known replica answers, the known replicas get half of the attempts. In a large cluster, a loss of the
         // shard would else not be noticed. The choice is pseudo-random, so that no rhythm of requests skips a store.
         let choice = mix(self.without_leader as u64) as usize;
+        let member = self.members[choice / 2 % self.members.len()];
         if searches
             && search.stores.len() > self.members.len()
             && self.has_replica_answered(now)
             && choice.is_multiple_of(2)
+            && !is_skipped(member)
         {
-            self.leader = self.members[choice / 2 % self.members.len()];
+            self.leader = member;
             return;
         }
 
+        // Take the next one in turn that is not skipped, and if possible not the one that was just tried.
         let locations = if searches { search.stores } else { &self.members };
-        if locations[self.without_leader % locations.len()] == self.leader {
-            self.without_leader += 1;
-        }
-        self.leader = locations[self.without_leader % locations.len()];
+        let at = |turn: usize| locations[turn % locations.len()];
+        let first = self.without_leader + usize::from(at(self.without_leader) == self.leader);
+        let best =
+            (first..first + locations.len()).min_by_key(|turn| (is_skipped(at(*turn)), at(*turn) == self.leader));
+        self.without_leader = best.unwrap_or(first);
+        self.leader = at(self.without_leader);
     }
 }

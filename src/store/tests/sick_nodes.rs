@@ -247,3 +247,27 @@ fn a_move_leaves_a_target_with_stalled_links_but_not_one_that_is_only_slow() {
         cluster.run_until(|cluster| member(cluster, if is_stalled { other } else { target }) == Some(true));
     }
 }
+
+#[test]
+fn a_gateway_skips_a_marked_node_until_the_mark_expires() {
+    let (mut cluster, [here, _, marked]) = start(FormatLevel::SICK_NODES);
+    let mark = Mark { node: location(marked).node, sickness: Sickness::StalledLinks, micros_left: SECOND };
+    cluster.hosts[here].store.health.marks = Marks::new(cluster.now, vec![mark]);
+
+    // Each reported death of the probable leader makes the gateway guess another one.
+    let guesses_marked_node = |cluster: &mut ClusterHost| {
+        (0..3).any(|_| {
+            cluster.advance(1_000);
+            let now = cluster.now;
+            let host = &mut cluster.hosts[here];
+            host.begin_turn(now, None);
+            host.gateway.tick(now);
+            let tried = host.gateway.leader(SHARD);
+            host.gateway.peer_down(tried.node);
+            host.gateway.leader(SHARD) == location(marked)
+        })
+    };
+    assert!(!guesses_marked_node(&mut cluster));
+    cluster.advance(SECOND);
+    assert!(guesses_marked_node(&mut cluster));
+}
