@@ -3,7 +3,8 @@
 //! Each store has one log write in flight. Once the disk is saturated, more stores only make its queue longer, so every
 //! increment waits longer and throughput falls. The check runs one writer per store, and compares it with a single one.
 //!
-//! It compares means, because a throttled disk may complete most writes immediately and then pause.
+//! It compares means, because a throttled disk may complete most writes immediately and then pause. A virtual disk
+//! is often throttled by a token bucket, which is full after a pause, so the check first uses up that burst.
 
 use std::fs;
 use std::io;
@@ -20,6 +21,8 @@ const FILE_BLOCKS: usize = 16;
 const WRITER_WRITES_MAX: u32 = 500;
 const TRIAL_WRITES_MAX: u32 = 6_000;
 const TRIAL_TIME_MAX: Duration = Duration::from_secs(1);
+/// How long the writers run before the first trial that can lead to a warning.
+const WARM_UP: Duration = Duration::from_secs(2);
 /// A warning needs this many slow trials in a row, so that one stall does not cause it.
 const TRIALS_MAX: usize = 3;
 /// Concurrent writes may take this many times as long as those of a single writer.
@@ -54,7 +57,7 @@ impl Trial {
 }
 
 pub(super) fn iops(directory: &Path, stores: u16) -> Finding {
-    judge(stores, |writers| run_trial(directory, writers)).unwrap_or_else(|error| {
+    judge(stores, |writers, warm_up| run_trial(directory, writers, warm_up)).unwrap_or_else(|error| {
         Finding::Warning(format!(
             "cannot run {stores} writers in {}: {error}; check the free space, `ulimit -n` and `ulimit -u`",
             directory.display()
@@ -62,15 +65,21 @@ pub(super) fn iops(directory: &Path, stores: u16) -> Finding {
     })
 }
 
-/// `measure` runs a trial with a number of writers.
-fn judge(stores: u16, mut measure: impl FnMut(u16) -> io::Result<Trial>) -> io::Result<Finding> {
-    // A fast disk passes with its first trial, and needs no comparison.
-    let mut trial = measure(stores)?;
-    let alone = if trial.is_limited_by_disk(BASELINE_MIN) { measure(1)?.disk_wait } else { Duration::ZERO };
+/// `measure` runs a trial with a number of writers, after a warm-up.
+fn judge(stores: u16, mut measure: impl FnMut(u16, Duration) -> io::Result<Trial>) -> io::Result<Finding> {
+    // A fast disk passes with its first trial, and needs no comparison. For any other, that trial may show only a burst.
+    let mut trial = measure(stores, Duration::ZERO)?;
+    let mut alone = Duration::ZERO;
+    if trial.iops < FAST_IOPS {
+        // The single writer comes before the warm-up, because the bucket refills while it runs.
+        alone = measure(1, Duration::ZERO)?.disk_wait;
+        trial = measure(stores, WARM_UP)?;
+    }
+
     let baseline = alone.max(BASELINE_MIN);
     for _ in 1..TRIALS_MAX {
         if trial.is_limited_by_disk(baseline) {
-            trial = measure(stores)?;
+            trial = measure(stores, Duration::ZERO)?;
         }
     }
 
@@ -91,9 +100,12 @@ fn judge(stores: u16, mut measure: impl FnMut(u16) -> io::Result<Trial>) -> io::
     )))
 }
 
-fn run_trial(directory: &Path, writers: u16) -> io::Result<Trial> {
+fn run_trial(directory: &Path, writers: u16, warm_up: Duration) -> io::Result<Trial> {
     // All files are ready before the first timed write, so that their allocation is not measured.
     let logs = concurrently(0..writers, |_| ScratchLog::create(directory, FILE_BLOCKS))?;
+    let warm_at = Instant::now() + warm_up;
+    concurrently(&logs, |log| write_until(log, u32::MAX, warm_at))?;
+
     let writes_max = WRITER_WRITES_MAX.min(TRIAL_WRITES_MAX / u32::from(writers));
     let began = Instant::now();
     let totals = concurrently(&logs, |log| write_until(log, writes_max, began + TRIAL_TIME_MAX))?;
@@ -149,15 +161,33 @@ mod tests {
     use super::*;
 
     /// A disk with a latency and an IOPS limit, on a machine with enough CPUs.
-    fn disk(latency_millis: f64, iops_max: f64) -> impl Fn(u16) -> io::Result<Trial> {
-        move |writers| {
-            let seconds = (latency_millis / 1e3).max(f64::from(writers) / iops_max);
-            let iops = f64::from(writers) / seconds;
-            Ok(Trial { iops, disk_wait: Duration::from_secs_f64(seconds), cpu_time: Duration::ZERO })
+    fn disk(latency_millis: f64, iops_max: f64) -> impl FnMut(u16, Duration) -> io::Result<Trial> {
+        disk_with_bucket(latency_millis, iops_max, 0.0)
+    }
+
+    /// The same, with a token bucket that allows a burst of `bucket` writes, and is full at first.
+    fn disk_with_bucket(
+        latency_millis: f64,
+        iops_max: f64,
+        bucket: f64,
+    ) -> impl FnMut(u16, Duration) -> io::Result<Trial> {
+        let mut tokens = bucket;
+        move |writers, warm_up| {
+            let writes_max = f64::from((WRITER_WRITES_MAX * u32::from(writers)).min(TRIAL_WRITES_MAX));
+            let unthrottled_iops = f64::from(writers) * 1e3 / latency_millis;
+            tokens = (tokens + (iops_max - unthrottled_iops) * warm_up.as_secs_f64()).clamp(0.0, bucket);
+
+            let seconds = (writes_max / unthrottled_iops).max((writes_max - tokens) / iops_max);
+            let seconds = seconds.min(TRIAL_TIME_MAX.as_secs_f64());
+            let writes = (unthrottled_iops * seconds).min(tokens + iops_max * seconds);
+            tokens = (tokens + iops_max * seconds - writes).min(bucket);
+
+            let iops = writes / seconds;
+            Ok(Trial { iops, disk_wait: Duration::from_secs_f64(f64::from(writers) / iops), cpu_time: Duration::ZERO })
         }
     }
 
-    fn suggestion(stores: u16, measure: impl FnMut(u16) -> io::Result<Trial>) -> Option<u16> {
+    fn suggestion(stores: u16, measure: impl FnMut(u16, Duration) -> io::Result<Trial>) -> Option<u16> {
         let Finding::Warning(text) = judge(stores, measure).expect("measured") else { return None };
         let number = text.split('`').find_map(|part| part.strip_prefix("--stores ")?.parse().ok());
         Some(number.expect("a warning suggests a number"))
@@ -174,6 +204,26 @@ mod tests {
     }
 
     #[test]
+    fn a_short_burst_does_not_change_the_verdict() {
+        for (stores, expected) in [(4, None), (8, Some(4)), (10, Some(4)), (12, Some(4)), (16, Some(4))] {
+            for bucket in [0.0, 3e3, 6e3] {
+                let found = suggestion(stores, disk_with_bucket(0.9, 3e3, bucket));
+                assert_eq!(found, expected, "{stores} stores, a bucket of {bucket}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_fast_disk_needs_only_one_trial() {
+        let mut trials = Vec::new();
+        let found = suggestion(16, |writers, warm_up| {
+            trials.push((writers, warm_up));
+            disk(0.1, 1e5)(writers, warm_up)
+        });
+        assert_eq!((found, trials), (None, vec![(16, Duration::ZERO)]));
+    }
+
+    #[test]
     fn a_disk_passes_if_it_is_fast_or_if_fewer_stores_would_not_help() {
         for (stores, millis, iops) in [(64, 0.02, 4e5), (256, 0.1, 3e4), (16, 0.1, 1e4), (16, 5.0, 1e4)] {
             assert_eq!(suggestion(stores, disk(millis, iops)), None, "{stores} stores, {iops} IOPS");
@@ -182,7 +232,7 @@ mod tests {
 
     #[test]
     fn waiting_for_a_cpu_is_no_limit_of_the_disk() {
-        let busy = |writers| {
+        let busy = |writers: u16, _| {
             let disk_wait = Duration::from_micros(50 * u64::from(writers));
             Ok(Trial { iops: 4e3, disk_wait, cpu_time: 4 * disk_wait })
         };
@@ -194,10 +244,11 @@ mod tests {
     #[test]
     fn only_a_disk_that_is_slow_in_every_trial_gets_a_warning() {
         for slow_trials in 0..=TRIALS_MAX {
+            // The trials count from the warm-up on.
             let mut trials = 0;
-            let found = suggestion(16, |writers| {
-                trials += usize::from(writers > 1);
-                disk(0.1, if trials <= slow_trials { 3e3 } else { 1e5 })(writers)
+            let found = suggestion(16, |writers, warm_up| {
+                trials += usize::from(trials > 0 || warm_up == WARM_UP);
+                disk(0.1, if trials <= slow_trials { 3e3 } else { 1e5 })(writers, warm_up)
             });
             assert_eq!((found.is_some(), trials), (slow_trials == TRIALS_MAX, TRIALS_MAX.min(slow_trials + 1)));
         }
