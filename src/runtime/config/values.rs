@@ -99,13 +99,17 @@ pub(super) fn parse_advertise(text: &str) -> Result<Advertise, String> {
     Ok(Advertise { host: host.into(), port })
 }
 
-/// The address of a node, as other nodes and clients use it.
+/// The address of a node, as other nodes and clients use it. Only what no resolver accepts is refused here. The rules for
+/// endpoints are stricter: they would refuse IPv6 addresses with a zone or without brackets, on which nodes may run.
 pub(super) fn parse_address(text: &str) -> Result<String, String> {
     let address = text.trim();
-    match address.is_empty() || address.contains(char::is_whitespace) {
-        true => Err("expected HOST:PORT, several separated by commas".into()),
-        false => Ok(address.into()),
+    if address.is_empty() || address.contains(char::is_whitespace) {
+        return Err("expected HOST:PORT, several separated by commas".into());
     }
+    if address.contains(['/', '@']) {
+        return Err("expected HOST:PORT, such as db1:7400, not a URL".into());
+    }
+    Ok(address.into())
 }
 
 /// The name of a zone.
@@ -202,6 +206,18 @@ mod tests {
         assert_eq!(parse_address(" db2:7400"), Ok("db2:7400".into()));
         for text in ["", " ", "db1 db2:7400"] {
             assert!(parse_address(text).is_err(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn addresses_of_nodes_are_not_urls() {
+        for text in ["http://db1:7400", "redis://db1", "db1:7400/0", "//db1:7400", "admin@db1:7400"] {
+            assert!(parse_address(text).is_err_and(|error| error.ends_with("not a URL")), "{text:?}");
+        }
+        for text in
+            ["db_1.example.:7400", "10.0.0.1:7400", "[::1]:7400", "::1:7400", "[fe80::1%2]:7400", "fe80::1%eth0:7400"]
+        {
+            assert_eq!(parse_address(text), Ok(text.into()));
         }
     }
 
