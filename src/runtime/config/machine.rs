@@ -82,6 +82,7 @@ mod tests {
             (Machine { memory_bytes: 2 << 30, ..LARGE }, 3),
             (Machine { memory_bytes: 256 << 20, ..LARGE }, 1),
             (Machine { free_disk_bytes: Some(3 << 30), ..LARGE }, 2),
+            (Machine { free_disk_bytes: Some((3 << 30) - 1), ..LARGE }, 1),
             (Machine { free_disk_bytes: Some(900 << 20), ..LARGE }, 1),
         ] {
             assert_eq!(

@@ -139,8 +139,9 @@ impl Config {
 
     fn stores_that_fit(&self, machine: Machine) -> u16 {
         let segment_bytes = self.shape.segment_bytes.unwrap_or(WAL_SEGMENT_BYTES_DEFAULT);
-        // The log is kept from the older of two checkpoints on.
-        let log_bytes = self.checkpoint_log_bytes.saturating_mul(2).saturating_add(WAL_SEGMENTS_MIN * segment_bytes);
+        // The log is kept from the older of two checkpoints on. With reused files, it settles at four segments more.
+        let extra_bytes = (WAL_SEGMENTS_MIN + 1) * segment_bytes;
+        let log_bytes = self.checkpoint_log_bytes.saturating_mul(2).saturating_add(extra_bytes);
         machine.stores_that_fit(log_bytes)
     }
 
