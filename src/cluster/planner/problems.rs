@@ -137,49 +137,55 @@ impl fmt::Display for Problem {
             ),
             Problem::Dead(node, why) => write!(f, "cannot re-replicate the unreachable replicas of node {node}: {why}"),
             Problem::Leaving(node, why) => write!(f, "cannot move replicas off node {node}: {why}"),
-            Problem::Awaited(node, why) => write!(f, "node {node} should get replicas and is unreachable: {why}"),
+            Problem::Awaited(node, why) => {
+                write!(f, "replicas are waiting for node {node}, which is unreachable: {why}")
+            }
             Problem::Waiting(node) => write!(
                 f,
-                "a move waits for node {node}, which is unreachable: start it, or decommission or replace it if it \
-                 is lost"
+                "a move is waiting for node {node}, which is unreachable: start it or, if it is lost, decommission \
+                 or replace it"
             ),
             Problem::PortClosed(node, address) => write!(
                 f,
-                "node {node} runs, but other nodes cannot reach it at {address}: check this address and the firewall"
+                "node {node} is running, but other nodes cannot reach it at {address}: check this address and the \
+                 firewall"
             ),
             Problem::DiskFull(node) => {
-                write!(f, "node {node} has no disk space for replicas: free or add space there, or add a node")
+                write!(f, "node {node} has no disk space for replicas: free or add space on it, or add a node")
             }
             Problem::Stalled(node) => write!(
                 f,
-                "a move waits for node {node}, whose connections deliver no data: check its MTU and its firewall, or \
+                "a move is waiting for node {node}, whose connections deliver no data: check its MTU and firewall, or \
                  add a node"
             ),
             Problem::Slow(node) => {
-                write!(f, "a move to node {node} has not finished for minutes: check its log, its disk and the network")
+                write!(
+                    f,
+                    "a move to node {node} has not finished after several minutes: check its log, disk and network"
+                )
             }
             Problem::SlowSplit => f.write_str(
-                "a split has not finished, because it needs all replicas to keep up and to agree: see the other \
-                 warnings, and the log of the shard's leader",
+                "a split has not finished, because a replica is lagging, has diverged or has a full disk: see the \
+                 other warnings and the log of the shard's leader",
             ),
             Problem::Copies(1, why) => write!(f, "under-replicated with 1 replica: {why}"),
             Problem::Copies(count, why) => write!(f, "under-replicated with {count} replicas: {why}"),
             Problem::Surplus(why) => write!(f, "cannot remove surplus replicas: {why}"),
             Problem::SingleServer(node) => write!(
                 f,
-                "node {node} keeps the only replica of each shard: when there are three nodes, run `dkc cluster set \
+                "node {node} holds the only replica of each shard: once there are three nodes, run `dkc cluster set \
                  --replication-factor 3`"
             ),
             Problem::Full(node) => write!(
                 f,
-                "a store of node {node} uses more than {} % of its memory, and no other store has room: add a node, \
+                "a store on node {node} uses more than {} % of its memory, and no other store has room: add a node, \
                  or raise --memory-max",
                 super::FULL_PERCENT
             ),
             Problem::Zone(zone) => write!(
                 f,
-                "the loss of zone {zone:?} would stop shards, because it has a majority of their replicas: add a node \
-                 in another zone; three zones are needed"
+                "the loss of zone {zone:?} would stop shards, because it holds a majority of their replicas: add \
+                 nodes so that there are at least three zones"
             ),
         }
     }
@@ -188,12 +194,14 @@ impl fmt::Display for Problem {
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Obstacle::Busy => f.write_str("other replicas are being moved; wait"),
+            Obstacle::Busy => f.write_str("other replicas are being moved; wait for them to finish"),
             Obstacle::Nodes => f.write_str("no other node can take replicas; add a node, or start an unreachable one"),
             Obstacle::Drained(node) => {
                 write!(f, "only drained nodes can take replicas; wait, or run `dkc node drain {node} --end`")
             }
-            Obstacle::Successor(node) => write!(f, "they wait up to a minute for its successor; start node {node}"),
+            Obstacle::Successor(node) => {
+                write!(f, "the cluster waits up to a minute for the replacement; start node {node}")
+            }
             Obstacle::HostMajority(node) => write!(
                 f,
                 "without node {node}, one host would hold a majority of the replicas; start or repair node {node}, or \

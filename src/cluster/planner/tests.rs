@@ -623,7 +623,7 @@ fn full_stores_are_relieved_even_without_balancing() {
     world.groups.get_mut(&ShardId(1)).expect("known").bytes = 400 << 20;
     world.settle(false);
     assert_eq!(world.copied.len(), 0);
-    assert!(world.problems[0].starts_with("a store of node 1 uses more than 85 %"), "{:?}", world.problems);
+    assert!(world.problems[0].starts_with("a store on node 1 uses more than 85 %"), "{:?}", world.problems);
     world.join(4, shape);
     world.settle(false);
     assert_eq!(world.copied.len(), 1);
@@ -639,7 +639,7 @@ fn a_single_server_without_a_peer_address_moves_nothing_between_its_stores() {
     world.state.apply(&ClusterCommand::Describe(alone)).expect("the same node");
     let plan = plan(&world.state, &world.map, &world.observe());
     assert!(plan.placements.is_empty(), "{plan:?}");
-    assert!(plan.problems[0].text.starts_with("a store of node 1 uses more than 85 %"), "{plan:?}");
+    assert!(plan.problems[0].text.starts_with("a store on node 1 uses more than 85 %"), "{plan:?}");
 }
 
 /// The leader of a shard reports a new replica before the store of that replica reports its memory.
@@ -811,7 +811,11 @@ fn nothing_waits_for_a_silent_node_that_is_leaving() {
         (0..steps).for_each(|_| _ = world.step(false));
         world.silent_micros.insert(NodeId(4), STEP_MICROS);
         world.step(false);
-        assert!(world.problems.iter().any(|line| line.starts_with("a move waits for node 4")), "{:?}", world.problems);
+        assert!(
+            world.problems.iter().any(|line| line.starts_with("a move is waiting for node 4")),
+            "{:?}",
+            world.problems
+        );
         if cancels {
             assert!(world.change(ClusterChange::Recommission(NodeNumber(1))));
         } else {

@@ -159,7 +159,7 @@ fn a_decommission_waits_for_a_stalled_node_rather_than_give_a_host_the_majority(
         (0..steps_before_mark).for_each(|_| _ = world.step(false));
         world.stalled.insert(NodeId(5));
         world.settle_on_different_hosts(true);
-        assert!(world.has_problem("a move waits for node 5"), "{:?}", world.problems);
+        assert!(world.has_problem("a move is waiting for node 5"), "{:?}", world.problems);
 
         world.stalled.clear();
         world.settle_on_different_hosts(true);
