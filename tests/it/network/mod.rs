@@ -14,6 +14,7 @@ mod load;
 mod namespace;
 mod outages;
 mod report;
+mod shared_hosts;
 mod short_timeouts;
 mod sick;
 mod site;
@@ -74,6 +75,8 @@ cases! {
     sick_mtu_tls_in: |report| sick::wrong_mtu(report, Direction::In, Role::Other, Transport::Tls),
     sick_mtu_handshake: |report| sick::wrong_mtu(report, Direction::Out, Role::Other, Transport::TlsWithoutHandshakes),
     sick_mtu_successor: sick::successor_with_wrong_mtu,
+    sick_mtu_shared_hosts: shared_hosts::decommission_with_wrong_mtu,
+    sick_mtu_drains: sick::drains_beside_wrong_mtu,
     sick_starved: sick::starved,
     sick_disk: sick::slow_disk,
     sick_flapping: sick::flapping,

@@ -100,6 +100,14 @@ impl Firewall {
     }
 }
 
+/// Drops the large packets that other nodes send to the port of this peer address.
+pub(super) fn drop_large_packets_to(namespace: &Namespace, peer_address: &str) {
+    let port = peer_address.rsplit(':').next().expect("a port");
+    namespace.run("nft add table ip dkc");
+    namespace.run("nft add chain ip dkc drops { type filter hook input priority 0 ; }");
+    namespace.run(&format!("nft add rule ip dkc drops tcp dport {port} meta length > 1400 drop"));
+}
+
 /// Repeats a step in another thread while something happens.
 fn repeat<T>(mut step: impl FnMut() + Send, meanwhile: impl FnOnce() -> T) -> T {
     std::thread::scope(|scope| {
@@ -219,11 +227,8 @@ pub(super) fn successor_with_wrong_mtu(report: &mut Report) {
     }
 
     let [_, peers] = cluster.addresses(LOST);
-    let port = peers.rsplit(':').next().expect("a port");
     cluster.lose(LOST);
-    namespace.run("nft add table ip dkc");
-    namespace.run("nft add chain ip dkc drops { type filter hook input priority 0 ; }");
-    namespace.run(&format!("nft add rule ip dkc drops tcp dport {port} meta length > 1400 drop"));
+    drop_large_packets_to(&namespace, &peers);
     let successor = cluster.join(0, Some(LOST));
 
     // The meta shard has a replica on each of five nodes, so that one has nowhere else to go.
@@ -240,6 +245,49 @@ pub(super) fn successor_with_wrong_mtu(report: &mut Report) {
     namespace.run("nft flush chain ip dkc drops");
     check_within(report, "with a correct MTU, it has its share after", 150 * SECOND, || {
         replicas(LOST) == Some(0) && replicas(successor) >= Some(30)
+    });
+}
+
+/// Five nodes have a replica of each shard, and no large packet reaches one of them. The others are drained in turn.
+pub(super) fn drains_beside_wrong_mtu(report: &mut Report) {
+    const HEALTHY: [usize; 4] = [0, 1, 2, 3];
+    const SICK: usize = 4;
+    let Some(namespace) = Namespace::enter(report) else { return };
+    namespace.run("ip link set lo mtu 1500");
+    let mut site = Site::start(report, Setup { nodes: 5, copies: 5, ..Setup::default() });
+    let [_, peers] = site.cluster.addresses(SICK);
+    let cluster = &site.cluster;
+    let connect = || Client::with_options(&cluster.options(&cluster.endpoints()[..SICK], 30 * SECOND));
+
+    // Large entries keep the links to the sick node stalled. Until it is marked, batches may fail.
+    let batch: Vec<(String, i64)> = random_keys(120_000, 1_000).into_iter().map(|key| (key, 1)).collect();
+    let mut client = connect();
+    let send_batch = || {
+        let _ = client.increment_many(&batch);
+        sleep(SECOND);
+    };
+    drop_large_packets_to(&namespace, &peers);
+    repeat(send_batch, || {
+        let has_left = || site.marks_logged() > 0 && cluster.led_by(SICK).is_empty();
+        check_within(report, "it is marked and leads nothing after", 60 * SECOND, has_left);
+        check_stays_follower(report, &site, SICK, 5 * SECOND);
+
+        let clients = LightClients::start(&site, &HEALTHY);
+        let mut operator = connect();
+        let mut drain = |node: usize, micros| {
+            let change = ClusterChange::Drain { node: NodeNumber(node as u32 + 1), micros };
+            operator.change_cluster(cluster.operator_key(), change).expect("a majority remains");
+        };
+        let mut transfers = 0;
+        for node in HEALTHY.into_iter().cycle().take(times(12)) {
+            transfers += cluster.led_by(node).len();
+            drain(node, 60_000_000);
+            time_within(30 * SECOND, || cluster.led_by(node).is_empty()).expect("its leaders leave");
+            drain(node, 0);
+            sleep(3 * SECOND);
+        }
+        report.check("leaders that left a drained node", transfers, transfers > 0);
+        clients.stop().check_no_error(report);
     });
 }
 
