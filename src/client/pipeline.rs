@@ -9,14 +9,13 @@ use super::batch::Batch;
 use super::options::Options;
 use super::transport::Transport;
 use crate::types::consistency::ReadConsistency;
-use crate::types::disk_io::DiskIo;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, NodeId};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::Scope;
 use crate::types::update::Update;
 use crate::wire::client::{
-    Encoder, Hello, OperateOptions, PROTOCOL_VERSION, Reply, ScanRequest, SessionStamp, decode_disk_io, decode_reply,
+    Encoder, Hello, OperateOptions, PROTOCOL_VERSION, Reply, ScanRequest, SessionStamp, StatusExtras, decode_reply,
 };
 use crate::wire::frame::FrameKind;
 use std::collections::{BTreeMap, VecDeque};
@@ -107,7 +106,7 @@ pub(super) struct Pipeline {
     /// The first bytes received were not a frame.
     is_other_protocol: bool,
     /// From the last status reply.
-    pub(super) disk_io: Option<DiskIo>,
+    pub(super) status_extras: StatusExtras,
 }
 
 impl Pipeline {
@@ -122,7 +121,7 @@ impl Pipeline {
             map_changed: false,
             has_received_frame: false,
             is_other_protocol: false,
-            disk_io: None,
+            status_extras: StatusExtras::default(),
         }
     }
 
@@ -278,7 +277,7 @@ impl Pipeline {
             }
 
             if matches!(reply, Reply::Status(_)) {
-                self.disk_io = decode_disk_io(frame.payload);
+                self.status_extras = StatusExtras::decode(frame.payload);
             }
             self.unanswered.remove(&frame.request_id);
             self.replies.push_back((frame.request_id, reply));

@@ -14,6 +14,7 @@ use crate::types::calendar::UtcOffsets;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, ShardId};
 use crate::types::limits::REQUEST_WAIT_MICROS_MAX;
+use crate::wire::client::StatusExtras;
 use crate::wire::frame::FrameKind;
 
 impl Gateway {
@@ -228,7 +229,8 @@ impl Gateway {
                 RequestState::Status(status) => {
                     let uptime_micros = self.now.0 - self.started.0;
                     let map_epoch = self.router.routes.map().epoch();
-                    status.reply(to, &self.view.config, uptime_micros, map_epoch, self.disk_io);
+                    let extras = StatusExtras { disk_io: self.disk_io, missing_rights: caller().missing_rights() };
+                    status.reply(to, &self.view.config, uptime_micros, map_epoch, extras);
                 }
             }
         }

@@ -28,7 +28,7 @@ pub use crate::wire::payload::{Keys, PayloadError};
 pub use encode::Encoder;
 pub use events::EventColumn;
 pub use operations::{OperateOptions, OperateRequest};
-pub(crate) use reply::decode_disk_io;
+pub(crate) use reply::StatusExtras;
 pub use reply::{
     AttachReply, FinalizeReply, GetReply, IncrementReply, NodeReadiness, Part, Readiness, Reply, Resolution,
     ResolveReply, ResolvedPart, ScanReply, SessionList, Status, TopKReply, Welcome, decode_reply,

@@ -11982,6 +11982,7 @@ impl<'a> StatusReply<'a> {
   pub const VT_STORES: ::flatbuffers::VOffsetT = 14;
   pub const VT_LEVEL_NEWEST: ::flatbuffers::VOffsetT = 16;
   pub const VT_DISK_IO: ::flatbuffers::VOffsetT = 18;
+  pub const VT_MISSING_RIGHTS: ::flatbuffers::VOffsetT = 20;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -12000,6 +12001,7 @@ impl<'a> StatusReply<'a> {
     if let Some(x) = args.stores { builder.add_stores(x); }
     if let Some(x) = args.cluster_id { builder.add_cluster_id(x); }
     if let Some(x) = args.server_version { builder.add_server_version(x); }
+    builder.add_missing_rights(args.missing_rights);
     builder.add_disk_io(args.disk_io);
     builder.finish()
   }
@@ -12064,6 +12066,16 @@ impl<'a> StatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u8>(StatusReply::VT_DISK_IO, Some(0)).unwrap()}
   }
+  /// The permissions that the connection's user is known not to have in any namespace: bit n is set for the Right with
+  /// the number n. Clients use it to omit optional requests, whose refusals would be audited. Servers before 0.10.0
+  /// send 0.
+  #[inline]
+  pub fn missing_rights(&self) -> u8 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u8>(StatusReply::VT_MISSING_RIGHTS, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for StatusReply<'_> {
@@ -12081,6 +12093,7 @@ impl ::flatbuffers::Verifiable for StatusReply<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<StoreStatus>>>>("stores", Self::VT_STORES, false)?
      .verify_field::<u32>("level_newest", Self::VT_LEVEL_NEWEST, false)?
      .verify_field::<u8>("disk_io", Self::VT_DISK_IO, false)?
+     .verify_field::<u8>("missing_rights", Self::VT_MISSING_RIGHTS, false)?
      .finish();
     Ok(())
   }
@@ -12094,6 +12107,7 @@ pub struct StatusReplyArgs<'a> {
     pub stores: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<StoreStatus<'a>>>>>,
     pub level_newest: u32,
     pub disk_io: u8,
+    pub missing_rights: u8,
 }
 impl<'a> Default for StatusReplyArgs<'a> {
   #[inline]
@@ -12107,6 +12121,7 @@ impl<'a> Default for StatusReplyArgs<'a> {
       stores: None,
       level_newest: 0,
       disk_io: 0,
+      missing_rights: 0,
     }
   }
 }
@@ -12149,6 +12164,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> StatusReplyBuilder<'a, 'b, A>
     self.fbb_.push_slot::<u8>(StatusReply::VT_DISK_IO, disk_io, 0);
   }
   #[inline]
+  pub fn add_missing_rights(&mut self, missing_rights: u8) {
+    self.fbb_.push_slot::<u8>(StatusReply::VT_MISSING_RIGHTS, missing_rights, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> StatusReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     StatusReplyBuilder {
@@ -12174,6 +12193,7 @@ impl ::core::fmt::Debug for StatusReply<'_> {
       ds.field("stores", &self.stores());
       ds.field("level_newest", &self.level_newest());
       ds.field("disk_io", &self.disk_io());
+      ds.field("missing_rights", &self.missing_rights());
       ds.finish()
   }
 }

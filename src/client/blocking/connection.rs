@@ -26,6 +26,7 @@ use crate::types::limits::CONNECTION_REQUESTS_MAX;
 #[cfg(doc)]
 use crate::types::limits::TOP_KEYS_MAX;
 use crate::types::operator::Invitation;
+use crate::types::user::Right;
 use crate::wire::calls::admission::{Admit, Admitted};
 use crate::wire::calls::quotas::{QuotaUseList, ReadQuotaUse};
 use crate::wire::calls::{Control, Payload as _};
@@ -215,7 +216,14 @@ impl Connection {
     /// The server's disk back end, once [`status`](Self::status) has succeeded. Servers before 0.2.0 do not tell.
     #[must_use]
     pub fn disk_io(&self) -> Option<DiskIo> {
-        self.pipeline.disk_io
+        self.pipeline.status_extras.disk_io
+    }
+
+    /// Whether the last [`status`](Self::status) reported that the user does not have this permission. Use it to omit
+    /// an optional request, whose refusal would appear in the audit log. Servers before 0.10.0 report nothing.
+    #[must_use]
+    pub fn lacks_permission(&self, permission: Right) -> bool {
+        self.pipeline.status_extras.lacks(permission)
     }
 
     /// Reads the nodes of the cluster, its settings and its problems.

@@ -6,6 +6,7 @@ use crate::types::cluster::ClusterStatus;
 use crate::types::disk_io::DiskIo;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId, NodeNumber, ShardId};
 use crate::types::quota::QuotaUse;
+use crate::types::user::Right;
 use crate::types::warning::WarningKind;
 use crate::wire::calls::Control;
 use crate::wire::calls::hot_keys::{HotKeyList, SampleKeys};
@@ -53,7 +54,8 @@ pub struct Survey {
     /// All its shards, also those of which no node that answered has a replica. If any node has a child of a shard, the
     /// children are listed instead.
     pub shards: Vec<ShardId>,
-    /// The controller's view. `None` if the meta shard has no leader, or the cluster has format level 0.
+    /// The controller's view. `None` if the meta shard has no leader, the cluster has format level 0, or the user does
+    /// not have the `monitor` permission.
     pub status: Option<ClusterStatus>,
 }
 
@@ -193,8 +195,11 @@ impl Surveyor {
             };
             let reply = read_node(&mut first, reads_user_load).map(|reply| note(welcome.node, reply));
             replies.push((welcome.node, first.endpoint().to_owned(), reply));
-            // An error is no failure: the cluster may have format level 0, or no leader of the meta shard.
-            status = first.cluster_status().ok();
+            // An error is no failure: the cluster may have format level 0, or no leader of the meta shard. But a request
+            // without the permission would be audited.
+            if !first.lacks_permission(Right::Monitor) {
+                status = first.cluster_status().ok();
+            }
             for (node, address, thread) in threads {
                 // The process may have reached its limit of threads.
                 let no_thread =

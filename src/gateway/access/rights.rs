@@ -78,6 +78,12 @@ impl Caller<'_> {
         self.satisfies(|rights| rights.has_in(right, namespace))
     }
 
+    /// For each of [`Right::ALL`], whether the user is known to lack it. A provisional login may still gain all.
+    pub(crate) fn missing_rights(&self) -> [bool; Right::ALL.len()] {
+        Right::ALL
+            .map(|right| matches!(self.login, Login::User(user) if !user.is_provisional && !user.rights.has(right)))
+    }
+
     /// The connection as the reader of a status.
     pub(crate) fn viewer(&self) -> Viewer {
         match self.login {

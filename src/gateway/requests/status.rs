@@ -5,11 +5,10 @@ use crate::gateway::GatewayConfig;
 use crate::gateway::connections::Responder;
 use crate::gateway::routing::PartSender;
 use crate::store::part::{PartBody, PartResult};
-use crate::types::disk_io::DiskIo;
 use crate::types::ids::FormatLevel;
 use crate::types::status::StoreStatus;
 use crate::types::viewer::Viewer;
-use crate::wire::client::Status;
+use crate::wire::client::{Status, StatusExtras};
 
 #[derive(Default)]
 pub(crate) struct PendingStatus {
@@ -34,7 +33,7 @@ impl PendingStatus {
         config: &GatewayConfig,
         uptime_micros: u64,
         map_epoch: u64,
-        disk_io: Option<DiskIo>,
+        extras: StatusExtras,
     ) {
         self.stores.sort_by_key(|store| store.store);
         let status = Status {
@@ -46,6 +45,6 @@ impl PendingStatus {
             level_newest: FormatLevel::NEWEST,
             stores: self.stores,
         };
-        to.send(|encoder, out, id| encoder.status_reply_with(out, id, &status, disk_io));
+        to.send(|encoder, out, id| encoder.status_reply_with(out, id, &status, extras));
     }
 }

@@ -197,3 +197,18 @@ fn the_audit_log_has_restored_ids_once_a_second() {
     let lines: Vec<_> = events.iter().map(|event| (event.user.as_deref(), &*event.detail, event.suppressed)).collect();
     assert_eq!(lines, [0, 1].map(|left_out| (Some("web"), "restore event ids in the default namespace: ok", left_out)));
 }
+
+#[test]
+fn a_status_names_only_the_rights_that_are_known_to_be_missing() {
+    let missing = |state: &ClusterState, token: Option<Token>| {
+        let mut subject = gateway(state, token.is_some());
+        log_in(&mut subject, token);
+        let missing = subject.gateway.access.caller(Micros(0), &subject.gateway.view, CLIENT).missing_rights();
+        Right::ALL.into_iter().filter(|right| missing[*right as usize]).collect::<Vec<_>>()
+    };
+    let (state, operator) = (cluster(Rights::of(Right::Count)), Some(SECRET.operator_key().into()));
+    assert_eq!(missing(&state, Some(TOKEN)), [Right::Monitor, Right::Manage, Right::Admin]);
+    assert_eq!(missing(&state, operator), []);
+    assert_eq!(missing(&state, None), [], "an open port");
+    assert_eq!(missing(&ClusterState::default(), operator), [], "a backup must not leave out the users");
+}

@@ -3,10 +3,10 @@
 use super::operations::encode_outcome;
 use super::{
     AttachReply, Credentials, FinalizeReply, GetReply, Hello, IncrementReply, InputProgress, NodeReadiness, Opened,
-    Part, ResolveReply, ScanReply, ScanRequest, SessionList, SessionStamp, Status, TopKReply, Welcome, fb, update_kind,
+    Part, ResolveReply, ScanReply, ScanRequest, SessionList, SessionStamp, Status, StatusExtras, TopKReply, Welcome,
+    fb, update_kind,
 };
 use crate::types::consistency::ReadConsistency;
-use crate::types::disk_io::DiskIo;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, NameVersion, NodeId, OpeningId, Sequence};
 use crate::types::keys::PackedKeys;
@@ -15,7 +15,7 @@ use crate::types::namespace::Scope;
 use crate::types::status::{PeerStatus, PortsStatus, ShardStatus, StoreStatus};
 use crate::types::totals::Totals;
 use crate::types::update::{Bounds, Update};
-use crate::types::user::Token;
+use crate::types::user::{Right, Token};
 use crate::types::warning::Warning;
 use crate::wire::frame::{FrameKind, push_frame};
 use crate::wire::payload::{create_bytes, create_deadlines, truncate_text};
@@ -460,14 +460,21 @@ impl Encoder {
 
     /// Answers a status request.
     pub fn status_reply(&mut self, out: &mut Vec<u8>, request_id: u64, status: &Status) {
-        self.status_reply_with(out, request_id, status, None);
+        self.status_reply_with(out, request_id, status, StatusExtras::default());
     }
 
-    /// Answers a request for the status, and names the node's disk back end.
-    pub fn status_reply_with(&mut self, out: &mut Vec<u8>, request_id: u64, status: &Status, disk_io: Option<DiskIo>) {
+    /// Answers a status request, with the fields that [`Status`] does not have.
+    pub(crate) fn status_reply_with(
+        &mut self,
+        out: &mut Vec<u8>,
+        request_id: u64,
+        status: &Status,
+        extras: StatusExtras,
+    ) {
         let stores: Vec<_> = status.stores.iter().map(|store| self.store_status(store)).collect();
         let args = fb::StatusReplyArgs {
-            disk_io: disk_io.map_or(0, |disk_io| disk_io as u8),
+            disk_io: extras.disk_io.map_or(0, |disk_io| disk_io as u8),
+            missing_rights: Right::ALL.into_iter().map(|right| u8::from(extras.lacks(right)) << right as u8).sum(),
             server_version: Some(self.builder.create_string(&status.server_version)),
             cluster_id: self.cluster_id(status.cluster_id),
             node: status.node.0,

@@ -24,6 +24,7 @@ use crate::types::operator::ClusterPlan;
 use crate::types::status::{CheckpointStatus, PeerStatus, PortsStatus, ShardStatus, StoreStatus};
 use crate::types::totals::{TopWindow, Totals};
 use crate::types::update::Bounds;
+use crate::types::user::Right;
 use crate::types::warning::{Warning, WarningKind};
 use crate::wire::calls::Payload as _;
 use crate::wire::frame::FrameKind;
@@ -362,10 +363,27 @@ pub enum Readiness {
     Silent = 3,
 }
 
-/// The disk back end in the payload of a status reply, if the server names one.
-pub(crate) fn decode_disk_io(payload: &[u8]) -> Option<DiskIo> {
-    let number = root::<fb::StatusReply<'_>>(payload, FLATBUFFER_TABLES_MAX).ok()?.disk_io();
-    [DiskIo::Uring, DiskIo::Threads].into_iter().find(|disk_io| *disk_io as u8 == number)
+/// The later fields of a status reply. Applications construct [`Status`], so it cannot gain any.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StatusExtras {
+    /// The disk back end, if the server names one.
+    pub(crate) disk_io: Option<DiskIo>,
+    /// For each of [`Right::ALL`], whether the connection's user is known to lack it.
+    pub(crate) missing_rights: [bool; Right::ALL.len()],
+}
+
+impl StatusExtras {
+    pub(crate) fn decode(payload: &[u8]) -> StatusExtras {
+        let Ok(table) = root::<fb::StatusReply<'_>>(payload, FLATBUFFER_TABLES_MAX) else { return Self::default() };
+        StatusExtras {
+            disk_io: [DiskIo::Uring, DiskIo::Threads].into_iter().find(|disk_io| *disk_io as u8 == table.disk_io()),
+            missing_rights: Right::ALL.map(|right| (table.missing_rights() >> right as u8) & 1 == 1),
+        }
+    }
+
+    pub(crate) fn lacks(self, right: Right) -> bool {
+        self.missing_rights[right as usize]
+    }
 }
 
 /// The state of a node.
