@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 
 use super::node::Node;
+use crate::gateway::login::NO_MAJORITY;
 use crate::types::user::{LoginError, Token};
 
 pub(super) const NO_LOGIN: &str = "NOAUTH Authentication required. Send AUTH with the token of a user";
@@ -44,6 +45,9 @@ impl<'a> Login<'a> {
         match self.user {
             _ if is_token => node.log_in(name, self.token).map_err(|error| match error {
                 LoginError::Wrong => LoginFailure::Refused(WRONG),
+                LoginError::NotYetKnown if self.token.is_some_and(|token| node.knows(token)) => {
+                    LoginFailure::Later(format!("LOADING {NO_MAJORITY}").into())
+                }
                 LoginError::NotYetKnown => LoginFailure::Later(format!("LOADING {error}").into()),
             }),
             Some(b"default") => Ok(()),

@@ -77,7 +77,7 @@ impl AccessControl {
             // The name that the client claims is left out: it may be a token in the wrong field.
             let detail = match error {
                 LoginError::Wrong => "wrong token",
-                LoginError::NotYetKnown => "a token that this node does not know yet",
+                LoginError::NotYetKnown => "a token that this node cannot check yet",
             };
             self.audit(now, AuditEvent::new(AuditKind::FailedLogin, None, self.address_of(connection), detail.into()));
         }

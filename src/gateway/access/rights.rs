@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::join;
-use super::login::{ClientOrigin, Identity, Login};
+use super::login::{ClientOrigin, Identity, Login, NO_MAJORITY};
 use crate::gateway::ConnectionId;
 use crate::gateway::view::GatewayView;
 use crate::mutant::mutant;
@@ -113,7 +113,7 @@ impl Caller<'_> {
             // Enough to see why the cluster has not formed, and to give a cluster of the first format level its state.
             Login::User(user) if user.is_provisional => match request {
                 Request::Status | Request::Finalize { .. } => Ok(()),
-                _ => Err(LoginError::NotYetKnown.into()),
+                _ => Err(Denial::new(ErrorCode::Unavailable, NO_MAJORITY)),
             },
             Login::User(user) => self.authorize_user(user, access),
             Login::Revoked(_) => Err(LoginError::Wrong.into()),
@@ -217,7 +217,7 @@ impl Caller<'_> {
 
     fn check_operator_key(&self, key: OperatorKey) -> Result<(), Denial> {
         match self.view.authenticate(key.into()) {
-            Ok(user) if user.is_provisional => Err(LoginError::NotYetKnown.into()),
+            Ok(user) if user.is_provisional => Err(Denial::new(ErrorCode::Unavailable, NO_MAJORITY)),
             Ok(user) if user.rights.has(Right::Admin) => Ok(()),
             Ok(_) | Err(_) => Err(Denial::new(
                 ErrorCode::Refused,

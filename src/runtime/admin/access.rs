@@ -19,7 +19,7 @@ use super::connections::Client;
 use super::http::{Bearer, HttpRequest, Response};
 use crate::cluster::state::ClusterState;
 use crate::gateway::audit::{AuditEvent, AuditKind, AuditTrail};
-use crate::gateway::login::{Identity, LoginError, authenticate, operator_token};
+use crate::gateway::login::{Identity, LoginError, NO_MAJORITY, authenticate, operator_token};
 use crate::runtime::config::audit;
 use crate::runtime::data_dir::node::AdoptedLevel;
 use crate::runtime::net::Security;
@@ -99,6 +99,8 @@ enum Refusal {
     PlainText(Option<String>),
     NoToken,
     Login(LoginError),
+    /// The login is provisional.
+    NoMajority,
     /// This user lacks the right.
     Forbidden(String, Right),
 }
@@ -182,7 +184,7 @@ impl AccessControl {
             Some(Ok(user)) => match policy.right.filter(|right| !user.rights.has(*right)) {
                 None => Ok(Some(user)),
                 // Its rights are known once the node has the cluster state.
-                Some(_) if user.is_provisional => Err(Refusal::Login(LoginError::NotYetKnown)),
+                Some(_) if user.is_provisional => Err(Refusal::NoMajority),
                 Some(right) => Err(Refusal::Forbidden(user.name, right)),
             },
         }
@@ -208,6 +210,7 @@ impl Refusal {
         );
         let (code, text) = match self {
             Refusal::PlainText(_) => (403, format!("this port needs TLS and a login: {remedy}")),
+            Refusal::NoMajority => (503, NO_MAJORITY.into()),
             Refusal::NoToken => (401, format!("this port needs a login: {remedy}")),
             Refusal::Login(LoginError::Wrong) => {
                 (401, "the token is wrong, or its user was dropped; see `dkc user list`".into())
@@ -226,6 +229,7 @@ impl Refusal {
                 (AuditKind::FailedLogin, Some(user), "the token came in plain text, and has leaked; drop this user")
             }
             Refusal::PlainText(None) => (AuditKind::Refusal, None, "plain text"),
+            Refusal::NoMajority => (AuditKind::Refusal, None, "this node has not reached a majority yet"),
             Refusal::NoToken => (AuditKind::Refusal, None, "no token"),
             Refusal::Login(LoginError::Wrong) => (AuditKind::FailedLogin, None, "wrong token"),
             Refusal::Login(LoginError::NotYetKnown) => {

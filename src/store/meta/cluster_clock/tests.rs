@@ -78,8 +78,9 @@ fn a_node_has_no_time_until_it_is_told_and_warns_of_its_wrong_clock() {
     let mut host = boot(3, 2 * HOUR);
     assert_eq!((error_micros(&host), warning(&host)), (None, None));
     wait(&mut host, 5 * SECOND);
-    assert!(warning(&host).is_some_and(|text| text.contains("not known")));
+    assert!(warning(&host).is_some_and(|text| text.contains("peer ports") && !text.contains("NTP")));
     let reply = reply_to_poll(&mut host);
+    assert!(warning(&host).is_some_and(|text| text.contains("not known") && text.contains("NTP")));
     hear(&mut host, reply);
     assert_eq!((error_micros(&host), host.store.clock_offset_micros()), (Some(0), Some(2 * HOUR as i64)));
     assert!(warning(&host).is_some_and(|text| text.contains("7200 s ahead")));

@@ -100,9 +100,15 @@ impl ClusterTime<'_> {
             return None;
         }
         if let Synchronization::Searching(Search { began: Some(began), .. }) = self.clock.state {
-            let text = "the cluster's time is not known here, so requests about periods, windows and keys with a TTL \
-                        are refused; most nodes must be reachable, and their clocks must agree: start the missing \
-                        nodes, and check NTP";
+            // Elections need no clock. So without a controller, the clocks are not the cause.
+            let text = if self.cluster.controller.is_none() {
+                "this node has not reached a majority since it started, so the cluster's time is not known here: start \
+                 the other nodes and check the peer ports"
+            } else {
+                "the cluster's time is not known here, so requests about periods, windows and keys with a TTL are \
+                 refused; most nodes must be reachable, and their clocks must agree: start the missing nodes, and \
+                 check NTP"
+            };
             return (since(self.now, began) > SEARCH_POLLS_MAX * self.cluster.poll_micros).then(|| text.into());
         }
 
