@@ -8,6 +8,7 @@
 //! store's thread, as in Redis, is no faster either.
 
 mod host;
+mod leader_log;
 mod long_turns;
 mod pauses;
 mod shard_events;
@@ -49,6 +50,7 @@ use crate::types::location::StoreLocation;
 use crate::types::viewer::Viewer;
 use crate::types::warning::Warning;
 use crate::wal::DiskDone;
+use leader_log::LeaderLog;
 use long_turns::LongTurnLog;
 use pauses::PauseMeter;
 use slow_log::SlowLog;
@@ -124,6 +126,7 @@ pub struct LoopState {
     warnings: WarningLog,
     slow_log: SlowLog,
     long_turns: LongTurnLog,
+    leaders: LeaderLog,
     pauses: PauseMeter,
     zones: ZoneReader,
     zone_check: ZoneCheck,
@@ -252,6 +255,7 @@ impl Driver {
         self.state.wake_at = self.next_turn_at(now, core);
         if self.state.warnings.is_due(now) {
             self.check_warnings(now, core);
+            self.log_leaders(now);
         }
         self.report_to_main_thread(core);
     }
@@ -468,7 +472,13 @@ impl Driver {
                 LinkEvent::RoundTrip(node, micros) => core.store.step(now, Input::RoundTrip(node, micros)),
                 LinkEvent::TimedOut { to, age_micros } => core.store.step(now, Input::LinkTimedOut { to, age_micros }),
                 LinkEvent::NodeDown(node) => {
-                    tracing::info!(store = self.id.0, node = node.0, "a peer node's process has ended");
+                    let number = self.links.number_of(node);
+                    tracing::info!(
+                        store = self.id.0,
+                        node = number,
+                        node_id = node.0,
+                        "a peer node's process has ended"
+                    );
                     core.peer_down(now, node);
                 }
             }
@@ -514,6 +524,15 @@ impl Driver {
         let mut warnings = core.store.warnings();
         warnings.extend(self.runtime_warnings(&Viewer::Operator));
         self.state.warnings.check(now, self.id, &warnings);
+    }
+
+    /// Logs which shards this store has taken over. A server without peers always leads all, so it logs nothing.
+    fn log_leaders(&mut self, now: Micros) {
+        if self.state.peers.is_some()
+            && let Some(elected) = self.state.leaders.take_line(now)
+        {
+            elected.log(self.id);
+        }
     }
 
     fn runtime_warnings(&self, viewer: &Viewer) -> impl Iterator<Item = Warning> {

@@ -647,7 +647,8 @@ impl Server {
             }
             Err(Some(error)) => {
                 tracing::error!(
-                    node = peer.0,
+                    node = self.peer_identities.number_of(peer),
+                    node_id = peer.0,
                     error,
                     "cannot save a peer's identity to node.toml; not connecting to new peers until that works"
                 );

@@ -9,7 +9,7 @@ use crate::runtime::config::{audit, logs};
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::reactor::mailbox::MeshMessage;
 use crate::store::Store;
-use crate::store::output::{Broadcast, Output};
+use crate::store::output::{Broadcast, Output, ReplicaEvent};
 use crate::store::part::{PartReply, PartRequest, PartResult};
 use crate::turn::{Core, Host};
 use crate::types::ids::{FormatLevel, Micros, StoreId};
@@ -56,7 +56,10 @@ impl Host for Driver {
         output.scrub.iter().for_each(|notice| log_scrub_notice(self.id, notice));
         for event in &output.events {
             self.state.metrics.note(event);
-            log_replica_event(self.id, event);
+            if let ReplicaEvent::Leads { shard, .. } = *event {
+                self.state.leaders.note(shard);
+            }
+            log_replica_event(self.id, event, |node| self.links.number_of(node));
         }
     }
 

@@ -3,7 +3,7 @@
 use crate::store::checkpoint::CheckpointNotice;
 use crate::store::output::ReplicaEvent;
 use crate::store::scrub::ScrubNotice;
-use crate::types::ids::StoreId;
+use crate::types::ids::{NodeId, StoreId};
 
 /// Logs what became of a checkpoint.
 pub(crate) fn log_checkpoint_notice(store: StoreId, notice: &CheckpointNotice) {
@@ -37,8 +37,8 @@ pub(crate) fn log_scrub_notice(store: StoreId, notice: &ScrubNotice) {
     }
 }
 
-/// Logs what a replica has reported.
-pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent) {
+/// Logs what a replica has reported. `number_of` finds the number of a node.
+pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent, number_of: impl Fn(NodeId) -> Option<u32>) {
     let store = store.0;
     match *event {
         ReplicaEvent::Follows { .. } | ReplicaEvent::LeaderAnnounced { .. } => {}
@@ -48,7 +48,8 @@ pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent) {
         ReplicaEvent::Mismatch { shard, diverged: Some(at) } => tracing::error!(
             store,
             shard = shard.0,
-            node = at.node.0,
+            node = number_of(at.node),
+            node_id = at.node.0,
             "a replica differs from the majority, and is quarantined; run `dkc-server rebuild` on its node"
         ),
         ReplicaEvent::IdsLeftOut { shard } => tracing::warn!(

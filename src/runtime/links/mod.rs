@@ -86,7 +86,7 @@ use crate::store::peer::handshake::{RefusalKind, TlsChoice};
 use crate::store::peer::relay_paths::{Path, RelayPaths};
 use crate::store::peer::{Lane, PeerMessage, RemoteParts, deferred, unknown_there, unsent};
 use crate::types::cluster::NodeDescription;
-use crate::types::ids::{Lsn, Micros, StoreId};
+use crate::types::ids::{Lsn, Micros, NodeId, StoreId};
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 use crate::types::location::StoreLocation;
 use crate::wire::frame::Decoder;
@@ -219,6 +219,12 @@ impl Links {
             dirty_outgoing: DirtyLinks(Vec::new()),
             dirty_incoming: DirtyLinks(Vec::new()),
         }
+    }
+
+    /// As [`PeerIdentities::number_of`].
+    #[must_use]
+    pub fn number_of(&self, node: NodeId) -> Option<u32> {
+        self.greeter.identities.number_of(node)
     }
 
     /// From now on this store talks to others. Until then messages to them are dropped, and parts are refused.
@@ -371,7 +377,7 @@ impl Links {
 
                 if let Err(error) = link.send_hello(now, &self.greeter, socket, greet) {
                     tracing::debug!(
-                        node = route.to.node.0,
+                        node = self.greeter.identities.number_of(route.to.node),
                         store = route.to.store.0,
                         %error,
                         "cannot set up a connection to another store"
@@ -392,7 +398,8 @@ impl Links {
                 if route.purpose == Purpose::Messages && link.path() == Path::Direct && link.note_failure(&error) {
                     let address = self.addresses.address(route.to);
                     tracing::warn!(
-                        node = route.to.node.0,
+                        node = self.greeter.identities.number_of(route.to.node),
+                        node_id = route.to.node.0,
                         store = route.to.store.0,
                         address,
                         %error,
@@ -447,7 +454,7 @@ impl Links {
     fn outgoing_failed(&mut self, now: Micros, route: Route, error: LinkError) {
         let Some(link) = self.outgoing.get_mut(&route) else { return };
 
-        let node = route.to.node.0;
+        let node = self.greeter.identities.number_of(route.to.node);
         let store = route.to.store.0;
         let (kind, why) = match error {
             LinkError::Refused(kind, why) => (kind, why),
@@ -465,7 +472,8 @@ impl Links {
             }
             RefusalKind::Permanent | RefusalKind::TlsRequired => {
                 if link.note_refusal(&why) {
-                    tracing::warn!(node, store, why, "another store refuses connections from this store");
+                    let node_id = route.to.node.0;
+                    tracing::warn!(node, node_id, store, why, "another store refuses connections from this store");
                     self.greeter.notify(ServerEvent::PeerRefuses);
                 }
                 // The wrong store may have answered, so a relay path may help.

@@ -12,6 +12,8 @@ use crate::types::ids::NodeId;
 #[derive(Debug)]
 pub struct PeerIdentities {
     known: Mutex<KnownPeers>,
+    /// In the order of the cluster file, which gives them their numbers.
+    founders: Vec<NodeId>,
     /// Tells the thread that saves the starts to do so now.
     save_requests: SyncSender<()>,
 }
@@ -24,7 +26,19 @@ impl PeerIdentities {
         starts: KnownStarts,
         save_requests: SyncSender<()>,
     ) -> PeerIdentities {
-        PeerIdentities { known: Mutex::new(KnownPeers::new(founders, starts)), save_requests }
+        let met: Vec<_> = founders.into_iter().collect();
+        let founders = met.iter().map(|(node, _)| *node).collect();
+        PeerIdentities { known: Mutex::new(KnownPeers::new(met, starts)), founders, save_requests }
+    }
+
+    /// The number by which commands name a node, for the log. It is also known before the cluster has formed.
+    #[must_use]
+    pub fn number_of(&self, node: NodeId) -> Option<u32> {
+        let cluster = self.cluster();
+        if cluster.is_empty() {
+            return (1..).zip(&self.founders).find(|(_, founder)| **founder == node).map(|(number, _)| number);
+        }
+        cluster.find(node).map(|(number, _)| number.0)
     }
 
     /// Runs `access` under the lock. If it has confirmed a new start, that is saved soon.

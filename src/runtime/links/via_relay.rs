@@ -34,7 +34,7 @@ impl Links {
         let path = link.path();
         // Not when the relay path opens: a node that has just started is often reached through a relay first.
         if route.purpose == Purpose::DirectTrial && link.note_failure(&ErrorKind::TimedOut.into()) {
-            let node = route.to.node.0;
+            let node = self.greeter.identities.number_of(route.to.node);
             let store = route.to.store.0;
             let address = self.addresses.address(route.to);
             tracing::warn!(node, store, address, "another store is reachable only through a relay; check the network");
@@ -51,7 +51,7 @@ impl Links {
     /// The destination has welcomed a connection.
     pub(super) fn path_opened(&mut self, now: Micros, route: Route) {
         let Some(path) = self.outgoing.get(&route).map(Outgoing::path) else { return };
-        let node = route.to.node.0;
+        let node = self.greeter.identities.number_of(route.to.node);
         let store = route.to.store.0;
         match (route.purpose, path) {
             (Purpose::Control | Purpose::Checkpoints, _) => {}

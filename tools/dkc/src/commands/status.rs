@@ -213,7 +213,7 @@ fn write_sessions(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
     )
 }
 
-/// The number is that of `dkc node list`. Logs show the id.
+/// The number is that of `dkc node list`. Refusals between nodes name the id.
 fn write_node(out: &mut impl Write, report: &NodeReport, is_reached_by_cluster: bool) -> io::Result<()> {
     let NodeReport { number, node, address, status } = report;
     write!(out, "node {number:<5} at {}", printable(address))?;
