@@ -240,6 +240,11 @@ pub fn check_user_name(name: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Why a node without the cluster state refuses the requests of the operator, whose token is not to blame.
+#[doc(hidden)]
+pub const NO_MAJORITY: &str =
+    "this node has not reached a majority yet; start the other nodes and check the peer ports";
+
 /// Why a node does not accept a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoginError {

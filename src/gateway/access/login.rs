@@ -9,12 +9,8 @@ use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::sessions::token::SessionSecret;
 use crate::types::ids::{FormatLevel, Revision};
-pub use crate::types::user::LoginError;
+pub use crate::types::user::{LoginError, NO_MAJORITY};
 use crate::types::user::{OPERATOR, Right, Rights, Token};
-
-/// Why a node refuses the requests of a [provisional](Identity::is_provisional) login. Its token is not to blame.
-pub const NO_MAJORITY: &str =
-    "this node has not reached a majority yet; start the other nodes and check the peer ports";
 
 /// The user that a token belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]

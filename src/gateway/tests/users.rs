@@ -3,7 +3,7 @@
 use super::rights::{TOKEN, cluster, gateway, log_in};
 use crate::gateway::ClientOrigin;
 use crate::gateway::audit::AuditKind;
-use crate::gateway::login::operator_token;
+use crate::gateway::login::{NO_MAJORITY, operator_token};
 use crate::gateway::tests::*;
 use crate::types::ids::{NodeNumber, Revision};
 use crate::types::limits::USERS_CONFIRM_MICROS_MAX;
@@ -78,7 +78,9 @@ fn a_node_without_its_cluster_state_shows_only_its_status() {
             assert_eq!(code_of(&log_in(&mut subject, Some(SECRET.operator_key().into()))), None);
             subject.send(|encoder, out| encoder.status(out, 1));
             assert!(subject.output().0.is_empty());
-            assert_eq!(status_refusal(&mut subject), Some(ErrorCode::Unavailable));
+            subject.send(|encoder, out| encoder.cluster_status(out, 1));
+            let expected = Reply::Error { code: ErrorCode::Unavailable, text: NO_MAJORITY.into() };
+            assert_eq!(subject.output().0[0].1, expected);
             subject.gateway.cluster_changed(&Arc::new(learned));
             subject.output();
             assert_eq!(status_refusal(&mut subject), refusal);
