@@ -6,6 +6,7 @@
 
 use super::operation::{Attempt, Pending, Request, Stage};
 use super::{Client, Delivery, LinkId, OpId};
+use crate::types::calendar::show_utc;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
@@ -91,9 +92,9 @@ impl Client {
             return self.back_off(now, id);
         }
 
-        let seconds = at.0.abs_diff(time.0);
         let side = if was_past { "behind" } else { "ahead of" };
-        pending.note_missing_period(format!("{text}: the time is {seconds} s {side} the cluster's clock"));
+        let [at, time] = [at, time].map(show_utc);
+        pending.note_missing_period(format!("{text}: {at} is {side} the cluster's clock, which shows {time}"));
         self.give_up(id);
     }
 }

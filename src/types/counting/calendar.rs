@@ -100,6 +100,15 @@ impl CalendarUnit {
     }
 }
 
+/// A time for messages, such as `2020-01-05T00:00:00Z`. The client libraries have no dependency for dates.
+pub(crate) fn show_utc(UnixSeconds(seconds): UnixSeconds) -> String {
+    let day = (seconds / 86_400) as i64;
+    let months = CalendarUnit::Month.period_of(day);
+    let day_of_month = day - CalendarUnit::Month.first_day(months) + 1;
+    let date = format!("{}-{:02}-{day_of_month:02}", 1970 + months / 12, months % 12 + 1);
+    format!("{date}T{:02}:{:02}:{:02}Z", seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60)
+}
+
 /// The rules of a time zone: each time at which its offset from UTC changes. The default is UTC.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UtcOffsets(Arc<[(u32, i8)]>);

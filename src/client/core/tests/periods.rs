@@ -37,7 +37,12 @@ fn a_time_that_comes_before_the_deadline_is_retried_with_a_new_number() {
 
 #[test]
 fn any_other_time_is_refused_at_once_with_the_reason() {
-    for (at, reason) in [(NOW - 1, "1 s behind"), (NOW + 10, "10 s ahead"), (u64::MAX, "ahead")] {
+    for (at, reason) in [
+        (NOW - 1, "1970-01-12T13:46:39Z is behind the cluster's clock, which shows 1970-01-12T13:46:40Z"),
+        (NOW + 10, "1970-01-12T13:46:50Z is ahead"),
+        (1_709_251_199, "2024-02-29T23:59:59Z is ahead"),
+        (u64::MAX, "ahead"),
+    ] {
         let done = refused_at(at, true).0.done;
         let [(_, Err(ClientError::Refused { code: ErrorCode::NoPeriod, text }))] = &done[..] else {
             panic!("{done:?}")
