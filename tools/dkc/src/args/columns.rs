@@ -10,7 +10,7 @@ pub struct ColumnArgs {
     /// The key column: its name in the header, its number (starting at 1), or a JSON field such as request.path
     ///
     /// Repeat the option to build each key from several columns. They are joined with the separator; JSON fields are
-    /// joined with a tab.
+    /// joined with a tab. With this option, rows without a key are skipped and reported.
     #[arg(long, value_name = "NAME|NUMBER", value_parser = parse_column, conflicts_with = "all")]
     pub key_column: Vec<Column>,
     /// The count column: its name in the header, its number (starting at 1), or a JSON field

@@ -10,7 +10,7 @@
 //! | `uniq` | the output of `uniq -c` |
 //! | `json` | objects, one per line or in an array |
 //! | `count` | a single count |
-//! | `skipped` | rows without a count |
+//! | `skipped` | rows without a count or a key |
 //! | `legacy` | all of these as the first release did |
 //!
 //! A file with several possible readings is refused, with its columns and the options that select them. A line that
@@ -42,7 +42,7 @@ use anyhow::anyhow;
 use dkc::types::limits::KEY_BYTES_MAX;
 use dkc::types::operation::KeyState;
 use memchr::memchr;
-use skipped::Skipped;
+use skipped::{Keyless, Skipped};
 use std::cell::Cell;
 use std::io::{self, BufRead, Cursor, Read};
 use xxhash_rust::xxh3::xxh3_64;
@@ -240,6 +240,8 @@ struct Rows<'a, S> {
     sink: &'a mut S,
     plain: bool,
     trim: bool,
+    /// Whether the user has chosen the key column. Then complete rows without a key are skipped.
+    skips_keyless: bool,
     /// What is numbered, for messages: lines or objects.
     record: &'static str,
     findings: Findings,
@@ -251,6 +253,7 @@ struct Rows<'a, S> {
     /// The first cell of the next row, if it looks like the label of a total.
     label: Option<Vec<u8>>,
     skipped: Skipped,
+    keyless: Keyless,
 }
 
 /// A row that looks like a total.
@@ -267,6 +270,7 @@ impl<'a, S: Sink> Rows<'a, S> {
             sink,
             plain: reading.plain,
             trim: reading.trim,
+            skips_keyless: !reading.columns.key_column.is_empty(),
             record: "line",
             findings: Findings::default(),
             number: 0,
@@ -275,6 +279,7 @@ impl<'a, S: Sink> Rows<'a, S> {
             last: None,
             label: None,
             skipped: Skipped::default(),
+            keyless: Keyless::default(),
         }
     }
 
@@ -356,7 +361,7 @@ impl<'a, S: Sink> Rows<'a, S> {
         let length = key.len();
         let count = row.count;
         if length == 0 {
-            return Err(anyhow!("{record} {line}: the key is empty; remove this {record}, or give it a key").into());
+            return self.skip_keyless(line, count);
         }
         if length > KEY_BYTES_MAX {
             return Err(anyhow!("{record} {line}: a key of {length} bytes; 1 to {KEY_BYTES_MAX} are allowed").into());
@@ -382,6 +387,19 @@ impl<'a, S: Sink> Rows<'a, S> {
         self.skipped.add(line);
     }
 
+    /// Skips a row without a key, or refuses it.
+    fn skip_keyless(&mut self, line: u64, count: i64) -> Result<(), ReadError> {
+        if !self.skips_keyless {
+            let record = self.record;
+            return Err(anyhow!("{record} {line}: the key is empty; with --key-column, such rows are skipped").into());
+        }
+        self.note_legacy(LegacyResult::Refused);
+        self.keyless.add(line, count);
+        // The total of a report includes it.
+        self.sum += i128::from(count);
+        Ok(())
+    }
+
     /// Records how the first release read a part of the file. The largest difference counts.
     fn note_legacy(&mut self, before: LegacyResult) {
         self.findings.before = self.findings.before.max(before);
@@ -395,8 +413,9 @@ impl<'a, S: Sink> Rows<'a, S> {
     }
 
     fn finish(mut self) -> Result<Findings, ReadError> {
+        let keyless = self.keyless.finish(self.number > 0, self.record)?;
         let skipped = std::mem::take(&mut self.skipped).finish(self.number > 0, self.record)?;
-        self.findings.notes.extend(skipped);
+        self.findings.notes.extend(skipped.into_iter().chain(keyless));
         if self.number == 0 {
             self.note(Note::Empty, || "the file contains no keys".to_owned());
         }

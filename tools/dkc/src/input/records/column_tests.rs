@@ -260,11 +260,67 @@ fn a_row_that_does_not_fit_is_refused_with_its_own_line() {
     assert_refused(options, &table("chai,1,200,"), &["line 3: the table has 3 columns, but this row has 4"]);
     assert_refused(options, &table("chai,1,\"sweet"), &["line 3: a quote is not closed"]);
     assert_refused(options, &table("tea,cups,remark"), &["line 3: a count is"]);
-    assert_refused(options, "tea,cups,remark\nchai,1,\"x\nmate,2,\"y\"\n,1,\n", &["line 4: the key is empty"]);
+    assert_refused(options, "tea,cups,remark\nchai,1,\"x\nmate,2,\"y\"\nrooibos,x,\n", &["line 4: a count is"]);
     assert_read(options, "tea,cups,remark\nsencha,14,\"x\nmate,2,\"y\"\n", &TEAS[..1], &["is a quote missing"]);
     assert_refused(options, "tea,mugs,remark\nsencha,14,\n", &[r#"there is no column "cups""#, r#"2 "mugs""#]);
     assert_refused(options, "tea,cups,cups\nsencha,14,1\n", &[r#"several columns are named "cups""#]);
     assert_refused("--key-column 1 --count-column 9 t.csv", "sencha,14,1\n", &["there is no column 9"]);
+}
+
+#[test]
+fn rows_without_a_key_are_skipped_if_the_key_column_is_chosen() {
+    let by_name = |file: &str| format!("--key-column tea --count-column cups {file}");
+    let one = ["1 row has no key and is skipped: line 3, with a count of 70"];
+    for (file, text) in [
+        ("t.csv", "tea,cups\nsencha,14\n,70\nassam,6\n"),
+        ("t.csv", "cups,tea\n14,sencha\n70,\n6,assam\n"),
+        ("t.csv", "rank, tea, cups\n1, sencha, 14\n2, , 70\n3, assam, 6\n"),
+        ("--trim t", "tea|cups\nsencha |14\n   |70\nassam|6\n"),
+        ("t.tsv", "tea\tcups\tremark\nsencha\t14\t\n\t70\t\nassam\t6\t\n"),
+        ("t.log", "#Fields: tea cups\nsencha 14\n\"\" 70\nassam 6\n"),
+        ("t.jsonl", "{\"tea\":\"sencha\",\"cups\":14}\n\n{\"tea\":null,\"cups\":70}\n{\"tea\":\"assam\",\"cups\":6}\n"),
+    ] {
+        assert_read(&by_name(file), text, &TEAS, &one);
+    }
+
+    // They may be most of the rows, and do not choose the session.
+    let most = "tea;cups;grams\n;1;0\n;2;0\nsencha;14;0\n;-9;0\nassam;6;0\n";
+    let note = "3 rows have no key and are skipped, with a total count of -6; the first is line 2";
+    assert_read(&by_name("t.csv"), most, &TEAS, &[note]);
+    assert_read("--key-column 1 --count-column 2 t.csv", most, &TEAS, &["taken for a header", note]);
+    let suffix = |text| import(&by_name("t.csv"), text).expect(text).1.session_suffix();
+    assert_eq!(suffix(most), suffix("tea;cups;grams\nsencha;14;0\n"));
+
+    let total = "tea,cups\nsencha,14\n,70\nassam,6\nTotal,90\n";
+    assert_read(&by_name("t.csv"), total, &[TEAS[0], TEAS[1], ("Total", 90)], &[one[0], "the sum of all others"]);
+}
+
+#[test]
+fn other_rows_without_a_key_are_refused() {
+    let options = "--key-column tea --count-column cups t.csv";
+    let table = |row: &str| format!("cups,tea,remark\n14,sencha,\n{row}\n6,assam,\n2,mate,\n");
+    assert_refused("--count-column cups t.csv", "tea,cups\nsencha,14\n,70\n", &["line 3", "with --key-column"]);
+    assert_refused(options, "tea,cups\n,14\n,6\n", &["no row has a key"]);
+    assert_refused(options, &table("70"), &["line 3: the table has 3 columns, but this row has 1"]);
+    assert_refused(options, &table("70,"), &["line 3", "has no key"]);
+    assert_refused(options, "tea,cups,remark\nsencha,14,a\n,7\nassam,6,b\n", &["line 3", "this row has 2"]);
+    assert_refused(options, &table("70,,a,b"), &["line 3: the table has 3 columns, but this row has 4"]);
+    assert_refused(options, &table("many,,"), &["line 3: a count is"]);
+    assert_refused(options, &table("70,,\"x\n1,chai,\"y\""), &["line 3 has no key", "is a quote missing"]);
+    assert_refused(
+        "--key-column tea t.jsonl",
+        "{\"tea\":\"a\",\"count\":1}\n{\"count\":1}\n",
+        &["line 2", "is missing"],
+    );
+}
+
+#[test]
+fn what_earlier_versions_read_as_a_key_stays_one() {
+    let two = "--key-column 1 --key-column 2 --count-column 3 t.csv";
+    assert_read(two, "a,b,1\n,b,2\n,,3\n", &[("a,b", 1), (",b", 2), (",", 3)], &[]);
+    assert_read("--key-column tea --count-column cups t.log", "#Fields: tea cups\n- 70\n", &[("-", 70)], &[]);
+    // With semicolons, the second row would have no key.
+    assert_read("--key-column 1 --count-column 2 t.csv", "a;1;x,5\n;2;y,6\n", &[("a;1;x", 5), (";2;y", 6)], &[]);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::output::keys::excerpt;
 use anyhow::anyhow;
 
 /// Begins the message about anything else.
-pub(super) const COUNT: &str = "a count is a whole number of 64 bits with sign";
+pub(super) const COUNT: &str = "a count is a signed 64-bit integer";
 
 /// Parses a cell as a count. Thousands separators are refused, because in other countries they are decimal marks.
 pub(super) fn parse(cell: &[u8]) -> anyhow::Result<i64> {

@@ -64,8 +64,7 @@ impl Layout {
         let hint = separator_hint(start.first_line());
         let first_line = if hint.is_some() { 2 } else { 1 };
         let usual = if reading.format == FileFormat::Csv { CSV } else { TEXT };
-        let dialects = dialects(usual, args, hint, start);
-        let tables: Vec<Table> = dialects.into_iter().map(|dialect| Table::read(dialect, start, first_line)).collect();
+        let tables = read_tables(dialects(usual, args, hint, start), args, start, first_line);
         let fits: Vec<Fit<'_>> = tables.iter().filter_map(|table| table.best_fit(args)).collect();
         let Some(fit) = fits.iter().find(|fit| fit.is_complete()) else {
             return closest(&tables, &fits, args);
@@ -129,6 +128,20 @@ impl Layout {
         }
         Ok(layout)
     }
+}
+
+/// Reads the sample in each dialect.
+fn read_tables(dialects: Vec<Dialect>, args: &ColumnArgs, start: Sample<'_>, first_line: u64) -> Vec<Table> {
+    let mut tables: Vec<Table> = dialects.into_iter().map(|dialect| Table::read(dialect, start, first_line)).collect();
+
+    // A reading in which every row has a key has priority. Versions before 0.10.0 knew no other, and a file that they
+    // have imported must keep its keys and its session.
+    if !args.key_column.is_empty()
+        && !tables.iter().filter_map(|table| table.best_fit(args)).any(|fit| fit.is_complete())
+    {
+        tables.iter_mut().for_each(|table| table.skips_keyless = true);
+    }
+    tables
 }
 
 /// Whether to read with quotes, although all rows of the sample fit without them.
@@ -270,6 +283,8 @@ struct Table {
     first_line: u64,
     /// The rows that are not empty.
     rows: Vec<Row<Vec<u8>>>,
+    /// Whether a layout may have rows without a key.
+    skips_keyless: bool,
 }
 
 impl Table {
@@ -283,7 +298,7 @@ impl Table {
                 rows.push(row.copied());
             }
         }
-        Table { dialect, first_line, rows }
+        Table { dialect, first_line, rows, skips_keyless: false }
     }
 
     /// Number of columns: the cells in most rows, without columns at the end that are always empty.
@@ -396,7 +411,7 @@ struct Fit<'a> {
     is_guessed: bool,
     /// The other rows, without comments and skipped rows.
     data: Vec<&'a Row<Vec<u8>>>,
-    /// Whether rows without a count are skipped.
+    /// Whether rows without a count or a key are skipped.
     has_skipped_rows: bool,
     /// Number of these rows that have a key and a count.
     fitting: usize,
@@ -418,7 +433,10 @@ impl<'a> Fit<'a> {
             !selection.is_comment(row, dialect) || (*index == 0 && header.is_none())
         };
         let is_skipped = |row: &&Row<Vec<u8>>| {
-            args.count_column.is_some() && selection.lacks_count(row) && !selection.is_comment(row, dialect)
+            let lacks_count = args.count_column.is_some() && selection.lacks_count(row);
+            let lacks_key =
+                table.skips_keyless && selection.count_without_key(row, dialect).is_some_and(looks_like_number);
+            (lacks_count || lacks_key) && !selection.is_comment(row, dialect)
         };
         let (skipped, data): (Vec<_>, Vec<_>) =
             rows.iter().enumerate().filter(is_data).map(|(_, row)| row).partition(is_skipped);

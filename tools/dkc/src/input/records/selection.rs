@@ -102,8 +102,19 @@ impl Selection {
 
     /// Whether a row has all columns, but no count. A row that is cut short may have lost its count.
     pub(super) fn lacks_count(&self, row: &Row<impl AsRef<[u8]>>) -> bool {
-        let has_all_columns = row.width >= self.width && row.cells.len() <= self.width;
-        has_all_columns && row.cells.get(self.count).is_none_or(|cell| count::is_missing(cell.as_ref()))
+        self.has_all_columns(row) && row.cells.get(self.count).is_none_or(|cell| count::is_missing(cell.as_ref()))
+    }
+
+    /// The count of a row that has all columns, but no key.
+    pub(super) fn count_without_key<'a>(&self, row: &'a Row<impl AsRef<[u8]>>, dialect: Dialect) -> Option<&'a [u8]> {
+        // Empty cells at the end of the row are left out.
+        let lacks_key = matches!(self.keys[..], [key] if key >= row.cells.len())
+            || self.pair(row, dialect).is_some_and(|pair| pair.key.is_empty());
+        row.cells.get(self.count).map(AsRef::as_ref).filter(|_| lacks_key && self.has_all_columns(row))
+    }
+
+    fn has_all_columns(&self, row: &Row<impl AsRef<[u8]>>) -> bool {
+        row.width >= self.width && row.cells.len() <= self.width
     }
 
     /// Whether a row is a comment. With a count it is not: `dkc` writes keys that begin with `#` as they are.

@@ -1,8 +1,46 @@
-//! The rows that have no count, such as the footer of a report.
+//! The rows that have no count, such as the footer of a report, or no key, such as the NULL group of a query.
 //!
-//! They are skipped if the user has chosen the count column. If no row has a count, that choice was probably wrong.
+//! They are skipped if the user has chosen that column. If no row has a value in it, the choice was probably wrong.
 
+use anyhow::bail;
 use indicatif::HumanCount;
+
+/// The rows with a count but without a key in one file.
+#[derive(Default)]
+pub(super) struct Keyless {
+    rows: u64,
+    /// The line or object of the first one.
+    first: u64,
+    /// The sum of their counts.
+    sum: i128,
+}
+
+impl Keyless {
+    pub(super) fn add(&mut self, line: u64, count: i64) {
+        if self.rows == 0 {
+            self.first = line;
+        }
+        self.rows += 1;
+        self.sum += i128::from(count);
+    }
+
+    /// The note for the user, at the end of the file. `record` is what is numbered: lines or objects.
+    ///
+    /// # Errors
+    /// Rows were skipped, and no other row had a key.
+    pub(super) fn finish(&self, has_keys: bool, record: &str) -> anyhow::Result<Option<String>> {
+        let Keyless { rows, first, sum } = *self;
+        match rows {
+            0 => Ok(None),
+            _ if !has_keys => bail!("no row has a key: {record} {first}: the key is empty; check --key-column"),
+            1 => Ok(Some(format!("1 row has no key and is skipped: {record} {first}, with a count of {sum}"))),
+            _ => Ok(Some(format!(
+                "{} rows have no key and are skipped, with a total count of {sum}; the first is {record} {first}",
+                HumanCount(rows)
+            ))),
+        }
+    }
+}
 
 /// The rows without a count in one file.
 #[derive(Default)]

@@ -81,7 +81,7 @@ fn compare_with_legacy(layout: &Layout, format: FileFormat, start: Sample<'_>, r
     }
 }
 
-/// Adds the key and count of a row, or skips a comment or a row without a count. Notes what may have been misread.
+/// Adds the key and count of a row, or skips a comment or a row that lacks one. Notes what may have been misread.
 fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: &ColumnArgs) -> Result<(), ReadError> {
     let line = row.line;
     let dialect = layout.dialect;
@@ -113,7 +113,15 @@ fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: 
         return Ok(());
     }
 
-    let pair = if is_shifted { None } else { layout.selection.pair(row, dialect) };
+    if let Some(cell) = layout.selection.count_without_key(row, dialect).filter(|_| !is_shifted) {
+        if hides_rows() {
+            return Err(anyhow!("line {line} has no key, and {HIDDEN_ROWS}").into());
+        }
+        return rows.skip_keyless(line, count::parse(cell).with_context(|| format!("line {line}"))?);
+    }
+
+    // Any other row without a key is cut short, so its cells may be in the wrong columns.
+    let pair = layout.selection.pair(row, dialect).filter(|pair| !is_shifted && !pair.key.is_empty());
     let Pair { key, count: cell, has_tab } = pair.ok_or_else(|| misfit(row, layout))?;
     let count = count::parse(cell).with_context(|| format!("line {line}"))?;
     if count::strict(cell).is_none() || (dialect.has_quotes && row.width > 2) || row.width > row.cells.len() {

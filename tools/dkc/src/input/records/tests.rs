@@ -173,21 +173,17 @@ fn what_may_be_meant_otherwise_is_noted() {
 fn what_is_no_key_and_count_is_refused_with_its_line() {
     for (format, text, expected) in [
         (FileFormat::Csv, "a,1\nb\n", "line 2: a key and a count with a comma between them are expected, not \"b\""),
-        (FileFormat::Csv, "a,1\nb,x\n", "line 2: a count is a whole number of 64 bits with sign; not \"x\""),
+        (FileFormat::Csv, "a,1\nb,x\n", "line 2: a count is a signed 64-bit integer; not \"x\""),
         (FileFormat::Csv, "a,1\n,1\n", "line 2: the key is empty"),
         (FileFormat::Csv, "a,1\nb,1,checked\n", "line 2: a key and a count"),
-        (
-            FileFormat::Csv,
-            "a,\"1,200\"\n",
-            "line 1: a count is a whole number of 64 bits with sign; and in \"1,200\" a separator",
-        ),
+        (FileFormat::Csv, "a,\"1,200\"\n", "line 1: a count is a signed 64-bit integer; and in \"1,200\" a separator"),
         (FileFormat::Csv, "wort;anzahl\na;12,5\nb;1.200,0\n", "line 2: a count is"),
         (FileFormat::Csv, "a,many\n", "line 1: a count"),
-        (FileFormat::Csv, "key;count\na;n/a\n", "line 2: a count is a whole number of 64 bits with sign; not \"n/a\""),
+        (FileFormat::Csv, "key;count\na;n/a\n", "line 2: a count is a signed 64-bit integer; not \"n/a\""),
         (FileFormat::Csv, "Müller,\n", "line 1: \"Müller\" has no count"),
         (FileFormat::Csv, "key,count,remarks\na,1,\nb,,\n", "line 3: \"b\" has no count"),
         (FileFormat::Csv, "key;count\na;\n", "line 2: \"a\" has no count"),
-        (FileFormat::Csv, "count,key\n5,\n", "line 2: \"5\" has no key"),
+        (FileFormat::Csv, "count,key\n5,\n", "line 2: the key is empty"),
         (FileFormat::Csv, "count,key\n5\n", "line 2: a key and a count with a comma"),
         (FileFormat::Text, "a\t1\nb\t\n", "line 2: \"b\" has no count"),
         (
