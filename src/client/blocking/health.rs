@@ -17,9 +17,9 @@ const NODES_NAMED_MAX: usize = 5;
 /// How many hosts with a shard's majority get a finding.
 const HOSTS_NAMED_MAX: usize = 5;
 
-/// What to do about a memory quota that is reached, or almost.
+/// What to do about a memory quota that is exhausted, or almost exhausted.
 pub const QUOTA_REMEDY: &str =
-    "Delete keys, clear a namespace, or raise it as an admin: `dkc cluster set --memory-quota PATTERN=SIZE`";
+    "Delete keys, clear a namespace, or have an admin raise the quota: `dkc cluster set --memory-quota PATTERN=SIZE`";
 
 /// How urgent a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +33,7 @@ pub enum Severity {
     Critical,
 }
 
-/// Something that is wrong. Its texts have no control characters, and commands stand in backticks.
+/// Something that is wrong. Its texts have no control characters, and commands are in backticks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct Finding {
@@ -69,7 +69,7 @@ impl Health {
     }
 
     /// Like [`Health::during_elections`], with the [quotas](super::Surveyor::quotas) of that survey. They tell more
-    /// than the warnings of the servers: a quota that is only almost reached is a notice.
+    /// than the warnings of the servers: a quota that is only almost exhausted is a notice.
     #[must_use]
     pub fn with_quotas(survey: &Survey, electing: &BTreeSet<ShardId>, quotas: &[QuotaReport]) -> Health {
         let shards = survey.shard_leaders();
@@ -200,8 +200,8 @@ impl Survey {
         newest
     }
 
-    /// The number of shards whose leader misses a replica. It is the sum of `dkc_shards_under_replicated` over all
-    /// nodes.
+    /// The number of shards whose leader cannot reach a replica. It is the sum of `dkc_shards_under_replicated` over
+    /// all nodes.
     #[must_use]
     pub fn shards_under_replicated(&self) -> usize {
         self.shard_leaders().values().flatten().filter(|(_, leader)| leader.is_under_replicated()).count()
@@ -246,11 +246,11 @@ impl Survey {
         let finding = |(host, count): (&String, usize)| Finding {
             severity: Severity::Notice,
             text: format!(
-                "The loss of host {} would stop {count} of {} shards, because it has a majority of their replicas.",
+                "The loss of host {} would stop {count} of {} shards, because it holds a majority of their replicas.",
                 escape(host.as_bytes()),
                 shards.len()
             ),
-            remedy: "Use at least three hosts. Then keep one node on each, or give the nodes of each host a `--zone`."
+            remedy: "Use at least three hosts. Either run one node on each, or give each host its own `--zone`."
                 .to_owned(),
         };
         majorities.into_iter().take(HOSTS_NAMED_MAX).map(finding).collect()
@@ -279,7 +279,7 @@ fn has_too_few_zones(status: &ClusterStatus) -> bool {
     zones.into_values().map(|nodes| nodes.min(minority)).sum::<usize>() < factor
 }
 
-/// Whether the nodes have more than one secret. Until the rotation is finished, the old secret still opens the cluster.
+/// Whether the nodes have more than one secret. Until the rotation is finished, the old secret still grants access.
 #[must_use]
 pub fn is_rotation_unfinished(nodes: &[NodeReport]) -> bool {
     stores(nodes).flat_map(|(_, store)| &store.secret_fingerprints).collect::<BTreeSet<_>>().len() > 1
@@ -328,14 +328,18 @@ impl Findings<'_> {
         if leaderless.count > 0 {
             let text = match leaderless {
                 Leaderless { count: 1, has_meta: true } => {
-                    "Shard 0 has no leader, so no session can be opened.".to_owned()
+                    "Shard 0 has no leader, so clients cannot open sessions.".to_owned()
                 }
-                _ => "Keys of shards without a leader cannot be counted.".to_owned(),
+                _ => {
+                    "Shards without a leader are unavailable until a majority of their replicas elects one.".to_owned()
+                }
             };
             let remedy = match unreachable.is_empty() {
-                true => "An election takes a few seconds. If it takes longer, check the network between the nodes.",
+                true => {
+                    "If this lasts more than a few seconds, check that the nodes can reach each other's peer ports."
+                }
                 false => {
-                    "Start the unreachable nodes, and keep their data. If they are lost, use `dkc-server salvage`."
+                    "Start the unreachable nodes with their existing data. If they are lost, use `dkc-server salvage`."
                 }
             };
             self.add(Severity::Critical, text, remedy);
@@ -344,12 +348,14 @@ impl Findings<'_> {
         let secret = if is_rotation_unfinished(&self.survey.nodes) { " --secret new.secret" } else { "" };
         if let Some(first) = unreachable.first() {
             let remedy = match unreachable.len() {
-                _ if leaderless.count > 0 => "Check the processes, their logs, and the network.".to_owned(),
+                _ if leaderless.count > 0 => {
+                    "Check the processes, their logs, and the client and peer ports.".to_owned()
+                }
                 1 => format!(
-                    "Start it, or check the network. If its disk is lost: \
+                    "Start it, or check the network. If its disk is lost, replace it: \
                      `dkc-server invite --replaces {first}{secret}`"
                 ),
-                _ => "Start them, or check the network. `dkc node list` shows when they are replaced.".to_owned(),
+                _ => "Start them, or check the network. `dkc node list` shows when they will be replaced.".to_owned(),
             };
             let text = format!("{} {} unreachable.", name_nodes("Node", &unreachable), is(unreachable.len()));
             self.add(Severity::Warning, text, &remedy);
@@ -373,7 +379,11 @@ impl Findings<'_> {
         let lacking = self.survey.shards_under_replicated();
         if lacking > 0 {
             let text = format!("{lacking} of {} shards {} under-replicated.", shards.len(), is(lacking));
-            self.add(Severity::Warning, text, "Stop no other node. `dkc node list` shows the repair.");
+            self.add(
+                Severity::Warning,
+                text,
+                "Do not stop another node. `dkc node list` shows the progress of the repair.",
+            );
         }
     }
 
@@ -388,8 +398,12 @@ impl Findings<'_> {
         let nodes = self.survey.nodes.iter().filter(|node| node.status.is_ok() && silent.contains(&node.node));
         let numbers: BTreeSet<NodeNumber> = nodes.map(|node| node.number).collect();
         if !numbers.is_empty() {
-            let text = format!("{} can be reached from here, but by no leader.", name_nodes("Node", &numbers));
-            self.add(Severity::Warning, text, "Stop no other node. Check the MTU and the firewall between the nodes.");
+            let text = format!("No leader can reach {}, although this client can.", name_nodes("node", &numbers));
+            self.add(
+                Severity::Warning,
+                text,
+                "Do not stop another node. Check the peer ports and the MTU between the nodes.",
+            );
         }
     }
 
@@ -409,7 +423,7 @@ impl Findings<'_> {
         self.add(
             Severity::Warning,
             text,
-            &format!("To check {them}, run `dkc status` where all nodes can be reached."),
+            &format!("To check {them}, run `dkc status` on a host that can reach all nodes."),
         );
     }
 
@@ -422,7 +436,7 @@ impl Findings<'_> {
         };
         let text =
             format!("{} of {} sessions are open, so new clients {when} refused.", meta.sessions, meta.sessions_max);
-        self.add(severity, text, "Clients should open one session each, and close it.");
+        self.add(severity, text, "Each client should open one session, and close it when done.");
     }
 
     /// A team may stay near its quota for months. That must not block the scripts that wait for health.
@@ -430,10 +444,10 @@ impl Findings<'_> {
         for QuotaReport { node, usage } in self.quotas {
             let name = format!("The memory quota of {}", usage.quota.pattern);
             if usage.is_reached() {
-                let text = format!("{name} is reached on node {node}, so new keys and event ids are refused.");
+                let text = format!("{name} is exhausted on node {node}, so new keys and event ids are refused.");
                 self.add(Severity::Warning, text, QUOTA_REMEDY);
             } else if usage.is_almost_reached() {
-                self.add(Severity::Notice, format!("{name} is almost reached on node {node}."), QUOTA_REMEDY);
+                self.add(Severity::Notice, format!("{name} is almost exhausted on node {node}."), QUOTA_REMEDY);
             }
         }
     }
@@ -448,8 +462,8 @@ impl Findings<'_> {
         check(Severity::Warning, |store| store.disk_full, "the disk is full", "Free or add space.");
         check(Severity::Warning, StoreStatus::is_log_stalled, "log writes have stalled", "Check the disk.");
         let has_failed = |store: &StoreStatus| !store.checkpoints.last_failure.is_empty();
-        check(Severity::Notice, has_failed, "the last checkpoint failed", "`dkc status` says why.");
-        let remedy = "Put the data directory on a disk.";
+        check(Severity::Notice, has_failed, "the last checkpoint failed", "`dkc status` shows the cause.");
+        let remedy = "Move the data directory to a disk.";
         check(Severity::Notice, |store| store.log_in_memory, "the log is in memory, so a reboot loses it", remedy);
     }
 
@@ -457,19 +471,19 @@ impl Findings<'_> {
     fn procedures(&mut self) {
         if is_protection_undone(&self.survey.nodes) {
             let open = self.nodes_where(|store| store.ports != PortsStatus::Secure);
-            let text = format!("Anybody who reaches {} can change the whole cluster.", name_nodes("node", &open));
+            let text = format!("Anyone who can connect to {} can change the whole cluster.", name_nodes("node", &open));
             self.add(Severity::Warning, text, "Restart without `--insecure`, or with `--tls always` on loopback.");
         }
         if is_rotation_unfinished(&self.survey.nodes) {
             let remedy = match self.survey.nodes.iter().all(|node| node.status.is_ok()) {
-                true => "Finish the steps add, use and prune of `dkc-server secret` on all nodes.",
+                true => "Complete the add, use and prune steps of `dkc-server secret` on all nodes.",
                 false => "Start or replace the unreachable nodes before you stop a node for the next step.",
             };
-            self.add(Severity::Warning, "The rotation of the secret is not finished.".into(), remedy);
+            self.add(Severity::Warning, "The secret rotation is not finished.".into(), remedy);
         }
         if let Some((level, newest)) = self.survey.unfinished_upgrade() {
             let text = format!("The upgrade is not finished: the format level is {level} of {newest}.");
-            self.add(Severity::Notice, text, "When all nodes run the new version: `dkc cluster finalize`");
+            self.add(Severity::Notice, text, "Once all nodes run the new version, run `dkc cluster finalize`.");
         }
     }
 
@@ -579,6 +593,11 @@ mod tests {
     }
 
     #[test]
+    fn running_nodes_without_leaders_point_to_the_peer_ports() {
+        assert!(health(&[], |store| store.shards.clear()).findings[0].remedy.contains("peer ports"));
+    }
+
+    #[test]
     fn a_sick_node_is_a_warning_and_stalled_commits_are_critical() {
         let severity =
             |kind| health(&[], |store| store.warnings.push(Warning { kind, text: String::new() })).findings[0].severity;
@@ -593,7 +612,7 @@ mod tests {
                 store.shards.iter_mut().for_each(|shard| shard.peers[1].place.node = NodeId(3));
                 store.shards[..silent_shards].iter_mut().for_each(|shard| shard.peers[1].silent_micros = u64::MAX);
             });
-            texts(&health)[0] == "Node 3 can be reached from here, but by no leader."
+            texts(&health)[0] == "No leader can reach node 3, although this client can."
         };
         assert_eq!([is_named(&[], 2), is_named(&[], 1), is_named(&[3], 2)], [true, false, false]);
     }
@@ -609,8 +628,8 @@ mod tests {
         };
         assert_eq!(texts(&health(699)), ["Node 1: the same again"], "these figures do not explain the warning");
         assert!(health(799).is_healthy() && !health(800).is_healthy());
-        assert_eq!(texts(&health(700)), [r#"The memory quota of "ads\u{202e}*" is almost reached on node 2."#]);
-        assert!(texts(&health(800))[0].ends_with("is reached on node 2, so new keys and event ids are refused."));
+        assert_eq!(texts(&health(700)), [r#"The memory quota of "ads\u{202e}*" is almost exhausted on node 2."#]);
+        assert!(texts(&health(800))[0].ends_with("is exhausted on node 2, so new keys and event ids are refused."));
         assert!(!Health::of(&survey).is_healthy(), "without the figures, the quota may be reached");
     }
 
@@ -639,7 +658,7 @@ mod tests {
         assert!(shared.is_healthy());
         assert_eq!(
             texts(&shared),
-            ["The loss of host db1 would stop 1 of 2 shards, because it has a majority of their replicas."]
+            ["The loss of host db1 would stop 1 of 2 shards, because it holds a majority of their replicas."]
         );
         for hosts in [["db1", "db2", "db3", "db2"], ["db1"; 4], ["127.0.0.1", "localhost", "[::1]", "127.0.0.1"]] {
             assert_eq!(health(hosts, true).findings, [], "{hosts:?}");
@@ -650,7 +669,7 @@ mod tests {
     #[test]
     fn the_meta_shard_needs_a_leader_too() {
         let health = health(&[], |store| drop(store.shards.remove(0)));
-        assert_eq!(texts(&health), ["Shard 0 has no leader, so no session can be opened."]);
+        assert_eq!(texts(&health), ["Shard 0 has no leader, so clients cannot open sessions."]);
     }
 
     #[test]

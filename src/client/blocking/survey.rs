@@ -38,8 +38,8 @@ impl NodeReport {
     /// Makes this node sample the keys that its clients send, or reads that sample, on a new connection.
     ///
     /// # Errors
-    /// The node has not replied in the survey, or does not now. [`ClientError::Refused`] without the right `admin`, and
-    /// from a server before 0.7.0.
+    /// The node has not replied in the survey, or does not now. [`ClientError::Refused`] without the `admin`
+    /// permission, and from a server before 0.7.0.
     pub fn sample_keys(&self, options: &Options, call: SampleKeys) -> Result<HotKeyList, ClientError> {
         let cluster = self.status.as_ref().map_err(Clone::clone)?.cluster_id;
         connect(options, cluster, self.node, self.address.clone())?.read_call(call)
@@ -51,8 +51,8 @@ impl NodeReport {
 pub struct Survey {
     /// Its nodes, by number.
     pub nodes: Vec<NodeReport>,
-    /// All its shards, also those of which no node that answered has a replica. If any node has a child of a shard, the
-    /// children are listed instead.
+    /// All its shards, including those without a replica on a node that replied. If any node has a child of a shard,
+    /// the children are listed instead.
     pub shards: Vec<ShardId>,
     /// The controller's view. `None` if the meta shard has no leader, the cluster has format level 0, or the user does
     /// not have the `monitor` permission.
@@ -81,7 +81,7 @@ impl QuotaReport {
 /// about five times `timeout`.
 ///
 /// # Errors
-/// None of the endpoints answered.
+/// None of the endpoints replied.
 pub fn survey(endpoints: &[String], timeout: Duration) -> Result<Survey, ClientError> {
     survey_with(&Options::new(endpoints).timeout(timeout))
 }
@@ -113,7 +113,7 @@ struct NodeReply {
 }
 
 impl Surveyor {
-    /// It connects at the first survey. Its client name is one that even a node without room for connections answers.
+    /// It connects at the first survey. Nodes reply to its client name even at their connection limit.
     #[must_use]
     pub fn new(options: Options) -> Surveyor {
         let options = options.client_name(STATUS_CLIENT_NAME);
@@ -127,7 +127,7 @@ impl Surveyor {
         }
     }
 
-    /// Its surveys also read the busiest users of each node. That needs the right `monitor`.
+    /// Its surveys also read the busiest users of each node. That needs the `monitor` permission.
     #[must_use]
     pub fn with_user_load(self) -> Surveyor {
         Surveyor { reads_user_load: true, ..self }
@@ -145,7 +145,7 @@ impl Surveyor {
         &self.disk_io
     }
 
-    /// The memory quotas in the last survey, by pattern. A user without the right `monitor` gets only its own.
+    /// The memory quotas in the last survey, by pattern. Users without the `monitor` permission get only their own.
     #[must_use]
     pub fn quotas(&self) -> &[QuotaReport] {
         &self.quotas
@@ -195,8 +195,8 @@ impl Surveyor {
             };
             let reply = read_node(&mut first, reads_user_load).map(|reply| note(welcome.node, reply));
             replies.push((welcome.node, first.endpoint().to_owned(), reply));
-            // An error is no failure: the cluster may have format level 0, or no leader of the meta shard. But a request
-            // without the permission would be audited.
+            // An error is no failure: the cluster may have format level 0, or no leader of the meta shard. But a
+            // request without the permission would be audited.
             if !first.lacks_permission(Right::Monitor) {
                 status = first.cluster_status().ok();
             }
@@ -299,7 +299,7 @@ fn connect(options: &Options, cluster: ClusterId, node: NodeId, address: String)
     let connection = Connection::open(&options.clone().with_endpoints(&[address]))?;
     let there = connection.welcome();
     if (there.cluster_id, there.node) != (cluster, node) {
-        let reason = format!("node {} of cluster {:032x} answered instead", there.node, there.cluster_id.0);
+        let reason = format!("node {} of cluster {:032x} replied instead", there.node, there.cluster_id.0);
         return Err(ClientError::Unreachable { reason });
     }
     Ok(connection)

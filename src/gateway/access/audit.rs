@@ -229,7 +229,7 @@ fn describe_rights(Rights { may, namespaces }: &Rights) -> String {
         let patterns = filter.patterns.iter().map(|pattern| format!("{pattern:?}"));
         list(patterns.chain(filter.has_default.then(|| "the default namespace".into())), "no namespace")
     });
-    let rights = list(may.iter().map(|right| right.name().into()), "no right");
+    let rights = list(may.iter().map(|right| right.name().into()), "no permissions");
     format!("{rights} in {}", places.as_deref().unwrap_or("all namespaces"))
 }
 

@@ -32,7 +32,7 @@ impl Denial {
     /// It does not name the namespace: the user may know only its number.
     fn forbidden(user: &Identity, right: Right, place: &str) -> Denial {
         let text = format!(
-            "user {} lacks the right `{}`{place}; an admin can create a user that has it",
+            "user {} does not have the `{}` permission{place}; an admin can create a user that has it",
             user.name,
             right.name()
         );
@@ -232,13 +232,13 @@ impl Caller<'_> {
         if self.view.level().max(self.view.config.adopted_level) >= FormatLevel::CALLS
             && !mutant!("old-invitations-accepted")
         {
-            let text = "this invitation is from before the upgrade; make another one with `dkc-server invite`";
+            let text = "this invitation is from before the upgrade; create a new one with `dkc-server invite`";
             return Err(Denial::new(ErrorCode::Refused, text));
         }
         if self.view.config.operator_secrets.iter().any(|secret| secret.has_made(invitation)) {
             return Ok(());
         }
-        let text = "no node of this cluster has made this invitation; make one with `dkc-server invite`";
+        let text = "no node of this cluster created this invitation; create one with `dkc-server invite`";
         Err(Denial::new(ErrorCode::Refused, text))
     }
 

@@ -55,8 +55,8 @@ pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent, number_of:
         ReplicaEvent::IdsLeftOut { shard } => tracing::warn!(
             store,
             shard = shard.0,
-            "an older dkc reads all keys; its backups leave out event ids, so events can count twice after a restore; \
-             upgrade that dkc"
+            "an older dkc reads all keys; its backups leave out event ids, so events may be counted twice after a \
+             restore; upgrade that dkc"
         ),
         ReplicaEvent::CheckPassEnded { shard } => tracing::debug!(store, shard = shard.0, "replica check pass ended"),
 

@@ -10,6 +10,7 @@ pub(crate) mod hostile;
 pub(crate) mod killed_checkpoints;
 pub(crate) mod local_reads;
 pub(crate) mod lost_shards;
+pub(crate) mod no_majority;
 pub(crate) mod old_copies;
 pub(crate) mod outage;
 pub(crate) mod restarts;

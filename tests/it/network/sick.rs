@@ -196,7 +196,7 @@ pub(super) fn wrong_mtu(report: &mut Report, direction: Direction, role: Role, t
     report.at_most("the last batch that failed was sent after", last_failure, failover_max);
 
     let reason = match transport {
-        Transport::TlsWithoutHandshakes => "can be reached from here, but by no leader",
+        Transport::TlsWithoutHandshakes => "No leader can reach node",
         Transport::Plain | Transport::Tls => "has connections that deliver no data",
     };
     check_status(report, &site, sick, reason);

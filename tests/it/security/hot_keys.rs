@@ -49,7 +49,10 @@ fn a_key_at_its_bound_and_a_key_that_is_only_read_are_named_first() {
         cluster.save(user, &cluster.dkc(&["user", "create", user, "--may", right]));
         let refused = cluster.dkc_as(user, &["hot"]);
         assert_eq!((refused.status.code(), &refused.stdout[..]), (Some(4), &[][..]));
-        assert!(String::from_utf8_lossy(&refused.stderr).contains("lacks the right `admin`"), "{refused:?}");
+        assert!(
+            String::from_utf8_lossy(&refused.stderr).contains("does not have the `admin` permission"),
+            "{refused:?}"
+        );
     }
 
     // The native protocol. Each request for the hot key is refused.

@@ -57,9 +57,9 @@ fn a_user_has_its_rights_until_it_is_dropped_on_every_node() {
     stdout(&run("web.pem", &format!("-n views {job}")));
     assert_eq!(stdout(&run("web.pem", "-n views incr page")), "2\n");
     assert_eq!(stdout(&run("web.pem", "session list")), "job in namespace 1\tcomplete\n");
-    assert_fails(&run("web.pem", "incr page"), 4, "lacks the right `count` in the default namespace");
+    assert_fails(&run("web.pem", "incr page"), 4, "does not have the `count` permission in the default namespace");
     assert_fails(&run("web.pem", "-n orders get page"), 4, "orders");
-    assert_fails(&run("web.pem", "user drop web"), 4, "lacks the right `admin`");
+    assert_fails(&run("web.pem", "user drop web"), 4, "does not have the `admin` permission");
 
     let (keys, web) = (Keys::of(&cluster.data_dir(0)), Credentials::read(cluster.path("web.pem")).unwrap());
     let log_in = |server| {
@@ -84,6 +84,30 @@ fn a_user_has_its_rights_until_it_is_dropped_on_every_node() {
     for number in 0..3 {
         assert_revoked(&Server::await_ready(&mut cluster.command(number)), &keys, &web);
     }
+}
+
+#[test]
+fn only_a_forbidden_command_is_audited_as_a_refusal() {
+    let cluster = Cluster::with_admin(1, SECURE);
+    stdout(&cluster.dkc(&words("namespace create views")));
+    let created = cluster.dkc(&words("user create web --may count -n views -n v* -n veiws"));
+    let notes = String::from_utf8_lossy(&created.stderr);
+    assert!(notes.contains("no namespace matches veiws") && notes.lines().count() == 1, "{notes}");
+    cluster.save("web.pem", &created);
+    cluster.save("reader.pem", &cluster.dkc(&words("user create reader --may read")));
+
+    stdout(&cluster.dkc_as("reader.pem", &["status"]));
+    stdout(&cluster.dkc_as("reader.pem", &["backup", &cluster.path("night.dkc").display().to_string()]));
+    assert_fails(&cluster.dkc_as("web.pem", &words("node list")), 4, "does not have the `monitor` permission");
+
+    // The rate limit never suppresses the first refusal.
+    let log = || cluster.node(0).expect("it runs").log();
+    await_that("a refusal is audited", || log().contains("request refused"));
+    assert!(
+        log().contains(r#"request refused user="web""#) && !log().contains(r#"refused user="reader""#),
+        "{}",
+        log()
+    );
 }
 
 #[test]

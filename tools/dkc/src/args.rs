@@ -44,7 +44,7 @@ Exit codes:
   0  success
   1  some input was skipped, files are damaged, or another failure
   2  usage error
-  3  no server could be reached or verified, or none answered a read in
+  3  no server could be reached or verified, or none replied to a read in
      time; nothing was counted
   4  refused by the server, and not applied; includes an invalid token or a
      missing permission
@@ -516,7 +516,7 @@ pub enum SessionCommand {
     /// Print all session names with their states, sorted by name
     ///
     /// States: open (in use, or interrupted), closed (resumes when it is reopened), complete (all of its input was
-    /// counted), expired (interrupted, and not resumed in time). CSV output: name, state, number of answered requests
+    /// counted), expired (interrupted, and not resumed in time). CSV output: name, state, number of completed requests
     /// when the session was last closed, seconds since an open session was opened. With -o json, each line is an
     /// object.
     List {

@@ -88,7 +88,7 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
 
     let (after, calendars) = read_catalog(client)?;
     let CatalogReply { cluster, applied, settings, last_namespace, namespaces, mut names, .. } = after;
-    ensure!(cluster == header.cluster, "another cluster has answered; check --endpoints");
+    ensure!(cluster == header.cluster, "another cluster replied; check --endpoints");
     mark_names_in_doubt(&before.names, &mut names);
     let in_doubt = backups::warn_of_names_in_doubt(&names);
     if args.strict && in_doubt > 0 {

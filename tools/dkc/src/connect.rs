@@ -36,7 +36,7 @@ pub(crate) fn options(args: &Args, matches: &ArgMatches) -> anyhow::Result<Optio
 pub(crate) fn client(options: &Options) -> Client {
     let mut client = Client::with_options(options);
     let timeout = client.timeout();
-    client.tell_outages(move |reason| warn(&format!("no server answers yet: {reason}; trying for {timeout:?}")));
+    client.tell_outages(move |reason| warn(&format!("no server has replied yet: {reason}; trying for {timeout:?}")));
     client.tell_refusals(move |reason| warn(&format!("refused for now: {reason}; trying for {timeout:?}")));
     client
 }

@@ -31,7 +31,7 @@ use std::path::Path;
 /// Those of the cluster and of the folder. Then the folder has no manifest.
 pub(crate) fn export_all(client: &mut Client, args: &ExportArgs) -> anyhow::Result<u8> {
     let folder = args.file.as_deref().filter(|path| *path != Path::new("-"));
-    let folder = folder.context("--all needs a folder to write to")?;
+    let folder = folder.context("--all needs a directory to write to")?;
     note_unused_scope(client);
     // Scripts and older releases rely on the names and formats of the files.
     if args.output.is_some() {
@@ -43,7 +43,7 @@ pub(crate) fn export_all(client: &mut Client, args: &ExportArgs) -> anyhow::Resu
     let list = folder.join(manifest::FILE);
     // Release 2b067a5 left an empty manifest if the disk was full.
     if fs::metadata(&list).is_ok_and(|existing| existing.len() > 0) {
-        bail!("{} has an export already; choose a new folder", folder.display());
+        bail!("{} already contains an export; choose a new directory", folder.display());
     }
 
     let namespaces = client.namespaces()?;
@@ -71,7 +71,7 @@ pub(crate) fn export_all(client: &mut Client, args: &ExportArgs) -> anyhow::Resu
 }
 
 fn warn_of_event_ids<'a>(client: &mut Client, tables: impl Iterator<Item = &'a Table>) {
-    const HARM: &str = "so copies of their events would count again after an import; `dkc backup` keeps them";
+    const HARM: &str = "so copies of their events would be counted again after an import; `dkc backup` keeps them";
     let key = |table: &Table| {
         let namespace = table.namespace.clone().unwrap_or_default();
         let period = namespace.periods.zip(table.period).map_or(0, |(periods, start)| periods.number(start));

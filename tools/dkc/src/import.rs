@@ -111,7 +111,7 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
     // The server would refuse the first deadline, and leave a session that can never finish.
     let has_periods = client.scope().at.is_some();
     if has_periods && scanned.as_ref().is_some_and(|scanned| scanned.findings.has_deadlines) {
-        warn(&format!("nothing was counted: keys cannot have a TTL in a namespace that resets; {WITHOUT_DEADLINES}"));
+        warn(&format!("nothing was counted: keys cannot have a TTL in a namespace with periods; {WITHOUT_DEADLINES}"));
         return Ok(EXIT_REFUSED);
     }
 
@@ -153,8 +153,8 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
     undo_advice.iter().for_each(|text| warn(text));
     if outcome.was_counted_before() && args.session.is_none() && checked.is_none() {
         warn(
-            "files with equal content count once, whatever their names and compression; if different files of a job \
-             can be equal, give each its own --session",
+            "identical files are counted only once, regardless of name and compression; if different files of a job \
+             can be identical, give each its own --session",
         );
     }
     if input.stats.is_refused {
@@ -208,9 +208,7 @@ fn open_session(
 fn open(client: &mut Client, interrupt: &Interrupt, op: Op) -> Option<Result<Named, ClientError>> {
     match call(client, interrupt, op)? {
         Ok(Answer::Opened(named)) => Some(Ok(named)),
-        Ok(_) => {
-            Some(Err(ClientError::Protocol { reason: "unexpected answer to the opening of a session".to_owned() }))
-        }
+        Ok(_) => Some(Err(ClientError::Protocol { reason: "unexpected reply to the opening of a session".to_owned() })),
         Err(error) => Some(Err(error)),
     }
 }

@@ -152,7 +152,7 @@ fn handle_signal(signal: i32) {
         if signal == SIGHUP {
             return;
         }
-        warn("ended at once; requests without an answer may have been counted");
+        warn("exited immediately; requests without a reply may have been applied");
         std::process::exit(EXIT_SIGNAL + signal);
     }
     command.wake = None;
@@ -160,7 +160,7 @@ fn handle_signal(signal: i32) {
     thread::spawn(move || {
         thread::sleep(NOTICE_AFTER);
         if stopping.strong_count() > 0 {
-            warn("stopping: waiting for answers to requests in flight; a second Ctrl-C ends at once");
+            warn("stopping: waiting for replies to requests in flight; a second Ctrl-C exits immediately");
         }
     });
     listener.signalled_at = Some(Instant::now());

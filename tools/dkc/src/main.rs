@@ -25,12 +25,14 @@ mod output;
 mod requests;
 mod restore;
 
-use args::{Args, Command, ExpireArgs, Format, ScopeUse, SessionCommand, TtlArgs, UsageError};
+use args::{Args, Command, ExpireArgs, Format, NodeCommand, ScopeUse, SessionCommand, TtlArgs, UsageError};
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
+use commands::operator::majority::MajorityNotice;
+use commands::operator::{self, node_list};
 use commands::{
-    change, cluster, event, expiry, hot, namespace, operator, programs, read, resolve, session, status, throttle, user,
+    change, cluster, event, expiry, hot, namespace, programs, read, resolve, session, status, throttle, user,
 };
 use dkc::client::blocking::{Client, Surveyor};
 use dkc::client::{ClientError, EventOptions, IncrementOptions, TimeToLive};
@@ -135,6 +137,14 @@ fn report_result(result: anyhow::Result<u8>) -> u8 {
 
 /// Runs a command. Returns the exit code.
 fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result<u8> {
+    let _notice = match command {
+        // It shows an outage itself.
+        Command::Node(NodeCommand::List { .. }) => None,
+        Command::Node(_) | Command::Cluster(_) | Command::User(_) | Command::Namespace(_) | Command::Session(_) => {
+            Some(MajorityNotice::start(client))
+        }
+        _ => None,
+    };
     dispatch(client, format, command).map_err(|error| stdout::explain(error, command))
 }
 
@@ -239,7 +249,7 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
             return Ok(code);
         }
         Command::Hot(args) => return hot::run(client, &mut out, format, args),
-        Command::Status { watch: true, .. } => return operator::watch(client, &mut out, format),
+        Command::Status { watch: true, .. } => return node_list::watch(client, &mut out, format),
         Command::Status { details, .. } => return print_status(client, &mut out, format, *details),
 
         // Commands that write or read files.

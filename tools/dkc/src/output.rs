@@ -5,6 +5,7 @@ pub(crate) mod health;
 pub(crate) mod keys;
 pub(crate) mod live;
 pub(crate) mod nodes;
+pub(crate) mod outage;
 pub(crate) mod periods;
 pub(crate) mod quotas;
 pub(crate) mod recent;
@@ -147,7 +148,7 @@ pub(crate) fn write_resolved(
                 "{applied} of {of} increments were processed, and {overflowed} of these overflowed; the others never \
                  will be applied"
             ),
-            Fate::Forgotten => writeln!(out, "forgotten: the client already had the answer"),
+            Fate::Forgotten => writeln!(out, "forgotten: the client already had the reply"),
         },
         Format::Json => {
             // `applied` is printed as `decided`, and includes the increments that overflowed. For a forgotten request

@@ -80,7 +80,8 @@ pub(crate) fn run(client: &mut Client, args: &RestoreArgs) -> anyhow::Result<u8>
         let result = restore.apply(client, &mut sender, &interrupt, started);
         sender.tally.warn_of_sums();
         let result = result.map_err(|error| failed_after(true, cluster::name_reached_quotas(client, error)));
-        let result = result.context("the restore is unfinished; run the same command again, and nothing counts twice");
+        let result =
+            result.context("the restore is unfinished; run the same command again, and nothing is counted twice");
         let code = report_result(result);
         Ok(if code == 0 { 0 } else { interrupt::exit_code_after(interrupt.signal(), code) })
     })

@@ -34,18 +34,18 @@ pub(crate) enum JoinError {
     #[error("a node is admitted only over TLS")]
     NotEncrypted,
     #[error(
-        "no node of this cluster has made this invitation, or the secret was rotated since; make another one with \
+        "no node of this cluster created this invitation, or the secret has been rotated; create a new one with \
          `dkc-server invite`"
     )]
     Forged,
     #[error(
-        "the invitation has expired; make another one with `dkc-server invite`. If the invitation is new, check the \
+        "the invitation has expired; create a new one with `dkc-server invite`. If the invitation is new, check the \
          clock of the inviting node"
     )]
     Expired,
     #[error(
-        "the invitation was made by a clock that is {hours_ahead} h or more ahead of the cluster's; delete the file, \
-         correct the clock of the inviting node, and make another one with `dkc-server invite`"
+        "the invitation comes from a clock that is {hours_ahead} h or more ahead of the cluster's; delete the file, \
+         correct the clock of the inviting node, and create a new one with `dkc-server invite`"
     )]
     ClockAhead { hours_ahead: u64 },
     #[error("this node does not know the cluster's time yet, so it cannot check the invitation")]
@@ -53,7 +53,7 @@ pub(crate) enum JoinError {
     #[error("the request has the id of another node")]
     WrongProof,
     #[error(
-        "the cluster's secret is being rotated; make another invitation with `dkc-server invite --secret FILE`, on a \
+        "the cluster's secret is being rotated; create a new invitation with `dkc-server invite --secret FILE`, on a \
          node that has the new secret"
     )]
     Rotating,

@@ -14,6 +14,8 @@ use std::time::Duration;
 pub enum NodeCommand {
     /// Print the nodes of the cluster with their numbers and states
     ///
+    /// Without a majority, the command fails, but text and JSON output still show which nodes are reachable.
+    ///
     /// CSV output has one line per node: number, address, zone, state (active, leaving or removed), remaining drain
     /// time in seconds, replicas, leaders, memory in bytes, memory limit, seconds since it was last seen, bytes left to
     /// move.
@@ -165,7 +167,7 @@ fn parse_nodes(text: &str) -> Result<NewNodes, String> {
     });
     parsed.ok_or_else(|| {
         format!(
-            "expected 1 to {PLANNED_NODES_MAX} nodes and the memory of each as a whole number of MiB, GiB or TiB, such \
+            "expected 1 to {PLANNED_NODES_MAX} nodes and the memory of each as an integer in MiB, GiB or TiB, such \
              as 2x8GiB"
         )
     })

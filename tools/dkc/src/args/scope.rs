@@ -225,7 +225,7 @@ fn parse_max(text: &str) -> Result<i64, String> {
 }
 
 fn parse_limit(text: &str, none: i64) -> Result<i64, String> {
-    if text == "none" { Ok(none) } else { text.parse().map_err(|_| "expected a whole number, or none".into()) }
+    if text == "none" { Ok(none) } else { text.parse().map_err(|_| "expected an integer, or none".into()) }
 }
 
 fn parse_every(text: &str) -> Result<Every, String> {

@@ -44,7 +44,7 @@ pub struct ThrottleArgs {
 
 fn parse_rate(text: &str) -> Result<Rate, String> {
     let (tokens, period) = text.split_once('/').ok_or("expected tokens and a time, such as 10/1s")?;
-    let tokens = tokens.parse().map_err(|_| "expected a whole number of tokens before the slash, such as 10/1s")?;
+    let tokens = tokens.parse().map_err(|_| "expected an integer number of tokens before the slash, such as 10/1s")?;
     Ok(Rate { tokens, period: parse_period(period)? })
 }
 

@@ -17,7 +17,7 @@ Examples:
   dkc user create shop --may manage --namespace 'shop:*' > shop.pem
   dkc user create prometheus --may monitor > prometheus.pem";
 
-/// Commands for users. They need the credentials of an admin, also on loopback.
+/// Commands for users. They need the credentials of an admin, even on loopback.
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
     /// Create a user, and print its credentials file
@@ -31,7 +31,7 @@ pub enum UserCommand {
         #[arg(value_parser = parse_user)]
         name: String,
         /// A permission to grant; can be repeated
-        #[arg(long, required = true, value_name = "RIGHT", value_delimiter = ',', value_parser = right_parser())]
+        #[arg(long, required = true, value_name = "PERMISSION", value_delimiter = ',', value_parser = right_parser())]
         may: Vec<Right>,
         /// Restrict the read, count and manage permissions to this namespace; can be repeated. A trailing * matches any
         /// suffix. If this is the user's only namespace, a Redis login selects it
@@ -68,6 +68,6 @@ fn parse_user(text: &str) -> Result<String, String> {
 }
 
 fn right_parser() -> impl TypedValueParser<Value = Right> {
-    let find = |name: String| Right::ALL.into_iter().find(|right| right.name() == name).ok_or("no such right");
+    let find = |name: String| Right::ALL.into_iter().find(|right| right.name() == name).ok_or("no such permission");
     PossibleValuesParser::new(Right::ALL.map(Right::name)).try_map(find)
 }

@@ -90,7 +90,9 @@ fn find(client: &mut Client, name: &str) -> anyhow::Result<Namespace> {
 fn with_advice(error: ClientError) -> anyhow::Error {
     match error {
         ClientError::Refused { code: code @ ErrorCode::NoNamespace, text } => {
-            let text = format!("{text}; `dkc namespace list` shows all, `dkc namespace create` makes one");
+            let text = format!(
+                "{text}, or this user has no access to it; see `dkc namespace list` and `dkc namespace create`"
+            );
             ClientError::Refused { code, text }.into()
         }
         error => error.into(),
@@ -179,7 +181,7 @@ fn report_new_zone(client: &mut Client, namespace: &Namespace) {
         Some(periods::time(calendar.start(retention.periods.start(retention.present), 2), Some(&calendar)))
     });
     let start = start.as_deref().unwrap_or("them");
-    warn(&format!("the present period and the next one keep their start and end; the zone applies after {start}"));
+    warn(&format!("the current period and the next one keep their start and end; the zone applies after {start}"));
 }
 
 /// Creates a namespace of a backup or an export.

@@ -38,8 +38,8 @@ impl OpenNodes {
         if self.is_problem() {
             writeln!(
                 out,
-                "OPEN: anybody who reaches {names} needs no login, and can change the whole cluster; restart without \
-                 --insecure, or with --tls always on loopback"
+                "OPEN: anyone who can connect to {names} can change the whole cluster without a login; restart \
+                 without --insecure, or with --tls always on loopback"
             )
         } else if self.has_insecure_nodes {
             writeln!(out, "security   open, without a login: {names}")

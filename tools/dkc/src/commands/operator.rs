@@ -1,20 +1,19 @@
-//! `dkc node`, `dkc cluster set`, `dkc cluster plan` and `dkc status --watch`: operators see and change the cluster.
+//! `dkc node`, `dkc cluster set` and `dkc cluster plan`: operators change the cluster.
+
+pub(crate) mod majority;
+pub(crate) mod node_list;
 
 use crate::args::{Format, KeyArgs, NodeCommand, PlanArgs, SettingArgs, Switch, UsageError};
 use crate::commands::quotas;
-use crate::commands::rates::{RateMeter, SURVEY_TIMEOUT};
 use crate::commands::status::printable;
-use crate::commands::watch::repeat;
 use crate::connect::operator_key;
 use crate::interrupt::{self, Interrupt};
 use crate::output::csv_field;
-use crate::output::health::HealthReport;
-use crate::output::live::CLEAR;
 use crate::output::nodes::{self, Progress, name_of, short_time};
 use crate::{EXIT_OTHER, endpoints, warn};
 use anyhow::{Context, anyhow, bail, ensure};
 use dkc::client::ClientError;
-use dkc::client::blocking::{Client, Surveyor};
+use dkc::client::blocking::Client;
 use dkc::types::cluster::{ClusterChange, ClusterStatus, NodeState, NodeStatus};
 use dkc::types::ids::NodeNumber;
 use dkc::types::operator::{OperatorKey, PlannedNode};
@@ -41,17 +40,7 @@ pub(crate) fn run_node(
     command: &NodeCommand,
 ) -> anyhow::Result<u8> {
     match command {
-        NodeCommand::List { all } => {
-            let status = client.cluster_status()?;
-            let mut progress = Progress::default();
-            // CSV has no column for the health.
-            if format != Format::Csv {
-                let options = client.options().clone().timeout(client.timeout().min(SURVEY_TIMEOUT));
-                let mut surveyor = Surveyor::new(options);
-                progress.health = surveyor.survey().ok().map(|survey| HealthReport::of(&survey, surveyor.quotas()));
-            }
-            nodes::write(out, format, &status, &progress, *all)?;
-        }
+        NodeCommand::List { all } => return node_list::list(client, out, format, *all),
 
         NodeCommand::Drain { node, time, key, .. } => {
             let key = operator_key(client.options(), key)?;
@@ -65,7 +54,7 @@ pub(crate) fn run_node(
 
             let name = name_of(&node);
             let (state, text) = match micros {
-                0 => (nodes::word(node.state), format!("{name} is not drained any more")),
+                0 => (nodes::word(node.state), format!("{name} is no longer drained")),
                 _ => ("drained", format!("{name} is drained for {}", short_time(micros))),
             };
             write_changed(out, format, &node, state, &text)?;
@@ -155,7 +144,7 @@ fn confirm_single_replicas() -> anyhow::Result<()> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(());
     }
-    warn("type yes to go on");
+    warn("type yes to continue");
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     ensure!(answer.trim() == "yes", "nothing was changed");
@@ -216,33 +205,6 @@ pub(crate) fn plan(client: &mut Client, out: &mut impl Write, format: Format, ar
     Ok(if plan.problems.is_empty() { 0 } else { EXIT_OTHER })
 }
 
-/// Prints the nodes again and again, until a signal comes. Returns the exit code.
-///
-/// # Errors
-/// The first look failed, or one is not allowed; or those of standard output.
-pub(crate) fn watch(client: &mut Client, out: &mut impl Write, format: Format) -> anyhow::Result<u8> {
-    let clears = format == Format::Text && io::stdout().is_terminal();
-    let started = Instant::now();
-    let mut progress = Progress::default();
-    let mut is_first = true;
-    // CSV has no columns for rates.
-    let meter = (format != Format::Csv).then(|| RateMeter::start(client.options())).transpose()?;
-    repeat(client, LOOK_INTERVAL, |client| {
-        let status = client.cluster_status()?;
-        progress.note(started.elapsed(), &status);
-        progress.rates = meter.as_ref().map(RateMeter::rates);
-        progress.health = meter.as_ref().and_then(RateMeter::health);
-        match format {
-            Format::Text if clears => write!(out, "{CLEAR}")?,
-            Format::Text if !is_first => writeln!(out)?,
-            _ => {}
-        }
-        is_first = false;
-        nodes::write(out, format, &status, &progress, false)?;
-        Ok(out.flush()?)
-    })
-}
-
 /// Shows how the replicas of a node leave it, until it is removed. Returns the exit code.
 fn watch_leaving(client: &mut Client, out: &mut impl Write, format: Format, node: &NodeStatus) -> anyhow::Result<u8> {
     let started = Instant::now();
@@ -259,7 +221,7 @@ fn watch_leaving(client: &mut Client, out: &mut impl Write, format: Format, node
             Ok(status) => {
                 progress.note(started.elapsed(), &status);
                 let now = status.nodes.iter().find(|one| one.number == node.number);
-                let now = now.with_context(|| format!("{name} is not in the list of nodes any more"))?;
+                let now = now.with_context(|| format!("{name} is no longer in the list of nodes"))?;
                 match now.state {
                     NodeState::Removed => {
                         write_changed(out, format, node, "removed", &format!("{name} was removed from the cluster"))?;

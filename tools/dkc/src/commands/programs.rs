@@ -24,7 +24,9 @@ pub(crate) fn run_if_named() -> anyhow::Result<()> {
     let program = beside.unwrap_or_else(|| name.clone().into());
     let error = Command::new(&program).args(arguments).exec();
     Err(match error.kind() {
-        ErrorKind::NotFound => anyhow!("{name} is neither beside dkc nor in PATH; see docs/operating/install.md"),
+        ErrorKind::NotFound => {
+            anyhow!("{name} is neither in the same directory as dkc nor in PATH; see docs/operating/install.md")
+        }
         _ => anyhow!("cannot run {}: {error}", program.display()),
     })
 }

@@ -1,14 +1,14 @@
 //! The parts of `dkc cluster set` and `dkc cluster plan` that change memory quotas, and point out likely mistakes.
 
 use crate::args::UsageError;
-use crate::commands::rates::SURVEY_TIMEOUT;
+use crate::commands::operator::majority::surveyor;
 use crate::output::nodes::name_of;
 use crate::output::quotas::describe_use;
 use crate::requests::quotas;
 use crate::warn;
 use anyhow::{bail, ensure};
 use dkc::client::blocking::health::QUOTA_REMEDY;
-use dkc::client::blocking::{Client, QuotaReport, Surveyor};
+use dkc::client::blocking::{Client, QuotaReport};
 use dkc::client::{ClientError, Quota, QuotaChange};
 use dkc::types::cluster::{ClusterStatus, NodeState, NodeStatus};
 use dkc::types::error::ErrorCode;
@@ -80,13 +80,13 @@ pub(super) fn warn_of_moves(client: &mut Client) {
 fn warn_of_reached(client: &Client, is_new: impl Fn(&Quota) -> bool) {
     for report in read_uses(client).iter().filter(|report| report.usage.is_reached() && is_new(&report.usage.quota)) {
         let usage = describe_use(report);
-        warn(&format!("a quota is reached at once, so new keys and event ids are refused: {usage}. {QUOTA_REMEDY}"));
+        warn(&format!("a quota is already exhausted, so new keys and event ids are refused: {usage}. {QUOTA_REMEDY}"));
     }
 }
 
 /// The use of each quota in its fullest store. Empty if no node replies: a warning must not fail its command.
 fn read_uses(client: &Client) -> Vec<QuotaReport> {
-    let mut surveyor = Surveyor::new(client.options().clone().timeout(client.timeout().min(SURVEY_TIMEOUT)));
+    let mut surveyor = surveyor(client);
     surveyor.survey().map(|_| surveyor.quotas().to_vec()).unwrap_or_default()
 }
 

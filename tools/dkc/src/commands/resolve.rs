@@ -113,7 +113,7 @@ impl Sum {
         let others = match (increments - counted, forgotten) {
             (0, _) => String::new(),
             (_, 0) => "; the others were not, and never will be".to_owned(),
-            (_, forgotten) => format!("; for {forgotten} it is unknown, because their client already had the answer"),
+            (_, forgotten) => format!("; for {forgotten} it is unknown, because their client already had the reply"),
         };
         format!("{counted} of {increments} increments were counted{others}")
     }

@@ -41,7 +41,7 @@ pub(crate) fn list(
 ) -> anyhow::Result<()> {
     loop {
         let op = Op::ListSessions { after: after.clone(), limit: SESSIONS_LISTED_MAX as u32 };
-        let Answer::Sessions(list) = client.call(op)? else { bail!("unexpected answer from the server") };
+        let Answer::Sessions(list) = client.call(op)? else { bail!("unexpected reply from the server") };
         list.names.iter().try_for_each(|session| write_session(out, format, session))?;
         match list.names.last() {
             // Only continue if the names advance, so that a faulty server cannot cause an endless loop.

@@ -208,7 +208,7 @@ fn write_sessions(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
         if meta.sessions < meta.sessions_max { ("ALMOST USED UP", "soon ") } else { ("USED UP", "") };
     writeln!(
         out,
-        "SESSIONS {state}: {open} of {most}; {refused}new clients are refused. Clients should open one session each \
+        "SESSIONS {state}: {open} of {most}; {refused}new clients are refused. Each client should open one session \
          and close it; `dkc session list` shows those with a name"
     )
 }

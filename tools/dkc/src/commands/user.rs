@@ -65,6 +65,7 @@ fn create(client: &mut Client, out: &mut impl Write, format: Format, name: &str,
     let user = User { name: name.into(), hash: token.hash(), rights, revision: Revision(0) };
 
     let last_drop = client.call(ListUsers::default())?.last_drop;
+    let unmatched = unmatched_patterns(client, &user.rights);
     let redo = || format!("run `dkc user drop --if-exists {name}`, and create the user again");
     let changed = client.call(CreateUser { user, last_drop }).map_err(|error| match error.may_be_done() {
         true => anyhow::Error::from(error)
@@ -79,6 +80,9 @@ fn create(client: &mut Client, out: &mut impl Write, format: Format, name: &str,
     write_credentials(out, format, &credentials)
         .map_err(|error| anyhow::anyhow!("{error}"))
         .with_context(|| format!("the user was created, but its token is lost; {}", redo()))?;
+    for pattern in unmatched {
+        warn(&format!("no namespace matches {pattern} yet; the permissions apply to those that are created later"));
+    }
     if let Some(namespace) = sole_namespace {
         warn(&format!(
             "a Redis login as {name} selects the namespace {namespace}: its strings and token buckets live there"
@@ -91,6 +95,18 @@ fn create(client: &mut Client, out: &mut impl Write, format: Format, name: &str,
     let nodes = nodes(&changed.unconfirmed);
     warn(&format!("user {name} was created, but there is no confirmation from {nodes}; it can log in there later"));
     Ok(EXIT_UNKNOWN)
+}
+
+/// The patterns that match no namespace, escaped. A typo would otherwise look like success.
+fn unmatched_patterns(client: &mut Client, rights: &Rights) -> Vec<String> {
+    let Some(filter) = &rights.namespaces else { return Vec::new() };
+    // A warning must not fail its command.
+    let Ok(namespaces) = client.namespaces() else { return Vec::new() };
+    let is_unmatched = |pattern: &&String| {
+        let only = NamespaceFilter { patterns: vec![(*pattern).clone()], has_default: false };
+        !namespaces.iter().any(|namespace| only.matches(Some(&namespace.name)))
+    };
+    filter.patterns.iter().filter(is_unmatched).map(|pattern| escape(pattern.as_bytes())).collect()
 }
 
 fn write_credentials(out: &mut impl Write, format: Format, credentials: &Credentials) -> io::Result<()> {
@@ -121,7 +137,7 @@ fn drop_user(client: &mut Client, name: &str, if_exists: bool) -> anyhow::Result
         return Ok(EXIT_UNKNOWN);
     }
     if revision.is_none() && !if_exists {
-        warn(&format!("there is no user {name}; `dkc user list` shows all"));
+        warn(&format!("there is no user {name}; `dkc user list` shows all users"));
         return Ok(EXIT_OTHER);
     }
     Ok(0)

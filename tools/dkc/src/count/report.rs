@@ -252,7 +252,7 @@ impl Report<'_> {
         if tally.unknown > 0 {
             let unit = self.unit;
             warn(&format!(
-                "{} sent but not answered: each {unit} was counted once or not at all",
+                "{} sent but got no reply: each {unit} was counted once or not at all",
                 self.with_unit_and_verb(tally.unknown)
             ));
             // With a named session, running it again settles these requests as well. `dkc resolve` could cancel one,
@@ -342,7 +342,7 @@ impl Report<'_> {
             Difference::SameFile => {
                 return format!(
                     "session {name} has counted this file, but has read other keys or counts in it; this run is \
-                     refused, so that nothing counts twice"
+                     refused, so that nothing is counted twice"
                 );
             }
             Difference::ReadOtherwise => {

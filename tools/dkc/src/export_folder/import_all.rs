@@ -38,7 +38,8 @@ struct CheckedFile {
 /// Those of the cluster and of the folder. It can be repeated: what was imported is not added again.
 pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs) -> anyhow::Result<u8> {
     let files = check_export(args);
-    let files = files.with_context(|| format!("nothing was imported: {} has no whole export", args.file.display()))?;
+    let files =
+        files.with_context(|| format!("nothing was imported: {} has no complete export", args.file.display()))?;
     if args.dry_run {
         note_unused_scope(client);
         print_files(format, &files)?;
@@ -61,7 +62,7 @@ pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs)
         if let Some(namespace) = file.table.namespace.as_ref().map(|exported| &namespaces[&exported.name]) {
             scope = Scope { namespace: namespace.id, at: file.table.period };
             if Retention::of(client, namespace)?.zip(scope.at).is_some_and(|(kept, start)| kept.has_expired(start)) {
-                warn(&format!("{name} was skipped: {}, is not kept any more", file.table.description()));
+                warn(&format!("{name} was skipped: {}, is no longer kept", file.table.description()));
                 code = code.max(EXIT_OTHER);
                 continue;
             }

@@ -106,7 +106,7 @@ fn choose_name(
         // Format level 0 cannot list names. The older name may exist, and is still found after an upgrade.
         Err(error) if error.downcast_ref().and_then(ClientError::code) == Some(ErrorCode::Unsupported) => {
             warn(
-                "until this cluster is upgraded and finalized, a file counts again if it is compressed in another way",
+                "until this cluster is upgraded and finalized, a file is counted again if it is compressed differently",
             );
             Ok(older_name)
         }
@@ -174,7 +174,7 @@ fn note_repetition(selected: UnixSeconds, earlier: &[EarlierImport], calendar: O
     let Some(last) = finished.map(|import| import.period).max() else { return };
     let [last, selected] = [last, selected].map(|start| periods::start(start, calendar));
     warn(&format!(
-        "this file was already imported into the period since {last}, and now counts again in the period since \
+        "this file was already imported into the period since {last}, and is now counted again in the period since \
          {selected}; a job that may be retried needs --at with a date, or --session"
     ));
 }

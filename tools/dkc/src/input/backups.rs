@@ -65,7 +65,7 @@ pub(crate) fn check_all(paths: &[PathBuf]) -> anyhow::Result<(Vec<Checked>, Vec<
     Ok(all.into_iter().unzip())
 }
 
-const NO_ROOM: &str = "cannot copy it to a temporary file; set TMPDIR to a folder with room for it";
+const NO_ROOM: &str = "cannot copy it to a temporary file; set TMPDIR to a directory with room for it";
 
 struct Tee<R, W> {
     input: R,

@@ -426,13 +426,13 @@ fn write_end(out: &mut dyn Write, found: &Recovered) -> io::Result<()> {
     match found.case {
         RecoveryCase::Prepared => writeln!(out, "  end: prepared, never used")?,
         RecoveryCase::TornHeader => {
-            let why = "its header never became durable, so nothing can follow; a start removes it";
+            let why = "its header never became durable, so nothing can follow; it is removed at startup";
             writeln!(out, "  end: {why}")?;
         }
         RecoveryCase::TornTail => writeln!(
             out,
             "  end: torn: the write at byte {offset} of {name}, lsn {lsn}, did not reach the disk completely; it was \
-             never acknowledged, and the next start discards it. {records} records before it"
+             never acknowledged, and the next startup discards it. {records} records before it"
         )?,
         _ => writeln!(out, "  end: clean, at byte {offset} of {name}, lsn {lsn}, after {records} records")?,
     }

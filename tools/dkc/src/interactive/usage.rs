@@ -16,19 +16,21 @@ const VARIABLES: [(&str, &str, &str); 3] = [
 ];
 
 /// Commands of other databases and programs, and what to use instead.
-const OTHER_DATABASES: [(&[&str], &str); 8] = [
-    (&PROGRAMS, "in a shell, `dkc server` and `dkc bench` run other programs; all options follow these words"),
+const OTHER_DATABASES: [(&[&str], &str); 9] = [
+    (&PROGRAMS, "in a shell, `dkc server` and `dkc bench` run other binaries; all options follow these words"),
     (&["del", "rm", "remove", "unlink", "clear", "flushall"], "to delete keys: `dkc delete KEY...`"),
     (&["put", "reset"], "to set a count: `dkc set KEY COUNT`"),
     (&["incrby", "inc", "add", "decr", "decrby"], "to add to a count: `dkc incr KEY DELTA`"),
     (&["keys", "scan", "ls", "dump"], "to see the highest counts: `dkc top`; to see all: `dkc list`"),
     (&["trending", "trends", "trend"], "to see the keys that increased most: `dkc top --last 1h`"),
-    (&["ping", "info", "health", "stats"], "to see whether the nodes answer, and their state: `dkc status`"),
+    (&["ping", "info", "health", "stats"], "to see whether the nodes are reachable, and their state: `dkc status`"),
+    (&["doctor"], "to check a machine: `dkc-server doctor`; to check the cluster: `dkc status`"),
     (&["version"], "for the version of this program: `dkc --version`; for that of the nodes: `dkc status`"),
 ];
 
 /// The same for what follows `dkc node` and `dkc cluster`.
-const OTHER_NODE_COMMANDS: [(&[&str], &str); 3] = [
+const OTHER_NODE_COMMANDS: [(&[&str], &str); 4] = [
+    (&["status", "health", "info"], "for the health of the cluster: `dkc status`; for its nodes: `dkc node list`"),
     (
         &["add", "join", "invite"],
         "to add a node: `dkc-server invite` on an old one, then `dkc-server join` on the new one",
@@ -130,6 +132,8 @@ mod tests {
         assert!(said("dkc node remove 3").contains("`dkc node decommission NODE`"));
         assert!(said("dkc cluster add db4").contains("`dkc-server invite`"));
         assert!(said("dkc ping").contains("`dkc status`") && said("dkc INFO").contains("`dkc status`"));
+        assert!(said("dkc cluster status").contains("`dkc status`"));
+        assert!(said("dkc doctor").contains("`dkc-server doctor`"));
         assert!(said("dkc trending").contains("`dkc top --last 1h`"));
         assert!(said("dkc version").contains("`dkc --version`"));
         assert!(!said("dkc namespace add views").contains("dkc incr"));

@@ -17,7 +17,7 @@ const NAMES_SHOWN_MAX: usize = 20;
 
 /// What a reader of salvaged counts has to know.
 pub(crate) const SALVAGE_NOTE: &str =
-    "salvaged counts may include requests that were never answered; if a lost entry was a delete, its keys are back";
+    "salvaged counts may include requests that never got a reply; if a lost entry was a delete, its keys are back";
 
 /// A progress bar on standard error, if that is a terminal.
 pub(crate) fn progress(template: &str, length: u64) -> ProgressBar {

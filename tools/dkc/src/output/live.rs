@@ -128,7 +128,7 @@ fn with_separators(number: i64) -> String {
 /// Says how old the counts of a local read may be.
 pub(crate) fn describe_age(micros: u64) -> String {
     match micros {
-        u64::MAX => "of unknown age: a replica that answered has no contact with its leader".to_owned(),
+        u64::MAX => "of unknown age: a replica that replied has no contact with its leader".to_owned(),
         _ => format!("at most {:.3} s old", micros as f64 / 1e6),
     }
 }

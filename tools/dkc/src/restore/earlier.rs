@@ -34,7 +34,7 @@ impl Earlier {
             if session.state != NamedState::Complete && !names::is_of_missing_keys(&name) {
                 bail!(refused(format!(
                     "another restore is unfinished, and would add to the keys that --missing restores; first resume it \
-                     with its own command, or give it up with {}",
+                     with its own command, or abandon it with {}",
                     forget_command(&name)
                 )));
             }
@@ -50,7 +50,7 @@ impl Earlier {
         let Some(other) = self.sessions.iter().find(is_other) else { return Ok(()) };
         bail!(refused(format!(
             "another restore is unfinished, so its last keys may lack their event ids; first resume it with its own \
-             command; if you give it up with {}, the events of these keys can count twice",
+             command; if you abandon it with {}, the events of these keys may be counted twice",
             forget_command(&String::from_utf8_lossy(&other.name))
         )))
     }

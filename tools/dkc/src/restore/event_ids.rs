@@ -109,15 +109,15 @@ impl IdSender {
         warn(&format!("{} restored in this run", counted(HumanCount(self.restored), "event id")));
         if self.known > 0 {
             warn(&format!(
-                "the cluster already knew {} of existing keys: each such event now counts twice, unless its key was \
-                 deleted after the cluster had counted it; for exact counts, restore into a cleared namespace or a \
+                "the cluster already knew {} of existing keys: each such event is now counted twice, unless its key \
+                 was deleted after the cluster had counted it; for exact counts, restore into a cleared namespace or a \
                  new cluster, and only then deliver events again",
                 counted(HumanCount(self.known), "event id")
             ));
         }
         if self.expired > 0 {
             warn(&format!(
-                "the TTL has passed for {}, so copies may count again",
+                "the TTL has passed for {}, so copies may be counted again",
                 counted(HumanCount(self.expired), "event id")
             ));
         }

@@ -14,7 +14,7 @@ use dkc::client::blocking::Client;
 
 /// Refuses tables that must be empty, but have ids. Any other restore only warns: the ids may belong to other keys.
 pub(super) fn check(client: &mut Client, part: &Part, target: &Target, mode: Mode) -> anyhow::Result<()> {
-    const LOSS: &str = "events between the backup and the delete do not count if they are delivered again";
+    const LOSS: &str = "events between the backup and the delete are not counted if they are delivered again";
     if !exist(client, part, target)? {
         return Ok(());
     }
@@ -37,7 +37,7 @@ pub(super) fn check_new_namespace(client: &mut Client, part: &Part, target: &Tar
         bail!(refused(
             "clients have counted events with ids since this restore created the namespace; stop them, run `dkc \
              namespace clear`, restore again, and deliver their events again; or use --add, but then each event that \
-             is also in the backup counts twice"
+             is also in the backup is counted twice"
                 .to_owned()
         ));
     }

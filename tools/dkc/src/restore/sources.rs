@@ -130,7 +130,7 @@ impl<'a> Sources<'a> {
             warn(backups::SALVAGE_NOTE);
         }
         if selection.has_unknown_sessions() {
-            warn("the counts are newer than the session names: the last jobs would count again if they were repeated");
+            warn("the counts are newer than the session names: the last jobs would be counted again if repeated");
         }
         ensure!(
             is_partial || !selection.has_gaps(),

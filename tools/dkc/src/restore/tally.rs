@@ -132,7 +132,7 @@ impl Tally {
         }
         warn(&format!(
             "clients had written at least {} before the restore reached them, and the saved counts were added to \
-             theirs; that is right for plain increments, but events that were delivered again now count twice, and \
+             theirs; that is correct for plain increments, but redelivered events are now counted twice, and \
              set counts and best scores are summed; if you have such clients, stop them, delete the restored keys \
              (with event ids, clear the namespace or use a new cluster), and restore again",
             counted(HumanCount(self.summed), "key")

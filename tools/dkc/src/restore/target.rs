@@ -99,7 +99,7 @@ impl Target {
             options.retain(|option| !present.contains(option));
             let options = options.join(" ");
             if !options.is_empty() {
-                warn(&format!("namespace {name} keeps its present settings; in the backup it has {options}"));
+                warn(&format!("namespace {name} keeps its current settings; in the backup it has {options}"));
             }
         }
         Ok(())
@@ -152,7 +152,7 @@ impl Target {
             (None, None) => "the cluster has keys; use an empty one, or select a part with -n or --prefix".to_owned(),
         };
         bail!(refused(format!(
-            "{text}; --missing restores only the keys that do not exist; --add adds to all counts, which is right \
+            "{text}; --missing restores only the keys that do not exist; --add adds to all counts, which is correct \
              only if all these keys were deleted after the backup"
         )))
     }
@@ -199,7 +199,7 @@ impl Target {
                 if !args.partial && !args.missing {
                     self.check_expired_in_backup(part, table, retention.present)?;
                 }
-                self.leave_out(table, "is not kept any more");
+                self.leave_out(table, "is no longer kept");
             } else if table.period > retention.present && args.partial {
                 self.leave_out(table, "has not begun");
             } else if table.period > retention.present {

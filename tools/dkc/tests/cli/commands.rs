@@ -275,7 +275,7 @@ fn what_is_never_answered_is_unknown() {
     let text = format!("{}{}", "a\n".repeat(1_024), "b\n".repeat(1_024));
     let (_, output) = timed_out(|| start_holding(FrameKind::Increment, 1), &["count"], &text, "1,024 lines counted");
     assert_fails(&output, 5, "1,024 lines counted");
-    assert_fails(&output, 5, "1,024 lines were sent but not answered");
+    assert_fails(&output, 5, "1,024 lines were sent but got no reply");
 }
 
 #[test]
@@ -520,7 +520,7 @@ fn what_cannot_be_exported_or_imported_is_said() {
     assert_fails(&dkc(&endpoint, &["import", "/nonexistent/counts.csv"]), 1, "/nonexistent/counts.csv: No such file");
     assert_fails(&dkc(&endpoint, &["import", "-"]), 1, "give it one with --session");
     let broken = dkc_with_input(&endpoint, &["import", "--session", "s", "--format", "csv", "-"], b"a,1\nb,many\n");
-    assert_fails(&broken, 1, "line 2: a count is a whole number");
+    assert_fails(&broken, 1, "line 2: a count is a signed 64-bit integer");
     let mended = dkc_with_input(&endpoint, &["import", "--session", "s", "--format", "csv", "-"], b"a,1\nb,2\n");
     assert!(mended.status.success(), "{}", String::from_utf8_lossy(&mended.stderr));
     assert_eq!(printed(&endpoint, &["get", "a", "b"]), "a\t1\nb\t2\n");
@@ -562,7 +562,7 @@ fn every_request_whose_outcome_is_unknown_is_named_and_can_be_resolved() {
     let text = "a\n".repeat(3 * 1_024);
     let (server, output) = timed_out(|| Server::start_breaking(1), &["count"], &text, "3,072 lines were sent");
     let endpoint = server.endpoint();
-    assert_fails(&output, 5, "3,072 lines were sent but not answered");
+    assert_fails(&output, 5, "3,072 lines were sent but got no reply");
     let said = String::from_utf8(output.stderr).expect("text");
     let (lines, _) =
         said.split("\ndkc resolve - <<END\n").nth(1).and_then(|rest| rest.split_once("\nEND\n")).expect("ids");
@@ -653,7 +653,7 @@ fn a_port_that_is_no_servers_is_said_at_once() {
 fn a_server_that_is_not_there_is_named_while_it_is_waited_for() {
     let closed = ClosedPort::new();
     let output = dkc(closed.endpoint(), &["--timeout", "1", "get", "a"]);
-    assert_fails(&output, 3, &format!("no server answers yet: {}: Connection refused", closed.endpoint()));
+    assert_fails(&output, 3, &format!("no server has replied yet: {}: Connection refused", closed.endpoint()));
     assert_fails(&output, 3, "trying for 1s");
 }
 

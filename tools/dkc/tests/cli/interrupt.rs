@@ -127,7 +127,7 @@ fn a_count_whose_input_was_read_before_a_signal_is_complete() {
     // The last line has no line ending, so it is counted only when the input has ended.
     wait_for_count(&mut client(&server), "last", 1);
     run.send(Signal::INT);
-    run.wait_for("a second Ctrl-C ends at once");
+    run.wait_for("a second Ctrl-C exits immediately");
     server.hold_answers(false);
     let (code, said) = run.end();
     assert_eq!(code, Some(0), "{said}");
@@ -173,13 +173,13 @@ fn a_closed_terminal_stops_a_count_like_sigterm_although_it_sends_two_signals() 
     run.write("a\n");
     wait_for_count(&mut client(&server), "a", 1);
     run.send(Signal::HUP);
-    run.wait_for("waiting for answers");
+    run.wait_for("waiting for replies");
     run.send(Signal::HUP);
     server.hold_answers(false);
     let (code, said) = run.end();
     assert_eq!(code, Some(129), "{said}");
     assert!(
-        said.contains("stopped by SIGHUP") && said.contains("after line 1") && !said.contains("ended at once"),
+        said.contains("stopped by SIGHUP") && said.contains("after line 1") && !said.contains("exited immediately"),
         "{said}"
     );
 }
@@ -202,7 +202,7 @@ fn stop_in_the_middle(server: &Server, args: &[&str]) -> String {
         assert!(Instant::now() < until, "nothing was counted");
     }
     run.send(Signal::TERM);
-    run.wait_for("a second Ctrl-C ends at once");
+    run.wait_for("a second Ctrl-C exits immediately");
     server.hold_answers(false);
     let (code, said) = run.end();
     assert_eq!(code, Some(143), "{said}");
@@ -385,10 +385,10 @@ fn two_signals_in_quick_succession_keep_the_resume_point() {
     run.send(Signal::STOP);
     waitpid(Some(Pid::from_child(&run.child)), WaitOptions::UNTRACED).expect("it stops");
     [Signal::INT, Signal::TERM, Signal::CONT].into_iter().for_each(|signal| run.send(signal));
-    run.wait_for("waiting for answers");
+    run.wait_for("waiting for replies");
     server.hold_answers(false);
     let (_, said) = run.end();
-    assert!(said.contains("after line 1") && !said.contains("ended at once"), "{said}");
+    assert!(said.contains("after line 1") && !said.contains("exited immediately"), "{said}");
 }
 
 #[test]
@@ -399,11 +399,11 @@ fn a_second_signal_ends_at_once() {
     run.write("a\n");
     wait_for_count(&mut client(&server), "a", 1);
     run.send(Signal::INT);
-    run.wait_for("a second Ctrl-C ends at once");
+    run.wait_for("a second Ctrl-C exits immediately");
     run.send(Signal::INT);
     let (code, said) = run.end();
     assert_eq!(code, Some(130), "{said}");
-    assert!(said.contains("ended at once"), "{said}");
+    assert!(said.contains("exited immediately"), "{said}");
 }
 
 #[test]

@@ -98,7 +98,7 @@ fn unknown_outcomes_are_reported_and_resolved_in_lines() {
     });
     server.hold_answers(false);
     assert_eq!(code, Some(5), "{said}");
-    assert!(said.contains("6 lines were sent but not answered"), "{said}");
+    assert!(said.contains("6 lines were sent but got no reply"), "{said}");
 
     let (_, ids) = said.split_once("<<END\n").expect("a command");
     let id = ids.split_whitespace().next().expect("an id");

@@ -68,7 +68,11 @@ fn namespaces_are_created_listed_cleared_and_dropped() {
     assert_eq!(cluster.printed(&["-n", "views", "top"]), "");
     cluster.printed(&["namespace", "drop", "views"]);
     assert!(cluster.said(4, &["-n", "views", "top"]).contains("no namespace \"views\""));
-    assert!(cluster.said(4, &["namespace", "drop", "views"]).contains("`dkc namespace list` shows all"));
+    assert!(
+        cluster
+            .said(4, &["namespace", "drop", "views"])
+            .contains("or this user has no access to it; see `dkc namespace list`")
+    );
 }
 
 #[test]
@@ -206,7 +210,7 @@ fn everything_is_exported_to_a_folder_and_back() {
     ] {
         assert_eq!(to.printed(options), from.printed(options), "{options:?}");
     }
-    assert!(to.said(1, &["import", "--all", folder.path().to_str().expect("UTF-8")]).contains("no whole export"));
+    assert!(to.said(1, &["import", "--all", folder.path().to_str().expect("UTF-8")]).contains("no complete export"));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests the commands that show and change a cluster, against a cluster of four nodes in the same process.
 
 use dkc::sim::host::Server;
+use dkc::wire::frame::FrameKind;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
@@ -151,6 +152,22 @@ fn the_nodes_are_printed_until_a_signal_comes() {
         let line = lines.next().expect("a line").expect("text");
         assert!(line.contains(&format!("{:?}", server.endpoints()[3])) && line.contains("increments_per_second"));
     }
+    kill_process(Pid::from_child(&child), Signal::TERM).expect("it runs");
+    assert_eq!(child.wait().expect("it ends").code(), Some(143));
+}
+
+#[test]
+fn a_watch_shows_what_the_nodes_report_while_the_controller_is_silent() {
+    let server = start();
+    let mut child =
+        command(&server, &["status", "--watch", "-o", "json"]).stdout(Stdio::piped()).spawn().expect("the binary runs");
+    let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines().map(|line| line.expect("text"));
+    let mut shows = |condition: &str| lines.by_ref().take(60).any(|line| line.contains(condition));
+    assert!(shows(r#""condition":"active""#));
+    server.hold_answers_after(FrameKind::ClusterStatus, 0);
+    assert!(shows(r#""condition":"reachable""#));
+    server.hold_answers(false);
+    assert!(shows(r#""condition":"active""#));
     kill_process(Pid::from_child(&child), Signal::TERM).expect("it runs");
     assert_eq!(child.wait().expect("it ends").code(), Some(143));
 }

@@ -83,7 +83,7 @@ fn a_quota_that_is_reached_at_once_is_pointed_out() {
     assert_eq!(said("ads=4MiB"), "");
     for (quota, named) in [("ads=4B", r#"4B for "ads""#), ("=4B", "4B for the default namespace")] {
         let (_, said) = until_it_warns(|| site.run(0, &format!("{SET} --memory-quota {quota}")));
-        assert!(said.contains("reached at once") && said.contains(named) && said.lines().count() == 1, "{said}");
+        assert!(said.contains("already exhausted") && said.contains(named) && said.lines().count() == 1, "{said}");
     }
     assert_eq!(said("ads=4MiB"), "");
 }
@@ -100,7 +100,7 @@ fn a_plan_with_moves_shows_the_fullest_quota() {
     assert!(said.contains("moves change the use of memory quotas") && said.contains(r#"is 4MiB for "ads""#), "{said}");
     assert_eq!(printed.lines().count(), 1, "{printed}");
     assert_eq!(site.run(0, "cluster plan").1, "", "nothing would move");
-    site.assert_says(2, "cluster plan --with 1x1.5GiB", "a whole number");
+    site.assert_says(2, "cluster plan --with 1x1.5GiB", "an integer");
 }
 
 #[test]

@@ -145,7 +145,7 @@ fn a_quota_has_its_fullest_store_and_an_escaped_pattern() {
     let pattern = r"a\xe2\x80\xae*";
     let quota = json!({"pattern": pattern, "size": "25%", "node": 3, "store": 1, "memory": [9, 8], "state": "reached"});
     assert_eq!(view["quotas"], json!([quota]));
-    assert!(view["findings"][0]["text"].as_str().is_some_and(|text| text.contains("is reached on node 3")), "{view}");
+    assert!(view["findings"][0]["text"].as_str().is_some_and(|text| text.contains("is exhausted on node 3")), "{view}");
 }
 
 fn user_load(seconds: u64, users: impl IntoIterator<Item = (String, [u64; 8])>, omitted: u32) -> UserLoadList {

@@ -56,7 +56,7 @@ impl Groups {
     }
 
     fn group_mut(&mut self, number: GroupNumber) -> &mut Group {
-        let index = usize::try_from(number.0 - self.first).expect("it is the index of a group that has no answer");
+        let index = usize::try_from(number.0 - self.first).expect("it is the index of a group that has no reply");
         &mut self.groups[index]
     }
 

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{DAY, START, Site};
 
-const NOTE: &str = "files with equal content count once";
+const NOTE: &str = "identical files are counted only once";
 
 fn gzip(text: &[u8], modified: u32) -> Vec<u8> {
     let mut encoder = GzBuilder::new().mtime(modified).write(Vec::new(), Compression::fast());

@@ -138,7 +138,7 @@ fn an_empty_manifest_does_not_block_an_export() {
     let site = Site::start();
     fs::write(site.folder.path().join("namespaces.json"), "").expect("written");
     site.printed("export --all .");
-    site.assert_says(1, "export --all .", "has an export already");
+    site.assert_says(1, "export --all .", "already contains an export");
 }
 
 #[test]

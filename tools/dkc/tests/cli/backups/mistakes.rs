@@ -107,7 +107,7 @@ fn changed_limits_and_retention_stay_and_do_not_stop_a_restore() {
     site.run_all(&["namespace set shop --max 1", "namespace set daily --keep 5"]);
     let before = (site.counts(), site.printed("namespace list"));
     site.run_all(&["-n shop delete user:7:x a", "-n daily delete present"]);
-    site.assert_says(0, "restore night.dkc -n shop --prefix user:7 --add", "keeps its present settings");
+    site.assert_says(0, "restore night.dkc -n shop --prefix user:7 --add", "keeps its current settings");
     site.assert_says(0, "restore night.dkc --missing", "in the backup it has --keep=2");
     assert_eq!((site.counts(), site.printed("namespace list")), before);
 }
@@ -161,7 +161,7 @@ fn a_lower_retention_drops_periods_only_with_partial_or_missing() {
     assert_eq!(to.counts(), from.counts());
     for option in ["--partial", "--missing"] {
         to.run_all(&["namespace drop daily", create]);
-        to.assert_says(0, &format!("{restore} -n daily {option}"), "is not kept any more: 1 key left out");
+        to.assert_says(0, &format!("{restore} -n daily {option}"), "is no longer kept: 1 key left out");
         assert_eq!(to.printed("-n daily list"), "present\t700\n");
     }
 }

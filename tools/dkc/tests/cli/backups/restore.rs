@@ -187,7 +187,7 @@ fn an_interrupted_restore_resumes_after_a_period_has_expired() {
     assert!(to.run(1, "status").0.contains("a restore is unfinished"));
     to.server.fill_memory_after(None);
     to.server.set_time(UnixSeconds(START + DAY));
-    to.assert_says(0, &restore, "is not kept any more: 1 key left out");
+    to.assert_says(0, &restore, "is no longer kept: 1 key left out");
     assert_eq!(to.counts()[..2], from.counts()[..2]);
     assert_eq!(to.printed("-n daily --at 1d list"), "present\t700\n");
     to.assert_says(0, "status", "");
@@ -274,8 +274,8 @@ fn each_hash_comes_from_its_newest_source_and_a_gap_needs_partial() {
     for expected in [
         "from new, term 2, index 9, entries lost: 2",
         "before 2020-06-15 12:10:00 UTC",
-        "never answered",
-        "count again",
+        "never got a reply",
+        "counted again",
     ] {
         assert!(said.contains(expected), "{said}");
     }

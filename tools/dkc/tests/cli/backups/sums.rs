@@ -70,7 +70,7 @@ fn events_that_are_delivered_again_during_a_restore_are_reported() {
     let (site, mut client) = Site::with_shop();
     deliver(&mut client);
     let (code, said) = site.restore_around(&mut client, false, deliver);
-    assert!(code == Some(0) && said.contains("at least 1,000 keys") && said.contains("count twice"), "{said}");
+    assert!(code == Some(0) && said.contains("at least 1,000 keys") && said.contains("counted twice"), "{said}");
     assert_eq!(site.printed("-n shop get k7"), "10\n");
 
     // The advice of the warning.
