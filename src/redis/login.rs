@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use super::node::Node;
-use crate::types::user::{LoginError, Token};
+use crate::types::user::{LoginError, NO_MAJORITY, Token};
 
 pub(super) const NO_LOGIN: &str = "NOAUTH Authentication required. Send AUTH with the token of a user";
 const WRONG: &str = "WRONGPASS invalid username-password pair or user is disabled.";
@@ -44,6 +44,9 @@ impl<'a> Login<'a> {
         match self.user {
             _ if is_token => node.log_in(name, self.token).map_err(|error| match error {
                 LoginError::Wrong => LoginFailure::Refused(WRONG),
+                LoginError::NotYetKnown if self.token.is_some_and(|token| node.knows(token)) => {
+                    LoginFailure::Later(format!("LOADING {NO_MAJORITY}").into())
+                }
                 LoginError::NotYetKnown => LoginFailure::Later(format!("LOADING {error}").into()),
             }),
             Some(b"default") => Ok(()),

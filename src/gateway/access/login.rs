@@ -9,7 +9,7 @@ use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::sessions::token::SessionSecret;
 use crate::types::ids::{FormatLevel, Revision};
-pub use crate::types::user::LoginError;
+pub use crate::types::user::{LoginError, NO_MAJORITY};
 use crate::types::user::{OPERATOR, Right, Rights, Token};
 
 /// The user that a token belongs to.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::join;
-use super::login::{ClientOrigin, Identity, Login};
+use super::login::{ClientOrigin, Identity, Login, NO_MAJORITY};
 use crate::gateway::ConnectionId;
 use crate::gateway::view::GatewayView;
 use crate::mutant::mutant;
@@ -32,7 +32,7 @@ impl Denial {
     /// It does not name the namespace: the user may know only its number.
     fn forbidden(user: &Identity, right: Right, place: &str) -> Denial {
         let text = format!(
-            "user {} lacks the right `{}`{place}; an admin can create a user that has it",
+            "user {} does not have the `{}` permission{place}; an admin can create a user that has it",
             user.name,
             right.name()
         );
@@ -78,6 +78,12 @@ impl Caller<'_> {
         self.satisfies(|rights| rights.has_in(right, namespace))
     }
 
+    /// For each of [`Right::ALL`], whether the user is known to lack it. A provisional login may still gain all.
+    pub(crate) fn missing_rights(&self) -> [bool; Right::ALL.len()] {
+        Right::ALL
+            .map(|right| matches!(self.login, Login::User(user) if !user.is_provisional && !user.rights.has(right)))
+    }
+
     /// The connection as the reader of a status.
     pub(crate) fn viewer(&self) -> Viewer {
         match self.login {
@@ -107,7 +113,7 @@ impl Caller<'_> {
             // Enough to see why the cluster has not formed, and to give a cluster of the first format level its state.
             Login::User(user) if user.is_provisional => match request {
                 Request::Status | Request::Finalize { .. } => Ok(()),
-                _ => Err(LoginError::NotYetKnown.into()),
+                _ => Err(Denial::new(ErrorCode::Unavailable, NO_MAJORITY)),
             },
             Login::User(user) => self.authorize_user(user, access),
             Login::Revoked(_) => Err(LoginError::Wrong.into()),
@@ -211,7 +217,7 @@ impl Caller<'_> {
 
     fn check_operator_key(&self, key: OperatorKey) -> Result<(), Denial> {
         match self.view.authenticate(key.into()) {
-            Ok(user) if user.is_provisional => Err(LoginError::NotYetKnown.into()),
+            Ok(user) if user.is_provisional => Err(Denial::new(ErrorCode::Unavailable, NO_MAJORITY)),
             Ok(user) if user.rights.has(Right::Admin) => Ok(()),
             Ok(_) | Err(_) => Err(Denial::new(
                 ErrorCode::Refused,
@@ -226,13 +232,13 @@ impl Caller<'_> {
         if self.view.level().max(self.view.config.adopted_level) >= FormatLevel::CALLS
             && !mutant!("old-invitations-accepted")
         {
-            let text = "this invitation is from before the upgrade; make another one with `dkc-server invite`";
+            let text = "this invitation is from before the upgrade; create a new one with `dkc-server invite`";
             return Err(Denial::new(ErrorCode::Refused, text));
         }
         if self.view.config.operator_secrets.iter().any(|secret| secret.has_made(invitation)) {
             return Ok(());
         }
-        let text = "no node of this cluster has made this invitation; make one with `dkc-server invite`";
+        let text = "no node of this cluster created this invitation; create one with `dkc-server invite`";
         Err(Denial::new(ErrorCode::Refused, text))
     }
 

@@ -3,7 +3,7 @@
 use super::rights::{TOKEN, cluster, gateway, log_in};
 use crate::gateway::ClientOrigin;
 use crate::gateway::audit::AuditKind;
-use crate::gateway::login::operator_token;
+use crate::gateway::login::{NO_MAJORITY, operator_token};
 use crate::gateway::tests::*;
 use crate::types::ids::{NodeNumber, Revision};
 use crate::types::limits::USERS_CONFIRM_MICROS_MAX;
@@ -78,7 +78,9 @@ fn a_node_without_its_cluster_state_shows_only_its_status() {
             assert_eq!(code_of(&log_in(&mut subject, Some(SECRET.operator_key().into()))), None);
             subject.send(|encoder, out| encoder.status(out, 1));
             assert!(subject.output().0.is_empty());
-            assert_eq!(status_refusal(&mut subject), Some(ErrorCode::Unavailable));
+            subject.send(|encoder, out| encoder.cluster_status(out, 1));
+            let expected = Reply::Error { code: ErrorCode::Unavailable, text: NO_MAJORITY.into() };
+            assert_eq!(subject.output().0[0].1, expected);
             subject.gateway.cluster_changed(&Arc::new(learned));
             subject.output();
             assert_eq!(status_refusal(&mut subject), refusal);
@@ -196,4 +198,19 @@ fn the_audit_log_has_restored_ids_once_a_second() {
     }
     let lines: Vec<_> = events.iter().map(|event| (event.user.as_deref(), &*event.detail, event.suppressed)).collect();
     assert_eq!(lines, [0, 1].map(|left_out| (Some("web"), "restore event ids in the default namespace: ok", left_out)));
+}
+
+#[test]
+fn a_status_names_only_the_rights_that_are_known_to_be_missing() {
+    let missing = |state: &ClusterState, token: Option<Token>| {
+        let mut subject = gateway(state, token.is_some());
+        log_in(&mut subject, token);
+        let missing = subject.gateway.access.caller(Micros(0), &subject.gateway.view, CLIENT).missing_rights();
+        Right::ALL.into_iter().filter(|right| missing[*right as usize]).collect::<Vec<_>>()
+    };
+    let (state, operator) = (cluster(Rights::of(Right::Count)), Some(SECRET.operator_key().into()));
+    assert_eq!(missing(&state, Some(TOKEN)), [Right::Monitor, Right::Manage, Right::Admin]);
+    assert_eq!(missing(&state, operator), []);
+    assert_eq!(missing(&state, None), [], "an open port");
+    assert_eq!(missing(&ClusterState::default(), operator), [], "a backup must not leave out the users");
 }

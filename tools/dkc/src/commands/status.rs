@@ -208,12 +208,12 @@ fn write_sessions(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
         if meta.sessions < meta.sessions_max { ("ALMOST USED UP", "soon ") } else { ("USED UP", "") };
     writeln!(
         out,
-        "SESSIONS {state}: {open} of {most}; {refused}new clients are refused. Clients should open one session each \
+        "SESSIONS {state}: {open} of {most}; {refused}new clients are refused. Each client should open one session \
          and close it; `dkc session list` shows those with a name"
     )
 }
 
-/// The number is that of `dkc node list`. Logs show the id.
+/// The number is that of `dkc node list`. Refusals between nodes name the id.
 fn write_node(out: &mut impl Write, report: &NodeReport, is_reached_by_cluster: bool) -> io::Result<()> {
     let NodeReport { number, node, address, status } = report;
     write!(out, "node {number:<5} at {}", printable(address))?;
