@@ -12,6 +12,7 @@ mod id_backups;
 mod log_reuse;
 mod network;
 mod partial_failures;
+mod ports;
 mod quotas;
 mod seeds;
 mod splits;
@@ -24,6 +25,7 @@ pub use id_backups::ID_BACKUPS;
 pub use log_reuse::LOG_REUSE;
 pub use network::{NETWORK, SICK_NODES};
 pub use partial_failures::PARTIAL_FAILURES;
+pub use ports::PORTS;
 pub use quotas::QUOTAS;
 pub use splits::SPLITS;
 pub use turn::{BUDGET, TURN};
@@ -814,6 +816,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
         ID_BACKUPS,
         LOG_REUSE,
         QUOTAS,
+        PORTS,
         PARTIAL_FAILURES,
         CAUGHT_BY_TESTS,
     ]

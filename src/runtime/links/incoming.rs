@@ -5,6 +5,7 @@ use std::io;
 use super::handshake::{Greeter, LinkError};
 use super::transport::{FrameReceiver, LinkEvent};
 use crate::cluster::control::ControlMessage;
+use crate::mutant::mutant;
 use crate::peer_wire::{Encoder, PeerFrame, PeerHello, decode};
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::store::peer::PeerMessage;
@@ -14,10 +15,13 @@ use crate::tls::is_tls;
 use crate::types::ids::{FormatLevel, Micros};
 use crate::types::limits::{CONNECTION_RECEIVE_BYTES, CONNECTION_SEND_BYTES_MAX, LINK_HANDSHAKE_MICROS_MAX};
 use crate::types::location::StoreLocation;
+use crate::wire::frame::Frame;
 
 /// Maximum queue of answers to another store's parts, bytes. When it is full, the connection is closed, and the other
 /// store asks again.
 const LINK_ANSWER_BYTES_MAX: usize = 64 << 20;
+/// Maximum payload of the first frame, bytes. A hello is far smaller. Anybody who reaches an open port can send one.
+pub(super) const FIRST_FRAME_BYTES_MAX: usize = 16 << 10;
 
 /// What a TLS handshake takes of a turn's budget, so that a turn has few of them.
 const TLS_HANDSHAKE_BUDGET_BYTES: usize = 256 << 10;
@@ -26,7 +30,7 @@ const TLS_HANDSHAKE_BUDGET_BYTES: usize = 256 << 10;
 pub(super) enum Visited {
     /// Everything that has arrived was handled.
     Done,
-    /// There is more than the allowance permits.
+    /// There may be more: the allowance is used up, or a hello has to be registered first.
     More,
     /// The connection is for another store, and has to be relayed.
     Relay(PeerHello),
@@ -134,6 +138,13 @@ impl Incoming {
                 self.begin(is_tls, greeter, encoder, allowance)?;
             }
 
+            // An oversized first frame is refused by its header, before it takes memory.
+            let awaits_hello = self.from.is_none() && self.stranger.is_none();
+            if awaits_hello && !mutant!("first-peer-frames-unlimited") {
+                Frame::parse(self.frames.decoder.pending(), FIRST_FRAME_BYTES_MAX)
+                    .map_err(|error| error.to_string())?;
+            }
+
             // The socket is read only when no whole frame is left.
             let Some(frame) = self.frames.decoder.next_frame().map_err(|error| error.to_string())? else {
                 match self.frames.receive(&mut self.socket) {
@@ -167,8 +178,14 @@ impl Incoming {
                     arrived.push(LinkEvent::Message(stranger, message));
                     return Err("it was not known yet; it can connect again".to_owned().into());
                 }
-                (None, PeerFrame::Hello(hello)) => self.greet(now, greeter, &hello, encoder)?,
-                (None, PeerFrame::Relay(hello)) => {
+                (None, PeerFrame::Hello(hello)) if awaits_hello || mutant!("refused-hellos-repeated") => {
+                    self.greet(now, greeter, &hello, encoder)?;
+                    // The links may still refuse the store, so nothing behind its hello is taken before they know it.
+                    if !mutant!("messages-taken-before-registration") {
+                        return Ok(Visited::More);
+                    }
+                }
+                (None, PeerFrame::Relay(hello)) if awaits_hello => {
                     greeter.check(|handshake, known| handshake.admit_to_relay(known, &hello))?;
                     return Ok(Visited::Relay(hello));
                 }
@@ -179,7 +196,7 @@ impl Incoming {
                 }
                 (Some((from, _)), PeerFrame::Message(message)) => arrived.push(LinkEvent::Message(from, message)),
                 (Some(_), PeerFrame::Part(part)) => arrived.push(LinkEvent::Part(part)),
-                (None, _) => return Err("its first message was no hello".to_owned().into()),
+                (None, _) => return Err("it sent a message before it was welcomed".to_owned().into()),
                 (Some(_), _) => {
                     return Err("it sent a message that only the accepting side may send".to_owned().into());
                 }

@@ -627,7 +627,7 @@ impl Links {
         self.encoder.hello(&mut greeting, hello);
         greeting.extend(received);
         let tls = self.greeter.connector(TlsChoice::of_relay(origin.is_encrypted())).cloned();
-        self.relayed.insert(id, RelayedLink::new(origin, found, greeting, tls));
+        self.relayed.insert(id, RelayedLink::new(now, origin, found, greeting, tls));
         self.inbox.wake(Source::LinkFrom(id));
     }
 

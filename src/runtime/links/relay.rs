@@ -17,16 +17,18 @@ use std::net::SocketAddr;
 
 use super::dialler::Dialler;
 use super::transport::set_options;
+use crate::mutant::mutant;
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::source::Source;
 use crate::tls::Connector;
 use crate::types::ids::Micros;
-use crate::types::limits::CONNECTION_SEND_BYTES_MAX;
+use crate::types::limits::{CONNECTION_SEND_BYTES_MAX, LINK_HANDSHAKE_MICROS_MAX};
 use crate::wire::frame::Decoder;
 
-/// Maximum number of connections that a store relays. Further ones are closed, and try another relay.
-pub(super) const RELAYED_MAX: usize = 512;
+/// Maximum number of connections that a store relays. Further ones are closed, and try another relay. Unit tests
+/// reach the limit within the usual 1,024 file descriptors.
+pub(super) const RELAYED_MAX: usize = if cfg!(test) { 16 } else { 512 };
 /// How many bytes a relay reads at once. It reads no more until the other side has taken them (backpressure).
 const RELAY_READ_BYTES: usize = 64 << 10;
 
@@ -34,6 +36,7 @@ const RELAY_READ_BYTES: usize = 64 << 10;
 pub(super) struct RelayedLink {
     origin: BufferedSocket,
     destination: Destination,
+    since: Micros,
 }
 
 enum Destination {
@@ -45,6 +48,7 @@ enum Destination {
 impl RelayedLink {
     /// Begins to connect to the destination, which first gets `greeting`.
     pub(super) fn new(
+        now: Micros,
         origin: BufferedSocket,
         addresses: io::Result<Vec<SocketAddr>>,
         greeting: Vec<u8>,
@@ -53,15 +57,25 @@ impl RelayedLink {
         RelayedLink {
             origin,
             destination: Destination::Dialling(Box::new(Dialler::new(addresses, None, false)), greeting, tls),
+            since: now,
         }
     }
 
-    /// When connecting to the destination times out.
+    /// When connecting to the destination times out, including the TLS handshake. Until then the origin is not read, so
+    /// nothing else would show that it has given up.
     pub(super) fn deadline(&self) -> Option<Micros> {
-        match &self.destination {
-            Destination::Dialling(dialler, ..) => dialler.deadline(),
-            Destination::Connected(_) => None,
-        }
+        let is_connecting = match &self.destination {
+            Destination::Dialling(..) => true,
+            Destination::Connected(socket) => socket.is_handshaking() && !mutant!("relay-handshakes-never-time-out"),
+        };
+        is_connecting.then(|| self.since.plus(LINK_HANDSHAKE_MICROS_MAX))
+    }
+
+    /// The bytes that are queued for both sides.
+    #[cfg(test)]
+    pub(super) fn waiting_bytes(&self) -> usize {
+        let Destination::Connected(destination) = &self.destination else { return 0 };
+        self.origin.waiting_bytes() + destination.waiting_bytes()
     }
 
     /// Goes on connecting, and then copies bytes. Returns whether there is more than the allowance permits.
@@ -82,6 +96,10 @@ impl RelayedLink {
             }
             socket.queue().append(greeting);
             self.destination = Destination::Connected(Box::new(socket));
+        }
+
+        if self.deadline().is_some_and(|deadline| deadline <= now) {
+            return Err(io::ErrorKind::TimedOut.into());
         }
 
         let Destination::Connected(destination) = &mut self.destination else { return Ok(false) };
