@@ -57,3 +57,5 @@ pub mod net;
 pub mod os;
 pub mod reactor;
 pub mod server;
+#[cfg(test)]
+mod tests;

@@ -13,21 +13,29 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::http::{self, HttpRequest, REQUEST_BYTES_MAX, Response};
+use crate::mutant::mutant;
 use crate::runtime::os::tasks::{TaskGuard, sleep, spawn_guarded, timeout};
 use crate::tls::{Acceptor, Tunnel, is_tls};
 use crate::types::limits::{ACCEPT_RETRY_MICROS, ADMIN_CONNECTIONS_MAX};
 
-/// Timeout for receiving a request, with the handshake of TLS.
-const HEAD_MICROS_MAX: u64 = 2_000_000;
-/// Timeout of a whole connection.
-const CONNECTION_MICROS_MAX: u64 = 10_000_000;
+/// The timeouts of a server.
+pub(super) const TIMEOUTS: Timeouts = Timeouts { request_micros: 2_000_000, connection_micros: 10_000_000 };
 /// Pause after each accepted connection. In it the executor reads the requests that have arrived, so a flood of
 /// connections cannot replace one whose request is waiting.
 const ACCEPT_PAUSE_MICROS: u64 = 250;
 /// Size of one read.
-const READ_BYTES: usize = 4 << 10;
+pub(super) const READ_BYTES: usize = 4 << 10;
 /// How much a connection may send in all. A fast sender would otherwise keep the other tasks from running.
-const RECEIVED_BYTES_MAX: usize = 64 << 10;
+pub(super) const RECEIVED_BYTES_MAX: usize = 64 << 10;
+
+/// How long a client may take.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timeouts {
+    /// For receiving the request, including the TLS handshake.
+    pub(super) request_micros: u64,
+    /// For the whole connection.
+    pub(super) connection_micros: u64,
+}
 
 /// Where a request comes from.
 #[derive(Debug)]
@@ -53,13 +61,13 @@ enum Stage {
 pub(super) async fn serve(
     listener: std::net::TcpListener,
     acceptor: Acceptor,
-    answer: impl AsyncFn(&HttpRequest, &Client) -> Response + 'static,
+    timeouts: Timeouts,
+    answer: Rc<impl AsyncFn(&HttpRequest, &Client) -> Response + 'static>,
 ) {
     let listener = match listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "cannot serve the admin port; raise fs.epoll.max_user_watches"),
     };
-    let answer = Rc::new(answer);
 
     // Oldest first. Dropping a task closes its connection.
     let mut open: Vec<(Rc<Cell<Stage>>, TaskGuard)> = Vec::new();
@@ -84,7 +92,7 @@ pub(super) async fn serve(
             let answer = Rc::clone(&answer);
             let connection = Connection { stream, acceptor: acceptor.clone(), tunnel: None, received_bytes: 0 };
             let task = spawn_guarded(async move {
-                timeout(CONNECTION_MICROS_MAX, connection.serve(&shared, &*answer)).await;
+                timeout(timeouts.connection_micros, connection.serve(timeouts.request_micros, &shared, &*answer)).await;
                 shared.set(Stage::Closed);
             });
             open.push((stage, task));
@@ -95,7 +103,9 @@ pub(super) async fn serve(
 
 /// The position of the connection to close, among connections in the order of their arrival.
 fn to_replace(stages: impl Iterator<Item = Stage>) -> Option<usize> {
-    let replaceable = stages.enumerate().filter(|(_, stage)| *stage != Stage::Answering);
+    let replaceable = stages
+        .enumerate()
+        .filter(|(_, stage)| *stage != Stage::Answering || mutant!("busy-admin-connections-replaced"));
     replaceable.min_by_key(|(_, stage)| *stage).map(|(position, _)| position)
 }
 
@@ -110,11 +120,12 @@ struct Connection {
 impl Connection {
     async fn serve(
         mut self,
+        request_micros: u64,
         stage: &Cell<Stage>,
         answer: &impl AsyncFn(&HttpRequest, &Client) -> Response,
     ) -> Option<()> {
         let address = self.stream.peer_addr().ok()?.to_string();
-        let request = timeout(HEAD_MICROS_MAX, self.receive_request()).await?;
+        let request = timeout(request_micros, self.receive_request()).await?;
         stage.set(Stage::Answering);
         let client = Client { address, is_encrypted: self.tunnel.is_some() };
         let mut response = match request {
@@ -187,7 +198,7 @@ impl Connection {
     /// response.
     async fn close(mut self) -> Option<()> {
         poll_fn(|context| Pin::new(&mut self.stream).poll_shutdown(context)).await.ok()?;
-        while self.read(&mut Vec::new()).await.is_some() {}
+        while !mutant!("admin-closes-with-unread-bytes") && self.read(&mut Vec::new()).await.is_some() {}
         Some(())
     }
 }

@@ -9,7 +9,7 @@ use crate::types::user::Token;
 /// Maximum size of a request on the admin port, bytes.
 pub(super) const REQUEST_BYTES_MAX: usize = 8 << 10;
 /// Maximum number of headers of a request on the admin port.
-const ADMIN_HEADERS_MAX: usize = 64;
+pub(super) const ADMIN_HEADERS_MAX: usize = 64;
 
 /// A parsed request.
 #[derive(Debug, PartialEq, Eq)]

@@ -10,6 +10,8 @@ pub mod console;
 mod exposition;
 mod health;
 mod http;
+#[cfg(test)]
+mod tests;
 
 use std::net::TcpListener;
 use std::rc::Rc;
@@ -31,7 +33,7 @@ use crate::types::ids::{ClusterId, FormatLevel, NodeId};
 use crate::types::limits::ADMIN_ANSWER_MICROS_MAX;
 use crate::wire::client::Status;
 use access::{AccessControl, Grant, Logins, port_security};
-use connections::Client;
+use connections::{Client, TIMEOUTS};
 use console::{Console, OwnCluster};
 use health::HealthChecks;
 use http::{HttpRequest, Response};
@@ -82,17 +84,28 @@ impl Admin {
             let is_on_loopback = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
             let console = Console::new(own, Arc::clone(&admin.lifecycle), admin.clock, is_on_loopback);
             let answer = async move |request: &HttpRequest, client: &Client| {
-                if let Some(response) = console.answer(&access, request, client) {
-                    return response;
-                }
-                match access.check(admin.clock.now(), request, client) {
-                    Ok(grant) => admin.answer(request, grant).await,
-                    Err(refusal) => refusal,
-                }
+                admin.route(&console, &access, request, client).await
             };
-            tasks::spawn(connections::serve(listener, acceptor, answer));
+            tasks::spawn(connections::serve(listener, acceptor, TIMEOUTS, Rc::new(answer)));
         }
         tasks::spawn(async move { admin.log_readiness().await });
+    }
+
+    /// Answers or refuses a request for any path.
+    async fn route(
+        &self,
+        console: &Console,
+        access: &AccessControl,
+        request: &HttpRequest,
+        client: &Client,
+    ) -> Response {
+        if let Some(response) = console.answer(access, request, client) {
+            return response;
+        }
+        match access.check(self.clock.now(), request, client) {
+            Ok(grant) => self.answer(request, grant).await,
+            Err(refusal) => refusal,
+        }
     }
 
     async fn answer(&self, request: &HttpRequest, grant: Grant) -> Response {
