@@ -5,6 +5,7 @@ mod former_leaders;
 mod idle;
 mod lanes;
 mod relay_paths;
+mod seeded;
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream};
