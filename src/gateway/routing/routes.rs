@@ -394,9 +394,9 @@ impl ShardRoute {
         let locations = if searches { search.stores } else { &self.members };
         let at = |turn: usize| locations[turn % locations.len()];
         let first = self.without_leader + usize::from(at(self.without_leader) == self.leader);
-        let best =
-            (first..first + locations.len()).min_by_key(|turn| (is_skipped(at(*turn)), at(*turn) == self.leader));
-        self.without_leader = best.unwrap_or(first);
+        let mut allowed = (first..first + locations.len()).filter(|turn| !is_skipped(at(*turn)));
+        let other = allowed.clone().find(|turn| at(*turn) != self.leader);
+        self.without_leader = other.or_else(|| allowed.next()).unwrap_or(first);
         self.leader = at(self.without_leader);
     }
 }

@@ -217,7 +217,7 @@ impl Refusal {
             }
             Refusal::Login(LoginError::NotYetKnown) => (503, "this node does not know the token yet; try again".into()),
             Refusal::Forbidden(user, _) => {
-                (403, format!("user {user} lacks the right `{right}`; run `dkc user create NAME --may {right}`"))
+                (403, format!("user {user} does not have the `{right}` permission; run `dkc user create NAME --may {right}`"))
             }
         };
         Response::text(code, text + "\n")
@@ -236,7 +236,7 @@ impl Refusal {
                 (AuditKind::FailedLogin, None, "a token that this node does not know yet")
             }
             Refusal::Forbidden(user, right) => {
-                (AuditKind::Refusal, Some(user), &format!("the user lacks the right {}", right.name())[..])
+                (AuditKind::Refusal, Some(user), &format!("the user does not have the {} permission", right.name())[..])
             }
         };
         AuditEvent::new(kind, user.map(String::as_str), &client.address, format!("admin port: {detail}"))

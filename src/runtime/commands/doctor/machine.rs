@@ -67,7 +67,7 @@ pub(super) fn cores(stores: u16, unused: Option<String>) -> Finding {
     let placement = match cores.count() {
         0 => return Finding::Warning(format!("{found}; the kernel does not tell the CPUs, so set --stores yourself")),
         _ if is_pinned => "pinned",
-        count if usize::from(stores) < count => "not pinned, because they are fewer",
+        count if usize::from(stores) < count => "not pinned, because there are fewer stores than cores",
         _ => "not pinned, because they are more than the CPUs",
     };
 
