@@ -276,12 +276,14 @@ pub(super) fn drains_beside_wrong_mtu(report: &mut Report) {
         let mut operator = connect();
         let mut drain = |node: usize, micros| {
             let change = ClusterChange::Drain { node: NodeNumber(node as u32 + 1), micros };
-            operator.change_cluster(cluster.operator_key(), change).expect("a majority remains");
+            // A drain is refused while another replica lags, or while a late retry has renewed the previous drain.
+            let is_accepted = || operator.change_cluster(cluster.operator_key(), change.clone()).is_ok();
+            time_within(90 * SECOND, is_accepted).expect("a majority remains");
         };
         let mut transfers = 0;
         for node in HEALTHY.into_iter().cycle().take(times(12)) {
             transfers += cluster.led_by(node).len();
-            drain(node, 60_000_000);
+            drain(node, 30_000_000);
             time_within(30 * SECOND, || cluster.led_by(node).is_empty()).expect("its leaders leave");
             drain(node, 0);
             sleep(3 * SECOND);
