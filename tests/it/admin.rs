@@ -38,7 +38,7 @@ pub(crate) fn samples(address: &str, name: &str) -> Vec<f64> {
 #[test]
 fn idle_connections_do_not_make_health_checks_fail() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     let address = server.admin.clone().expect("it has an admin port");
     let mut idle = Vec::new();
     for number in 0..4 * ADMIN_CONNECTIONS_MAX {
@@ -121,8 +121,8 @@ fn the_doctor_changes_nothing_and_works_beside_a_server() {
     };
     assert!(doctor("--member").contains("FAIL  data directory"), "a node of a cluster needs a formatted one");
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "no file is left");
-    let server = Server::start(folder.path(), &["--stores", "1", "--old-metric-names=false"]);
-    assert!(doctor("--stores=1").contains("is formatted; stores: 1"));
+    let server = Server::start(folder.path(), &["--stores", "2", "--old-metric-names=false"]);
+    assert!(doctor("--stores=2").contains("is formatted; stores: 2"));
     server.connect().increment(&[("a", 1)]).unwrap();
     let (_, metrics) = get(server.admin.as_ref().unwrap(), "/metrics");
     assert!(metrics.contains("dkc_shard_is_leader") && !metrics.contains("dkc_shard_leads"), "{metrics}");

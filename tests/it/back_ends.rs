@@ -21,8 +21,7 @@ pub(crate) fn count_and_back_end(server: &Server) -> (i64, String) {
 fn a_restricted_server_falls_back_to_threads_and_says_so_once() {
     let folder = tempfile::tempdir().unwrap();
     for (count, mode) in (1..).zip(["plain-files", "container", "old-kernel", "locked-memory"]) {
-        let flags = ["--stores=1", "--scrub-every=100ms"];
-        let server = Server::await_ready(restricted(mode, &command(folder.path())).args(flags));
+        let server = Server::await_ready(restricted(mode, &command(folder.path())).arg("--scrub-every=100ms"));
         assert_eq!(count_and_back_end(&server), (count, "threads".into()), "{mode}");
         await_that("the files are scrubbed", || metric(server.admin.as_ref().unwrap(), "dkc_scrub_passes_total") > 0.0);
         let log = server.into_log();
@@ -60,7 +59,7 @@ fn each_back_end_opens_what_the_other_wrote_before_it_was_killed() {
     }
     let folder = tempfile::tempdir().unwrap();
     for (count, (io, name)) in (1..).zip([("auto", "io_uring"), ("threads", "threads"), ("uring", "io_uring")]) {
-        let server = Server::start(folder.path(), &["--stores=1", "--io", io]);
+        let server = Server::start(folder.path(), &["--io", io]);
         assert_eq!(count_and_back_end(&server), (count, name.into()));
         assert!(!server.log().contains(FALLBACK));
     }

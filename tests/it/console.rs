@@ -33,7 +33,7 @@ const DEFAULT_KEYS: &str = "/console/keys?namespace=0&last=300";
 #[test]
 fn ten_tabs_share_one_view_and_foreign_hosts_get_none() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores=1", "--shards=1"]);
+    let server = Server::start(folder.path(), &["--shards=1"]);
     let admin = server.admin.as_ref().expect("an admin port");
     server.connect().increment(&[(&b"<b>\xff\x1b\xe2\x80\xae"[..], i64::MAX)]).unwrap();
 
@@ -79,7 +79,7 @@ fn ten_tabs_share_one_view_and_foreign_hosts_get_none() {
 fn keys_need_the_right_read_in_their_namespace() {
     let folder = tempfile::tempdir().unwrap();
     let [data, admin_file] = ["data", "admin.pem"].map(|name| folder.path().join(name));
-    let server = Server::start(&data, &["--stores=1", "--shards=1", "--tls=always", "--tls-name=console.example"]);
+    let server = Server::start(&data, &["--shards=1", "--tls=always", "--tls-name=console.example"]);
     let credentials = stdout(&bare_command().args(["credentials", "--data-dir"]).arg(&data).output().unwrap());
     std::fs::write(&admin_file, &credentials).unwrap();
     let dkc = |line: &str| {

@@ -6,11 +6,11 @@ use dkc::runtime::data_dir::node::Node;
 
 use crate::harness::hosts::{HOSTS, Hosts};
 use crate::harness::operator::failure;
-use crate::harness::server::{Server, bare_command, stdout};
+use crate::harness::server::{STORES, Server, bare_command, stdout};
 
 #[test]
 fn the_script_of_the_manual_runs_again_after_a_failure_and_after_its_end() {
-    let mut hosts = Hosts::new(1, "");
+    let mut hosts = Hosts::new(STORES, "");
     let script = hosts.deployment();
     fs::write(hosts.path("db3/down"), "").unwrap();
     assert_eq!(hosts.run(&script).status.code(), Some(255));
@@ -56,7 +56,7 @@ fn format_says_whose_directory_it_has_found() {
     assert!(stdout(&run(&format!("{own} --ignore-formatted"))).contains("nothing was changed"));
     assert_eq!(fs::read(folder.path().join("db1/node.toml")).unwrap(), before);
 
-    let _single = Server::start(&folder.path().join("single"), &["--stores=1"]);
+    let _single = Server::start(&folder.path().join("single"), &[]);
     let removed = folder.path().join("db2");
     Node::read_identity(&removed).unwrap().as_removed().save(&removed).unwrap();
     for (flags, whose) in [

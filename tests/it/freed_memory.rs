@@ -119,13 +119,14 @@ impl Loaded {
 }
 
 fn usage(cluster: &Cluster) -> Usage {
-    let store = cluster.connect(0).status().expect("it answers").stores.remove(0);
-    let counting = store.shards.iter().filter(|shard| shard.shard != ShardId::META);
+    let stores = cluster.connect(0).status().expect("it answers").stores;
+    let shards = || stores.iter().flat_map(|store| &store.shards);
+    let counting = shards().filter(|shard| shard.shard != ShardId::META);
     let keys = counting.map(|shard| shard.keys).sum::<u64>().saturating_sub(writers::KEYS as u64);
-    let shard_bytes = store.shards.iter().map(|shard| shard.memory_bytes).sum();
+    let shard_bytes = shards().map(|shard| shard.memory_bytes).sum();
     Usage {
         keys,
-        bytes: store.memory_bytes,
+        bytes: stores.iter().map(|store| store.memory_bytes).sum(),
         shard_bytes,
         resident_bytes: cluster.node(0).expect("it runs").resident_bytes(),
     }

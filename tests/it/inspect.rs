@@ -49,6 +49,7 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 /// The data directory of a server that was killed, with a few acknowledged increments in its log.
 fn with_log() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
+    // One store, so that all records are in the one log that the tests damage.
     let mut server = Server::start(folder.path(), &["--stores", "1", "--shards", "1"]);
     let mut connection = server.connect();
     connection.increment(&[("apple", 1), ("pear", -2)]).unwrap();
@@ -60,6 +61,7 @@ fn with_log() -> tempfile::TempDir {
 /// Makes the data directory of a server that was killed, with two checkpoints of its shard in force. Returns the number
 /// of keys.
 fn with_checkpoints(folder: &Path) -> usize {
+    // One store, so that all checkpoints are in the one directory that the tests damage.
     let settings = ["--stores", "1", "--shards", "1", "--checkpoint-log", "16MiB", "--checkpoint-rate", "1GiB"];
     let mut server = Server::start(folder, &settings);
     let mut connection = server.connect();
@@ -354,7 +356,7 @@ fn a_checkpoint_without_a_log_is_printed_but_not_verified() {
 #[test]
 fn the_keys_and_cases_of_conditional_operations_are_printed() {
     let folder = tempfile::tempdir().unwrap();
-    let mut server = Server::start(folder.path(), &["--stores", "1", "--shards", "1"]);
+    let mut server = Server::start(folder.path(), &["--shards", "1"]);
     stdout(&run_dkc(&server, &["incr", "login", "--max", "5", "--ttl", "1h"]));
     stdout(&run_dkc(&server, &["throttle", "api", "--rate", "10/1m", "--burst", "5", "--cost", "2"]));
     server.kill();

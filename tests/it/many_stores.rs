@@ -18,6 +18,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::admin::metric;
 use crate::back_ends::count_and_back_end;
 use crate::harness::faulty_disk::FaultyDisk;
+use crate::harness::process::has_failed;
 use crate::harness::raw::RawConnection;
 use crate::harness::server::{
     Server, TEST_TIMEOUT, await_that, bare_command, bare_command_of, command, restricted, run_dkc, stdout,
@@ -185,6 +186,7 @@ fn a_store_leaves_an_isolated_cpu_alone_while_an_ordinary_core_is_free() {
     }
 
     let advice = format!("isolated CPUs that no store uses: {};", cpus[1]);
+    // One store fits on the CPUs that are not isolated.
     for (stores, uses_isolated) in [("1", false), ("2", true)] {
         let data_dir = folder.path().join(stores);
         let mut doctor = with_isolated(&list, cpus, &bare_command());
@@ -241,6 +243,7 @@ fn a_failed_first_start_does_not_fix_the_number_of_stores() {
 
     // As if the disk had been full before store 1 had its log.
     pretend_unfinished(folder.path());
+    // It now starts with the number that was refused before.
     let server = Server::start(folder.path(), &["--stores=1"]);
     assert_eq!(stores_of(&server), 1);
     server.connect().increment(&[("a", 1)]).unwrap();
@@ -287,5 +290,5 @@ fn a_local_cluster_that_cannot_listen_is_not_made() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let listen = format!("--listen={}", taken.local_addr().unwrap());
     let output = bare_command().args(["local", &listen, "--data-dir"]).arg(folder.path()).output().unwrap();
-    assert!(!output.status.success() && !folder.path().join("cluster.toml").exists(), "{output:?}");
+    assert!(has_failed(&output) && !folder.path().join("cluster.toml").exists(), "{output:?}");
 }

@@ -108,7 +108,7 @@ fn a_local_cluster_that_root_starts_belongs_to_the_owner_and_ends_with_its_comma
     let data = service.path("data");
     fs::create_dir(&data).unwrap();
     chown(&data, Some(OWNER), Some(OWNER)).unwrap();
-    let flags = ["local", "--nodes=1", "--listen=127.0.0.1:0", "--wal-segment=16MiB"];
+    let flags = ["local", "--nodes=1", "--stores=2", "--listen=127.0.0.1:0", "--wal-segment=16MiB"];
     let mut cluster = Server::await_ready(&mut service.tool(&flags));
     assert_eq!(stdout(&run_dkc(&cluster, &["incr", "a"])), "1\n");
 

@@ -11,7 +11,7 @@ use dkc::skip::skip;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::redis_client::RedisClient;
-use crate::harness::server::{ReservedAddress, TEST_TIMEOUT, bare_command_of, dkc};
+use crate::harness::server::{ReservedAddress, STORES, Server, TEST_TIMEOUT, bare_command_of, dkc};
 use crate::harness::time_zones::zone_or_utc;
 
 const README: &str = concat!(
@@ -66,7 +66,7 @@ impl Drop for Running {
 /// Somebody who types what the README says.
 struct Reader {
     /// Declared before `folder`, so that they end before their data is removed.
-    servers: Vec<Running>,
+    servers: Vec<Server>,
     folder: tempfile::TempDir,
     /// Addresses and process ids in the README, and what they are here.
     names: Vec<(String, String)>,
@@ -82,28 +82,29 @@ impl Reader {
         words(&addresses.fold(line.to_owned(), |text, (theirs, ours)| text.replace(ours, theirs)))
     }
 
-    /// Starts a shell that becomes this command.
-    fn spawn(&self, command: &str) -> (Running, Lines<BufReader<ChildStdout>>) {
+    /// A shell that runs this command.
+    fn shell(&self, command: &str) -> Command {
         let mut shell = bare_command_of(Path::new("/bin/sh"));
         let programs = dkc().parent().expect("a folder").display().to_string();
         shell.env("PATH", format!("{programs}:{}", std::env::var("PATH").expect("there is one")));
         shell.env("DKC_ENDPOINTS", self.translate("127.0.0.1:7400"));
         shell.env("DKC_TIMEOUT", TEST_TIMEOUT.as_secs().to_string());
-        shell.args(["-c", command]).current_dir(self.folder.path()).stderr(Stdio::inherit());
-        let mut child = shell.spawn().expect("there is a shell");
+        shell.args(["-c", command]).current_dir(self.folder.path());
+        shell
+    }
+
+    fn spawn(&self, command: &str) -> (Running, Lines<BufReader<ChildStdout>>) {
+        let mut child = self.shell(command).stderr(Stdio::inherit()).spawn().expect("there is a shell");
         let lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
         (Running(child), lines)
     }
 
     /// Starts a server, and learns its addresses and process ids.
     fn serve(&mut self, command: &str, shown: &[&str]) {
-        let (server, lines) = self.spawn(&format!("exec {command}"));
+        let server = Server::await_ready(&mut self.shell(&format!("exec {command}")));
+        let message = server.startup_message.clone();
         self.servers.push(server);
-        let mut lines = lines.map_while(Result::ok);
-        let printed: Vec<String> = lines.by_ref().take_while(|line| !line.starts_with("ready ")).collect();
-        // Its output must be read, or it would block on the full pipe.
-        std::thread::spawn(move || lines.for_each(drop));
-        let mut printed = printed.iter();
+        let mut printed = message.lines();
         for shown in shown.iter().take_while(|shown| shown.trim() != ANY_LINES) {
             let line = printed.next().expect("it gets ready, and prints as much as in the README");
             let (theirs, ours): (Vec<&str>, Vec<&str>) = (shown.split(' ').collect(), line.split(' ').collect());
@@ -179,16 +180,18 @@ fn a_node_is_lost_as_the_readme_shows_and_the_counts_stay_right() {
         match words[..] {
             ["redis-cli", _] => reader.ask_redis(command, &shown),
             ["cargo", "run"] => {
-                let address = clients.address.to_string();
+                let (address, flags) = (clients.address.to_string(), format!("--stores {STORES} {SMALL_LOG}"));
                 reader.names = vec![("127.0.0.1:7400".into(), address.clone())];
-                reader.serve(&format!("dkc-server --listen {address} --admin-listen 127.0.0.1:0 {SMALL_LOG}"), &[]);
+                reader.serve(&format!("dkc-server --listen {address} --admin-listen 127.0.0.1:0 {flags}"), &[]);
             }
             ["cargo", _] => continue,
             ["dkc-server", "local"] => {
                 // The README says to stop the server before.
                 reader.servers.clear();
                 reader.names.clear();
+                // Its nodes have one store each, as in the tutorial, which kills node 2.
                 reader.serve(&format!("{command} --listen 127.0.0.1:0 {SMALL_LOG}"), &shown);
+                reader.servers[0].process.killed_nodes.push(2);
             }
             ["dkc-server", "join"] => {
                 reader.names.push(("127.0.0.1:7403".into(), clients.address.to_string()));

@@ -207,7 +207,7 @@ fn a_cluster_of_the_third_release_opens_with_its_splits_deadlines_and_user() {
 #[test]
 fn exports_of_both_releases_are_imported() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     for _ in 0..2 {
         let imported = run_dkc(&server, &["import", "--all", &format!("{SECOND}/export")]);
         let said = String::from_utf8_lossy(&imported.stderr);
@@ -226,7 +226,7 @@ fn backup_files_of_the_third_release_are_restored() {
     for file in ["backup.dkc", "salvaged.dkc"] {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let (data, key) = (folder.path().join("data"), folder.path().join("key").display().to_string());
-        let server = Server::start(&data, &["--stores", "1"]);
+        let server = Server::start(&data, &[]);
         let printed = bare_command().arg("operator-key").arg("--data-dir").arg(&data).output().expect("it runs");
         fs::write(&key, stdout(&printed)).expect("written");
         stdout(&run_dkc(&server, &["restore", "--operator-key", &key, &format!("{THIRD}/{file}")]));
@@ -258,7 +258,7 @@ fn backup_files_of_the_third_release_are_restored() {
 #[test]
 fn a_backup_file_with_deadlines_is_restored() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let (server, file) = (Server::start(folder.path(), &["--stores", "1"]), format!("{THIRD}/deadlines.dkc"));
+    let (server, file) = (Server::start(folder.path(), &[]), format!("{THIRD}/deadlines.dkc"));
     let printed = |line: &str| stdout(&run_dkc(&server, &line.split(' ').collect::<Vec<_>>()));
     assert!(stdout(&run_dkc(&server, &["inspect", "backup", &file])).contains("2 keys with a deadline"));
     stdout(&run_dkc(&server, &["restore", &file]));
@@ -308,7 +308,7 @@ fn data_of_the_fourth_release_opens_with_its_event_ids_and_calendar() {
 #[test]
 fn a_backup_of_the_fourth_release_is_restored_with_its_event_ids_and_calendar() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     stdout(&run_dkc(&server, &["restore", &format!("{FOURTH}/backup.dkc")]));
     assert_state_of_fourth_release(&server);
 }
@@ -347,7 +347,7 @@ fn data_of_the_fifth_release_opens_without_the_session_names_of_dropped_namespac
 #[test]
 fn a_backup_of_the_fifth_release_is_restored() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     stdout(&run_dkc(&server, &["restore", &format!("{FIFTH}/backup.dkc")]));
     assert_state_of_fifth_release(&server);
 }
@@ -379,7 +379,7 @@ fn data_of_the_sixth_release_opens_with_its_token_buckets() {
 #[test]
 fn a_backup_of_the_sixth_release_is_restored_with_its_token_buckets() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     stdout(&run_dkc(&server, &["restore", &format!("{SIXTH}/backup.dkc")]));
     assert_state_of_sixth_release(&server);
 }
@@ -420,7 +420,7 @@ fn data_of_the_seventh_release_opens_with_its_quotas() {
 fn a_backup_of_the_seventh_release_is_restored_with_its_quotas() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let data = folder.path().join("data");
-    let server = Server::start(&data, &["--stores", "1"]);
+    let server = Server::start(&data, &[]);
 
     // Only an admin restores quotas.
     let admin = folder.path().join("admin.pem");

@@ -17,14 +17,18 @@ use dkc::types::error::ErrorCode;
 use dkc::wire::client::Reply;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::harness::process::has_failed;
 use crate::harness::server::{
     ReservedAddress, Server, TEST_TIMEOUT, await_that, bare_command_of, command, command_with_default_admin_port,
 };
 
 fn refusal(data_dir: &Path, args: &[&str]) -> String {
-    let Output { status, stdout, stderr } = command(data_dir).args(args).output().expect("the server's binary runs");
-    let text = String::from_utf8_lossy(&stderr).into_owned();
-    assert!(!status.success() && !String::from_utf8_lossy(&stdout).contains("ready"), "it should refuse: {text}");
+    let output = command(data_dir).args(args).output().expect("the server's binary runs");
+    let text = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(
+        has_failed(&output) && !String::from_utf8_lossy(&output.stdout).contains("ready"),
+        "it should refuse: {text}"
+    );
     text
 }
 
@@ -38,7 +42,7 @@ fn segments(data_dir: &Path) -> Vec<PathBuf> {
 /// A data directory whose log holds a few acknowledged increments.
 fn used() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
-    let mut server = Server::start(folder.path(), &["--stores", "1"]);
+    let mut server = Server::start(folder.path(), &[]);
     server.connect().increment(&[("a", 1), ("b", 2)]).unwrap();
     server.kill();
     folder
@@ -47,7 +51,7 @@ fn used() -> tempfile::TempDir {
 #[test]
 fn a_data_directory_has_one_server() {
     let folder = tempfile::tempdir().unwrap();
-    let _server = Server::start(folder.path(), &["--stores", "1"]);
+    let _server = Server::start(folder.path(), &[]);
     assert!(refusal(folder.path(), &[]).contains("in use"));
 }
 
@@ -55,7 +59,7 @@ fn a_data_directory_has_one_server() {
 #[test]
 fn a_start_right_after_a_kill_gets_the_data_directory() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     server.send(Signal::KILL);
     DirectoryLock::acquire(folder.path()).expect("the end of the process is waited for");
 }
@@ -101,10 +105,10 @@ fn settings_come_from_flags_environment_and_file_and_are_printed_with_their_sour
 fn the_start_warns_of_a_variable_that_overrules_the_file() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("dkc.toml");
-    std::fs::write(&file, "stores = 2\n").unwrap();
+    std::fs::write(&file, "stores = 3\n").unwrap();
     let mut start = command(&folder.path().join("data"));
-    let server = Server::await_ready(start.env("DKC_CONFIG", &file).env("DKC_STORES", "1"));
-    assert_eq!(server.connect().status().unwrap().stores.len(), 1);
+    let server = Server::await_ready(start.env("DKC_CONFIG", &file).env("DKC_STORES", "2"));
+    assert_eq!(server.connect().status().unwrap().stores.len(), 2);
     await_that("it warns", || server.log().contains("DKC_STORES in the environment overrules another value of stores"));
 }
 
@@ -129,8 +133,9 @@ fn standard_error(command: &mut Command, is_journal: bool) -> String {
     if output.any(|line| line.starts_with("ready ")) {
         kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
     }
-    child.wait().unwrap();
-    std::fs::read_to_string(file.path()).unwrap()
+    let (status, log) = (child.wait().unwrap(), std::fs::read_to_string(file.path()).unwrap());
+    assert!(status.code().is_some(), "it has crashed ({status}):\n{log}");
+    log
 }
 
 #[test]
@@ -147,7 +152,7 @@ fn only_the_journal_gets_the_priorities_of_warnings_and_errors() {
             assert!(line("serving").starts_with(start), "{log}");
         }
 
-        let refused = standard_error(command(folder.path()).arg("--stores=2"), is_journal);
+        let refused = standard_error(command(folder.path()).arg("--stores=3"), is_journal);
         assert!(refused.lines().any(|line| line.starts_with(&format!("{error}dkc-server: "))), "{refused}");
         let usage = standard_error(command(folder.path()).arg("--stores=many"), is_journal);
         assert!(usage.starts_with(&format!("{error}error: ")) && usage.lines().count() > 1, "{usage}");
@@ -236,7 +241,7 @@ fn sigterm_finishes_what_is_in_flight() {
 #[test]
 fn the_signals_of_logrotate_are_ignored() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     [Signal::USR1, Signal::USR2].into_iter().for_each(|signal| server.send(signal));
     server.connect().increment(&[("a", 1)]).expect("it serves");
     assert!(server.terminate().success());
@@ -246,7 +251,7 @@ fn the_signals_of_logrotate_are_ignored() {
 #[test]
 fn two_signals_in_quick_succession_stop_a_server_gracefully() {
     let folder = tempfile::tempdir().unwrap();
-    let mut server = Server::start(folder.path(), &["--stores", "1"]);
+    let mut server = Server::start(folder.path(), &[]);
     // A stopped process receives both signals when it continues. They differ, because the kernel merges equal ones.
     [Signal::STOP, Signal::INT, Signal::TERM, Signal::CONT].into_iter().for_each(|signal| server.send(signal));
     assert!(server.wait().success());
@@ -262,7 +267,7 @@ fn sigterm_stops_a_server_whose_output_is_a_full_pipe() {
     let (folder, claim) = (tempfile::tempdir().unwrap(), ReservedAddress::new());
     let address = [claim.address.to_string()];
     let mut command = command_with_default_admin_port(folder.path(), &address[0]);
-    command.args(["--stores=1", "--admin-listen=127.0.0.1:0"]).stdout(pipe.try_clone().unwrap()).stderr(pipe);
+    command.arg("--admin-listen=127.0.0.1:0").stdout(pipe.try_clone().unwrap()).stderr(pipe);
     let mut server = command.spawn().unwrap();
     await_that("it serves", || Connection::connect(&address, TEST_TIMEOUT).is_ok());
     kill_process(Pid::from_child(&server), Signal::TERM).unwrap();
@@ -315,7 +320,7 @@ fn a_service_manager_is_told_when_the_server_serves_and_when_it_stops() {
     // is not ignored here, so it has its default action in the server.
     signal_hook::flag::register_conditional_shutdown(signal_hook::consts::SIGHUP, 129, Arc::new(AtomicBool::new(true)))
         .expect("a handler");
-    let server = Server::await_ready(command(&data_dir).args(["--stores", "1"]).env("NOTIFY_SOCKET", &path));
+    let server = Server::await_ready(command(&data_dir).env("NOTIFY_SOCKET", &path));
     assert_eq!(heard(), "READY=1");
     // The terminal from which the server was started is closed.
     server.send(Signal::HUP);
@@ -332,7 +337,7 @@ fn a_server_without_its_port_for_operators_takes_another_and_names_it() {
     // If this fails, another program has the port, which is as good.
     let _other = TcpListener::bind((claim.address.ip(), claim.address.port() + 2_000));
     let mut command = command_with_default_admin_port(folder.path(), &claim.address.to_string());
-    let server = Server::await_ready(command.args(["--stores", "1"]));
+    let server = Server::await_ready(&mut command);
     let mut stream = TcpStream::connect(server.admin.as_ref().expect("an address")).expect("it listens");
     stream.write_all(b"GET /livez HTTP/1.1\r\n\r\n").unwrap();
     let mut answer = String::new();

@@ -5,6 +5,7 @@
 //! `tests/it`.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes and read clocks")]
 
+mod crashes;
 #[path = "../environment.rs"]
 mod environment;
 mod failover;

@@ -8,7 +8,7 @@ use crate::harness::server::{Server, await_that};
 #[test]
 fn a_pipeline_of_rate_limits_takes_few_log_entries() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1", "--shards", "4"]);
+    let server = Server::start(folder.path(), &["--shards", "4"]);
     let entries = || -> u64 {
         let shards = server.connect().status().expect("it answers").stores.into_iter().flat_map(|store| store.shards);
         shards.filter(|shard| shard.shard != ShardId::META).map(|shard| shard.applied_index.0).sum()

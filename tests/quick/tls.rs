@@ -16,7 +16,7 @@ use dkc::wire::frame::{Decoder, Frame};
 
 use crate::harness::raw::{self, RawConnection};
 use crate::harness::redis_client::{RedisClient, array};
-use crate::harness::server::{ReservedAddress, Server, await_that};
+use crate::harness::server::{ReservedAddress, STORES, Server, await_that};
 use crate::harness::tls::{Keys, TlsStream, metrics, sum};
 
 /// The record of a TLS 1.2 ClientHello with one cipher suite (ECDHE-ECDSA-AES128-GCM-SHA256) and one signature algorithm.
@@ -57,7 +57,7 @@ fn last_code(stream: impl Read + Write, token: Option<Token>) -> ErrorCode {
 fn a_secure_node_refuses_everything_without_tls_and_a_login_or_a_certificate() {
     let (folder, clients, peers) = (tempfile::tempdir().unwrap(), ReservedAddress::new(), ReservedAddress::new());
     let (address, peers) = (&clients.address.to_string(), &peers.address.to_string());
-    assert!(Server::start_again(folder.path(), address, &["--stores=1"]).terminate().success());
+    assert!(Server::start_again(folder.path(), address, &[]).terminate().success());
     let server = Server::start_again(folder.path(), address, &["--tls=always", "--peer-listen", peers]);
     let keys = Keys::of(folder.path());
     let (plain, tls) = (|to: &str| TcpStream::connect(to).unwrap(), |to| TlsStream::connect(to, &keys.connector));
@@ -160,7 +160,7 @@ fn tls_adds_no_system_call_to_an_increment_and_little_memory_to_a_connection() {
     const INCREMENTS: usize = 50;
     const CONNECTIONS: u64 = 100;
     let folder = tempfile::tempdir().unwrap();
-    let (server, keys) = (Server::start(folder.path(), &["--stores=1", "--huge-pages=false"]), Keys::of(folder.path()));
+    let (server, keys) = (Server::start(folder.path(), &["--huge-pages=false"]), Keys::of(folder.path()));
     let calls =
         || ["dkc_socket_receives_total", "dkc_socket_sends_total"].map(|name| sum(&metrics(&server, &keys), name));
     let (mut client, before) = (keys.log_in(&server.address), calls());
@@ -173,7 +173,7 @@ fn tls_adds_no_system_call_to_an_increment_and_little_memory_to_a_connection() {
         assert!(client.pipeline(&[array(["ECHO", &"e".repeat(40_000)])])[0].len() > 40_000);
         client
     };
-    let (_warm, before) = (connect(0), server.resident_bytes());
+    let (_warm, before) = (Vec::from_iter((0..STORES.into()).map(connect)), server.resident_bytes());
     let _idle: Vec<_> = (0..CONNECTIONS).map(connect).collect();
     let each = server.resident_bytes().saturating_sub(before) / CONNECTIONS;
     println!("an idle TLS connection takes {each} bytes");
@@ -182,7 +182,7 @@ fn tls_adds_no_system_call_to_an_increment_and_little_memory_to_a_connection() {
 
 fn survives_handshakes(count: usize) {
     let folder = tempfile::tempdir().unwrap();
-    let (server, keys) = (Server::start(folder.path(), &["--stores=1", "--tls=always"]), Keys::of(folder.path()));
+    let (server, keys) = (Server::start(folder.path(), &["--tls=always"]), Keys::of(folder.path()));
     let mut user = keys.log_in(&server.address);
     let sockets = server.open_sockets();
     for round in 1..=count / 50 {

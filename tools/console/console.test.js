@@ -257,3 +257,12 @@ test("a secure node", async (t) => {
     });
     assert.deepEqual(faults, []);
 });
+
+test("a node that crashes fails the test", async () => {
+    const cluster = new Cluster(["--nodes", "1"]);
+    await cluster.ready();
+    const exits = cluster.nodeExits();
+    for (const node of cluster.nodes) process.kill(node.pid, "SIGABRT");
+    await exits;
+    await assert.rejects(cluster.stop(), /node 1 has crashed \(.*SIGABRT.*its log ends with:.*serving/s);
+});

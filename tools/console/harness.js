@@ -1,8 +1,8 @@
 // Starts local clusters and Chromium. DKC_PROGRAMS names the folder with `dkc-server` and `dkc`.
 
 import { execFile, spawn } from "node:child_process";
-import { once } from "node:events";
-import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { on, once } from "node:events";
+import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { delimiter, join } from "node:path";
 import { createInterface } from "node:readline";
@@ -11,6 +11,11 @@ import { chromium } from "playwright-core";
 
 /** Only ends a test that hangs. */
 export const PATIENCE_MILLIS = 120_000;
+
+/** Some code of the server runs only with several stores, such as the handover of connections. */
+const STORES = 2;
+/** The end of a crashed node's log is shown, up to this many lines. */
+const LOG_LINES_SHOWN = 40;
 
 /** @param {string} name */
 export function variable(name) {
@@ -38,25 +43,46 @@ export class Cluster {
     /** @type {string[]} */
     #login = [];
     #process;
+    #lines;
+    #closed;
+    /** How the nodes have exited, by their numbers, unless the test has killed them. @type {Map<number, string>} */
+    #exits = new Map();
+    /** @type {Set<number>} */
+    #killed = new Set();
 
     /** @param {string[]} flags */
     constructor(flags) {
         const local = ["local", "--listen", "127.0.0.1:0", "--wal-segment", "16MiB", "--data-dir", this.#folder];
-        this.#process = spawn(program("dkc-server"), [...local, ...flags], {
+        const stores = flags.includes("--stores") ? [] : ["--stores", String(STORES)];
+        this.#process = spawn(program("dkc-server"), [...local, ...stores, ...flags], {
             env: ENVIRONMENT,
             stdio: ["ignore", "pipe", "inherit"],
+        });
+        this.#closed = once(this.#process, "close");
+        this.#lines = createInterface(this.#process.stdout);
+        this.#lines.on("line", (line) => {
+            const [, number, how] = line.match(/^node (\d+) exited \((.*), see /) ?? [];
+            const isKilled = this.#killed.has(Number(number)) && how?.includes("SIGKILL");
+            if (how && !isKilled) this.#exits.set(Number(number), how);
         });
     }
 
     /** Waits until all nodes serve. */
     async ready() {
-        for await (const line of createInterface(this.#process.stdout)) {
-            const [first, second = "", address = "", , pid] = line.trim().split(/ +/);
-            if (first === "node") this.nodes.push({ address, pid: Number(pid) });
-            if (first === "console") this.url = second;
-            if (first === "ready") return;
-        }
-        throw new Error("the cluster did not start");
+        await new Promise((resolve, reject) => {
+            this.#lines.on("line", (line) => {
+                const [first, second = "", address = "", , pid] = line.trim().split(/ +/);
+                if (line.startsWith("  node ")) this.nodes.push({ address, pid: Number(pid) });
+                if (first === "console") this.url = second;
+                if (first === "ready") resolve(undefined);
+            });
+            this.#lines.on("close", () => reject(new Error("the cluster did not start")));
+        });
+    }
+
+    /** Waits until a node has exited. */
+    async nodeExits() {
+        for await (const [line] of on(this.#lines, "line")) if (line.includes(" exited (")) return;
     }
 
     /** From now on, `dkc` runs as an admin. */
@@ -85,14 +111,29 @@ export class Cluster {
     kill(number) {
         const node = this.nodes[number - 1];
         if (!node) throw new Error(`there is no node ${number}`);
+        this.#killed.add(number);
         process.kill(node.pid, "SIGKILL");
         rmSync(join(this.#folder, `node-${number}`, "node.toml"));
     }
 
-    /** The nodes end with the process that has started them. */
+    /** The nodes end with the process that has started them. Fails if that or a node has crashed. */
     async stop() {
-        if (this.#process.kill("SIGKILL")) await once(this.#process, "exit");
-        rmSync(this.#folder, { recursive: true, force: true, maxRetries: 10 });
+        const wasRunning = this.#process.kill("SIGKILL");
+        const [code, signal] = await this.#closed;
+        try {
+            for (let number = 1; number <= this.nodes.length; number++) this.#checkNode(number);
+            if (!wasRunning || signal !== "SIGKILL") throw new Error(`the cluster has crashed (${signal ?? code})`);
+        } finally {
+            rmSync(this.#folder, { recursive: true, force: true, maxRetries: 10 });
+        }
+    }
+
+    /** A node that crashes is restarted, so the page may not show it. @param {number} number */
+    #checkNode(number) {
+        const log = readFileSync(join(this.#folder, `node-${number}.log`), "utf8").split("\n");
+        const cause = log.find((line) => line.includes("panicked at ")) ?? this.#exits.get(number);
+        const end = log.slice(-LOG_LINES_SHOWN).join("\n");
+        if (cause) throw new Error(`node ${number} has crashed (${cause}); its log ends with:\n${end}`);
     }
 }
 

@@ -44,7 +44,8 @@ async function browse(address, share) {
 
 const [path = ""] = process.argv.slice(2);
 const browser = await launchChromium();
-const cluster = new Cluster(["--nodes", "3", "--shards", "23"]);
+// One store per node, as `dkc-server local` has by default.
+const cluster = new Cluster(["--nodes", "3", "--stores", "1", "--shards", "23"]);
 try {
     await cluster.ready();
     await cluster.dkc("namespace", "create", "page-views");

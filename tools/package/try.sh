@@ -43,6 +43,14 @@ expect() { # expect WHAT WANTED FOUND
 }
 server_id() { inside systemctl show --value --property MainPID dkc-server; }
 has_restarted() { [[ $(server_id) != "$1" ]] && inside systemctl is-active dkc-server; }
+# systemd restarts a server that has crashed, so only the journal shows it.
+expect_no_crash() {
+    local log crash
+    log=$(inside journalctl --no-pager --boot --unit dkc-server)
+    crash=$(grep -E 'panicked at |code=(dumped|killed)' <<<"$log" | grep -v status=9/KILL || true)
+    [[ -z $crash ]] || tail -n 40 <<<"$log" >&2
+    expect "the server has not crashed" "" "$crash"
+}
 install_package() { inside dpkg --install /root/dkc.deb >/dev/null; }
 
 if [[ -n ${2:-} ]]; then
@@ -55,6 +63,7 @@ boot
 
 install_package
 expect "the installation starts nothing" 0 "$(server_id)"
+echo "stores = 2" >>"$root/etc/dkc/dkc.toml"
 inside systemctl enable --quiet --now dkc-server
 expect "the unit counts" 3 "$(inside dkc incr apples 3)"
 
@@ -69,6 +78,7 @@ expect "an upgrade restarts nothing" "$before" "$(server_id)"
 
 # The first start waits for the address in vain, so systemd has to start the server again.
 printf 'listen = "192.0.2.1:7400"\nnetwork_wait = "5s"\n' >>"$root/etc/dkc/dkc.toml"
+expect_no_crash
 shut_down
 boot
 await inside sh -c 'systemctl show --value --property NRestarts dkc-server | grep -qv "^0$"'
@@ -87,7 +97,8 @@ expect "the count survives a purge" 3 "$(inside dkc get apples)"
 
 inside systemctl stop dkc-server
 inside sh -ec 'cd /root; find /var/lib/dkc -mindepth 1 -delete; echo "member = true" >>/etc/dkc/dkc.toml
-    dkc-server new-cluster --stores 1 --nodes 192.0.2.1:7400; dkc-server format --node 1 --data-dir /var/lib/dkc' >/dev/null
+    dkc-server new-cluster --stores 2 --nodes 192.0.2.1:7400; dkc-server format --node 1 --data-dir /var/lib/dkc' >/dev/null
 inside systemctl start dkc-server
 inside sh -c 'dkc-server credentials --data-dir /var/lib/dkc >/root/admin.pem'
 expect "a node that root has formatted counts" 1 "$(inside dkc --credentials /root/admin.pem incr pears)"
+expect_no_crash

@@ -31,7 +31,8 @@ const TICK: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
 /// What a test wants done on the server's thread.
 type Command = Box<dyn FnOnce(&mut EventLoop) + Send>;
 
-/// A running server, or a cluster of several. It stops when this is dropped.
+/// A running server, or a cluster of several. It stops when this is dropped. If its thread has panicked, so does the
+/// drop.
 #[derive(Debug)]
 pub struct Server {
     endpoints: Vec<String>,
@@ -178,6 +179,15 @@ impl Server {
         };
         self.commands.send(Box::new(command)).expect("the server runs");
         is_done.recv().expect("the server runs");
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        // A client that was meant to get an error cannot tell that from a crash.
+        if !std::thread::panicking() {
+            self.run(|_| ());
+        }
     }
 }
 

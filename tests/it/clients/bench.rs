@@ -1,8 +1,10 @@
 //! `dkc-bench` against a real server: after every kind of load the counts equal what was acknowledged.
 
 use crate::harness::cluster::{Cluster, Setup};
-use crate::harness::operator::SECURE;
-use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command_of, bench, dkc_bench, run_dkc, stdout};
+use crate::harness::operator::{SECURE, failure};
+use crate::harness::server::{
+    Server, TEST_TIMEOUT, await_that, bare_command, bare_command_of, bench, dkc_bench, run_dkc, stdout,
+};
 use dkc::types::ids::ShardId;
 use dkc::types::status::StoreStatus;
 use serde_json::{Value, json};
@@ -40,7 +42,7 @@ fn every_kind_of_load_is_counted_exactly() {
 #[test]
 fn validation_detects_increments_of_other_clients() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     let args = ["run", "--prefix", "twice", "--keys", "100", "--requests", "10", "--warmup", "0", "--validate"];
     assert!(stdout(&bench(&server, &args)).contains("every count equals what was acknowledged"));
     let second = bench(&server, &args);
@@ -173,7 +175,7 @@ fn runs_take_the_nodes_in_turn_and_routed_ones_write_to_all_shards_at_full_size(
 #[test]
 fn comparison_measures_the_raw_machine_and_needs_no_redis() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     let disk = folder.path().to_str().expect("a plain path");
     let args = ["compare", "--fresh", "--seconds", "3", "--rounds", "1", "--dir", disk, "--replicas", "3"];
     let report = stdout(&bench(&server, &args));
@@ -184,7 +186,7 @@ fn comparison_measures_the_raw_machine_and_needs_no_redis() {
 #[test]
 fn comparison_loads_another_server_in_turns() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let [server, other] = folders.each_ref().map(|folder| Server::start(folder.path(), &["--stores", "1"]));
+    let [server, other] = folders.each_ref().map(|folder| Server::start(folder.path(), &[]));
     let (disk, address) = (folders[0].path().to_str().expect("a plain path"), other.address.as_str());
     let args = ["compare", "--fresh", "--seconds", "1.5", "--rounds", "1"];
     let args = [&args[..], &["--dir", disk, "--loads", "batches", "--other", address]].concat();
@@ -196,7 +198,7 @@ fn comparison_loads_another_server_in_turns() {
 #[test]
 fn a_comparison_first_wraps_the_log_and_that_leaves_no_keys() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1", "--checkpoint-log", "16MiB"]);
+    let server = Server::start(folder.path(), &["--checkpoint-log", "16MiB"]);
     let load = ["compare", "--loads", "batches", "--values", "--keys", "1", "--seconds", "0.2", "--rounds", "1"];
     let report = stdout(&bench(&server, &[&load[..], &["--dir", folder.path().to_str().unwrap()]].concat()));
     assert!(report.contains("state of dkc: steady state"), "{report}");
@@ -215,7 +217,7 @@ fn bench_in(folder: &Path, args: &str) -> String {
 #[test]
 fn a_comparison_and_its_chart_name_the_steal_time_and_whether_all_replies_have_counts() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(&folder.path().join("data"), &["--stores", "1"]);
+    let server = Server::start(&folder.path().join("data"), &[]);
     let compare =
         format!("compare --fresh --loads batches --batch 8 --seconds 0.5 --rounds 1 --endpoints {}", server.address);
 
@@ -234,7 +236,7 @@ fn a_comparison_and_its_chart_name_the_steal_time_and_whether_all_replies_have_c
 #[test]
 fn the_top_ten_are_compared_and_drawn_and_their_set_is_dropped() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(&folder.path().join("data"), &["--stores", "1"]);
+    let server = Server::start(&folder.path().join("data"), &[]);
     let (disk, saved) = (folder.path().to_str().expect("a plain path"), folder.path().join("top.json"));
     let load: Vec<_> =
         "compare --fresh --loads top --keys 30 --connections 2 --seconds 0.3 --rounds 1".split(' ').collect();
@@ -272,7 +274,7 @@ fn start_proxy_without_del(server: String) -> String {
 #[test]
 fn a_comparison_is_printed_although_its_clean_up_fails() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(&folder.path().join("data"), &["--stores", "1"]);
+    let server = Server::start(&folder.path().join("data"), &[]);
     let peer = start_proxy_without_del(server.address.clone());
     let load: Vec<_> =
         "compare --fresh --loads top --keys 30 --connections 2 --seconds 0.6 --rounds 1".split(' ').collect();
@@ -287,7 +289,7 @@ fn the_memory_benchmark_verifies_the_total_after_a_kill_and_leaves_no_data() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("keys"), "a\nb\n\na\n").unwrap();
     let args =
-        "memory --file keys --layouts uncompressed --restart --save memory.json -- --stores 1 --wal-segment 16MiB";
+        "memory --file keys --layouts uncompressed --restart --save memory.json -- --stores 2 --wal-segment 16MiB";
     let table = bench_in(folder.path(), args);
     assert!(table.contains("keys: 2 keys of 1.0 bytes; the total of 3 is verified"), "{table}");
     assert!(table.contains("dkc after kill -9") && table.contains("dkc, uncompressed after kill -9"), "{table}");
@@ -296,12 +298,30 @@ fn the_memory_benchmark_verifies_the_total_after_a_kill_and_leaves_no_data() {
     assert!(fs::read_to_string(folder.path().join("report.html")).unwrap().contains("keys: 2 keys of 1.0 bytes"));
 }
 
+/// A script logs a panic, and then runs the real server. So the measurement itself succeeds.
+#[test]
+fn a_benchmark_fails_if_its_server_has_panicked() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("keys"), "a\n").unwrap();
+    let script = "#!/bin/sh\necho 'panicked at a.rs:1:1' >&2\nexec \"$REAL_SERVER\" \"$@\"\n";
+    // If this process wrote the file, a child of another test could inherit it, and executing it would fail.
+    let mut write = bare_command_of(Path::new("sh"));
+    write.args(["-c", r#"printf '%s' "$0" > server && chmod +x server"#, script]).current_dir(folder.path());
+    stdout(&write.output().unwrap());
+
+    let mut memory = bare_command_of(dkc_bench());
+    memory.args("memory --file keys --server ./server -- --stores 2 --wal-segment 16MiB".split(' '));
+    let output = memory.env("REAL_SERVER", bare_command().get_program()).current_dir(folder.path()).output().unwrap();
+    let said = failure(&output);
+    assert!(said.contains("has crashed (panicked at a.rs:1:1)") && said.contains("serving"), "{said}");
+}
+
 #[test]
 fn the_benchmark_of_large_tables_compares_two_builds_and_leaves_no_data() {
     let folder = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(dkc_bench().parent().unwrap(), folder.path().join("build")).unwrap();
     let sizes = "--keys 1500 --singles 10 --rounds 1";
-    let args = format!("large build build {sizes} --save large.json -- --stores 1 --wal-segment 16MiB");
+    let args = format!("large build build {sizes} --save large.json -- --stores 2 --wal-segment 16MiB");
     let table = bench_in(folder.path(), &args);
     assert!(table.contains("1,500 keys; the totals are verified") && table.contains("B to A"), "{table}");
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
@@ -312,7 +332,7 @@ fn the_benchmark_of_large_tables_compares_two_builds_and_leaves_no_data() {
 #[test]
 fn the_events_benchmark_verifies_the_counts_and_leaves_no_data() {
     let folder = tempfile::tempdir().unwrap();
-    let args = "events --fresh --events 2500 --keys 7 --contestants dkc,dkc-redis --save e.json -- --stores 1 --wal-segment 16MiB";
+    let args = "events --fresh --events 2500 --keys 7 --contestants dkc,dkc-redis --save e.json -- --stores 2 --wal-segment 16MiB";
     let table = bench_in(folder.path(), args);
     assert!(table.contains("2,500 events in batches of 1,000; keys: 7"), "{table}");
     let saved: Value = serde_json::from_slice(&fs::read(folder.path().join("e.json")).unwrap()).expect("JSON");

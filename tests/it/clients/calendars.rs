@@ -49,7 +49,7 @@ fn nodes_with_different_tz_databases_share_a_quota_that_survives_salvage() {
     cluster.kill(2);
     let file = cluster.path("salvaged").display().to_string();
     stdout(&cluster.run(2, &["salvage", &file]));
-    let server = Server::start(&cluster.path("restored"), &["--stores", "1"]);
+    let server = Server::start(&cluster.path("restored"), &[]);
     stdout(&run_dkc(&server, &["restore", &file]));
     let mut client = Client::connect(std::slice::from_ref(&server.address), TEST_TIMEOUT).expect("connected");
     let restored = client.describe_namespaces().expect("listed").remove(0);

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::harness::server::{Server, TEST_TIMEOUT};
+use crate::harness::server::{ReservedAddress, STORES, Server, TEST_TIMEOUT};
 use dkc::client::blocking::{Client, Connection};
 use dkc::client::core::Config;
 
@@ -10,9 +10,11 @@ use dkc::client::core::Config;
 fn requests_for_a_copy_do_not_change_the_original() {
     let folder = tempfile::tempdir().unwrap();
     let directories = ["original", "copy"].map(|name| folder.path().join(name));
-    assert!(Server::start(&directories[0], &["--stores=1"]).terminate().success());
+    assert!(Server::start(&directories[0], &[]).terminate().success());
     assert!(Command::new("cp").arg("-a").args(&directories).status().unwrap().success());
-    let original = Server::start(&directories[0], &[]);
+    // The copy advertises consecutive ports.
+    let reserved = ReservedAddress::new();
+    let original = Server::start_again(&directories[0], &reserved.address.to_string(), &[]);
     let copy = Server::start(&directories[1], &["--advertise", &original.address]);
 
     let mut client = Client::new(Config::new(std::slice::from_ref(&copy.address)), TEST_TIMEOUT);
@@ -24,5 +26,6 @@ fn requests_for_a_copy_do_not_change_the_original() {
     // `dkc-bench` opens its own connections.
     assert_eq!(copy.connect().store_addresses(TEST_TIMEOUT), [copy.address.as_str()]);
     let by_alias = Connection::connect(&[original.address.replace("127.0.0.1", "localhost")], TEST_TIMEOUT).unwrap();
-    assert_eq!(by_alias.store_addresses(TEST_TIMEOUT), [original.address.as_str()]);
+    let stores = Vec::from_iter((0..STORES).map(|store| reserved.of_store(store).to_string()));
+    assert_eq!(by_alias.store_addresses(TEST_TIMEOUT), stores);
 }

@@ -63,7 +63,7 @@ fn lines_of_a_real_text_are_counted() {
     let folder = tempfile::tempdir().unwrap();
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(TEXT)).unwrap();
     let expected = expected(text.lines().filter(|line| !line.is_empty()).map(str::to_string));
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     assert!(run_dkc(&server, &["count", TEXT]).status.success());
     assert_eq!(top_csv(&server, 10_000), expected);
 }
@@ -91,7 +91,7 @@ fn single_commands_answer_as_documented() {
 fn a_missing_server_is_exit_code_3() {
     let folder = tempfile::tempdir().unwrap();
     let claim = ReservedAddress::new();
-    let mut server = Server::start_again(folder.path(), &claim.address.to_string(), &["--stores", "1"]);
+    let mut server = Server::start_again(folder.path(), &claim.address.to_string(), &[]);
     server.kill();
     assert_eq!(run_dkc(&server, &["--timeout", "1", "get", "x"]).status.code(), Some(3));
 }
@@ -151,7 +151,7 @@ fn an_export_during_increments_is_consistent_and_can_be_imported() {
     assert!(busy.len() <= 3, "a count for each shard, for a shard is read at one index: {busy:?}");
     assert!((1_000..30_000).all(|line| counts[&format!("line {line}")[..]] == 1));
     let other_folder = tempfile::tempdir().unwrap();
-    let other = Server::start(other_folder.path(), &["--stores", "1"]);
+    let other = Server::start(other_folder.path(), &[]);
     for _ in 0..2 {
         assert!(run_dkc(&other, &["import", path]).status.success());
         let again = stdout(&run_dkc(&other, &["export", "-o", "csv"]));

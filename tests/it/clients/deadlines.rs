@@ -100,7 +100,7 @@ fn limits_hold_and_deadlines_survive(clients: u64, keys: u64, with_move: bool) {
     single.kill(node);
     let salvage = bare_command().arg("salvage").arg("--data-dir").arg(single.data_dir(node)).arg(&salvaged).output();
     stdout(&salvage.expect("it runs"));
-    let server = Server::start(&restored, &["--stores", "1"]);
+    let server = Server::start(&restored, &[]);
     stdout(&run_dkc(&server, &["restore", text(&salvaged)]));
     assert_eq!(rows(&server), expected, "after salvage and restore");
 }

@@ -88,7 +88,7 @@ fn ids_survive_kills_and_splits() {
 #[test]
 fn at_full_memory_new_ids_are_refused_and_no_duplicate_counts() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let server = Server::start(folder.path(), &["--stores", "1", "--shards", "1", "--memory-max", "4MiB"]);
+    let server = Server::start(folder.path(), &["--shards", "1", "--memory-max", "4MiB"]);
     // A connection does not retry.
     let mut connection = server.connect();
     let mut send = |batch: u64| {
@@ -111,7 +111,7 @@ fn at_full_memory_new_ids_are_refused_and_no_duplicate_counts() {
 #[test]
 fn redis_clients_and_dkc_share_the_ids_and_the_quota_of_a_calendar_month() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     let dkc = |line: &str| run_dkc(&server, &line.split(' ').collect::<Vec<_>>());
     let zone = zone_or_utc("Asia/Kathmandu");
     stdout(&dkc(&format!("namespace create usage --every month --zone {zone} --keep 3 --max 10")));

@@ -35,7 +35,7 @@ fn export(server: &Server) -> Command {
 #[test]
 fn abandoned_exports_do_not_block_new_ones() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     let mut client = Client::connect(std::slice::from_ref(&server.address), TEST_TIMEOUT).unwrap();
     count_all(&mut client);
     for killed in 0..=SHARD_SCANS_MAX {
@@ -56,7 +56,7 @@ fn abandoned_exports_do_not_block_new_ones() {
 #[test]
 fn a_prefix_is_deleted_even_if_one_chunk_of_its_scan_exceeds_a_request() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(&folder.path().join("data"), &["--stores", "1", "--shards", "1"]);
+    let server = Server::start(&folder.path().join("data"), &["--shards", "1"]);
     let file = folder.path().join("keys").display().to_string();
     std::fs::write(&file, (0..3_000).map(|key| format!("a{key:0999}\n")).collect::<String>()).unwrap();
     stdout(&run_dkc(&server, &["count", &file]));
@@ -90,7 +90,7 @@ impl Reader {
 #[test]
 fn concurrent_exports_are_each_consistent() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1", "--shards", "1"]);
+    let server = Server::start(folder.path(), &["--shards", "1"]);
     let mut client = Client::connect(std::slice::from_ref(&server.address), TEST_TIMEOUT).unwrap();
     let mut readers = [Reader::new(&server, 1), Reader::new(&server, 2)];
     for reader in &mut readers {

@@ -2,7 +2,7 @@
 
 use dkc::client::blocking::Client;
 
-use crate::admin::get;
+use crate::admin::{get, samples};
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::proxy::LinkFault;
 use crate::harness::redis_client::{RedisClient, array, repeated};
@@ -20,7 +20,7 @@ fn metric(admin: &str, start: &str) -> u64 {
 fn a_mixed_pipeline_takes_one_log_write_for_ten_commands() {
     let (folder, admin) = (tempfile::tempdir().unwrap(), ReservedAddress::new());
     let admin = admin.address.to_string();
-    let server = Server::start(folder.path(), &["--stores", "1", "--admin-listen", &admin]);
+    let server = Server::start(folder.path(), &["--admin-listen", &admin]);
     let mut client = RedisClient::connect(&server.address);
     let session = client.ask("DKC.SESSION").split(' ').nth(1).expect("a token").to_owned();
     let every_kind = format!(
@@ -29,6 +29,10 @@ fn a_mixed_pipeline_takes_one_log_write_for_ten_commands() {
          ZSCORE s m#, ZMSCORE s m# n#, ZREM s n#, ZCARD s, ZREVRANGE s 0 9, ZRANGE s 0 3 REV, DBSIZE, DKC.TOP 5, \
          DKC.TOP 5 LAST 60, INFO, CONFIG GET save, COMMAND COUNT, PING, ECHO #, SELECT 0, CLIENT ID, HELLO 2"
     );
+    let writes_of_each_log = || {
+        let counts = samples(&admin, "dkc_log_write_duration_seconds_count");
+        Vec::from_iter(counts.into_iter().map(|count| count as u64))
+    };
     for commands in [
         "INCR k#",
         "INCR k#, ZINCRBY s 1 m#",
@@ -38,10 +42,11 @@ fn a_mixed_pipeline_takes_one_log_write_for_ten_commands() {
         "INCREX k# UBOUND #",
         &every_kind,
     ] {
-        let before = metric(&admin, "dkc_log_write_duration_seconds_count");
+        let before = writes_of_each_log();
         let replies = client.pipeline(&repeated(commands, 2_000));
         let error = replies.iter().find(|reply| reply.starts_with('-') && !reply.starts_with("-UNSUPPORTED"));
-        let writes = metric(&admin, "dkc_log_write_duration_seconds_count") - before;
+        let writes =
+            writes_of_each_log().iter().zip(before).map(|(after, before)| after - before).max().expect("a log");
         println!("{writes} log writes: {commands}");
         assert!(writes <= 200 && error.is_none(), "{writes} log writes, {error:?}: {commands}");
     }
@@ -81,7 +86,8 @@ fn statistics_scripts_and_sets_are_those_of_the_whole_node() {
 fn a_node_that_is_cut_off_lets_its_clients_go() {
     let cluster = Cluster::start(Setup { nodes: 4, shards: 1, proxied: true, ..Setup::default() });
     let connect = |node: usize| RedisClient::connect(&cluster.endpoints()[node]);
-    let has_replicas: Vec<bool> = cluster.statuses().iter().map(|node| !node.stores[0].shards.is_empty()).collect();
+    let has_replicas: Vec<bool> =
+        cluster.statuses().iter().map(|node| node.stores.iter().any(|store| !store.shards.is_empty())).collect();
     assert_eq!(has_replicas, [true, true, true, false]);
     let mut client = connect(0);
     cluster.isolate(0, LinkFault::Stalled);
@@ -97,7 +103,7 @@ fn a_node_that_is_cut_off_lets_its_clients_go() {
 #[test]
 fn a_redis_client_alone_bills_last_month_and_lists_the_best_scores_of_last_week() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     let mut native = Client::connect(std::slice::from_ref(&server.address), TEST_TIMEOUT).expect("connected");
     let zone = zone_or_utc("Asia/Kathmandu");
     let [last_month, last_week] = [("usage", "month"), ("best", "week")].map(|(name, unit)| {

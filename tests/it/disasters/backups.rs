@@ -32,7 +32,7 @@ pub(super) fn run(server: &Server, line: &str) -> String {
 }
 
 pub(super) fn start(folder: &Path, name: &str) -> Server {
-    Server::start(&folder.join(name), &["--stores", "1"])
+    Server::start(&folder.join(name), &[])
 }
 
 pub(super) fn connect(server: &Server) -> Client {
@@ -261,7 +261,7 @@ fn a_backup_costs_little_at_full_size() {
     let with_server = |work: &dyn Fn(&Server) -> Vec<Cost>| {
         let data = tempfile::tempdir_in(&folder).unwrap();
         let memory = format!("{}MiB", 256 + keys * 40 / (1 << 20));
-        let server = Server::start(data.path(), &["--stores", "1", "--memory-max", &memory]);
+        let server = Server::start(data.path(), &["--memory-max", &memory]);
         let costs = work(&server);
         assert_eq!(key_count(&mut connect(&server)), keys);
         costs

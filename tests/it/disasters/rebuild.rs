@@ -9,7 +9,8 @@ use dkc::types::cluster::NodeState;
 
 use crate::harness::cluster::Cluster;
 use crate::harness::operator::{SECURE, copy_directory, failure, files, killed_at_rename};
-use crate::harness::server::{Server, await_that, stdout};
+use crate::harness::process::has_failed;
+use crate::harness::server::{STORES, Server, await_that, stdout};
 
 /// The node that is damaged.
 const DAMAGED: usize = 2;
@@ -39,9 +40,10 @@ fn damaged_cluster() -> Cluster {
     cluster
 }
 
-/// The segment and the offset at which a text first occurs in the log.
+/// The segment and the offset at which a text first occurs in the logs.
 fn find_in_log(data_dir: &Path, text: &str) -> Option<(PathBuf, u64)> {
-    files(&data_dir.join("store-000/wal")).into_iter().find_map(|path| {
+    let log = |store| files(&data_dir.join(format!("store-{store:03}/wal")));
+    (0..STORES).flat_map(log).find_map(|path| {
         let mut start = vec![0; 1 << 20];
         File::open(&path).ok()?.read_exact_at(&mut start, 0).ok()?;
         let offset = start.windows(text.len()).position(|window| window == text.as_bytes())?;
@@ -106,7 +108,7 @@ fn a_rebuild_that_is_killed_at_each_step_continues_at_full_size() {
     let expected = outcome();
     let is_killed_at = |nth: &usize| {
         copy_directory(&before, &data_dir);
-        !killed_at_rename(&rebuild(), *nth).output().expect("strace runs").status.success()
+        has_failed(&killed_at_rename(&rebuild(), *nth).output().expect("strace runs"))
     };
     let steps = (1..).take_while(is_killed_at).inspect(|nth| {
         stdout(&rebuild().output().unwrap());

@@ -16,7 +16,7 @@ use dkc::wire::client::{Encoder, Reply};
 use crate::admin::metric;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::raw::RawConnection;
-use crate::harness::server::{TEST_TIMEOUT, await_that, bare_command, run_dkc, stdout};
+use crate::harness::server::{STORES, TEST_TIMEOUT, await_that, bare_command, run_dkc, stdout};
 use crate::harness::writers::Writers;
 use crate::released::exported;
 
@@ -28,17 +28,19 @@ const SCRUB_OFTEN: (&str, &str) = ("DKC_SCRUB_EVERY", "300ms");
 /// Changes the delta of [`KEY`] from 1 to 3 in the log of a node that has run once, and computes all checksums again.
 fn forge_log(data_dir: &Path) {
     let mut forged = 0;
-    for file in fs::read_dir(data_dir.join("store-000/wal")).expect("there is a log") {
-        let file = file.expect("it can be listed");
-        if let Some(epoch) = file.file_name().to_str().and_then(parse_segment_file_name) {
-            forged += forge_segment(&file.path(), epoch);
+    for store in 0..STORES {
+        for file in fs::read_dir(data_dir.join(format!("store-{store:03}/wal"))).expect("there is a log") {
+            let file = file.expect("it can be listed");
+            if let Some(epoch) = file.file_name().to_str().and_then(parse_segment_file_name) {
+                forged += forge_segment(&file.path(), StoreId(store), epoch);
+            }
         }
     }
     assert_eq!(forged, 1, "the log has the increment once");
 }
 
-fn forge_segment(path: &Path, epoch: SegmentEpoch) -> usize {
-    let (store, bytes) = (StoreId(0), fs::read(path).expect("it can be read"));
+fn forge_segment(path: &Path, store: StoreId, epoch: SegmentEpoch) -> usize {
+    let bytes = fs::read(path).expect("it can be read");
     let file = OpenOptions::new().write(true).open(path).expect("it can be written");
     let sectors =
         (0..).zip(bytes.chunks(WAL_SECTOR_BYTES)).map(|(number, one)| sector::inspect(one, store, epoch, number));
@@ -91,8 +93,9 @@ fn leads(cluster: &Cluster, node: usize) -> bool {
 
 /// The nodes that tell their operator to rebuild them.
 fn quarantined(cluster: &Cluster) -> Vec<usize> {
-    let warnings = |node| cluster.connect(node).status().expect("it replies").stores.remove(0).warnings;
-    (0..cluster.len()).filter(|node| warnings(*node).iter().any(|one| one.kind.name() == "replica_mismatch")).collect()
+    let warnings =
+        |node| cluster.connect(node).status().expect("it replies").stores.into_iter().flat_map(|store| store.warnings);
+    (0..cluster.len()).filter(|node| warnings(*node).any(|one| one.kind.name() == "replica_mismatch")).collect()
 }
 
 fn check_quarantine(cluster: &Cluster, forged: usize) {

@@ -34,7 +34,7 @@ pub(super) fn salvaged(data_dir: &Path, file: &Path) -> String {
 /// A new single server with the content of these files.
 fn restored(files: &[&Path]) -> (Server, TempDir) {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     let files = files.iter().map(|file| file.to_str().expect("text"));
     stdout(&run_dkc(&server, &["restore"].into_iter().chain(files).collect::<Vec<_>>()));
     (server, folder)
@@ -115,7 +115,7 @@ fn of_two_survivors_of_five_the_newer_one_counts() {
 
 /// Starts a server that requires TLS, and writes the credentials of its operator next to its data directory.
 fn start_secure(data_dir: &Path) -> (Server, String) {
-    let server = Server::start(data_dir, &["--stores", "1", "--tls", "always"]);
+    let server = Server::start(data_dir, &["--tls", "always"]);
     let printed = stdout(&bare_command().arg("credentials").arg("--data-dir").arg(data_dir).output().expect("it runs"));
     let path = data_dir.with_extension("pem");
     fs::write(&path, printed).expect("written");
@@ -174,7 +174,8 @@ fn data_of_both_releases_is_salvaged() {
 fn with_both_checkpoints_damaged_only_the_lost_pages_fall_back_to_the_backup() {
     let folder = tempfile::tempdir().unwrap();
     let [data_dir, night, file] = ["data", "night.dkc", "salvaged.dkc"].map(|name| folder.path().join(name));
-    let mut server = Server::start(&data_dir, &["--stores", "1", "--shards=1", "--checkpoint-log=16MiB"]);
+    // One store, so that the test knows which files to damage.
+    let mut server = Server::start(&data_dir, &["--stores=1", "--shards=1", "--checkpoint-log=16MiB"]);
     let mut client = Client::connect(std::slice::from_ref(&server.address), TEST_TIMEOUT).unwrap();
     let keys: Vec<_> = (0..30_000).map(|number| (format!("key-{number}"), 1)).collect();
     keys.chunks(5_000).for_each(|keys| _ = client.increment_many(keys).unwrap());
@@ -202,7 +203,7 @@ fn with_both_checkpoints_damaged_only_the_lost_pages_fall_back_to_the_backup() {
         ranges.any(|range| range.freshness.is_complete() && (range.first..=range.last).contains(&hash))
     };
     for (prefer, count_of_lost) in [("complete", Some(1)), ("newest", None)] {
-        let server = Server::start(&folder.path().join(prefer), &["--stores", "1"]);
+        let server = Server::start(&folder.path().join(prefer), &[]);
         let restore = ["restore", file.to_str().unwrap(), night.to_str().unwrap(), "--prefer", prefer];
         let refused = run_dkc(&server, &restore[..3]);
         let has_number = String::from_utf8_lossy(&refused.stderr).contains("--prefer complete: 30,000 keys");
@@ -219,7 +220,7 @@ fn with_both_checkpoints_damaged_only_the_lost_pages_fall_back_to_the_backup() {
 fn a_damaged_log_entry_costs_only_its_own_increment() {
     let folder = tempfile::tempdir().unwrap();
     let [data_dir, file] = ["data", "salvaged.dkc"].map(|name| folder.path().join(name));
-    let mut server = Server::start(&data_dir, &["--stores", "1", "--shards=1"]);
+    let mut server = Server::start(&data_dir, &["--shards=1"]);
     // The end of a sector may cut one of the two words.
     for key in ["a", "b", "marked marked", "a", "c"] {
         stdout(&run_dkc(&server, &["incr", key]));

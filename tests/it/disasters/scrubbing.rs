@@ -129,6 +129,7 @@ impl Load {
 }
 
 fn flipped_bits_are_repaired(scrub_every: &'static str, is_busy: bool) {
+    // One store, so that the damage reaches every log and checkpoint of the server.
     let mut subject = Subject::start("1", scrub_every, NO_CHECKPOINTS);
     let load = Load::start(&subject.server, 16);
     let damage = |subject: &Subject| {
@@ -160,7 +161,7 @@ fn idle_and_busy_servers_repair_their_files_at_full_size() {
 
 #[test]
 fn a_damaged_node_file_is_written_again_and_reported() {
-    let subject = Subject::start("1", "100ms", NO_CHECKPOINTS);
+    let subject = Subject::start("2", "100ms", NO_CHECKPOINTS);
     let path = subject.folder.path().join("node.toml");
     let intact = fs::read(&path).unwrap();
     // The warning ends after a pass without damage, so the damage has to go on.

@@ -41,7 +41,7 @@ use crate::faults::wrong_disks;
 use crate::harness::cluster::{Cluster, REPLACED_AFTER_MICROS, Setup};
 use crate::harness::faulty_disk::Fault;
 use crate::harness::proxy::LinkFault;
-use crate::harness::server::{TEST_TIMEOUT, await_that, faketime, older_server, variable};
+use crate::harness::server::{STORES, TEST_TIMEOUT, await_that, faketime, older_server, variable};
 use crate::harness::slow_link::LinkSpeed;
 
 /// The length of a round. At its end the whole logs are read into memory.
@@ -345,6 +345,7 @@ fn inject_fault(cluster: &mut Cluster, leaving: Option<usize>, prng: &mut Prng, 
             for_a_while(prng, 1_500);
             if fails {
                 // It has stopped by itself if it tried to write anything.
+                cluster.node(victim).expect("it was started").process.allow_error_exit();
                 cluster.kill(victim);
             }
             set(cluster, Fault::None);
@@ -520,7 +521,7 @@ fn link_speed() -> Option<LinkSpeed> {
 
 fn round(nodes: usize, changes_nodes: bool, older: bool, lasts: Duration, seed: u64, report: &mut Report) {
     let mut prng = Prng::new(seed);
-    let stores = variable("DKC_CHAOS_STORES", 1) as u16;
+    let stores = variable("DKC_CHAOS_STORES", STORES.into()) as u16;
     let (shards, proxied) = (u32::from(stores) + prng.below(6) as u32, prng.chance(3, 4));
     // A disk that fails may lose entries, and then no other one may be lost.
     let faulty_disks = if changes_nodes || older { 0 } else { [0, 0, 1, nodes][prng.below(4) as usize] };

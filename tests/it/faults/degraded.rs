@@ -57,7 +57,7 @@ fn assert_counts_can_be_saved(server: &Server) {
     let path = |name| folder.path().join(name).display().to_string();
     stdout(&run_dkc(server, &["export", "--all", &path("export")]));
     stdout(&run_dkc(server, &["backup", &path("backup")]));
-    let restored = Server::start(&folder.path().join("data"), &["--stores=1"]);
+    let restored = Server::start(&folder.path().join("data"), &[]);
     stdout(&run_dkc(&restored, &["restore", &path("backup")]));
     for server in [server, &restored] {
         let export = stdout(&run_dkc(server, &["-o", "csv", "export"]));
@@ -70,6 +70,7 @@ fn assert_counts_can_be_saved(server: &Server) {
 fn backup_and_export_work_on_a_full_disk_while_keys_expire() {
     let folder = tempfile::tempdir().unwrap();
     let Some(disk) = FaultyDisk::mount(folder.path()) else { return };
+    // With one store, one full log makes the whole server refuse writes.
     let server =
         Server::await_ready(command(&disk.data_dir()).env("DKC_KEEP_LOG", "true").args(["--stores=1", "--shards=2"]));
     set_keys(&server);
@@ -84,6 +85,7 @@ fn backup_and_export_work_on_a_full_disk_while_keys_expire() {
 #[test]
 fn a_server_whose_files_are_deleted_stays_up_for_backups() {
     let folder = tempfile::tempdir().unwrap();
+    // With one store, one lost directory makes the whole server read-only.
     let server = Server::start(folder.path(), &["--stores=1", "--shards=2", "--scrub-every=100ms"]);
     set_keys(&server);
     // A repair may create a file meanwhile.

@@ -55,7 +55,7 @@ fn sums_are_exact_through_one_kill_after_another() {
     let mut prng = Prng::new(kills);
     let claim = ReservedAddress::new();
     let address = claim.address.to_string();
-    let mut server = Server::start_again(folder.path(), &address, &["--stores", "1", "--shards", "3"]);
+    let mut server = Server::start_again(folder.path(), &address, &["--shards", "3"]);
     let client = Client::connect(std::slice::from_ref(&address), TEST_TIMEOUT).expect("the server answers");
     let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let worker = std::thread::spawn({

@@ -85,7 +85,7 @@ fn a_full_secure_node_tells_its_status_only_after_a_login() {
 fn full_memory_names_the_largest_namespace() {
     for (filled, named) in [("ZINCRBY large 1", "\"large\""), ("INCR", "the default one")] {
         let folder = tempfile::tempdir().unwrap();
-        let server = Server::start(folder.path(), &["--stores=1", "--memory-max=4MiB", "--compress-keys=false"]);
+        let server = Server::start(folder.path(), &["--memory-max=4MiB", "--compress-keys=false"]);
         let mut client = RedisClient::connect(&server.address);
         for namespace in ["early", "large", "late"] {
             assert_eq!(client.ask(&format!("ZINCRBY {namespace} 1 a")), "$1 1");
@@ -103,7 +103,7 @@ fn full_memory_names_the_largest_namespace() {
 #[test]
 fn sorted_sets_cause_a_warning_before_the_namespaces_run_out() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores=1"]);
+    let server = Server::start(folder.path(), &[]);
     let mut client = RedisClient::connect(&server.address);
     let commands = Vec::from_iter((0..896).map(|hour| format!("ZADD recent:{hour} 1 x\r\n").into_bytes()));
     assert!(commands.chunks(64).flat_map(|chunk| client.pipeline(chunk)).all(|reply| reply == ":1"));
@@ -129,6 +129,7 @@ fn server_with_long_keys(data_dir: &std::path::Path, stores: &str) -> Server {
 
 #[test]
 fn stalled_redis_readers_stay_within_the_memory_limit() {
+    // The stores share the limit, so it must hold for one as for many.
     for stores in ["--stores=1", "--stores=4"] {
         let folder = tempfile::tempdir().unwrap();
         let server = server_with_long_keys(folder.path(), stores);
@@ -171,7 +172,7 @@ fn one_pipeline_may_have_more_replies_than_the_node_has_memory_for() {
 #[test]
 fn stalled_native_readers_stay_within_the_memory_limit() {
     let folder = tempfile::tempdir().unwrap();
-    let server = server_with_long_keys(folder.path(), "--stores=1");
+    let server = server_with_long_keys(folder.path(), "--stores=2");
     let mut other = RawConnection::connect_with_hello(&server.address);
     other.send(&increment(2, 1_000, 1_000));
     assert!(matches!(other.reply(), Some((2, Reply::Increment(_)))));

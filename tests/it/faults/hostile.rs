@@ -71,7 +71,7 @@ fn while_others_are_served(server: &Server, hostile: impl FnOnce()) {
 #[test]
 fn nonsense_closes_its_own_connection_only() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     let mut other = server.connect();
     let mut prng = Prng::new(1);
     for _ in 0..50 {
@@ -107,7 +107,7 @@ fn half_frames_and_sudden_ends_leak_nothing() {
 #[test]
 fn an_oversized_frame_is_refused_by_its_header() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     while_others_are_served(&server, || {
         let mut large = Vec::new();
         push_frame(&mut large, FrameKind::Increment, 7, &vec![0; REQUEST_BYTES_MAX + 1]);
@@ -122,7 +122,7 @@ fn an_oversized_frame_is_refused_by_its_header() {
 #[test]
 fn requests_over_a_limit_are_refused_and_the_connection_stays_open() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1", "--memory-max", "64MiB"]);
+    let server = Server::start(folder.path(), &["--memory-max", "64MiB"]);
     let mut raw = RawConnection::connect_with_hello(&server.address);
     for (id, request) in (2..).zip([
         increment(2, BATCH_KEYS_MAX + 1, 8),
@@ -162,7 +162,7 @@ fn half_a_hello_is_refused_after_a_timeout_and_silence_is_not() {
 #[test]
 fn a_connection_that_has_said_nothing_makes_room_for_a_new_one() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1", "--connections-max", "3"]);
+    let server = Server::start(folder.path(), &["--connections-max", "3"]);
     let mut other = server.connect();
     let mut silent = [(); 2].map(|()| RawConnection::connect(&server.address));
     await_connection_count(&mut other, 3);
@@ -199,7 +199,7 @@ fn an_incomplete_frame_is_refused_after_a_timeout() {
 #[test]
 fn memory_for_incomplete_frames_is_limited_and_the_oldest_is_refused() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1", "--frame-timeout", "1h"]);
+    let server = Server::start(folder.path(), &["--frame-timeout", "1h"]);
     let whole = increment(7, 1_000, 1_000);
     while_others_are_served(&server, || {
         // The server needs at least as much memory for each half as was sent of it.
@@ -251,7 +251,7 @@ fn an_idle_connection_is_closed_without_an_error() {
 #[test]
 fn connections_over_the_limit_are_refused_and_can_connect_later() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1", "--connections-max", "20"]);
+    let server = Server::start(folder.path(), &["--connections-max", "20"]);
     let mut other = server.connect();
     let mut inside: Vec<RawConnection> = (1..20).map(|_| RawConnection::connect_with_hello(&server.address)).collect();
     for _ in 0..500 {
@@ -306,7 +306,7 @@ fn one_client_cannot_use_up_the_request_limit_of_a_store() {
     const REQUESTS: u64 = 40;
     const { assert!(REQUESTS as usize * TOP_KEYS_MAX * KEY_BYTES_MAX > STORE_REQUEST_BYTES_MAX) };
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let server = Server::start(folder.path(), &[]);
     while_others_are_served(&server, || {
         let mut greedy = RawConnection::connect_with_hello(&server.address);
         greedy.send(&increment(2, 1_000, 1_000));

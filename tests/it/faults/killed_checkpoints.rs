@@ -25,6 +25,7 @@ use dkc::wal::inspection::read_headers;
 
 use crate::harness::server::{ReservedAddress, Server, TEST_TIMEOUT, command};
 
+/// One store, because each kill is timed by the progress of one store's checkpoint.
 const SETTINGS: [&str; 6] = ["--stores", "1", "--checkpoint-log", "16MiB", "--checkpoint-rate", "1MiB"];
 /// The keys are divided into groups. A batch increments one group.
 const GROUPS: u64 = 8;

@@ -61,7 +61,7 @@ fn a_small_disk_is_not_filled_by_starts() {
 #[test]
 fn a_lack_of_inodes_is_named_while_it_lasts() {
     let Some(disk) = disk_in_memory(&format!("size={DISK_BYTES},nr_inodes=64")) else { return };
-    let server = Server::start(&disk.data_dir(), &["--stores", "1"]);
+    let server = Server::start(&disk.data_dir(), &[]);
     let mut connection = server.connect();
     let mut warns = || {
         let warnings = connection.status().unwrap().stores.remove(0).warnings;

@@ -23,6 +23,7 @@ const SUPPORTED_STALL: Duration = Duration::from_millis(1_500);
 #[test]
 fn a_store_serves_reads_while_its_log_write_waits_for_the_journal() {
     let Some(disk) = LoopDisk::mount() else { return };
+    // One store, so that the store whose write waits is the one that serves the reads.
     let server = Server::start(&disk.path().join("data"), &["--stores=1", "--shards=1"]);
     let (mut writer, mut reader) = (server.connect(), server.connect());
     let mut batch = Batch::new();
@@ -70,6 +71,7 @@ fn stalls_of_ext4_cause_no_election() {
 fn a_store_that_serves_makes_no_system_call_on_a_file() {
     let folder = tempfile::tempdir().unwrap();
     let (data, trace) = (folder.path().join("data-of-the-node"), folder.path().join("trace"));
+    // One store, so that the traced thread does all the work.
     let server = Server::start(&data, &["--stores=1", "--shards=1", "--checkpoint-log=16MiB"]);
     let threads = fs::read_dir(server.proc_directory().join("task")).unwrap().flatten();
     let stores = threads.filter(|thread| fs::read(thread.path().join("comm")).is_ok_and(|name| name == b"store-0\n"));

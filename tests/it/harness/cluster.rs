@@ -23,9 +23,10 @@ use dkc::wal::{Record, WalConfig, WalIdentity, recover};
 use dkc::wire::client::Status;
 
 use crate::harness::faulty_disk::FaultyDisk;
+use crate::harness::process::Process;
 use crate::harness::proxy::{LinkFault, Network};
 use crate::harness::server::{
-    ReservedAddress, Server, TEST_TIMEOUT, await_that, bare_command, bare_command_of, older_server,
+    ReservedAddress, STORES, Server, TEST_TIMEOUT, await_that, bare_command, bare_command_of, older_server,
 };
 use crate::harness::slow_link::LinkSpeed;
 
@@ -70,7 +71,7 @@ impl Default for Setup {
     fn default() -> Setup {
         Setup {
             nodes: 3,
-            stores: 1,
+            stores: STORES,
             shards: 3,
             copies: 3,
             proxied: false,
@@ -236,7 +237,7 @@ impl Cluster {
             runs_older: older.then_some(0).into_iter().collect(),
             faulty_disks: Vec::new(),
             folder,
-            file: ClusterFile::new(&addresses, 1, shards, 1).expect("possible"),
+            file: ClusterFile::new(&addresses, STORES, shards, 1).expect("possible"),
             peer_listeners: vec![Arc::new(peers)],
             clients: vec![Arc::new(clients)],
             single: Some(false),
@@ -295,23 +296,14 @@ impl Cluster {
 
     /// The same with another data directory.
     pub(crate) fn refusal_from(&self, number: usize, data: &Path) -> String {
-        let mut child = self.command_from(number, data).spawn().expect("the server's binary runs");
-        let mut stderr = child.stderr.take().expect("standard error is piped");
-        let log = std::thread::spawn(move || std::io::read_to_string(&mut stderr).unwrap_or_default());
+        let (mut process, _) = Process::spawn(&mut self.command_from(number, data));
         let since = Instant::now();
-        let status = loop {
-            match child.try_wait().expect("it can be asked") {
-                Some(status) => break status,
-                None if since.elapsed() > TEST_TIMEOUT => {
-                    child.kill().expect("it runs");
-                    panic!("node {number} runs on:\n{}", log.join().expect("the reader ends"));
-                }
-                None => std::thread::sleep(Duration::from_millis(5)),
-            }
-        };
-        let text = log.join().expect("the reader ends");
-        assert!(!status.success(), "{text}");
-        text
+        while process.ended().is_none() {
+            assert!(since.elapsed() < TEST_TIMEOUT, "node {number} runs on:\n{}", process.log());
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        assert!(!process.wait().success(), "{}", process.log());
+        process.log()
     }
 
     /// The data directory of a node.
@@ -373,7 +365,7 @@ impl Cluster {
         command.args(["--admin-listen", "127.0.0.1:0"]).args(self.flags);
         if number == 0 && self.single.is_some() {
             command.args(["--listen", &self.clients[0].address.to_string(), "--wal-segment", "16MiB"]);
-            command.args(["--stores", "1", "--shards", &self.file.shards.to_string()]);
+            command.args(["--stores", &STORES.to_string(), "--shards", &self.file.shards.to_string()]);
         }
         if number > 0 || self.single != Some(false) {
             command.args(["--peer-listen", &self.peer_listeners[number].address.to_string()]);
@@ -459,10 +451,9 @@ impl Cluster {
 
     /// Starts a node, and kills it soon afterwards.
     pub(crate) fn kill_while_it_starts(&self, number: usize, after: Duration) {
-        let mut child = self.command(number).spawn().expect("the server's binary runs");
+        let (mut process, _) = Process::spawn(&mut self.command(number));
         std::thread::sleep(after);
-        child.kill().expect("it was not waited for");
-        child.wait().expect("a killed process ends");
+        process.kill();
     }
 
     /// `kill -9`.

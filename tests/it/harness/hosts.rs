@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use super::server::{ReservedAddress, Server, TEST_TIMEOUT, await_that, bare_command, bare_command_of, dkc};
+use super::server::{ReservedAddress, STORES, Server, TEST_TIMEOUT, await_that, bare_command, bare_command_of, dkc};
 
 pub(crate) const HOSTS: [&str; 3] = ["db1", "db2", "db3"];
 
@@ -34,7 +34,7 @@ pub(crate) struct Hosts {
 impl Hosts {
     /// Hosts with free ports for this many stores, and these further lines in their configuration files.
     pub(crate) fn new(stores_max: u16, settings: &str) -> Hosts {
-        let reserve = || HOSTS.map(|_| ReservedAddress::for_stores(stores_max));
+        let reserve = || HOSTS.map(|_| ReservedAddress::for_stores(stores_max.max(STORES)));
         let folder = tempfile::tempdir().expect("a temporary directory");
         let hosts = Hosts { servers: [None, None, None], folder, clients: reserve(), peers: reserve() };
         for host in HOSTS {
@@ -74,11 +74,16 @@ impl Hosts {
         &self.clients[host]
     }
 
-    /// The script of `deploy.md`, with the addresses of these hosts, one store on each, and small logs.
+    /// The script of `deploy.md`, with the addresses of these hosts, [`STORES`] stores on each, and small logs.
     pub(crate) fn deployment(&self) -> String {
+        self.deployment_with(STORES)
+    }
+
+    /// The same with this many stores.
+    pub(crate) fn deployment_with(&self, stores: u16) -> String {
         let [clients, peers] =
             [&self.clients, &self.peers].map(|all| all.each_ref().map(|one| one.address.to_string()));
-        let nodes = format!("--nodes {} --peers {}", clients.join(","), peers.join(","));
+        let nodes = format!("--stores {stores} --nodes {} --peers {}", clients.join(","), peers.join(","));
         let script = script_after(include_str!("../../../docs/operating/deploy.md"), "## A script that can run twice");
         let script = script.replace("--stores 8 --nodes db1:7400,db2:7400,db3:7400", &nodes);
         assert!(!script.contains(":7400"), "{script}");

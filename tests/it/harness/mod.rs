@@ -1,10 +1,14 @@
 //! What the tests run on: servers, clusters, clients, proxies and disks. `tests/quick` includes it too.
 
 pub(crate) mod cluster;
+#[allow(dead_code, reason = "tests panic where the tools report")]
+#[path = "../../../tools/dkc-bench/src/crash.rs"]
+mod crash;
 pub(crate) mod faulty_disk;
 pub(crate) mod hosts;
 pub(crate) mod loop_disk;
 pub(crate) mod operator;
+pub(crate) mod process;
 pub(crate) mod proxy;
 pub(crate) mod raw;
 pub(crate) mod redis_client;

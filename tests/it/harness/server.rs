@@ -1,23 +1,26 @@
 //! A server process under test.
 
 use std::hash::{BuildHasher, RandomState};
-use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::{Arc, LazyLock, Mutex, mpsc};
-use std::thread::JoinHandle;
+use std::process::{Command, ExitStatus, Output, Stdio};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use dkc::client::blocking::Connection;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
+
+use super::crash;
+use super::process::Process;
 
 /// Timeout for everything that a test waits for. It only ends tests that hang, so it is long.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// When a test fails, the end of each server's log is shown, up to this many lines.
-const LOG_LINES_SHOWN: usize = 40;
+/// The number of stores of a server, unless its test sets `--stores`. Users have one per core, and some code runs only
+/// with several, such as the handover of connections. It is the same on every machine.
+pub(crate) const STORES: u16 = 2;
+const STORES_VARIABLE: &str = "DKC_STORES";
 
 /// The number in an environment variable, which sets the length of a test; or the default.
 pub(crate) fn variable(name: &str, default: u64) -> u64 {
@@ -38,8 +41,9 @@ pub(crate) struct ReservedAddress {
 }
 
 impl ReservedAddress {
+    /// An address for a server with [`STORES`] stores.
     pub(crate) fn new() -> ReservedAddress {
-        ReservedAddress::for_stores(1)
+        ReservedAddress::for_stores(STORES)
     }
 
     /// Also reserves the ports that follow, for the further stores of a node.
@@ -63,22 +67,18 @@ impl ReservedAddress {
     }
 }
 
-/// A running `dkc-server`, killed when dropped.
+/// A running `dkc-server`, killed when dropped. A crash fails the test; see [`Process`].
 pub(crate) struct Server {
-    child: Child,
+    pub(crate) process: Process,
     pub(crate) address: String,
     /// Where it listens for operators.
     pub(crate) admin: Option<String>,
-    /// Whether it runs with libfaketime, which leaves two files behind when it is killed.
-    has_faketime: bool,
-    /// Its log so far, and the thread that reads it.
     /// What it printed before `ready`.
     pub(crate) startup_message: String,
-    log: Arc<Mutex<String>>,
-    log_reader: Option<JoinHandle<()>>,
 }
 
-/// The command that starts a server on a free port of loopback with small log segments.
+/// The command that starts a server on a free port of loopback with small log segments. A new data directory gets
+/// [`STORES`] stores.
 pub(crate) fn command(data_dir: &Path) -> Command {
     command_on(data_dir, "127.0.0.1:0")
 }
@@ -94,6 +94,10 @@ fn command_on(data_dir: &Path, listen: &str) -> Command {
 pub(crate) fn command_with_default_admin_port(data_dir: &Path, listen: &str) -> Command {
     let mut command = bare_command();
     command.arg("--data-dir").arg(data_dir).args(["--listen", listen, "--wal-segment", "16MiB"]);
+    // A flag of the test overrides the variable. A formatted directory would refuse another number than its own.
+    if !data_dir.join("node.toml").exists() {
+        command.env(STORES_VARIABLE, STORES.to_string());
+    }
     command
 }
 
@@ -166,6 +170,7 @@ pub(crate) fn bare_command_of(program: &Path) -> Command {
 pub(crate) fn restricted(mode: &str, inner: &Command) -> Command {
     let mut command = bare_command_of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/restrict/run"));
     command.env_remove("DKC_IO").env("TMPDIR", env!("CARGO_TARGET_TMPDIR"));
+    command.envs(inner.get_envs().filter_map(|(name, value)| Some((name, value.filter(|_| name == STORES_VARIABLE)?))));
     command.arg(mode).arg(inner.get_program()).args(inner.get_args());
     command
 }
@@ -189,37 +194,19 @@ impl Server {
 
     /// Runs the command of a server, and waits until it serves. If it ends before that, returns its log.
     pub(crate) fn await_ready_or_end(command: &mut Command) -> Result<Server, String> {
-        let mut child = command.spawn().expect("the server's binary runs");
-        let stdout = child.stdout.take().expect("standard output is piped");
-        let stderr = child.stderr.take().expect("standard error is piped");
-        let (tell, told) = mpsc::channel();
-        std::thread::spawn(move || {
-            let mut admin = None;
-            let mut message = Vec::new();
-            for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                if let Some(address) = line.strip_prefix("ready ") {
-                    let _ = tell.send((address.to_owned(), admin.take(), message.join("\n")));
-                } else if let Some(address) = line.trim().strip_prefix("admin    http://") {
-                    admin = Some(address.to_owned());
-                }
-                message.push(line);
+        let (mut process, lines) = Process::spawn(command);
+        let (mut admin, mut message) = (None, Vec::new());
+        while let Ok(line) = lines.recv_timeout(TEST_TIMEOUT) {
+            if let Some(address) = line.strip_prefix("ready ") {
+                return Ok(Server { process, address: address.to_owned(), admin, startup_message: message.join("\n") });
+            } else if let Some(address) = line.trim().strip_prefix("admin    http://") {
+                admin = Some(address.to_owned());
             }
-        });
-        let log = Arc::new(Mutex::new(String::new()));
-        let (lines, read) = (BufReader::new(stderr).lines().map_while(Result::ok), Arc::clone(&log));
-        let reader = std::thread::spawn(move || lines.for_each(|line| *read.lock().unwrap() += &(line + "\n")));
-        let has_faketime = command.get_envs().any(|(name, _)| name == "FAKETIME");
-        match told.recv_timeout(TEST_TIMEOUT) {
-            Ok((address, admin, startup_message)) => {
-                Ok(Server { child, address, admin, startup_message, has_faketime, log, log_reader: Some(reader) })
-            }
-            Err(_) => {
-                let _ = child.kill();
-                let _ = child.wait();
-                reader.join().expect("the reader ends");
-                Err(std::mem::take(&mut log.lock().unwrap()))
-            }
+            message.push(line);
         }
+        process.allow_error_exit();
+        process.kill();
+        Err(process.log())
     }
 
     /// A client connection to the server.
@@ -229,12 +216,13 @@ impl Server {
 
     /// The directory of the process in /proc.
     pub(crate) fn proc_directory(&self) -> PathBuf {
-        format!("/proc/{}", self.child.id()).into()
+        format!("/proc/{}", self.process.id()).into()
     }
 
     /// The resident memory of the process.
     pub(crate) fn resident_bytes(&self) -> u64 {
-        let sizes = std::fs::read_to_string(format!("/proc/{}/statm", self.child.id())).expect("the server is running");
+        let sizes =
+            std::fs::read_to_string(format!("/proc/{}/statm", self.process.id())).expect("the server is running");
         let pages: u64 = sizes.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("a number");
         pages * rustix::param::page_size() as u64
     }
@@ -242,14 +230,14 @@ impl Server {
     /// The most resident memory that the process has had.
     pub(crate) fn peak_resident_bytes(&self) -> u64 {
         let status =
-            std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("the server is running");
+            std::fs::read_to_string(format!("/proc/{}/status", self.process.id())).expect("the server is running");
         let kib = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1);
         kib.and_then(|kib| kib.parse::<u64>().ok()).expect("a number") << 10
     }
 
     /// The CPU time that the process has used so far.
     pub(crate) fn cpu_seconds(&self) -> f64 {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id())).expect("the server is running");
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.process.id())).expect("the server is running");
         // User and system time are the 12th and 13th field after the program's name.
         let fields = stat.rsplit_once(") ").expect("it has a name").1.split(' ');
         let ticks: u64 = fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("a number")).sum();
@@ -258,34 +246,37 @@ impl Server {
 
     /// The number of sockets that the process has open.
     pub(crate) fn open_sockets(&self) -> usize {
-        let files = std::fs::read_dir(format!("/proc/{}/fd", self.child.id())).expect("the server is running");
+        let files = std::fs::read_dir(format!("/proc/{}/fd", self.process.id())).expect("the server is running");
         let targets = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
         targets.filter(|target| target.to_string_lossy().starts_with("socket:")).count()
     }
 
     /// What it has logged so far.
     pub(crate) fn log(&self) -> String {
-        self.log.lock().unwrap().clone()
+        self.process.log()
     }
 
     /// Stops it with SIGTERM, and returns its whole log.
     pub(crate) fn into_log(mut self) -> String {
         self.signal();
-        self.wait();
-        self.log_reader.take().expect("it is taken only here").join().expect("the reader ends");
+        assert!(self.wait().success(), "a graceful end");
         self.log()
     }
 
     /// `kill -9`.
     pub(crate) fn kill(&mut self) {
-        self.child.kill().expect("the server was running");
-        self.child.wait().expect("a killed process ends");
+        self.process.kill();
     }
 
     /// Sends SIGTERM and waits for the end.
+    #[must_use]
     pub(crate) fn terminate(mut self) -> ExitStatus {
         self.signal();
-        self.child.wait().expect("the process ends")
+        let status = self.wait();
+        if !status.success() {
+            self.print_log();
+        }
+        status
     }
 
     /// Sends SIGTERM.
@@ -295,36 +286,30 @@ impl Server {
 
     /// Sends a signal.
     pub(crate) fn send(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("the server is running");
+        self.process.send(signal);
     }
 
     /// The exit status, if the process has ended.
     pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().expect("it can be asked")
+        self.process.ended()
     }
 
     /// Waits for the end.
+    #[must_use]
     pub(crate) fn wait(&mut self) -> ExitStatus {
-        self.child.wait().expect("the process ends")
+        self.process.wait()
+    }
+
+    fn print_log(&self) {
+        println!("the server at {} said last:\n{}", self.address, crash::last_lines(&self.log()));
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if self.has_faketime {
-            for name in ["faketime_shm", "sem.faketime_sem"] {
-                let _ = std::fs::remove_file(format!("/dev/shm/{name}_{}", self.child.id()));
-            }
-        }
-        if std::thread::panicking()
-            && let Some(Ok(())) = self.log_reader.take().map(JoinHandle::join)
-        {
-            let log = self.log();
-            let lines: Vec<&str> = log.lines().collect();
-            let last = lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n");
-            println!("the server at {} said last:\n{last}", self.address);
+        if std::thread::panicking() {
+            self.process.kill();
+            self.print_log();
         }
     }
 }

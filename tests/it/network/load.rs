@@ -10,10 +10,10 @@ use super::seconds;
 use super::sick::SLOW_MARK_SECONDS;
 use super::site::{ALL, Site};
 use crate::harness::cluster::Setup;
-use crate::harness::server::dkc_bench;
+use crate::harness::server::{STORES, dkc_bench};
 
-/// The memory that a node of one store reserves beside its counters. The counters of these cases are small.
-const RESIDENT_MIB_MAX: u64 = 320 + 512;
+/// The memory that a node reserves beside its counters. The counters of these cases are small.
+const RESIDENT_MIB_MAX: u64 = 320 * STORES as u64 + 512;
 const LIGHT_WAIT_MAX: Duration = Duration::from_secs(1);
 const OVERLOAD_FACTOR: u32 = 5;
 

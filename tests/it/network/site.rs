@@ -147,9 +147,13 @@ impl Site {
                     None => get(self.admin(node), "/metrics").1,
                 };
                 metrics.lines().any(|line| line.starts_with(LEADERSHIPS))
+                    && metrics.lines().any(|line| line == "dkc_stores_silent 0")
             });
-            scraped.expect("the store reports its metrics");
-            let value = |name| metrics.lines().find(|line| line.starts_with(name))?.rsplit(' ').next()?.parse().ok();
+            scraped.expect("the stores report their metrics");
+            let value = |name| {
+                let samples = metrics.lines().filter(|line| line.starts_with(name));
+                samples.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).reduce(|sum, count| sum + count)
+            };
             match value(ELECTIONS) {
                 Some(count) => ("elections", count),
                 None => ("elections, with transfers and splits", value(LEADERSHIPS).expect("a number")),

@@ -84,8 +84,8 @@ fn timeout_elections(cluster: &Cluster) -> f64 {
 
 /// Whether every replica of a counting shard has a checkpoint, and there are this many shards.
 fn have_checkpoints(cluster: &Cluster, shards: u32) -> bool {
-    cluster.statuses().iter().flat_map(|status| &status.stores).all(|store| {
-        let counting = store.shards.iter().filter(|shard| shard.shard != ShardId::META);
+    cluster.statuses().iter().all(|node| {
+        let counting = node.stores.iter().flat_map(|store| &store.shards).filter(|shard| shard.shard != ShardId::META);
         counting.filter(|shard| shard.checkpoint_bytes > 0).count() == shards as usize
     })
 }

@@ -13,7 +13,7 @@ use dkc::types::ids::{NodeNumber, ShardId};
 use dkc::types::operator::{OperatorKey, PlannedNode};
 
 use crate::harness::cluster::{Cluster, REPLACED_AFTER_MICROS, Setup};
-use crate::harness::server::{TEST_TIMEOUT, await_that, variable};
+use crate::harness::server::{STORES, TEST_TIMEOUT, await_that, variable};
 use crate::harness::writers::{Noticed, Writers, print_beside_limit};
 use crate::resizing::moves::{Moves, StatusWatch};
 
@@ -248,7 +248,7 @@ fn a_node_joins_under_load_and_another_one_leaves() {
     let status = operator.await_status("all nodes have reported", |status| {
         status.nodes.iter().all(|node| node.description.memory_bytes_max > 0)
     });
-    let imagined = PlannedNode { stores: 1, memory_bytes_max: status.nodes[0].description.memory_bytes_max };
+    let imagined = PlannedNode { stores: STORES, memory_bytes_max: status.nodes[0].description.memory_bytes_max };
     // A shard that has no leader at the moment is not planned.
     operator.await_answer("a new node would get a quarter of the replicas", |client| {
         let plan = client.plan_cluster(&[], &[imagined]);
@@ -307,6 +307,8 @@ fn a_node_that_is_lost_is_made_up_for_and_replaced() {
 
 #[test]
 fn a_single_server_becomes_a_cluster_of_five_and_one_copy_is_left() {
+    // With fewer than 1.5 shards for each of the ten stores, they would split.
+    const SHARDS: u32 = 15;
     let mut operator = Operator::new(Cluster::start_single(SHARDS));
     let writers = start_writers(&operator);
     step(&writers, &mut operator, "a single server is restarted", None, |operator| operator.cluster.open_to_others());
@@ -324,23 +326,23 @@ fn a_single_server_becomes_a_cluster_of_five_and_one_copy_is_left() {
                 assert_eq!(operator.client.increment(format!("while it is down {number}"), 1), Ok(1));
             }
             operator.cluster.start_node(second);
-            operator.await_balance("all nodes have all shards", &[0, 1, 2], 13..=13);
+            operator.await_balance("all nodes have all shards", &[0, 1, 2], 16..=16);
         },
     );
     step(&writers, &mut operator, "three copies become five", None, |operator| {
         operator.cluster.join(1, None);
         operator.cluster.join(2, None);
         operator.configure(5);
-        operator.await_balance("all nodes have all shards", &[0, 1, 2, 3, 4], 13..=13);
+        operator.await_balance("all nodes have all shards", &[0, 1, 2, 3, 4], 16..=16);
     });
     step(&writers, &mut operator, "five copies become three", None, |operator| {
         operator.configure(3);
-        operator.await_balance("all have their share", &[0, 1, 2, 3, 4], 7..=9);
+        operator.await_balance("all have their share", &[0, 1, 2, 3, 4], 9..=11);
     });
     step(&writers, &mut operator, "three copies become one", None, |operator| {
         operator.configure(1);
-        // Two or three of the twelve shards each, and one of the nodes also has the meta shard.
-        operator.await_balance("all have their share", &[0, 1, 2, 3, 4], 2..=4);
+        // Two to four of the shards each, and one of the nodes also has the meta shard.
+        operator.await_balance("all have their share", &[0, 1, 2, 3, 4], 2..=5);
     });
     writers.finish();
     operator.check();

@@ -66,7 +66,9 @@ fn needless_sockets(cluster: &Cluster) -> Vec<[usize; 2]> {
 /// Opens links between all nodes, and leaves the cluster alone. Returns its packets a second, and its percent of a core.
 fn measure(nodes: u64, shards_per_node: u32) -> (f64, f64) {
     let nodes = variable("DKC_NODES", nodes) as usize;
-    let cluster = Cluster::start(Setup { nodes, shards: shards_per_node * nodes as u32, ..Setup::default() });
+    // The limits are for one store per node. The number of links grows with the square of the stores.
+    let cluster =
+        Cluster::start(Setup { nodes, stores: 1, shards: shards_per_node * nodes as u32, ..Setup::default() });
     await_that("no replica moves", || {
         let status = cluster.client(TEST_TIMEOUT).cluster_status();
         status.is_ok_and(|status| status.nodes.iter().all(|node| node.replicas > 0 && node.pending_replicas == 0))

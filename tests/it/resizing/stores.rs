@@ -15,12 +15,14 @@ use dkc::types::prng::Prng;
 
 use crate::harness::hosts::{HOSTS, Hosts, script_after};
 use crate::harness::operator::{copy_directory, failure, files, killed_at_rename, options};
+use crate::harness::process::has_failed;
 use crate::harness::server::{Server, await_that, bare_command, command, stdout};
 
 /// The cluster replaces a node after `dead-after`, if that is less than 10 seconds.
 fn deployed(stores_max: u16, settings: &str) -> Hosts {
     let mut hosts = Hosts::new(stores_max, settings);
-    let script = hosts.deployment().replace("rm -f cluster.toml", "");
+    // One store each, the default of `new-cluster`, is what users change with this command.
+    let script = hosts.deployment_with(1).replace("rm -f cluster.toml", "");
     stdout(&hosts.run(&format!("{script}\ndkc cluster set --dead-after 5s")));
     hosts
 }
@@ -174,9 +176,9 @@ fn the_event_ids_of_one_key_must_fit_into_one_store_and_its_part_of_a_quota() {
 #[test]
 fn a_single_server_is_told_how_to_get_more_stores() {
     let folder = tempfile::tempdir().unwrap();
-    let _server = Server::await_ready(command(folder.path()).arg("--stores=1"));
+    let _server = Server::await_ready(&mut command(folder.path()));
     let said =
-        failure(&bare_command().args(["rebuild", "--stores=2", "--data-dir"]).arg(folder.path()).output().unwrap());
+        failure(&bare_command().args(["rebuild", "--stores=3", "--data-dir"]).arg(folder.path()).output().unwrap());
     assert!(said.contains("join --stores") && !said.contains("salvage"), "{said}");
 }
 
@@ -222,7 +224,7 @@ fn a_half_full_node_gets_32_stores_after_the_named_split_and_a_kill_at_each_step
     hosts.stop(2);
     let (data_dir, before) = (hosts.data_dir("db3"), hosts.path("before"));
     let command = || rebuild(&hosts, 2, "--stores 32");
-    let is_killed_at = |nth| !killed_at_rename(&command(), nth).output().expect("strace runs").status.success();
+    let is_killed_at = |nth| has_failed(&killed_at_rename(&command(), nth).output().expect("strace runs"));
     assert!(is_killed_at(2));
     copy_directory(&data_dir, &before);
     let outcome = || (files(&data_dir), Node::read_identity(&data_dir).unwrap());

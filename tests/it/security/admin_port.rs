@@ -13,7 +13,7 @@ use crate::harness::tls::{Keys, TlsStream, metrics, sum};
 fn a_token_needs_the_right_monitor_and_ends_with_its_user() {
     let folder = tempfile::tempdir().unwrap();
     let [data, admin_file] = ["data", "admin.pem"].map(|name| folder.path().join(name));
-    let (server, keys) = (Server::start(&data, &["--stores=1", "--tls=always"]), Keys::of(&data));
+    let (server, keys) = (Server::start(&data, &["--tls=always"]), Keys::of(&data));
     let address = server.admin.as_ref().expect("an admin port");
     let credentials = bare_command().args(["credentials", "--data-dir"]).arg(&data).output().unwrap();
     std::fs::write(&admin_file, stdout(&credentials)).unwrap();

@@ -5,7 +5,9 @@ export DKC_TIMEOUT=60 DKC_CREDENTIALS=admin.pem DKC_ENDPOINTS=10.7.0.1:7400
 
 ip link set lo up
 ip address add 10.7.0.1/24 dev lo
-"$server" --listen 10.7.0.1:7400 --admin-listen "$admin" --stores 1 --wal-segment 16MiB --data-dir data &> server.log &
+"$server" --listen 10.7.0.1:7400 --admin-listen "$admin" --stores 2 --wal-segment 16MiB --data-dir data &> server.log &
+pid=$!
+trap 'tail -n 40 server.log >&2' EXIT
 timeout 120 bash -c 'until grep -qs ^ready server.log; do sleep 0.1; done'
 grep -q "admin  *https://$admin" server.log
 "$server" credentials --data-dir data > admin.pem
@@ -37,3 +39,7 @@ expect 403 https:// --oauth2-bearer "$token" "http://$admin/metrics"
 timeout 120 bash -c 'until grep -qs "has leaked" server.log; do sleep 0.1; done'
 "$dkc" user drop prometheus
 expect 401 dropped --oauth2-bearer "$token" "https://$admin/metrics"
+
+# This fails if the server has crashed.
+kill "$pid"
+wait "$pid"

@@ -21,6 +21,9 @@ for n in 1 2 3 4; do
 done
 mount --bind hosts /etc/hosts
 
+servers=()
+trap 'tail -n 40 ./*.log >&2' EXIT
+
 # await FILE TEXT
 await() {
     local until=$((SECONDS + 120))
@@ -28,7 +31,6 @@ await() {
         grep -qs "$2" "$1" && return
         sleep 0.1
     done
-    tail -n 20 ./*.log >&2
     return 1
 }
 
@@ -36,10 +38,11 @@ tcpdump -i any -Z root -B 131072 -U -w capture 2> tcpdump.log &
 tcpdump=$!
 await tcpdump.log listening
 
-"$server" new-cluster --nodes db1:7400,db2:7400,db3:7400
+"$server" new-cluster --stores 2 --nodes db1:7400,db2:7400,db3:7400
 for n in 1 2 3; do
     "$server" format --node "$n" --data-dir "db$n" --wal-segment 16MiB
     ip netns exec "db$n" "$server" "$flag" --data-dir "db$n" &> "db$n.log" &
+    servers+=($!)
 done
 for n in 1 2 3; do await "db$n.log" ^ready; done
 "$server" credentials --data-dir db1 > admin.pem
@@ -47,7 +50,8 @@ for n in 1 2 3; do await "db$n.log" ^ready; done
 "$dkc" user create web --may count --namespace views > web.pem
 
 "$server" invite --data-dir db1 > db4.toml
-ip netns exec db4 "$server" join db4.toml --at db4:7400 --stores 1 --data-dir db4 -- "$flag" --wal-segment 16MiB &> db4.log &
+ip netns exec db4 "$server" join db4.toml --at db4:7400 --stores 2 --data-dir db4 -- "$flag" --wal-segment 16MiB &> db4.log &
+servers+=($!)
 await db4.log ^ready
 for n in 1 2 3 4; do
     test "$("$dkc" --credentials web.pem --endpoints "db$n:7400" -n views incr canary-key)" = "$n"
@@ -59,3 +63,6 @@ await capture end-of-capture
 kill "$tcpdump"
 wait "$tcpdump"
 grep "^0 packets dropped by kernel" tcpdump.log
+
+# This fails if a server has crashed.
+for pid in "${servers[@]}"; do kill -0 "$pid"; done

@@ -18,7 +18,7 @@ const OWNER: u32 = 65_534;
 /// The command with which a machine joins. Machines from 1 on are new.
 pub(super) fn join(cluster: &mut Cluster, machine: usize, invitation: &Path, flags: &[&str]) -> Command {
     let [clients, peers] = cluster.addresses(machine);
-    let mut command = cluster.subcommand(machine, &["join", "--stores=1", "--at", &clients, "--peers", &peers]);
+    let mut command = cluster.subcommand(machine, &["join", "--stores=2", "--at", &clients, "--peers", &peers]);
     command.arg(invitation).args(flags).args(["--", "--wal-segment=16MiB", "--admin-listen=127.0.0.1:0"]).args(SECURE);
     command
 }

@@ -20,7 +20,7 @@ use dkc::wire::client::{Encoder, Reply, SessionStamp};
 use super::{KEY_PREFIX, Load, finalize};
 use crate::harness::cluster::Cluster;
 use crate::harness::raw::RawConnection;
-use crate::harness::server::{TEST_TIMEOUT, await_that, dkc, stdout, variable};
+use crate::harness::server::{STORES, TEST_TIMEOUT, await_that, dkc, stdout, variable};
 use crate::resizing::grow::is_settled;
 
 const NODES: usize = 12;
@@ -124,7 +124,7 @@ fn upgrade_and_grow(cluster: &mut Cluster, prng: &mut Prng) -> ClusterStatus {
         cluster.start_node(victim);
     }
     let mut status = ClusterStatus::default();
-    await_that("there are 32 shards, and each node has 8 ± 1 of their replicas", || {
+    await_that("there are 64 shards, and each store has 8 ± 1 of their replicas", || {
         status = client.cluster_status().unwrap_or_default();
         let replicas = cluster
             .statuses()
@@ -132,7 +132,7 @@ fn upgrade_and_grow(cluster: &mut Cluster, prng: &mut Prng) -> ClusterStatus {
             .flat_map(|node| node.stores)
             .map(|store| store.shards.iter().filter(|replica| replica.shard != ShardId::META).count());
         let balanced = replicas.filter(|replicas| (7..=9).contains(replicas)).count();
-        status.shards == 33 && is_settled(&status) && balanced == NODES
+        status.shards == 65 && is_settled(&status) && balanced == NODES * usize::from(STORES)
     });
     status
 }
@@ -148,7 +148,7 @@ impl Drop for StopOnDrop<'_> {
 
 #[test]
 #[ignore = "it needs the programs of all releases: cargo xtask long upgrade::growth::"]
-fn a_released_single_server_grows_to_twelve_nodes_and_32_shards() {
+fn a_released_single_server_grows_to_twelve_nodes_and_64_shards() {
     let programs = std::env::var("DKC_RELEASED_TOOLS").expect("DKC_RELEASED_TOOLS lists programs");
     let mut cluster = Cluster::start_single_of(4, true);
     let endpoint = &cluster.endpoints()[0];

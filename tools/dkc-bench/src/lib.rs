@@ -25,6 +25,7 @@
 //! | `events` | measures rate and memory with event ids |
 //! | `latency` | measures the latency of a light client beside heavy loads |
 //! | `process`, `local_cluster`, `reserved_address` | start the servers and clusters of these commands, on free ports |
+//! | `crash` | finds out whether one of these servers has crashed |
 //! | `report` | draws saved results as HTML or SVG |
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a tool reads clocks and starts threads")]
@@ -34,6 +35,7 @@ mod clusters;
 mod compare;
 mod consent;
 mod control;
+mod crash;
 mod dkc_protocol;
 #[cfg(test)]
 #[path = "../../../tests/environment.rs"]
@@ -102,8 +104,8 @@ pub fn main() -> ExitCode {
         Command::Report(args) => report::execute(&args).map(|()| true),
     };
     match result {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::from(EXIT_OTHER),
+        Ok(true) if !crash::is_reported() => ExitCode::SUCCESS,
+        Ok(_) => ExitCode::from(EXIT_OTHER),
         Err(error) => {
             warn(&format!("{error:#}"));
             let is_unreachable =

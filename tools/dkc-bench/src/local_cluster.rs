@@ -1,5 +1,6 @@
 //! A `dkc-server local` that the benchmark starts.
 
+use crate::crash;
 use crate::process::Folder;
 use anyhow::{Context, bail, ensure};
 use dkc::types::limits::WAL_SEGMENTS_MIN;
@@ -9,7 +10,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 const START_MAX: Duration = Duration::from_secs(600);
@@ -17,13 +18,15 @@ const POLL_PAUSE: Duration = Duration::from_millis(10);
 /// How long the nodes may take to end after their parent process was killed.
 const END_MAX: Duration = Duration::from_secs(5);
 
-/// A running cluster. Its nodes are children of one process, and end with it.
+/// A running cluster. Its nodes are children of one process, and end with it. Dropping it reports a crash.
 pub(crate) struct LocalCluster {
     pub(crate) process: Child,
     /// The address of the first node.
     pub(crate) endpoint: String,
     /// The process ids of the nodes.
     pub(crate) nodes: Vec<u32>,
+    /// The thread that returns what the process has printed.
+    output: Option<JoinHandle<String>>,
     /// It is removed after the nodes have ended.
     pub(crate) folder: Folder,
 }
@@ -45,14 +48,15 @@ impl LocalCluster {
         let spawned = server.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
         let program = server.get_program().display();
         let process = spawned.with_context(|| format!("cannot start {program}; name it with --server"))?;
-        let mut cluster = LocalCluster { process, endpoint: String::new(), nodes: Vec::new(), folder };
+        let mut cluster = LocalCluster { process, endpoint: String::new(), nodes: Vec::new(), output: None, folder };
 
         // The output has to be read to the end; otherwise the process would block on a full pipe.
         let stdout = cluster.process.stdout.take().context("its output is piped")?;
         let (sender, lines) = mpsc::channel();
-        thread::spawn(move || {
-            BufReader::new(stdout).lines().map_while(Result::ok).for_each(|line| _ = sender.send(line));
-        });
+        cluster.output = Some(thread::spawn(move || {
+            let printed = BufReader::new(stdout).lines().map_while(Result::ok);
+            printed.inspect(|line| _ = sender.send(line.clone())).map(|line| line + "\n").collect()
+        }));
 
         let deadline = Instant::now() + START_MAX;
         while cluster.endpoint.is_empty() {
@@ -108,11 +112,19 @@ fn is_running(pid: &u32) -> bool {
 
 impl Drop for LocalCluster {
     fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        let ended = crash::kill(&mut self.process);
         let since = Instant::now();
-        while self.nodes.iter().any(is_running) && since.elapsed() < END_MAX {
+        let is_reading = || self.output.as_ref().is_some_and(|output| !output.is_finished());
+        while (self.nodes.iter().any(is_running) || is_reading()) && since.elapsed() < END_MAX {
             thread::sleep(POLL_PAUSE);
+        }
+
+        // A failed start is an error already.
+        let printed = self.output.take().filter(JoinHandle::is_finished).and_then(|output| output.join().ok());
+        if !self.endpoint.is_empty()
+            && let Some(crash) = crash::find(ended, &printed.unwrap_or_default(), None, &[])
+        {
+            crash::report(&crash);
         }
     }
 }

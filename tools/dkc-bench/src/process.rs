@@ -1,5 +1,6 @@
 //! A server process that the benchmark starts, and the folder of its files.
 
+use crate::crash;
 use crate::results::processor;
 use anyhow::{Context, bail, ensure};
 use std::fs::{self, File};
@@ -70,9 +71,11 @@ pub(crate) struct Cost {
     pub(crate) written_bytes: u64,
 }
 
-/// A running server. Dropping it is a `kill -9`.
+/// A running server. Dropping it is a `kill -9`, and reports a crash.
 pub(crate) struct Process {
     child: Child,
+    /// Its output. `None` until it is ready, because a failed start is an error already.
+    log: Option<PathBuf>,
     started: Instant,
 }
 
@@ -86,7 +89,7 @@ impl Process {
         let file = File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
         let child = command.spawn().with_context(|| format!("cannot run {program}"))?;
-        let mut process = Process { child, started: Instant::now() };
+        let mut process = Process { child, log: None, started: Instant::now() };
         let deadline = Instant::now() + START_MAX;
         loop {
             let status = process.child.try_wait()?;
@@ -97,6 +100,7 @@ impl Process {
                 bail!("{program} did not start ({status}):\n  {last}");
             }
             if let Some((rest, _)) = output.split_once(marker).and_then(|(_, rest)| rest.split_once('\n')) {
+                process.log = Some(log);
                 return Ok((process, rest.to_owned()));
             }
             ensure!(Instant::now() < deadline, "{program} is not ready after {} s", START_MAX.as_secs());
@@ -146,7 +150,9 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let ended = crash::kill(&mut self.child);
+        if let Some(crash) = self.log.as_ref().and_then(|log| crash::find(ended, &crash::read_log(log), None, &[])) {
+            crash::report(&crash);
+        }
     }
 }

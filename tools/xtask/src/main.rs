@@ -19,6 +19,8 @@ mod check;
 mod clients;
 mod codegen;
 mod console;
+#[path = "../../dkc-bench/src/crash.rs"]
+mod crash;
 #[cfg(test)]
 #[path = "../../../tests/environment.rs"]
 mod environment;
@@ -74,6 +76,7 @@ enum Command {
 
 fn main() -> ExitCode {
     match run(Flags::parse().command) {
+        Ok(()) if crash::is_reported() => ExitCode::FAILURE,
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error:#}");

@@ -2,7 +2,7 @@
 
 use crate::process::{cargo, output, run as run_program};
 use crate::reserved_address::ReservedAddress;
-use crate::server::{Server, empty_folder};
+use crate::server::{STORES, Server, empty_folder};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde_json::{Value, json};
@@ -64,10 +64,10 @@ fn build_server() -> Result<PathBuf> {
 
 /// Lints the metrics of a server that has had some requests, with the old names.
 fn check_metrics(program: &Path, folder: &Path) -> Result<()> {
-    let reserved = [ReservedAddress::new()?, ReservedAddress::new()?];
+    let reserved = [ReservedAddress::for_stores(STORES)?, ReservedAddress::new()?];
     let (address, admin) = (reserved[0].address, reserved[1].address);
     let mut command = Command::new(program);
-    command.arg("--data-dir").arg(folder.join("data")).args(["--stores=1", "--wal-segment=16MiB"]);
+    command.arg("--data-dir").arg(folder.join("data")).args([&format!("--stores={STORES}"), "--wal-segment=16MiB"]);
     command.args([format!("--listen={address}"), format!("--admin-listen={admin}")]);
     let server = Server::start(&mut command, address, &folder.join("server.log"))?;
     let mut redis = BufReader::new(connect(server.address)?);

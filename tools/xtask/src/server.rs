@@ -1,5 +1,6 @@
 //! Servers that a task starts for itself on the loopback interface.
 
+use crate::crash;
 use crate::process::output;
 use anyhow::{Context, Result, ensure};
 use std::fs::{self, File};
@@ -12,9 +13,15 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
-/// A running server, killed when dropped.
+/// The number of stores of a server in a test. Some code runs only with several, such as the handover of connections.
+pub(crate) const STORES: u16 = 2;
+
+/// A running server, killed when dropped. If it has crashed by then, the task fails.
 pub(crate) struct Server {
     child: Child,
+    log: PathBuf,
+    /// The directory in which it runs, unless that is the task's.
+    directory: Option<PathBuf>,
     pub(crate) address: SocketAddr,
 }
 
@@ -39,7 +46,8 @@ impl Server {
         let child = command.spawn().with_context(|| format!("cannot run {program}; is it installed?"))?;
 
         // It is a `Server` already, so that an error kills it.
-        let mut server = Server { child, address: SocketAddr::from(([0; 4], 0)) };
+        let directory = command.get_current_dir().map(Path::to_owned);
+        let mut server = Server { child, log: log.to_owned(), directory, address: SocketAddr::from(([0; 4], 0)) };
         let since = Instant::now();
         loop {
             if let Some(address) = ready() {
@@ -74,8 +82,10 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let ended = crash::kill(&mut self.child);
+        if let Some(crash) = crash::find(ended, &crash::read_log(&self.log), self.directory.as_deref(), &[]) {
+            crash::report(&format!("{}: {crash}", self.log.display()));
+        }
     }
 }
 
@@ -87,4 +97,20 @@ pub(crate) fn empty_folder(name: &str) -> Result<PathBuf> {
     }
     fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
     Ok(fs::canonicalize(folder)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_has_panicked_fails_the_task_when_it_is_dropped() {
+        let log = std::env::temp_dir().join(format!("xtask-server-{}.log", std::process::id()));
+        for (line, is_crash) in [("serving", false), ("internal error, stopping: panicked at a.rs:1:1", true)] {
+            let script = format!("echo '{line}'; echo ready 127.0.0.1:1; exec sleep 600");
+            drop(Server::start_local(Command::new("sh").args(["-c", &script]), &log).expect("it starts"));
+            assert_eq!(crash::is_reported(), is_crash);
+        }
+        fs::remove_file(log).expect("it was written");
+    }
 }

@@ -35,9 +35,11 @@ fn a_hundred_nodes_count_a_real_text_despite_a_killed_node_at_full_size() {
     // The text is counted once for each node.
     let (nodes, folder) = (variable("DKC_LOCAL_NODES", 100) as usize, tempfile::tempdir().unwrap());
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(TEXT)).unwrap() + "\n";
+    // Each node has one store, because the logs of 200 stores would need 10 GiB.
     let mut local = bare_command();
     local.args(["local", "--listen", "127.0.0.1:0", "--nodes", &nodes.to_string(), "--data-dir"]).arg(folder.path());
-    let cluster = Server::await_ready(&mut local);
+    let mut cluster = Server::await_ready(&mut local);
+    cluster.process.killed_nodes.push(2);
     await_health(&cluster);
 
     let mut count = Command::new(dkc());

@@ -17,7 +17,7 @@ use dkc::wal::inspection::{Beginning, beginning};
 use super::splits::Splitter;
 use super::{CLIENTS, Load, Report, disturb};
 use crate::harness::cluster::{Cluster, Setup};
-use crate::harness::server::{TEST_TIMEOUT, await_that, stdout, variable};
+use crate::harness::server::{STORES, TEST_TIMEOUT, await_that, stdout, variable};
 
 /// Longer than other rounds, because a log has to wrap again after each restart.
 const ROUND: Duration = Duration::from_secs(120);
@@ -56,7 +56,7 @@ fn kill_all(cluster: &mut Cluster, report: &mut Report) {
 
 fn round(nodes: usize, lasts: Duration, seed: u64, report: &mut Report) {
     let mut prng = Prng::new(seed);
-    let stores = variable("DKC_CHAOS_STORES", 1) as u16;
+    let stores = variable("DKC_CHAOS_STORES", STORES.into()) as u16;
     let (shards, copies, proxied) = (2 * u32::from(stores), nodes, seed.is_multiple_of(2));
     let mut cluster =
         Cluster::start(Setup { nodes, stores, shards, copies, proxied, checkpoints: true, ..Setup::default() });

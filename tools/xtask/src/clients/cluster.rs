@@ -1,7 +1,7 @@
 //! A cluster of three processes on the loopback interface, whose nodes tests can kill and pause.
 
 use crate::reserved_address::ReservedAddress;
-use crate::server::Server;
+use crate::server::{STORES, Server};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use std::fs;
@@ -32,7 +32,8 @@ struct Node {
 
 impl Node {
     fn on_free_ports() -> Result<Node> {
-        let reserved = [ReservedAddress::new()?, ReservedAddress::new()?, ReservedAddress::new()?];
+        let reserved =
+            [ReservedAddress::for_stores(STORES)?, ReservedAddress::for_stores(STORES)?, ReservedAddress::new()?];
         let [clients, peers, admin] = reserved.each_ref().map(|reserved| reserved.address);
         Ok(Node { clients, peers, admin, server: None, _reserved: reserved })
     }
@@ -45,7 +46,9 @@ impl Cluster {
         let nodes = (0..NODES).map(|_| Node::on_free_ports()).collect::<Result<_>>()?;
         let mut cluster = Cluster { programs: programs.to_owned(), folder, is_secure, nodes };
         let (clients, peers) = (cluster.endpoints(), cluster.list(|node| node.peers));
-        cluster.output("dkc-server", &["new-cluster", "--shards", "6", "--nodes", &clients, "--peers", &peers])?;
+        let stores = format!("--stores={STORES}");
+        cluster
+            .output("dkc-server", &["new-cluster", &stores, "--shards", "6", "--nodes", &clients, "--peers", &peers])?;
         for number in (1..=NODES).map(|number| number.to_string()) {
             let format = ["format", "--wal-segment", "16MiB", "--node", &number, "--data-dir", &number];
             cluster.output("dkc-server", &format)?;
@@ -113,7 +116,8 @@ impl Cluster {
         ensure!(self.nodes.iter().all(|node| node.server.is_some()), "a node is down already; restart it first");
         let status: Value = serde_json::from_str(&self.wait_healthy()?)?;
         let leaders = |node: &&Value| {
-            let shards = node["status"]["stores"][0]["shards"].as_array().into_iter().flatten();
+            let stores = node["status"]["stores"].as_array().into_iter().flatten();
+            let shards = stores.filter_map(|store| store["shards"].as_array()).flatten();
             shards.filter(|shard| shard["leader"]["node"] == node["node"]).count()
         };
         let nodes = status["nodes"].as_array().into_iter().flatten();

@@ -18,7 +18,7 @@ pub(crate) struct Chaos {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=7))]
     nodes: u8,
     /// Number of stores per node.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=16))]
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=16))]
     stores: u8,
     /// Random seed for the faults.
     #[arg(long, value_name = "N", default_value_t = 1)]

@@ -167,7 +167,7 @@ fn bucket_script(peer: &Server) -> Result<String> {
     Ok(BUCKET.replace("CL.THROTTLE", &format!("EVALSHA {} 1", hash.trim())))
 }
 
-/// Starts the `dkc-server` of `programs` with one store, and its data in `folder`.
+/// Starts the `dkc-server` of `programs` with its data in `folder`. It has one store, because Redis uses one core.
 pub(crate) fn start_dkc(programs: &Path, folder: &Path) -> Result<Contestant> {
     let program = programs.join("dkc-server");
     let name = output(&program.to_string_lossy(), &["--version"])?.trim().replace("-server", "");

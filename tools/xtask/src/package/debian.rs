@@ -6,7 +6,7 @@ use super::{
 };
 use crate::process::{install_packages, output, run as run_program};
 use crate::reserved_address::ReservedAddress;
-use crate::server::Server;
+use crate::server::{STORES, Server};
 use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -172,11 +172,11 @@ fn check_samples(package: &Path, folder: &Path) -> Result<()> {
     let libraries = root.join("usr").join(library_folder()?);
     libdkc::check_exports(&libraries)?;
 
-    let reserved = ReservedAddress::new()?;
+    let reserved = ReservedAddress::for_stores(STORES)?;
     let address = reserved.address;
     let mut server = Command::new(root.join("usr/bin/dkc-server"));
     server.env_clear().current_dir(&root).args(["--listen", &address.to_string(), "--admin-listen", "127.0.0.1:0"]);
-    server.args(["--stores", "1", "--wal-segment", "16MiB", "--memory-max", "256MiB"]);
+    server.args(["--stores", &STORES.to_string(), "--wal-segment", "16MiB", "--memory-max", "256MiB"]);
     let _server = Server::start(&mut server, address, &root.join("server.log"))?;
     let environment = [
         ("PKG_CONFIG_SYSROOT_DIR", &*text(&root)),
