@@ -241,7 +241,7 @@ impl Routes {
             }
             Some(_) => {}
             None => {
-                route.try_next_replica(now, Search::new(shard, &self.all_stores, &self.sick_nodes, self.has_lookups))
+                route.try_next_replica(now, Search::new(shard, &self.all_stores, &self.sick_nodes, self.has_lookups));
             }
         }
         leader.is_some()

@@ -216,9 +216,10 @@ impl Refusal {
                 (401, "the token is wrong, or its user was dropped; see `dkc user list`".into())
             }
             Refusal::Login(LoginError::NotYetKnown) => (503, "this node does not know the token yet; try again".into()),
-            Refusal::Forbidden(user, _) => {
-                (403, format!("user {user} does not have the `{right}` permission; run `dkc user create NAME --may {right}`"))
-            }
+            Refusal::Forbidden(user, _) => (
+                403,
+                format!("user {user} does not have the `{right}` permission; run `dkc user create NAME --may {right}`"),
+            ),
         };
         Response::text(code, text + "\n")
     }

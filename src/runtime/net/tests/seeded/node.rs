@@ -157,8 +157,8 @@ impl Store {
             let MeshMessage::RedisClient(socket, received) = message else { continue };
             coverage.reach(if socket.tunnel.is_some() { "handover: TLS" } else { "handover: plain" });
             coverage.reach(match received.len() {
-                ..=PARTIAL_FRAME_BYTES_COPIED => "handover: a small buffer",
-                ..=CONNECTION_RECEIVE_BYTES => "handover: a large buffer",
+                bytes if bytes <= PARTIAL_FRAME_BYTES_COPIED => "handover: a small buffer",
+                bytes if bytes <= CONNECTION_RECEIVE_BYTES => "handover: a large buffer",
                 _ => "handover: more than one receive",
             });
             coverage.reach_if(self.is_stopping, "handover: to a stopping store");
