@@ -6,7 +6,7 @@ use crate::admin::{get, samples};
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::proxy::LinkFault;
 use crate::harness::redis_client::{RedisClient, array, repeated};
-use crate::harness::server::{ReservedAddress, Server, TEST_TIMEOUT, await_that, run_dkc, stdout};
+use crate::harness::server::{ReservedAddress, STORES, Server, TEST_TIMEOUT, await_that, run_dkc, stdout};
 use crate::harness::time_zones::zone_or_utc;
 
 /// The sum of all samples of a metric that begin like this.
@@ -91,7 +91,9 @@ fn a_node_that_is_cut_off_lets_its_clients_go() {
     assert_eq!(has_replicas, [true, true, true, false]);
     let mut client = connect(0);
     cluster.isolate(0, LinkFault::Stalled);
-    await_that("PING fails", || connect(0).ask("PING").starts_with("-UNAVAILABLE this node is cut off"));
+    // Each store finds out by itself, and new connections go to the stores in turn.
+    let is_refused = |_| connect(0).ask("PING").starts_with("-UNAVAILABLE this node is cut off");
+    await_that("PING fails at every store", || (0..STORES).all(is_refused));
     let replies = client.pipeline(&repeated("INCR a, GET a", 20_000));
     assert!(replies.iter().all(|reply| reply.starts_with("-UNAVAILABLE this node is cut off")));
     assert_eq!(client.reply(), None, "it closes once all are answered");

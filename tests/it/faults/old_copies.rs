@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::faults::wrong_disks::{copy, remembered_start};
 use crate::harness::cluster::{Cluster, Setup};
-use crate::harness::server::{STORES, TEST_TIMEOUT, await_that, variable};
+use crate::harness::server::{TEST_TIMEOUT, await_that, variable};
 
 /// Adds 1 to each of 40 keys, and returns when all are acknowledged.
 fn count(cluster: &Cluster) {
@@ -78,11 +78,12 @@ fn a_node_that_is_killed_again_and_again_is_never_taken_for_an_old_copy() {
     assert_eq!(total(&cluster), 40 * kills as i64);
 }
 
-/// The sum of the log positions that a node has saved of the two others; `None` until it has saved all their stores.
+/// The sum of the log positions that a node has saved of the two others; `None` until it has saved a store of each.
 fn saved_positions(data: &Path) -> Option<u64> {
     let text = std::fs::read_to_string(data.join("peers.toml")).ok()?;
     let positions: Vec<u64> = text.lines().filter_map(|line| line.strip_prefix("position = ")?.parse().ok()).collect();
-    (positions.len() == 2 * usize::from(STORES)).then(|| positions.iter().sum())
+    let nodes: std::collections::BTreeSet<&str> = text.lines().filter(|line| line.starts_with("node = ")).collect();
+    (nodes.len() == 2).then(|| positions.iter().sum())
 }
 
 /// Only these positions tell a snapshot of a running node from the node itself.

@@ -21,6 +21,9 @@ use crate::resizing::moves::{Moves, StatusWatch};
 const SHARDS: u32 = 12;
 /// Their replicas and those of the meta shard, with three copies.
 const REPLICAS: u32 = 3 * (SHARDS + 1);
+/// The replicas of one of four nodes. Balancing evens out stores: each of the eight gets four or five replicas of the
+/// counting shards. A node may also have the meta shard.
+const QUARTER: std::ops::RangeInclusive<u32> = 8..=11;
 /// For how long latencies are measured before and after each step, at least.
 const CALM_MIN: Duration = Duration::from_millis(200);
 /// Keys in a request.
@@ -92,7 +95,7 @@ impl Operator {
     /// Waits until each of four nodes has about a quarter of the replicas and of the leaders.
     fn await_quarters(&mut self) -> ClusterStatus {
         let nodes = self.cluster.present();
-        let has_share = |node: &NodeStatus| matches!((node.replicas, node.leaders), (9..=11, 2..=5));
+        let has_share = |node: &NodeStatus| QUARTER.contains(&node.replicas) && (2..=5).contains(&node.leaders);
         self.await_status("all have a quarter of the replicas and leaders", |status| {
             is_settled(status)
                 && status.nodes.iter().map(|node| node.replicas).sum::<u32>() == REPLICAS
@@ -252,7 +255,7 @@ fn a_node_joins_under_load_and_another_one_leaves() {
     // A shard that has no leader at the moment is not planned.
     operator.await_answer("a new node would get a quarter of the replicas", |client| {
         let plan = client.plan_cluster(&[], &[imagined]);
-        let is_right = plan.as_ref().is_ok_and(|plan| (9..=11).contains(&plan.replicas) && plan.problems.is_empty());
+        let is_right = plan.as_ref().is_ok_and(|plan| QUARTER.contains(&plan.replicas) && plan.problems.is_empty());
         if is_right { Ok(()) } else { Err(plan) }
     });
     step(&writers, &mut operator, "a fourth node joins", Some(Needed::quarter()), |operator| {
@@ -337,7 +340,8 @@ fn a_single_server_becomes_a_cluster_of_five_and_one_copy_is_left() {
     });
     step(&writers, &mut operator, "five copies become three", None, |operator| {
         operator.configure(3);
-        operator.await_balance("all have their share", &[0, 1, 2, 3, 4], 9..=11);
+        // Each of the ten stores gets four or five replicas, and a node may also have the meta shard.
+        operator.await_balance("all have their share", &[0, 1, 2, 3, 4], 8..=11);
     });
     step(&writers, &mut operator, "three copies become one", None, |operator| {
         operator.configure(1);
