@@ -158,7 +158,7 @@ fn a_rebuild_of_one_of_four_nodes_on_three_hosts_gives_no_host_a_majority() {
 
 #[test]
 fn an_ignored_successor_is_noticed() {
-    assert_caught("successors-ignored", a_rebuild_of_one_of_four_nodes_on_three_hosts_gives_no_host_a_majority);
+    assert_caught("successors-ignored", a_successor_gets_the_replicas_of_the_old_node_and_nothing_else_moves);
 }
 
 #[test]
