@@ -5,7 +5,6 @@ use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::ids::NodeNumber;
 use crate::types::limits::PLANNED_NODES_MAX;
 use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
-use crate::wire::client::NamespacesRequest;
 
 const NODE: NodeNumber = NodeNumber(3);
 const INVITATION: Invitation = Invitation { number: 5, replaces: None, mac: 6 };
