@@ -275,7 +275,7 @@ impl<'a> World<'a> {
         let may_be_cut = *may_be_cut || has_sent_too_much || connected_at.elapsed() >= timeout;
         assert!(!waits || may_be_cut, "the connection of client {index} has ended early");
 
-        let response = parse_response(&remote.received, *is_head);
+        let response = if *outcome == Outcome::Alert { None } else { parse_response(&remote.received, *is_head) };
         let code = match (*outcome, response) {
             (Outcome::Alert, _) => return,
             (Outcome::Nothing, _) => return assert_eq!(remote.received, [0_u8; 0], "client {index}"),
