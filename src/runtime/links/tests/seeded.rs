@@ -133,6 +133,9 @@ impl World<'_> {
     fn ensure(&self, holds: bool, index: Option<usize>, wrong: &str) -> Option<()> {
         let fate = index.map(|index| self.connections[index].fate);
         assert!(holds || self.peer.started.elapsed() > STALL, "connection {index:?}, with fate {fate:?}: {wrong}");
+        if !holds {
+            eprintln!("seed {} is given up: {wrong}", self.run.seed);
+        }
         holds.then_some(())
     }
 
@@ -293,7 +296,13 @@ impl Connection {
     }
 }
 
-fn run_seed(run: &mut Run) -> Option<()> {
+fn run_seed(run: &mut Run) {
+    if run_scripts(run).is_none() {
+        run.reach("given up, because the kernel may have ended a link");
+    }
+}
+
+fn run_scripts(run: &mut Run) -> Option<()> {
     let mut world = World::new(run);
     let chosen = match LIMITS.get((world.run.seed % LIMITS_EVERY_SEEDS) as usize) {
         Some(limit) => vec![*limit, SCRIPTS[0]],
@@ -316,13 +325,13 @@ fn paths() -> Vec<&'static str> {
 
 #[test]
 fn random_connections_to_the_peer_port_follow_the_model() {
-    run_seeds(SEEDS, &paths(), |run| _ = run_seed(run));
+    run_seeds(SEEDS, &paths(), run_seed);
 }
 
 #[test]
 #[ignore = "runs for a minute"]
 fn random_connections_to_the_peer_port_follow_the_model_for_a_long_time() {
-    run_new_seeds(SEEDS, &paths(), |run| _ = run_seed(run));
+    run_new_seeds(SEEDS, &paths(), run_seed);
 }
 
 #[test]
@@ -333,7 +342,7 @@ fn the_model_of_the_peer_port_notices_injected_bugs() {
         "messages-taken-before-registration",
         "relay-handshakes-never-time-out",
     ] {
-        let without_limits = || run_seeds(SEEDS.skip(LIMITS.len()), &[], |run| _ = run_seed(run));
+        let without_limits = || run_seeds(SEEDS.skip(LIMITS.len()), &[], run_seed);
         mutant::assert_caught(name, without_limits);
     }
 }
