@@ -37,7 +37,7 @@ impl Pending {
     /// Whether it was refused for memory or disk space, and may end with that reply.
     fn may_end_early(&self) -> bool {
         !matches!(self.patience, Patience::UntilDeadline)
-            && self.history.is_storage_full()
+            && self.history.is_only_storage_full()
             && self.delivery() == Some(Delivery::ExactlyOnce)
             && (!self.history.is_in_doubt() || mutant!("writes-in-doubt-ended-early"))
     }

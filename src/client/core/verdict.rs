@@ -48,6 +48,8 @@ pub(super) struct AttemptHistory {
     refusal: Option<(ErrorCode, String)>,
     /// Why the last answer asks to try again.
     hindrance: Option<ErrorCode>,
+    /// Whether the last answer also had a temporary error other than full memory or a full disk.
+    has_other_hindrance: bool,
 }
 
 /// What happens next to a request.
@@ -102,6 +104,7 @@ impl AttemptHistory {
 
         let retry = codes().any(ErrorCode::is_transient);
         self.hindrance = codes().find(|code| is_full(*code)).or_else(|| codes().find(|code| code.is_transient()));
+        self.has_other_hindrance = codes().any(|code| code.is_transient() && !is_full(code));
 
         if codes().all(|code| code.is_definite() || code == ErrorCode::Ok) {
             self.in_doubt = self.in_doubt.saturating_sub(1);
@@ -139,6 +142,7 @@ impl AttemptHistory {
 
     /// Records the last refusal as a whole.
     pub(super) fn note_refusal(&mut self, code: ErrorCode, text: String) {
+        self.has_other_hindrance = false;
         self.refusal = Some((code, text));
         self.hindrance = Some(code).filter(|code| code.is_transient());
     }
@@ -151,6 +155,11 @@ impl AttemptHistory {
     /// Whether the last answer said that memory or a disk is full.
     pub(super) fn is_storage_full(&self) -> bool {
         self.hindrance.is_some_and(is_full)
+    }
+
+    /// Whether that was its only temporary error. Otherwise a retry may still apply other keys.
+    pub(super) fn is_only_storage_full(&self) -> bool {
+        self.is_storage_full() && !self.has_other_hindrance
     }
 
     /// No more answers are awaited.

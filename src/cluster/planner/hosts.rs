@@ -17,6 +17,11 @@ impl Layout {
 
     /// A node with a passing fault that could later take the replica which is not in the stores `others`.
     pub(super) fn awaited_node(&self, shard: usize, others: &[usize]) -> Option<NodeNumber> {
+        // Waiting gains nothing if a host has the majority anyway.
+        let on_host = |store: &usize| self.on_host(self.stores[*store].node, others.iter().copied());
+        if others.iter().any(|store| 2 * on_host(store) > self.replication_factor_of(shard)) {
+            return None;
+        }
         let faulty = self.nodes.iter().filter(|node| node.is_stalled || !node.is_usable);
         let mut free = faulty.filter(|node| !others.iter().any(|other| node.stores.contains(other)));
         let could_take = |store| self.has_room(shard, store) && self.is_worth_awaiting(shard, store, others);
@@ -31,7 +36,11 @@ impl Layout {
             return None;
         }
         let mut dropped = self.shards[shard].replicas.iter().filter(|replica| !kept.contains(&replica.store));
-        let awaited = dropped.find(|one| one.health < Health::Ready && self.is_worth_awaiting(shard, one.store, &kept));
+        // A replica that only lags has no fault that is known to pass.
+        let is_faulty = |one: &ReplicaEntry| {
+            one.health < Health::Behind || (one.health == Health::Behind && self.node_of(one.store).is_stalled)
+        };
+        let awaited = dropped.find(|one| is_faulty(one) && self.is_worth_awaiting(shard, one.store, &kept));
         awaited.map(|replica| self.node_of(replica.store).number)
     }
 

@@ -9,6 +9,10 @@ import (
 	"time"
 )
 
+// sharingPause is how long increments are sent alone after a server's memory or disk was full, with
+// a library before 0.10.0. That reports the refusal of a batch only at its timeout.
+const sharingPause = time.Minute
+
 const (
 	// The pauses of a call that lets others pass.
 	minPause = 20 * time.Millisecond
@@ -37,6 +41,8 @@ type driver struct {
 	full     bool            // The library has no room for the first group in ready.
 	finished int             // Calls that have ended since the queue was last read.
 	routed   map[string]bool // Namespaces in which the library knows the shards of keys.
+	// See sharingPause.
+	aloneUntil time.Time
 	// Buffers, reused for each shared batch.
 	sharedKeys, sharedIDs batch
 }
@@ -141,7 +147,7 @@ func (d *driver) takeCalls() {
 	// A lone call leaves at once. Several are sent together, by receive at the latest.
 	more := count > 1
 	var open map[destination]group
-	if more {
+	if more && time.Now().After(d.aloneUntil) {
 		open = map[destination]group{}
 	}
 	for ; count > 0 && !d.full; count-- {
@@ -290,7 +296,12 @@ func (d *driver) finish(g group, r reply) {
 		if len(g) > 1 {
 			part = r.part(i)
 		}
-		if f := part.failure; len(g) > 1 && f != nil && (f.Code == ErrMemoryFull || f.Code == ErrDiskFull) {
+		f := part.failure
+		isFull := f != nil && (f.Code == ErrMemoryFull || f.Code == ErrDiskFull)
+		if isFull && failFastFlag == 0 {
+			d.aloneUntil = time.Now().Add(sharingPause)
+		}
+		if isFull && len(g) > 1 {
 			// The refusal is final, so this cannot count twice. It may be due to another key.
 			d.startTimeout(c, resendTimeout(d.library.timeout, time.Since(g[0].submitted)))
 			d.ready = append(d.ready, group{c})
@@ -306,6 +317,8 @@ func resendTimeout(timeout, elapsed time.Duration) time.Duration {
 	switch {
 	case timeout < minResendTimeout:
 		return timeout
+	case failFastFlag == 0 && timeout/4 > minResendTimeout:
+		return timeout / 4
 	case timeout-elapsed < minResendTimeout:
 		return minResendTimeout
 	}

@@ -124,6 +124,25 @@ func TestASharedBatchOfTheLongestKeysFitsIntoARequest(t *testing.T) {
 	equal(t, must(m.Get(background, key)), calls)
 }
 
+func TestWithAnOlderLibraryEachIncrementIsSentAloneAfterARefusalForMemory(t *testing.T) {
+	defer func(flag uint32) { failFastFlag = flag }(failFastFlag)
+	failFastFlag = 0
+	m, key := openManual(t, plain(t)), unique()
+	m.warmUp(m.Counters)
+	results := []<-chan outcome{m.enqueue(background, m.Counters, key, 1), m.enqueue(background, m.Counters, key, 1)}
+	refusal := reply{failure: &Error{Kind: ErrRefused, Code: ErrMemoryFull}}
+	m.driver.finish(group{m.driver.queue.pop(), m.driver.queue.pop()}, refusal)
+	results = append(results, m.enqueue(background, m.Counters, key, 1), m.enqueue(background, m.Counters, key, 1))
+	m.driver.submitReady()
+	m.driver.takeCalls()
+	equal(t, len(m.driver.inFlight), 4)
+	m.run()
+	for _, result := range results {
+		check(t, (<-result).err)
+	}
+	equal(t, must(m.Get(background, key)), 4)
+}
+
 func TestACallThatIsCancelledInTheQueueIsNeverSent(t *testing.T) {
 	m, key := openManual(t, plain(t)), unique()
 	ctx, cancel := context.WithCancel(background)

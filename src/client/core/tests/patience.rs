@@ -283,6 +283,19 @@ fn failing_fast_applies_only_to_full_memory_and_disks() {
 }
 
 #[test]
+fn a_batch_does_not_end_early_while_another_shard_has_a_passing_fault() {
+    let mut quota = Quota::new(Patience::FailFast);
+    let write = quota.submit(increment("mixed batch"));
+    let (id, _) = quota.script.increment(quota.link);
+    let mut reply = batch_reply(true);
+    let applied = reply.outcomes.iter().position(|code| *code == ErrorCode::Ok as u8).expect("it is partial");
+    reply.outcomes[applied] = ErrorCode::Unavailable as u8;
+    quota.script.write(quota.link, |encoder, out| encoder.increment_reply(out, id, &reply));
+    assert!(quota.result(write).is_none());
+    quota.assert_applied_after_lifting(&[write]);
+}
+
+#[test]
 fn partly_applied_batches_wait_while_they_pin_few_outcomes() {
     let mut quota = Quota::with_limit(LIMIT);
     let (mixed, peak_bytes) = quota.send_mixed_batches(300);

@@ -47,7 +47,7 @@ def library_version() -> str:
 
 def integer(name: str, number: int) -> int:
     """Checks the type of an argument. cffi would refuse the same values, but without naming the argument."""
-    if isinstance(number, float) or not hasattr(number, "__int__"):
+    if isinstance(number, float) or not (hasattr(number, "__int__") or hasattr(number, "__index__")):
         raise TypeError(f"{name} must be an integer, not {number!r}")
     return number
 
