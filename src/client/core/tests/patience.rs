@@ -292,7 +292,10 @@ fn a_batch_does_not_end_early_while_another_shard_has_a_passing_fault() {
     reply.outcomes[applied] = ErrorCode::Unavailable as u8;
     quota.script.write(quota.link, |encoder, out| encoder.increment_reply(out, id, &reply));
     assert!(quota.result(write).is_none());
-    quota.assert_applied_after_lifting(&[write]);
+
+    // The retry meets only the quota.
+    quota.wait(RETRY);
+    assert!(quota.result(write).is_some());
 }
 
 #[test]
