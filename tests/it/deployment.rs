@@ -63,7 +63,7 @@ fn format_says_whose_directory_it_has_found() {
         ("--node 2 --data-dir db1", "db1:7400, another node of this cluster"),
         ("--node 1 --data-dir db1 --cluster-file other.toml", "db1:7400, a node of another cluster"),
         ("--node 1 --data-dir single", "a single server"),
-        ("--node 2 --data-dir db2", "was removed"),
+        ("--node 2 --data-dir db2", "was permanently removed"),
     ] {
         let refusal = failure(&run(&format!("format --ignore-formatted {flags}")));
         assert!(refusal.contains(whose), "{refusal}");

@@ -107,7 +107,7 @@ fn sorted_sets_cause_a_warning_before_the_namespaces_run_out() {
     let mut client = RedisClient::connect(&server.address);
     let commands = Vec::from_iter((0..896).map(|hour| format!("ZADD recent:{hour} 1 x\r\n").into_bytes()));
     assert!(commands.chunks(64).flat_map(|chunk| client.pipeline(chunk)).all(|reply| reply == ":1"));
-    assert_warns(&run_dkc(&server, &["status"]), "896 of 1024 namespaces are used");
+    assert_warns(&run_dkc(&server, &["status"]), "896 of 1024 namespaces are in use");
     assert!(get(server.admin.as_ref().unwrap(), "/metrics").1.contains("dkc_warning{kind=\"namespaces\"} 1"));
 
     assert_eq!(client.ask("DEL recent:0"), ":1");

@@ -191,7 +191,7 @@ fn everything_is_exported_to_a_folder_and_back() {
         from.printed(&["-n", "a/b", "--at", at, "incr", "a", count]);
     }
     from.printed(&["export", "--all", &path]);
-    assert!(from.said(1, &["export", "--all", &path]).contains("choose a new folder"));
+    assert!(from.said(1, &["export", "--all", &path]).contains("choose a new directory"));
     for _ in 0..2 {
         to.printed(&["import", "--all", &path]);
     }
