@@ -103,7 +103,7 @@ fn a_namespace_with_a_highest_count_is_a_limit() {
         assert_eq!(cluster.printed(&["-n", "limit", "--at", at, "incr", "user"]), count);
     }
     assert!(cluster.said(4, &["-n", "limit", "--at", at, "incr", "user"]).contains("adding 1 to 2 would exceed 2"));
-    assert!(cluster.said(4, &["-n", "limit", "--at", at, "incr", "user", "--min", "0"]).contains("above 2"));
+    assert!(cluster.said(4, &["-n", "limit", "--at", at, "incr", "user", "--min", "0"]).contains("exceed 2"));
     assert_eq!(cluster.printed(&["-n", "limit", "--at", at, "incr", "user", "9", "--saturate"]), "2\n");
     assert_eq!(cluster.printed(&["-n", "limit", "--at", at, "incr", "user", "9", "--max", "20"]), "11\n");
     let said = cluster.said(2, &["-n", "limit", "--at", at, "incr", "user", "0", "--min", "5", "--saturate"]);

@@ -232,7 +232,7 @@ fn walk(mode: Mode, table: usize, format: &str) {
             (Unrelated, YESTERDAY) if mode == Mode::Arguments => Some((2, "--at")),
             (LimitsRights, _) => Some((2, "can be limited to namespaces")),
             (_, PLAIN) if arguments.contains("--periods") => Some((2, "has no periods")),
-            (_, YESTERDAY) if matches!(name, "expire" | "throttle") => Some((4, "resets")),
+            (_, YESTERDAY) if matches!(name, "expire" | "throttle") => Some((4, "namespace with periods")),
             _ => None,
         };
         if let Some((code, reason)) = refusal {
