@@ -39,7 +39,8 @@ fn a_cluster_becomes_secure_node_by_node_while_a_client_counts() {
             cluster.start_node(number);
             if number == 0 {
                 let status = cluster.dkc(&["status"]);
-                let names_open_nodes = String::from_utf8_lossy(&status.stdout).contains("reaches node 2, node 3 needs");
+                let names_open_nodes =
+                    String::from_utf8_lossy(&status.stdout).contains("connect to node 2, node 3 can change");
                 assert!(status.status.code() == Some(1) && names_open_nodes, "{status:?}");
             }
         }

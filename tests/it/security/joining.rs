@@ -61,7 +61,10 @@ fn an_invitation_gives_the_secret_to_one_node() {
 
     stdout(&cluster.dkc(&["node", "decommission", "2"]));
     assert!(joined.wait().success());
-    assert!(failure(&join(&mut cluster, 1, &second, &["--format-only"]).output().unwrap()).contains("was removed"));
+    assert!(
+        failure(&join(&mut cluster, 1, &second, &["--format-only"]).output().unwrap())
+            .contains("was permanently removed")
+    );
     let secret = format!("{:032x}", u128::from_be_bytes(secrets(&cluster, 0).unwrap().signing().0));
     for path in files(&data_dir) {
         assert!(!has_other_owner || path.metadata().unwrap().uid() == OWNER, "{}", path.display());
