@@ -41,7 +41,9 @@ fn every_command_and_the_log_report_the_loss_of_two_nodes() {
     (1..3).for_each(|node| cluster.kill(node));
     assert!(shows("1 of 3 nodes is reachable"));
     await_that("the log names both nodes", || {
-        ["has ended store=0 node=2 ", "has ended store=0 node=3 "].iter().all(|line| log(&cluster, 0).contains(line))
+        let text = log(&cluster, 0);
+        let names = |node: &str| text.lines().any(|line| line.contains("process has ended") && line.contains(node));
+        names(" node=2 ") && names(" node=3 ")
     });
 
     let listed = cluster.dkc(&["node", "list", "-o", "json", "--timeout", "10s"]);
