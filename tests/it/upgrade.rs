@@ -211,13 +211,14 @@ fn format_level(cluster: &Cluster) -> FormatLevel {
 }
 
 /// Adds a fourth node, and waits until each node has about a quarter of the 39 replicas and of the 13 leaders.
+/// Balancing evens out stores, so a node with two of them may get as few as eight replicas.
 fn grow(cluster: &mut Cluster) {
     cluster.join(0, None);
     let (mut client, mut shares) = (cluster.client(TEST_TIMEOUT), Vec::new());
     await_that("four nodes are balanced", || {
         let Ok(status) = client.cluster_status() else { return false };
         shares = status.nodes.iter().map(|node| (node.replicas, node.leaders)).collect();
-        is_settled(&status) && shares.len() == 4 && shares.iter().all(|share| matches!(share, (9..=11, 2..=5)))
+        is_settled(&status) && shares.len() == 4 && shares.iter().all(|share| matches!(share, (8..=11, 2..=5)))
     });
     println!("a fourth node has joined; replicas and leaders of each node: {shares:?}");
 }

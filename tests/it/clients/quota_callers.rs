@@ -24,7 +24,8 @@ struct Teams {
 
 impl Teams {
     fn start() -> Teams {
-        let cluster = Cluster::with_login(Setup { nodes: 1, stores: 2, shards: 8, flags: FLAGS, ..Setup::default() });
+        let cluster =
+            Cluster::with_login(Setup { nodes: 1, copies: 1, stores: 2, shards: 8, flags: FLAGS, ..Setup::default() });
         let mut client = cluster.client(Duration::from_secs(120));
         let [other, full] = ["other", "full"].map(|name| {
             stdout(&cluster.dkc(&["namespace", "create", name]));

@@ -119,7 +119,7 @@ fn may_have_flag(code: &str, flag: &str) -> bool {
 fn the_flags_in_the_documents_exist() {
     let pages = pages();
     let lines = pages.lines().filter(|line| !line.starts_with('$'));
-    let other_programs = ["cargo ", "UPDATE_GOLDENFILES=1 cargo ", "cp ", "curl ", "docker "];
+    let other_programs = ["cargo ", "UPDATE_GOLDENFILES=1 cargo ", "cp ", "curl ", "docker ", "redis-cli "];
     let is_ours = |code: &&str| !other_programs.iter().any(|program| code.starts_with(program));
     for code in lines.flat_map(|line| line.split('`').skip(1).step_by(2)).filter(is_ours) {
         let flags = code.split_whitespace().filter_map(|word| word.strip_prefix("--"));
