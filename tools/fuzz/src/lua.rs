@@ -59,7 +59,7 @@ fn call_in_all_states(input: &[u8], command: &[u8], scratch: &mut Scratch, fault
             return;
         }
         // A script can return any error of its own.
-        let is_failure = [&b"-UNKNOWN no reply"[..], b"-UNSUPPORTED the"].iter().any(|start| reply.starts_with(start));
+        let is_failure = [&b"-UNKNOWN "[..], b"-UNSUPPORTED the"].iter().any(|start| reply.starts_with(start));
         assert!(!is_failure || input.windows(3).any(|word| word == b"err"), "{}", reply.escape_ascii());
     }
 }
