@@ -43,7 +43,7 @@ impl Pending {
     }
 
     /// Whether it waits for memory or disk space, but gives up its slot when other calls need it.
-    pub(super) fn gives_way(&self) -> bool {
+    pub(super) fn yields_slot(&self) -> bool {
         self.may_end_early() && !self.history.may_be_applied()
     }
 
@@ -75,7 +75,7 @@ impl Client {
 
         match pending.patience {
             Patience::UntilDeadline => false,
-            Patience::WhileHarmless(places) if pending.gives_way() => {
+            Patience::WhileHarmless(places) if pending.yields_slot() => {
                 places.is_share_short(self.waiting_besides(pending)) && !mutant!("refused-writes-fill-the-share")
             }
             Patience::WhileHarmless(_) => {

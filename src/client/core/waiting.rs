@@ -7,7 +7,7 @@
 //! - It is late, its shard answers nothing, and a later operation has got its result.
 //! - It is submitted while its lane is *stopped*: some operation there waits, and none gets a result.
 //!
-//! A write that [gives way](super::patience) waits in a lane of its own, to which nothing is submitted. A further write
+//! A write that [yields its slot](super::patience) waits in a lane of its own, to which nothing is submitted. A further write
 //! needs no share there: it either has known keys and succeeds, or it ends with its refusal.
 //!
 //! `Overloaded` is no such event: overload needs backpressure. Requests of a named session never wait in this sense,
@@ -55,7 +55,7 @@ pub(super) enum LaneKind {
     Read,
     Resolve,
     ListNamespaces,
-    /// Writes that were refused for memory or disk space, and give way to other calls.
+    /// Writes that were refused for memory or disk space, and yield their slots to other calls.
     RefusedWrite,
 }
 
@@ -149,8 +149,8 @@ impl Waiting {
     /// An operation was refused for a fault, or is late.
     pub(super) fn note_fault(&mut self, now: Micros, links: &Links, pending: &mut Pending) {
         let (Some(id), Some(kind)) = (LaneId::of(links, pending), pending.lane_kind) else { return };
-        let gives_way = pending.gives_way() && !mutant!("refused-writes-hold-back-their-lane");
-        let id = LaneId { kind: if gives_way { LaneKind::RefusedWrite } else { kind }, ..id };
+        let yields_slot = pending.yields_slot() && !mutant!("refused-writes-hold-back-their-lane");
+        let id = LaneId { kind: if yields_slot { LaneKind::RefusedWrite } else { kind }, ..id };
         if !self.lanes.contains_key(&id) {
             self.forget_lanes_without_fault(now);
         }

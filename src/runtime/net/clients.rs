@@ -37,7 +37,6 @@ use crate::types::limits::{
 };
 use intake::{Intake, take_requests};
 
-pub(super) use closing::Cause;
 #[cfg(test)]
 pub(super) use closing::STOP_WAIT_MICROS_MAX;
 pub use intake::Visit;
@@ -90,7 +89,7 @@ pub struct Clients {
     lingering: Lingering,
     /// See [`Clients::note`].
     #[cfg(test)]
-    pub(super) causes: Vec<(std::net::SocketAddr, Cause)>,
+    pub(super) causes: Vec<(std::net::SocketAddr, super::cause::Cause)>,
 }
 
 /// The limits of a store that have no setting. Tests lower them, so that they are reached often.

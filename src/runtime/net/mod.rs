@@ -37,6 +37,7 @@
 
 mod backlog;
 mod buffered_socket;
+mod cause;
 mod clients;
 mod connection;
 mod cut_off;

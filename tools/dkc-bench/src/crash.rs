@@ -1,7 +1,7 @@
 //! Finds out whether a server process has crashed. xtask and the harness of the tests include this file too.
 //!
-//! A crash is easy to miss: clients retry at another node, and `dkc-server local` restarts its nodes. So whoever starts
-//! a server checks its exit status and its log when it ends.
+//! A crash is easy to miss: clients retry at another node, and `dkc-server local` restarts its nodes. So the code that
+//! starts a server checks its exit status and its log when it ends.
 
 use std::fs;
 use std::io::{self, Write};

@@ -3,8 +3,9 @@
 
 use std::mem;
 
-use super::{Cause, Clients, TurnBudget, connection_mut, mark_dirty, schedule_timeout_check};
+use super::{Clients, TurnBudget, connection_mut, mark_dirty, schedule_timeout_check};
 use crate::gateway::{ConnectionId, Gateway};
+use crate::runtime::net::cause::Cause;
 use crate::runtime::net::connection::{Connection, ConnectionPhase, Protocol};
 use crate::runtime::reactor::source::Source;
 use crate::store::peer::handshake::PortSecurity;

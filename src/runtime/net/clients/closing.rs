@@ -8,6 +8,7 @@ use std::mem;
 use super::{Clients, Slot, connection_mut, mark_dirty, schedule_timeout_check};
 use crate::gateway::{ConnectionId, Gateway};
 use crate::mutant::mutant;
+use crate::runtime::net::cause::Cause;
 use crate::runtime::net::connection::{ConnectionPhase, Protocol, Timeout};
 use crate::runtime::net::listen::Listener;
 use crate::runtime::net::partial_frames::PartialFrame;
@@ -25,21 +26,6 @@ const TURN_TIMEOUT_CHECKS_MAX: usize = 512;
 const TURN_REVOCATIONS_MAX: usize = 64;
 /// How long a stopping store waits for its clients. The process needs the rest of its time to exit.
 pub(in crate::runtime::net) const STOP_WAIT_MICROS_MAX: u64 = SHUTDOWN_MICROS_MAX - 400_000;
-
-/// Why the server acts on a connection without being asked. All but [`Timeout::Answer`] end it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::runtime::net) enum Cause {
-    TimedOut(Timeout),
-    LargeBeforeLogin,
-    PartialFrames,
-    UnreadReplies,
-    /// A newer connection needs its place.
-    Evicted,
-    /// The node has fewer places than before.
-    Revoked,
-    Stop,
-    StopTimedOut,
-}
 
 impl Clients {
     /// When to call [`run_timers`](Clients::run_timers), at the latest.
