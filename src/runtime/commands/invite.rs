@@ -128,7 +128,7 @@ mod tests {
             invite(&wanted).expect_err("it cannot invite").to_string()
         };
         assert!(refusal(|node| node.nodes.clear()).contains("--peer-listen"));
-        assert!(refusal(|node| node.removed = true).contains("was removed"));
+        assert!(refusal(|node| node.removed = true).contains("was permanently removed"));
         assert!(
             refusal(|node| (node.level, node.founding_level) = (FormatLevel::FIRST, FormatLevel::FIRST))
                 .contains("dkc cluster finalize")
