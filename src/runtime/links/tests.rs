@@ -365,7 +365,8 @@ fn linked_after_a_restart() -> (Peer, Peer, Micros) {
     follower.links.send(now, leader.at, &heartbeat());
     follower.links.outgoing.get_mut(&route).expect("it connects").back_off(now);
     let now = now.plus(LINK_BACK_OFF_MICROS_MAX);
-    while !follower.links.outgoing[&route].is_open() {
+    // The leader connects in return. Its first hello resets the backoff, so it must not be left in transit.
+    while !follower.links.outgoing[&route].is_open() || leader.links.outgoing.values().any(|link| !link.is_open()) {
         follower.links.send(now, leader.at, &heartbeat());
         follower.turn(now);
         leader.turn(now);
