@@ -217,7 +217,8 @@ test("a secure node", async (t) => {
         await shows(page, "#quotas li.critical", /Reached.*views 64B on each node/);
         await shows(page, "#quotas li", "(default) 25% on each node");
         await shows(page, "#quotas li", "<b>long");
-        await shows(page, ".banner.warning", /"views" is reached.*new keys and event ids are refused.*--memory-quota/);
+        const advice = /"views" is exhausted.*new keys and event ids are refused.*--memory-quota/;
+        await shows(page, ".banner.warning", advice);
         await checkLayout(page, "quotas");
         await set("=none", `<b>${"long".repeat(30)}*=none`, "views=none");
         await page.locator("#quotas").waitFor({ state: "hidden" });

@@ -28,19 +28,18 @@ use crate::gateway::{ConnectionId, Gateway, GatewayOutput};
 use crate::runtime::config::ClientLimits;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::MovedSocket;
+use crate::runtime::reactor::mesh::Mesh;
 use crate::runtime::reactor::places::{ClientPlaces, Place};
 use crate::runtime::reactor::source::Source;
 use crate::store::peer::handshake::PortSecurity;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::{
-    CONNECTION_SEND_BYTES_MAX, LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, STORE_PARTIAL_FRAME_BYTES_MAX,
+    CONNECTION_SEND_BYTES_MAX, LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, SHUTDOWN_MICROS_MAX,
+    STORE_PARTIAL_FRAME_BYTES_MAX,
 };
 use intake::{Intake, take_requests};
 
-#[cfg(test)]
-pub(super) use closing::STOP_WAIT_MICROS_MAX;
 pub use intake::Visit;
-pub use turn::ClientTurn;
 
 /// How many connections beyond the limit a store holds, to tell them why they are refused.
 const REFUSED_CONNECTIONS_MAX: usize = 256;
@@ -57,6 +56,22 @@ const RECEIVE_AHEAD_MAX: usize = 256;
 const UNREAD_MICROS_MAX: u64 = 100_000;
 /// For how long it does that. Meanwhile light clients still come first, but no turn ends early for them.
 const CATCH_UP_MICROS: u64 = 1_000_000;
+/// How long a stopping store waits for its clients. The process needs the rest of its time to exit.
+pub(super) const STOP_WAIT_MICROS_MAX: u64 = SHUTDOWN_MICROS_MAX - 400_000;
+
+/// What the connections need of their store during a turn.
+pub struct ClientTurn<'a> {
+    /// When the turn began.
+    pub now: Micros,
+    /// Reads the current time.
+    pub clock: &'a dyn Fn() -> Micros,
+    /// It takes the requests.
+    pub gateway: &'a mut Gateway,
+    /// The way to the other stores, for connections that move.
+    pub mesh: &'a mut Mesh,
+    /// Accepts connections on the peer port, whose listener shares the clients' queue.
+    pub accept_peers: &'a mut dyn FnMut(&mut TurnBudget),
+}
 
 /// The connections of one store.
 pub struct Clients {

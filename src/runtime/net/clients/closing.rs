@@ -5,7 +5,7 @@
 
 use std::mem;
 
-use super::{Clients, Slot, connection_mut, mark_dirty, schedule_timeout_check};
+use super::{Clients, STOP_WAIT_MICROS_MAX, Slot, connection_mut, mark_dirty, schedule_timeout_check};
 use crate::gateway::{ConnectionId, Gateway};
 use crate::mutant::mutant;
 use crate::runtime::net::cause::Cause;
@@ -16,7 +16,6 @@ use crate::runtime::net::unread_replies::LargestReader;
 use crate::runtime::reactor::source::Source;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, StoreId};
-use crate::types::limits::SHUTDOWN_MICROS_MAX;
 
 /// When a connection has timed out, it is checked once more after this time before it is closed.
 const TIMEOUT_GRACE_MICROS: u64 = 20_000;
@@ -24,8 +23,6 @@ const TIMEOUT_GRACE_MICROS: u64 = 20_000;
 const TURN_TIMEOUT_CHECKS_MAX: usize = 512;
 /// How many connections a store closes in one loop iteration if the node has too many.
 const TURN_REVOCATIONS_MAX: usize = 64;
-/// How long a stopping store waits for its clients. The process needs the rest of its time to exit.
-pub(in crate::runtime::net) const STOP_WAIT_MICROS_MAX: u64 = SHUTDOWN_MICROS_MAX - 400_000;
 
 impl Clients {
     /// When to call [`run_timers`](Clients::run_timers), at the latest.

@@ -1,31 +1,16 @@
 //! The clients' part of a store's turn: which connections are visited in which order, and how a Redis connection moves
 //! to another store.
 
-use super::{Clients, TurnBudget, connection_mut, mark_dirty};
+use super::{ClientTurn, Clients, TurnBudget, connection_mut, mark_dirty};
 use crate::gateway::{ConnectionId, Gateway};
 use crate::mutant::mutant;
 use crate::runtime::net::partial_frames::PartialFrame;
 use crate::runtime::reactor::mailbox::{MeshMessage, MovedSocket};
-use crate::runtime::reactor::mesh::Mesh;
 use crate::runtime::reactor::source::Source;
 use crate::types::ids::Micros;
 
 /// While there are light clients, a turn that has lasted this long reads no further deferred connection.
 const TURN_MICROS_MAX: u64 = 200;
-
-/// What the connections need of their store during a turn.
-pub struct ClientTurn<'a> {
-    /// When the turn began.
-    pub now: Micros,
-    /// Reads the current time.
-    pub clock: &'a dyn Fn() -> Micros,
-    /// It takes the requests.
-    pub gateway: &'a mut Gateway,
-    /// The way to the other stores, for connections that move.
-    pub mesh: &'a mut Mesh,
-    /// Accepts connections on the peer port, whose listener shares the clients' queue.
-    pub accept_peers: &'a mut dyn FnMut(&mut TurnBudget),
-}
 
 impl Clients {
     /// Gives the gateway the requests of clients, as many as one turn may. Returns whether there is a light client.
