@@ -156,8 +156,8 @@ pub enum Event {
     Received(LinkId, usize),
     /// This many bytes of [`Client::unsent`] were sent.
     Sent(LinkId, usize),
-    /// Time has passed. Report everything that has arrived before this event: only this one makes operations and
-    /// connections time out.
+    /// Time has passed. Report everything that has arrived before this event: operations and connections time
+    /// out only on this event.
     Tick,
 }
 

@@ -85,7 +85,7 @@ impl Client {
         }
     }
 
-    /// The waiting operations other than this one. A lone write harms nobody, however small the limits are.
+    /// The waiting operations other than `pending`. A lone write harms nobody, however small the limits are.
     fn waiting_besides(&self, pending: &Pending) -> Taken {
         let all = self.waiting();
         match pending.waits_in {

@@ -462,7 +462,7 @@ async fn short_timeout(world: &mut World<'_>) {
     if world.timeouts.connection_micros == SHORT_MICROS {
         let caller = world.request("GET", LARGE_BYTES, complete);
         world.callers.push(Caller { pause_steps: u64::MAX, ..caller });
-        // Connections are accepted in order, so when this one has ended, all have had their task.
+        // Connections are accepted in order, so once the last one has ended, all have been served.
         let last = world.connect(false, &[], Outcome::Nothing);
         world.callers.push(Caller { waits: true, ..last });
         let has_last_ended = |world: &World<'_>| world.callers.last().is_some_and(|last| last.remote.has_ended);

@@ -303,7 +303,7 @@ fn partly_applied_batches_wait_while_they_pin_few_outcomes() {
     let mut quota = Quota::with_limit(LIMIT);
     let (mixed, peak_bytes) = quota.send_mixed_batches(300);
     assert!(mixed.len() > WAITING_MAX && peak_bytes > CLIENT_WINDOW_BYTES_MAX, "{peak_bytes}");
-    assert!(quota.holds_back("mixed batch"), "they cannot give way, so they get only their share");
+    assert!(quota.holds_back("mixed batch"), "they cannot end early, so they get only their share");
     quota.assert_applied_after_lifting(&mixed);
 }
 

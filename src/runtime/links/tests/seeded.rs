@@ -2,8 +2,9 @@
 //!
 //! The seed chooses some [`scripts`], whose connections run at the same time. A script says what each connection sends,
 //! and what must come of it: the exact bytes that the node sends back, the events that its store gets, and the
-//! connection's [`Fate`]. Time stands still while bytes flow. Then it moves to the last microsecond before the handshake
-//! timeout, to that timeout, and past the idle timeout. In the end the node must have no connection and no timer.
+//! connection's [`Fate`]. The clock is frozen while bytes flow. Then it moves to the last microsecond before the
+//! handshake timeout, to that timeout, and past the idle timeout. In the end the node must have no connection and no
+//! timer.
 
 mod scripts;
 

@@ -89,7 +89,7 @@ impl Clients {
                 let text = "timed out waiting for the rest of a frame or command; --frame-timeout sets this limit";
                 self.close(id, ErrorCode::Malformed, text, gateway);
             }
-            // A client that does not read its replies would not read this one either.
+            // A client that does not read its replies would not read an error either.
             Timeout::Reply => connection.state = ConnectionPhase::Broken,
             // No request is under way that an error could answer. The end of the stream tells the client.
             Timeout::Idle | Timeout::Dismissal | Timeout::Login => {
