@@ -25,10 +25,54 @@ pub struct Batch {
     events: Option<Box<EventIds>>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct EventIds {
     ids: PackedKeys,
     ttl_seconds: u32,
+}
+
+/// The memory of a [`Batch`] without its contents, for a new batch of any kind.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct BatchBuffers {
+    keys: PackedKeys,
+    deltas: Vec<i64>,
+    events: Option<Box<EventIds>>,
+}
+
+impl From<Batch> for BatchBuffers {
+    fn from(mut batch: Batch) -> BatchBuffers {
+        let mut events = batch.events.take();
+        if let Some(events) = &mut events {
+            events.ids.bytes.clear();
+            events.ids.ends.clear();
+        }
+        batch.clear();
+        BatchBuffers { keys: batch.keys, deltas: batch.deltas, events }
+    }
+}
+
+impl BatchBuffers {
+    /// Like [`Batch::of`], in this memory.
+    #[must_use]
+    pub fn into_batch(self, update: Update) -> Batch {
+        Batch { update, keys: self.keys, deltas: self.deltas, operations: None, events: None }
+    }
+
+    /// An empty batch for [`Batch::push_event`].
+    pub(crate) fn into_events(mut self, update: Update, ttl_seconds: u32) -> Batch {
+        let mut events = self.events.take().unwrap_or_default();
+        events.ttl_seconds = ttl_seconds;
+        Batch { events: Some(events), ..self.into_batch(update) }
+    }
+
+    /// How many bytes of keys, ids and deltas fit without an allocation.
+    #[must_use]
+    pub fn capacity_bytes(&self) -> usize {
+        let of_keys = |keys: &PackedKeys| keys.bytes.capacity() + keys.ends.capacity() * size_of::<u32>();
+        let of_ids = self.events.as_ref().map_or(0, |events| of_keys(&events.ids));
+        of_keys(&self.keys) + self.deltas.capacity() * size_of::<i64>() + of_ids
+    }
 }
 
 /// Why an increment was not added to a [`Batch`].
@@ -64,11 +108,6 @@ impl Batch {
     #[must_use]
     pub fn of(update: Update) -> Batch {
         Batch { update, ..Batch::default() }
-    }
-
-    /// An empty batch for [`Batch::push_event`].
-    pub(crate) fn of_events(update: Update, ttl_seconds: u32) -> Batch {
-        Batch { events: Some(Box::new(EventIds { ids: PackedKeys::default(), ttl_seconds })), ..Batch::of(update) }
     }
 
     /// Returns the batch, and leaves an empty one that does the same to its keys.
@@ -108,7 +147,7 @@ impl Batch {
 
     /// Adds an increment with an id, whose length was checked.
     pub(crate) fn push_event(&mut self, key: &[u8], delta: i64, id: &[u8]) -> Result<(), BatchError> {
-        let ids = &mut self.events.as_mut().expect("the batch is from `of_events`").ids;
+        let ids = &mut self.events.as_mut().expect("the batch is from `into_events`").ids;
         check_key_beside(&self.keys, key, ids.size_bytes() + id.len() + size_of::<u32>())?;
         ids.push(id);
         self.keys.push(key);
@@ -296,6 +335,24 @@ mod tests {
         assert_eq!(fill(1), BATCH_KEYS_MAX);
         assert!(fill(KEY_BYTES_MAX) > 1_000);
         fill(53);
+    }
+
+    #[test]
+    fn reused_buffers_have_nothing_of_their_last_batch() {
+        let used = || {
+            let mut events = BatchBuffers::default().into_events(Update::AddWithin(Bounds::NONE), 60);
+            events.push_event(b"key", 7, b"id").expect("it fits");
+            let mut operations = Batch::new();
+            operations.push_operation(b"key", &[addition(7)]).expect("it fits");
+            [events, operations].map(BatchBuffers::from)
+        };
+        for buffers in used() {
+            assert!(buffers.capacity_bytes() > 0);
+            assert_eq!(buffers.into_batch(Update::Delete), Batch::of(Update::Delete));
+        }
+        for buffers in used() {
+            assert_eq!(buffers.into_events(Update::Add, 5), BatchBuffers::default().into_events(Update::Add, 5));
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@
 #[cfg(all(test, feature = "sim"))]
 mod tests;
 
-use super::batch::{Batch, BatchError};
+use super::batch::{Batch, BatchBuffers, BatchError};
 use super::{BoundedCount, ClientError, IncrementOptions, Limit, unexpected_reply, whole_seconds};
 use crate::types::error::ErrorCode;
 use crate::types::limits::{EVENT_ID_BYTES_MAX, EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX};
@@ -115,6 +115,15 @@ impl EventBatch {
     /// # Errors
     /// The TTL is 0 or too long, or the minimum is above the maximum.
     pub fn new(options: EventOptions) -> Result<EventBatch, ClientError> {
+        EventBatch::in_buffers(options, BatchBuffers::default())
+    }
+
+    /// Like [`EventBatch::new`], in the memory of an earlier batch.
+    ///
+    /// # Errors
+    /// As for [`EventBatch::new`].
+    #[doc(hidden)]
+    pub fn in_buffers(options: EventOptions, buffers: BatchBuffers) -> Result<EventBatch, ClientError> {
         let seconds = options.id_ttl.map_or(EVENT_TTL_SECONDS_DEFAULT, whole_seconds);
         if !(1..=EVENT_TTL_SECONDS_MAX).contains(&seconds) {
             let days = EVENT_TTL_SECONDS_MAX / 86_400;
@@ -122,7 +131,7 @@ impl EventBatch {
             return Err(ClientError::Refused { code: ErrorCode::TooLarge, text });
         }
         let update = options.bounds.empty_batch(std::iter::empty())?.update();
-        Ok(EventBatch { options, batch: Batch::of_events(update, seconds) })
+        Ok(EventBatch { options, batch: buffers.into_events(update, seconds) })
     }
 
     /// Adds an event. An id belongs to its key: one id on two keys counts in both.

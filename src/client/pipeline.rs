@@ -10,6 +10,7 @@ use super::options::Options;
 use super::transport::Transport;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
+use crate::types::id_map::IdMap;
 use crate::types::ids::{ClusterId, NodeId};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::Scope;
@@ -18,7 +19,7 @@ use crate::wire::client::{
     Encoder, Hello, OperateOptions, PROTOCOL_VERSION, Reply, ScanRequest, SessionStamp, StatusExtras, decode_reply,
 };
 use crate::wire::frame::FrameKind;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::num::NonZero;
 
 /// What a valid reply to a request looks like.
@@ -97,7 +98,7 @@ pub(super) struct Pipeline {
     /// Whether the driver calls [`seal_unsent`](Self::seal_unsent). Otherwise each request is sealed when it is queued.
     is_sealed_by_driver: bool,
     last_id: u64,
-    unanswered: BTreeMap<u64, Unanswered>,
+    unanswered: IdMap<u64, Unanswered>,
     replies: VecDeque<(u64, Reply)>,
     /// The server has announced that the shard map of its last welcome is out of date.
     map_changed: bool,
@@ -116,7 +117,7 @@ impl Pipeline {
             transport,
             is_sealed_by_driver: false,
             last_id: 0,
-            unanswered: BTreeMap::new(),
+            unanswered: IdMap::default(),
             replies: VecDeque::new(),
             map_changed: false,
             has_received_frame: false,
@@ -308,10 +309,8 @@ impl Pipeline {
 
     /// Takes the reply to a request, or the oldest one if no request is named.
     pub(super) fn take_reply(&mut self, request_id: Option<u64>) -> Option<(u64, Reply)> {
-        let index = match request_id {
-            None => 0,
-            Some(request_id) => self.replies.iter().position(|(id, _)| *id == request_id)?,
-        };
+        let Some(request_id) = request_id else { return self.replies.pop_front() };
+        let index = self.replies.iter().position(|(id, _)| *id == request_id)?;
         self.replies.remove(index)
     }
 

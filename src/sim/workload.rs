@@ -4,7 +4,7 @@
 use super::deadlines;
 use super::events::Broker;
 use crate::client::ClientError;
-use crate::client::batch::Batch;
+use crate::client::batch::{Batch, BatchBuffers};
 use crate::client::core::{Answer, Delivery, Op};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -137,7 +137,7 @@ impl ClientRequest {
                 Op::Increment { batch, want_values: *want_values, delivery }
             }
             ClientRequest::Events { items, ids, update, ttl_seconds } => {
-                let mut batch = Batch::of_events(*update, *ttl_seconds);
+                let mut batch = BatchBuffers::default().into_events(*update, *ttl_seconds);
                 for ((key, delta), id) in items.iter().zip(ids) {
                     batch.push_event(key, *delta, id).expect("a small batch");
                 }

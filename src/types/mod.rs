@@ -6,6 +6,8 @@ pub mod cluster;
 mod counting;
 pub mod disk_io;
 pub mod error;
+#[doc(hidden)]
+pub mod id_map;
 pub mod ids;
 pub mod latency;
 pub mod limits;

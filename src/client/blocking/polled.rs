@@ -84,7 +84,10 @@ impl Polled {
 
     /// Sends as much as the sockets take, without waiting. With nothing to send, it makes no system call.
     pub fn flush(&mut self) {
-        self.0.send();
+        if self.0.core.may_have_unsent {
+            self.0.take_output();
+            self.0.send();
+        }
     }
 
     fn start<E>(
@@ -99,13 +102,30 @@ impl Polled {
         // Even the shortest timeout gives a result, and not an error here.
         let now = client.now();
         let id = submit(&mut client.core, now, deadline.max(now.plus(1)))?;
-        client.take_output();
+
+        // The next timer is found once for all queued operations, when they are sent.
+        if client.core.has_actions() {
+            client.take_output();
+        }
         Ok(id)
     }
 
     /// See [`Core::set_patience`].
     pub fn set_patience(&mut self, id: OpId, patience: Patience) {
         self.0.core.set_patience(id, patience);
+    }
+
+    /// Asks to get an [`Op::Increment`] or an [`Op::Get`] back when it has ended, to send it again or to reuse its
+    /// buffers. Then [`take_request`](Polled::take_request) has to be called for every result.
+    #[doc(hidden)]
+    pub fn return_request(&mut self, id: OpId) {
+        self.0.core.return_request(id);
+    }
+
+    /// The operation of the result that was just taken, if it was to be returned.
+    #[doc(hidden)]
+    pub fn take_request(&mut self, id: OpId) -> Option<Op> {
+        self.0.core.take_request(id)
     }
 
     /// Ends an operation now. Its result says whether it may have been applied.

@@ -37,7 +37,7 @@ pub enum Wakeup {
 impl Client {
     /// Carries out what the core asks for.
     pub(super) fn take_output(&mut self) {
-        let output = self.core.take_output();
+        let mut output = self.core.take_output();
         self.deadline = output.deadline;
         for (link, address) in output.dials {
             let dialling = Dialling::new(&address, link.0 - 1, self.resolver);
@@ -49,11 +49,13 @@ impl Client {
         for link in output.closes {
             self.close_link(link);
         }
-        self.done.extend(output.done);
+        self.done.extend(output.done.drain(..));
+        self.core.recycle_results(output.done);
     }
 
     /// Sends as much as the sockets take.
     pub(super) fn send(&mut self) {
+        self.core.may_have_unsent = false;
         let now = self.now();
         let mut broken = Vec::new();
         for (&link, socket) in &mut self.sockets {

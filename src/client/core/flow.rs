@@ -10,7 +10,6 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
 use crate::types::limits::{CLIENT_BACK_OFF_MICROS_MAX, CLIENT_BACK_OFF_MICROS_MIN, CLIENT_RETRY_DOUBLINGS_MAX};
 use crate::wire::client::SessionStamp;
-use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 /// How many copies of one request may wait for an answer. When there are more, the connection of the oldest copy is
@@ -42,7 +41,9 @@ impl Client {
             }
         }
 
-        self.dial_at = if self.operations.is_empty() { None } else { self.links.dial_if_needed(now) };
+        self.busy_at = (!self.operations.is_empty()).then_some(now);
+        self.dial_at = self.busy_at.and_then(|now| self.links.dial_next(now));
+        self.may_have_unsent = true;
     }
 
     /// Sends the operations of a queue, until there is no link for the next one.
@@ -88,28 +89,16 @@ impl Client {
         steps_aside
     }
 
-    /// The shard that owns most of an operation's keys, judged by a sample of them. In a tie, the shard of the earliest
-    /// key wins. A fixed order of the shards would send the ties of all clients to the same shard.
+    /// The shard that owns most of an operation's keys.
     fn shard_position_of(&mut self, id: OpId) -> Option<usize> {
         let epoch = self.links.map_epoch()?;
-        let pending = self.operations.get(&id)?;
+        let pending = self.operations.get_mut(&id)?;
         if let Some(route) = pending.route.filter(|route| route.map_epoch == epoch) {
             return Some(route.shard_position);
         }
 
-        let sample = self.links.sample_shards(pending.scope.namespace, pending.keys()?);
-
-        // Sorted by shard and then by place in the sample, each shard's keys form a run that begins with its earliest.
-        let mut numbered: Vec<(usize, usize)> = sample.zip(0..).collect();
-        numbered.sort_unstable();
-        let by_shard = numbered.chunk_by(|(one, _), (other, _)| one == other).map(|run| (run.len(), run[0]));
-        let most = by_shard.max_by_key(|(count, (_, earliest))| (*count, Reverse(*earliest)));
-        let shard_position = most.map(|(_, (shard_position, _))| shard_position);
-        let shard_position = shard_position.filter(|shard_position| *shard_position < self.links.shard_count())?;
-
-        if let Some(pending) = self.operations.get_mut(&id) {
-            pending.route = Some(CachedRoute { map_epoch: epoch, shard_position });
-        }
+        let shard_position = self.links.majority_shard(pending.scope.namespace, pending.keys()?)?;
+        pending.route = Some(CachedRoute { map_epoch: epoch, shard_position });
         Some(shard_position)
     }
 
@@ -160,7 +149,9 @@ impl Client {
     /// Sets the timer of an operation, which fires at its deadline at the latest.
     pub(super) fn set_timer(&mut self, id: OpId, at: Micros) {
         if let Some(pending) = self.operations.get_mut(&id) {
-            self.timers.remove(&(pending.wake, id));
+            if std::mem::replace(&mut pending.has_timer, true) {
+                self.timers.remove(&(pending.wake, id));
+            }
             pending.wake = at.min(pending.deadline);
             self.timers.insert((pending.wake, id));
         }
@@ -233,7 +224,8 @@ impl Client {
                 && pending.is_cheap_to_repeat()
                 && pending.unanswered.iter().all(|attempt| self.links.is_stalled(attempt.link))
         };
-        if let Some((&id, _)) = self.operations.iter().find(|(_, pending)| is_stuck(pending)) {
+        let stuck = self.operations.iter().find(|(_, pending)| is_stuck(pending));
+        if let Some((id, _)) = stuck {
             self.queue_to_send(id);
         }
     }
@@ -305,7 +297,7 @@ impl Client {
             self.links.closes.push(id);
         }
 
-        for (&request_id, &operation) in &link.operations {
+        for (request_id, &operation) in link.operations.iter() {
             let Some(pending) = self.operations.get_mut(&operation) else { continue };
             let is_last =
                 pending.unanswered.last().is_some_and(|attempt| (attempt.link, attempt.request_id) == (id, request_id));
@@ -483,6 +475,7 @@ impl Client {
         if let Some(SessionNumber { key, .. }) = pending.number {
             self.drop_unused_session(key);
         }
+        self.recycler.recycle(id, pending);
 
         // The client has started the opening of a session by itself, so no caller waits for that result.
         if self.opening == Some(id) {

@@ -35,6 +35,7 @@ use crate::client::options::Options;
 use crate::client::pipeline::Pipeline;
 use crate::client::{ClientError, TOO_LATE, Transport};
 use crate::mutant::mutant;
+use crate::types::id_map::IdMap;
 use crate::types::ids::{ClusterId, KeyHash, Micros, NamespaceId, NodeId, ShardId, StoreId};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
@@ -47,6 +48,7 @@ use crate::wire::client::{PROTOCOL_VERSION, ShardRange, Welcome};
 use first_link::FirstLink;
 use health::Health;
 pub(super) use health::ReplyKind;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -83,7 +85,7 @@ pub(super) struct Link {
     dialled: Micros,
     pub(super) pipeline: Pipeline,
     /// The operation that each request belongs to. Requests of operations that have ended are removed.
-    pub(super) operations: BTreeMap<u64, super::OpId>,
+    pub(super) operations: IdMap<u64, super::OpId>,
     /// The request for the shard map, if one is in flight.
     pub(super) greeting: Option<u64>,
     /// Why it is being closed, if no retry can change that.
@@ -633,8 +635,23 @@ impl Links {
         sample.all(|other| other == first).then_some(shard.id)
     }
 
+    /// The position of the shard that owns most of these keys, judged by a sample of them. In a tie, the shard of the
+    /// earliest key wins. A fixed order of the shards would send the ties of all clients to the same shard.
+    pub(super) fn majority_shard(&self, namespace: NamespaceId, keys: &PackedKeys) -> Option<usize> {
+        if keys.len() == 1 {
+            return self.shard_of(namespace, keys.key(0));
+        }
+
+        // Sorted by shard and then by place in the sample, each shard's keys form a run that begins with its earliest.
+        let mut numbered: Vec<(usize, usize)> = self.sample_shards(namespace, keys).zip(0..).collect();
+        numbered.sort_unstable();
+        let by_shard = numbered.chunk_by(|(one, _), (other, _)| one == other).map(|run| (run.len(), run[0]));
+        let most = by_shard.max_by_key(|(count, (_, earliest))| (*count, Reverse(*earliest)));
+        most.map(|(_, (shard_position, _))| shard_position)
+    }
+
     /// The positions of the shards of a sample of keys.
-    pub(super) fn sample_shards(&self, namespace: NamespaceId, keys: &PackedKeys) -> impl Iterator<Item = usize> {
+    fn sample_shards(&self, namespace: NamespaceId, keys: &PackedKeys) -> impl Iterator<Item = usize> {
         let stride = keys.len().div_ceil(CLIENT_ROUTE_KEYS).max(1);
         keys.iter().step_by(stride).filter_map(move |key| self.shard_of(namespace, key))
     }
@@ -652,11 +669,6 @@ impl Links {
     /// The epoch of the map, if there is one.
     pub(super) fn map_epoch(&self) -> Option<u64> {
         self.map.as_ref().map(|map| map.epoch)
-    }
-
-    /// How many shards the map has; 0 without a map.
-    pub(super) fn shard_count(&self) -> usize {
-        self.map.as_ref().map_or(0, |map| map.shards.len())
     }
 
     /// Chooses the link for a request: that of its shard's owner if possible, otherwise the one with the least load

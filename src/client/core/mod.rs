@@ -25,6 +25,7 @@
 //! | `operation` | how an operation is sent, and how long to wait for its answer |
 //! | `flow` | when to send; timers; broken connections |
 //! | `answers` | what to do with replies |
+//! | `recycling` | which memory of an operation is reused |
 //! | `periods` | whether to retry a request for a period that has not begun |
 //! | `rejection` | when a wrong token or certificate ends operations before their deadline |
 //! | `cluster` | how to ask about the cluster as a whole, and to change it |
@@ -65,6 +66,7 @@ mod pacing;
 mod patience;
 mod periods;
 mod places;
+mod recycling;
 mod rejection;
 mod sessions;
 mod verdict;
@@ -79,6 +81,7 @@ use super::request_id::RequestId;
 use super::{BELONGS_TO_PARENT, ClientError};
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
+use crate::types::id_map::{Id, IdMap};
 use crate::types::ids::{Micros, OpeningId, Sequence, SessionId, ShardId};
 use crate::types::namespace::Scope;
 use crate::types::prng::Prng;
@@ -95,6 +98,7 @@ pub use outcome::{Answer, Named};
 use pacing::Pacer;
 pub use patience::Patience;
 pub use places::{Places, Taken};
+use recycling::Recycler;
 use sessions::CurrentSessions;
 pub(crate) use sessions::SessionSizes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -110,6 +114,16 @@ pub(super) const NO_ROOM: &str = "timed out: the request was not sent, because t
 /// Identifies an operation. Never reused in a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);
+
+impl Id for OpId {
+    fn number(self) -> u64 {
+        self.0
+    }
+
+    fn of_number(number: u64) -> OpId {
+        OpId(number)
+    }
+}
 
 /// Identifies a connection. Never reused in a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -171,8 +185,9 @@ pub struct Client {
     pub(crate) session_sizes: SessionSizes,
     /// Reads of the cluster's time, after a request was refused with `NoPeriod`.
     probes: periods::Probes,
-    /// In boxes, because the map moves the neighbours of each operation that ends.
-    operations: BTreeMap<OpId, Box<Pending>>,
+    /// In boxes, because the map has vacant slots.
+    operations: IdMap<OpId, Box<Pending>>,
+    recycler: Recycler,
     last_operation: u64,
     /// Estimated memory of all `operations`.
     bytes: usize,
@@ -198,6 +213,10 @@ pub struct Client {
     output: Output,
     /// When to try to connect again. `None` while there are no operations.
     dial_at: Option<Micros>,
+    /// The time of the last submit or event. `None` if no operation was left after it.
+    busy_at: Option<Micros>,
+    /// Whether a link may have new bytes to send. The caller clears this before it looks at all links.
+    pub(super) may_have_unsent: bool,
 }
 
 impl Client {
@@ -225,7 +244,8 @@ impl Client {
             has_extra_places: false,
             session_sizes: SessionSizes::default(),
             probes: periods::Probes::new(),
-            operations: BTreeMap::new(),
+            operations: IdMap::default(),
+            recycler: Recycler::default(),
             last_operation: 0,
             bytes: 0,
             timers: BTreeSet::new(),
@@ -243,6 +263,8 @@ impl Client {
             session_wait_until: None,
             output: Output::default(),
             dial_at: None,
+            busy_at: None,
+            may_have_unsent: false,
         }
     }
 
@@ -257,7 +279,7 @@ impl Client {
         self.links.last_link = before.links.last_link;
 
         self.output.done = before.output.done;
-        for (id, pending) in before.operations.into_iter().filter(|(id, _)| Some(*id) != before.opening) {
+        for (id, pending) in before.operations.into_entries().filter(|(id, _)| Some(*id) != before.opening) {
             // Without a request id: resolving it here would cancel the request of the parent.
             let error =
                 ClientError::from_code(ErrorCode::Unknown, BELONGS_TO_PARENT.to_owned(), pending.increments() as u64);
@@ -368,8 +390,7 @@ impl Client {
         self.waiting.note_start(now, &self.links, &mut pending);
         self.links.timeout_micros_min = self.links.timeout_micros_min.min(pending.deadline.0 - now.0);
         self.bytes += pending.bytes;
-        self.timers.insert((pending.wake, id));
-        self.operations.insert(id, Box::new(pending));
+        self.operations.insert(id, self.recycler.boxed(pending));
         if is_held {
             self.pacer.held.push_back(id);
         } else if needs_number {
@@ -378,6 +399,11 @@ impl Client {
             self.push_ready(id);
         }
         self.pump(now);
+
+        // Most operations were just sent, which has set their timer. The others need one for their deadline.
+        if self.operations.get(&id).is_some_and(|pending| !pending.has_timer) {
+            self.set_timer(id, Micros(u64::MAX));
+        }
         id
     }
 
@@ -460,20 +486,28 @@ impl Client {
         self.output.dials.append(&mut self.links.dials);
         self.output.closes.append(&mut self.links.closes);
         let timer = self.timers.first().map(|(at, _)| *at);
-        let deadlines = [timer, self.links.deadline(), self.dial_at, self.session_wait_until, self.waiting.check_at];
-        self.output.deadline = deadlines.into_iter().flatten().min();
+        let failover_at = self.busy_at.and_then(|now| self.links.failover_deadline(now));
+        let of_links = [self.links.deadline(), self.dial_at, failover_at];
+        let of_operations = [timer, self.session_wait_until, self.waiting.check_at];
+        self.output.deadline = of_links.into_iter().chain(of_operations).flatten().min();
         std::mem::take(&mut self.output)
+    }
+
+    /// Whether the [output](Client::take_output) has more than a deadline. This is cheap, while finding the deadline
+    /// takes time for each link.
+    pub(super) fn has_actions(&self) -> bool {
+        !(self.links.dials.is_empty() && self.links.closes.is_empty() && self.output.done.is_empty())
     }
 
     /// Ends every operation now, as if its deadline had passed.
     pub fn end_all(&mut self) {
-        let all: Vec<OpId> = self.operations.keys().copied().collect();
+        let all: Vec<OpId> = self.operations.keys().collect();
         all.into_iter().for_each(|id| self.give_up(id));
     }
 
     /// Ends every operation now, because the caller no longer wants to wait. The errors say what that means.
     pub fn cancel_all(&mut self) {
-        let all: Vec<OpId> = self.operations.keys().copied().collect();
+        let all: Vec<OpId> = self.operations.keys().collect();
         all.into_iter().for_each(|id| self.cancel(id));
     }
 

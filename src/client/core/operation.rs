@@ -146,8 +146,10 @@ pub(super) struct Pending {
     pub(super) scope: Scope,
     pub(super) submitted: Micros,
     pub(super) deadline: Micros,
-    /// The timer that is set.
+    /// The time of its timer.
     pub(super) wake: Micros,
+    /// False only while it is being submitted.
+    pub(super) has_timer: bool,
     pub(super) stage: Stage,
     pub(super) number: Option<SessionNumber>,
     pub(super) history: AttemptHistory,
@@ -171,6 +173,8 @@ pub(super) struct Pending {
     /// Its lane, if it waits for a fault to end.
     pub(super) waits_in: Option<LaneId>,
     pub(super) patience: Patience,
+    /// Whether the caller gets the request back at the end.
+    pub(super) is_returned: bool,
 }
 
 impl Pending {
@@ -181,6 +185,7 @@ impl Pending {
             submitted: now,
             deadline,
             wake: deadline,
+            has_timer: false,
             stage: Stage::Ready,
             number: None,
             history: AttemptHistory::default(),
@@ -196,6 +201,7 @@ impl Pending {
             lane_kind: None,
             waits_in: None,
             patience: Patience::default(),
+            is_returned: false,
         }
     }
 

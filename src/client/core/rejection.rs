@@ -33,7 +33,7 @@ impl Client {
     /// Ends all operations, if no connection can be made for a lasting reason. The next operation tries again.
     fn end_rejected(&mut self) {
         let Some(rejection) = self.links.take_rejection() else { return };
-        for id in self.operations.keys().copied().collect::<Vec<OpId>>() {
+        for id in self.operations.keys().collect::<Vec<OpId>>() {
             self.give_up(id);
             match self.output.done.last_mut().filter(|(done, _)| *done == id) {
                 Some((_, Err(ClientError::Unknown { reason, last, .. } | ClientError::InDoubt { reason, last }))) => {

@@ -265,8 +265,8 @@ impl Client {
         }
         let id = self.next_operation();
         let pending = Pending::new(Request::OpenSession, 0, now, now.plus(OPENING_MICROS_MAX));
-        self.timers.insert((pending.wake, id));
-        self.operations.insert(id, Box::new(pending));
+        self.operations.insert(id, self.recycler.boxed(pending));
+        self.set_timer(id, Micros(u64::MAX));
         self.opening = Some(id);
         if !self.send(now, id) {
             self.push_ready(id);

@@ -9,6 +9,7 @@ mod outage;
 mod partial_failures;
 mod patience;
 mod periods;
+mod recycling;
 mod replacement;
 mod spread;
 #[cfg(feature = "server")]

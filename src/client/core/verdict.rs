@@ -85,6 +85,11 @@ impl AttemptHistory {
         self.in_doubt > 0 || self.partial.is_some()
     }
 
+    /// Whether it holds no reply and no message.
+    pub(super) fn is_bare(&self) -> bool {
+        self.partial.is_none() && self.refusal.is_none()
+    }
+
     /// Whether some attempt has no definite answer.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.in_doubt > 0

@@ -320,7 +320,7 @@ impl Client {
         let is_long_ago = |at: Micros| now.0.saturating_sub(at.0) >= late_micros;
         let lacks_meta_shard = matches!(self.opening_refusal, Some((ErrorCode::Unavailable, _)));
         let late = self.operations.iter_mut().take_while(|(_, pending)| is_long_ago(pending.submitted));
-        for (&id, pending) in late.filter(|(_, pending)| pending.waits_in.is_none()) {
+        for (id, pending) in late.filter(|(_, pending)| pending.waits_in.is_none()) {
             // Servers let small requests overtake large ones on purpose.
             let is_slow = pending.is_long_transfer() || pending.hindrance() == Some(ErrorCode::Overloaded);
             let is_overtaken = Some(id) < self.waiting.newest_served && !is_slow;

@@ -4,6 +4,7 @@ use super::{Command, Reply};
 use crate::client::core::{self, Event, LinkId, NO_ROOM, OpId, Patience, Rejected};
 use crate::client::process::{self, Process};
 use crate::client::{Options, first_address};
+use crate::types::id_map::IdMap;
 use crate::types::ids::Micros;
 use crate::types::limits::CLIENT_LAST_CHANCE_MICROS;
 use ::tokio::net::{TcpStream, lookup_host};
@@ -51,7 +52,7 @@ pub(super) struct Driver {
     /// A command that the core has no room for yet.
     waiting: Option<Command>,
     closed: bool,
-    replies: BTreeMap<OpId, Reply>,
+    replies: IdMap<OpId, Reply>,
     dialling: BTreeMap<LinkId, Dialling>,
     sockets: BTreeMap<LinkId, TcpStream>,
     timer: Pin<Box<Sleep>>,
@@ -73,7 +74,7 @@ impl Driver {
             yields: 0,
             waiting: None,
             closed: false,
-            replies: BTreeMap::new(),
+            replies: IdMap::default(),
             dialling: BTreeMap::new(),
             sockets: BTreeMap::new(),
             timer: Box::pin(sleep_until(Instant::now())),
@@ -196,7 +197,7 @@ impl Driver {
 
     /// Carries out what the core asks for. Returns whether there was anything to do.
     fn take_output(&mut self) -> bool {
-        let output = self.core.take_output();
+        let mut output = self.core.take_output();
         self.deadline = output.deadline;
         let busy = !(output.dials.is_empty() && output.closes.is_empty() && output.done.is_empty());
 
@@ -209,7 +210,7 @@ impl Driver {
             self.sockets.remove(&link);
         }
 
-        for (id, outcome) in output.done {
+        for (id, outcome) in output.done.drain(..) {
             if let Some(reply) = self.replies.remove(&id) {
                 // The caller has dropped its future if this fails.
                 drop(reply.outcome.send(outcome));
@@ -218,6 +219,7 @@ impl Driver {
                 }
             }
         }
+        self.core.recycle_results(output.done);
         busy
     }
 

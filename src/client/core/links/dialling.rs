@@ -5,11 +5,12 @@
 use super::{Endpoint, Health, Link, LinkId, Links, Phase, REDIAL_MICROS_MIN};
 use crate::client::Transport;
 use crate::client::pipeline::Pipeline;
+use crate::types::id_map::IdMap;
 use crate::types::ids::{Micros, NodeId};
 use crate::types::limits::{
     CLIENT_AVOIDED_NODES_MAX, CLIENT_DIAL_MICROS_MAX, CLIENT_DIAL_STAGGER_MICROS, CLIENT_LINKS_MAX,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A client without a link begins this many dials within its timeout. A host name gets no more at once.
@@ -33,16 +34,15 @@ impl Links {
         }
     }
 
-    /// Dials the next endpoint if no link is up, or all of them are avoided. Returns when to call this again, unless
-    /// something else happens first: when another endpoint is to be dialled, or requests have waited long enough for a
-    /// link.
-    pub(in crate::client::core) fn dial_if_needed(&mut self, now: Micros) -> Option<Micros> {
-        let next = self.dial_next(now);
+    /// When requests will have waited long enough for a link, or a stalled link is to be replaced.
+    pub(in crate::client::core) fn failover_deadline(&self, now: Micros) -> Option<Micros> {
         let coming = self.links.values().filter_map(Link::worth_waiting_until).filter(|until| *until > now);
-        coming.chain(next).chain(self.replacement_deadline(now)).min()
+        coming.chain(self.replacement_deadline(now)).min()
     }
 
-    pub(super) fn dial_next(&mut self, now: Micros) -> Option<Micros> {
+    /// Dials the next endpoint if no link is up, or all of them are avoided. Returns when another one is to be dialled,
+    /// unless something else happens first.
+    pub(in crate::client::core) fn dial_next(&mut self, now: Micros) -> Option<Micros> {
         let up = || self.links.values().filter(|link| link.phase == Phase::Up);
         if up().any(|link| !link.is_avoided(now)) || self.links.len() >= CLIENT_LINKS_MAX {
             return None;
@@ -81,7 +81,7 @@ impl Links {
             dialled: now,
             // It is replaced before anything is sent.
             pipeline: Pipeline::new(Transport::plain()),
-            operations: BTreeMap::new(),
+            operations: IdMap::default(),
             greeting: None,
             rejection: None,
             last_progress: now,
