@@ -15,6 +15,7 @@ use dkc::types::limits::BATCH_KEYS_MAX;
 use dkc::types::operation::{Outcome as OperationOutcome, Verdict};
 use dkc::types::update::Bounds;
 use dkc::wire::client::{GetReply, IncrementReply, TopKReply};
+use std::borrow::Cow;
 use std::ffi::CString;
 use std::ptr::null;
 
@@ -24,6 +25,8 @@ const NO_LIMIT: Limit = Limit { bounds: Bounds::NONE, resets_at: None };
 
 /// The codes of a reply without a refusal. This saves an allocation for most results.
 static ALL_OK: [u8; BATCH_KEYS_MAX] = [OK; BATCH_KEYS_MAX];
+/// The same for the column `duplicates` of events that are all new.
+static NO_DUPLICATES: [u8; BATCH_KEYS_MAX] = [0; BATCH_KEYS_MAX];
 
 /// What is needed of a request to read its reply.
 #[derive(Debug)]
@@ -122,8 +125,6 @@ pub(crate) struct Outcome {
     codes: Vec<u8>,
     ttls_ms: Vec<u64>,
     added: Vec<i64>,
-    keys: PackedKeys,
-    errors: Vec<u64>,
     age_us: u64,
     since: u64,
     limit: Option<Limit>,
@@ -132,6 +133,17 @@ pub(crate) struct Outcome {
     text: Option<CString>,
     request_id: Option<CString>,
     rank: u32,
+    duplicates: Cow<'static, [u8]>,
+    waits_ms: Vec<u64>,
+    listing: Option<Box<Listing>>,
+}
+
+/// The columns that only lists of keys, periods or namespaces have. They are boxed, because every outcome is moved
+/// several times.
+#[derive(Debug, Default)]
+struct Listing {
+    keys: PackedKeys,
+    errors: Vec<u64>,
     cursor: Option<CString>,
     starts: Vec<u64>,
     period_seconds: Vec<u32>,
@@ -141,8 +153,25 @@ pub(crate) struct Outcome {
     units: Vec<u8>,
     zones: PackedKeys,
     utc_offsets: Vec<i32>,
-    duplicates: Vec<u8>,
-    waits_ms: Vec<u64>,
+}
+
+impl Listing {
+    /// Adds its columns to the struct for C.
+    fn show(&self, view: &mut DkcResult) {
+        view.keys = column(&self.keys.bytes);
+        view.ends = column(&self.keys.ends);
+        view.errors = column(&self.errors);
+        view.cursor = self.cursor.as_ref().map_or(null(), |cursor| cursor.as_ptr());
+        view.starts = column(&self.starts);
+        view.period_seconds = column(&self.period_seconds);
+        view.periods_kept = column(&self.periods_kept);
+        view.minimums = column(&self.minimums);
+        view.maximums = column(&self.maximums);
+        view.units = column(&self.units);
+        view.zones = column(&self.zones.bytes);
+        view.zone_ends = column(&self.zones.ends);
+        view.utc_offsets = column(&self.utc_offsets);
+    }
 }
 
 impl From<Failure> for Outcome {
@@ -160,21 +189,21 @@ impl From<Failure> for Box<Outcome> {
 
 impl From<Vec<NamespaceInfo>> for Outcome {
     fn from(all: Vec<NamespaceInfo>) -> Outcome {
-        let mut outcome = Outcome::of_rows(vec![0; all.len()]);
+        let mut listing = Listing::default();
         for NamespaceInfo { namespace, calendar, .. } in &all {
             let ((seconds, kept), unit, zone) = match calendar {
                 Some(calendar) => ((0, calendar.kept), calendar.unit as u8, calendar.zone.as_str()),
                 None => (Periods::numbers(namespace.periods), 0, ""),
             };
-            outcome.keys.push(namespace.name.as_bytes());
-            outcome.period_seconds.push(seconds);
-            outcome.periods_kept.push(kept);
-            outcome.minimums.push(namespace.bounds.minimum);
-            outcome.maximums.push(namespace.bounds.maximum);
-            outcome.units.push(unit);
-            outcome.zones.push(zone.as_bytes());
+            listing.keys.push(namespace.name.as_bytes());
+            listing.period_seconds.push(seconds);
+            listing.periods_kept.push(kept);
+            listing.minimums.push(namespace.bounds.minimum);
+            listing.maximums.push(namespace.bounds.maximum);
+            listing.units.push(unit);
+            listing.zones.push(zone.as_bytes());
         }
-        outcome
+        Outcome::of_listing(vec![0; all.len()], listing)
     }
 }
 
@@ -182,7 +211,8 @@ impl From<TopOfPeriods> for Outcome {
     fn from(top: TopOfPeriods) -> Outcome {
         let mut keys = PackedKeys::default();
         top.rows.iter().for_each(|(key, _)| keys.push(key));
-        Outcome { keys, since: top.since.0, ..Outcome::of_rows(top.rows.iter().map(|(_, sum)| *sum).collect()) }
+        let sums = top.rows.iter().map(|(_, sum)| *sum).collect();
+        Outcome { since: top.since.0, ..Outcome::of_listing(sums, Listing { keys, ..Listing::default() }) }
     }
 }
 
@@ -197,7 +227,8 @@ impl From<Option<Rank>> for Outcome {
 
 impl From<Page> for Outcome {
     fn from(Page { keys, counts, next }: Page) -> Outcome {
-        Outcome { keys, cursor: next.and_then(|cursor| c_string(&cursor.to_string())), ..Outcome::of_rows(counts) }
+        let cursor = next.and_then(|cursor| c_string(&cursor.to_string()));
+        Outcome::of_listing(counts, Listing { keys, cursor, ..Listing::default() })
     }
 }
 
@@ -205,7 +236,7 @@ impl Outcome {
     pub(crate) fn new(kind: &Kind, result: Result<Answer, ClientError>) -> Outcome {
         let outcome = match result {
             Ok(Answer::Incremented(reply)) if let Kind::Events { options } = kind => {
-                Outcome::of_events(*options, &reply)
+                Outcome::of_events(*options, reply)
             }
             Ok(Answer::Incremented(reply)) if let Kind::Throttles { throttle, costs } = kind => {
                 Outcome::of_throttles(*throttle, costs, &reply)
@@ -228,7 +259,7 @@ impl Outcome {
     /// The struct for C. Its pointers stay valid if the outcome is moved.
     pub(crate) fn view(&self, tag: u64) -> DkcResult {
         let Limit { bounds, resets_at } = self.limit.unwrap_or(NO_LIMIT);
-        DkcResult {
+        let mut view = DkcResult {
             status: self.status,
             tag,
             code: self.code.into(),
@@ -237,9 +268,6 @@ impl Outcome {
             codes: column(if self.codes.is_empty() { &ALL_OK[..self.count] } else { &self.codes }),
             ttls_ms: column(&self.ttls_ms),
             added: column(&self.added),
-            keys: column(&self.keys.bytes),
-            ends: column(&self.keys.ends),
-            errors: column(&self.errors),
             age_us: self.age_us,
             since: self.since,
             resets_at: resets_at.unwrap_or_default().0,
@@ -250,32 +278,20 @@ impl Outcome {
             minimum: bounds.minimum,
             maximum: bounds.maximum,
             rank: self.rank.into(),
-            cursor: self.cursor.as_ref().map_or(null(), |cursor| cursor.as_ptr()),
-            starts: column(&self.starts),
-            period_seconds: column(&self.period_seconds),
-            periods_kept: column(&self.periods_kept),
-            minimums: column(&self.minimums),
-            maximums: column(&self.maximums),
-            units: column(&self.units),
-            zones: column(&self.zones.bytes),
-            zone_ends: column(&self.zones.ends),
-            utc_offsets: column(&self.utc_offsets),
             duplicates: column(&self.duplicates),
             waits_ms: column(&self.waits_ms),
             ..DkcResult::EMPTY
+        };
+        if let Some(listing) = &self.listing {
+            listing.show(&mut view);
         }
+        view
     }
 
     /// Whether C can read `count` values of each column. The replies of a faulty server must not break that.
     fn is_consistent(&self) -> bool {
-        let lengths = [
-            self.counts.len(),
-            self.codes.len(),
-            self.ttls_ms.len(),
-            self.added.len(),
-            self.keys.len(),
-            self.errors.len(),
-        ];
+        let (keys, errors) = self.listing.as_ref().map_or((0, 0), |listing| (listing.keys.len(), listing.errors.len()));
+        let lengths = [self.counts.len(), self.codes.len(), self.ttls_ms.len(), self.added.len(), keys, errors];
         self.count <= BATCH_KEYS_MAX && lengths.iter().all(|length| [0, self.count].contains(length))
     }
 
@@ -284,11 +300,16 @@ impl Outcome {
         Outcome { count: counts.len(), codes: vec![OK; counts.len()], counts, ..Outcome::default() }
     }
 
+    fn of_listing(counts: Vec<i64>, listing: Listing) -> Outcome {
+        Outcome { listing: Some(Box::new(listing)), ..Outcome::of_rows(counts) }
+    }
+
     pub(crate) fn of_series(series: &Series, calendar: Option<&Calendar>) -> Outcome {
         let (starts, counts): (Vec<_>, _) = series.periods.iter().map(|period| (period.start.0, period.count)).unzip();
         let utc_offsets =
             series.periods.iter().filter_map(|period| Some(calendar?.offsets.seconds_at(period.start))).collect();
-        Outcome { since: starts.first().copied().unwrap_or(0), starts, utc_offsets, ..Outcome::of_rows(counts) }
+        let since = starts.first().copied().unwrap_or(0);
+        Outcome { since, ..Outcome::of_listing(counts, Listing { starts, utc_offsets, ..Listing::default() }) }
     }
 
     fn of_counts(reply: GetReply) -> Outcome {
@@ -305,13 +326,14 @@ impl Outcome {
     }
 
     fn of_top(reply: TopKReply) -> Outcome {
+        let since = reply.window.as_ref().map(|window| window.since).or(reply.period).unwrap_or_default().0;
+        let errors = reply.window.map(|window| window.errors).unwrap_or_default();
         Outcome {
             count: reply.counts.len(),
             counts: reply.counts,
-            keys: reply.keys,
             age_us: reply.age_micros,
-            since: reply.window.as_ref().map(|window| window.since).or(reply.period).unwrap_or_default().0,
-            errors: reply.window.map(|window| window.errors).unwrap_or_default(),
+            since,
+            listing: Some(Box::new(Listing { keys: reply.keys, errors, ..Listing::default() })),
             ..Outcome::default()
         }
     }
@@ -360,11 +382,18 @@ impl Outcome {
         outcome
     }
 
-    fn of_events(options: EventOptions, reply: &IncrementReply) -> Outcome {
-        let mut outcome = Outcome { count: reply.len(), ..Outcome::default() };
+    fn of_events(options: EventOptions, reply: IncrementReply) -> Outcome {
+        // If all events were new and counted, the reply's column is the result.
+        let count = reply.len();
+        if reply.outcomes.is_empty() && reply.values.len() == count && count <= BATCH_KEYS_MAX {
+            let duplicates = Cow::Borrowed(&NO_DUPLICATES[..count]);
+            return Outcome { count, counts: reply.values, duplicates, ..Outcome::default() };
+        }
+
+        let mut outcome = Outcome { count, ..Outcome::default() };
         let mut limit = None;
-        for position in 0..reply.len() {
-            let event = options.outcome(reply, position);
+        for position in 0..count {
+            let event = options.outcome(&reply, position);
             let (code, count) = match event.as_ref().map(|event| event.count) {
                 Ok(BoundedCount::Applied(count)) => (ErrorCode::Ok, count),
                 Ok(BoundedCount::OutOfBounds(count)) => (ErrorCode::OutOfBounds, count),
@@ -373,7 +402,7 @@ impl Outcome {
             };
             outcome.codes.push(code as u8);
             outcome.counts.push(count);
-            outcome.duplicates.push(event.as_ref().is_ok_and(|event| !event.is_new).into());
+            outcome.duplicates.to_mut().push(event.as_ref().is_ok_and(|event| !event.is_new).into());
             limit = limit.or(event.ok().and_then(|event| event.limit));
         }
         outcome.summarize(limit.unwrap_or(NO_LIMIT), |position, _| reply.outcome(position));

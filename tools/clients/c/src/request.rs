@@ -6,7 +6,7 @@ use crate::abi::{
 };
 use crate::outcome::{Failure, Kind, PeriodLength};
 use crate::work::Work;
-use dkc::client::batch::{Batch, BatchError};
+use dkc::client::batch::{Batch, BatchBuffers, BatchError};
 use dkc::client::core::{AnyOp, Delivery, Op};
 use dkc::client::expiry::{expire_case, set_case};
 use dkc::client::{
@@ -18,6 +18,7 @@ use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::{TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX};
 use dkc::types::update::{Bounds, Update};
 use dkc::wire::client::NamespacesRequest;
+use std::mem;
 use std::time::Duration;
 
 /// What chooses the period of a request.
@@ -53,6 +54,8 @@ pub(crate) struct Parameters<'a> {
     pub(crate) yields: bool,
     /// `DKC_FAIL_FAST`.
     pub(crate) fails_fast: bool,
+    /// Memory for the request's batch.
+    pub(crate) buffers: BatchBuffers,
 }
 
 /// The columns of `dkc_batch`. `ends` ascends up to the length of `keys`, and `deltas` is as long as `ends`.
@@ -84,10 +87,9 @@ impl Columns<'_> {
     /// Adds each key to an empty batch, with its position.
     fn fill(
         &self,
-        update: Update,
+        mut batch: Batch,
         mut push: impl FnMut(&mut Batch, &[u8], usize) -> Result<(), BatchError>,
     ) -> Result<Batch, Failure> {
-        let mut batch = Batch::of(update);
         batch.reserve(self.ends.len(), self.keys.len());
         for (position, key) in self.keys().enumerate() {
             push(&mut batch, key, position).map_err(|error| self.refusal(position, error.into()))?;
@@ -97,7 +99,7 @@ impl Columns<'_> {
 
     fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let mut start = 0;
-        self.ends.iter().map(move |end| &self.keys[std::mem::replace(&mut start, *end as usize)..*end as usize])
+        self.ends.iter().map(move |end| &self.keys[mem::replace(&mut start, *end as usize)..*end as usize])
     }
 
     fn refusal(&self, position: usize, error: EventError) -> Failure {
@@ -114,14 +116,16 @@ impl Columns<'_> {
 }
 
 impl<'a> Parameters<'a> {
-    pub(crate) fn increment(&self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
+    pub(crate) fn increment(mut self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
         self.allow(MINIMUM | MAXIMUM | SATURATE | NO_COUNTS | INHERIT_BOUNDS, true)?;
         let options = self.increment_options();
         let deltas = || (0..columns.ends.len()).map(|position| columns.delta(position));
         let update = options.empty_batch(deltas()).map_err(Failure::invalid)?.update();
-        let batch = columns.fill(update, |batch, key, position| match options.expiring(columns.delta(position)) {
-            Some(increment) => batch.push_operation(key, increment.cases()),
-            None => batch.push(key, columns.delta(position)),
+        let batch = columns.fill(self.empty_batch(update), |batch, key, position| {
+            match options.expiring(columns.delta(position)) {
+                Some(increment) => batch.push_operation(key, increment.cases()),
+                None => batch.push(key, columns.delta(position)),
+            }
         })?;
 
         let kind = match self.ttl {
@@ -134,7 +138,7 @@ impl<'a> Parameters<'a> {
     }
 
     pub(crate) fn increment_once(
-        &self,
+        mut self,
         columns: &Columns<'_>,
         ids: &Columns<'_>,
         id_ttl: Option<Duration>,
@@ -146,7 +150,7 @@ impl<'a> Parameters<'a> {
             .maximum(self.has(MAXIMUM).then_some(maximum))
             .id_ttl(id_ttl);
 
-        let mut events = EventBatch::new(options)?;
+        let mut events = EventBatch::in_buffers(options, mem::take(&mut self.buffers))?;
         for (position, (key, id)) in columns.keys().zip(ids.keys()).enumerate() {
             events.push(key, columns.delta(position), id).map_err(|error| columns.refusal(position, error))?;
         }
@@ -155,12 +159,12 @@ impl<'a> Parameters<'a> {
         Ok(Request { bytes, ..self.write(events.into(), Kind::Events { options }, true) })
     }
 
-    pub(crate) fn throttle(&self, columns: &Columns<'_>, throttle: Throttle) -> Result<Request<'a>, Failure> {
+    pub(crate) fn throttle(mut self, columns: &Columns<'_>, throttle: Throttle) -> Result<Request<'a>, Failure> {
         self.allow(0, false)?;
         let costs: Vec<i64> = (0..columns.ends.len()).map(|position| columns.delta(position)).collect();
         let push =
             |batch: &mut Batch, key: &[u8], position: usize| batch.push_throttle(key, throttle.cost(costs[position]));
-        let batch = columns.fill(Update::Add, push)?;
+        let batch = columns.fill(self.empty_batch(Update::Add), push)?;
         Ok(self.write(batch, Kind::Throttles { throttle, costs }, true))
     }
 
@@ -174,42 +178,44 @@ impl<'a> Parameters<'a> {
         if inherits { options } else { options.filled_in(Bounds::NONE, 0) }
     }
 
-    pub(crate) fn delete(&self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
+    pub(crate) fn delete(mut self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
         self.allow(0, false)?;
-        let batch = columns.fill(Update::Delete, |batch, key, _| batch.push(key, 0))?;
+        let batch = columns.fill(self.empty_batch(Update::Delete), |batch, key, _| batch.push(key, 0))?;
         Ok(self.write(batch, Kind::Plain { options: IncrementOptions::default() }, true))
     }
 
-    pub(crate) fn set(&self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
+    pub(crate) fn set(mut self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
         self.allow(0, true)?;
         let counts =
             columns.deltas.ok_or_else(|| Failure::usage("`deltas` is NULL; it must contain the new counts"))?;
-        let push = |batch: &mut Batch, key: &[u8], position: usize| {
+        let batch = columns.fill(self.empty_batch(Update::Add), |batch, key, position| {
             batch.push_operation(key, &[set_case(counts[position], self.ttl)])
-        };
-        Ok(self.write(columns.fill(Update::Add, push)?, Kind::Replacing, true))
-    }
-
-    pub(crate) fn expire(&self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
-        self.allow(0, true)?;
-        let batch = columns.fill(Update::Add, |batch, key, _| batch.push_operation(key, &[expire_case(self.ttl)]))?;
+        })?;
         Ok(self.write(batch, Kind::Replacing, true))
     }
 
-    pub(crate) fn get(&self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
+    pub(crate) fn expire(mut self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
+        self.allow(0, true)?;
+        let batch = columns
+            .fill(self.empty_batch(Update::Add), |batch, key, _| batch.push_operation(key, &[expire_case(self.ttl)]))?;
+        Ok(self.write(batch, Kind::Replacing, true))
+    }
+
+    pub(crate) fn get(mut self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
         self.allow(LOCAL, false)?;
-        let keys = columns.fill(Update::Add, |batch, key, _| batch.push(key, 0))?.into_keys();
+        let keys = columns.fill(self.empty_batch(Update::Add), |batch, key, _| batch.push(key, 0))?.into_keys();
         let bytes = keys.size_bytes();
         Ok(self.request(Op::Get { keys, reading: self.consistency() }, Kind::Read, bytes))
     }
 
-    pub(crate) fn top(&self, k: u32) -> Result<Request<'a>, Failure> {
-        Parameters { last_seconds: None, ..*self }.allow(LOCAL, false)?;
+    pub(crate) fn top(mut self, k: u32) -> Result<Request<'a>, Failure> {
+        let last_seconds = self.last_seconds.take();
+        self.allow(LOCAL, false)?;
         if !(1..=TOP_KEYS_MAX).contains(&(k as usize)) {
             return Err(Failure::too_large(format!("k is {k}, but must be from 1 to {TOP_KEYS_MAX}")));
         }
         let reading = self.consistency();
-        let op = match self.last_seconds.map(u32::try_from) {
+        let op = match last_seconds.map(u32::try_from) {
             None => Op::TopK { k, reading },
             Some(Ok(last_seconds @ ..=TOP_RECENT_SECONDS_MAX)) => Op::TopRecent { k, last_seconds, reading },
             Some(_) => {
@@ -272,11 +278,11 @@ impl<'a> Parameters<'a> {
         self.report(Work::Page { prefix: prefix.to_vec(), cursor })
     }
 
-    pub(crate) fn list_namespaces(&self) -> Result<Request<'a>, Failure> {
+    pub(crate) fn list_namespaces(self) -> Result<Request<'a>, Failure> {
         Ok(Request { namespace: None, at: None, ..self.report(Work::ListNamespaces)? })
     }
 
-    pub(crate) fn set_namespace(&self, periods_kept: i64) -> Result<Request<'a>, Failure> {
+    pub(crate) fn set_namespace(self, periods_kept: i64) -> Result<Request<'a>, Failure> {
         let Bounds { minimum, maximum } = self.bounds()?;
         let kept = (periods_kept != -1).then(|| periods_kept.try_into()).transpose();
         let change = NamespaceChange {
@@ -287,7 +293,7 @@ impl<'a> Parameters<'a> {
         if change == NamespaceChange::default() {
             return Err(Failure::usage("give a minimum, a maximum or a retention"));
         }
-        Parameters { flags: self.flags & !(MINIMUM | MAXIMUM), ..*self }.change_namespace(Work::SetNamespace(change))
+        Parameters { flags: self.flags & !(MINIMUM | MAXIMUM), ..self }.change_namespace(Work::SetNamespace(change))
     }
 
     pub(crate) fn change_namespace(&self, work: Work) -> Result<Request<'a>, Failure> {
@@ -297,6 +303,10 @@ impl<'a> Parameters<'a> {
             (_, Some(_)) => Err(Failure::usage("this changes all periods, so it cannot have a time (`at`)")),
             _ => Ok(self.with_work(work, Kind::Changing, 0)),
         }
+    }
+
+    fn empty_batch(&mut self, update: Update) -> Batch {
+        mem::take(&mut self.buffers).into_batch(update)
     }
 
     fn has(&self, flag: u32) -> bool {

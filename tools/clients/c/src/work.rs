@@ -58,6 +58,11 @@ impl Work {
         )
     }
 
+    /// Whether [`Polled::take_request`](dkc::client::blocking::Polled::take_request) can return it after its end.
+    pub(crate) fn can_be_returned(&self) -> bool {
+        matches!(self, Work::Op(AnyOp::Op(Op::Increment { .. } | Op::Get { .. })))
+    }
+
     /// Whether the client itself has to know the namespace's time zone, if there is one.
     pub(crate) fn needs_calendar(&self, at: Option<At>) -> bool {
         matches!(self, Work::Series { .. }) || matches!(at, Some(At::Date(_)))

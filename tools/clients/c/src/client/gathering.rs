@@ -19,7 +19,7 @@ const GATHERED_REQUESTS_MAX: usize = 32;
 const GATHERED_BYTES_MAX: usize = 64 << 10;
 
 struct Gathered {
-    pending: Box<Pending>,
+    pending: Pending,
     /// `None` while it is being started.
     op: Option<AnyOp>,
     scope: Scope,
@@ -44,7 +44,7 @@ impl Gathering {
         self.requests.is_empty()
     }
 
-    pub(super) fn into_pending(self) -> impl Iterator<Item = Box<Pending>> {
+    pub(super) fn into_pending(self) -> impl Iterator<Item = Pending> {
         self.requests.into_iter().map(|gathered| gathered.pending)
     }
 
@@ -54,7 +54,7 @@ impl Gathering {
         self.requests.push_back(gathered);
     }
 
-    fn remove(&mut self, index: usize) -> Box<Pending> {
+    fn remove(&mut self, index: usize) -> Pending {
         let gathered = self.requests.remove(index).expect("it was found");
         self.bytes -= gathered.pending.bytes;
         self.limited_per_client -= usize::from(gathered.limit == GatheringLimit::PerClient);
@@ -68,7 +68,7 @@ impl Gathering {
 }
 
 impl Client {
-    pub(super) fn gather(&mut self, pending: Box<Pending>, op: AnyOp, scope: Scope, limit: GatheringLimit) {
+    pub(super) fn gather(&mut self, pending: Pending, op: AnyOp, scope: Scope, limit: GatheringLimit) {
         self.gathered.push(Gathered { pending, op: Some(op), scope, limit });
         if self.gathered.is_full(self.polled.connections()) {
             self.start_gathered();
@@ -156,7 +156,7 @@ mod tests {
                 retry: None,
                 unsent_read: None,
             };
-            Gathered { pending: Box::new(pending), op: None, scope: Scope::default(), limit }
+            Gathered { pending: pending, op: None, scope: Scope::default(), limit }
         };
         let fill = |gathering: &mut Gathering, connections, bytes| {
             while !gathering.is_full(connections) {

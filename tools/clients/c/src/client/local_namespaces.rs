@@ -2,7 +2,7 @@
 //!
 //! That copy may be out of date. So no other request uses what it has, and only a lookup says that a name is missing.
 
-use super::namespaces::{Named, scope_in};
+use super::namespaces::{Named, Retry, scope_in};
 use super::{Client, Pending};
 use crate::outcome::Failure;
 use crate::work::Start;
@@ -12,7 +12,7 @@ use dkc::client::{ClientError, ReadLocalState, Scope};
 
 impl Client {
     /// Begins to find the namespace of a request that the cache cannot serve.
-    pub(super) fn find_namespace(&mut self, mut pending: Box<Pending>, named: Named) {
+    pub(super) fn find_namespace(&mut self, mut pending: Pending, named: Named) {
         if !named.work.is_local_read() {
             return self.defer(pending, named);
         }
@@ -42,7 +42,7 @@ impl Client {
         let mut pending = self.in_flight.remove(&id).expect("it was found");
         if let Some(sent) = sent {
             // The node may have named a namespace that was dropped since.
-            pending.retry = Some(named);
+            pending.retry = Some(Retry::new(&named.work, named.name.into(), named.at));
             self.await_operation(sent, pending);
         } else {
             self.defer(pending, named);
@@ -50,7 +50,7 @@ impl Client {
     }
 
     /// Keeps a request until its operation ends, or ends it if that was not sent.
-    fn await_operation(&mut self, sent: Result<OpId, Failure>, pending: Box<Pending>) {
+    fn await_operation(&mut self, sent: Result<OpId, Failure>, pending: Pending) {
         match sent {
             Ok(id) => self.keep_in_flight(id, pending),
             Err(failure) => {

@@ -16,23 +16,28 @@ mod admission;
 mod gathering;
 mod local_namespaces;
 mod namespaces;
+mod spares;
 
 use crate::abi::{DkcResult, Status};
 use crate::outcome::{Failure, Kind, Outcome, PeriodLength};
 use crate::request::Request;
 use crate::work::{AnyReport, Start};
+use dkc::client::batch::BatchBuffers;
 use dkc::client::blocking::{Polled, Wakeup};
-use dkc::client::core::{Answer, AnyOp, OpId, Patience, Places, Rejected};
+use dkc::client::core::{Answer, AnyOp, Op, OpId, Patience, Places, Rejected};
 use dkc::client::{ClientError, Namespace, Options, Scope};
 use dkc::types::error::ErrorCode;
+use dkc::types::id_map::IdMap;
 use dkc::types::ids::Micros;
 use dkc::types::limits::CLIENT_REQUEST_BYTES_DEFAULT;
 use gathering::Gathering;
-use namespaces::{Cached, Deferred, Lookup, Named, find_compatible, scope_in};
+use namespaces::{Cached, Deferred, Lookup, Named, Retry, find_compatible, scope_in};
+use spares::Spares;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::os::fd::{AsRawFd, RawFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Turns after its timeout in which `wait` goes on while connections have events. A server cannot keep it longer.
@@ -50,7 +55,8 @@ pub(crate) struct Client {
     gathered: Gathering,
     /// Whether the descriptor was made readable for the gathered requests.
     is_announced: bool,
-    in_flight: BTreeMap<OpId, Box<Pending>>,
+    in_flight: IdMap<OpId, Pending>,
+    spares: Spares,
     /// The bytes of the requests that are deferred, gathered or in flight.
     bytes: usize,
     ready: VecDeque<(u64, Outcome)>,
@@ -67,7 +73,7 @@ pub(crate) struct Client {
     error: Exposed,
 }
 
-/// A request without a result. It is large, so it moves from queue to queue in a box.
+/// A request without a result.
 struct Pending {
     /// `None` for the request of `call`.
     tag: Option<u64>,
@@ -77,8 +83,8 @@ struct Pending {
     deadline: Micros,
     patience: Patience,
     report: Option<Box<dyn AnyReport>>,
-    /// A copy of the request, if it was sent with a cached id.
-    retry: Option<Named>,
+    /// Set if it was sent with a cached id.
+    retry: Option<Retry>,
     /// A local read whose operation in flight only asks a node for the namespace. Boxed, because that is rare.
     unsent_read: Option<Box<Named>>,
 }
@@ -104,7 +110,8 @@ impl Client {
             lookup: None,
             gathered: Gathering::default(),
             is_announced: false,
-            in_flight: BTreeMap::new(),
+            in_flight: IdMap::default(),
+            spares: Spares::default(),
             bytes: 0,
             ready: VecDeque::new(),
             awaited: None,
@@ -179,7 +186,8 @@ impl Client {
     fn end_all(&mut self, text: &str, status: Status) {
         let deferred = std::mem::take(&mut self.deferred).into_iter().map(|deferred| deferred.pending);
         let gathered = std::mem::take(&mut self.gathered).into_pending();
-        for pending in std::mem::take(&mut self.in_flight).into_values().chain(deferred).chain(gathered) {
+        let in_flight = std::mem::take(&mut self.in_flight).into_entries().map(|(_, pending)| pending);
+        for pending in in_flight.chain(deferred).chain(gathered) {
             let status = if matches!(pending.kind, Kind::Read) { status } else { Status::Unknown };
             self.finish(&pending, Failure::new(status, text).into());
         }
@@ -216,6 +224,11 @@ impl Client {
         self.wake |= !self.polled.has_descriptor() && !self.ready.is_empty();
         let failed = |error| Failure::new(Status::Failed, format!("cannot create the client's descriptor: {error}"));
         self.polled.descriptor().map(|file| file.as_raw_fd()).map_err(failed)
+    }
+
+    /// Memory for the batch of the next request.
+    pub(crate) fn spare_buffers(&mut self) -> BatchBuffers {
+        self.spares.take()
     }
 
     /// Accepts a request, unless it is invalid or too many are pending.
@@ -288,7 +301,7 @@ impl Client {
     pub(crate) fn cancel(&mut self, tag: u64) -> usize {
         self.collect();
         let tagged = self.in_flight.iter().filter(|(_, pending)| pending.tag == Some(tag));
-        let ids: Vec<OpId> = tagged.map(|(id, _)| *id).collect();
+        let ids: Vec<OpId> = tagged.map(|(id, _)| id).collect();
         ids.iter().for_each(|id| self.polled.cancel(*id));
         let cancelled = ids.len() + self.cancel_deferred(tag) + self.cancel_gathered(tag);
         self.collect();
@@ -308,17 +321,8 @@ impl Client {
             self.start_gathered();
         }
         let deadline = self.polled.deadline(timeout);
-        let mut pending = Box::new(Pending {
-            tag,
-            kind,
-            bytes,
-            timeout,
-            deadline,
-            patience,
-            report: None,
-            retry: None,
-            unsent_read: None,
-        });
+        let mut pending =
+            Pending { tag, kind, bytes, timeout, deadline, patience, report: None, retry: None, unsent_read: None };
 
         // A request in a named namespace starts with the cached id, or is deferred until a lookup has found the id.
         let Start { op, scope, report } = match name {
@@ -335,15 +339,15 @@ impl Client {
                 let cached = self.namespaces.get(name).filter(|cached| is_usable(cached) && !work.needs_lookup());
                 let local = || if work.is_local_read() { self.local_namespaces.get(name) } else { None };
                 let cached = cached.or_else(|| local().filter(|cached| is_usable(cached)));
-                let Some((cached, Ok(scope))) = cached.map(|cached| (&cached.info, scope_in(&cached.info, at))) else {
+                let Some((cached, Ok(scope))) = cached.map(|cached| (cached, scope_in(&cached.info, at))) else {
                     self.bytes += bytes;
                     self.find_namespace(pending, Named { work, name: name.to_owned(), at });
                     return Ok(());
                 };
 
-                // The cached id may belong to a dropped namespace. `continue_after` then defers this copy.
-                pending.retry = Some(Named { work: work.clone(), name: name.to_owned(), at });
-                work.start(cached, scope)?
+                // The cached id may belong to a dropped namespace. `continue_after` then defers the request.
+                pending.retry = Some(Retry::new(&work, Arc::clone(&cached.name), at));
+                work.start(&cached.info, scope)?
             }
         };
 
@@ -361,8 +365,9 @@ impl Client {
     }
 
     /// Keeps a request until the operation that was just sent for it ends.
-    fn keep_in_flight(&mut self, id: OpId, pending: Box<Pending>) {
+    fn keep_in_flight(&mut self, id: OpId, pending: Pending) {
         self.polled.set_patience(id, pending.patience);
+        self.polled.return_request(id);
         self.in_flight.insert(id, pending);
     }
 
@@ -377,6 +382,7 @@ impl Client {
     /// Handles the operations that have ended.
     fn collect(&mut self) {
         while let Some((id, result)) = self.polled.try_done() {
+            let mut returned = self.polled.take_request(id);
             if let Some(lookup) = self.lookup.take_if(|lookup| lookup.id == id) {
                 self.continue_lookup(lookup, result);
                 continue;
@@ -385,8 +391,11 @@ impl Client {
                 self.continue_local_read(id, result);
                 continue;
             }
-            if result.as_ref().is_err_and(|error| self.continue_after(id, error)) {
+            if result.as_ref().is_err_and(|error| self.continue_after(id, error, &mut returned)) {
                 continue;
+            }
+            if let Some(Op::Increment { batch, .. }) = returned {
+                self.spares.keep(batch);
             }
 
             let Some(outcome) = self.advance(id, result) else { continue };
@@ -424,14 +433,14 @@ impl Client {
     }
 
     /// Goes on with a request whose refusal need not be final. Returns whether it did. Nothing of it was applied.
-    fn continue_after(&mut self, id: OpId, error: &ClientError) -> bool {
+    fn continue_after(&mut self, id: OpId, error: &ClientError, returned: &mut Option<Op>) -> bool {
         let (ClientError::Refused { code, .. }, Some(pending)) = (error, self.in_flight.get_mut(&id)) else {
             return false;
         };
 
         // The cached id belongs to a dropped namespace. The name may have a new id.
         if *code == ErrorCode::NoNamespace
-            && let Some(named) = pending.retry.take()
+            && let Some(named) = pending.retry.take().and_then(|retry| retry.into_named(returned.take()))
         {
             self.forget_namespace(&named.name);
             let pending = self.in_flight.remove(&id).expect("it was found");
@@ -562,6 +571,59 @@ mod tests {
             assert_eq!(client.lookup.is_some(), looks_up, "request {tag}");
             assert_eq!(next(&mut client), Some((tag, Status::Ok)));
         }
+    }
+
+    /// Runs a request as the exported functions do, in spare buffers. Returns its counts.
+    fn run(client: &mut Client, build: impl FnOnce(Parameters<'static>) -> Built) -> Vec<i64> {
+        let parameters = Parameters { namespace: Some("a"), buffers: client.spare_buffers(), ..Parameters::default() };
+        assert_eq!(submit(client, build(parameters), 0), Status::Ok);
+        client.enter(|client| client.wait(None)).expect("no panic");
+        let (_, outcome) = client.ready.pop_front().expect("it has ended");
+        assert_eq!(outcome.status, Status::Ok, "{outcome:?}");
+        outcome.counts
+    }
+
+    type Built = Result<Request<'static>, Failure>;
+
+    fn event(parameters: Parameters<'static>) -> Built {
+        parameters.increment_once(&KEY, &Columns { keys: b"id", ends: &[2], deltas: None }, None)
+    }
+
+    #[test]
+    fn a_request_with_the_id_of_a_dropped_namespace_is_repeated_in_its_successor() {
+        let server = Server::start();
+        let open = || Client::new(&Options::new(&[server.endpoint()]).timeout(Duration::from_secs(60)), None);
+        let (mut admin, mut client) = (open(), open());
+        run(&mut admin, |parameters| parameters.create_namespace(0, 0));
+        run(&mut client, |parameters| parameters.increment(&KEY));
+
+        // The first three come back from the Rust client. The TopK is copied.
+        let requests: [(fn(Parameters<'static>) -> Built, i64); 4] = [
+            (|parameters| parameters.increment(&KEY), 8),
+            (event, 8),
+            (|parameters| parameters.get(&KEY), 7),
+            (|parameters| parameters.top(1), 7),
+        ];
+        for (build, count) in requests {
+            run(&mut admin, |parameters| parameters.change_namespace(crate::work::Work::DropNamespace));
+            run(&mut admin, |parameters| parameters.create_namespace(0, 0));
+            run(&mut admin, |parameters| parameters.increment(&Columns { deltas: Some(&[7]), ..KEY }));
+            assert_eq!(run(&mut client, build), [count]);
+        }
+    }
+
+    #[test]
+    fn a_write_in_reused_buffers_sends_only_its_own_keys() {
+        let server = Server::start();
+        let mut client = Client::new(&Options::new(&[server.endpoint()]).timeout(Duration::from_secs(60)), None);
+        run(&mut client, |parameters| parameters.create_namespace(0, 0));
+
+        let two = Columns { keys: b"ab", ends: &[1, 2], deltas: Some(&[10, 20]) };
+        assert_eq!(run(&mut client, |parameters| parameters.increment(&two)), [10, 20]);
+        assert_eq!(run(&mut client, event), [11]);
+        assert_eq!(run(&mut client, event), [11], "a duplicate");
+        assert_eq!(run(&mut client, |parameters| parameters.increment(&KEY)), [12], "it has no id");
+        assert!(client.spare_buffers().capacity_bytes() > 0, "the buffers were reused");
     }
 
     #[test]

@@ -16,6 +16,7 @@ use dkc::types::error::ErrorCode;
 use dkc::types::ids::Micros;
 use dkc::wire::client::NamespacesRequest;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 const DAY_SECONDS: u64 = 86_400;
@@ -23,9 +24,17 @@ const DAY_SECONDS: u64 = 86_400;
 const CALENDAR_AGE_MAX: Duration = Duration::from_secs(3_600);
 
 pub(super) struct Cached {
+    /// The namespace's name, which requests share.
+    pub(super) name: Arc<str>,
     pub(super) info: NamespaceInfo,
     /// When its calendar has to be read: 0 if it never was. `None` if it is known to have none.
     pub(super) calendar_expires: Option<Micros>,
+}
+
+impl Cached {
+    fn new(info: NamespaceInfo, calendar_expires: Option<Micros>) -> Cached {
+        Cached { name: info.namespace.name.as_str().into(), info, calendar_expires }
+    }
 }
 
 /// Work in a namespace that is given by its name.
@@ -35,8 +44,28 @@ pub(super) struct Named {
     pub(super) at: Option<At>,
 }
 
+/// How to repeat a request that was sent with a cached id, if that belongs to a dropped namespace.
+pub(super) struct Retry {
+    /// A copy of the work, unless the operation comes back with its result.
+    work: Option<Box<Work>>,
+    name: Arc<str>,
+    at: Option<At>,
+}
+
+impl Retry {
+    pub(super) fn new(work: &Work, name: Arc<str>, at: Option<At>) -> Retry {
+        Retry { work: (!work.can_be_returned()).then(|| Box::new(work.clone())), name, at }
+    }
+
+    /// The request to repeat, given the operation that has come back.
+    pub(super) fn into_named(self, returned: Option<Op>) -> Option<Named> {
+        let work = self.work.map(|work| *work).or_else(|| Some(Work::Op(returned?.into())))?;
+        Some(Named { work, name: self.name.to_string(), at: self.at })
+    }
+}
+
 pub(super) struct Deferred {
-    pub(super) pending: Box<Pending>,
+    pub(super) pending: Pending,
     /// `None` while it is being sent.
     work: Option<Work>,
     name: String,
@@ -111,7 +140,7 @@ pub(super) fn scope_in(info: &NamespaceInfo, at: Option<At>) -> Result<Scope, Fa
 }
 
 impl Client {
-    pub(super) fn defer(&mut self, pending: Box<Pending>, Named { work, name, at }: Named) {
+    pub(super) fn defer(&mut self, pending: Pending, Named { work, name, at }: Named) {
         let is_covered = self.lookup.as_ref().is_some_and(|lookup| lookup.deadline <= pending.deadline);
         self.deferred.push_back(Deferred { pending, work: Some(work), name, at, is_looked_up: false });
         if !is_covered {
@@ -189,7 +218,7 @@ impl Client {
         // A calendar that an earlier lookup has read is still valid.
         for namespace in skipped {
             let known = earlier.remove(&namespace.name).filter(|cached| cached.info.namespace.id == namespace.id);
-            let unread = || Cached { info: namespace.clone().into(), calendar_expires: Some(Micros(0)) };
+            let unread = || Cached::new(namespace.clone().into(), Some(Micros(0)));
             self.namespaces.insert(namespace.name.clone(), known.unwrap_or_else(unread));
         }
     }
@@ -197,7 +226,7 @@ impl Client {
     /// The cache's entry for a namespace that was just read, with its calendar.
     pub(super) fn just_read(&self, info: NamespaceInfo) -> Cached {
         let calendar_expires = info.calendar.is_some().then(|| self.polled.deadline(Some(CALENDAR_AGE_MAX)));
-        Cached { info, calendar_expires }
+        Cached::new(info, calendar_expires)
     }
 
     /// The request stays in the queue, so that a panic cannot lose it.
@@ -205,8 +234,7 @@ impl Client {
         let first = &mut self.deferred[0];
         let work = first.work.take().expect("it is sent once");
         let scope = scope_in(info, first.at)?;
-        first.pending.retry =
-            (!first.is_looked_up).then(|| Named { work: work.clone(), name: first.name.clone(), at: first.at });
+        first.pending.retry = (!first.is_looked_up).then(|| Retry::new(&work, first.name.as_str().into(), first.at));
 
         let Start { op, scope, report } = work.start(info, scope)?;
         first.pending.report = report;

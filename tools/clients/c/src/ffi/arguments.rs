@@ -10,6 +10,7 @@ use crate::options::Settings;
 use crate::outcome::Failure;
 use crate::request::{At, Columns, GatheringLimit, Parameters};
 use dkc::client::Throttle;
+use dkc::client::batch::BatchBuffers;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX};
 use std::ffi::{CStr, OsStr, c_char, c_void};
@@ -127,7 +128,10 @@ pub(super) unsafe fn settings<'a>(options: *const DkcOptions) -> Result<Settings
     }
 }
 
-pub(super) unsafe fn parameters<'a>(request: *const DkcRequest) -> Result<Parameters<'a>, Failure> {
+pub(super) unsafe fn parameters<'a>(
+    request: *const DkcRequest,
+    buffers: BatchBuffers,
+) -> Result<Parameters<'a>, Failure> {
     // SAFETY: the caller passes the struct.
     let request = unsafe { read_struct(request) }?;
     Ok(Parameters {
@@ -147,6 +151,7 @@ pub(super) unsafe fn parameters<'a>(request: *const DkcRequest) -> Result<Parame
             MORE => Some(GatheringLimit::PerClient),
             _ => Some(GatheringLimit::PerConnection),
         },
+        buffers,
     })
 }
 

@@ -61,11 +61,14 @@ unsafe fn submit<'a>(
     client: *mut Client,
     request: *const DkcRequest,
     tag: u64,
-    build: impl FnOnce(&Parameters<'a>) -> Result<Request<'a>, Failure>,
+    build: impl FnOnce(Parameters<'a>) -> Result<Request<'a>, Failure>,
 ) -> Status {
     // SAFETY: the caller passes a client and a request.
     unsafe {
-        with_status(client, |client| Ok(client.submit(parameters(request).and_then(|given| build(&given)), tag)?))
+        with_status(client, |client| {
+            let request = parameters(request, client.spare_buffers()).and_then(build);
+            Ok(client.submit(request, tag)?)
+        })
     }
 }
 
@@ -132,7 +135,8 @@ unsafe extern "C" fn dkc_add(
         // SAFETY: the caller passes the key.
         let keys = unsafe { key_of(key, key_bytes) }?;
         let columns = Columns { keys, ends: &[keys.len() as u32], deltas: Some(&[delta]) };
-        let outcome = client.call(Parameters::default().increment(&columns)?)?;
+        let parameters = Parameters { buffers: client.spare_buffers(), ..Parameters::default() };
+        let outcome = client.call(parameters.increment(&columns)?)?;
         if outcome.status != Status::Ok {
             return Err(Box::new(outcome));
         }
