@@ -3,7 +3,6 @@
 #define _POSIX_C_SOURCE 200809L
 
 #include <dkc.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -14,7 +13,7 @@ enum { KEYS = 1024, KEY_BYTES = 16, ID_TTL_SECONDS = 60, BURST = 1000000 };
 static char keys[KEYS][KEY_BYTES + 1];
 static dkc_client *client;
 static dkc_request request = {.size = sizeof request};
-static bool is_event;
+static enum { EVENT, INCREMENT, THROTTLE } kind;
 static const char *run;
 /* For each call: when it began, and after its end how long it took. */
 static long long *call_nanos;
@@ -34,7 +33,9 @@ static void submit(long number) {
     call_nanos[number] = nanos(CLOCK_MONOTONIC);
     const dkc_batch batch = {.size = sizeof batch, .count = 1, .keys = keys[number % KEYS], .ends = (uint32_t[]){KEY_BYTES}};
     int32_t status;
-    if (is_event) {
+    if (kind == INCREMENT) {
+        status = dkc_increment(client, &batch, &request, (uint64_t)number);
+    } else if (kind == EVENT) {
         char id[DKC_ID_BYTES_MAX];
         const uint32_t end = (uint32_t)snprintf(id, sizeof id, "%.200s:%ld", run, number);
         const dkc_event_ids ids = {.size = sizeof ids, .ttl_seconds = ID_TTL_SECONDS, .ids = id, .ends = &end};
@@ -52,7 +53,7 @@ static void call_all(long callers, long from, long to) {
         while (submitted < to && submitted < ended + callers) submit(submitted++);
         const dkc_result *result = dkc_next(client, -1);
         if (result == NULL || result->status != DKC_OK) fail(result ? result->text : "interrupted");
-        if (!is_event && result->waits_ms[0] != 0) fail("a bucket is empty");
+        if (kind == THROTTLE && result->waits_ms[0] != 0) fail("a bucket is empty");
         call_nanos[result->tag] = nanos(CLOCK_MONOTONIC) - call_nanos[result->tag];
     }
 }
@@ -63,18 +64,18 @@ static int compare(const void *first, const void *second) {
 }
 
 int main(int argc, char **argv) {
-    if (argc != 6 || (strcmp(argv[1], "event") != 0 && strcmp(argv[1], "throttle") != 0)) {
-        fail("usage: client_callers event|throttle HOST:PORT CALLERS CALLS RUN");
-    }
+    if (argc != 6 && argc != 7) fail("usage: client_callers event|increment|throttle HOST:PORT CALLERS CALLS RUN [NAMESPACE]");
+    kind = strcmp(argv[1], "event") == 0 ? EVENT : strcmp(argv[1], "increment") == 0 ? INCREMENT : THROTTLE;
+    if (kind == THROTTLE && strcmp(argv[1], "throttle") != 0) fail("a call is `event`, `increment` or `throttle`");
     const long callers = atol(argv[3]), calls = atol(argv[4]), warm_up = calls / 10 + 1;
-    is_event = strcmp(argv[1], "event") == 0;
     run = argv[5];
     call_nanos = calloc((size_t)(warm_up + calls), sizeof *call_nanos);
     if (call_nanos == NULL) fail("out of memory");
-    for (int i = 0; i < KEYS; i++) snprintf(keys[i], sizeof keys[i], "%s:%010d", is_event ? "bench" : "limit", i);
+    for (int i = 0; i < KEYS; i++) snprintf(keys[i], sizeof keys[i], "%s:%010d", kind == THROTTLE ? "limit" : "bench", i);
 
     /* An older library can be measured too. */
     if (dkc_version() >= 6000) request.flags = dkc_version() >= 7000 ? DKC_MORE_PER_CONNECTION : DKC_MORE;
+    if (argc == 7) request.namespace_name = argv[6];
     const dkc_options options = {.size = sizeof options, .endpoints = argv[2]};
     if (dkc_open(&options, &client) != DKC_OK) fail(dkc_error(client)->text);
     call_all(callers, 0, warm_up);

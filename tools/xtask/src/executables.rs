@@ -36,6 +36,12 @@ pub(crate) fn programs() -> Result<PathBuf> {
     Ok(optimized(&targets, "dkc-server")?.with_file_name(""))
 }
 
+/// The same, which also has `libdkc_c.so` and the Rust program `client_callers`.
+pub(crate) fn clients() -> Result<PathBuf> {
+    let targets = ["--bin=dkc-server", "--bin=dkc", "--bin=client_callers", "--lib", "--bench=capacity"];
+    Ok(optimized(&targets, "dkc-server")?.with_file_name(""))
+}
+
 fn optimized(targets: &[&str], name: &str) -> Result<PathBuf> {
     let all = build(&[&["build"], &OPTIMIZED[..], targets].concat())?;
     let found = all.into_iter().find(|built| built.name == name);

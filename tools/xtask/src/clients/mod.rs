@@ -11,6 +11,8 @@ mod python;
 pub(crate) mod redelivery;
 mod table;
 
+pub(crate) use bench::build_benchmark;
+
 use crate::process::install_packages;
 use anyhow::{Context, Result};
 use clap::Args;

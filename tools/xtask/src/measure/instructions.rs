@@ -1,8 +1,11 @@
-//! `cargo xtask instructions`: counts what requests cost on three nodes, and compares that with the committed counts.
+//! `cargo xtask instructions`: counts what requests cost on three nodes and in the clients, and compares that with the
+//! committed counts.
 //!
-//! Times depend on what else the machine does; these counts do not. The loads are in `benches/capacity/costs.rs`.
+//! Times depend on what else the machine does; these counts hardly do. The servers' loads are in
+//! `benches/capacity/costs.rs`, and those of the clients in [`client_calls`].
 
 use super::capacity::{Measurement, measure};
+use super::client_calls::{self, CallCost};
 use crate::executables::benchmark;
 use crate::process::output;
 use anyhow::{Context, Result, ensure};
@@ -16,6 +19,9 @@ const FILE: &str = "benches/instructions.txt";
 const INSTRUCTIONS_TOLERANCE_PERCENT: f64 = 3.0;
 /// By how many percent the other counts may grow. They are the same in each run.
 const EXACT_TOLERANCE_PERCENT: f64 = 1.0;
+/// By how many percent the counts of a client may grow. They depend a little on timing. One more allocation in each call
+/// is above this.
+const CLIENT_TOLERANCE_PERCENT: f64 = 5.0;
 /// The keys of each cluster. Instructions do not depend on caches, so a small table is enough.
 const TABLE_KEYS: &str = "262144";
 /// The shards of the clusters.
@@ -32,7 +38,8 @@ const IDLE_SECONDS: u64 = 4;
 const DIVIDE_INSTRUCTIONS_MAX: u64 = 20_000_000;
 
 /// Use valgrind to measure what requests cost on three nodes: instructions, allocations, log entries and messages.
-/// Fails if a count exceeds its committed value by more than a small tolerance.
+/// Also measure the instructions and allocations of a small call in libdkc and the tokio client. Fails if a count exceeds
+/// its committed value by more than a small tolerance.
 #[derive(Args)]
 pub(crate) struct Flags {
     /// Write the new counts to `benches/instructions.txt`.
@@ -75,6 +82,12 @@ struct Count {
     tolerance_percent: f64,
 }
 
+impl Count {
+    fn new(load: &str, figure: &str, value: f64, tolerance_percent: f64) -> Count {
+        Count { name: format!("{load} {figure}"), value: (100.0 * value).round() / 100.0, tolerance_percent }
+    }
+}
+
 fn compare_costs(saves: bool) -> Result<()> {
     let committed = fs::read_to_string(FILE).with_context(|| format!("cannot read {FILE}"))?;
     let committed = parse(&committed)?;
@@ -82,14 +95,20 @@ fn compare_costs(saves: bool) -> Result<()> {
 
     let mut text = String::new();
     let mut failed = Vec::new();
-    for measurement in measure("costs", &sizes)? {
-        println!("{}: callgrind_annotate {}", measurement.text("name"), measurement.profile);
-        for count in counts_of(&measurement) {
+    let mut check = |name: &str, profile: &str, counts: Vec<Count>| {
+        println!("{name}: callgrind_annotate {profile}");
+        for count in counts {
             let (change, fails) = compare(&count, committed.get(count.name.as_str()).copied());
             println!("  {:<40} {:>10.2}  {change}", count.name, count.value);
             text += &format!("{} {:.2}\n", count.name, count.value);
             failed.extend(fails.then_some(count.name));
         }
+    };
+    for measurement in measure("costs", &sizes)? {
+        check(measurement.text("name"), &measurement.profile, counts_of(&measurement));
+    }
+    for cost in client_calls::measure()? {
+        check(&cost.name, &cost.profile.to_string_lossy(), counts_of_call(&cost));
     }
 
     let tls = per_repetition(TLS_LOAD)?;
@@ -107,11 +126,7 @@ fn compare_costs(saves: bool) -> Result<()> {
 }
 
 fn counts_of(measurement: &Measurement) -> Vec<Count> {
-    let count = |figure: &str, value: f64, tolerance_percent| Count {
-        name: format!("{} {figure}", measurement.text("name")),
-        value: (100.0 * value).round() / 100.0,
-        tolerance_percent,
-    };
+    let count = |figure: &str, value, tolerance| Count::new(measurement.text("name"), figure, value, tolerance);
     let exact = |figure: &str, total: &str, unit: &str| {
         count(figure, measurement.number(total) / measurement.number(unit), EXACT_TOLERANCE_PERCENT)
     };
@@ -124,6 +139,11 @@ fn counts_of(measurement: &Measurement) -> Vec<Count> {
     let has_batches = measurement.number("keys") > measurement.number("requests");
     counts.extend(has_batches.then(|| exact("allocations/part", "allocations", "parts")));
     counts
+}
+
+fn counts_of_call(cost: &CallCost) -> Vec<Count> {
+    let figures = [("instructions/call", cost.instructions), ("allocations/call", cost.allocations)];
+    figures.map(|(figure, value)| Count::new(&cost.name, figure, value, CLIENT_TOLERANCE_PERCENT)).into()
 }
 
 /// Describes the change from the committed value, and tells whether the check fails.

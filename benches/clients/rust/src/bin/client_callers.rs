@@ -16,10 +16,15 @@ const KEYS: usize = 1_024;
 const ID_TTL: Duration = Duration::from_secs(60);
 const BURST: u64 = 1_000_000;
 
+enum Kind {
+    Event,
+    Increment,
+    Throttle(Throttle),
+}
+
 struct Load {
     client: Client,
-    /// `None` for events.
-    throttle: Option<Throttle>,
+    kind: Kind,
     keys: Vec<String>,
     run: String,
 }
@@ -27,11 +32,15 @@ struct Load {
 impl Load {
     async fn call(&self, number: usize) -> Result<()> {
         let key = &self.keys[number % KEYS];
-        if let Some(throttle) = self.throttle {
-            ensure!(self.client.throttle(key, throttle).await?.allowed, "a bucket is empty");
-        } else {
-            let options = EventOptions::default().id_ttl(Some(ID_TTL));
-            self.client.increment_once(key, 1, format!("{}:{number}", self.run), options).await?;
+        match self.kind {
+            Kind::Event => {
+                let options = EventOptions::default().id_ttl(Some(ID_TTL));
+                self.client.increment_once(key, 1, format!("{}:{number}", self.run), options).await?;
+            }
+            Kind::Increment => _ = self.client.increment(key, 1).await?,
+            Kind::Throttle(throttle) => {
+                ensure!(self.client.throttle(key, throttle).await?.allowed, "a bucket is empty")
+            }
         }
         Ok(())
     }
@@ -61,14 +70,18 @@ async fn call_all(load: &Arc<Load>, callers: usize, numbers: Range<usize>) -> Re
 
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().collect();
-    let [_, kind, endpoint, callers, calls, run] = &arguments[..] else {
-        bail!("usage: client_callers event|throttle HOST:PORT CALLERS CALLS RUN")
+    let (kind, endpoint, callers, calls, run, namespace) = match &arguments[..] {
+        [_, kind, endpoint, callers, calls, run, rest @ ..] if rest.len() <= 1 => {
+            (kind, endpoint, callers, calls, run, rest.first())
+        }
+        _ => bail!("usage: client_callers event|increment|throttle HOST:PORT CALLERS CALLS RUN [NAMESPACE]"),
     };
     let (callers, calls): (usize, usize) = (callers.parse()?, calls.parse()?);
-    let (throttle, prefix) = match kind.as_str() {
-        "event" => (None, "bench"),
-        "throttle" => (Some(Throttle::new(1, Duration::from_secs(1), BURST)?), "limit"),
-        _ => bail!("a call is `event` or `throttle`"),
+    let (kind, prefix) = match kind.as_str() {
+        "event" => (Kind::Event, "bench"),
+        "increment" => (Kind::Increment, "bench"),
+        "throttle" => (Kind::Throttle(Throttle::new(1, Duration::from_secs(1), BURST)?), "limit"),
+        _ => bail!("a call is `event`, `increment` or `throttle`"),
     };
     let keys = (0..KEYS).map(|number| format!("{prefix}:{number:010}")).collect();
     let mut options = Options::new(std::slice::from_ref(endpoint));
@@ -78,7 +91,11 @@ fn main() -> Result<()> {
 
     // It has a thread for each core, like the runtime of `#[tokio::main]`.
     tokio::runtime::Runtime::new()?.block_on(async {
-        let load = Arc::new(Load { client: Client::with_options(&options), throttle, keys, run: run.clone() });
+        let mut client = Client::with_options(&options);
+        if let Some(name) = namespace {
+            client = client.within(client.namespace(name).await?.scope());
+        }
+        let load = Arc::new(Load { client, kind, keys, run: run.clone() });
         let warm_up = calls / 10 + 1;
         call_all(&load, callers, 0..warm_up).await?;
 

@@ -5,6 +5,9 @@
 //! throttle takes one token from a bucket that has enough. The program makes `CALLS / 10 + 1` calls to warm up. Then it
 //! prints, in nanoseconds: the time for `CALLS` more, the CPU time of its process, and the p50 and p99 of those calls.
 //! It takes its credentials from `DKC_CREDENTIALS`.
+//!
+//! For `cargo xtask instructions`, the C and Rust programs also have the kind `increment`, which adds 1 without an id,
+//! and take the name of a namespace as a further argument.
 
 use super::{Bench, Target, spread, take_turns, with_warm_up};
 use crate::clients::go;

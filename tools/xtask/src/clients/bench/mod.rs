@@ -14,7 +14,7 @@ use crate::process::{cargo, run as run_program};
 use crate::server::empty_folder;
 use anyhow::{Context, Result, ensure};
 use std::num::NonZeroU64;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use target::Target;
@@ -65,19 +65,20 @@ pub(super) fn run(duration: Duration, stores: u16, callers: &[NonZeroU64]) -> Re
     std::fs::remove_dir_all(&bench.folder).with_context(|| format!("cannot remove {}", bench.folder.display()))
 }
 
+/// Builds a C program of `benches/clients` in `folder`, with the libdkc in `libraries`. It gets the header of this
+/// checkout, because the library may be older.
+pub(crate) fn build_benchmark(name: &str, libraries: &Path, folder: &Path) -> Result<PathBuf> {
+    let program = folder.join(name);
+    let source = format!("benches/clients/{name}.c");
+    let include = format!("-I{SOURCES}/include");
+    let lib = format!("-L{}", libraries.display());
+    run_program("cc", &["-std=c99", "-O2", &include, &source, &lib, "-ldkc", "-o", &program.to_string_lossy()], &[])?;
+    Ok(program)
+}
+
 impl Bench {
-    /// Builds a program of `benches/clients`. It gets the header of this checkout, because the library may be older.
     fn build_c(&self, name: &str) -> Result<PathBuf> {
-        let program = self.folder.join(name);
-        let source = format!("benches/clients/{name}.c");
-        let include = format!("-I{SOURCES}/include");
-        let lib = format!("-L{}/lib", self.library.display());
-        run_program(
-            "cc",
-            &["-std=c99", "-O2", &include, &source, &lib, "-ldkc", "-o", &program.to_string_lossy()],
-            &[],
-        )?;
-        Ok(program)
+        build_benchmark(name, &self.library.join("lib"), &self.folder)
     }
 
     /// Builds the Go program in the folder `package`.

@@ -29,12 +29,16 @@ const SIZES: [(&str, Sizes); 7] = [
     ("resizing::grow::", &[("DKC_GROW_KEYS", 2_000_000), ("DKC_GROW_SECONDS", 5), ("DKC_GROW_DEAD_AFTER", 30)]),
 ];
 
-/// Each instruction count: its name, its arguments of `cargo xtask`, and its benchmarks.
-const INSTRUCTIONS: [(&str, &[&str], &[&str]); 4] = [
-    ("instructions::increments", &["instructions"], &["capacity", "tls"]),
-    ("instructions::idle", &["instructions", "--idle"], &["groups"]),
-    ("instructions::divide", &["instructions", "--divide"], &["divide"]),
-    ("instructions::turns", &["instructions", "--turns"], &["longest_turn"]),
+/// Each instruction count: its name, its arguments of `cargo xtask`, and the programs that it runs.
+const INSTRUCTIONS: [(&str, &[&str], &[Need]); 4] = [
+    (
+        "instructions::increments",
+        &["instructions"],
+        &[Need::Benchmark("capacity"), Need::Benchmark("tls"), Need::Clients],
+    ),
+    ("instructions::idle", &["instructions", "--idle"], &[Need::Benchmark("groups")]),
+    ("instructions::divide", &["instructions", "--divide"], &[Need::Benchmark("divide")]),
+    ("instructions::turns", &["instructions", "--turns"], &[Need::Benchmark("longest_turn")]),
 ];
 
 /// One run of a program, and one row of the table.
@@ -71,13 +75,13 @@ pub(super) fn all() -> Result<Vec<Case>> {
         );
     }
 
-    cases.extend(INSTRUCTIONS.map(|(name, args, benchmarks)| Case {
+    cases.extend(INSTRUCTIONS.map(|(name, args, needs)| Case {
         name: name.into(),
         program: xtask.clone(),
         args: args.iter().copied().map(String::from).collect(),
         folder: ".".into(),
         sizes: &[],
-        needs: benchmarks.iter().copied().map(Need::Benchmark).chain([Need::Packages]).collect(),
+        needs: [needs, &[Need::Packages]].concat(),
     }));
     Ok(cases)
 }

@@ -27,6 +27,8 @@ pub(super) enum Need {
     Packages,
     /// The optimized programs of this version.
     Programs,
+    /// An optimized libdkc, and the Rust benchmark of the clients.
+    Clients,
     /// Redis and its client libraries.
     Outsiders,
     /// The server of this released commit.
@@ -68,6 +70,7 @@ fn prepare(need: Need, flags: &Flags) -> Result<Option<Variable>> {
     Ok(Some(match need {
         Need::Packages => return install_packages(&DEBIAN).map(|()| None),
         Need::Benchmark(name) => return executables::benchmark(name).map(|_| None),
+        Need::Clients => return executables::clients().map(|_| None),
         Need::Programs => ("DKC_PROGRAMS", absolute(&flags.programs.clone().map_or_else(executables::programs, Ok)?)?),
         Need::Outsiders => ("DKC_OUTSIDERS", outsiders::install()?),
         Need::OlderServer(commit) => ("DKC_OLDER_PROGRAMS", release(commit, "dkc-server")?),
