@@ -14,6 +14,7 @@
 //! Every answer is checked against the logs that the nodes leave, with the checks of the simulator. Short by default;
 //! `cargo xtask chaos --minutes 60` runs for long (variables `DKC_CHAOS_SECONDS`, `DKC_CHAOS_NODES`,
 //! `DKC_CHAOS_STORES` and `DKC_CHAOS_SEED`). `DKC_CHAOS_ROUND_TRIP_MILLIS` and `DKC_CHAOS_MBIT` make all links slow.
+//! `DKC_CHAOS_TLS=1` turns on TLS and logins. The proxies cannot read such links, so no link is cut then.
 
 mod limits;
 mod periods;
@@ -40,6 +41,7 @@ use crate::faults::chaos::splits::Splitter;
 use crate::faults::wrong_disks;
 use crate::harness::cluster::{Cluster, REPLACED_AFTER_MICROS, Setup};
 use crate::harness::faulty_disk::Fault;
+use crate::harness::operator::SECURE;
 use crate::harness::proxy::LinkFault;
 use crate::harness::server::{STORES, TEST_TIMEOUT, await_that, faketime, older_server, variable};
 use crate::harness::slow_link::LinkSpeed;
@@ -528,7 +530,10 @@ fn round(nodes: usize, changes_nodes: bool, older: bool, lasts: Duration, seed: 
     let copies = if changes_nodes { 3 } else { nodes.min(5) };
     let links = link_speed();
     let setup = Setup { nodes, stores, shards, copies, proxied, links, faulty_disks, older, ..Setup::default() };
-    let mut cluster = Cluster::start(setup);
+    let mut cluster = match variable("DKC_CHAOS_TLS", 0) {
+        0 => Cluster::start(setup),
+        _ => Cluster::with_login(Setup { flags: SECURE, proxied: false, ..setup }),
+    };
     let watch = Arc::new(Mutex::new(TimedAudit { audit: Audit::default(), began: Instant::now() }));
     let load = Arc::new(Load::default());
     let clients: Vec<_> = (0..CLIENTS)

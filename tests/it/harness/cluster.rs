@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use dkc::client::blocking::{Client, Connection};
 use dkc::client::core::Config;
-use dkc::client::{Credentials, Options};
+use dkc::client::{ClientError, Credentials, Options};
 use dkc::node_file::members::ClusterMember;
 use dkc::runtime::config::RequestedShape;
 use dkc::runtime::data_dir::cluster_file::ClusterFile;
@@ -674,9 +674,19 @@ impl Cluster {
         self.nodes.iter().flatten().filter_map(ask).collect()
     }
 
-    /// A connection to a running node.
+    /// A connection to a running node. A secure node that has just started asks for a retry until it knows its users.
     pub(crate) fn connect(&self, number: usize) -> Connection {
-        Connection::open(&self.options(&self.endpoints()[number..=number], TEST_TIMEOUT)).expect("it answers")
+        let (options, since) = (self.options(&self.endpoints()[number..=number], TEST_TIMEOUT), Instant::now());
+        loop {
+            match Connection::open(&options) {
+                Err(ClientError::Refused { code, .. })
+                    if self.login.is_some() && code.is_transient() && since.elapsed() < TEST_TIMEOUT =>
+                {
+                    std::thread::sleep(Duration::from_millis(20));
+                }
+                opened => return opened.expect("it answers"),
+            }
+        }
     }
 
     /// Waits until all replicas have the same logs on disk, and have applied them.

@@ -31,6 +31,9 @@ pub(crate) struct Chaos {
     /// counts, and no nodes join or leave.
     #[arg(long, conflicts_with_all = ["mixed_versions", "round_trip", "mbit"])]
     wrapped_logs: bool,
+    /// Run secure clusters, with TLS and logins. In this mode, links between nodes are not cut or delayed.
+    #[arg(long, conflicts_with_all = ["mixed_versions", "wrapped_logs", "round_trip", "mbit"])]
+    tls: bool,
     /// Take the first release's `dkc-server` from this directory instead of building it.
     #[arg(long, value_name = "DIR", requires = "mixed_versions")]
     older_programs: Option<PathBuf>,
@@ -55,6 +58,7 @@ pub(crate) fn chaos(flags: &Chaos) -> Result<()> {
         vec![("DKC_CHAOS_SECONDS", &seconds[..]), ("DKC_CHAOS_NODES", &nodes), ("DKC_CHAOS_SEED", &seed)];
     let stores = flags.stores.to_string();
     variables.push(("DKC_CHAOS_STORES", &stores));
+    variables.extend(flags.tls.then_some(("DKC_CHAOS_TLS", "1")));
     variables.extend(older.as_deref().map(|folder| ("DKC_OLDER_PROGRAMS", folder)));
     let [round_trip, mbit] = [flags.round_trip, flags.mbit].map(|number| number.unwrap_or(0).to_string());
     variables.extend([("DKC_CHAOS_ROUND_TRIP_MILLIS", &round_trip[..]), ("DKC_CHAOS_MBIT", &mbit)]);
