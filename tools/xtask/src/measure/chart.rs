@@ -19,12 +19,12 @@ const LATENCY_LOADS: &str = "steady,new-keys,old-keys,large-batches";
 /// draw benches/compare.svg. Use an idle machine.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Duration of the measurement, in seconds. If it is shorter than the default, a few stalls can dominate a round's
-    /// p99 latency.
-    #[arg(long, value_name = "N", default_value_t = 210)]
+    /// Duration of the measurement, in seconds.
+    #[arg(long, value_name = "N", default_value_t = 440)]
     seconds: u32,
-    /// Number of rounds per workload; every server has one turn in each.
-    #[arg(long, value_name = "N", default_value_t = 5)]
+    /// Number of rounds per workload; every server has one turn in each. A few stalls of the machine can decide one
+    /// round's p99 latency, so the results are medians of many rounds.
+    #[arg(long, value_name = "N", default_value_t = 11)]
     rounds: u32,
     /// Number of distinct keys, which is also the size of the sorted set.
     #[arg(long, value_name = "N", default_value_t = 1_000_000)]
