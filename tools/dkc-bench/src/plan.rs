@@ -243,7 +243,7 @@ impl Plan {
                 self.namespace.name
             ));
         }
-        if self.route && matches!(self.distribution, Distribution::Sequential | Distribution::Latest) {
+        if self.route && !self.distribution.has_weights() {
             return Err("--route works only with the distributions uniform, zipf and hot".to_owned());
         }
         if self.until == Until::Elapsed(Duration::ZERO) {

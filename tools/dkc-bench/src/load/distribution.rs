@@ -40,6 +40,32 @@ pub(crate) enum Distribution {
     Sequential,
 }
 
+impl Distribution {
+    /// Whether each number has a fixed probability, whatever was drawn before.
+    pub(crate) fn has_weights(self) -> bool {
+        !matches!(self, Distribution::Latest | Distribution::Sequential)
+    }
+
+    /// The probability of a number below `bound`, times a factor that all numbers share. It is monotonic in the number.
+    pub(crate) fn weight(self, number: u64, bound: u64) -> f64 {
+        match self {
+            Distribution::Uniform => 1.0,
+            Distribution::Zipf { exponent } => ((number + 1) as f64).powf(-exponent),
+            Distribution::Hot { fraction, probability } => {
+                let (hot, probability) = hot_set(fraction, probability, bound);
+                if number < hot { probability / hot as f64 } else { (1.0 - probability) / (bound - hot) as f64 }
+            }
+            Distribution::Latest | Distribution::Sequential => unreachable!("{self} has no weights"),
+        }
+    }
+}
+
+/// How many numbers below `bound` are hot, and the probability that one of them is chosen.
+fn hot_set(fraction: f64, probability: f64, bound: u64) -> (u64, f64) {
+    let hot = ((fraction * bound as f64).round() as u64).clamp(1, bound);
+    (hot, if hot == bound { 1.0 } else { probability })
+}
+
 impl FromStr for Distribution {
     type Err = String;
 
@@ -100,8 +126,8 @@ impl Sampler {
             Distribution::Uniform => Sampler::Uniform { bound },
             Distribution::Zipf { exponent } => Sampler::Zipf(Zipf::new(exponent, bound)),
             Distribution::Hot { fraction, probability } => {
-                let hot = ((fraction * bound as f64).round() as u64).clamp(1, bound);
-                Sampler::Hot { hot, bound, probability: if hot == bound { 1.0 } else { probability } }
+                let (hot, probability) = hot_set(fraction, probability, bound);
+                Sampler::Hot { hot, bound, probability }
             }
             Distribution::Latest => Sampler::Latest {
                 newest: bound - 1,

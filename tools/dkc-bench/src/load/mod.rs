@@ -4,6 +4,7 @@ pub(crate) mod connection;
 pub(crate) mod distribution;
 pub(crate) mod event_ids;
 pub(crate) mod generator;
+pub(crate) mod key_list;
 pub(crate) mod ledger;
 pub(crate) mod mix;
 pub(crate) mod outages;

@@ -1,7 +1,8 @@
 //! Which shard and store own a key, for connections that only send keys of their own store.
 
-use crate::load::distribution::Distribution;
-use crate::load::stream::KeyColumn;
+use crate::load::key_list::KeyList;
+use crate::load::mix::Operation;
+use crate::load::stream::{KeyColumn, first_number};
 use crate::plan::Plan;
 use dkc::types::ids::{KeyHash, NamespaceId, NodeId};
 use dkc::wire::client::{StoreAddress, Welcome};
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 
 /// The pause between two looks at the leaders of a cluster.
 const LEADERS_PAUSE: Duration = Duration::from_millis(250);
-/// A list of this many keys takes 64 MiB.
+/// A list of this many keys takes 64 MiB. Counters and token buckets have separate lists.
 pub(crate) const LISTED_KEYS_MAX: u64 = 1 << 24;
 
 /// The stores in the order in which they get connections: the first store of each node, then the second, and so on.
@@ -57,13 +58,15 @@ pub(crate) fn await_leaders(
 }
 
 /// Maps keys to stores. A store is identified by its position in [`in_turn`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct Owners {
     routing_seed: u64,
     /// Start of each range of hashes, and the position of its store; sorted.
     ranges: Vec<(KeyHash, usize)>,
-    /// The numbers of the keys of each store. Empty if they are not listed.
-    numbers: Vec<Vec<u32>>,
+    /// The counters of each store. Empty if they are not listed.
+    counters: Vec<KeyList>,
+    /// The same for token buckets.
+    buckets: Vec<KeyList>,
 }
 
 impl Owners {
@@ -84,7 +87,7 @@ impl Owners {
             idle.is_none() && !ranges.is_empty(),
             "a store of the cluster leads no shard, so a routed connection to it would have no keys to send"
         );
-        Ok(Owners { routing_seed: welcome.routing_seed, ranges, numbers: Vec::new() })
+        Ok(Owners { routing_seed: welcome.routing_seed, ranges, counters: Vec::new(), buckets: Vec::new() })
     }
 
     /// The owners of a namespace's keys. Each namespace hashes them with a seed of its own.
@@ -102,26 +105,36 @@ impl Owners {
         self.ranges.iter().filter(|(_, position)| *position < stores).count()
     }
 
-    /// Lists the keys of each store, if the plan's keys are uniform and not too many. Without the list, a connection
-    /// draws keys until its store owns one, so the generator's work for a key grows with the number of stores.
+    /// Lists the keys of each store, unless they are too many. Without the lists, a connection draws keys until its
+    /// store owns one, so the generator's work for a key grows with the number of stores.
     pub(crate) fn with_listed_keys(mut self, plan: &Plan) -> Owners {
-        if plan.distribution != Distribution::Uniform || plan.keys > LISTED_KEYS_MAX || self.stores() == 1 {
+        if !plan.distribution.has_weights() || plan.keys > LISTED_KEYS_MAX || self.stores() == 1 {
             return self;
         }
-        let (mut numbers, mut column) = (vec![Vec::new(); self.stores()], KeyColumn::new(plan));
-        for number in 0..plan.keys {
-            column.clear();
-            column.push(number);
-            numbers[self.of_key(&column.keys().bytes).1].push(number as u32);
+        if plan.mix.counts() || plan.mix.has(Operation::Get) {
+            self.counters = self.list_keys(plan, Operation::Increment);
         }
-        self.numbers = numbers;
+        if plan.mix.has(Operation::Throttle) {
+            self.buckets = self.list_keys(plan, Operation::Throttle);
+        }
         self
     }
 
-    /// The numbers of a store's keys, if they are listed.
+    fn list_keys(&self, plan: &Plan, operation: Operation) -> Vec<KeyList> {
+        let mut lists = vec![Vec::new(); self.stores()];
+        let mut column = KeyColumn::new(plan);
+        for number in 0..plan.keys {
+            column.clear();
+            column.push(first_number(operation) + number);
+            lists[self.of_key(&column.keys().bytes).1].push(number as u32);
+        }
+        lists.into_iter().map(|numbers| KeyList::new(numbers, plan.distribution, plan.keys)).collect()
+    }
+
+    /// A store's keys for an operation, if they are listed. Their numbers are relative to [`first_number`].
     #[inline]
-    pub(crate) fn listed_keys(&self, store: usize) -> Option<&[u32]> {
-        self.numbers.get(store).map(Vec::as_slice)
+    pub(crate) fn listed_keys(&self, store: usize, operation: Operation) -> Option<&KeyList> {
+        if operation == Operation::Throttle { self.buckets.get(store) } else { self.counters.get(store) }
     }
 
     /// The positions of the shard and of the store that own a key.

@@ -40,8 +40,10 @@ struct StoreFilter {
 }
 
 impl StoreFilter {
+    /// `None` if the connection may send any key in any request.
     fn new(plan: &Plan, connection: usize) -> Option<StoreFilter> {
-        let owners = plan.owners.clone()?;
+        // A single store owns all keys, so only batches by shard need their hashes.
+        let owners = plan.owners.clone().filter(|owners| owners.stores() > 1 || plan.by_shard)?;
         // Connections are assigned to the stores in turn. If they are too few for batches by shard, each one also serves
         // other stores, through its own.
         let groups = if plan.by_shard { owners.stores().min(plan.connections) } else { owners.stores() };
@@ -73,10 +75,8 @@ impl RequestStream {
 
     fn draw(&mut self, operation: Operation) -> Option<u64> {
         let Some(filter) = &self.store_filter else { return draw_number(&mut self.sampler, &mut self.prng, operation) };
-        // The list has only the keys of counters.
-        match filter.owners.listed_keys(filter.position).filter(|_| operation != Operation::Throttle) {
-            Some([]) => None,
-            Some(numbers) => Some(numbers[self.prng.below(numbers.len() as u64) as usize].into()),
+        match filter.owners.listed_keys(filter.position, operation) {
+            Some(list) => list.draw(&mut self.prng).map(|number| first_number(operation) + number),
             None => self.draw_owned(operation).map(|(_, number)| number),
         }
     }
@@ -129,8 +129,13 @@ impl RequestStream {
 /// The number of the next key of an operation.
 #[inline]
 fn draw_number(sampler: &mut Sampler, prng: &mut Prng, operation: Operation) -> Option<u64> {
-    let first = if operation == Operation::Throttle { BUCKET_NUMBERS_MIN } else { 0 };
-    sampler.draw(prng, operation.writes()).map(|number| first + number)
+    sampler.draw(prng, operation.writes()).map(|number| first_number(operation) + number)
+}
+
+/// The number of the first key of an operation.
+#[inline]
+pub(crate) fn first_number(operation: Operation) -> u64 {
+    if operation == Operation::Throttle { BUCKET_NUMBERS_MIN } else { 0 }
 }
 
 /// The seed for a random stream. It is mixed twice, so that neighbouring seeds and streams begin at unrelated points of
@@ -276,22 +281,63 @@ mod tests {
         assert!(Plan::parse(&["--route", "--distribution", "sequential"]).is_err());
     }
 
+    /// How often a routed connection sends each key in 100 requests.
+    fn frequencies(plan: &Plan, owners: &Owners, connection: usize) -> BTreeMap<u64, f64> {
+        let plan = Plan { owners: Some(Arc::new(owners.clone())), ..plan.clone() };
+        let mut stream = RequestStream::new(&plan, connection);
+        let mut counts = BTreeMap::new();
+        for _ in 0..100 {
+            stream.next(|number| *counts.entry(number).or_default() += 1.0).expect("no end");
+        }
+        counts
+    }
+
     #[test]
-    fn listed_keys_are_those_that_a_routed_connection_would_find_by_drawing() {
-        let plan = Plan::parse(&["--route", "--keys", "40", "--mix", "increment=1,throttle=1"]).expect("valid");
-        let drawn = crate::load::owners::tests::halves();
-        let listed = drawn.clone().with_listed_keys(&plan);
-        assert!(listed.listed_keys(1).is_some());
-        let sent = |owners: &Owners, connection| {
-            let plan = Plan { owners: Some(Arc::new(owners.clone())), ..plan.clone() };
-            let (mut stream, mut numbers) = (RequestStream::new(&plan, connection), BTreeSet::new());
-            (0..20).for_each(|_| _ = stream.next(|number| _ = numbers.insert(number)));
-            numbers
-        };
-        assert_eq!([sent(&listed, 0), sent(&listed, 1)], [sent(&drawn, 0), sent(&drawn, 1)]);
-        assert_eq!(sent(&listed, 0).len() + sent(&listed, 1).len(), 2 * 40);
-        let skewed = Plan::parse(&["--distribution", "zipf:0.99"]).expect("valid");
-        assert!(drawn.with_listed_keys(&skewed).listed_keys(0).is_none());
+    fn listed_keys_have_the_distribution_that_a_routed_connection_would_find_by_drawing() {
+        let drawn = Owners::of(&crate::load::owners::tests::welcome(&[0, 1, 2, 1], 3)).expect("a map");
+        // In the last two, hot keys are slightly likelier than the others, and less likely.
+        for distribution in
+            ["uniform", "zipf:0.2", "zipf:0.99", "zipf:1.5", "hot:0.1:0.9", "hot:0.5:0.51", "hot:0.5:0.2"]
+        {
+            for operation in [Operation::Get, Operation::Throttle] {
+                let line =
+                    format!("--route --prefix a --keys 300 --distribution {distribution} --op {}", operation.name());
+                let plan = Plan::parse(&line.split(' ').collect::<Vec<_>>()).expect("valid");
+                let listed = drawn.clone().with_listed_keys(&plan);
+                for store in 0..3 {
+                    assert!(listed.listed_keys(store, operation).is_some(), "{line}");
+                    let [ours, theirs] = [&listed, &drawn].map(|owners| frequencies(&plan, owners, store));
+
+                    // The chi-squared test for two samples of equal size. It tolerates five standard deviations.
+                    let numbers: BTreeSet<_> = ours.keys().chain(theirs.keys()).collect();
+                    let term = |number: &&u64| {
+                        let [a, b] = [&ours, &theirs].map(|counts| counts.get(number).copied().unwrap_or(0.0));
+                        (a - b).powi(2) / (a + b)
+                    };
+                    let chi_squared: f64 = numbers.iter().map(term).sum();
+                    let freedom = numbers.len() as f64 - 1.0;
+                    assert!(
+                        chi_squared < freedom + 5.0 * (2.0 * freedom).sqrt(),
+                        "{line}, store {store}: {chi_squared}"
+                    );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_single_store_gets_the_keys_of_an_unrouted_run_without_a_filter() {
+        let arguments = ["--route", "--distribution", "zipf:0.99", "--mix", "get=1,throttle=1", "--batch", "3"];
+        let plan = Plan::parse(&arguments).expect("valid");
+        let owners = Owners::of(&crate::load::owners::tests::welcome(&[0, 0], 1)).expect("a map");
+        let owners = Some(Arc::new(owners.with_listed_keys(&plan)));
+        let mut stream = RequestStream::new(&Plan { owners: owners.clone(), ..plan.clone() }, 2);
+        assert!(stream.store_filter.is_none());
+
+        let mut sent = Vec::new();
+        (0..50).for_each(|_| _ = stream.next(|number| sent.push(number)));
+        assert_eq!(sent, numbers(&arguments[1..], 2, 50));
+        assert!(StoreFilter::new(&Plan { owners, by_shard: true, ..plan }, 2).is_some(), "its shards still differ");
     }
 
     #[test]

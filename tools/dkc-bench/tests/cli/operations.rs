@@ -135,3 +135,20 @@ fn a_missing_namespace_is_named_with_the_remedy() {
     assert!(said.contains("no namespace \"a\"") && said.contains("dkc namespace create"), "{output:?}");
     assert_eq!(output.status.code(), Some(1));
 }
+
+#[test]
+fn routed_runs_validate_with_skewed_keys_and_throttles() {
+    for (stores, distribution) in [(1, "zipf:0.99"), (3, "zipf:0.99"), (3, "hot:0.1:0.9")] {
+        let server = Server::start_cluster(stores, 3);
+        let line = format!(
+            "run --endpoints {} --route --distribution {distribution} --mix increment=2,event=1,throttle=1 --keys 500 \
+             --batch 20 --requests 100 --warmup 0 --dial-timeout 60 --timeout 60 --validate --json",
+            server.endpoint()
+        );
+        let output = bench(&line.split(' ').collect::<Vec<_>>());
+        assert!(output.status.success(), "{output:?}");
+        let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        assert!(report["validation"]["valid"] == true && report["total"]["refused"] == json!({}), "{report}");
+        assert!(report["cluster"]["connected_stores"] == stores && report["total"]["requests"] == 100, "{report}");
+    }
+}
