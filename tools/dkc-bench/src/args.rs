@@ -78,7 +78,8 @@ pub(crate) enum Command {
     /// benchmark also routes batches of increments and events directly to the stores that own their keys, over one
     /// connection per store. The throughput of these routed workloads shows how the server scales with cores, provided
     /// that each store and each generator thread has a physical core. For each cluster, the report shows how busy the
-    /// stores were, how much their logs wrote, and the likely bottleneck.
+    /// stores were, how much their logs wrote, and the likely bottleneck. Add --control to find out whether
+    /// the server or the machine limits the speed-up.
     #[command(after_help = EXIT_CODES)]
     Clusters(ClustersArgs),
     /// Start servers, load keys, and measure the memory per counter, compared with Valkey if it is installed
@@ -347,6 +348,21 @@ pub(crate) struct ClustersArgs {
     )]
     pub(crate) stores: Vec<u16>,
 
+    /// For each value of --stores, also compare the server with as many separate one-store servers. Needs --nodes 1
+    ///
+    /// Both sides get the same routed workloads and take turns. The separate servers share only the machine, so a ratio
+    /// near 1 means that the machine limits the speed-up, and a lower one that the server does. Both sides exist at the
+    /// same time, which doubles the disk space and memory needed.
+    #[arg(long, requires = "stores", conflicts_with = "shards")]
+    pub(crate) control: bool,
+
+    /// Number of rounds of --control; in each, both sides run a workload for --seconds
+    #[arg(
+        long, value_name = "N", default_value_t = 7, requires = "control",
+        value_parser = clap::value_parser!(u32).range(1..=1_000)
+    )]
+    pub(crate) rounds: u32,
+
     /// Load generator threads. Each opens a workload's full set of connections, unless the workload is routed or uses a
     /// single connection
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=128))]
@@ -371,6 +387,17 @@ pub(crate) struct ClustersArgs {
 
     #[command(flatten)]
     pub(crate) output: Output,
+}
+
+impl ClustersArgs {
+    /// # Errors
+    /// The arguments contradict each other.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if self.control && self.nodes > 1 {
+            return Err("--control needs --nodes 1, because separate servers do not replicate".to_owned());
+        }
+        Ok(())
+    }
 }
 
 #[derive(clap::Args, Debug)]

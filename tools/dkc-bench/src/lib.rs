@@ -10,6 +10,7 @@
 //! | `generator`, `connection`, `socket` | the event loop of a thread, one of its connections, and that one's socket |
 //! | `redial`, `outages` | dials broken connections again; records and prints when each node was lost |
 //! | `topology`, `owners` | the cluster's nodes, stores and replication factor; which store owns a key |
+//! | `key_list` | draws from the keys of one store |
 //! | `control` | the connection and the client for requests before and after a run |
 //! | `protocol`, `dkc_protocol` | what the generator needs of a server's protocol, and its implementation for dkc |
 //! | `run`, `tally`, `timeline` | starts and joins the threads; what they measure, in all and second by second |
@@ -20,7 +21,7 @@
 //! | `consent` | asks before a run adds keys to a server that has some |
 //! | `steady_state` | warms the logs up, and tells which state was measured |
 //! | `compare` | compares dkc with Redis, Valkey and the limits of the machine |
-//! | `clusters` | compares clusters with different numbers of shards or stores |
+//! | `clusters` | compares clusters with different numbers of shards or stores, and with separate servers |
 //! | `memory` | measures the memory of a counter, the start after a crash, and the costs of a large table |
 //! | `events` | measures rate and memory with event ids |
 //! | `latency` | measures the latency of a light client beside heavy loads |
@@ -95,7 +96,10 @@ pub fn main() -> ExitCode {
     let result = match args.command {
         Command::Run(args) => plan_and_execute(*args),
         Command::Compare(args) => compare::execute(&args),
-        Command::Clusters(args) => clusters::execute(&args),
+        Command::Clusters(args) => {
+            args.check().unwrap_or_else(|text| usage(text));
+            clusters::execute(&args)
+        }
         Command::Memory(args) => memory::execute(&args),
         Command::Large(args) => memory::large::execute(&args).map(|()| true),
         Command::Events(args) => events::execute(&args).map(|()| true),

@@ -7,76 +7,37 @@
 //!
 //! The speed-up by cores is taken from routed loads, which grow with the cluster: each store has a connection that sends
 //! only its keys. The other loads have fixed numbers of connections, and most of their requests are forwarded.
+//! The [`control`] tells whether the server or the machine limits that speed-up.
 
+mod control;
+mod setup;
 mod usage;
 
-use crate::args::{ClustersArgs, options_for};
-use crate::load::mix::Operation;
-use crate::load::owners::LISTED_KEYS_MAX;
+use crate::args::ClustersArgs;
 use crate::local_cluster::LocalCluster;
-use crate::plan::Plan;
-use crate::process::{Folder, dkc_server};
 use crate::results::environment::Environment;
 use crate::results::processor::time_of;
 use crate::results::report::{micros, was_generator_the_limit};
 use crate::run;
 use crate::steady_state::{LogState, Logs, warm_up};
 use crate::topology::Topology;
-use anyhow::{Context, bail};
-use dkc::client::Options;
+use anyhow::Context;
+use control::{Control, Side};
 use dkc::client::blocking::Connection;
-use dkc::types::error::ErrorCode;
 use dkc::types::limits::SHARDS_MAX;
 use dkc::types::plural::counted;
 use dkc::wire::client::Status;
 use indicatif::HumanCount;
 use serde_json::{Value, json};
+use setup::{CONNECT_MAX, LOADS, ROUTED_LOADS, Throughput, loads, operation_of, options_of, plan_of, routed_loads};
 use std::collections::BTreeSet;
 use std::io::{self, Write};
-use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 use usage::{Limit, Totals, Usage};
 
-/// The loads: a name, the connections, and the other arguments of `dkc-bench run` besides endpoint, duration and keys.
-const LOADS: [(&str, u32, &str); 7] = [
-    ("one increment at a time", 1, "--depth 1 --batch 1"),
-    ("one on each of 50 connections", 50, "--depth 1 --batch 1"),
-    ("batches of 1,024 in flight", 4, "--depth 4 --batch 1024"),
-    ("gets, 50 connections", 50, "--depth 1 --batch 1 --op get"),
-    ("local gets, 50 connections", 50, "--depth 1 --batch 1 --op get --local"),
-    ("top 100", 1, "--depth 1 --op top --k 100"),
-    ("a fixed rate of increments", 50, "--batch 1 --rate"),
-];
-
-/// The name and the arguments of each load, for a generator with this many threads.
-fn loads(threads: u32) -> [(&'static str, String); 7] {
-    LOADS.map(|(name, connections, others)| match threads > 1 && connections > 1 {
-        true => (name, format!("--threads {threads} --connections {} {others}", connections * threads)),
-        false => (name, format!("--connections {connections} {others}")),
-    })
-}
-
-/// The loads that `--stores` appends. The depth keeps a store busy during its log writes. A short TTL keeps the ids of a
-/// fast machine within its memory.
-const ROUTED_LOADS: [(&str, &str); 2] = [
-    ("routed batches of 1,024", "--route --depth 64 --batch 1024"),
-    ("routed batches of 1,024 events", "--route --depth 64 --batch 1024 --op event --id-ttl 1"),
-];
-/// The keys of a load. A routed load has as many for each store: smaller tables would be faster by the CPU's caches.
-const KEYS: u64 = 100_000;
-
-/// The name and the arguments of each routed load.
-fn routed_loads(threads: u32, connections: u32) -> [(&'static str, String); 2] {
-    let keys = LISTED_KEYS_MAX.min(KEYS * u64::from(connections));
-    let size = format!("--threads {threads} --connections {connections} --keys {keys}");
-    ROUTED_LOADS.map(|(name, others)| (name, format!("{size} {others}")))
-}
-
 /// The numbers of shards if neither they nor the numbers of stores are given.
 const SHARDS_DEFAULT: [u32; 4] = [3, 64, 256, 1_024];
-/// How long a cluster that is ready may take to send its map.
-const CONNECT_MAX: Duration = Duration::from_secs(30);
 
 /// A cluster to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,6 +74,8 @@ struct LoadResults {
     steal_percent: Option<f64>,
     usage: Usage,
     log_state: LogState,
+    /// Only for a routed load, with `--control`.
+    control: Option<Control>,
 }
 
 /// What was measured on one cluster.
@@ -176,10 +139,20 @@ impl Results {
 /// # Errors
 /// A cluster cannot be started, or a request failed or was refused.
 pub(crate) fn execute(args: &ClustersArgs) -> anyhow::Result<bool> {
+    if args.control {
+        control::check_cpus()?;
+    }
+
     let mut environment = Environment::new(None);
     let mut results = Results { clusters: Vec::new(), cores: environment.cores() };
     for (number, shape) in shapes(&args.stores, &args.shards).into_iter().enumerate() {
-        let (cluster, status) = measure(args, number, shape)?;
+        let (mut cluster, status) = measure(args, number, shape)?;
+        if args.control {
+            let controls = control::measure(args, shape.stores).context("cannot measure the control")?;
+            for (load, control) in cluster.loads[LOADS.len()..].iter_mut().zip(controls) {
+                load.control = Some(control);
+            }
+        }
         results.clusters.push(cluster);
         if number == 0 {
             environment = environment.with_server(Some(&status));
@@ -201,12 +174,9 @@ pub(crate) fn execute(args: &ClustersArgs) -> anyhow::Result<bool> {
 
 /// Starts a cluster, and measures it. Also returns the status of its first node.
 fn measure(args: &ClustersArgs, number: usize, shape: Shape) -> anyhow::Result<(ClusterResults, Status)> {
-    let folder = Folder(args.dir.join(format!("dkc-bench-{}-{number}", std::process::id())));
     let stores = u32::from(args.nodes) * u32::from(shape.stores);
     let shards = shape.shards.unwrap_or(stores.min(SHARDS_MAX as u32));
-    let mut flags = vec![format!("--stores={}", shape.stores), format!("--shards={shards}")];
-    flags.extend(args.wal_segment.iter().map(|size| format!("--wal-segment={size}")));
-    let cluster = LocalCluster::start(Command::new(dkc_server(args.server.clone())?), folder, args.nodes, &flags)?;
+    let cluster = setup::start(args, &number.to_string(), shape.stores, shards)?;
     let mut first = Connection::connect(std::slice::from_ref(&cluster.endpoint), CONNECT_MAX)?;
     let (shards, status) = (first.welcome().shards.len() as u32, first.status()?);
     drop(first);
@@ -218,15 +188,11 @@ fn measure(args: &ClustersArgs, number: usize, shape: Shape) -> anyhow::Result<(
 
     let idle = idle_percent(&cluster, args.seconds)?;
     if args.steady {
-        warm_up(&options_of(&cluster)).context("cannot warm up the logs")?;
+        warm_up(&options_of(&cluster.endpoint)).context("cannot warm up the logs")?;
     }
     let run = |(name, load)| run_load(args, &cluster, name, load).context(name);
     let loads = loads(args.threads).into_iter().chain(routed).map(run).collect::<anyhow::Result<_>>()?;
     Ok((ClusterResults { shape, shards, threads: (stores + generators) as usize, idle, loads }, status))
-}
-
-fn options_of(cluster: &LocalCluster) -> Options {
-    options_for(std::slice::from_ref(&cluster.endpoint), None).timeout(CONNECT_MAX)
 }
 
 /// Runs one load against a cluster.
@@ -236,41 +202,15 @@ fn run_load(
     name: &'static str,
     load: String,
 ) -> anyhow::Result<LoadResults> {
-    let seconds = args.seconds.as_secs_f64().to_string();
-    let rate = args.rate.to_string();
-    let keys = KEYS.to_string();
-    let mut words = vec!["--seconds", &seconds];
-    if !load.contains("--keys") {
-        words.extend(["--keys", &keys]);
-    }
-    words.extend(load.split(' '));
-    if load.ends_with("--rate") {
-        words.push(&rate);
-    }
-    let mut plan = Plan::for_own_server(&cluster.endpoint, &words)?;
-
-    let log_state = Logs::read(&options_of(cluster))?.state_since_creation();
+    let mut plan = plan_of(args, &cluster.endpoint, &load)?;
+    let log_state = Logs::read(&options_of(&cluster.endpoint))?.state_since_creation();
     let before = Totals::read(cluster)?;
     let outcome = run::run(&mut plan)?;
-    if let Some(failure) = outcome.measured.failures().next() {
-        bail!("{failure}");
-    }
+    let Throughput { rate, overloaded } = Throughput::of(&plan, &outcome.measured)?;
     let usage = Totals::read(cluster)?.usage_since(&before, outcome.measured.cost.elapsed);
 
-    let operation = plan.mix.operations().next().unwrap_or(Operation::Increment);
-    let tally = outcome.measured.tallies.of(operation);
-    // A routed load grows with the stores. If they share too few cores, backpressure is a result and no failure.
-    let overloaded = tally.refused.get(&(ErrorCode::Overloaded as u8)).copied().filter(|_| plan.route).unwrap_or(0);
-    if tally.refused.values().sum::<u64>() > overloaded
-        && let Some((code, count)) = tally.refused_by_name().max_by_key(|(code, _)| code != "Overloaded")
-    {
-        bail!("{count} keys were refused with {code}");
-    }
-
-    let at = |percent| micros(tally.latency.value_at_percentile(percent));
-    // A top request has no keys.
-    let answered = if operation == Operation::Top { tally.requests } else { tally.keys };
-    let rate = answered as f64 / outcome.measured.elapsed.as_secs_f64().max(1e-9);
+    let latency = &outcome.measured.tallies.of(operation_of(&plan)).latency;
+    let at = |percent| micros(latency.value_at_percentile(percent));
     Ok(LoadResults {
         name,
         arguments: load,
@@ -284,6 +224,7 @@ fn run_load(
         steal_percent: outcome.measured.steal.map(|steal| steal.percent),
         usage,
         log_state,
+        control: None,
     })
 }
 
@@ -313,12 +254,14 @@ fn text(out: &mut impl Write, args: &ClustersArgs, results: &Results) -> io::Res
     row(out, results, "shards", |cluster| HumanCount(cluster.shards.into()).to_string())?;
     row(out, results, "CPU when idle, % of a core", |cluster| format!("{:.2}", cluster.idle))?;
     text_of_loads(out, results)?;
-    if args.stores.is_empty() { Ok(()) } else { text_of_speed_up(out, results) }
+    if !args.stores.is_empty() {
+        text_of_speed_up(out, results)?;
+    }
+    if args.control { text_of_control(out, results, args.rounds) } else { Ok(()) }
 }
 
 /// Prints a block for each load, with one figure per cell.
 fn text_of_loads(out: &mut impl Write, results: &Results) -> io::Result<()> {
-    let whole = |figure: f64| HumanCount(figure.round() as u64).to_string();
     for (position, load) in results.clusters.iter().take(1).flat_map(|cluster| &cluster.loads).enumerate() {
         writeln!(out, "\n{}", load.name)?;
         row(out, results, "  per second", |cluster| whole(cluster.loads[position].rate))?;
@@ -345,11 +288,8 @@ fn text_of_speed_up(out: &mut impl Write, results: &Results) -> io::Result<()> {
     row(out, results, "speed-up: ideal", |cluster| format!("{:.2}", results.ideal_speed_up(cluster)))?;
     for (position, (name, _)) in (LOADS.len()..).zip(ROUTED_LOADS) {
         row(out, results, name, |cluster| {
-            let limit = match cluster.loads[position] {
-                LoadResults { overloaded: 1.., .. } => "(overloaded) ",
-                LoadResults { was_generator_the_limit: true, .. } => "(generator's limit) ",
-                _ => "",
-            };
+            let load = &cluster.loads[position];
+            let limit = mark_of_limit(load.overloaded, load.was_generator_the_limit);
             results.speed_up(cluster, position).map(|factor| format!("{limit}{factor:.2}")).unwrap_or_default()
         })?;
         text_of_usage(out, results, position)?;
@@ -391,6 +331,46 @@ fn text_of_usage(out: &mut impl Write, results: &Results, position: usize) -> io
     })
 }
 
+/// Prints a block for each routed load.
+fn text_of_control(out: &mut impl Write, results: &Results, rounds: u32) -> io::Result<()> {
+    writeln!(out, "\ncontrol: as many separate servers as stores; medians of {} in turns", counted(rounds, "round"))?;
+    row(out, results, "stores, or separate servers", |cluster| cluster.shape.stores.to_string())?;
+    for (position, (name, _)) in (LOADS.len()..).zip(ROUTED_LOADS) {
+        writeln!(out, "{name}")?;
+        let mut control_row = |name, cell: fn(&Control) -> String| {
+            row(out, results, name, |cluster| cluster.loads[position].control.as_ref().map(cell).unwrap_or_default())
+        };
+        control_row("  one server, per second", |control| whole(control.median_rate(Side::OneServer)))?;
+        control_row("  separate servers, per second", |control| whole(control.median_rate(Side::SeparateServers)))?;
+        control_row("  ratio, one / separate", |control| {
+            let limit = mark_of_limit(control.overloaded(), control.was_generator_the_limit());
+            format!("{limit}{:.2}", control.ratio().median)
+        })?;
+        control_row("  lowest and highest round", |control| {
+            format!("{:.2} to {:.2}", control.ratio().min, control.ratio().max)
+        })?;
+        control_row("  state of the logs", |control| control.log_state.name().to_owned())?;
+    }
+    writeln!(
+        out,
+        "\nat a ratio near 1, the machine limits the speed-up; at a lower one, the stores of one server slow each other \
+         down"
+    )
+}
+
+/// The mark before a figure that may not show what the servers can do.
+fn mark_of_limit(overloaded: u64, was_generator_the_limit: bool) -> &'static str {
+    match (overloaded, was_generator_the_limit) {
+        (1.., _) => "(overloaded) ",
+        (0, true) => "(generator's limit) ",
+        (0, false) => "",
+    }
+}
+
+fn whole(figure: f64) -> String {
+    HumanCount(figure.round() as u64).to_string()
+}
+
 /// Prints a row with a cell for each cluster.
 fn row(
     out: &mut impl Write,
@@ -423,6 +403,7 @@ fn json_of(results: &Results, cluster: &ClusterResults) -> Value {
             "log_bytes_per_second": load.usage.log_bytes_per_second,
             "log_state": load.log_state.name(),
             "probable_limit": results.limit(cluster, position).map(Limit::name),
+            "control": load.control.as_ref().map(Control::json),
         })
     };
     json!({
@@ -463,6 +444,7 @@ pub(crate) mod tests {
                     log_writing_percent: 95.0,
                     log_bytes_per_second: rate * 1e6,
                 },
+                control: None,
             };
             let loads = loads(1).into_iter().chain(routed_loads(1, stores.into())).map(load).collect();
             let shape = Shape { stores, shards: Some(shards) };
@@ -472,10 +454,39 @@ pub(crate) mod tests {
         Results { clusters: measured.map(cluster).into(), cores: 5 }
     }
 
-    pub(crate) fn json_of_results() -> Value {
-        let results = results();
-        let clusters: Value = results.clusters.iter().map(|cluster| json_of(&results, cluster)).collect();
+    /// The first of these clusters, with a control of three rounds. The generator has limited that of the events.
+    fn results_with_control() -> Results {
+        let mut results = results();
+        results.clusters.truncate(1);
+        for (load, was_limit) in results.clusters[0].loads[LOADS.len()..].iter_mut().zip([false, true]) {
+            load.control = Some(control::tests::control(&[80.0, 100.0, 200.0, 180.0, 330.0, 300.0], was_limit));
+        }
+        results
+    }
+
+    fn json_of_all(results: &Results) -> Value {
+        let clusters: Value = results.clusters.iter().map(|cluster| json_of(results, cluster)).collect();
         json!({ "nodes": 1, "clusters": clusters })
+    }
+
+    pub(crate) fn json_of_results() -> Value {
+        json_of_all(&results())
+    }
+
+    pub(crate) fn json_with_control() -> Value {
+        json_of_all(&results_with_control())
+    }
+
+    #[test]
+    fn the_text_of_a_control_has_both_rates_and_their_ratio_with_its_range() {
+        let mut text = Vec::new();
+        text_of_control(&mut text, &results_with_control(), 3).expect("a Vec");
+        let words = String::from_utf8(text).expect("text").split_whitespace().collect::<Vec<_>>().join(" ");
+        let rates = "one server, per second 180 separate servers, per second 200 ratio, one / separate";
+        for (load, mark) in [("1,024", ""), ("events", "(generator's limit) ")] {
+            let block = format!("{load} {rates} {mark}0.90 lowest and highest round 0.80 to 1.10");
+            assert!(words.contains(&block), "{words}");
+        }
     }
 
     #[test]
@@ -534,14 +545,5 @@ pub(crate) mod tests {
         assert_eq!(pairs(&[], &[12]), [(1, Some(12))]);
         assert_eq!(pairs(&[1, 8], &[]), [(1, None), (8, None)]);
         assert_eq!(pairs(&[2, 4], &[6, 9]), [(2, Some(6)), (2, Some(9)), (4, Some(6)), (4, Some(9))]);
-    }
-
-    #[test]
-    fn every_load_is_a_run() {
-        for (name, load) in [1, 128].into_iter().flat_map(loads).chain(routed_loads(128, 4_096)) {
-            let rate = load.ends_with("--rate").then_some("1000");
-            let words: Vec<&str> = load.split(' ').chain(rate).collect();
-            assert!(Plan::parse(&words).is_ok_and(|plan| plan.keys <= LISTED_KEYS_MAX), "{name}");
-        }
     }
 }

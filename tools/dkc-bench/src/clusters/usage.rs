@@ -1,5 +1,6 @@
 //! What the stores of a local cluster did during a load, and what has probably limited its rate.
 
+use super::setup::options_of;
 use crate::local_cluster::LocalCluster;
 use anyhow::Context;
 use dkc::client::blocking::survey_with;
@@ -37,7 +38,7 @@ impl Totals {
     /// A node does not report its status.
     pub(super) fn read(cluster: &LocalCluster) -> anyhow::Result<Totals> {
         let mut totals = Totals { threads: store_thread_times(&cluster.nodes), ..Totals::default() };
-        for node in survey_with(&super::options_of(cluster))?.nodes {
+        for node in survey_with(&options_of(&cluster.endpoint))?.nodes {
             let status = node.status.with_context(|| format!("cannot read the status of {}", node.address))?;
             for store in status.stores {
                 totals.log_bytes += store.log_durable_bytes;

@@ -4,6 +4,7 @@ use super::redis::RedisSettings;
 use super::replicas::REPLICAS;
 use super::{Contestant, Load};
 use crate::results::environment::Environment;
+use crate::results::ratio::{Ratio, median};
 use crate::results::report::{describe_steal, micros};
 use crate::results::steal::Steal;
 use crate::steady_state::LogState;
@@ -49,29 +50,6 @@ struct Table {
     /// Connections, requests in flight on each, increments per request.
     shape: (usize, usize, usize),
     rows: Vec<(Contestant, Vec<Sample>)>,
-}
-
-/// A ratio of two contestants over all rounds.
-#[derive(Clone, Debug, PartialEq)]
-struct Ratio {
-    name: String,
-    median: f64,
-    min: f64,
-    max: f64,
-}
-
-impl Ratio {
-    fn new(name: String, rounds: Vec<f64>) -> Ratio {
-        let fold = |start, pick: fn(f64, f64) -> f64| rounds.iter().copied().fold(start, pick);
-        Ratio { name, min: fold(f64::INFINITY, f64::min), max: fold(0.0, f64::max), median: median(rounds) }
-    }
-}
-
-/// The median. There is at least one number.
-fn median(mut numbers: Vec<f64>) -> f64 {
-    numbers.sort_by(f64::total_cmp);
-    let middle = numbers.len() / 2;
-    if numbers.len() % 2 == 1 { numbers[middle] } else { (numbers[middle - 1] + numbers[middle]) / 2.0 }
 }
 
 impl Table {
@@ -313,8 +291,6 @@ impl Report<'_> {
                 "slices": samples.iter().map(sample).collect::<Value>(),
             })
         };
-        let ratio =
-            |Ratio { name, median, min, max }: Ratio| json!({ "name": name, "median": median, "min": min, "max": max });
         let (connections, depth, batch) = table.shape;
         json!({
             "load": table.load.name(),
@@ -322,7 +298,7 @@ impl Report<'_> {
             "depth": depth,
             "batch": batch,
             "contestants": table.rows.iter().map(contestant).collect::<Value>(),
-            "ratios": table.ratios(&self.fair_peers()).into_iter().map(ratio).collect::<Value>(),
+            "ratios": table.ratios(&self.fair_peers()).iter().map(Ratio::json).collect::<Value>(),
         })
     }
 }

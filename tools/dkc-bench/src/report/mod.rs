@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `input` | reads and checks a file, and tells which command wrote it |
 //! | `latency`, `timeline`, `peers`, `speed_up` | make the sections: by percentile, second by second, side by side, by stores |
+//! | `control` | makes the section that compares one server with separate servers |
 //! | `chart` | draws axes, lines and bars into a panel |
 //! | `page` | lays sections out as HTML or SVG. All text passes through its `escape` |
 //!
 //! The drawings are our own: they take their colors from one style sheet, so one file fits light and dark themes.
 
 mod chart;
+mod control;
 mod input;
 mod latency;
 mod page;
@@ -64,6 +66,7 @@ fn sections(inputs: &[Input], servers_only: bool) -> Vec<Section> {
         Content::Comparison(comparison) => vec![peers::section(input, comparison, servers_only)],
         Content::Clusters(comparison, speed_up) => {
             let mut sections = speed_up::sections(input, speed_up);
+            sections.extend(control::section(input, &speed_up.controls));
             sections.push(peers::section(input, comparison, servers_only));
             sections
         }

@@ -2,7 +2,7 @@
 
 use super::input::Input;
 use super::{page, sections};
-use crate::clusters::tests::json_of_results;
+use crate::clusters::tests::{json_of_results, json_with_control};
 use crate::load::mix::Operation;
 use crate::load::tally::Tallies;
 use crate::plan::Plan;
@@ -181,7 +181,9 @@ fn names_in_files_stay_text() {
     let mut run = run_with_outages();
     run["operations"] = json!({ NAME: run["total"] });
     run["failures"] = json!([""]);
-    for mut json in [run, serde_json::from_str(RELEASED_COMPARISON).expect("JSON"), json_of_results()] {
+    for mut json in
+        [run, serde_json::from_str(RELEASED_COMPARISON).expect("JSON"), json_of_results(), json_with_control()]
+    {
         replace(&mut json, &|value| value.is_string().then(|| json!(NAME)));
         for page in report(NAME, &json.to_string()).expect("valid") {
             assert!(page.contains("&quot;&gt;&lt;x y='&amp;z;]]&gt;\u{fffd}\u{fffd}\u{fffd}"));
@@ -193,9 +195,12 @@ fn names_in_files_stay_text() {
 #[test]
 fn extreme_numbers_are_drawn() {
     for number in [0.0, 1e-300, 1.0, 1e18] {
-        for mut json in
-            [run_with_outages(), serde_json::from_str(RELEASED_COMPARISON).expect("JSON"), json_of_results()]
-        {
+        for mut json in [
+            run_with_outages(),
+            serde_json::from_str(RELEASED_COMPARISON).expect("JSON"),
+            json_of_results(),
+            json_with_control(),
+        ] {
             replace(&mut json, &|value| value.is_number().then(|| json!(number)));
             let [_, svg] = report("a", &json.to_string()).expect("valid");
             assert!(!svg.contains("NaN") && !svg.contains("\"inf") && svg.len() < 100_000, "{number}");
@@ -328,4 +333,19 @@ fn the_speed_up_is_drawn_beside_the_ideal_line_and_shaded_where_cores_lack() {
     replace(&mut json, &|value| value.is_boolean().then_some(Value::Bool(false)));
     let [html, _] = report("a", &json.to_string()).expect("valid");
     assert!(!html.contains("class=\"crowded\"") && !html.contains("outnumber") && html.contains("class=\"ideal\""));
+}
+
+#[test]
+fn a_control_is_drawn_even_for_a_single_cluster_and_only_if_it_was_measured() {
+    let [html, svg] = report("a", &json_with_control().to_string()).expect("valid");
+    let row = "<td>4</td><td>180</td><td>200</td><td>0.90 (0.80 to 1.10)</td>";
+    assert!(html.contains(&format!("1,024</td>{row}<td></td>")), "{html}");
+    assert!(html.contains(&format!("events</td>{row}<td>the generator</td>")) && html.contains("3 rounds"), "{html}");
+    assert!(
+        svg.contains(">4 stores: routed batches of 1,024 events<") && svg.contains(">0.90 (0.80 to 1.10)<"),
+        "{svg}"
+    );
+
+    let pages = report("a", &json_of_results().to_string()).expect("valid");
+    assert!(pages.iter().all(|page| !page.contains("separate servers")));
 }

@@ -4,5 +4,6 @@ pub(crate) mod environment;
 pub(crate) mod hgrm;
 pub(crate) mod output;
 pub(crate) mod processor;
+pub(crate) mod ratio;
 pub(crate) mod report;
 pub(crate) mod steal;

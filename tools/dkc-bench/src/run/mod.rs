@@ -219,7 +219,8 @@ pub(crate) fn addresses(plan: &Plan, control: &Connection) -> Vec<String> {
     }
 }
 
-fn addresses_of(welcome: &Welcome) -> Vec<String> {
+/// The addresses of the stores, in the order in which they get connections.
+pub(crate) fn addresses_of(welcome: &Welcome) -> Vec<String> {
     in_turn(&welcome.stores).into_iter().map(|store| store.address.clone()).collect()
 }
 

@@ -32,6 +32,20 @@ fn arguments_that_do_not_fit_together_are_exit_code_2() {
     }
 }
 
+#[test]
+fn a_control_that_would_compare_unlike_things_is_refused_before_any_server_starts() {
+    for (flags, expected) in [
+        ("--control --stores 2", "needs --nodes 1"),
+        ("--control --nodes 1", "--stores"),
+        ("--control --nodes 1 --stores 2 --shards 8", "--shards"),
+        ("--rounds 3 --nodes 1 --stores 2", "--control"),
+    ] {
+        let output = bench(&format!("clusters --server missing {flags}").split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(expected), "{output:?}");
+    }
+}
+
 /// Starts a server that gives every command of two connections the same reply. Returns its address.
 fn start_peer(reply: &'static str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");

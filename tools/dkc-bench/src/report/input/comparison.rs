@@ -138,12 +138,13 @@ pub(super) fn of_memory(root: &Field<'_>, origin: &mut Origin) -> Result<Compari
 }
 
 pub(super) fn of_large(root: &Field<'_>) -> Result<Comparison> {
-    let bar = |field: Field<'_>| {
-        let range = (field.get("min").number()?, field.get("max").number()?);
-        Ok(Bar { value: field.get("median").number()?, range: Some(range) })
-    };
     let contestant = |build: Field<'_>| {
-        let bars = build.get("figures").each(bar)?.try_into().ok().context("a step must have two figures")?;
+        let bars = build
+            .get("figures")
+            .each(|figure| figure.bar())?
+            .try_into()
+            .ok()
+            .context("a step must have two figures")?;
         Ok(Contestant { name: build.get("server").text()?.to_owned(), is_server: true, bars })
     };
     let case = |step: Field<'_>| {

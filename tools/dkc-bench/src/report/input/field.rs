@@ -1,5 +1,6 @@
 //! Reads values from JSON, with errors that name the field.
 
+use crate::report::chart::Bar;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
@@ -33,6 +34,12 @@ impl<'a> Field<'a> {
 
     pub(super) fn optional_number(self) -> Result<Option<f64>> {
         self.present().map(|field| field.number()).transpose()
+    }
+
+    /// Reads an object with a median, a minimum and a maximum.
+    pub(super) fn bar(&self) -> Result<Bar> {
+        let range = (self.get("min").number()?, self.get("max").number()?);
+        Ok(Bar { value: self.get("median").number()?, range: Some(range) })
     }
 
     pub(super) fn text(&self) -> Result<&'a str> {

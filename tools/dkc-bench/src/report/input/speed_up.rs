@@ -1,8 +1,8 @@
-//! The routed loads of `clusters --stores`, as curves.
+//! The routed loads of `clusters --stores`, as curves, and their controls.
 
 use super::Origin;
 use super::field::Field;
-use crate::report::chart::whole;
+use crate::report::chart::{Bar, whole};
 use anyhow::Result;
 use dkc::types::plural::counted;
 
@@ -11,6 +11,8 @@ pub(crate) struct SpeedUp {
     pub(crate) cores: f64,
     /// Each has two points or more. Older versions measured no routed loads.
     pub(crate) curves: Vec<Curve>,
+    /// Empty without `--control`.
+    pub(crate) controls: Vec<Control>,
 }
 
 /// One load on clusters that differ only in their stores.
@@ -44,8 +46,38 @@ impl Point {
     }
 }
 
+/// One load on a server, and on as many separate servers as it has stores.
+pub(crate) struct Control {
+    pub(crate) load: String,
+    pub(crate) stores: f64,
+    pub(crate) rounds: usize,
+    /// The medians of both sides.
+    pub(crate) one_per_second: f64,
+    pub(crate) separate_per_second: f64,
+    pub(crate) ratio: Bar,
+    pub(crate) was_generator_the_limit: bool,
+    pub(crate) was_overloaded: bool,
+}
+
+impl Control {
+    fn read(cluster: &Field<'_>, load: &Field<'_>) -> Result<Option<Control>> {
+        let Some(control) = load.get("control").present() else { return Ok(None) };
+        Ok(Some(Control {
+            load: load.get("name").text()?.to_owned(),
+            stores: cluster.get("stores").number()?,
+            rounds: control.get("one_server").get("rounds").each(Ok)?.len(),
+            one_per_second: control.get("one_server").get("per_second").number()?,
+            separate_per_second: control.get("separate_servers").get("per_second").number()?,
+            ratio: control.get("ratio").bar()?,
+            was_generator_the_limit: control.get("generator_was_limit").flag() == Some(true),
+            was_overloaded: control.get("overloaded").number()? > 0.0,
+        }))
+    }
+}
+
 pub(super) fn read(root: &Field<'_>, origin: &mut Origin) -> Result<SpeedUp> {
     let mut curves: Vec<Curve> = Vec::new();
+    let mut controls = Vec::new();
     let mut steal_percent = None::<f64>;
     for cluster in root.get("clusters").each(Ok)? {
         let asked = cluster.get("shards_asked").optional_number()?;
@@ -53,6 +85,7 @@ pub(super) fn read(root: &Field<'_>, origin: &mut Origin) -> Result<SpeedUp> {
         for load in cluster.get("loads").each(Ok)? {
             let steal = load.get("steal_percent").optional_number()?;
             steal_percent = steal_percent.into_iter().chain(steal).reduce(f64::max);
+            controls.extend(Control::read(&cluster, &load)?);
             let Some(speed_up) = load.get("speed_up").optional_number()? else { continue };
             let limit = load.get("probable_limit").present().map(|limit| limit.text().map(str::to_owned));
             let point = Point {
@@ -85,5 +118,5 @@ pub(super) fn read(root: &Field<'_>, origin: &mut Origin) -> Result<SpeedUp> {
     }
     origin.facts.extend(steal_percent.map(|most| ("Steal time", format!("at most {most:.1} % during a load"))));
     let count = |name| root.get("environment").get(name).optional_number();
-    Ok(SpeedUp { cores: count("cores")?.or(count("cpus")?).unwrap_or(0.0), curves })
+    Ok(SpeedUp { cores: count("cores")?.or(count("cpus")?).unwrap_or(0.0), curves, controls })
 }

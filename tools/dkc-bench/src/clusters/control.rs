@@ -1,0 +1,245 @@
+//! The control of `--control`: a server with several stores, compared with as many separate servers of one store each.
+//!
+//! Separate servers share only the machine, so their rate is what its cores, memory and disk can give. A ratio near 1
+//! means that the stores of one server do not slow each other down, whatever the speed-up is.
+//!
+//! Both sides get the same plan: connection *n* sends the keys of store *n*, either to that store or to server *n*. Both
+//! are started for this comparison, because the measured cluster already has the keys and the logs of earlier loads.
+//!
+//! Each server places its own threads, as in production. A single store is not pinned unless the machine has only one
+//! core, so the kernel spreads the separate servers. It does not do that on isolated CPUs; see [`check_cpus`].
+
+use super::setup::{CONNECT_MAX, Throughput, options_of, plan_of, routed_loads, start};
+use crate::args::ClustersArgs;
+use crate::dkc_protocol::DkcProtocol;
+use crate::load::owners::{Owners, await_leaders};
+use crate::local_cluster::LocalCluster;
+use crate::plan::{Plan, random_prefix};
+use crate::results::ratio::{Ratio, median};
+use crate::results::report::was_generator_the_limit;
+use crate::steady_state::{LogState, Logs, warm_up};
+use crate::{run, warn};
+use anyhow::{Context, ensure};
+use dkc::client::blocking::Connection;
+use dkc::types::plural::counted;
+use rustix::thread::{CpuSet, sched_getaffinity};
+use serde_json::{Value, json};
+use std::fs;
+use std::sync::Arc;
+
+/// The files that list isolated CPUs: those of `isolcpus=`, and those of cpuset partitions.
+const ISOLATED_FILES: [&str; 2] = ["/sys/devices/system/cpu/isolated", "/sys/fs/cgroup/cpuset.cpus.isolated"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Side {
+    OneServer,
+    SeparateServers,
+}
+
+/// What one side did in one round.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Turn {
+    pub(super) throughput: Throughput,
+    pub(super) was_generator_the_limit: bool,
+}
+
+/// The comparison under one load.
+pub(super) struct Control {
+    /// Indexed by [`Side`]. There is at least one round.
+    rounds: Vec<[Turn; 2]>,
+    /// Of both sides, before the first round.
+    pub(super) log_state: LogState,
+}
+
+impl Control {
+    /// Runs the rounds. The sides alternate in going first, so that a drift of the machine favours neither.
+    pub(super) fn take_turns(
+        rounds: u32,
+        log_state: LogState,
+        mut turn: impl FnMut(Side) -> anyhow::Result<Turn>,
+    ) -> anyhow::Result<Control> {
+        let round = |round: u32| {
+            if round.is_multiple_of(2) {
+                return Ok([turn(Side::OneServer)?, turn(Side::SeparateServers)?]);
+            }
+            let separate = turn(Side::SeparateServers)?;
+            Ok([turn(Side::OneServer)?, separate])
+        };
+        Ok(Control { rounds: (0..rounds).map(round).collect::<anyhow::Result<_>>()?, log_state })
+    }
+
+    /// The keys per second of one side, by round.
+    fn rates(&self, side: Side) -> Vec<f64> {
+        self.rounds.iter().map(|round| round[side as usize].throughput.rate).collect()
+    }
+
+    pub(super) fn median_rate(&self, side: Side) -> f64 {
+        median(self.rates(side))
+    }
+
+    pub(super) fn ratio(&self) -> Ratio {
+        // A stall may leave a short turn without replies. The ratio must stay finite, or JSON could not hold it.
+        let in_round = |[one, separate]: &[Turn; 2]| one.throughput.rate / separate.throughput.rate.max(1.0);
+        Ratio::new("rate, one server / separate servers".to_owned(), self.rounds.iter().map(in_round).collect())
+    }
+
+    /// The keys that were refused with `Overloaded`, in all turns.
+    pub(super) fn overloaded(&self) -> u64 {
+        self.rounds.iter().flatten().map(|turn| turn.throughput.overloaded).sum()
+    }
+
+    /// Whether that was so in any turn. It moves the ratio towards 1.
+    pub(super) fn was_generator_the_limit(&self) -> bool {
+        self.rounds.iter().flatten().any(|turn| turn.was_generator_the_limit)
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let side = |side| json!({ "per_second": self.median_rate(side), "rounds": self.rates(side) });
+        json!({
+            "one_server": side(Side::OneServer),
+            "separate_servers": side(Side::SeparateServers),
+            "ratio": self.ratio().json(),
+            "overloaded": self.overloaded(),
+            "generator_was_limit": self.was_generator_the_limit(),
+            "log_state": self.log_state.name(),
+        })
+    }
+}
+
+/// Starts both sides, and compares them under each routed load.
+///
+/// # Errors
+/// A server cannot be started, or a request failed or was refused.
+pub(super) fn measure(args: &ClustersArgs, stores: u16) -> anyhow::Result<Vec<Control>> {
+    warn(&format!("control: comparing {} with {}", counted(stores, "store"), counted(stores, "separate server")));
+    let one = start(args, "one", stores, stores.into())?;
+    let start_separate = |number| start(args, &format!("separate-{number}"), 1, 1);
+    let separate: Vec<LocalCluster> = (0..stores).map(start_separate).collect::<anyhow::Result<_>>()?;
+    let servers: Vec<_> = separate.iter().chain([&one]).map(|server| options_of(&server.endpoint)).collect();
+    if args.steady {
+        servers.iter().try_for_each(|server| warm_up(server).map(drop)).context("cannot warm up the logs")?;
+    }
+
+    let targets = Targets::new(&one.endpoint, separate.iter().map(|server| server.endpoint.clone()).collect())?;
+    let compare = |load: &str| {
+        let mut log_state = LogState::Steady;
+        for server in &servers {
+            log_state = log_state.min(Logs::read(server)?.state_since_creation());
+        }
+
+        // All turns have the same keys, so that the tables do not grow. But each needs its own plan, for new event ids.
+        let load = format!("{load} --prefix {}", random_prefix().map_err(anyhow::Error::msg)?);
+        Control::take_turns(args.rounds, log_state, |side| targets.run(side, plan_of(args, &one.endpoint, &load)?))
+    };
+    let loads = routed_loads(args.threads.min(stores.into()), stores.into());
+    loads.iter().map(|(name, load)| compare(load).context(*name)).collect()
+}
+
+/// Where the connections of each side go.
+struct Targets {
+    /// Those of the one server. They divide the keys for both sides.
+    owners: Owners,
+    /// Indexed by [`Side`], and then by connection.
+    addresses: [Vec<String>; 2],
+}
+
+impl Targets {
+    fn new(one: &str, separate: Vec<String>) -> anyhow::Result<Targets> {
+        let welcome = await_leaders(CONNECT_MAX, || Ok(Connection::open(&options_of(one))?.welcome().clone()))?;
+        Ok(Targets { owners: Owners::of(&welcome)?, addresses: [run::addresses_of(&welcome), separate] })
+    }
+
+    fn run(&self, side: Side, mut plan: Plan) -> anyhow::Result<Turn> {
+        plan.owners = Some(Arc::new(self.owners.clone().with_listed_keys(&plan)));
+        let measured = run::measure::<DkcProtocol>(&plan, &self.addresses[side as usize])?;
+        let throughput = Throughput::of(&plan, &measured)?;
+        Ok(Turn { throughput, was_generator_the_limit: was_generator_the_limit(&measured) })
+    }
+}
+
+/// Checks that separate servers would spread over the same CPUs as the stores of one server.
+///
+/// # Errors
+/// This process may use an isolated CPU. The kernel moves no thread there, and all servers that pin their single store
+/// choose the same CPU.
+pub(super) fn check_cpus() -> anyhow::Result<()> {
+    let Ok(allowed) = sched_getaffinity(None) else { return Ok(()) };
+    for list in ISOLATED_FILES.iter().filter_map(|file| fs::read_to_string(file).ok()) {
+        ensure!(
+            !has_any_of(&allowed, &list),
+            "--control cannot use the isolated CPUs {}, because the separate servers would not spread over them; use \
+             taskset to run dkc-bench on other CPUs",
+            list.trim()
+        );
+    }
+    Ok(())
+}
+
+/// Whether a set has any CPU of a list such as `2-5,8`.
+fn has_any_of(cpus: &CpuSet, list: &str) -> bool {
+    let range = |range: &str| {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        Some(first.parse().ok()?..=last.parse::<usize>().ok()?.min(CpuSet::MAX_CPU - 1))
+    };
+    list.trim().split(',').filter_map(range).flatten().any(|cpu| cpus.is_set(cpu))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use dkc::client::blocking::Client;
+    use dkc::sim::host::Server;
+
+    /// A control whose turns have these rates, in the order in which they run.
+    pub(in crate::clusters) fn control(rates: &[f64], was_generator_the_limit: bool) -> Control {
+        let mut left = rates.iter();
+        let turn = |_| {
+            let throughput = Throughput { rate: *left.next().expect("two for each round"), overloaded: 0 };
+            Ok(Turn { throughput, was_generator_the_limit })
+        };
+        Control::take_turns(rates.len() as u32 / 2, LogState::Steady, turn).expect("no turn fails")
+    }
+
+    #[test]
+    fn the_sides_alternate_in_going_first_and_the_ratio_is_taken_within_rounds() {
+        let json = control(&[10.0, 20.0, 40.0, 30.0, 90.0, 30.0], false).json();
+        assert_eq!(json["one_server"], json!({ "per_second": 30.0, "rounds": [10.0, 30.0, 90.0] }));
+        assert_eq!(json["separate_servers"], json!({ "per_second": 30.0, "rounds": [20.0, 40.0, 30.0] }));
+        assert_eq!(["median", "min", "max"].map(|at| json["ratio"][at].clone()), [0.75, 0.5, 3.0]);
+        assert!(control(&[5.0, 0.0], false).ratio().max.is_finite());
+    }
+
+    #[test]
+    fn each_separate_server_gets_the_keys_of_one_store_and_nothing_of_the_other_side() {
+        // The two nodes stand in for the two stores of one server.
+        let one = Server::start_cluster(2, 2);
+        let separate = [Server::start(), Server::start()];
+        let targets = Targets::new(&one.endpoint(), separate.iter().map(Server::endpoint).collect()).expect("a map");
+        let line = "--route --connections 2 --threads 2 --keys 30 --batch 100 --requests 8 --warmup 0 --prefix a";
+        for side in [Side::OneServer, Side::SeparateServers] {
+            let plan = Plan::for_own_server(&one.endpoint(), &line.split(' ').collect::<Vec<_>>()).expect("valid");
+            assert!(targets.run(side, plan).expect("served").throughput.rate > 0.0);
+        }
+
+        let counts = |server: &Server| {
+            let top = Client::with_options(&options_of(&server.endpoint())).top_k(100).expect("read");
+            let mut counts: Vec<(Vec<u8>, i64)> = top.keys.iter().map(<[u8]>::to_vec).zip(top.counts).collect();
+            counts.sort();
+            counts
+        };
+        let all = counts(&one);
+        assert_eq!(all.iter().map(|(_, count)| count).sum::<i64>(), 800);
+        for (store, server) in separate.iter().enumerate() {
+            let owned: Vec<_> = all.iter().filter(|(key, _)| targets.owners.of_key(key).1 == store).cloned().collect();
+            assert_eq!(counts(server), owned);
+        }
+    }
+
+    #[test]
+    fn only_isolated_cpus_that_the_process_may_use_are_found() {
+        let mut allowed = CpuSet::new();
+        allowed.set(4);
+        let lists = ["\n", "0-3,5\n", "5-9999", "4\n", "0,2-4\n"];
+        assert_eq!(lists.map(|list| has_any_of(&allowed, list)), [false, false, false, true, true]);
+    }
+}

@@ -1,0 +1,31 @@
+//! The ratio of two contestants that take turns. It is taken within each round, so that both see the same noise.
+
+use serde_json::{Value, json};
+
+/// A ratio of two contestants over all rounds.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Ratio {
+    pub(crate) name: String,
+    pub(crate) median: f64,
+    pub(crate) min: f64,
+    pub(crate) max: f64,
+}
+
+impl Ratio {
+    /// `rounds` has the ratio within each round. There is at least one.
+    pub(crate) fn new(name: String, rounds: Vec<f64>) -> Ratio {
+        let fold = |start, pick: fn(f64, f64) -> f64| rounds.iter().copied().fold(start, pick);
+        Ratio { name, min: fold(f64::INFINITY, f64::min), max: fold(0.0, f64::max), median: median(rounds) }
+    }
+
+    pub(crate) fn json(&self) -> Value {
+        json!({ "name": self.name, "median": self.median, "min": self.min, "max": self.max })
+    }
+}
+
+/// The median. There is at least one number.
+pub(crate) fn median(mut numbers: Vec<f64>) -> f64 {
+    numbers.sort_by(f64::total_cmp);
+    let middle = numbers.len() / 2;
+    if numbers.len() % 2 == 1 { numbers[middle] } else { (numbers[middle - 1] + numbers[middle]) / 2.0 }
+}
