@@ -10,7 +10,6 @@
 
 use crate::load::distribution::{Distribution, unit};
 use dkc::types::prng::Prng;
-use std::ops::Range;
 
 /// The lowest weight in a band, relative to its highest. At least this share of the draws is accepted without computing
 /// a weight. With 2^24 keys, a list has up to about 320 bands per unit of Zipf's exponent.
@@ -30,8 +29,9 @@ pub(crate) struct KeyList {
 
 #[derive(Clone, Debug)]
 struct Band {
-    /// Positions in the list.
-    positions: Range<usize>,
+    /// The position of its first key in the list.
+    start: usize,
+    keys: u64,
     weight_max: f64,
     weight_min: f64,
     /// The area under the step function, from the first band up to and including this one.
@@ -51,8 +51,9 @@ impl KeyList {
             let similar = weight_max * BAND_WEIGHT_RATIO_MIN..=weight_max;
             let end = start + numbers[start..].partition_point(|&number| similar.contains(&weight(number)));
             if weight_max > 0.0 {
-                area_end += weight_max * (end - start) as f64;
-                bands.push(Band { positions: start..end, weight_max, weight_min: weight(numbers[end - 1]), area_end });
+                let keys = (end - start) as u64;
+                area_end += weight_max * keys as f64;
+                bands.push(Band { start, keys, weight_max, weight_min: weight(numbers[end - 1]), area_end });
             }
             start = end;
         }
@@ -71,8 +72,7 @@ impl KeyList {
                 let area = unit(prng) * last.area_end;
                 &self.bands[others.partition_point(|band| band.area_end <= area)]
             };
-            let position = band.positions.start + prng.below(band.positions.len() as u64) as usize;
-            let number = u64::from(self.numbers[position]);
+            let number = u64::from(self.numbers[band.start + prng.below(band.keys) as usize]);
             if band.weight_min == band.weight_max {
                 return Some(number);
             }

@@ -74,10 +74,9 @@ impl RequestStream {
     }
 
     fn draw(&mut self, operation: Operation) -> Option<u64> {
-        let Some(filter) = &self.store_filter else { return draw_number(&mut self.sampler, &mut self.prng, operation) };
-        match filter.owners.listed_keys(filter.position, operation) {
-            Some(list) => list.draw(&mut self.prng).map(|number| first_number(operation) + number),
-            None => self.draw_owned(operation).map(|(_, number)| number),
+        match self.store_filter {
+            Some(_) => self.draw_owned(operation).map(|(_, number)| number),
+            None => draw_number(&mut self.sampler, &mut self.prng, operation),
         }
     }
 
@@ -113,6 +112,15 @@ impl RequestStream {
         }
         if self.by_shard.is_some() {
             self.draw_shard_batch(operation)?.into_iter().for_each(each);
+            return Some(operation);
+        }
+        if let Some(filter) = &self.store_filter
+            && let Some(list) = filter.owners.listed_keys(filter.position, operation)
+        {
+            let first = first_number(operation);
+            for _ in 0..self.batch {
+                each(first + list.draw(&mut self.prng)?);
+            }
             return Some(operation);
         }
         for position in 0..self.batch {
