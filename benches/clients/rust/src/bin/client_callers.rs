@@ -39,7 +39,7 @@ impl Load {
             }
             Kind::Increment => _ = self.client.increment(key, 1).await?,
             Kind::Throttle(throttle) => {
-                ensure!(self.client.throttle(key, throttle).await?.allowed, "a bucket is empty")
+                ensure!(self.client.throttle(key, throttle).await?.allowed, "a bucket is empty");
             }
         }
         Ok(())

@@ -156,7 +156,7 @@ mod tests {
                 retry: None,
                 unsent_read: None,
             };
-            Gathered { pending: pending, op: None, scope: Scope::default(), limit }
+            Gathered { pending, op: None, scope: Scope::default(), limit }
         };
         let fill = |gathering: &mut Gathering, connections, bytes| {
             while !gathering.is_full(connections) {

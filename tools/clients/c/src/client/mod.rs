@@ -584,6 +584,7 @@ mod tests {
     }
 
     type Built = Result<Request<'static>, Failure>;
+    type Build = fn(Parameters<'static>) -> Built;
 
     fn event(parameters: Parameters<'static>) -> Built {
         parameters.increment_once(&KEY, &Columns { keys: b"id", ends: &[2], deltas: None }, None)
@@ -598,7 +599,7 @@ mod tests {
         run(&mut client, |parameters| parameters.increment(&KEY));
 
         // The first three come back from the Rust client. The TopK is copied.
-        let requests: [(fn(Parameters<'static>) -> Built, i64); 4] = [
+        let requests: [(Build, i64); 4] = [
             (|parameters| parameters.increment(&KEY), 8),
             (event, 8),
             (|parameters| parameters.get(&KEY), 7),
