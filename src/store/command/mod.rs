@@ -406,11 +406,20 @@ fn is_update(encoded: &[u8]) -> bool {
 /// The counters that a part is about, and whose bounds apply. `None` for the default namespace.
 #[must_use]
 pub fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, BoundsFrom)> {
-    let (from, rest) = match encoded {
+    // A leader asks this several times for each part, so only the prefixes up to the scope are read.
+    let prefixes = match encoded {
+        [PART_EVENTS, ..] => events::without_events(encoded)?,
+        [PART_OPERATIONS, rest @ ..] => {
+            let mut rest = CommandReader(rest);
+            rest.sized().ok()?;
+            rest.0
+        }
+        _ => encoded,
+    };
+    let (from, rest) = match prefixes {
         [PART_SCOPED, rest @ ..] => (BoundsFrom::Gateway, rest),
         [PART_REQUEST_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Request, rest),
         [PART_NAMESPACE_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Namespace, rest),
-        [PART_OPERATIONS | PART_EVENTS, ..] => return operations::scope_of_part(encoded),
         _ => return None,
     };
     Some((CommandReader(rest).scope().ok()?, from))

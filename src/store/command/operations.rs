@@ -14,12 +14,11 @@
 use std::collections::VecDeque;
 
 use super::{
-    Batch, BoundsFrom, CommandError, CommandPart, CommandReader, PART_NAMESPACE_BOUNDS, PART_OPERATIONS, PART_PLAIN,
-    PART_REQUEST_BOUNDS, PART_SCOPED, PART_STAMPED, push_signed, push_varint,
+    Batch, CommandError, CommandReader, PART_NAMESPACE_BOUNDS, PART_OPERATIONS, PART_PLAIN, PART_REQUEST_BOUNDS,
+    PART_SCOPED, PART_STAMPED, push_signed, push_varint,
 };
 use crate::types::ids::{FormatLevel, UnixMillis};
 use crate::types::limits::OPERATION_CASES_MAX;
-use crate::types::namespace::PartScope;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Operation, Operations};
 use crate::types::throttle::Throttle;
 use crate::types::update::Bounds;
@@ -171,16 +170,6 @@ pub(super) fn level_of_part(rest: &[u8]) -> FormatLevel {
 #[must_use]
 pub fn has_operations(encoded: &[u8]) -> bool {
     encoded.first() == Some(&PART_OPERATIONS)
-}
-
-/// [`super::scope_of_part`] for a part of operations or events.
-pub(super) fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, BoundsFrom)> {
-    match Batch::of_part(encoded).next_part() {
-        Ok(Some(CommandPart::Increments { scope, bounds_from, .. })) if !scope.is_default() => {
-            Some((scope, bounds_from))
-        }
-        _ => None,
-    }
 }
 
 fn push_case(out: &mut Vec<u8>, case: &Case) {

@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use crate::raft::configuration::Change;
 use crate::store::command::*;
+use crate::types::event::EventDigest;
 use crate::types::ids::{FormatLevel, NameVersion, OpeningId, Revision};
 use crate::types::location::StoreLocation;
 use crate::types::session::InputProgress;
@@ -176,5 +177,30 @@ fn other_versions_and_kinds_are_refused() {
         let entry = configuration.encode();
         assert_eq!(decode(&entry), Ok(Command::Configuration));
         assert!(decode(&entry[..entry.len() - 1]).is_err());
+    }
+}
+
+#[test]
+fn the_scope_of_a_part_is_found_behind_event_ids_and_case_lists() {
+    let mut events = Vec::new();
+    push_events(&mut events, 300, [EventDigest([PART_SCOPED; EventDigest::BYTES])].into_iter());
+    let mut cases = Vec::new();
+    let mut lists = CaseListsWriter::default();
+    lists.add(&[]);
+    lists.lists().push_to(&mut cases);
+
+    let named = PartScope { namespace: NamespaceId(300), periods: Periods::of_numbers(60, 2), period: 70_000 };
+    for prefix in [Vec::new(), events, cases] {
+        for from in [BoundsFrom::Gateway, BoundsFrom::Request, BoundsFrom::Namespace] {
+            for scope in [PartScope::DEFAULT, named] {
+                let mut part = prefix.clone();
+                push_bounds_from(&mut part, from);
+                push_scope(&mut part, scope);
+                begin_part(&mut part, Update::Add, 1, None);
+                push_increment(&mut part, b"key", 0);
+                assert!(is_increment_part(&part, 1, None));
+                assert_eq!(scope_of_part(&part), (scope == named).then_some((scope, from)));
+            }
+        }
     }
 }
