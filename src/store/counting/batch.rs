@@ -106,6 +106,7 @@ impl CountingShard {
         let mut chunk = Chunk { index, target: Target::DEFAULT, increments, taken: 0 };
         let mut deferred: Vec<DeferredAnswer<'_>> = deferred;
         let mut position = 0;
+        let mut prefetched = 0;
         while let Some(part) = batch.next_part()? {
             let nth = results.part_outcomes.len();
             let part_outcome = match part {
@@ -141,7 +142,7 @@ impl CountingShard {
                         }
                         Decision::Apply if let Some(events) = events => {
                             self.end_chunk(&mut chunk, &mut results.outcomes);
-                            self.apply_events(routing_seed, index, &mut batch, &head(), events)?
+                            self.apply_events(routing_seed, index, &mut batch, &head(), events, &mut prefetched)?
                         }
                         Decision::Apply => {
                             let outcomes = &mut results.outcomes;

@@ -22,7 +22,7 @@ pub(crate) use verdicts::{Recording, Verdicts};
 use crate::counters::event_ids::PREFETCHED_IDS_MAX;
 use crate::counters::{Counters, Increment, IncrementOutcome};
 use crate::mutant::mutant;
-use crate::store::command::{Batch, CommandError, PartEvents};
+use crate::store::command::{Batch, CommandError, CommandPart, PartEvents};
 use crate::store::counting::CountingShard;
 use crate::store::counting::operations::PartHead;
 use crate::store::counting::tables::{Table, key_of};
@@ -31,7 +31,7 @@ use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventOutcome, EventRecord, EventVerdict};
 use crate::types::ids::{Index, KeyHash, UnixSeconds};
 use crate::types::limits::EVENT_TTL_SECONDS_MAX;
-use crate::types::namespace::TableKey;
+use crate::types::namespace::{PartScope, TableKey};
 use crate::types::update::{Bounds, Update};
 use verdicts::Effect;
 
@@ -56,6 +56,32 @@ impl EventWriter<'_> {
     fn prefetch(&self, increments: &[Increment<'_>], digests: impl Iterator<Item = EventDigest>) {
         self.table.counters.prefetch(increments);
         self.table.ids.prefetch(increments.iter().zip(digests).map(|(one, digest)| IdKey { hash: one.hash, digest }));
+    }
+
+    /// Prefetches for a part with a single event, and for such parts of the same table that follow it directly.
+    /// Returns the number of these parts. It only reads ahead, so each part is still decided when its turn comes.
+    fn prefetch_parts<'a>(&self, seed: u64, scope: PartScope, mut batch: Batch<'a>, mut ids: PartEvents<'a>) -> u32 {
+        let mut increments = [Increment { hash: KeyHash(0), key: &[], delta: 0 }; PREFETCHED_IDS_MAX];
+        let mut digests = [EventDigest::default(); PREFETCHED_IDS_MAX];
+        let mut parts = 0;
+        while let (Ok(increment), Some(digest)) = (batch.next_increment(seed), ids.digests().next()) {
+            (increments[parts], digests[parts]) = (increment, digest);
+            parts += 1;
+            if parts < PREFETCHED_IDS_MAX
+                && let Ok(Some(CommandPart::Increments { scope: next, count: 1, events: Some(events), .. })) =
+                    batch.next_part()
+                && next == scope
+            {
+                ids = events;
+            } else {
+                break;
+            }
+        }
+
+        if parts > 1 {
+            self.prefetch(&increments[..parts], digests.into_iter());
+        }
+        parts as u32
     }
 
     /// Applies one event, as the table at the top of this file says.
@@ -129,14 +155,16 @@ fn is_deleted(counters: &Counters, increment: Increment<'_>, first: EventRecord)
 
 impl CountingShard {
     /// Applies the events that come next in a batch with a time. Their session, if any, has admitted them.
+    /// `prefetched` is the position in the entry up to which single events have been prefetched.
     #[inline(never)]
-    pub(super) fn apply_events(
+    pub(super) fn apply_events<'a>(
         &mut self,
         routing_seed: u64,
         index: Index,
-        batch: &mut Batch<'_>,
+        batch: &mut Batch<'a>,
         head: &PartHead<'_>,
-        events: PartEvents<'_>,
+        events: PartEvents<'a>,
+        prefetched: &mut u32,
     ) -> Result<PartOutcome, CommandError> {
         // The sweep begins a pass only if an id may be due, so it has to know the deadline of the new ids.
         let time = batch.time.unwrap_or_default();
@@ -155,6 +183,11 @@ impl CountingShard {
         let seed = head.scope.namespace.routing_seed(routing_seed);
         let mut values = Vec::with_capacity(head.count as usize * EventOutcome::WORDS);
         let mut refused = Vec::new();
+
+        // Many callers with one event each fill an entry with small parts. These are prefetched like one large part.
+        if head.count == 1 && *prefetched <= head.first_position {
+            *prefetched = head.first_position + writer.prefetch_parts(seed, head.scope, *batch, events);
+        }
 
         // The keys and ids of a few events are prefetched together. The events are still applied one by one, because a
         // key or an id may come twice.

@@ -124,6 +124,35 @@ fn events_in_one_part_have_the_outcomes_that_they_have_one_by_one() {
 }
 
 #[test]
+fn single_events_in_one_entry_have_the_outcomes_that_they_have_in_separate_entries() {
+    // Long runs of single events, which are prefetched together. Retries, deletes and larger parts come in between.
+    let mut prng = Prng::new(2);
+    let mut parts: Vec<Vec<u8>> = Vec::new();
+    for sequence in 1..=8 * PREFETCHED_IDS_MAX as u64 {
+        let event = (prng.below(5) as u8, prng.below(9), 1);
+        parts.push(match sequence % 40 {
+            5 => parts[parts.len() - 2].clone(),
+            20 => plain(Update::Delete, &[event]),
+            25 => part(OTHER, QUOTA, Some(sequence), &[event]),
+            30 => plain(QUOTA, &[event, event]),
+            _ => part(PartScope::DEFAULT, QUOTA, Some(sequence), &[event]),
+        });
+    }
+    let values = |outcome| match outcome {
+        PartOutcome::Operated { values, .. } | PartOutcome::Repeated { values, .. } => Some(values),
+        _ => None,
+    };
+
+    let mut separate = Shard::new();
+    let expected: Vec<_> = parts.iter().map(|part| separate.apply(&batch(Some(100), part)).and_then(values)).collect();
+    let mut results = EntryResults::default();
+    let entry = batch(Some(100), &parts.concat());
+    Shard::new().state().apply(SEED, Index(1), command::decode(&entry).unwrap(), &mut results).unwrap();
+    assert_eq!(Vec::from_iter(results.part_outcomes.into_iter().map(values)), expected);
+    assert!(expected.iter().flatten().count() > 7 * PREFETCHED_IDS_MAX);
+}
+
+#[test]
 fn a_copy_gets_the_first_verdict_and_the_present_count() {
     let mut shard = Shard::new();
     for (update, event, expected) in [
