@@ -75,7 +75,7 @@ use crate::types::load::{Load, RefusalReason};
 use crate::wire::client::{IncrementReply, Reply, decode_reply};
 use crate::wire::frame::Frame;
 use crate::wire::resp::{self, Parsed, Replies, RespError, Skip, Words};
-use batch::Batch;
+use batch::{Batch, BatchPool, SpareBatch};
 use command::{Command, Local};
 use local::ConnectionState;
 use login::LoginFailure;
@@ -101,6 +101,7 @@ pub struct Scratch {
     words: Words,
     request: RequestScratch,
     shared: Shared,
+    batches: BatchPool,
 }
 
 impl Scratch {
@@ -142,6 +143,8 @@ pub struct Session {
     /// See [`Session::take_load`].
     load: Load,
     running: Running,
+    /// Its last batch, until [`Session::next`] returns it to the pool.
+    spare: Option<SpareBatch>,
 }
 
 /// The commands that were read, and have no replies yet.
@@ -197,6 +200,7 @@ impl Session {
             steps: 0,
             load: Load::default(),
             running: Running::Nothing,
+            spare: None,
         }
     }
 
@@ -216,7 +220,8 @@ impl Session {
         scratch: &'s mut Scratch,
         progress: &mut Progress,
     ) -> (usize, Next<'s>) {
-        let Scratch { words, request, shared } = scratch;
+        let Scratch { words, request, shared, batches } = scratch;
+        batches.give_back(self.spare.take());
 
         // The gateway wants `Hello` as the first request of every connection.
         if !mem::replace(&mut self.has_greeted, true) {
@@ -240,7 +245,13 @@ impl Session {
                 };
                 return (taken, next);
             }
-            taken = self.read_batch(now, bytes, node, words, shared, progress);
+            let mut batch = batches.take(now, node.is_cut_off());
+            taken = self.read_batch(&mut batch, bytes, node, words, shared, progress);
+            if batch.is_empty() {
+                batches.give_back(SpareBatch::of(batch));
+            } else {
+                self.running = Running::Batch(batch);
+            }
         }
 
         if let Running::Batch(batch) = &mut self.running {
@@ -321,7 +332,7 @@ impl Session {
     /// Reads commands until none is left or the batch is full. Returns their size in bytes.
     fn read_batch(
         &mut self,
-        now: Micros,
+        batch: &mut Batch,
         bytes: &[u8],
         node: &mut impl Node,
         words: &mut Words,
@@ -329,7 +340,6 @@ impl Session {
         progress: &mut Progress,
     ) -> usize {
         let is_cut_off = node.is_cut_off();
-        let mut batch = Batch::new(now, is_cut_off);
         let mut taken = 0;
         let mut steps = 0;
         while self.can_read(&bytes[taken..])
@@ -357,7 +367,7 @@ impl Session {
             };
 
             // A command without room is read again, for the next batch.
-            if !self.reserve(&mut batch, &command, taken) {
+            if !self.reserve(batch, &command, taken) {
                 break;
             }
             taken += length;
@@ -374,7 +384,7 @@ impl Session {
             if matches!(command, Command::Refused(_)) {
                 progress.refused.push(unsupported::known_name(name));
             }
-            self.add(command, &mut batch, node, &mut progress.replies);
+            self.add(command, batch, node, &mut progress.replies);
             // A login counts for the user that it has proved.
             self.load.requests += 1;
         }
@@ -383,7 +393,6 @@ impl Session {
         if !batch.is_empty() {
             // The user changes only while the batch is empty, so all its commands have the last login.
             batch.plan(self.connection.login_namespace.clone(), &mut shared.operations);
-            self.running = Running::Batch(Box::new(batch));
         }
         taken
     }
@@ -648,11 +657,11 @@ impl Session {
     }
 
     fn end_batch(&mut self) {
-        if let Running::Batch(batch) = &self.running
-            && batch.is_done()
+        if matches!(&self.running, Running::Batch(batch) if batch.is_done())
+            && let Running::Batch(batch) = mem::replace(&mut self.running, Running::Nothing)
         {
             self.load += batch.load;
-            self.running = Running::Nothing;
+            self.spare = SpareBatch::of(batch);
         }
     }
 
