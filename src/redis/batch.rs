@@ -44,12 +44,6 @@ const COMMANDS_MAX: usize = 4_096;
 const REQUESTS_MAX: usize = 128;
 /// The first capacity for replies that wait. It fits `OK` and each `QUEUED` of a short transaction.
 const HELD_REPLIES_BYTES: usize = 48;
-/// How many finished batches a store keeps for reuse.
-const SPARE_BATCHES_MAX: usize = 256;
-/// A batch is reused only if it has room for at most this many commands. Larger ones allocate little per command.
-const SPARE_COMMANDS_MAX: usize = 4;
-/// The same limit for the size of its keys and names, bytes.
-const SPARE_WORD_BYTES_MAX: usize = 512;
 
 /// What the gateway has answered to a request that did not fail as a whole.
 #[derive(Clone, Copy)]
@@ -172,52 +166,11 @@ pub(super) struct Batch {
     pub(super) load: Load,
 }
 
-/// A small, empty batch whose buffers can be reused. Otherwise a single command would allocate each of them.
-#[derive(Debug, Default)]
-pub(super) struct SpareBatch(Box<Batch>);
-
-impl SpareBatch {
-    /// Empties a batch that is done, or frees it if it is large.
-    pub(super) fn of(mut batch: Box<Batch>) -> Option<SpareBatch> {
-        let is_small =
-            batch.entries.capacity() <= SPARE_COMMANDS_MAX && batch.words.size_bytes() <= SPARE_WORD_BYTES_MAX;
-        if !is_small || !batch.sent.is_empty() {
-            return None;
-        }
-
-        // Only buffers are kept, so nothing of one connection reaches another.
-        let Batch { mut entries, mut words, mut planned, mut unsent, sent, .. } = mem::take(&mut *batch);
-        entries.clear();
-        words.bytes.clear();
-        words.ends.clear();
-        planned.clear();
-        unsent.clear();
-        *batch = Batch { entries, words, planned, unsent, sent, ..Batch::default() };
-        Some(SpareBatch(batch))
-    }
-}
-
-/// The spare batches of a store. Its connections share them, so that an idle connection needs none.
-#[derive(Debug, Default)]
-pub(super) struct BatchPool(Vec<SpareBatch>);
-
-impl BatchPool {
-    /// A batch without commands.
-    pub(super) fn take(&mut self, now: Micros, is_cut_off: bool) -> Box<Batch> {
-        let SpareBatch(mut batch) = self.0.pop().unwrap_or_default();
-        batch.silent_since = now;
-        batch.abandoned = is_cut_off.then_some(Failure::CutOff);
-        batch
-    }
-
-    pub(super) fn give_back(&mut self, spare: Option<SpareBatch>) {
-        if let Some(spare) = spare.filter(|_| self.0.len() < SPARE_BATCHES_MAX) {
-            self.0.push(spare);
-        }
-    }
-}
-
 impl Batch {
+    pub(super) fn new(now: Micros, is_cut_off: bool) -> Batch {
+        Batch { silent_since: now, abandoned: is_cut_off.then_some(Failure::CutOff), ..Batch::default() }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -563,40 +516,5 @@ impl Batch {
     /// Whether all replies are written.
     pub(super) fn is_done(&self) -> bool {
         self.oldest == self.entries.len()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_reused_batch_has_nothing_of_its_last_commands() {
-        let mut pool = BatchPool::default();
-        let mut used = pool.take(Micros(1), true);
-        used.words.push(b"key");
-        used.entries.push(Entry::Finished(b"+OK".to_vec()));
-        used.plan(Some("tenant".into()), &mut OperationCache::default());
-        (used.oldest, used.has_looked_up) = (1, true);
-        pool.give_back(SpareBatch::of(used));
-
-        let reused = pool.take(Micros(2), false);
-        assert!(reused.entries.capacity() > 0);
-        assert_eq!(format!("{reused:?}"), format!("{:?}", BatchPool::default().take(Micros(2), false)));
-    }
-
-    #[test]
-    fn only_a_limited_number_of_small_batches_is_kept() {
-        let entries = Vec::with_capacity(SPARE_COMMANDS_MAX + 1);
-        assert!(SpareBatch::of(Box::new(Batch { entries, ..Batch::default() })).is_none());
-        let mut long_key = Box::<Batch>::default();
-        long_key.words.push(&[0; SPARE_WORD_BYTES_MAX + 1]);
-        assert!(SpareBatch::of(long_key).is_none());
-
-        let mut pool = BatchPool::default();
-        for _ in 0..=SPARE_BATCHES_MAX {
-            pool.give_back(SpareBatch::of(Box::default()));
-        }
-        assert_eq!(pool.0.len(), SPARE_BATCHES_MAX);
     }
 }

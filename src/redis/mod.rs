@@ -75,7 +75,7 @@ use crate::types::load::{Load, RefusalReason};
 use crate::wire::client::{IncrementReply, Reply, decode_reply};
 use crate::wire::frame::Frame;
 use crate::wire::resp::{self, Parsed, Replies, RespError, Skip, Words};
-use batch::{Batch, BatchPool, SpareBatch};
+use batch::Batch;
 use command::{Command, Local};
 use local::ConnectionState;
 use login::LoginFailure;
@@ -101,7 +101,6 @@ pub struct Scratch {
     words: Words,
     request: RequestScratch,
     shared: Shared,
-    batches: BatchPool,
 }
 
 impl Scratch {
@@ -143,8 +142,6 @@ pub struct Session {
     /// See [`Session::take_load`].
     load: Load,
     running: Running,
-    /// Its last batch, until [`Session::next`] returns it to the pool.
-    spare: Option<SpareBatch>,
 }
 
 /// The commands that were read, and have no replies yet.
@@ -200,7 +197,6 @@ impl Session {
             steps: 0,
             load: Load::default(),
             running: Running::Nothing,
-            spare: None,
         }
     }
 
@@ -220,8 +216,7 @@ impl Session {
         scratch: &'s mut Scratch,
         progress: &mut Progress,
     ) -> (usize, Next<'s>) {
-        let Scratch { words, request, shared, batches } = scratch;
-        batches.give_back(self.spare.take());
+        let Scratch { words, request, shared } = scratch;
 
         // The gateway wants `Hello` as the first request of every connection.
         if !mem::replace(&mut self.has_greeted, true) {
@@ -245,13 +240,7 @@ impl Session {
                 };
                 return (taken, next);
             }
-            let mut batch = batches.take(now, node.is_cut_off());
-            taken = self.read_batch(&mut batch, bytes, node, words, shared, progress);
-            if batch.is_empty() {
-                batches.give_back(SpareBatch::of(batch));
-            } else {
-                self.running = Running::Batch(batch);
-            }
+            taken = self.read_batch(now, bytes, node, words, shared, progress);
         }
 
         if let Running::Batch(batch) = &mut self.running {
@@ -332,7 +321,7 @@ impl Session {
     /// Reads commands until none is left or the batch is full. Returns their size in bytes.
     fn read_batch(
         &mut self,
-        batch: &mut Batch,
+        now: Micros,
         bytes: &[u8],
         node: &mut impl Node,
         words: &mut Words,
@@ -340,6 +329,7 @@ impl Session {
         progress: &mut Progress,
     ) -> usize {
         let is_cut_off = node.is_cut_off();
+        let mut batch = Batch::new(now, is_cut_off);
         let mut taken = 0;
         let mut steps = 0;
         while self.can_read(&bytes[taken..])
@@ -367,7 +357,7 @@ impl Session {
             };
 
             // A command without room is read again, for the next batch.
-            if !self.reserve(batch, &command, taken) {
+            if !self.reserve(&mut batch, &command, taken) {
                 break;
             }
             taken += length;
@@ -384,7 +374,7 @@ impl Session {
             if matches!(command, Command::Refused(_)) {
                 progress.refused.push(unsupported::known_name(name));
             }
-            self.add(command, batch, node, &mut progress.replies);
+            self.add(command, &mut batch, node, &mut progress.replies);
             // A login counts for the user that it has proved.
             self.load.requests += 1;
         }
@@ -393,6 +383,7 @@ impl Session {
         if !batch.is_empty() {
             // The user changes only while the batch is empty, so all its commands have the last login.
             batch.plan(self.connection.login_namespace.clone(), &mut shared.operations);
+            self.running = Running::Batch(Box::new(batch));
         }
         taken
     }
@@ -657,11 +648,11 @@ impl Session {
     }
 
     fn end_batch(&mut self) {
-        if matches!(&self.running, Running::Batch(batch) if batch.is_done())
-            && let Running::Batch(batch) = mem::replace(&mut self.running, Running::Nothing)
+        if let Running::Batch(batch) = &self.running
+            && batch.is_done()
         {
             self.load += batch.load;
-            self.spare = SpareBatch::of(batch);
+            self.running = Running::Nothing;
         }
     }
 
