@@ -17,7 +17,7 @@ use super::site::{ALL, Site, others, time_within};
 use super::{seconds, times};
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::operator::SECURE;
-use crate::harness::server::dkc;
+use crate::harness::server::{STORES, dkc};
 
 /// A slow node is marked well within this time.
 pub(super) const SLOW_MARK_SECONDS: u64 = 30;
@@ -78,17 +78,17 @@ impl Firewall {
 
         let mut site =
             Site::start_balanced(report, Setup { first_group: Some(FIRST_GROUP), flags, ..Setup::default() });
-        let port = |node| site.cluster.addresses(node)[1].rsplit(':').next().expect("a port").to_owned();
-        (Firewall { namespace, peer_ports: ALL.map(port) }, site)
+        let peer_ports = ALL.map(|node| ports_of_stores(&site.cluster.addresses(node)[1]));
+        (Firewall { namespace, peer_ports }, site)
     }
 
     /// Drops a node's larger packets, on the connections that it has accepted and on those that it has opened.
     fn limit(&self, node: usize, direction: Direction, bytes_max: u32) {
-        let port = &self.peer_ports[node];
+        let ports = &self.peer_ports[node];
         let group = FIRST_GROUP + node as u32;
         let rules = match direction {
-            Direction::Out => [format!("tcp sport {port}"), format!("ct mark {group} ct direction original")],
-            Direction::In => [format!("tcp dport {port}"), format!("ct mark {group} ct direction reply")],
+            Direction::Out => [format!("tcp sport {ports}"), format!("ct mark {group} ct direction original")],
+            Direction::In => [format!("tcp dport {ports}"), format!("ct mark {group} ct direction reply")],
         };
         for rule in rules {
             self.namespace.run(&format!("nft add rule ip dkc drops {rule} meta length > {bytes_max} drop"));
@@ -100,12 +100,18 @@ impl Firewall {
     }
 }
 
-/// Drops the large packets that other nodes send to the port of this peer address.
+/// The ports of all stores of the node with this address, as a range for `nft`.
+fn ports_of_stores(address: &str) -> String {
+    let first: u16 = address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
+    format!("{first}-{}", first + STORES - 1)
+}
+
+/// Drops the large packets that other nodes send to the node with this peer address.
 pub(super) fn drop_large_packets_to(namespace: &Namespace, peer_address: &str) {
-    let port = peer_address.rsplit(':').next().expect("a port");
+    let ports = ports_of_stores(peer_address);
     namespace.run("nft add table ip dkc");
     namespace.run("nft add chain ip dkc drops { type filter hook input priority 0 ; }");
-    namespace.run(&format!("nft add rule ip dkc drops tcp dport {port} meta length > 1400 drop"));
+    namespace.run(&format!("nft add rule ip dkc drops tcp dport {ports} meta length > 1400 drop"));
 }
 
 /// Repeats a step in another thread while something happens.
