@@ -210,7 +210,8 @@ pub(super) fn wrong_mtu(report: &mut Report, direction: Direction, role: Role, t
     report.at_most("the last batch that failed was sent after", last_failure, failover_max);
 
     let reason = match transport {
-        Transport::TlsWithoutHandshakes => "No leader can reach node",
+        // A connection on which the node never sent a large packet stays open, so some leaders may still reach it.
+        Transport::TlsWithoutHandshakes => "is running, but other nodes cannot reach it",
         Transport::Plain | Transport::Tls => "has connections that deliver no data",
     };
     check_status(report, &site, sick, reason);
