@@ -5,7 +5,7 @@
 use anyhow::{Result, bail, ensure};
 use dkc::client::tokio::Client;
 use dkc::client::{Credentials, EventOptions, Options, Throttle};
-use rustix::time::{ClockId, clock_gettime};
+use std::fs;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -99,9 +99,9 @@ fn main() -> Result<()> {
         let warm_up = calls / 10 + 1;
         call_all(&load, callers, 0..warm_up).await?;
 
-        let (start, cpu_start) = (Instant::now(), cpu_nanos());
+        let (start, cpu_start) = (Instant::now(), cpu_nanos()?);
         let mut latencies = call_all(&load, callers, warm_up..warm_up + calls).await?;
-        let (time, cpu_time) = (start.elapsed().as_nanos(), cpu_nanos() - cpu_start);
+        let (time, cpu_time) = (start.elapsed().as_nanos(), cpu_nanos()? - cpu_start);
 
         latencies.sort_unstable();
         let [p50, p99] = [calls / 2, calls * 99 / 100].map(|rank| latencies[rank].as_nanos());
@@ -110,7 +110,12 @@ fn main() -> Result<()> {
     })
 }
 
-fn cpu_nanos() -> i64 {
-    let time = clock_gettime(ClockId::ProcessCPUTime);
-    time.tv_sec * 1_000_000_000 + time.tv_nsec
+/// The CPU time of all threads. rustix's `clock_gettime` would crash under valgrind, which unmaps the vDSO.
+fn cpu_nanos() -> Result<i64> {
+    let mut nanos = 0;
+    for thread in fs::read_dir("/proc/self/task")? {
+        let statistics = fs::read_to_string(thread?.path().join("schedstat"))?;
+        nanos += statistics.split(' ').next().unwrap_or_default().parse::<i64>()?;
+    }
+    Ok(nanos)
 }
