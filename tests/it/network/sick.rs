@@ -148,11 +148,15 @@ fn start_clients(site: &Site, sick: usize) -> LightClients {
 }
 
 fn check_status(report: &mut Report, site: &Site, sick: usize, reason: &str) {
+    check_status_says_any(report, site, sick, &[format!("node {} {reason}", sick + 1)]);
+}
+
+/// Checks that `dkc status` fails, and prints one of these lowercase texts.
+fn check_status_says_any(report: &mut Report, site: &Site, sick: usize, wanted: &[String]) {
     let endpoints = healthy_endpoints(site, sick).join(",");
     let output = site.tool(dkc()).env("DKC_ENDPOINTS", endpoints).arg("status").output().expect("dkc runs");
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    let wanted = format!("node {} {reason}", sick + 1);
-    let line = printed.lines().find(|line| line.to_lowercase().contains(&wanted));
+    let line = printed.lines().find(|line| wanted.iter().any(|text| line.to_lowercase().contains(text)));
     report.check("dkc status names it", line.unwrap_or(&printed).trim(), line.is_some() && !output.status.success());
 }
 
@@ -209,12 +213,15 @@ pub(super) fn wrong_mtu(report: &mut Report, direction: Direction, role: Role, t
     });
     report.at_most("the last batch that failed was sent after", last_failure, failover_max);
 
-    let reason = match transport {
+    if transport == Transport::TlsWithoutHandshakes {
         // A connection on which the node never sent a large packet stays open, so some leaders may still reach it.
-        Transport::TlsWithoutHandshakes => "is running, but other nodes cannot reach it",
-        Transport::Plain | Transport::Tls => "has connections that deliver no data",
-    };
-    check_status(report, &site, sick, reason);
+        let node = sick + 1;
+        let wholly = format!("no leader can reach node {node}");
+        let partly = format!("node {node} is running, but other nodes cannot reach it");
+        check_status_says_any(report, &site, sick, &[wholly, partly]);
+    } else {
+        check_status(report, &site, sick, "has connections that deliver no data");
+    }
     let drain = ClusterChange::Drain { node: NodeNumber(sick as u32 + 1), micros: 60_000_000 };
     let mut operator = Client::with_options(&site.cluster.options(&healthy_endpoints(&site, sick), 10 * SECOND));
     let drained = operator.change_cluster(site.cluster.operator_key(), drain).map(drop);
