@@ -1,10 +1,12 @@
-//! Operations of all versions. Programs may match [`Op`] and [`SubmitError`] exhaustively, so they get no new variant.
+//! What a client can run: an [`Op`], or a typed control request.
+//!
+//! Programs may match [`Op`] and [`SubmitError`] exhaustively, so they get no new variant.
 
 use super::operation::{OPERATION_BYTES, Pending, Request};
 use super::{Answer, Client, NO_ROOM, Op, OpId, SubmitError};
 use crate::client::{ClientError, unexpected_reply};
 use crate::types::ids::Micros;
-use crate::wire::calls::{AnyControl, Control, Payload};
+use crate::wire::calls::{AnyControl, Call, Control, Payload};
 
 /// Anything that a client can submit.
 #[derive(Clone, Debug)]
@@ -28,6 +30,46 @@ impl<C: Control> From<C> for AnyOp {
     }
 }
 
+/// Something that a client can run: any [`Op`], whose result is an [`Answer`], and any [`Call`], whose result is its
+/// reply.
+pub trait Operation {
+    /// The result.
+    type Output;
+
+    /// The operation to submit.
+    fn into_op(self) -> Op;
+
+    /// Extracts the result from that operation's [`Answer`].
+    ///
+    /// # Errors
+    /// The server's reply does not match the request.
+    fn output(answer: Answer) -> Result<Self::Output, ClientError>;
+}
+
+impl Operation for Op {
+    type Output = Answer;
+
+    fn into_op(self) -> Op {
+        self
+    }
+
+    fn output(answer: Answer) -> Result<Answer, ClientError> {
+        Ok(answer)
+    }
+}
+
+impl<C: Call> Operation for C {
+    type Output = C::Reply;
+
+    fn into_op(self) -> Op {
+        Op::Call(self.into())
+    }
+
+    fn output(answer: Answer) -> Result<C::Reply, ClientError> {
+        answer.decode()
+    }
+}
+
 /// Why an [`AnyOp`] was not accepted.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -47,7 +89,7 @@ impl Answer {
         self.decode()
     }
 
-    pub(super) fn decode<P: Payload>(self) -> Result<P, ClientError> {
+    fn decode<P: Payload>(self) -> Result<P, ClientError> {
         let Answer::Called(reply) = self else { return Err(unexpected_reply()) };
         P::decode(&reply).map_err(|_| unexpected_reply())
     }

@@ -53,7 +53,6 @@
 pub(super) mod advertised;
 mod answers;
 mod any_op;
-mod call;
 mod cluster;
 mod flow;
 mod hedging;
@@ -86,8 +85,7 @@ use crate::types::ids::{Micros, OpeningId, Sequence, SessionId, ShardId};
 use crate::types::namespace::Scope;
 use crate::types::prng::Prng;
 use crate::types::session::Credentials;
-pub use any_op::{AnyOp, Rejected};
-pub use call::Operation;
+pub use any_op::{AnyOp, Operation, Rejected};
 pub use cluster::{ClusterAnswer, ClusterOp};
 use hedging::HedgePolicy;
 pub use inputs::{Delivery, Event, Op};
