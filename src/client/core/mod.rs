@@ -485,9 +485,12 @@ impl Client {
         self.output.closes.append(&mut self.links.closes);
         let timer = self.timers.first().map(|(at, _)| *at);
         let failover_at = self.busy_at.and_then(|now| self.links.failover_deadline(now));
-        let of_links = [self.links.deadline(), self.dial_at, failover_at];
-        let of_operations = [timer, self.session_wait_until, self.waiting.check_at];
-        self.output.deadline = of_links.into_iter().chain(of_operations).flatten().min();
+        let deadlines =
+            [timer, self.links.deadline(), self.dial_at, failover_at, self.session_wait_until, self.waiting.check_at];
+
+        // With `flatten().min()`, the optimized code compares the payload of a `None`, which valgrind reports.
+        let earliest = deadlines.map(|at| at.unwrap_or(Micros(u64::MAX))).into_iter().min();
+        self.output.deadline = earliest.filter(|_| deadlines.iter().any(Option::is_some));
         std::mem::take(&mut self.output)
     }
 
