@@ -13,7 +13,7 @@ fn only_a_request_that_was_asked_for_comes_back_and_the_next_one_inherits_nothin
     assert_eq!(batch.keys().key(0), b"asked");
     script.read(link);
 
-    // This one gets the memory of the cancelled one, which had an attempt in doubt.
+    // The next request reuses the cancelled request's allocation. It must not inherit that request's unknown outcome.
     let spares = script.client.recycler.spares();
     let next = script.submit("next", LONG).expect("room");
     assert_eq!((script.client.recycler.spares(), script.client.operations[&next].unanswered.len()), (spares - 1, 1));

@@ -34,7 +34,7 @@ struct Band {
     keys: u64,
     weight_max: f64,
     weight_min: f64,
-    /// The area under the step function, from the first band up to and including this one.
+    /// The cumulative weight: the sum of `keys * weight_max` over this band and all earlier ones.
     area_end: f64,
 }
 
