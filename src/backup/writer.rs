@@ -140,8 +140,7 @@ impl<W: Write> Writer<W> {
         block::encode(&self.block, &mut self.encoded);
         self.totals.blocks += 1;
         self.totals.keys += self.block.keys.len() as u64;
-        self.block.keys.bytes.clear();
-        self.block.keys.ends.clear();
+        self.block.keys.clear();
         self.block.counts.clear();
         // A file without deadlines stays readable for versions that know none.
         let kind = if self.block.deadlines.is_empty() { envelope::BLOCK } else { envelope::BLOCK_WITH_DEADLINES };

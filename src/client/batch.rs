@@ -44,8 +44,7 @@ impl From<Batch> for BatchBuffers {
     fn from(mut batch: Batch) -> BatchBuffers {
         let mut events = batch.events.take();
         if let Some(events) = &mut events {
-            events.ids.bytes.clear();
-            events.ids.ends.clear();
+            events.ids.clear();
         }
         batch.clear();
         BatchBuffers { keys: batch.keys, deltas: batch.deltas, events }
@@ -253,8 +252,7 @@ impl Batch {
 
     /// Removes all increments and keeps the memory.
     pub fn clear(&mut self) {
-        self.keys.bytes.clear();
-        self.keys.ends.clear();
+        self.keys.clear();
         self.deltas.clear();
         self.operations = None;
         self.events = None;

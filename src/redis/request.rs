@@ -195,13 +195,11 @@ pub(super) struct RequestScratch {
 
 impl RequestScratch {
     pub(super) fn clear(&mut self) {
-        self.keys.bytes.clear();
-        self.keys.ends.clear();
+        self.keys.clear();
         self.key_ends.clear();
         self.deltas.clear();
         self.operations.clear();
-        self.ids.bytes.clear();
-        self.ids.ends.clear();
+        self.ids.clear();
         self.frame.clear();
     }
 

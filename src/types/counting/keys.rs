@@ -23,6 +23,13 @@ impl PackedKeys {
         self.ends.push(self.bytes.len() as u32);
     }
 
+    /// Removes all keys and keeps the memory.
+    #[inline]
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+        self.ends.clear();
+    }
+
     /// Number of keys.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -361,8 +361,7 @@ impl Operations {
 
     /// Removes all operations, and keeps the memory.
     pub fn clear(&mut self) {
-        self.keys.bytes.clear();
-        self.keys.ends.clear();
+        self.keys.clear();
         self.cases.clear();
         self.case_ends.clear();
         self.throttles.clear();

@@ -32,8 +32,7 @@ impl EventIds {
 
     /// Replaces `column` with the ids of a request that has `count` events.
     pub(crate) fn fill(self, column: &mut PackedKeys, connection: usize, request: u64, count: usize) {
-        column.bytes.clear();
-        column.ends.clear();
+        column.clear();
         column.ends.extend((1..=count).map(|ids| (ids * ID_BYTES) as u32));
         (0..count).for_each(|position| column.bytes.extend_from_slice(&self.id(connection, request, position)));
     }
