@@ -213,7 +213,7 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
     let mut contest = Contest {
         args,
         servers,
-        owners: Arc::new(owners),
+        owners: Arc::new(owners.with_listed_keys(&plan(args, Load::Many, Contestant::DkcRouted, &prefix))),
         file: DurableFile::create(&args.dir)?,
         echo: Echo::start()?,
         bare_loop: BareLoop::start(&args.dir)?,
