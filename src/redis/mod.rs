@@ -277,7 +277,7 @@ impl Session {
     ) -> Option<Gathered> {
         // These cases need the checks of `read_batch`. For example, the first command may be an HTTP request.
         if !self.has_commands
-            || self.skipping.is_some()
+            || self.is_skipping()
             || !self.connection.counts_in_default_namespace()
             || node.is_cut_off()
         {
@@ -700,10 +700,16 @@ impl Session {
         }
     }
 
+    /// Whether the client is in the middle of an oversized command, whose bytes are discarded as they arrive.
+    #[must_use]
+    pub fn is_skipping(&self) -> bool {
+        self.skipping.is_some()
+    }
+
     /// Whether commands are refused because the node is cut off, and all commands that have begun are answered. The
     /// connection should then be closed, so that the client tries another node.
     #[must_use]
     pub fn is_dismissed(&self) -> bool {
-        self.is_refusing && !self.is_waiting() && self.skipping.is_none()
+        self.is_refusing && !self.is_waiting() && !self.is_skipping()
     }
 }

@@ -41,9 +41,12 @@ fn the_commands_of_a_client_that_writes_and_closes_are_all_applied() {
 fn a_pause_within_a_command_ends_with_an_error_that_names_the_setting() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(folder.path(), &["--frame-timeout", "200ms"]);
-    let mut client = RedisClient::connect(&server.address);
-    client.send("INCR a\r\nGET a\r\n*2\r\n$4\r\nINCR\r\n$1");
-    let replies: Vec<String> = std::iter::from_fn(|| client.reply()).collect();
-    let [first, second, error] = &replies[..] else { panic!("{replies:?}") };
-    assert!(first == ":1" && second == "$1 1" && error.contains("--frame-timeout"), "{replies:?}");
+    // The second command is oversized, so the server keeps none of its bytes.
+    for (key, unfinished) in [("a", "$1"), ("b", "$2000000\r\nkkk")] {
+        let mut client = RedisClient::connect(&server.address);
+        client.send(format!("INCR {key}\r\nGET {key}\r\n*2\r\n$4\r\nINCR\r\n{unfinished}"));
+        let replies: Vec<String> = std::iter::from_fn(|| client.reply()).collect();
+        let [first, second, error] = &replies[..] else { panic!("{replies:?}") };
+        assert!(first == ":1" && second == "$1 1" && error.contains("--frame-timeout"), "{replies:?}");
+    }
 }

@@ -270,9 +270,11 @@ impl Connection {
         self.frame_since = None;
     }
 
-    /// All complete frames were taken; part of another may be left.
+    /// All complete frames were taken; part of another may be left. An oversized Redis command leaves no part, but is
+    /// incomplete all the same.
     pub(super) fn no_frame_left(&mut self, now: Micros, is_part_left: bool) {
-        self.frame_since = is_part_left.then(|| self.frame_since.unwrap_or(now));
+        let is_incomplete = is_part_left || matches!(&self.protocol, Protocol::Redis(session) if session.is_skipping());
+        self.frame_since = is_incomplete.then(|| self.frame_since.unwrap_or(now));
     }
 
     /// A limit is reached, so no more frames are read. The client cannot be late with a frame meanwhile.

@@ -267,9 +267,7 @@ impl Script {
     fn cut_last_request(&mut self, dice: &mut Dice) {
         let is_closed = self.is_closed();
         let Some(last) = self.requests.last_mut() else { return };
-        // An oversized command is skipped as it arrives. A pause in it holds no memory, so it has no timeout.
-        let is_oversized = last.expected == text("-ERR");
-        if !is_closed && !is_oversized && last.lacks_login == self.lacks_login {
+        if !is_closed && last.lacks_login == self.lacks_login {
             self.bytes.truncate(last.bytes.start + 1 + dice.below(last.bytes.len() - 1));
             last.expected = Expected::Nothing;
         }
