@@ -127,20 +127,47 @@ fn aborted_nodes_fail_the_test_of_a_cluster() {
     }
 }
 
+/// A local cluster of one node, and the process id of that node.
+fn local_cluster(folder: &Path) -> (Server, u32) {
+    let mut local = bare_command();
+    local.args("local --nodes=1 --stores=2 --listen=127.0.0.1:0 --wal-segment=16MiB --data-dir=data".split(' '));
+    let cluster = Server::await_ready(local.current_dir(folder));
+    let pid = cluster.startup_message.lines().find_map(|line| line.split_once("  pid ")?.1.parse().ok());
+    (cluster, pid.expect("it prints the node's process id"))
+}
+
 #[test]
 fn an_aborted_node_fails_the_test_of_a_local_cluster_that_would_restart_it() {
     let folder = tempfile::tempdir().unwrap();
-    let mut local = bare_command();
-    local.args("local --nodes=1 --stores=2 --listen=127.0.0.1:0 --wal-segment=16MiB --data-dir=data".split(' '));
-    let mut cluster = Server::await_ready(local.current_dir(folder.path()));
+    let (mut cluster, pid) = local_cluster(folder.path());
     // This allows only SIGKILL.
     cluster.process.killed_nodes.push(1);
 
-    let pid = cluster.startup_message.lines().find_map(|line| line.split_once("  pid ")?.1.parse().ok());
-    abort(pid.expect("it prints the node's process id"));
+    abort(pid);
     await_that("the node has exited", || cluster.process.printed().contains("SIGABRT"));
     let failure = failure_of(|| drop(cluster));
     assert!(failure.contains("node 1 has crashed") && failure.contains("serving"), "{failure}");
+}
+
+#[test]
+fn a_node_that_crashes_during_the_shutdown_fails_the_local_cluster_and_the_test() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut cluster, pid) = local_cluster(folder.path());
+    let send = |signal| kill_process(Pid::from_raw(pid as i32).unwrap(), signal).unwrap();
+    let status_has = |line| std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap().contains(line);
+
+    // While the node is paused, its SIGTERM stays pending. That shows that the shutdown has begun.
+    send(Signal::STOP);
+    await_that("the node is paused", || status_has("State:\tT"));
+    cluster.signal();
+    await_that("the node has a SIGTERM", || status_has("ShdPnd:\t0000000000004000"));
+    abort(pid);
+    send(Signal::CONT);
+
+    let failure = failure_of(|| _ = cluster.wait());
+    assert!(failure.contains("node 1 has crashed") && failure.contains("SIGABRT"), "{failure}");
+    assert_eq!(cluster.wait().code(), Some(1));
+    assert!(cluster.log().contains("did not shut down cleanly: node 1 exited"), "{}", cluster.log());
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::{self, BufRead, BufReader};
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
@@ -142,7 +142,7 @@ enum NodeEvent {
 /// Runs a cluster until a signal comes.
 ///
 /// # Errors
-/// If the cluster cannot be made, or a node does not start.
+/// If the cluster cannot be made, or a node does not start or does not stop cleanly.
 pub fn run(wanted: &Local) -> Result<(), ServeError> {
     create_files_for_owner_of(&wanted.data_dir);
     let (events, event_receiver) = mpsc::channel();
@@ -399,13 +399,9 @@ impl Nodes {
                 }
                 Ok(NodeEvent::Ended(number, status)) => {
                     self.pids.remove(&number);
-                    let how = status.map_or_else(|error| error.to_string(), |status| status.to_string());
                     let seconds = LOCAL_RESTART_MICROS / 1_000_000;
-                    let log = node_log(&self.folder, number);
-                    let log = log.display();
-                    print_to_stdout(&format!(
-                        "node {number} exited ({how}, see {log}); restarting it in {seconds} s\n"
-                    ));
+                    let exit = self.describe_exit(number, status);
+                    print_to_stdout(&format!("{exit}; restarting it in {seconds} s\n"));
                     dead.push((clock.now().plus(LOCAL_RESTART_MICROS), number));
                 }
                 Err(RecvTimeoutError::Timeout) => {
@@ -414,6 +410,11 @@ impl Nodes {
                 Err(RecvTimeoutError::Disconnected) => unreachable!("a sender is kept"),
             }
         }
+    }
+
+    fn describe_exit(&self, number: usize, status: io::Result<ExitStatus>) -> String {
+        let how = status.map_or_else(|error| error.to_string(), |status| status.to_string());
+        format!("node {number} exited ({how}, see {})", node_log(&self.folder, number).display())
     }
 
     /// Restarts the nodes whose time has come. One that cannot be started, for instance because there are too many
@@ -441,26 +442,45 @@ impl Nodes {
     }
 
     /// Stops the nodes one after another, so that shards keep a leader for as long as possible. In a large cluster that
-    /// would take minutes.
+    /// would take minutes. Fails if a node crashes meanwhile, or does not stop in time.
     fn stop(mut self, event_receiver: &Receiver<NodeEvent>) -> Result<(), ServeError> {
         let clock = Clock::start();
         let until = clock.now().plus(2 * SHUTDOWN_MICROS_MAX * self.pids.len() as u64);
         let at_once = if self.pids.len() <= SMALL_CLUSTER_NODES_MAX { 1 } else { self.pids.len() };
+        let mut failure = None;
         while !self.pids.is_empty() {
             let stopping: Vec<usize> = self.pids.keys().copied().take(at_once).collect();
             stopping.iter().for_each(|number| _ = kill_process(self.pids[number], Signal::TERM));
             while stopping.iter().any(|number| self.pids.contains_key(number)) {
                 let left = Duration::from_micros(until.0.saturating_sub(clock.now().0));
                 match event_receiver.recv_timeout(left) {
-                    Ok(NodeEvent::Ended(ended, _)) => drop(self.pids.remove(&ended)),
+                    Ok(NodeEvent::Ended(number, status)) => {
+                        self.pids.remove(&number);
+                        if !status.as_ref().is_ok_and(|status| is_requested_exit(*status)) {
+                            let exit = self.describe_exit(number, status);
+                            print_to_stdout(&format!("{exit}\n"));
+                            failure.get_or_insert(exit);
+                        }
+                    }
                     Ok(_) => {}
-                    // The other nodes are killed when this process ends.
-                    Err(_) => return Ok(()),
+                    // The remaining nodes are killed when this process ends.
+                    Err(_) => {
+                        let late = format!("nodes {:?} did not stop in time, and are killed", self.pids.keys());
+                        return Err(ServeError::UncleanShutdown(late));
+                    }
                 }
             }
         }
-        Ok(())
+        failure.map_or(Ok(()), |exit| Err(ServeError::UncleanShutdown(exit)))
     }
+}
+
+/// Whether a node has ended because somebody asked it to. SIGTERM kills a node that has just been started, and a second
+/// one, such as a service manager sends to every process, makes it exit at once.
+fn is_requested_exit(status: ExitStatus) -> bool {
+    let is_caused_by =
+        |signal: Signal| status.signal() == Some(signal.as_raw()) || status.code() == Some(128 + signal.as_raw());
+    status.success() || [Signal::TERM, Signal::INT, Signal::KILL].into_iter().any(is_caused_by)
 }
 
 /// The last error in a node's log, or else its last line.
@@ -517,6 +537,23 @@ mod tests {
         let mut dead = vec![(Micros(5), 2), (Micros(9), 1)];
         nodes.restart_due(Micros(7), &mut dead);
         assert_eq!(dead, [(Micros(9), 1), (Micros(7 + LOCAL_RESTART_MICROS), 2)]);
+    }
+
+    #[test]
+    fn a_shutdown_fails_only_for_a_node_that_has_failed_or_crashed() {
+        let exit_code = |code: i32| ExitStatus::from_raw(code << 8);
+        let signal = |signal: Signal| ExitStatus::from_raw(signal.as_raw());
+        for (status, is_clean) in [
+            (exit_code(0), true),
+            (exit_code(143), true),
+            (signal(Signal::TERM), true),
+            (signal(Signal::KILL), true),
+            (exit_code(1), false),
+            (signal(Signal::ABORT), false),
+            (signal(Signal::SEGV), false),
+        ] {
+            assert_eq!(is_requested_exit(status), is_clean, "{status}");
+        }
     }
 
     #[test]

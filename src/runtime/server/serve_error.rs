@@ -73,6 +73,8 @@ pub enum ServeError {
     StoreDamaged(StoreId, String),
     #[error("cannot {0}: {1}{advice}", advice = advice(.1))]
     Process(&'static str, io::Error),
+    #[error("the local cluster did not shut down cleanly: {0}. The nodes recover from their logs at the next start")]
+    UncleanShutdown(String),
     #[error("{0} of the checks failed")]
     ChecksFailed(usize),
     #[error("{damaged} of {stores} stores are damaged; nothing was changed", stores = .stores, damaged = .damaged)]
