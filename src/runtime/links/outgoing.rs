@@ -49,10 +49,10 @@ const CONTROL_CONNECTION_MICROS: u64 = 10_000_000;
 /// After this number of failures, a connection that is closed during the TLS handshake is logged as a refusal.
 const HANG_UPS_UNLOGGED_MAX: u32 = 3;
 /// Interval of pings through a relay.
-const PING_MICROS: u64 = 1_000_000;
+pub(super) const PING_MICROS: u64 = 1_000_000;
 /// The number of pings in a row without a reply that ends a relayed connection. They are counted, not timed, so that
 /// a pause of this process ends none.
-const PINGS_UNANSWERED_MAX: usize = 3;
+pub(super) const PINGS_UNANSWERED_MAX: usize = 3;
 
 #[derive(Default)]
 pub(super) struct Outgoing {

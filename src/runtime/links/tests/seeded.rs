@@ -3,9 +3,10 @@
 //! The seed chooses some [`scripts`], whose connections run at the same time. A script says what each connection sends,
 //! and what must come of it: the exact bytes that the node sends back, the events that its store gets, and the
 //! connection's [`Fate`]. The clock is frozen while bytes flow. Then it moves to the last microsecond before the
-//! handshake timeout, to that timeout, and past the idle timeout. In the end the node must have no connection and no
-//! timer.
+//! handshake timeout, to that timeout, from ping to ping, and past the idle timeout. In the end the node must have no
+//! connection and no timer.
 
+mod relay_origin;
 mod scripts;
 
 use std::ops::Range;
@@ -16,17 +17,27 @@ use super::*;
 use crate::runtime::tests::remote::{Ending, Remote, listener_with_small_buffers};
 use crate::runtime::tests::seeds::{Run, run_new_seeds, run_seeds};
 use crate::types::limits::{CONNECTION_RECEIVE_BYTES, LINK_IDLE_MICROS_MAX};
+use relay_origin::RelayPath;
 use scripts::{LIMITS, SCRIPTS};
 
 const SEEDS: Range<u64> = 0..256;
 /// Of this many seeds, one runs each of the [`LIMITS`], which take longer.
 const LIMITS_EVERY_SEEDS: u64 = 256;
 /// The paths besides the scripts and the endings.
-const PATHS: [&str; 5] =
-    ["open port", "secure port", "answers wait for a reader", "relay waits for a reader", "lost part"];
+const PATHS: [&str; 7] = [
+    "open port",
+    "secure port",
+    "answers wait for a reader",
+    "relay waits for a reader",
+    "lost part",
+    "relay path answers pings",
+    "relay path hangs",
+];
 
 /// Node 1 is tested, node 2 asks for relays, and node 3 was removed. Each script gets one of the further nodes.
 const SCRIPT_NODES: Range<u64> = 4..10;
+/// Each of those has one of these behind it, which node 1 can reach only through it.
+const HIDDEN_NODES: Range<u64> = 10..16;
 /// After this real time, the kernel may end a connection whose reader is slow (`TCP_USER_TIMEOUT`).
 const STALL: Duration = Duration::from_secs(3);
 /// A relay holds one read for each direction. TLS may add the rest of a record to it.
@@ -64,6 +75,7 @@ enum Arrival {
     Message(PeerMessage),
     Part(PartRequest),
     Reply(PartReply),
+    RoundTrip,
 }
 
 /// A connection of the test, and its model.
@@ -88,6 +100,8 @@ struct Connection {
     is_relayed: bool,
     /// It is ended from the other side of its relay.
     is_passive: bool,
+    /// Set if it is an open link of the node through a relay.
+    relay_path: Option<RelayPath>,
 }
 
 /// The tested node, and the ports and connections of all others.
@@ -108,7 +122,7 @@ impl World<'_> {
         let address = own.local_addr().expect("bound");
         let mut founders = vec![describe(1, &own)];
         let mut ports = BTreeMap::new();
-        for node in 2..SCRIPT_NODES.end {
+        for node in 2..HIDDEN_NODES.end {
             let port = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None).expect("a descriptor");
             port.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).expect("a free port");
             let port = TcpListener::from(port);
@@ -150,6 +164,8 @@ impl World<'_> {
     fn turn(&mut self) -> Option<()> {
         self.peer.links.tick(self.now);
         self.peer.turn(self.now);
+        let round_trips = self.peer.round_trips.drain(..).map(|(node, micros)| LinkEvent::RoundTrip(node, micros));
+        self.peer.arrived.extend(round_trips);
         while let Some(event) = self.peer.arrived.pop_front() {
             let (node, arrival) = match event {
                 LinkEvent::Message(from, message) => (from.node, Arrival::Message(message)),
@@ -158,6 +174,7 @@ impl World<'_> {
                     (part.ticket.origin.node, Arrival::Part(part))
                 }
                 LinkEvent::Reply(reply) => (NodeId(reply.ticket.slot.into()), Arrival::Reply(reply)),
+                LinkEvent::RoundTrip(node, _) => (node, Arrival::RoundTrip),
                 other => return self.ensure(false, None, &format!("{other:?}")),
             };
             let index = self.connections.iter().position(|one| one.store.is_some_and(|store| store.node == node));
@@ -247,6 +264,7 @@ impl World<'_> {
     /// Moves the time to the handshake timeout. Nothing may time out before it, and all that is due must then.
     fn pass_handshake_timeout(&mut self) -> Option<()> {
         self.now = self.now.plus(LINK_HANDSHAKE_MICROS_MAX - 1);
+        self.expect_pings();
         self.settle()?;
         for (index, one) in self.connections.iter().enumerate().filter(|(_, one)| one.fate == Fate::TimesOut) {
             self.ensure(one.link.is_none() || self.has_link(one), Some(index), "it has timed out too early")?;
@@ -316,6 +334,7 @@ fn run_scripts(run: &mut Run) -> Option<()> {
     world.settle()?;
     world.send_parts()?;
     world.pass_handshake_timeout()?;
+    world.pass_ping_timeout()?;
     world.expect_lost_parts();
     world.end_all()
 }

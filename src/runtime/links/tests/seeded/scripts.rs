@@ -6,6 +6,7 @@ use crate::raft::{Entry, Envelope, Message};
 use crate::runtime::links::incoming::FIRST_FRAME_BYTES_MAX;
 use crate::runtime::tests::remote::{BUFFER_BYTES, FOREIGN_GREETINGS, invalid_client_hello};
 use crate::store::peer::handshake::Refusal;
+use crate::store::peer::relay_paths::Path;
 use crate::store::peer::starts::Start;
 use crate::tls::{Authority, Connector, NodeTls};
 use crate::types::ids::{AppendNumber, EntryId, Index, ReplicaId, Term};
@@ -16,7 +17,7 @@ use crate::wire::frame::{FrameKind, push_frame};
 type Script = (&'static str, fn(&mut World<'_>, StoreLocation) -> Option<()>);
 
 /// The first one is a well-behaved peer.
-pub(super) const SCRIPTS: [Script; 16] = [
+pub(super) const SCRIPTS: [Script; 18] = [
     ("member", member),
     ("member that leaves", member_that_leaves),
     ("member with an invalid frame", member_with_an_invalid_frame),
@@ -33,6 +34,10 @@ pub(super) const SCRIPTS: [Script; 16] = [
     ("relay without a destination", relay_without_a_destination),
     ("outgoing link", outgoing_link),
     ("outgoing link without a welcome", outgoing_link_without_a_welcome),
+    ("link through a relay", |world, relay| world.hide_behind(relay).and_then(|to| outgoing_link(world, to))),
+    ("link through a relay without a welcome", |world, relay| {
+        world.hide_behind(relay).and_then(|to| outgoing_link_without_a_welcome(world, to))
+    }),
 ];
 
 /// Each reaches a limit. A well-behaved peer connects after it.
@@ -58,7 +63,7 @@ fn encoded(encode: impl FnOnce(&mut Encoder, &mut Vec<u8>)) -> Vec<u8> {
     bytes
 }
 
-fn frame(kind: FrameKind, payload: &[u8]) -> Vec<u8> {
+pub(super) fn frame(kind: FrameKind, payload: &[u8]) -> Vec<u8> {
     encoded(|_, out| push_frame(out, kind, 0, payload))
 }
 
@@ -105,13 +110,22 @@ fn invalid_frame(run: &mut Run, mut valid: Vec<u8>) -> Vec<u8> {
 }
 
 impl Connection {
-    fn expect(&mut self, bytes: &[u8]) {
+    pub(super) fn expect(&mut self, bytes: &[u8]) {
         self.output.get_or_insert_default().extend_from_slice(bytes);
     }
 
-    fn ends(&mut self, loss: Loss) {
+    pub(super) fn ends(&mut self, loss: Loss) {
         self.fate = Fate::Ends;
         self.loss = loss;
+    }
+
+    /// The node's link ends, so the outcome of its last part is unknown.
+    pub(super) fn expect_lost_part(&mut self, run: &mut Run, origin: StoreLocation) {
+        let Some(to) = self.store else { return };
+        let PartRequest { ticket, shard, .. } = part(origin, to.node.0 as u32, UNANSWERED_PART, 0);
+        let body = PartResult::Refused { code: ErrorCode::Unknown };
+        self.arrivals.push_back(Arrival::Reply(PartReply { ticket, shard, body }));
+        run.reach("lost part");
     }
 
     fn send_message(&mut self, run: &mut Run, message: PeerMessage) {
@@ -216,10 +230,14 @@ impl World<'_> {
         Connection { remote, awaited_at: Some(store.node), output: Some(hello_frame(hello)), ..Connection::default() }
     }
 
-    /// As [`World::accept`], for a link of the node's own.
+    /// As [`World::accept`], for a link of the node's own. A relay gets the hello as a request to connect it.
     fn accept_link(&mut self, to: StoreLocation) -> Connection {
         let hello = PeerHello { to, remembered_incarnation: to.node.0, ..self.hello(self.peer.at) };
-        self.accept(to, self.is_secure, &hello)
+        let Path::Via(relay) = self.peer.links.relay_paths.path(to) else {
+            return self.accept(to, self.is_secure, &hello);
+        };
+        let output = Some(encoded(|encoder, out| encoder.relay(out, &hello)));
+        Connection { output, ..self.accept(relay, self.is_secure, &hello) }
     }
 
     fn add(&mut self, connection: Connection) -> Option<()> {
@@ -249,14 +267,10 @@ impl World<'_> {
         self.settle()
     }
 
-    /// When these links end, the outcome of their last part is unknown.
+    /// The node's links that are still open will end.
     pub(super) fn expect_lost_parts(&mut self) {
         for connection in self.connections.iter_mut().filter(|one| one.link.is_none() && one.fate == Fate::Stays) {
-            let Some(to) = connection.store else { continue };
-            let PartRequest { ticket, shard, .. } = part(self.peer.at, to.node.0 as u32, UNANSWERED_PART, 0);
-            let body = PartResult::Refused { code: ErrorCode::Unknown };
-            connection.arrivals.push_back(Arrival::Reply(PartReply { ticket, shard, body }));
-            self.run.reach("lost part");
+            connection.expect_lost_part(self.run, self.peer.at);
         }
     }
 }
@@ -510,6 +524,9 @@ fn send_to(world: &mut World<'_>, to: StoreLocation, sizes: &[usize]) -> Option<
     }
     enqueue(&PeerMessage::Control(ControlMessage::Describe(world.peer.links.description.clone())));
     connection.expect(&queue);
+    if world.peer.links.relay_paths.path(to) != Path::Direct {
+        connection.begin_pings(world.run);
+    }
     world.add(connection)
 }
 
