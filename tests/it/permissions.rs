@@ -7,19 +7,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::harness::operator::{failure, files};
-use crate::harness::server::{Server, await_that, bare_command, bare_command_of, command, run_dkc, stdout};
+use crate::harness::server::{STORES, Server, await_that, bare_command, bare_command_of, command, run_dkc, stdout};
 
 const OWNER: u32 = 7_400;
 
 /// A folder of another user, with the server's program: that user may have no access to the build directory.
 struct Service {
     folder: tempfile::TempDir,
+    stores: u16,
 }
 
 impl Service {
     /// `None` if this is not root.
     fn new() -> Option<Service> {
-        let service = Service { folder: tempfile::tempdir().unwrap() };
+        let service = Service { folder: tempfile::tempdir().unwrap(), stores: STORES };
         if chown(service.folder.path(), Some(OWNER), Some(OWNER)).is_err() {
             dkc::skip::skip("running a server as another user needs root");
             return None;
@@ -28,6 +29,11 @@ impl Service {
         let built = built.get_program();
         fs::hard_link(built, &program).or_else(|_| fs::copy(built, &program).map(drop)).unwrap();
         Some(service)
+    }
+
+    /// It has one store: with several, each run of `doctor` saturates the disk for seconds to measure its IOPS.
+    fn for_doctor() -> Option<Service> {
+        Some(Service { stores: 1, ..Service::new()? })
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -42,7 +48,7 @@ impl Service {
 
     fn server(&self) -> Command {
         let mut server = command(&self.path("data"));
-        server.arg("--stores=2");
+        server.arg(format!("--stores={}", self.stores));
         server
     }
 
@@ -67,6 +73,20 @@ fn doctor(command: &mut Command) -> String {
     report.lines().find(|line| line.contains("data directory")).expect(&report).to_owned()
 }
 
+/// Gives each log segment of a store to root in turn, and then the first store's directory, as an older release leaves
+/// them after a start as root. `check` gets the error that the owner must see meanwhile.
+fn deny_each(data: &Path, store: &str, check: impl Fn(&str)) {
+    let is_segment = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "wal");
+    for path in files(&data.join(store).join("wal")).into_iter().filter(is_segment).chain([data.join("store-000")]) {
+        let permissions = path.metadata().unwrap().permissions();
+        chown(&path, Some(0), Some(0)).unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(0o700)).unwrap();
+        check(&format!("permission denied for {}, which belongs to user 0", path.display()));
+        chown(&path, Some(OWNER), Some(OWNER)).unwrap();
+        fs::set_permissions(&path, permissions).unwrap();
+    }
+}
+
 fn assert_all_belong_to_the_owner(directory: &Path) {
     for file in files(directory) {
         let owners = [&*file, file.parent().unwrap()].map(|path| path.metadata().unwrap().uid());
@@ -84,8 +104,20 @@ fn the_owner_serves_after_a_start_as_root() {
 }
 
 #[test]
+fn the_doctor_names_each_file_that_the_owner_cannot_use() {
+    let Some(service) = Service::for_doctor() else { return };
+    count(&mut service.as_owner(&service.server()), "5");
+    deny_each(&service.path("data"), "store-000", |denied| {
+        let finding = doctor(&mut service.as_owner(&service.tool(&["doctor"])));
+        assert!(finding.starts_with("FAIL") && finding.contains(denied), "{finding}");
+        let finding = doctor(&mut service.tool(&["doctor"]));
+        assert!(finding.starts_with("WARN") && finding.contains("belongs to root"), "{finding}");
+    });
+}
+
+#[test]
 fn a_directory_of_root_with_the_group_of_the_service_gets_no_files_of_root() {
-    let Some(service) = Service::new() else { return };
+    let Some(service) = Service::for_doctor() else { return };
     let data = service.path("data");
     fs::create_dir(&data).unwrap();
     chown(&data, Some(0), Some(OWNER)).unwrap();
@@ -127,29 +159,14 @@ fn a_denied_permission_is_named_and_is_no_damage() {
     let run = |command: &Command| service.as_owner(command).output().unwrap();
     let salvage = service.tool(&["salvage", salvaged.to_str().unwrap()]);
 
-    // As an older release leaves the directory after a start as root.
-    let log = data.join("store-001/wal");
-    let is_segment = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "wal");
-    for path in files(&log).into_iter().filter(is_segment).chain([data.join("store-000")]) {
-        let permissions = path.metadata().unwrap().permissions();
-        chown(&path, Some(0), Some(0)).unwrap();
-        fs::set_permissions(&path, Permissions::from_mode(0o700)).unwrap();
-
-        let denied = format!("permission denied for {}, which belongs to user 0", path.display());
+    deny_each(&data, "store-001", |denied| {
         for command in [&service.server(), &service.tool(&["--verify"]), &salvage] {
             let output = run(command);
             let said = failure(&output) + &String::from_utf8_lossy(&output.stdout);
-            assert!(said.contains(&denied) && said.contains("chown") && !said.contains("DAMAGED"), "{said}");
+            assert!(said.contains(denied) && said.contains("chown") && !said.contains("DAMAGED"), "{said}");
         }
         assert!(!salvaged.exists());
-        let finding = doctor(&mut service.as_owner(&service.tool(&["doctor"])));
-        assert!(finding.starts_with("FAIL") && finding.contains(&denied), "{finding}");
-        let finding = doctor(&mut service.tool(&["doctor"]));
-        assert!(finding.starts_with("WARN") && finding.contains("belongs to root"), "{finding}");
-
-        chown(&path, Some(OWNER), Some(OWNER)).unwrap();
-        fs::set_permissions(&path, permissions).unwrap();
-    }
+    });
 
     // A file that the server never reads may belong to anybody.
     let notes = data.join("store-000/notes.txt");
