@@ -8,6 +8,9 @@
 //!
 //! `peers.toml` is written when another store has a new start, every [`PEERS_SAVED_SECONDS`] if it has changed, and at
 //! shutdown. It may be removed: then this node accepts any copy of another one. `starts.toml` may not be removed.
+//!
+//! Two stores of one node can have a link, too: a replica without a leader asks all stores in turn whether it was
+//! removed. `peers.toml` then lists them like any others.
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};

@@ -1,10 +1,9 @@
 //! A node that is started from an old copy of its data directory must refuse to serve, every time. A node that crashes
 //! again and again must never be mistaken for an old copy.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::faults::wrong_disks::{copy, remembered_start};
+use crate::faults::wrong_disks::{copy, remembered, remembered_start};
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::server::{TEST_TIMEOUT, await_that, variable};
 
@@ -78,32 +77,31 @@ fn a_node_that_is_killed_again_and_again_is_never_taken_for_an_old_copy() {
     assert_eq!(total(&cluster), 40 * kills as i64);
 }
 
-/// The sum of the log positions that a node has saved of the two others; `None` until it has saved a store of each.
-fn saved_positions(data: &Path) -> Option<u64> {
-    let text = std::fs::read_to_string(data.join("peers.toml")).ok()?;
-    let positions: Vec<u64> = text.lines().filter_map(|line| line.strip_prefix("position = ")?.parse().ok()).collect();
-    let nodes: std::collections::BTreeSet<&str> = text.lines().filter(|line| line.starts_with("node = ")).collect();
-    (nodes.len() == 2).then(|| positions.iter().sum())
+/// The sum of the log positions that node 0 has saved of the two others; `None` until it has saved a store of each.
+/// After a slow start it also lists its own stores, because a replica without a leader asks all stores in turn.
+fn saved_positions(cluster: &Cluster) -> Option<i64> {
+    let sum_of = |node| remembered(cluster, 0, node, "position").into_iter().reduce(|sum, position| sum + position);
+    Some(sum_of(1)? + sum_of(2)?)
 }
 
 /// Only these positions tell a snapshot of a running node from the node itself.
 #[test]
 fn positions_of_other_nodes_are_saved_while_a_node_runs_and_when_it_stops() {
     let mut cluster = Cluster::start(Setup::default());
-    let (data, deadline) = (cluster.data_dir(0), Instant::now() + TEST_TIMEOUT);
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let mut saved = None;
     // The first file is written because of new starts, and the second one because of positions alone.
     for _ in 0..2 {
-        while saved_positions(&data) <= saved {
+        while saved_positions(&cluster) <= saved {
             assert!(Instant::now() < deadline, "nothing is saved after {saved:?}");
             count(&cluster);
         }
-        saved = saved_positions(&data);
+        saved = saved_positions(&cluster);
     }
     cluster.terminate(2);
     count(&cluster);
     // Reads need heartbeats between the two nodes that are left, and those carry the positions.
     assert!(total(&cluster) > 0);
     cluster.terminate(0);
-    assert!(saved_positions(&data) > saved);
+    assert!(saved_positions(&cluster) > saved);
 }

@@ -31,11 +31,18 @@ fn array(file: &Path, name: &str) -> Vec<toml::Value> {
     table.get(name).and_then(toml::Value::as_array).cloned().unwrap_or_default()
 }
 
-/// The number of the last start of a node that another one has saved, or 0. It saves them in the background.
-pub(crate) fn remembered_start(cluster: &Cluster, by: usize, of: usize) -> i64 {
+/// The `number` or the `position` of each start that a node has saved of another one. It saves them in the background,
+/// and only for the stores that it has had a link with.
+pub(crate) fn remembered(cluster: &Cluster, by: usize, of: usize, field: &str) -> Vec<i64> {
     let stores = array(&cluster.data_dir(by).join("peers.toml"), "stores");
-    let store = stores.iter().find(|store| store["node"].as_integer() == Some(cluster.id(of).0 as i64));
-    store.map_or(0, |store| store["start"]["number"].as_integer().expect("a number"))
+    let stores = stores.iter().filter(|store| store["node"].as_integer() == Some(cluster.id(of).0 as i64));
+    stores.map(|store| store["start"][field].as_integer().expect("a number")).collect()
+}
+
+/// The number of the last start of a node that another one has saved, or 0. A store that has had no link with it
+/// since then is still listed with an earlier start.
+pub(crate) fn remembered_start(cluster: &Cluster, by: usize, of: usize) -> i64 {
+    remembered(cluster, by, of, "number").into_iter().max().unwrap_or(0)
 }
 
 /// Whether all other nodes soon remember a start of this node after the one with this number.
