@@ -14,6 +14,8 @@ use crate::harness::process::has_failed;
 use crate::harness::server::{Server, await_that, bare_command, bare_command_of, command, restricted};
 
 const PANIC: &str = "dkc-server: internal error, stopping: panicked at src/lib.rs:1:1:";
+/// A part of a real server's log lines. A thread writes them in the background, possibly after the server is ready.
+const LOG_LINE: &str = " dkc::runtime::";
 
 /// The ways in which a test can end a server.
 const ENDS: [fn(Server); 6] = [
@@ -118,12 +120,13 @@ fn aborted_nodes_fail_the_test_of_a_cluster() {
     let mut cluster = Cluster::start(Setup::default());
     for node in cluster.servers() {
         assert_eq!(node.connect().status().expect("it replies").stores.len(), 2);
+        await_that("the node has logged a line", || node.log().contains(LOG_LINE));
         abort(node.process.id());
         await_zombie(node);
     }
     // The second failure drops two crashed nodes, which must not abort all tests.
     for failure in [failure_of(|| cluster.kill(0)), failure_of(|| drop(cluster))] {
-        assert!(failure.contains("SIGABRT") && failure.contains("serving"), "{failure}");
+        assert!(failure.contains("SIGABRT") && failure.contains(LOG_LINE), "{failure}");
     }
 }
 
@@ -143,10 +146,12 @@ fn an_aborted_node_fails_the_test_of_a_local_cluster_that_would_restart_it() {
     // This allows only SIGKILL.
     cluster.process.killed_nodes.push(1);
 
+    let log = folder.path().join("data/node-1.log");
+    await_that("the node has logged a line", || std::fs::read_to_string(&log).unwrap().contains(LOG_LINE));
     abort(pid);
     await_that("the node has exited", || cluster.process.printed().contains("SIGABRT"));
     let failure = failure_of(|| drop(cluster));
-    assert!(failure.contains("node 1 has crashed") && failure.contains("serving"), "{failure}");
+    assert!(failure.contains("node 1 has crashed") && failure.contains(LOG_LINE), "{failure}");
 }
 
 #[test]

@@ -313,7 +313,7 @@ fn a_benchmark_fails_if_its_server_has_panicked() {
     memory.args("memory --file keys --server ./server -- --stores 2 --wal-segment 16MiB".split(' '));
     let output = memory.env("REAL_SERVER", bare_command().get_program()).current_dir(folder.path()).output().unwrap();
     let said = failure(&output);
-    assert!(said.contains("has crashed (panicked at a.rs:1:1)") && said.contains("serving"), "{said}");
+    assert!(said.contains("has crashed (panicked at a.rs:1:1)") && said.contains(" dkc::runtime::"), "{said}");
 }
 
 #[test]
