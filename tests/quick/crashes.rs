@@ -154,25 +154,41 @@ fn an_aborted_node_fails_the_test_of_a_local_cluster_that_would_restart_it() {
     assert!(failure.contains("node 1 has crashed") && failure.contains(LOG_LINE), "{failure}");
 }
 
-#[test]
-fn a_node_that_crashes_during_the_shutdown_fails_the_local_cluster_and_the_test() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut cluster, pid) = local_cluster(folder.path());
-    let send = |signal| kill_process(Pid::from_raw(pid as i32).unwrap(), signal).unwrap();
+/// A local cluster whose node is ended by `end` while the cluster shuts down.
+fn ended_during_shutdown(folder: &Path, end: impl FnOnce(u32)) -> Server {
+    let (cluster, pid) = local_cluster(folder);
+    let send = |signal| kill_process(Pid::from_raw(pid as i32).unwrap(), signal);
     let status_has = |line| std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap().contains(line);
 
     // While the node is paused, its SIGTERM stays pending. That shows that the shutdown has begun.
-    send(Signal::STOP);
+    send(Signal::STOP).unwrap();
     await_that("the node is paused", || status_has("State:\tT"));
     cluster.signal();
     await_that("the node has a SIGTERM", || status_has("ShdPnd:\t0000000000004000"));
-    abort(pid);
-    send(Signal::CONT);
+    end(pid);
+    // After SIGKILL, it may be gone already.
+    _ = send(Signal::CONT);
+    cluster
+}
 
+#[test]
+fn a_node_that_crashes_during_the_shutdown_fails_the_local_cluster_and_the_test() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = ended_during_shutdown(folder.path(), abort);
     let failure = failure_of(|| _ = cluster.wait());
     assert!(failure.contains("node 1 has crashed") && failure.contains("SIGABRT"), "{failure}");
     assert_eq!(cluster.wait().code(), Some(1));
     assert!(cluster.log().contains("did not shut down cleanly: node 1 exited"), "{}", cluster.log());
+}
+
+#[test]
+fn a_node_that_is_killed_during_the_shutdown_fails_the_test_but_not_the_local_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let kill = |pid| kill_process(Pid::from_raw(pid as i32).unwrap(), Signal::KILL).unwrap();
+    let mut cluster = ended_during_shutdown(folder.path(), kill);
+    let failure = failure_of(|| _ = cluster.wait());
+    assert!(failure.contains("node 1 has crashed") && failure.contains("SIGKILL"), "{failure}");
+    assert!(cluster.wait().success());
 }
 
 #[test]

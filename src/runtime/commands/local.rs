@@ -457,15 +457,20 @@ impl Nodes {
                     Ok(NodeEvent::Ended(number, status)) => {
                         self.pids.remove(&number);
                         if !status.as_ref().is_ok_and(|status| is_requested_exit(*status)) {
+                            let is_killed = status.as_ref().is_ok_and(|status| is_caused_by(*status, Signal::KILL));
                             let exit = self.describe_exit(number, status);
                             print_to_stdout(&format!("{exit}\n"));
-                            failure.get_or_insert(exit);
+                            // Users kill nodes to try out failover, so that is reported, but is no failure.
+                            if !is_killed {
+                                failure.get_or_insert(exit);
+                            }
                         }
                     }
                     Ok(_) => {}
                     // The remaining nodes are killed when this process ends.
                     Err(_) => {
-                        let late = format!("nodes {:?} did not stop in time, and are killed", self.pids.keys());
+                        let late = self.pids.keys().next().expect("a node is stopping");
+                        let late = format!("node {late} did not stop in time, so all remaining nodes are killed");
                         return Err(ServeError::UncleanShutdown(late));
                     }
                 }
@@ -478,9 +483,11 @@ impl Nodes {
 /// Whether a node has ended because somebody asked it to. SIGTERM kills a node that has just been started, and a second
 /// one, such as a service manager sends to every process, makes it exit at once.
 fn is_requested_exit(status: ExitStatus) -> bool {
-    let is_caused_by =
-        |signal: Signal| status.signal() == Some(signal.as_raw()) || status.code() == Some(128 + signal.as_raw());
-    status.success() || [Signal::TERM, Signal::INT, Signal::KILL].into_iter().any(is_caused_by)
+    status.success() || is_caused_by(status, Signal::TERM) || is_caused_by(status, Signal::INT)
+}
+
+fn is_caused_by(status: ExitStatus, signal: Signal) -> bool {
+    status.signal() == Some(signal.as_raw()) || status.code() == Some(128 + signal.as_raw())
 }
 
 /// The last error in a node's log, or else its last line.
@@ -540,14 +547,14 @@ mod tests {
     }
 
     #[test]
-    fn a_shutdown_fails_only_for_a_node_that_has_failed_or_crashed() {
+    fn a_shutdown_reports_only_nodes_that_have_failed_crashed_or_were_killed() {
         let exit_code = |code: i32| ExitStatus::from_raw(code << 8);
         let signal = |signal: Signal| ExitStatus::from_raw(signal.as_raw());
         for (status, is_clean) in [
             (exit_code(0), true),
             (exit_code(143), true),
             (signal(Signal::TERM), true),
-            (signal(Signal::KILL), true),
+            (signal(Signal::KILL), false),
             (exit_code(1), false),
             (signal(Signal::ABORT), false),
             (signal(Signal::SEGV), false),
