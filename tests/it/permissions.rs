@@ -5,6 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Once;
 
 use crate::harness::operator::{failure, files};
 use crate::harness::server::{STORES, Server, await_that, bare_command, bare_command_of, command, run_dkc, stdout};
@@ -159,7 +160,13 @@ fn a_denied_permission_is_named_and_is_no_damage() {
     let run = |command: &Command| service.as_owner(command).output().unwrap();
     let salvage = service.tool(&["salvage", salvaged.to_str().unwrap()]);
 
+    // One run shows that the doctor looks beyond the first store. Further ones would take seconds each.
+    let doctor_run = Once::new();
     deny_each(&data, "store-001", |denied| {
+        doctor_run.call_once(|| {
+            let finding = doctor(&mut service.as_owner(&service.tool(&["doctor"])));
+            assert!(finding.starts_with("FAIL") && finding.contains(denied), "{finding}");
+        });
         for command in [&service.server(), &service.tool(&["--verify"]), &salvage] {
             let output = run(command);
             let said = failure(&output) + &String::from_utf8_lossy(&output.stdout);

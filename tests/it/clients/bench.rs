@@ -303,7 +303,7 @@ fn the_memory_benchmark_verifies_the_total_after_a_kill_and_leaves_no_data() {
 fn a_benchmark_fails_if_its_server_has_panicked() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("keys"), "a\n").unwrap();
-    let script = "#!/bin/sh\necho 'panicked at a.rs:1:1' >&2\nexec \"$REAL_SERVER\" \"$@\"\n";
+    let script = "#!/bin/sh\necho 'panicked at a.rs:1:1' >&2\necho its last words >&2\nexec \"$REAL_SERVER\" \"$@\"\n";
     // If this process wrote the file, a child of another test could inherit it, and executing it would fail.
     let mut write = bare_command_of(Path::new("sh"));
     write.args(["-c", r#"printf '%s' "$0" > server && chmod +x server"#, script]).current_dir(folder.path());
@@ -313,7 +313,7 @@ fn a_benchmark_fails_if_its_server_has_panicked() {
     memory.args("memory --file keys --server ./server -- --stores 2 --wal-segment 16MiB".split(' '));
     let output = memory.env("REAL_SERVER", bare_command().get_program()).current_dir(folder.path()).output().unwrap();
     let said = failure(&output);
-    assert!(said.contains("has crashed (panicked at a.rs:1:1)") && said.contains(" dkc::runtime::"), "{said}");
+    assert!(said.contains("has crashed (panicked at a.rs:1:1)") && said.contains("its last words"), "{said}");
 }
 
 #[test]

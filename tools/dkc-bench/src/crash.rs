@@ -40,7 +40,7 @@ pub(crate) fn find(
     killed_nodes: &[usize],
 ) -> Option<String> {
     let failure = ended.filter(|status| !status.success()).map(|status| status.to_string());
-    describe("the server", failure.as_deref(), log).or_else(|| {
+    let crashed_node = || {
         let greeting = log.lines().find_map(|line| line.strip_prefix("a cluster of "))?;
         let (nodes, folder) = greeting.split_once(" nodes in ")?;
         let folder = directory.unwrap_or(Path::new("")).join(folder);
@@ -50,7 +50,9 @@ pub(crate) fn find(
             let failure = exits.find(|how| !(killed_nodes.contains(&node) && how.contains("SIGKILL")));
             describe(&format!("node {node}"), failure, &read_log(&folder.join(format!("node-{node}.log"))))
         })
-    })
+    };
+    // A node that crashes during the shutdown also fails the local cluster, but only the node's log has the cause.
+    crashed_node().or_else(|| describe("the server", failure.as_deref(), log))
 }
 
 /// The panic is quoted, because other threads may have logged many lines after it.
