@@ -27,7 +27,7 @@ SCRIPT = PACKAGE / "move_from_redis.py"
 PAGE = (PACKAGE.parents[2] / "docs/move-from-redis.md").read_text()
 *_, FUNCTION, _, _, LOOP = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
 TOMORROW = int(time.time() + 86400) * 1000
-RELEASES = {"0.8.0": "12c2b146", "0.9.0": "db92dc24"}
+RELEASES = {"0.8.0": "12c2b146", "0.9.0": "db92dc24", "0.10.0": "53743efe"}
 PATTERNS = "--sums * --balances credit:*"
 AFTER_LOSS = f"{PATTERNS} --after-loss"
 
