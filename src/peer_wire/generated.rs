@@ -48,9 +48,10 @@ pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 29] = [
   ErrorCode::OtherDelta,
 ];
 
-/// Why a request, or one increment of it, was refused. Numbers are never reused.
-/// A refusal is about one copy of the request. An earlier copy that had no reply, or Unknown, may still be applied.
-/// README.md in this directory says for each code what a client should do.
+/// Why a request, or one of its increments, was refused. Code numbers are never reused.
+///
+/// An error describes a single attempt. An earlier attempt that got no reply, or got Unknown, may still be applied.
+/// README.md in this directory explains how a client should handle each code.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[repr(transparent)]
 pub struct ErrorCode(pub u8);
@@ -58,70 +59,70 @@ pub struct ErrorCode(pub u8);
 impl ErrorCode {
   /// No error.
   pub const Ok: Self = Self(0);
-  /// The frame or the request does not follow the protocol. This copy was not applied, and the connection closes.
+  /// The frame or request violates the protocol. This attempt was not applied, and the server closes the connection.
   pub const Malformed: Self = Self(1);
-  /// A key is empty or too long, or a batch, a k or a frame is too large. This copy was not applied.
+  /// A key is empty or too long, or the batch, the frame or `k` is too large. This attempt was not applied.
   pub const TooLarge: Self = Self(2);
-  /// The server does not know this kind of request or this protocol version. This copy was not applied.
+  /// The server does not support this kind of request or this protocol version. This attempt was not applied.
   pub const Unsupported: Self = Self(3);
-  /// The count would leave the range of a signed 64-bit integer. No copy of the request changes it.
+  /// The count would overflow a signed 64-bit integer. Neither this attempt nor any other changes the count.
   pub const Overflow: Self = Self(4);
-  /// The server has reached a limit: of requests, connections, sessions or scans. This copy was not applied; try again
-  /// later.
+  /// The server has reached its limit on requests, connections, sessions or scans. This attempt was not applied; try
+  /// again later.
   pub const Overloaded: Self = Self(5);
-  /// The shard has no leader that can commit at the moment. This copy was not applied.
+  /// The shard currently has no leader that can commit. This attempt was not applied.
   pub const Unavailable: Self = Self(6);
-  /// The memory limit or a memory quota is reached. Keys that exist can still be incremented, unless there are too many
-  /// sessions, or the same request has a new key for the shard. This copy was not applied.
+  /// The memory limit or a memory quota has been reached. Existing keys can still be incremented, unless there are too
+  /// many sessions or the request also contains a new key for the same shard. This attempt was not applied.
   pub const MemoryFull: Self = Self(7);
-  /// The disk is full. Reads still work. This copy was not applied.
+  /// The disk is full. Reads still work. This attempt was not applied.
   pub const DiskFull: Self = Self(8);
-  /// No reply in time. This copy may have been applied, or may yet be.
+  /// No reply arrived in time. This attempt may have been applied, or may still be applied later.
   pub const Unknown: Self = Self(9);
-  /// The shard does not own the key, or there is no such shard. This copy was not applied.
+  /// The shard does not own the key, or there is no such shard. This attempt was not applied.
   pub const WrongShard: Self = Self(10);
-  /// The server is stopping. This copy was not applied.
+  /// The server is stopping. This attempt was not applied.
   pub const ShuttingDown: Self = Self(11);
-  /// The client has acknowledged the replies to all requests up to this number (`low_water`), so the shard has
-  /// forgotten the outcome. This copy was not applied. An earlier one may have been.
+  /// The request's sequence number is at or below a `low_water` that the client has sent, so the shard has discarded
+  /// the outcome. This attempt was not applied; an earlier one may have been.
   pub const Forgotten: Self = Self(12);
-  /// The session has ended: it expired, was closed, or made room for another one. This copy was not applied; an earlier
-  /// one may have been.
+  /// The session has expired, was closed, or was evicted to make room for another. This attempt was not applied; an
+  /// earlier one may have been.
   pub const SessionExpired: Self = Self(13);
-  /// The session has used this number for a request with other content. This copy was not applied.
+  /// The session has already used this sequence number for a request with different content. This attempt was not
+  /// applied.
   pub const OtherContent: Self = Self(14);
-  /// The request was resolved (ResolveRequest) before this copy arrived: no copy was applied in this shard, and none
+  /// A ResolveRequest cancelled the request before this attempt arrived. No attempt was applied in this shard, and none
   /// will be.
   pub const Fenced: Self = Self(15);
-  /// The named session was opened again by another client. This copy was not applied; an earlier one may have been.
+  /// Another client has reopened the named session. This attempt was not applied; an earlier one may have been.
   pub const SessionTaken: Self = Self(16);
-  /// The session's token is wrong. This copy was not applied.
+  /// The session's token is wrong. This attempt was not applied.
   pub const BadSession: Self = Self(17);
-  /// The scan cannot continue: its client paused for too long, too many keys changed meanwhile, or the replica
-  /// that began it is gone. Begin a new scan.
+  /// The scan cannot continue: the client paused for too long, too many keys changed during the scan, or the replica
+  /// that held the scan is gone. Start a new scan.
   pub const ScanLost: Self = Self(18);
-  /// The cluster cannot be changed in this way now, or the operator's key or the invitation is wrong. The text says why.
-  /// Nothing was changed.
+  /// This cluster change is not currently possible, or the operator key or the invitation is invalid. The error text
+  /// gives the reason. Nothing was changed.
   pub const Refused: Self = Self(19);
-  /// The new count would be outside the bounds of the request or of the namespace. No copy of the request
-  /// changes it further.
+  /// The new count would be outside the bounds of the request or the namespace. Retrying the request has no further
+  /// effect on the count.
   pub const OutOfBounds: Self = Self(21);
-  /// Only in replies to UpdateRequest. There was no such key to delete.
+  /// UpdateRequest only: the key to delete did not exist.
   pub const NoKey: Self = Self(22);
-  /// The namespace no longer exists. This copy was not applied; an earlier one may have been.
+  /// The namespace no longer exists. This attempt was not applied; an earlier one may have been.
   pub const NoNamespace: Self = Self(23);
-  /// The period is no longer kept, or has not begun. This copy was not applied; an earlier one may have been.
+  /// The period is no longer retained, or has not begun. This attempt was not applied; an earlier one may have been.
   pub const NoPeriod: Self = Self(24);
   /// The user does not have permission for this request. This attempt was not applied; an earlier one may have been.
   pub const Forbidden: Self = Self(25);
-  /// The port needs a login, the token is wrong, or its user was dropped. The server closes the connection.
+  /// The port requires a login, the token is invalid, or its user was dropped. The server closes the connection.
   pub const Unauthenticated: Self = Self(26);
-  /// Only as outcomes in the reply to EventsRequest. The key knows the id, so nothing has changed. The event was
-  /// already counted.
+  /// An outcome of EventsRequest only: an event with this key and id has already been counted. Nothing was changed.
   pub const Duplicate: Self = Self(27);
-  /// The event was refused before, with OutOfBounds.
+  /// An outcome of EventsRequest only: the event was previously refused with OutOfBounds. Nothing was changed.
   pub const RefusedBefore: Self = Self(28);
-  /// The id belongs to an event with another delta.
+  /// An outcome of EventsRequest only: the id was already used with a different delta. Nothing was changed.
   pub const OtherDelta: Self = Self(29);
 
   pub const ENUM_MIN: u8 = 0;
@@ -261,11 +262,12 @@ pub const ENUM_VALUES_REFUSAL_KIND: [RefusalKind; 4] = [
 pub struct RefusalKind(pub u8);
 #[allow(non_upper_case_globals)]
 impl RefusalKind {
-  /// From a version without this field.
+  /// The sender's version predates this field.
   pub const Unstated: Self = Self(0);
-  /// The code says all: Unsupported is permanent, NodeRemoved stops the node, and others are temporary.
+  /// `code` alone determines the meaning: Unsupported is permanent, NodeRemoved (20) stops the connecting node, and all
+  /// other codes are transient.
   pub const ByCode: Self = Self(1);
-  /// Another process runs as the connecting store.
+  /// Another process is already running with the connecting store's identity.
   pub const Duplicate: Self = Self(2);
   /// The port accepts only TLS.
   pub const TlsRequired: Self = Self(3);
@@ -488,19 +490,20 @@ pub const ENUM_VALUES_NOTE_KIND: [NoteKind; 7] = [
 pub struct NoteKind(pub u8);
 #[allow(non_upper_case_globals)]
 impl NoteKind {
-  /// Expired up to: sessions up to `session_mark` have expired.
+  /// All sessions with ids up to `session_mark` have expired.
   pub const SessionMark: Self = Self(0);
-  /// A question: does this replica still belong to its group?
+  /// Asks whether `replica` is still a member of its Raft group.
   pub const Belongs: Self = Self(1);
-  /// The reply: it does not.
+  /// The reply to Belongs if the replica is no longer a member.
   pub const Removed: Self = Self(2);
-  /// The sessions in the ranges `ended_firsts` to `ended_lasts` have ended. Needs format level 1.
+  /// The sessions in the ranges `ended_firsts` to `ended_lasts` have ended. Requires format level 1.
   pub const SessionsEnded: Self = Self(3);
-  /// A message from or to the cluster's controller, in `content`. Needs format level 1.
+  /// A message from or to the cluster's controller, in `content`. Requires format level 1.
   pub const Control: Self = Self(4);
-  /// The sender leads `shard` in `term`. For nodes without a replica of the shard. Needs format level 4.
+  /// The sender leads `shard` in `term`. Sent to nodes without a replica of the shard. Requires format level 4.
   pub const Leads: Self = Self(5);
-  /// The `checksum` of `replica` for the check entry at `index` of `shard`. Needs format level 5.
+  /// Reports the `checksum` that `replica` computed for the replica check at `index` in the log of `shard`. Requires
+  /// format level 5.
   pub const Checksum: Self = Self(6);
 
   pub const ENUM_MIN: u8 = 0;
@@ -620,30 +623,32 @@ impl PartKind {
   pub const Get: Self = Self(5);
   pub const TopK: Self = Self(6);
   pub const Scan: Self = Self(7);
-  /// Lists session names after `bytes`, at most `count`.
+  /// Lists up to `count` session names that sort after the name in `bytes`.
   pub const ListSessions: Self = Self(8);
-  /// Forgets the session name `bytes`.
+  /// Removes the session name in `bytes`.
   pub const ForgetSession: Self = Self(9);
-  /// Level 1: save that versions that know less than `level` must not start on this node.
+  /// Persists `level` on this node, so that versions that do not support the level cannot start there. Requires format
+  /// level 1.
   pub const AdoptLevel: Self = Self(10);
-  /// Level 1: raise the cluster's format level.
+  /// Raises the cluster's format level. Requires format level 1.
   pub const RaiseLevel: Self = Self(11);
-  /// Level 1: ask which level the node has saved. Only for versions that know `level`.
+  /// Asks which level the node has persisted. Sent only to versions that support `level`. Requires format level 1.
   pub const AskLevel: Self = Self(12);
-  /// Level 1: describe the cluster.
+  /// Reads the cluster's status. Requires format level 1.
   pub const DescribeCluster: Self = Self(13);
-  /// Level 1: say what would move if nodes left and joined. `bytes` has the numbers of the former and the descriptions
-  /// of the latter, encoded as in src/cluster/codec.rs.
+  /// Asks what would move if some nodes left and others joined. `bytes` holds the numbers of the leaving nodes and the
+  /// descriptions of the joining nodes, encoded as in src/cluster/codec.rs. Requires format level 1.
   pub const PlanCluster: Self = Self(14);
-  /// Level 1: change the cluster. `bytes` is the change, encoded likewise.
+  /// Changes the cluster. `bytes` holds the change, encoded as in src/cluster/codec.rs. Requires format level 1.
   pub const ChangeCluster: Self = Self(15);
-  /// Level 3: the `count` keys whose counts rose most since `from_second`.
+  /// Reads the `count` keys whose counts have grown most since `from_second`. Requires format level 3.
   pub const TopRecent: Self = Self(16);
-  /// Level 3: read the namespaces. Asked of the meta shard.
+  /// Reads the namespaces from the meta shard. Requires format level 3.
   pub const ListNamespaces: Self = Self(17);
-  /// Level 3: take note of which namespaces exist. `bytes` has them, encoded as in src/cluster/codec.rs.
+  /// Tells a shard which namespaces exist. `bytes` holds the list, encoded as in src/cluster/codec.rs. Requires format
+  /// level 3.
   pub const LearnNamespaces: Self = Self(18);
-  /// Level 5: a call. `bytes` is the CallRequest of client.fbs.
+  /// A call. `bytes` holds the CallRequest from client.fbs. Requires format level 5.
   pub const Call: Self = Self(19);
 
   pub const ENUM_MIN: u8 = 0;
@@ -764,7 +769,7 @@ pub const ENUM_VALUES_REQUEST_CLASS: [RequestClass; 3] = [
 pub struct RequestClass(pub u8);
 #[allow(non_upper_case_globals)]
 impl RequestClass {
-  /// From a version without classes.
+  /// The sender's version predates request classes.
   pub const Unstated: Self = Self(0);
   pub const Light: Self = Self(1);
   pub const Bulk: Self = Self(2);
@@ -877,32 +882,34 @@ impl AnswerKind {
   pub const Resolved: Self = Self(4);
   pub const Registered: Self = Self(5);
   pub const Scanned: Self = Self(6);
-  /// Redirect: nothing was done, because another replica has to do it.
+  /// A redirect: nothing was done, because another replica must handle the part.
   pub const Elsewhere: Self = Self(7);
-  /// `code` says why. This copy did nothing, unless the code is Unknown.
+  /// The part was refused, and `code` gives the reason. This attempt had no effect, unless the code is Unknown.
   pub const Refused: Self = Self(8);
-  /// Session names in `keys`. `numbers` has three numbers for each (progress, state, age), followed by the number of
-  /// open sessions and its limit.
+  /// `keys` holds the session names. `numbers` holds three values per name (progress, state, age), followed by the
+  /// number of open sessions and the limit on that number.
   pub const Sessions: Self = Self(9);
-  /// For AskLevel and AdoptLevel, the level that the node has saved. For RaiseLevel, the cluster's level.
+  /// For AskLevel and AdoptLevel, the level that the node has persisted. For RaiseLevel, the cluster's level.
   pub const Level: Self = Self(10);
   /// The state of the cluster. `content` is encoded as in src/cluster/codec.rs.
   pub const Cluster: Self = Self(11);
-  /// `content` has the numbers of a plan and its problems, encoded likewise.
+  /// `content` holds a plan's figures and problems, encoded as in src/cluster/codec.rs.
   pub const ClusterPlan: Self = Self(12);
-  /// The cluster was changed. `content` is empty, or the encoded cluster state for a node that joins.
+  /// The cluster was changed. `content` holds the encoded cluster state after a join, and the encoded namespaces after
+  /// a namespace change. Otherwise `content` is empty.
   pub const ClusterChanged: Self = Self(13);
-  /// The change is not possible. `content` is a text that says why.
+  /// The change is not possible. `content` gives the reason as text.
   pub const ChangeRefused: Self = Self(14);
-  /// The namespaces. `content` is encoded like the state of the cluster.
+  /// `content` holds the namespaces, encoded like the cluster state.
   pub const Namespaces: Self = Self(15);
   /// The reply to LearnNamespaces.
   pub const NamespacesLearned: Self = Self(16);
   /// `content` is the reply to a call.
   pub const Called: Self = Self(17);
-  /// The handler of a call has refused it. `code` and the text in `content` say why.
+  /// The call's handler refused the call. `code` and the text in `content` give the reason.
   pub const CallRefused: Self = Self(18);
-  /// Nothing was done, because the shard was split. `body` is the part. From format level 6 on.
+  /// Nothing was done, because the shard has been split. The part is returned in `body`. Used at format level 6 and
+  /// above.
   pub const Split: Self = Self(19);
 
   pub const ENUM_MIN: u8 = 0;
@@ -1121,14 +1128,14 @@ impl RegisteredKind {
   pub const Closed: Self = Self(1);
   pub const Expired: Self = Self(2);
   pub const Taken: Self = Self(3);
-  /// The whole input of the name was counted.
+  /// The named session's entire input has been counted.
   pub const Complete: Self = Self(4);
   /// The session tracks its input, but the client does not.
   pub const InputTracked: Self = Self(5);
   pub const Forgotten: Self = Self(6);
-  /// The version of a name. Nothing was forgotten.
+  /// `version` holds the session name's version. The name was not removed.
   pub const NameVersion: Self = Self(7);
-  /// The name has another version by now. Nothing was forgotten.
+  /// The session name's version has changed. The name was not removed.
   pub const NameChanged: Self = Self(8);
 
   pub const ENUM_MIN: u8 = 0;
@@ -1210,7 +1217,7 @@ impl<'a> ::flatbuffers::Verifiable for RegisteredKind {
 }
 
 impl ::flatbuffers::SimpleToVerifyInSlice for RegisteredKind {}
-/// Of all keys. The sum is a signed number of 128 bits.
+/// The total number of keys, and the sum of their counts as a signed 128-bit integer.
 // struct Totals, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
@@ -1477,7 +1484,7 @@ impl<'a> Part {
     }
   }
 
-  /// Keys of the request that belong to this part.
+  /// The number of the request's keys that belong to this part.
   pub fn keys(&self) -> u32 {
     let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -1537,7 +1544,8 @@ impl<'a> Part {
     }
   }
 
-  /// Increments: position of the part's first increment within the log entry; the others follow it. Reads: 0.
+  /// The position of the part's first increment within the log entry. The part's other increments follow consecutively.
+  /// 0 for reads.
   pub fn first_position(&self) -> u32 {
     let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -1918,7 +1926,7 @@ impl<'a> Point {
 
 }
 
-/// One start of a store, as other stores remember it.
+/// One startup of a store, as recorded by other stores.
 // struct Start, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
@@ -1989,7 +1997,7 @@ impl<'a> Start {
     s
   }
 
-  /// Counts the starts, from 1; 0: no start is known.
+  /// The startup's number, counting from 1, or 0 if no startup is known.
   pub fn number(&self) -> u64 {
     let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -2019,7 +2027,7 @@ impl<'a> Start {
     }
   }
 
-  /// A random number, drawn at this start.
+  /// A random number generated at this startup.
   pub fn id(&self) -> u64 {
     let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -2081,7 +2089,7 @@ impl<'a> Start {
 
 }
 
-/// The heartbeat of one group, or the reply to it.
+/// One Raft group's heartbeat, or the reply to a heartbeat.
 // struct Beat, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
@@ -2375,7 +2383,8 @@ impl<'a> Beat {
     }
   }
 
-  /// 1 if the group is idle: the next heartbeat may take ten times as long. From format level 6 on.
+  /// 1 if the group is idle, in which case the interval until the next heartbeat may be ten times as long. Used at
+  /// format level 6 and above.
   pub fn is_idle(&self) -> u8 {
     let mut mem = ::core::mem::MaybeUninit::<<u8 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -2663,7 +2672,7 @@ impl<'a> PartStamp {
 pub enum PeerHelloOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// First frame of a store that connects. Kind 64.
+/// The first frame that a connecting store sends. Kind 64.
 pub struct PeerHello<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -2751,8 +2760,8 @@ impl<'a> PeerHello<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<Place>(PeerHello::VT_TO, None).unwrap()}
   }
-  /// Incarnation of the node: a random number, drawn when it was formatted. A node that lost its disk and was formatted
-  /// again has another one.
+  /// The node's incarnation: a random number generated when the node was formatted. A node that is reformatted after
+  /// losing its disk gets a new incarnation.
   #[inline]
   pub fn incarnation(&self) -> u64 {
     // Safety:
@@ -2768,7 +2777,8 @@ impl<'a> PeerHello<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PeerHello::VT_MAP_DIGEST, Some(0)).unwrap()}
   }
-  /// The highest format level that the store's binary knows. It gets no message that is newer than this level.
+  /// The highest format level that the sender's binary supports. Peers never send this store a message that requires a
+  /// higher level.
   #[inline]
   pub fn level(&self) -> u32 {
     // Safety:
@@ -2776,7 +2786,7 @@ impl<'a> PeerHello<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(PeerHello::VT_LEVEL, Some(0)).unwrap()}
   }
-  /// This start of `from`.
+  /// The sender's current startup.
   #[inline]
   pub fn start(&self) -> Option<&'a Start> {
     // Safety:
@@ -2784,8 +2794,8 @@ impl<'a> PeerHello<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<Start>(PeerHello::VT_START, None)}
   }
-  /// The last start that `from` remembers of `to`. If `to` does not find it in its own list, it is an old copy of its
-  /// node, and exits.
+  /// The receiver's latest startup, as recorded by the sender. If this startup is missing from the receiver's own
+  /// history, the receiver is running from a stale copy of its data directory, and exits.
   #[inline]
   pub fn remembered(&self) -> Option<&'a Start> {
     // Safety:
@@ -2793,8 +2803,8 @@ impl<'a> PeerHello<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<Start>(PeerHello::VT_REMEMBERED, None)}
   }
-  /// The incarnation that `from` remembers of the node of `to`; 0: none. If `to` has another one, its node was formatted
-  /// again, and is not an old copy.
+  /// The incarnation of the receiver's node, as recorded by the sender, or 0 if unknown. If the actual incarnation
+  /// differs, the node was reformatted rather than started from a stale copy.
   #[inline]
   pub fn remembered_incarnation(&self) -> u64 {
     // Safety:
@@ -2945,7 +2955,7 @@ impl ::core::fmt::Debug for PeerHello<'_> {
 pub enum PeerWelcomeOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// The reply to PeerHello. Kind 192. If the connection is refused, a PeerRefusal comes instead.
+/// The reply to PeerHello. Kind 192. A store that refuses the connection sends a PeerRefusal instead.
 pub struct PeerWelcome<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -3016,7 +3026,7 @@ impl<'a> PeerWelcome<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<Start>(PeerWelcome::VT_START, None)}
   }
-  /// The last start that the store remembers of the one that has connected.
+  /// The connecting store's latest startup, as recorded by the accepting store.
   #[inline]
   pub fn remembered(&self) -> Option<&'a Start> {
     // Safety:
@@ -3024,7 +3034,8 @@ impl<'a> PeerWelcome<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<Start>(PeerWelcome::VT_REMEMBERED, None)}
   }
-  /// The revision of the cluster state that its node knows. The other store sends its own state only if that is newer.
+  /// The revision of the cluster state on the accepting node. The connecting store sends its own cluster state only if
+  /// it has a newer revision.
   #[inline]
   pub fn revision(&self) -> u64 {
     // Safety:
@@ -3376,8 +3387,8 @@ impl<'a> RaftMessage<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(RaftMessage::VT_CAMPAIGN, Some(0)).unwrap()}
   }
-  /// Whether the reply is positive: the vote is granted, or the read index is known. ChunkReply: whether the checkpoint
-  /// arrived damaged.
+  /// In vote replies: whether the vote is granted. ReadReply: whether the read index is known. ChunkReply: whether the
+  /// checkpoint arrived damaged.
   #[inline]
   pub fn granted(&self) -> bool {
     // Safety:
@@ -3393,8 +3404,9 @@ impl<'a> RaftMessage<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(RaftMessage::VT_TRANSFER, Some(false)).unwrap()}
   }
-  /// Append and Rejected: the number of the append. Reads: the number of the question. TimeoutNow: the leader's newest
-  /// round. ChunkReply: how many bytes from `offset` on may be in flight; 0 means one chunk.
+  /// Append and Rejected: the append's sequence number. ReadRequest and ReadReply: the read request's number.
+  /// TimeoutNow: the leader's latest heartbeat round. ChunkReply: how many bytes may be in flight, starting at
+  /// `offset`; 0 means one chunk.
   #[inline]
   pub fn number(&self) -> u64 {
     // Safety:
@@ -3402,7 +3414,7 @@ impl<'a> RaftMessage<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(RaftMessage::VT_NUMBER, Some(0)).unwrap()}
   }
-  /// Vote requests and TimeoutNow: the last entry of the sender's log. Append: the entry before the first one.
+  /// Vote requests and TimeoutNow: the last entry in the sender's log. Append: the entry that precedes the new entries.
   /// Rejected: the last entry at which the logs may match.
   #[inline]
   pub fn point(&self) -> Option<&'a Point> {
@@ -3428,8 +3440,8 @@ impl<'a> RaftMessage<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(RaftMessage::VT_PREVIOUS, Some(0)).unwrap()}
   }
-  /// Append: the terms of the entries, where each payload ends in `payloads`, and the payloads. The first entry's index
-  /// is the one after `point`.
+  /// Append: each entry's term, each entry's end offset in `payloads`, and the concatenated payloads. The first entry
+  /// immediately follows `point`.
   #[inline]
   pub fn entry_terms(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:
@@ -3451,7 +3463,8 @@ impl<'a> RaftMessage<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(RaftMessage::VT_PAYLOADS, None)}
   }
-  /// Chunk and ChunkReply: identifies the checkpoint by the replica that made it and its number there.
+  /// Chunk and ChunkReply: the checkpoint's id, which consists of the replica that created the checkpoint and the
+  /// number that this replica assigned.
   #[inline]
   pub fn checkpoint_maker(&self) -> u64 {
     // Safety:
@@ -3466,7 +3479,7 @@ impl<'a> RaftMessage<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(RaftMessage::VT_CHECKPOINT_NUMBER, Some(0)).unwrap()}
   }
-  /// The offset of this piece. In the reply: the offset of the next piece.
+  /// Chunk: this chunk's byte offset in the checkpoint. ChunkReply: the offset of the next chunk to send.
   #[inline]
   pub fn offset(&self) -> u64 {
     // Safety:
@@ -3474,7 +3487,7 @@ impl<'a> RaftMessage<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(RaftMessage::VT_OFFSET, Some(0)).unwrap()}
   }
-  /// A piece of a checkpoint (snapshot transfer).
+  /// A chunk of a checkpoint (snapshot transfer).
   #[inline]
   pub fn chunk(&self) -> Option<Chunk<'a>> {
     // Safety:
@@ -3686,7 +3699,7 @@ impl ::core::fmt::Debug for RaftMessage<'_> {
 pub enum ChunkOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// A piece of a checkpoint, with what the whole checkpoint covers.
+/// A chunk of a checkpoint, with metadata about the whole checkpoint.
 pub struct Chunk<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -3928,9 +3941,10 @@ impl<'a> Beats<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, Beat>>>(Beats::VT_BEATS, None).unwrap()}
   }
-  /// Absent, or one for each heartbeat. In a reply: the number of a follower's question about the age of its state.
-  /// In a heartbeat: the last question that arrived before a round that a quorum has acknowledged. So when it was
-  /// asked, nothing after `index` was committed. 0: none.
+  /// Query numbers with which followers measure their staleness: either absent, or one per entry in `beats`, with 0
+  /// meaning no query. A reply carries the number of the follower's query. A heartbeat carries the last query that
+  /// reached the leader before a round that a quorum has since acknowledged. This proves that nothing after `index` was
+  /// committed when the follower sent that query.
   #[inline]
   pub fn questions(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:
@@ -3962,8 +3976,7 @@ impl<'a> Beats<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(Beats::VT_MEMORY_FULL, Some(false)).unwrap()}
   }
-  /// The size of the entries that the sender knows to be committed and has not applied, and the size above which leaders
-  /// should hold their bulk writes. A store also sends a frame without heartbeats when it crosses that limit.
+  /// The size of the sender's backlog: the entries that it knows to be committed but has not yet applied.
   #[inline]
   pub fn backlog_bytes(&self) -> u32 {
     // Safety:
@@ -3971,6 +3984,8 @@ impl<'a> Beats<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(Beats::VT_BACKLOG_BYTES, Some(0)).unwrap()}
   }
+  /// The backlog size above which leaders should hold back bulk writes. When its backlog crosses this limit, a store
+  /// sends a frame even if it has no heartbeats to send.
   #[inline]
   pub fn backlog_bytes_max(&self) -> u32 {
     // Safety:
@@ -3978,8 +3993,9 @@ impl<'a> Beats<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(Beats::VT_BACKLOG_BYTES_MAX, Some(0)).unwrap()}
   }
-  /// The revisions of the memory quotas that the sender has reached, so leaders refuse new keys in their namespaces.
-  /// Absent if no quota is reached. When the list changes, a store sends it immediately, even if no heartbeat is due.
+  /// The memory quotas that the sender has reached, identified by their revisions. Leaders refuse new keys in the
+  /// matching namespaces. Absent if no quota has been reached. A store sends the list as soon as it changes, even if no
+  /// heartbeat is due.
   #[inline]
   pub fn reached_quotas(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:
@@ -4181,7 +4197,7 @@ impl<'a> PeerNote<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PeerNote::VT_SESSION_MARK, Some(0)).unwrap()}
   }
-  /// Ranges of sessions, ascending.
+  /// The first and last session id of each range, in ascending order.
   #[inline]
   pub fn ended_firsts(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:
@@ -4196,7 +4212,7 @@ impl<'a> PeerNote<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(PeerNote::VT_ENDED_LASTS, None)}
   }
-  /// Encoded as src/cluster/codec.rs says.
+  /// The Control message, encoded as in src/cluster/codec.rs.
   #[inline]
   pub fn content(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:
@@ -4451,7 +4467,7 @@ impl<'a> PartBody<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(PartBody::VT_COUNT, Some(0)).unwrap()}
   }
-  /// Increments as they are encoded in the log, or keys, or a session's name.
+  /// Depending on `kind`: increments in their log encoding, keys, or a session name.
   #[inline]
   pub fn bytes(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:
@@ -4459,7 +4475,7 @@ impl<'a> PartBody<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(PartBody::VT_BYTES, None)}
   }
-  /// Where each key ends.
+  /// The offset in `bytes` at which each key ends.
   #[inline]
   pub fn key_ends(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
     // Safety:
@@ -4539,7 +4555,7 @@ impl<'a> PartBody<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PartBody::VT_OPENING, Some(0)).unwrap()}
   }
-  /// As in OpenSessionRequest, and with CloseSession.
+  /// As in OpenSessionRequest. Also used by CloseSession.
   #[inline]
   pub fn tracks_input(&self) -> bool {
     // Safety:
@@ -4576,7 +4592,7 @@ impl<'a> PartBody<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PartBody::VT_VERSION, Some(0)).unwrap()}
   }
-  /// Seconds since 1970.
+  /// TopRecent: the start of the window, in seconds since 1970.
   #[inline]
   pub fn from_second(&self) -> u64 {
     // Safety:
@@ -4584,8 +4600,7 @@ impl<'a> PartBody<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PartBody::VT_FROM_SECOND, Some(0)).unwrap()}
   }
-  /// Reads of counters in a namespace; 0: the default one. With the length of its periods in seconds, 0 if it has none; how
-  /// many finished ones it keeps; and the number of the one that is read.
+  /// For counter reads: the namespace's number, or 0 for the default namespace.
   #[inline]
   pub fn namespace(&self) -> u32 {
     // Safety:
@@ -4593,6 +4608,7 @@ impl<'a> PartBody<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(PartBody::VT_NAMESPACE, Some(0)).unwrap()}
   }
+  /// The length of the namespace's periods, in seconds, or 0 if it has no periods.
   #[inline]
   pub fn period_seconds(&self) -> u32 {
     // Safety:
@@ -4600,6 +4616,7 @@ impl<'a> PartBody<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(PartBody::VT_PERIOD_SECONDS, Some(0)).unwrap()}
   }
+  /// How many past periods the namespace retains.
   #[inline]
   pub fn periods_kept(&self) -> u32 {
     // Safety:
@@ -4607,6 +4624,7 @@ impl<'a> PartBody<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(PartBody::VT_PERIODS_KEPT, Some(0)).unwrap()}
   }
+  /// The number of the period to read.
   #[inline]
   pub fn period(&self) -> u64 {
     // Safety:
@@ -4614,8 +4632,8 @@ impl<'a> PartBody<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PartBody::VT_PERIOD, Some(0)).unwrap()}
   }
-  /// TopK, from level 8 on: wait only for due keys with at least this count, and leave other due keys out of the
-  /// reply. An older version waits for all due keys.
+  /// TopK, at format level 8 and above: wait for an expired key to be deleted only if its count is at least this value,
+  /// and omit other expired keys from the reply. Older versions wait for all expired keys to be deleted.
   #[inline]
   pub fn floor(&self) -> Option<i64> {
     // Safety:
@@ -4918,7 +4936,7 @@ impl<'a> PartRequest<'a> {
   }
 
 
-  /// Identifies the part; the reply repeats it.
+  /// `slot`, `generation` and `part` identify the part, and are echoed in the reply.
   #[inline]
   pub fn slot(&self) -> u32 {
     // Safety:
@@ -4961,7 +4979,8 @@ impl<'a> PartRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<RequestClass>(PartRequest::VT_REQUEST_CLASS, Some(RequestClass::Unstated)).unwrap()}
   }
-  /// Bulk: how long the store may hold the part. After that it refuses the part, unless it is proposed.
+  /// For Bulk: how long the store may queue the part, in microseconds. If the part has not been proposed by then, the
+  /// store refuses it.
   #[inline]
   pub fn wait_micros(&self) -> u32 {
     // Safety:
@@ -5258,7 +5277,8 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(PartReply::VT_FIRST_POSITION, Some(0)).unwrap()}
   }
-  /// Positions of the increments that overflowed.
+  /// The positions within the part of the increments that overflowed or were out of bounds, and of deletes whose key
+  /// did not exist.
   #[inline]
   pub fn overflowed(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
     // Safety:
@@ -5274,7 +5294,7 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i64>>>(PartReply::VT_COUNTS, None)}
   }
-  /// One byte for each count: 1 if the key exists.
+  /// One byte per count: 1 if the key exists.
   #[inline]
   pub fn found(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:
@@ -5326,7 +5346,7 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PartReply::VT_CURSOR, Some(0)).unwrap()}
   }
-  /// Acknowledged up to: what earlier holders of a session have acknowledged.
+  /// The low-water mark: the sequence number up to which the session's previous holders have acknowledged replies.
   #[inline]
   pub fn floor(&self) -> u64 {
     // Safety:
@@ -5348,7 +5368,7 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<FateKind>(PartReply::VT_FATE, Some(FateKind::Applied)).unwrap()}
   }
-  /// How many increments a resolved request had, and how many of them overflowed.
+  /// How many increments a resolved request had, and how many of them had an outcome other than Ok.
   #[inline]
   pub fn increments(&self) -> u32 {
     // Safety:
@@ -5398,7 +5418,7 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(PartReply::VT_RESUMED, Some(false)).unwrap()}
   }
-  /// Redirect: the leader, the locations of the replicas, and the part itself.
+  /// For Elsewhere (a redirect): the locations of the leader and the replicas, and the original part.
   #[inline]
   pub fn leader(&self) -> Option<&'a Place> {
     // Safety:
@@ -5442,7 +5462,7 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PartReply::VT_FENCED, Some(0)).unwrap()}
   }
-  /// Whether there was such a name.
+  /// Whether the session name existed.
   #[inline]
   pub fn was_known(&self) -> bool {
     // Safety:
@@ -5450,8 +5470,8 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(PartReply::VT_WAS_KNOWN, Some(false)).unwrap()}
   }
-  /// See AnswerKind.Sessions. For Incremented, from level 4 on: the limit that has refused increments (minimum, maximum, end
-  /// of the period).
+  /// For Sessions, see AnswerKind. For Incremented, at format level 4 and above: the limit that caused increments to be
+  /// refused, as three values (minimum, maximum, end of the period).
   #[inline]
   pub fn numbers(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:
@@ -5474,7 +5494,7 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PartReply::VT_VERSION, Some(0)).unwrap()}
   }
-  /// See AnswerKind.Cluster and those after it.
+  /// The meaning depends on `kind`: see AnswerKind.Cluster and the values that follow it.
   #[inline]
   pub fn content(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:
@@ -5482,7 +5502,7 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(PartReply::VT_CONTENT, None)}
   }
-  /// ClusterChanged: the number of the node that the change is about; 0: none.
+  /// ClusterChanged: the number of the affected node, or 0 if there is none.
   #[inline]
   pub fn node(&self) -> u32 {
     // Safety:
@@ -5490,7 +5510,7 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(PartReply::VT_NODE, Some(0)).unwrap()}
   }
-  /// Top: of all keys of the shard.
+  /// Top: the totals over all of the shard's keys.
   #[inline]
   pub fn totals(&self) -> Option<&'a Totals> {
     // Safety:
@@ -5498,7 +5518,7 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<Totals>(PartReply::VT_TOTALS, None)}
   }
-  /// The reply to TopRecent, as in TopKReply.
+  /// In the reply to TopRecent: as in TopKReply.
   #[inline]
   pub fn errors(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:
@@ -5520,7 +5540,7 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PartReply::VT_SINCE, Some(0)).unwrap()}
   }
-  /// Counts and Scanned, from level 6 on: as in GetReply.
+  /// Counts and Scanned, at format level 6 and above: as in GetReply.
   #[inline]
   pub fn deadlines(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:
@@ -5528,7 +5548,7 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(PartReply::VT_DEADLINES, None)}
   }
-  /// Counts with deadlines: the time of the read, in milliseconds since 1970.
+  /// Counts, if any key has a deadline: the time of the read, in milliseconds since 1970.
   #[inline]
   pub fn time(&self) -> u64 {
     // Safety:
@@ -5544,7 +5564,7 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PartReply::VT_EXPIRING, Some(0)).unwrap()}
   }
-  /// Top, if the part had a `floor`: the highest count of the due keys that were left out.
+  /// Top, if the part had a `floor`: the highest count among the expired keys that were omitted.
   #[inline]
   pub fn highest_due(&self) -> Option<i64> {
     // Safety:

@@ -48,9 +48,10 @@ pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 29] = [
   ErrorCode::OtherDelta,
 ];
 
-/// Why a request, or one increment of it, was refused. Numbers are never reused.
-/// A refusal is about one copy of the request. An earlier copy that had no reply, or Unknown, may still be applied.
-/// README.md in this directory says for each code what a client should do.
+/// Why a request, or one of its increments, was refused. Code numbers are never reused.
+///
+/// An error describes a single attempt. An earlier attempt that got no reply, or got Unknown, may still be applied.
+/// README.md in this directory explains how a client should handle each code.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[repr(transparent)]
 pub struct ErrorCode(pub u8);
@@ -58,70 +59,70 @@ pub struct ErrorCode(pub u8);
 impl ErrorCode {
   /// No error.
   pub const Ok: Self = Self(0);
-  /// The frame or the request does not follow the protocol. This copy was not applied, and the connection closes.
+  /// The frame or request violates the protocol. This attempt was not applied, and the server closes the connection.
   pub const Malformed: Self = Self(1);
-  /// A key is empty or too long, or a batch, a k or a frame is too large. This copy was not applied.
+  /// A key is empty or too long, or the batch, the frame or `k` is too large. This attempt was not applied.
   pub const TooLarge: Self = Self(2);
-  /// The server does not know this kind of request or this protocol version. This copy was not applied.
+  /// The server does not support this kind of request or this protocol version. This attempt was not applied.
   pub const Unsupported: Self = Self(3);
-  /// The count would leave the range of a signed 64-bit integer. No copy of the request changes it.
+  /// The count would overflow a signed 64-bit integer. Neither this attempt nor any other changes the count.
   pub const Overflow: Self = Self(4);
-  /// The server has reached a limit: of requests, connections, sessions or scans. This copy was not applied; try again
-  /// later.
+  /// The server has reached its limit on requests, connections, sessions or scans. This attempt was not applied; try
+  /// again later.
   pub const Overloaded: Self = Self(5);
-  /// The shard has no leader that can commit at the moment. This copy was not applied.
+  /// The shard currently has no leader that can commit. This attempt was not applied.
   pub const Unavailable: Self = Self(6);
-  /// The memory limit or a memory quota is reached. Keys that exist can still be incremented, unless there are too many
-  /// sessions, or the same request has a new key for the shard. This copy was not applied.
+  /// The memory limit or a memory quota has been reached. Existing keys can still be incremented, unless there are too
+  /// many sessions or the request also contains a new key for the same shard. This attempt was not applied.
   pub const MemoryFull: Self = Self(7);
-  /// The disk is full. Reads still work. This copy was not applied.
+  /// The disk is full. Reads still work. This attempt was not applied.
   pub const DiskFull: Self = Self(8);
-  /// No reply in time. This copy may have been applied, or may yet be.
+  /// No reply arrived in time. This attempt may have been applied, or may still be applied later.
   pub const Unknown: Self = Self(9);
-  /// The shard does not own the key, or there is no such shard. This copy was not applied.
+  /// The shard does not own the key, or there is no such shard. This attempt was not applied.
   pub const WrongShard: Self = Self(10);
-  /// The server is stopping. This copy was not applied.
+  /// The server is stopping. This attempt was not applied.
   pub const ShuttingDown: Self = Self(11);
-  /// The client has acknowledged the replies to all requests up to this number (`low_water`), so the shard has
-  /// forgotten the outcome. This copy was not applied. An earlier one may have been.
+  /// The request's sequence number is at or below a `low_water` that the client has sent, so the shard has discarded
+  /// the outcome. This attempt was not applied; an earlier one may have been.
   pub const Forgotten: Self = Self(12);
-  /// The session has ended: it expired, was closed, or made room for another one. This copy was not applied; an earlier
-  /// one may have been.
+  /// The session has expired, was closed, or was evicted to make room for another. This attempt was not applied; an
+  /// earlier one may have been.
   pub const SessionExpired: Self = Self(13);
-  /// The session has used this number for a request with other content. This copy was not applied.
+  /// The session has already used this sequence number for a request with different content. This attempt was not
+  /// applied.
   pub const OtherContent: Self = Self(14);
-  /// The request was resolved (ResolveRequest) before this copy arrived: no copy was applied in this shard, and none
+  /// A ResolveRequest cancelled the request before this attempt arrived. No attempt was applied in this shard, and none
   /// will be.
   pub const Fenced: Self = Self(15);
-  /// The named session was opened again by another client. This copy was not applied; an earlier one may have been.
+  /// Another client has reopened the named session. This attempt was not applied; an earlier one may have been.
   pub const SessionTaken: Self = Self(16);
-  /// The session's token is wrong. This copy was not applied.
+  /// The session's token is wrong. This attempt was not applied.
   pub const BadSession: Self = Self(17);
-  /// The scan cannot continue: its client paused for too long, too many keys changed meanwhile, or the replica
-  /// that began it is gone. Begin a new scan.
+  /// The scan cannot continue: the client paused for too long, too many keys changed during the scan, or the replica
+  /// that held the scan is gone. Start a new scan.
   pub const ScanLost: Self = Self(18);
-  /// The cluster cannot be changed in this way now, or the operator's key or the invitation is wrong. The text says why.
-  /// Nothing was changed.
+  /// This cluster change is not currently possible, or the operator key or the invitation is invalid. The error text
+  /// gives the reason. Nothing was changed.
   pub const Refused: Self = Self(19);
-  /// The new count would be outside the bounds of the request or of the namespace. No copy of the request
-  /// changes it further.
+  /// The new count would be outside the bounds of the request or the namespace. Retrying the request has no further
+  /// effect on the count.
   pub const OutOfBounds: Self = Self(21);
-  /// Only in replies to UpdateRequest. There was no such key to delete.
+  /// UpdateRequest only: the key to delete did not exist.
   pub const NoKey: Self = Self(22);
-  /// The namespace no longer exists. This copy was not applied; an earlier one may have been.
+  /// The namespace no longer exists. This attempt was not applied; an earlier one may have been.
   pub const NoNamespace: Self = Self(23);
-  /// The period is no longer kept, or has not begun. This copy was not applied; an earlier one may have been.
+  /// The period is no longer retained, or has not begun. This attempt was not applied; an earlier one may have been.
   pub const NoPeriod: Self = Self(24);
   /// The user does not have permission for this request. This attempt was not applied; an earlier one may have been.
   pub const Forbidden: Self = Self(25);
-  /// The port needs a login, the token is wrong, or its user was dropped. The server closes the connection.
+  /// The port requires a login, the token is invalid, or its user was dropped. The server closes the connection.
   pub const Unauthenticated: Self = Self(26);
-  /// Only as outcomes in the reply to EventsRequest. The key knows the id, so nothing has changed. The event was
-  /// already counted.
+  /// An outcome of EventsRequest only: an event with this key and id has already been counted. Nothing was changed.
   pub const Duplicate: Self = Self(27);
-  /// The event was refused before, with OutOfBounds.
+  /// An outcome of EventsRequest only: the event was previously refused with OutOfBounds. Nothing was changed.
   pub const RefusedBefore: Self = Self(28);
-  /// The id belongs to an event with another delta.
+  /// An outcome of EventsRequest only: the id was already used with a different delta. Nothing was changed.
   pub const OtherDelta: Self = Self(29);
 
   pub const ENUM_MIN: u8 = 0;
@@ -264,15 +265,17 @@ pub struct UpdateKind(pub u8);
 impl UpdateKind {
   /// Add the delta if the new count is within the bounds. Otherwise the count does not change.
   pub const AddWithin: Self = Self(0);
-  /// Add the delta, but make the new count at least the lowest and at most the highest one.
+  /// Add the delta, and clamp the new count to the bounds.
   pub const Saturate: Self = Self(1);
-  /// Delete the key. The delta has to be 0.
+  /// Delete the key. The delta must be 0.
   pub const Delete: Self = Self(2);
-  /// As AddWithin and Saturate, but only the bound that `own_bound` names is the request's. The shard takes the rest from
-  /// the namespace. They need format level 7.
+  /// Like AddWithin, but the request supplies only the bound selected by `own_bound`. The shard takes any other bound
+  /// from the namespace. Requires format level 7.
   pub const AddInheriting: Self = Self(3);
-  /// If the bounds cross, the namespace's bound wins. The reply has the bounds of one shard, and shards can differ while
-  /// the namespace is changed. So send one key if you need the count at which it was capped.
+  /// Like Saturate, but inherits bounds as AddInheriting does. Requires format level 7. If the minimum would exceed the
+  /// maximum, the namespace's bound takes precedence. The reply reports the bounds of only one shard, and shards can
+  /// disagree while the namespace's settings are changing, so send a single key if you need to know the value at which
+  /// its count was capped.
   pub const SaturateInheriting: Self = Self(4);
 
   pub const ENUM_MIN: u8 = 0;
@@ -450,7 +453,7 @@ pub const ENUM_VALUES_GUARD: [Guard; 7] = [
   Guard::Throttle,
 ];
 
-/// The states of a key in which a case applies. A key whose deadline is reached is missing.
+/// The condition that a key must meet for a case to apply. A key that has reached its deadline is treated as missing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[repr(transparent)]
 pub struct Guard(pub u8);
@@ -458,16 +461,18 @@ pub struct Guard(pub u8);
 impl Guard {
   pub const Always: Self = Self(0);
   pub const Missing: Self = Self(1);
-  /// It exists, and its count is within `count_minimum` and `count_maximum`. The following guards include this.
+  /// The key exists, and its count is between `count_minimum` and `count_maximum`. NoDeadline, TimeLeft and Deadline
+  /// also require this.
   pub const Exists: Self = Self(2);
-  /// It has no deadline.
+  /// The key has no deadline.
   pub const NoDeadline: Self = Self(3);
-  /// The milliseconds until its deadline, at least 1, are within `millis_minimum` and `millis_maximum`.
+  /// The time until the key's deadline, in milliseconds (at least 1), is between `millis_minimum` and `millis_maximum`.
   pub const TimeLeft: Self = Self(4);
-  /// Its deadline, in milliseconds since 1970, is within `millis_minimum` and `millis_maximum`.
+  /// The key's deadline, in milliseconds since 1970, is between `millis_minimum` and `millis_maximum`.
   pub const Deadline: Self = Self(5);
-  /// No guard, but a throttle: the key is a token bucket. It must be the only case of its operation, and needs format
-  /// level 9. The rate is in `count_minimum`, its period in `millis`, the burst in `count_maximum`, and the cost in `count`.
+  /// Treats the key as a token bucket instead of testing a condition. The case must be the only one in its operation,
+  /// and requires format level 9. `count_minimum` holds the rate, `millis` the rate's period, `count_maximum` the
+  /// burst, and `count` the cost.
   pub const Throttle: Self = Self(6);
 
   pub const ENUM_MIN: u8 = 0;
@@ -563,10 +568,11 @@ pub const ENUM_VALUES_COUNT_EFFECT: [CountEffect; 4] = [
 pub struct CountEffect(pub u8);
 #[allow(non_upper_case_globals)]
 impl CountEffect {
-  /// A missing key stays missing.
+  /// Leave the count unchanged. A missing key is not created.
   pub const Keep: Self = Self(0);
-  /// Add `count`, or replace the count by it. Both create a missing key.
+  /// Add `count` to the key's count. Creates the key if it is missing.
   pub const Add: Self = Self(1);
+  /// Set the key's count to `count`. Creates the key if it is missing.
   pub const Set: Self = Self(2);
   pub const Delete: Self = Self(3);
 
@@ -652,7 +658,8 @@ pub const ENUM_VALUES_DEADLINE_EFFECT: [DeadlineEffect; 4] = [
   DeadlineEffect::At,
 ];
 
-/// A deadline that is reached already deletes the key. One after 2^48 - 1 ms is lowered to that.
+/// What a case does to the key's deadline. Setting a deadline that has already been reached deletes the key. Deadlines
+/// are capped at 2^48 - 1 milliseconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[repr(transparent)]
 pub struct DeadlineEffect(pub u8);
@@ -660,9 +667,9 @@ pub struct DeadlineEffect(pub u8);
 impl DeadlineEffect {
   pub const Keep: Self = Self(0);
   pub const Clear: Self = Self(1);
-  /// `millis` after the time of the log entry.
+  /// Set the deadline to `millis` milliseconds after the time of the log entry.
   pub const After: Self = Self(2);
-  /// `millis` since 1970.
+  /// Set the deadline to `millis`, in milliseconds since 1970.
   pub const At: Self = Self(3);
 
   pub const ENUM_MIN: u8 = 0;
@@ -753,13 +760,15 @@ pub const ENUM_VALUES_VERDICT: [Verdict; 5] = [
 pub struct Verdict(pub u8);
 #[allow(non_upper_case_globals)]
 impl Verdict {
-  /// Its part was refused: see `outcomes`. The other fields are 0.
+  /// The part of the request that contains this operation was refused; `outcomes` gives the reason. The other fields of
+  /// the OperationOutcome are 0.
   pub const Refused: Self = Self(0);
   pub const Applied: Self = Self(1);
   /// No guard held.
   pub const NoCase: Self = Self(2);
-  /// A guard held, but the count would have left the bounds of the namespace, or overflowed. Nothing changed.
+  /// A guard held, but the new count would have been outside the namespace's bounds. Nothing changed.
   pub const OutOfBounds: Self = Self(3);
+  /// A guard held, but the count would have overflowed. Nothing changed.
   pub const Overflow: Self = Self(4);
 
   pub const ENUM_MIN: u8 = 0;
@@ -851,13 +860,13 @@ pub const ENUM_VALUES_NAMED_SESSION_STATE: [NamedSessionState; 4] = [
 pub struct NamedSessionState(pub u8);
 #[allow(non_upper_case_globals)]
 impl NamedSessionState {
-  /// A client uses it, or died without closing it.
+  /// A client is using the session, or died without closing it.
   pub const Open: Self = Self(0);
-  /// It was closed. The next opening continues it.
+  /// The session is closed. Reopening it resumes where it stopped.
   pub const Closed: Self = Self(1);
-  /// Its whole input was counted.
+  /// The session's entire input has been counted.
   pub const Complete: Self = Self(2);
-  /// It expired while it was open. The name can only be forgotten.
+  /// The session expired while open. Its name cannot be reopened, only removed with a ForgetSessionRequest.
   pub const Expired: Self = Self(3);
 
   pub const ENUM_MIN: u8 = 0;
@@ -946,9 +955,9 @@ pub const ENUM_VALUES_RESOLUTION: [Resolution; 3] = [
 pub struct Resolution(pub u8);
 #[allow(non_upper_case_globals)]
 impl Resolution {
-  /// It was applied, at the given index.
+  /// The request was applied at `applied_index`.
   pub const Applied: Self = Self(0);
-  /// It was not applied in this shard, and never will be.
+  /// The request was not applied in this shard, and never will be.
   pub const Fenced: Self = Self(1);
   /// The client has acknowledged the reply to this request, so the shard has forgotten the outcome.
   pub const Forgotten: Self = Self(2);
@@ -1040,17 +1049,18 @@ pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 6] = [
 pub struct NamespacesVerb(pub u8);
 #[allow(non_upper_case_globals)]
 impl NamespacesVerb {
-  /// Only list them.
+  /// List the namespaces without changing anything.
   pub const List: Self = Self(0);
-  /// Create the namespace `name`. If there is one with the same settings, that is it.
+  /// Create the namespace `name`. Also succeeds if that namespace already exists with the same settings.
   pub const Create: Self = Self(1);
-  /// Delete all keys of `namespace`, unless that was done since `cleared`. So a late copy of the request does no harm.
+  /// Delete all keys in `namespace`, unless the namespace has been cleared since the client read `cleared`. This makes
+  /// a delayed attempt harmless.
   pub const Clear: Self = Self(2);
   /// Permanently remove `namespace` with all its keys.
   pub const Drop: Self = Self(3);
-  /// Like Drop, but Refused if `namespace` has periods or bounds. Needs format level 4.
+  /// Like Drop, but fails with Refused if `namespace` has periods or bounds. Requires format level 4.
   pub const DropPlain: Self = Self(4);
-  /// Change the bounds or the retention of `namespace`, and keep its counts. Needs format level 4.
+  /// Change the bounds or the retention of `namespace`, and keep its counts. Requires format level 4.
   pub const Set: Self = Self(5);
 
   pub const ENUM_MIN: u8 = 0;
@@ -1138,17 +1148,17 @@ pub const ENUM_VALUES_PORTS_STATUS: [PortsStatus; 3] = [
   PortsStatus::Secure,
 ];
 
-/// What the ports of a node accept from clients and other nodes.
+/// Whether a node's ports require TLS from clients and other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[repr(transparent)]
 pub struct PortsStatus(pub u8);
 #[allow(non_upper_case_globals)]
 impl PortsStatus {
-  /// A port accepts plain text, because it is on loopback, or because the node runs a version without TLS.
+  /// A port accepts plaintext, because it is bound to loopback or because the node's version does not support TLS.
   pub const Open: Self = Self(0);
-  /// The ports accept plain text because of --insecure.
+  /// The ports accept plaintext because the node was started with `--insecure`.
   pub const Insecure: Self = Self(1);
-  /// All need TLS.
+  /// All ports require TLS.
   pub const Secure: Self = Self(2);
 
   pub const ENUM_MIN: u8 = 0;
@@ -1236,13 +1246,13 @@ pub const ENUM_VALUES_READINESS: [Readiness; 4] = [
 pub struct Readiness(pub u8);
 #[allow(non_upper_case_globals)]
 impl Readiness {
-  /// It has saved that.
+  /// The node has persisted the new level.
   pub const Ready: Self = Self(0);
-  /// It is saving that: ask again.
+  /// The node is still persisting the new level. Repeat the request.
   pub const Writing: Self = Self(1);
-  /// It runs an older version, which does not know the level.
+  /// The node runs an older version that does not support the level.
   pub const OlderProgram: Self = Self(2);
-  /// It has not replied.
+  /// The node has not replied.
   pub const Silent: Self = Self(3);
 
   pub const ENUM_MIN: u8 = 0;
@@ -1331,11 +1341,11 @@ pub const ENUM_VALUES_NODE_STATE: [NodeState; 3] = [
 pub struct NodeState(pub u8);
 #[allow(non_upper_case_globals)]
 impl NodeState {
-  /// It may have replicas.
+  /// The node may hold replicas.
   pub const Active: Self = Self(0);
-  /// It is decommissioned: its replicas move to other nodes, and then it is removed.
+  /// The node is being decommissioned, and will be removed once its replicas have moved to other nodes.
   pub const Leaving: Self = Self(1);
-  /// It was permanently removed.
+  /// The node has been permanently removed.
   pub const Removed: Self = Self(2);
 
   pub const ENUM_MIN: u8 = 0;
@@ -1424,15 +1434,16 @@ pub const ENUM_VALUES_CLUSTER_CHANGE_KIND: [ClusterChangeKind; 5] = [
 pub struct ClusterChangeKind(pub u8);
 #[allow(non_upper_case_globals)]
 impl ClusterChangeKind {
-  /// For `micros` from now, `node` leads nothing, and its shards are not re-replicated. 0 ends that.
+  /// Drain `node` for the next `micros` microseconds: the node leads no shards, and its shards are not re-replicated. A
+  /// duration of 0 ends the drain.
   pub const Drain: Self = Self(0);
-  /// Move all replicas of `node` to other nodes, and then remove it permanently.
+  /// Move all replicas from `node` to other nodes, and then remove the node permanently.
   pub const Decommission: Self = Self(1);
-  /// Cancel the decommission of `node`. What has moved does not move back by itself.
+  /// Cancel the decommissioning of `node`. Replicas that have already moved are not moved back automatically.
   pub const Recommission: Self = Self(2);
-  /// Replace all settings by `settings`.
+  /// Replace all settings with `settings`.
   pub const Configure: Self = Self(3);
-  /// Split all shards until there are at least `min_shards`. 0 removes the setting. Needs format level 6.
+  /// Split all shards until there are at least `min_shards`. 0 removes the setting. Requires format level 6.
   pub const SetMinShards: Self = Self(4);
 
   pub const ENUM_MIN: u8 = 0;
@@ -1520,7 +1531,7 @@ pub const ENUM_VALUES_RIGHT: [Right; 5] = [
   Right::Admin,
 ];
 
-/// What a user may do. Admin includes all others, Manage includes Count, and Count includes Read.
+/// A user's permission. Admin includes all the others, Manage includes Count, and Count includes Read.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[repr(transparent)]
 pub struct Right(pub u8);
@@ -1621,7 +1632,7 @@ pub struct CalendarUnit(pub u8);
 #[allow(non_upper_case_globals)]
 impl CalendarUnit {
   pub const Day: Self = Self(1);
-  /// From Monday.
+  /// Weeks start on Monday.
   pub const Week: Self = Self(2);
   pub const Month: Self = Self(3);
 
@@ -1692,7 +1703,7 @@ impl<'a> ::flatbuffers::Verifiable for CalendarUnit {
 }
 
 impl ::flatbuffers::SimpleToVerifyInSlice for CalendarUnit {}
-/// Of all keys. The sum is a signed number of 128 bits.
+/// The total number of keys, and the sum of their counts as a signed 128-bit integer.
 // struct Totals, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
@@ -1959,7 +1970,7 @@ impl<'a> Part {
     }
   }
 
-  /// Keys of the request that belong to this part.
+  /// The number of the request's keys that belong to this part.
   pub fn keys(&self) -> u32 {
     let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -2019,7 +2030,8 @@ impl<'a> Part {
     }
   }
 
-  /// Increments: position of the part's first increment within the log entry; the others follow it. Reads: 0.
+  /// The position of the part's first increment within the log entry. The part's other increments follow consecutively.
+  /// 0 for reads.
   pub fn first_position(&self) -> u32 {
     let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -2157,7 +2169,7 @@ impl<'a> ShardRange {
     s
   }
 
-  /// First hash of the range; it ends before the next shard's start.
+  /// The first hash of the range. The range ends just before the next shard's `start`.
   pub fn start(&self) -> u64 {
     let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -2476,8 +2488,8 @@ impl<'a> SessionStamp {
     }
   }
 
-  /// The request's number in its session, starting at 1. A retry has the same number and the same content: keys, their
-  /// order, deltas, want_values.
+  /// The request's sequence number within its session, starting at 1. A retry must have the same number and the same
+  /// content: the keys, their order, the deltas and `want_values`.
   pub fn sequence(&self) -> u64 {
     let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -2507,10 +2519,9 @@ impl<'a> SessionStamp {
     }
   }
 
-  /// Acknowledged up to: all requests up to this number are over, so the server may forget their outcomes. It is less
-  /// than `sequence`, by 4,096 at most.
-  /// It cancels nothing: a late copy of an earlier request can still be applied by a shard that has not received this
-  /// number.
+  /// The low-water mark: all requests up to this sequence number have finished, so the server may discard their
+  /// outcomes. Must be less than `sequence`, by at most 4,096. Raising the mark cancels nothing: a shard that has not
+  /// seen the new value can still apply a delayed attempt of an earlier request.
   pub fn low_water(&self) -> u64 {
     let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -2600,7 +2611,8 @@ impl<'a> SessionStamp {
 
 }
 
-/// A guard, and the effects that apply if it holds. Numbers that they do not use are ignored.
+/// A guard, and the effects to apply if the guard holds. Numeric fields that the guard and the effects do not use are
+/// ignored.
 // struct Case, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
@@ -2814,7 +2826,7 @@ impl<'a> Case {
     }
   }
 
-  /// The case applies only before this time, in milliseconds since 1970. 0: at any time.
+  /// The case applies only before this time, in milliseconds since 1970. 0 means no time limit.
   pub fn until(&self) -> u64 {
     let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -3049,7 +3061,7 @@ impl<'a> Case {
 
 }
 
-/// The key before an operation, and what became of the operation.
+/// The result of an operation, and the key's state before the operation.
 // struct OperationOutcome, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
@@ -3164,7 +3176,7 @@ impl<'a> OperationOutcome {
     }
   }
 
-  /// In milliseconds since 1970; 0: none.
+  /// The key's previous deadline, in milliseconds since 1970, or 0 if it had none.
   pub fn deadline(&self) -> u64 {
     let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -3194,7 +3206,7 @@ impl<'a> OperationOutcome {
     }
   }
 
-  /// The time of the log entry, in milliseconds since 1970.
+  /// The time of the log entry, in milliseconds since 1970, or 0 if the cluster time was unknown.
   pub fn time(&self) -> u64 {
     let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -3282,7 +3294,7 @@ impl<'a> OperationOutcome {
     }
   }
 
-  /// For Applied: the position of the case among those of the operation.
+  /// If the verdict is Applied: the index of the applied case within its operation.
   pub fn case_applied(&self) -> u8 {
     let mut mem = ::core::mem::MaybeUninit::<<u8 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -3548,7 +3560,7 @@ impl<'a> ResolvedPart {
     }
   }
 
-  /// How many increments of the request were decided in this shard, and how many of them have another outcome than Ok.
+  /// The number of the request's increments that this shard processed.
   pub fn increments(&self) -> u32 {
     let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -3578,6 +3590,7 @@ impl<'a> ResolvedPart {
     }
   }
 
+  /// How many of those increments had an outcome other than Ok.
   pub fn overflowed(&self) -> u32 {
     let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -3726,7 +3739,7 @@ impl<'a> ResolvedPart {
 
 }
 
-/// Another replica, as the leader sees it (replica lag).
+/// The leader's view of another replica, including its replication lag.
 // struct PeerStatus, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
@@ -3841,7 +3854,7 @@ impl<'a> PeerStatus {
     }
   }
 
-  /// Its node.
+  /// The id of the replica's node.
   pub fn node(&self) -> u64 {
     let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -3871,7 +3884,7 @@ impl<'a> PeerStatus {
     }
   }
 
-  /// The last index up to which its durable log matches the leader's.
+  /// The index up to which the replica's durable log matches the leader's.
   pub fn matched_index(&self) -> u64 {
     let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -3901,7 +3914,7 @@ impl<'a> PeerStatus {
     }
   }
 
-  /// How long ago it last replied.
+  /// The time since the replica last replied, in microseconds.
   pub fn silent_micros(&self) -> u64 {
     let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -3989,7 +4002,8 @@ impl<'a> PeerStatus {
     }
   }
 
-  /// It has lost log entries that it had acknowledged: its disk was replaced, or does not honour fsync.
+  /// Whether the replica has lost log entries that it had acknowledged, because its disk was replaced or does not
+  /// honour fsync.
   pub fn is_lost(&self) -> bool {
     let mut mem = ::core::mem::MaybeUninit::<<bool as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -4348,7 +4362,7 @@ impl<'a> PlannedNode {
     s
   }
 
-  /// Memory limit of the counters of each store, bytes.
+  /// The memory limit for counters, in bytes per store.
   pub fn memory_bytes_max(&self) -> u64 {
     let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -4378,7 +4392,7 @@ impl<'a> PlannedNode {
     }
   }
 
-  /// Number of its stores.
+  /// The number of stores on the node.
   pub fn stores(&self) -> u16 {
     let mut mem = ::core::mem::MaybeUninit::<<u16 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
     // Safety:
@@ -4468,7 +4482,7 @@ impl<'a> PlannedNode {
 
 }
 
-/// Where a replica of a shard is.
+/// The location of one replica of a shard.
 // struct ReplicaLocation, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
@@ -4660,7 +4674,7 @@ impl<'a> ReplicaLocation {
 
 }
 
-/// An invitation with which a node has repeated its request after its admission.
+/// An additional invitation that a node used to repeat its join request after it had already been admitted.
 // struct FurtherInvitation, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
@@ -4951,9 +4965,9 @@ impl<'a> SplitShard {
 pub enum HelloOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// First frame of a client. Kind 1. A client may send it again later, to get the current map of shards. When some
-/// shards have other leaders than its last Welcome said, the server sends a frame of kind 139 (no payload, request id
-/// 0).
+/// The first frame that a client sends. Kind 1. A client may send another Hello later to fetch the current shard map.
+/// When shard leaders have changed since the client's last Welcome, the server notifies the client with a frame of
+/// kind 139 (no payload, request id 0).
 pub struct Hello<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -4992,7 +5006,7 @@ impl<'a> Hello<'a> {
   }
 
 
-  /// Range of protocol versions the client speaks. The version of this file is 1; 0, the default, is refused.
+  /// The range of protocol versions that the client supports. This file defines version 1. The default, 0, is refused.
   #[inline]
   pub fn protocol_min(&self) -> u16 {
     // Safety:
@@ -5007,7 +5021,7 @@ impl<'a> Hello<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u16>(Hello::VT_PROTOCOL_MAX, Some(0)).unwrap()}
   }
-  /// The cluster that the client expects, or all zeros for any.
+  /// The id of the cluster that the client expects, or all zeros to accept any cluster.
   #[inline]
   pub fn cluster_id(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:
@@ -5015,7 +5029,8 @@ impl<'a> Hello<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(Hello::VT_CLUSTER_ID, None)}
   }
-  /// The client's name for itself, at most 64 bytes. A full node still tells its status to `dkc-status`.
+  /// The client's name, at most 64 bytes. A node at its connection limit still serves status requests from a client
+  /// named `dkc-status`.
   #[inline]
   pub fn client_name(&self) -> Option<&'a str> {
     // Safety:
@@ -5023,7 +5038,7 @@ impl<'a> Hello<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Hello::VT_CLIENT_NAME, None)}
   }
-  /// The token of the user to log in as. Without one, an earlier login of the connection stays.
+  /// The token of the user to log in as. If absent, the connection keeps any earlier login.
   #[inline]
   pub fn token(&self) -> Option<&'a str> {
     // Safety:
@@ -5332,7 +5347,7 @@ impl<'a> Welcome<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(Welcome::VT_NODE, Some(0)).unwrap()}
   }
-  /// Seed of XXH3-64, for clients that send requests to the leader themselves.
+  /// The XXH3-64 seed for hashing keys, for clients that route requests directly to shard leaders.
   #[inline]
   pub fn routing_seed(&self) -> u64 {
     // Safety:
@@ -5340,7 +5355,7 @@ impl<'a> Welcome<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(Welcome::VT_ROUTING_SEED, Some(0)).unwrap()}
   }
-  /// Version of the cluster map; grows with each change.
+  /// The version of the shard map: 1 plus the number of splits that the server knows of.
   #[inline]
   pub fn map_epoch(&self) -> u64 {
     // Safety:
@@ -5479,8 +5494,8 @@ impl ::core::fmt::Debug for Welcome<'_> {
 pub enum IncrementRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Adds each delta to its key's count, in order. Kind 2. Without a stamp there is no deduplication: a retry may count
-/// twice.
+/// Adds each delta to its key's count, in order. Kind 2. A request without a stamp is not deduplicated, so retrying may
+/// apply it twice.
 pub struct IncrementRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -5541,7 +5556,7 @@ impl<'a> IncrementRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(IncrementRequest::VT_KEY_ENDS, None).unwrap()}
   }
-  /// One for each key, positive, negative or 0. A delta of 0 creates the key.
+  /// One delta per key: positive, negative or 0. Even a delta of 0 creates a missing key.
   #[inline]
   pub fn deltas(&self) -> ::flatbuffers::Vector<'a, i64> {
     // Safety:
@@ -5557,7 +5572,7 @@ impl<'a> IncrementRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(IncrementRequest::VT_WANT_VALUES, Some(false)).unwrap()}
   }
-  /// Session and number. With them, a retry of a request that was applied gets the original reply.
+  /// The session and sequence number. If a stamped request was already applied, a retry gets the original reply.
   #[inline]
   pub fn stamp(&self) -> Option<&'a SessionStamp> {
     // Safety:
@@ -5565,9 +5580,9 @@ impl<'a> IncrementRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<SessionStamp>(IncrementRequest::VT_STAMP, None)}
   }
-  /// For sessions that track their input: digest of all input of the session up to this request, never 0. It stands for
-  /// the content of the request: the same number with another digest is refused (OtherContent). Absent: the server
-  /// computes a digest of the request.
+  /// For sessions that track their input: a nonzero digest of all the session's input up to this request. The digest
+  /// identifies the request's content, so reusing a sequence number with a different digest is refused with
+  /// OtherContent. If absent, the server computes a digest from the request.
   #[inline]
   pub fn input_digest(&self) -> u64 {
     // Safety:
@@ -5575,8 +5590,7 @@ impl<'a> IncrementRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(IncrementRequest::VT_INPUT_DIGEST, Some(0)).unwrap()}
   }
-  /// The namespace, and a time in the period that is meant, in seconds since 1970. 0: the default one, and the current
-  /// period. See NamespacesRequest.
+  /// The namespace's number (see NamespacesRequest), or 0 for the default namespace.
   #[inline]
   pub fn namespace(&self) -> u32 {
     // Safety:
@@ -5584,6 +5598,7 @@ impl<'a> IncrementRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(IncrementRequest::VT_NAMESPACE, Some(0)).unwrap()}
   }
+  /// Any time within the target period, in seconds since 1970, or 0 for the current period.
   #[inline]
   pub fn at(&self) -> u64 {
     // Safety:
@@ -5591,7 +5606,7 @@ impl<'a> IncrementRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(IncrementRequest::VT_AT, Some(0)).unwrap()}
   }
-  /// Whether counts may leave the bounds of the namespace. This is for restoring an export.
+  /// Whether to ignore the namespace's bounds. Intended for restoring an export.
   #[inline]
   pub fn unbounded(&self) -> bool {
     // Safety:
@@ -5726,14 +5741,16 @@ impl ::core::fmt::Debug for IncrementRequest<'_> {
 pub enum UpdateRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Increments with bounds, or deletes. Kind 19. Needs format level 2. The reply is an IncrementReply (kind 130) with
-/// `values`. A server that does not know this kind replies with Unsupported, so no bound is ever ignored.
+/// Increments keys within bounds, or deletes keys. Kind 19. Requires format level 2. The reply is an IncrementReply
+/// (kind 130) with `values`. A server that does not recognize this kind replies with Unsupported, so a bound is never
+/// ignored.
 ///
-/// If a count would leave its bounds, the outcome is OutOfBounds. With AddWithin, the value is then the unchanged count; a
-/// key that does not exist counts as 0, and is not created. With Saturate, the value is what was added instead of the
-/// delta: if that is less, the new count is `maximum`, and if it is more, `minimum`. If that difference has more than 64 bits,
-/// the outcome is Overflow, and the count does not change (from format level 4 on). For a delete, the value is the count
-/// that was removed; if there was no such key, the outcome is NoKey.
+/// If a count would go out of bounds, the outcome is OutOfBounds. With AddWithin, the key's entry in `values` is then
+/// the unchanged count; a missing key is treated as 0 and is not created. With Saturate, the entry is the amount
+/// actually added. The new count is `maximum` if that amount is less than the delta, and `minimum` if it is greater. At
+/// format level 4 and above, if the amount does not fit in 64 bits, the outcome is Overflow and the count is unchanged.
+///
+/// For a delete, the entry in `values` is the deleted key's count. If the key did not exist, the outcome is NoKey.
 pub struct UpdateRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -5811,7 +5828,7 @@ impl<'a> UpdateRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<UpdateKind>(UpdateRequest::VT_KIND, Some(UpdateKind::AddWithin)).unwrap()}
   }
-  /// The lowest and the highest count. Ignored for deletes.
+  /// The lowest and highest allowed counts. Ignored for deletes.
   #[inline]
   pub fn minimum(&self) -> i64 {
     // Safety:
@@ -5826,7 +5843,7 @@ impl<'a> UpdateRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<i64>(UpdateRequest::VT_MAXIMUM, Some(9223372036854775807)).unwrap()}
   }
-  /// As in IncrementRequest. A retry also has the same kind and the same bounds.
+  /// As in IncrementRequest. A retry must also have the same `kind` and bounds.
   #[inline]
   pub fn stamp(&self) -> Option<&'a SessionStamp> {
     // Safety:
@@ -5849,7 +5866,7 @@ impl<'a> UpdateRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(UpdateRequest::VT_AT, Some(0)).unwrap()}
   }
-  /// For AddInheriting and SaturateInheriting.
+  /// For AddInheriting and SaturateInheriting: which bound the request supplies.
   #[inline]
   pub fn own_bound(&self) -> OwnBound {
     // Safety:
@@ -5992,9 +6009,9 @@ impl ::core::fmt::Debug for UpdateRequest<'_> {
 pub enum EventsRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Events: increments with ids. Kind 24. Needs format level 7. The reply is an IncrementReply (kind 130), whose
-/// `values` are the current counts. An event with a known id changes nothing: its outcome is Duplicate, RefusedBefore,
-/// OtherDelta, or Overflow again.
+/// Applies events, which are increments with ids. Kind 24. Requires format level 7. The reply is an IncrementReply
+/// (kind 130) whose `values` are the current counts. An event whose id is already known changes nothing. Its outcome is
+/// Duplicate, RefusedBefore or OtherDelta, or Overflow if the original event overflowed.
 pub struct EventsRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -6066,7 +6083,7 @@ impl<'a> EventsRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i64>>>(EventsRequest::VT_DELTAS, None).unwrap()}
   }
-  /// One id for each key, of 1 to 256 bytes. They are packed like the keys.
+  /// One id per key, each 1 to 256 bytes long, packed in the same way as the keys.
   #[inline]
   pub fn ids(&self) -> ::flatbuffers::Vector<'a, u8> {
     // Safety:
@@ -6081,7 +6098,7 @@ impl<'a> EventsRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(EventsRequest::VT_ID_ENDS, None).unwrap()}
   }
-  /// How long new ids are kept at least, from 1 second to 35 days.
+  /// The minimum time for which new ids are retained, from 1 second to 35 days.
   #[inline]
   pub fn id_ttl_seconds(&self) -> u32 {
     // Safety:
@@ -6089,7 +6106,7 @@ impl<'a> EventsRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(EventsRequest::VT_ID_TTL_SECONDS, Some(86400)).unwrap()}
   }
-  /// The lowest and the highest count. An absent bound is the namespace's.
+  /// The lowest and highest allowed counts. An absent bound is inherited from the namespace.
   #[inline]
   pub fn minimum(&self) -> Option<i64> {
     // Safety:
@@ -6104,7 +6121,8 @@ impl<'a> EventsRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<i64>(EventsRequest::VT_MAXIMUM, None)}
   }
-  /// As in IncrementRequest. A retry without a stamp is also applied only once, but is reported as a duplicate.
+  /// As in IncrementRequest. Even without a stamp, a retried event is applied only once, but the retry is then reported
+  /// as a duplicate.
   #[inline]
   pub fn stamp(&self) -> Option<&'a SessionStamp> {
     // Safety:
@@ -6119,7 +6137,7 @@ impl<'a> EventsRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(EventsRequest::VT_NAMESPACE, Some(0)).unwrap()}
   }
-  /// The time of the events, in seconds since 1970. A namespace with periods refuses 0 (Unsupported).
+  /// The time of the events, in seconds since 1970. In a namespace with periods, 0 is refused with Unsupported.
   #[inline]
   pub fn at(&self) -> u64 {
     // Safety:
@@ -6272,10 +6290,10 @@ impl ::core::fmt::Debug for EventsRequest<'_> {
 pub enum OperateRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Conditional operations, each on one key. Kind 23. Needs format level 6. The reply is an IncrementReply (kind 130)
-/// with `operations`. Each operation applies the first of its cases whose guard holds, or nothing. All operations of
-/// one key are applied in order, in one log entry. A namespace with periods refuses cases that set a deadline
-/// (Unsupported).
+/// Applies conditional operations, each to a single key. Kind 23. Requires format level 6. The reply is an
+/// IncrementReply (kind 130) with `operations`. Each operation applies the first of its cases whose guard holds, if
+/// any. All operations on the same key are applied in order, in one log entry. In a namespace with periods, cases that
+/// set a deadline are refused with Unsupported.
 pub struct OperateRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -6336,7 +6354,7 @@ impl<'a> OperateRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(OperateRequest::VT_KEY_ENDS, None).unwrap()}
   }
-  /// The cases of all operations, and where those of each operation end. An operation may have none.
+  /// The concatenated cases of all operations. An operation may have no cases.
   #[inline]
   pub fn cases(&self) -> ::flatbuffers::Vector<'a, Case> {
     // Safety:
@@ -6344,6 +6362,7 @@ impl<'a> OperateRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, Case>>>(OperateRequest::VT_CASES, None).unwrap()}
   }
+  /// For each operation, the index in `cases` at which its cases end.
   #[inline]
   pub fn case_ends(&self) -> ::flatbuffers::Vector<'a, u32> {
     // Safety:
@@ -6351,7 +6370,7 @@ impl<'a> OperateRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(OperateRequest::VT_CASE_ENDS, None).unwrap()}
   }
-  /// As in IncrementRequest. A retry also has the same bytes in `cases`.
+  /// As in IncrementRequest. In a retry, `cases` must also be identical, byte for byte.
   #[inline]
   pub fn stamp(&self) -> Option<&'a SessionStamp> {
     // Safety:
@@ -6515,7 +6534,7 @@ impl ::core::fmt::Debug for OperateRequest<'_> {
 pub enum IncrementReplyOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Kind 130. Each increment has an outcome of its own. If every part was refused, an ErrorReply comes instead.
+/// Kind 130. Each increment has its own outcome. If every part was refused, the server sends an ErrorReply instead.
 pub struct IncrementReply<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -6560,7 +6579,8 @@ impl<'a> IncrementReply<'a> {
   }
 
 
-  /// One for each shard that has keys of the request. A part that was refused as a whole has applied_index 0.
+  /// One part per shard that owns any of the request's keys. A part that was refused as a whole has an `applied_index`
+  /// of 0.
   #[inline]
   pub fn parts(&self) -> ::flatbuffers::Vector<'a, Part> {
     // Safety:
@@ -6568,7 +6588,8 @@ impl<'a> IncrementReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, Part>>>(IncrementReply::VT_PARTS, None).unwrap()}
   }
-  /// Positions of the keys in the request, part after part, ascending within a part. Absent if there is only one part.
+  /// The positions of the keys in the request, grouped by part and ascending within each part. Absent if there is only
+  /// one part.
   #[inline]
   pub fn order(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
     // Safety:
@@ -6576,7 +6597,7 @@ impl<'a> IncrementReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(IncrementReply::VT_ORDER, None)}
   }
-  /// One ErrorCode for each increment, in the order of the request. Absent if all are Ok.
+  /// One ErrorCode per increment, in request order. Absent if all are Ok.
   #[inline]
   pub fn outcomes(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:
@@ -6584,8 +6605,8 @@ impl<'a> IncrementReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(IncrementReply::VT_OUTCOMES, None)}
   }
-  /// New counts, in the order of the request, if the client asked for them. 0 where the outcome is not Ok. UpdateRequest
-  /// and EventsRequest say what they are for other outcomes.
+  /// The new counts, in request order, if the client asked for them. An entry is 0 if its outcome is not Ok, except as
+  /// described for UpdateRequest and EventsRequest.
   #[inline]
   pub fn values(&self) -> Option<::flatbuffers::Vector<'a, i64>> {
     // Safety:
@@ -6593,8 +6614,8 @@ impl<'a> IncrementReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i64>>>(IncrementReply::VT_VALUES, None)}
   }
-  /// From format level 4 on, if an increment in a namespace is OutOfBounds: the lowest and the highest count that applied,
-  /// and the end of the period in seconds since 1970, or 0 without periods.
+  /// The bounds that were in effect. Set at format level 4 and above, if an increment in a namespace has the outcome
+  /// OutOfBounds.
   #[inline]
   pub fn minimum(&self) -> i64 {
     // Safety:
@@ -6609,6 +6630,7 @@ impl<'a> IncrementReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<i64>(IncrementReply::VT_MAXIMUM, Some(9223372036854775807)).unwrap()}
   }
+  /// Set along with the bounds: the end of the period, in seconds since 1970, or 0 if the namespace has no periods.
   #[inline]
   pub fn resets_at(&self) -> u64 {
     // Safety:
@@ -6616,7 +6638,7 @@ impl<'a> IncrementReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(IncrementReply::VT_RESETS_AT, Some(0)).unwrap()}
   }
-  /// Replaces `values` in the reply to OperateRequest, in the order of the request.
+  /// In the reply to an OperateRequest: one outcome per operation, in request order. Sent instead of `values`.
   #[inline]
   pub fn operations(&self) -> Option<::flatbuffers::Vector<'a, OperationOutcome>> {
     // Safety:
@@ -6794,8 +6816,8 @@ impl<'a> GetRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(GetRequest::VT_KEY_ENDS, None).unwrap()}
   }
-  /// False: the read is linearizable. True: any replica replies immediately with what it has applied, even if it cannot
-  /// reach the others.
+  /// If false, the read is linearizable. If true, any replica may serve the read immediately from its applied state,
+  /// even if that replica cannot reach the others.
   #[inline]
   pub fn local(&self) -> bool {
     // Safety:
@@ -6974,7 +6996,7 @@ impl<'a> GetReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(GetReply::VT_ORDER, None)}
   }
-  /// One for each key, in the order of the request. 0 if the key does not exist.
+  /// One count per key, in request order; 0 if the key does not exist.
   #[inline]
   pub fn counts(&self) -> ::flatbuffers::Vector<'a, i64> {
     // Safety:
@@ -6982,7 +7004,7 @@ impl<'a> GetReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i64>>>(GetReply::VT_COUNTS, None).unwrap()}
   }
-  /// One byte for each key: 1 if it exists.
+  /// One byte per key: 1 if the key exists.
   #[inline]
   pub fn found(&self) -> ::flatbuffers::Vector<'a, u8> {
     // Safety:
@@ -6990,9 +7012,9 @@ impl<'a> GetReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(GetReply::VT_FOUND, None).unwrap()}
   }
-  /// For local reads: how old the state may be that was read. This is the longest time since any of the replicas had
-  /// everything that was committed; 2^64 - 1 if one has not had that since its server was started, or is catching up.
-  /// Increments that were acknowledged since then may be missing.
+  /// For local reads: an upper bound on staleness, in microseconds. This is the time since a replica last had all
+  /// committed entries, for the stalest replica that was read. Increments acknowledged since then may be missing. The
+  /// value is 2^64 - 1 if a replica is catching up, or has not been up to date since its server started.
   #[inline]
   pub fn age_micros(&self) -> u64 {
     // Safety:
@@ -7000,7 +7022,8 @@ impl<'a> GetReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(GetReply::VT_AGE_MICROS, Some(0)).unwrap()}
   }
-  /// When the period that was read began, in seconds since 1970. 0 without periods, and from an older server.
+  /// The start of the period that was read, in seconds since 1970. 0 if the namespace has no periods, or if the server
+  /// predates this field.
   #[inline]
   pub fn period(&self) -> u64 {
     // Safety:
@@ -7008,7 +7031,8 @@ impl<'a> GetReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(GetReply::VT_PERIOD, Some(0)).unwrap()}
   }
-  /// The cluster's time when the request arrived, in seconds since 1970. 0 without periods, and from an older server.
+  /// The cluster time when the request arrived, in seconds since 1970. 0 if the namespace has no periods, or if the
+  /// server predates this field.
   #[inline]
   pub fn time(&self) -> u64 {
     // Safety:
@@ -7016,8 +7040,7 @@ impl<'a> GetReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(GetReply::VT_TIME, Some(0)).unwrap()}
   }
-  /// For each key: its deadline in milliseconds since 1970, and the milliseconds until then, at least 1. Both are 0 without
-  /// a deadline. Absent if no key has one.
+  /// Each key's deadline, in milliseconds since 1970, or 0 if the key has none. Absent if no key has a deadline.
   #[inline]
   pub fn deadlines(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:
@@ -7025,6 +7048,8 @@ impl<'a> GetReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(GetReply::VT_DEADLINES, None)}
   }
+  /// The milliseconds until each key's deadline (at least 1), or 0 if the key has none. Absent if no key has a
+  /// deadline.
   #[inline]
   pub fn millis_left(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:
@@ -7159,7 +7184,7 @@ impl ::core::fmt::Debug for GetReply<'_> {
 pub enum TopKRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// The k highest counts of the cluster. Kind 4.
+/// Reads the `k` keys with the highest counts in the cluster. Kind 4.
 pub struct TopKRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -7232,8 +7257,8 @@ impl<'a> TopKRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(TopKRequest::VT_AT, Some(0)).unwrap()}
   }
-  /// Asks only for `totals` and `expiring`, and accepts that they include due keys while many keys expire. `k` must still be
-  /// valid: an older server ignores this field.
+  /// Requests only `totals` and `expiring`. While many keys are expiring, both may include expired keys that have not
+  /// been deleted yet. `k` must still be valid, because older servers ignore this field.
   #[inline]
   pub fn size_only(&self) -> bool {
     // Safety:
@@ -7241,9 +7266,9 @@ impl<'a> TopKRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(TopKRequest::VT_SIZE_ONLY, Some(false)).unwrap()}
   }
-  /// Waits only for due keys whose counts reach the last count of the reply. The keys and counts are exact, but
-  /// `totals` and `expiring` may include other due keys. An older server, or one below format level 8, waits for all
-  /// due keys.
+  /// If true, the read waits for an expired key to be deleted only if its count is at least the lowest count in the
+  /// reply. The keys and counts are exact, but `totals` and `expiring` may include other expired keys. Older servers,
+  /// and servers below format level 8, wait for all expired keys to be deleted.
   #[inline]
   pub fn keys_only(&self) -> bool {
     // Safety:
@@ -7251,7 +7276,7 @@ impl<'a> TopKRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(TopKRequest::VT_KEYS_ONLY, Some(false)).unwrap()}
   }
-  /// Asks for an empty list of `parts`, so that the reply does not grow with the shards. An older server sends the list.
+  /// Leaves `parts` empty, so that the reply does not grow with the number of shards. Older servers ignore this field.
   #[inline]
   pub fn without_parts(&self) -> bool {
     // Safety:
@@ -7367,7 +7392,7 @@ impl ::core::fmt::Debug for TopKRequest<'_> {
 pub enum TopKReplyOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Kind 132. Highest count first, equal counts in ascending byte order of the key.
+/// Kind 132. Keys are sorted by descending count, and ties by key in ascending byte order.
 pub struct TopKReply<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -7418,8 +7443,8 @@ impl<'a> TopKReply<'a> {
   }
 
 
-  /// The index at which each shard was read; all shards are in the list. `keys` says how many of the shard's keys are
-  /// in the reply. Empty after `without_parts`.
+  /// One part for every shard, with the log index at which the shard was read. A part's `keys` is the number of keys in
+  /// the reply that belong to that shard. Empty if the request set `without_parts`.
   #[inline]
   pub fn parts(&self) -> ::flatbuffers::Vector<'a, Part> {
     // Safety:
@@ -7456,8 +7481,8 @@ impl<'a> TopKReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(TopKReply::VT_AGE_MICROS, Some(0)).unwrap()}
   }
-  /// Absent if a node with an older version has replied for some shard. For TopRecentRequest, the sum is that by which
-  /// all counts changed.
+  /// Absent if any shard was read on a node that predates this field. For a TopRecentRequest, the sum is the net change
+  /// of all counts.
   #[inline]
   pub fn totals(&self) -> Option<&'a Totals> {
     // Safety:
@@ -7465,8 +7490,8 @@ impl<'a> TopKReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<Totals>(TopKReply::VT_TOTALS, None)}
   }
-  /// The following fields are only for TopRecentRequest. For each key: it may have risen by so much more than `counts`
-  /// says.
+  /// TopRecentRequest only: the error bound for each key. The key's true increase may exceed its entry in `counts` by
+  /// up to this amount.
   #[inline]
   pub fn errors(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:
@@ -7474,7 +7499,7 @@ impl<'a> TopKReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(TopKReply::VT_ERRORS, None)}
   }
-  /// No key that is not in the reply rose by more.
+  /// TopRecentRequest only: an upper bound on the increase of any key that is not in the reply.
   #[inline]
   pub fn unlisted_max(&self) -> u64 {
     // Safety:
@@ -7482,8 +7507,8 @@ impl<'a> TopKReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(TopKReply::VT_UNLISTED_MAX, Some(0)).unwrap()}
   }
-  /// When the window begins, in seconds since 1970. Later than asked for if less is known: such as after an upgrade. Some
-  /// shards may then count from a little earlier.
+  /// TopRecentRequest only: the start of the window, in seconds since 1970. This is later than requested if less
+  /// history is available, for example after an upgrade. Some shards may then include increases from slightly earlier.
   #[inline]
   pub fn since(&self) -> u64 {
     // Safety:
@@ -7651,10 +7676,12 @@ impl ::core::fmt::Debug for TopKReply<'_> {
 pub enum TopRecentRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// The keys whose counts rose most in the last minutes, hours or days, from the lowest count that each had since. Kind 20.
-/// Needs format level 3. The reply is a TopKReply (kind 132): `counts` has by how much each key rose, at least. There
-/// may be fewer than `k` keys, because only keys that are known to have risen are listed. Others may have risen by up
-/// to `unlisted_max`, even if the list is empty, and that can be more than a listed key rose.
+/// Reads the trending keys: those whose counts grew most in a recent window of minutes, hours or days. Kind 20.
+/// Requires format level 3. An increase is measured from the key's lowest count in the window.
+///
+/// The reply is a TopKReply (kind 132) whose `counts` are lower bounds on the increases. The reply lists only keys that
+/// are known to have grown, so there may be fewer than `k`. Even if the list is empty, an unlisted key may have grown
+/// by up to `unlisted_max`, which can exceed the increase of a listed key.
 pub struct TopRecentRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -7700,8 +7727,8 @@ impl<'a> TopRecentRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(TopRecentRequest::VT_K, Some(0)).unwrap()}
   }
-  /// From 1 to 2,592,000 (30 days). The window begins with a whole minute; if it is longer than an hour, with a whole hour;
-  /// if it is longer than a day, with a whole day (UTC).
+  /// The length of the window, from 1 to 2,592,000 seconds (30 days). The start is rounded down to a whole minute, to a
+  /// whole hour for windows longer than an hour, and to a whole day (UTC) for windows longer than a day.
   #[inline]
   pub fn last_seconds(&self) -> u32 {
     // Safety:
@@ -7717,7 +7744,7 @@ impl<'a> TopRecentRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(TopRecentRequest::VT_LOCAL, Some(false)).unwrap()}
   }
-  /// As in IncrementRequest. A namespace with periods has no windows: read the periods instead.
+  /// As in IncrementRequest. Trending keys are not available in a namespace with periods; read its periods instead.
   #[inline]
   pub fn namespace(&self) -> u32 {
     // Safety:
@@ -7860,8 +7887,8 @@ impl<'a> OpenSessionRequest<'a> {
   }
 
 
-  /// The name of the session. A later process can open it again and continue. Absent or empty: a session without a
-  /// name.
+  /// The session's name, which lets a later process reopen the session and resume. If absent or empty, the session is
+  /// unnamed.
   #[inline]
   pub fn name(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:
@@ -7869,8 +7896,9 @@ impl<'a> OpenSessionRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(OpenSessionRequest::VT_NAME, None)}
   }
-  /// With a name: a random number for this opening. A retry has the same number and is the same opening. The server
-  /// refuses it with SessionTaken if this opening has come to nothing, or if the session was opened again since.
+  /// For named sessions: a random number that identifies this request. A retry must use the same number, so that the
+  /// session is opened only once. The retry is refused with SessionTaken if the session has since been closed, reopened
+  /// or forgotten.
   #[inline]
   pub fn opening(&self) -> u64 {
     // Safety:
@@ -7878,9 +7906,9 @@ impl<'a> OpenSessionRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(OpenSessionRequest::VT_OPENING, Some(0)).unwrap()}
   }
-  /// With a name: the client tracks the session's input. It sends `input_digest` with each request and when it closes
-  /// the session. This cannot change later: a name that tracks its input is refused to clients that do not
-  /// (Unsupported).
+  /// For named sessions: whether the client tracks the session's input, by sending `input_digest` with each request and
+  /// when closing the session. This setting cannot be changed later. If a session tracks its input, reopening it
+  /// without this flag is refused with Unsupported.
   #[inline]
   pub fn tracks_input(&self) -> bool {
     // Safety:
@@ -8041,8 +8069,8 @@ impl<'a> OpenSessionReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(OpenSessionReply::VT_TOKEN_HIGH, Some(0)).unwrap()}
   }
-  /// The session lives at least this long (a minimum, despite the name), unless it is closed or ended to make room for
-  /// others. Open the next one after a minute.
+  /// The session's minimum lifetime (despite the field's name), in microseconds. The session ends sooner only if it is
+  /// closed, or evicted to make room for others. Clients should open a new session after a minute.
   #[inline]
   pub fn age_micros_max(&self) -> u64 {
     // Safety:
@@ -8050,8 +8078,8 @@ impl<'a> OpenSessionReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(OpenSessionReply::VT_AGE_MICROS_MAX, Some(0)).unwrap()}
   }
-  /// Number the next request after this one. 0 for a new session. For a named one: the requests up to this number were
-  /// over when it was last closed.
+  /// The sequence number to continue after; 0 for a new session. For a named session, all requests up to this number
+  /// had finished when the session was last closed.
   #[inline]
   pub fn progress(&self) -> u64 {
     // Safety:
@@ -8059,7 +8087,7 @@ impl<'a> OpenSessionReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(OpenSessionReply::VT_PROGRESS, Some(0)).unwrap()}
   }
-  /// The session was already open. Attach to it to learn how far its earlier holder came.
+  /// Whether the session was already open. If so, send an AttachSessionRequest to learn the previous holder's progress.
   #[inline]
   pub fn resumed(&self) -> bool {
     // Safety:
@@ -8067,8 +8095,8 @@ impl<'a> OpenSessionReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(OpenSessionReply::VT_RESUMED, Some(false)).unwrap()}
   }
-  /// Whether the session tracks its input. It does not if its name is older than that feature, or if the cluster's
-  /// format level is 0.
+  /// Whether the session tracks its input. False if the session name predates input tracking, or if the cluster is at
+  /// format level 0.
   #[inline]
   pub fn tracks_input(&self) -> bool {
     // Safety:
@@ -8076,7 +8104,7 @@ impl<'a> OpenSessionReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(OpenSessionReply::VT_TRACKS_INPUT, Some(false)).unwrap()}
   }
-  /// The digest of the input up to `progress`; 0 if that is 0.
+  /// The digest of the input up to `progress`, or 0 if `progress` is 0.
   #[inline]
   pub fn input_digest(&self) -> u64 {
     // Safety:
@@ -8084,7 +8112,8 @@ impl<'a> OpenSessionReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(OpenSessionReply::VT_INPUT_DIGEST, Some(0)).unwrap()}
   }
-  /// All input up to `progress` was counted, and that is the whole input. No session was opened: its id is 0.
+  /// Whether the entire input, which ends at `progress`, has already been counted. If so, no session was opened and
+  /// `session` is 0.
   #[inline]
   pub fn input_complete(&self) -> bool {
     // Safety:
@@ -8224,8 +8253,8 @@ impl ::core::fmt::Debug for OpenSessionReply<'_> {
 pub enum AttachSessionRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Takes over a named session that was open. From now on every shard refuses its earlier holders, and says how far they
-/// came. Kind 7.
+/// Takes over a named session that was already open. Kind 7. Every shard reports the progress of the session's previous
+/// holders, and refuses their requests from then on.
 pub struct AttachSessionRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -8420,8 +8449,9 @@ impl<'a> AttachSessionReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, Part>>>(AttachSessionReply::VT_PARTS, None).unwrap()}
   }
-  /// Acknowledged up to: an earlier holder had the replies to all requests up to this number. Later ones may have been
-  /// applied or not. Send them again with the same number and content: they count once.
+  /// The low-water mark: a previous holder received the replies to all requests up to this sequence number. Later
+  /// requests may or may not have been applied. Resend them with the same sequence numbers and content, and each is
+  /// applied only once.
   #[inline]
   pub fn floor(&self) -> u64 {
     // Safety:
@@ -8429,8 +8459,8 @@ impl<'a> AttachSessionReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(AttachSessionReply::VT_FLOOR, Some(0)).unwrap()}
   }
-  /// The highest number that any shard has decided. Requests of earlier holders with a higher number are never applied.
-  /// Send all requests up to this number again before you close the session.
+  /// The highest sequence number whose outcome any shard has decided. Requests from previous holders with higher
+  /// numbers will never be applied. Resend all requests up to this number before you close the session.
   #[inline]
   pub fn reached(&self) -> u64 {
     // Safety:
@@ -8438,7 +8468,7 @@ impl<'a> AttachSessionReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(AttachSessionReply::VT_REACHED, Some(0)).unwrap()}
   }
-  /// The digest that was sent with the request of the number `reached`; 0 if that was not applied.
+  /// The digest that was sent with request number `reached`, or 0 if that request was not applied.
   #[inline]
   pub fn input_digest(&self) -> u64 {
     // Safety:
@@ -8548,9 +8578,9 @@ impl ::core::fmt::Debug for AttachSessionReply<'_> {
 pub enum CloseSessionRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Closes a session. Kind 8. All requests up to `progress` are over, and no later one was sent. From format level 1 on
-/// the session ends and frees its slot. A name keeps its progress, however long it takes until it is opened again; the
-/// next opening begins a new session there.
+/// Closes a session. Kind 8. The client declares that all requests up to `progress` have finished, and that it has sent
+/// no later ones. At format level 1 and above, the session ends and its slot is freed. A session name keeps its
+/// progress indefinitely, and reopening the name starts a new session from that point.
 pub struct CloseSessionRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -8864,7 +8894,7 @@ impl<'a> ListSessionsRequest<'a> {
   }
 
 
-  /// Only names after this one. Absent: from the first one.
+  /// Return only names that sort after this one. If absent, the list starts at the first name.
   #[inline]
   pub fn after(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:
@@ -8948,7 +8978,7 @@ impl ::core::fmt::Debug for ListSessionsRequest<'_> {
 pub enum ListSessionsReplyOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Kind 140. Columns: one element for each name.
+/// Kind 140. The reply is columnar, with one element per session name.
 pub struct ListSessionsReply<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -9007,7 +9037,7 @@ impl<'a> ListSessionsReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(ListSessionsReply::VT_NAME_ENDS, None).unwrap()}
   }
-  /// When the session was last closed, all requests up to this one were over.
+  /// For each session, the sequence number up to which all requests had finished when the session was last closed.
   #[inline]
   pub fn progresses(&self) -> ::flatbuffers::Vector<'a, u64> {
     // Safety:
@@ -9015,7 +9045,7 @@ impl<'a> ListSessionsReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(ListSessionsReply::VT_PROGRESSES, None).unwrap()}
   }
-  /// NamedSessionState.
+  /// One NamedSessionState per session.
   #[inline]
   pub fn states(&self) -> ::flatbuffers::Vector<'a, u8> {
     // Safety:
@@ -9023,7 +9053,7 @@ impl<'a> ListSessionsReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(ListSessionsReply::VT_STATES, None).unwrap()}
   }
-  /// How long ago the session was opened, microseconds, if it is open.
+  /// The time since each session was opened, in microseconds, if the session is open.
   #[inline]
   pub fn ages_micros(&self) -> ::flatbuffers::Vector<'a, u64> {
     // Safety:
@@ -9039,7 +9069,7 @@ impl<'a> ListSessionsReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(ListSessionsReply::VT_LAST, Some(false)).unwrap()}
   }
-  /// Open sessions of the cluster, named or not, and how many it has room for.
+  /// The number of open sessions in the cluster, named or not, and the limit on that number.
   #[inline]
   pub fn open(&self) -> u64 {
     // Safety:
@@ -9175,9 +9205,12 @@ impl ::core::fmt::Debug for ListSessionsReply<'_> {
 pub enum ForgetSessionRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Forgets the name of a session, and ends the session. If the same input is sent again later, it is applied again.
-/// Kind 13. Needs format level 1. This takes two requests, so that a late copy of either cannot end a later run: the
-/// first one only asks for the name's version, and the second one is refused if that has changed since (SessionTaken).
+/// Removes a session name and ends its session. Kind 13. Requires format level 1. If the same input is resent later, it
+/// is applied again.
+///
+/// Removing a name takes two requests, so that a delayed attempt of either cannot end a later run of the job. The first
+/// request only reads the name's version. The second passes that version, and is refused with SessionTaken if the
+/// version has changed.
 pub struct ForgetSessionRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -9217,7 +9250,7 @@ impl<'a> ForgetSessionRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(ForgetSessionRequest::VT_NAME, None).unwrap()}
   }
-  /// The version from the reply to the first request. 0, the default: this is the first request.
+  /// 0 (the default) in the first request. In the second request, the version from the first reply.
   #[inline]
   pub fn version(&self) -> u64 {
     // Safety:
@@ -9327,7 +9360,7 @@ impl<'a> ForgetSessionReply<'a> {
   }
 
 
-  /// Whether there was such a name.
+  /// Whether the name existed.
   #[inline]
   pub fn was_known(&self) -> bool {
     // Safety:
@@ -9335,8 +9368,8 @@ impl<'a> ForgetSessionReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(ForgetSessionReply::VT_WAS_KNOWN, Some(false)).unwrap()}
   }
-  /// The reply to the first request: the version of the name, which changes whenever its session is opened or closed.
-  /// Nothing was forgotten yet. 0: there is no such name, or no longer.
+  /// In the reply to the first request, which removes nothing: the name's version. The version changes whenever the
+  /// session is opened or closed. 0 if the name does not exist or has been removed.
   #[inline]
   pub fn version(&self) -> u64 {
     // Safety:
@@ -9412,7 +9445,7 @@ impl ::core::fmt::Debug for ForgetSessionReply<'_> {
 pub enum ResolveRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Asks whether a request was applied, and cancels it where it was not. Kind 9.
+/// Finds out whether a request was applied, and cancels the request on the shards that have not applied it. Kind 9.
 pub struct ResolveRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -9447,7 +9480,7 @@ impl<'a> ResolveRequest<'a> {
   }
 
 
-  /// The request. Its `low_water` is checked (less than `sequence`) but not used.
+  /// The stamp of the request to resolve. `low_water` must be less than `sequence`, but is otherwise ignored.
   #[inline]
   pub fn stamp(&self) -> &'a SessionStamp {
     // Safety:
@@ -9455,7 +9488,7 @@ impl<'a> ResolveRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<SessionStamp>(ResolveRequest::VT_STAMP, None).unwrap()}
   }
-  /// The request's keys, whose shards are asked. Absent: every shard is asked.
+  /// The keys of the request to resolve, which determine the shards to ask. If absent, every shard is asked.
   #[inline]
   pub fn keys(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:
@@ -9646,7 +9679,7 @@ impl ::core::fmt::Debug for ResolveReply<'_> {
 pub enum ScanRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Reads a snapshot of a shard, piece by piece: all counters as they were at one applied index. Kind 10.
+/// Reads a snapshot of a shard in pieces. Kind 10. The snapshot contains all counters as of a single applied index.
 pub struct ScanRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -9696,8 +9729,9 @@ impl<'a> ScanRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(ScanRequest::VT_SHARD, Some(0)).unwrap()}
   }
-  /// A random number, chosen by the client. A shard has slots for eight scans. When all are in use, a new scan replaces
-  /// one that has been idle for 2 s; if there is none, it is refused with Overloaded.
+  /// The scan's id: a random number chosen by the client. A shard has eight scan slots. When all are in use, a new scan
+  /// evicts one that has finished, has lost its connection, or has been idle for 2 s. If there is no such scan, the new
+  /// one is refused with Overloaded.
   #[inline]
   pub fn scan(&self) -> u64 {
     // Safety:
@@ -9705,8 +9739,8 @@ impl<'a> ScanRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ScanRequest::VT_SCAN, Some(0)).unwrap()}
   }
-  /// Starts at 0; piece 0 begins the scan. Ask for the pieces one after another. The last piece that was returned may
-  /// be asked for again.
+  /// The number of the piece to read. Piece 0 starts the scan, and the others must be requested in order. The most
+  /// recently returned piece may be requested again.
   #[inline]
   pub fn piece(&self) -> u64 {
     // Safety:
@@ -9714,7 +9748,7 @@ impl<'a> ScanRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ScanRequest::VT_PIECE, Some(0)).unwrap()}
   }
-  /// The cursor from the replies so far. Ignored for piece 0.
+  /// The `cursor` from this scan's earlier replies. Ignored for piece 0.
   #[inline]
   pub fn cursor(&self) -> u64 {
     // Safety:
@@ -9722,8 +9756,8 @@ impl<'a> ScanRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ScanRequest::VT_CURSOR, Some(0)).unwrap()}
   }
-  /// Only keys that begin with these bytes. Send them with each piece. A server with an older version returns all keys,
-  /// so check them.
+  /// Return only keys with this prefix. Repeat the prefix in the request for each piece. Older servers return all keys,
+  /// so the client must also filter them.
   #[inline]
   pub fn prefix(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:
@@ -9731,7 +9765,7 @@ impl<'a> ScanRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(ScanRequest::VT_PREFIX, None)}
   }
-  /// As in IncrementRequest. Send them with each piece.
+  /// As in IncrementRequest. Repeat both fields in the request for each piece.
   #[inline]
   pub fn namespace(&self) -> u32 {
     // Safety:
@@ -9908,7 +9942,7 @@ impl<'a> ScanReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(ScanReply::VT_SHARD, Some(0)).unwrap()}
   }
-  /// The index at which the scan began. All its pieces have the same.
+  /// The applied index at which the scan began, which is the same in every piece.
   #[inline]
   pub fn applied_index(&self) -> u64 {
     // Safety:
@@ -9916,8 +9950,8 @@ impl<'a> ScanReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ScanReply::VT_APPLIED_INDEX, Some(0)).unwrap()}
   }
-  /// Identifies this snapshot of the shard. Send it with the request for the next piece. A late copy of the request for
-  /// piece 0 may begin another scan, with other pieces.
+  /// Identifies this snapshot of the shard. Send the cursor when requesting the next piece, because a delayed attempt
+  /// of the request for piece 0 may start another scan with different pieces.
   #[inline]
   pub fn cursor(&self) -> u64 {
     // Safety:
@@ -9925,7 +9959,7 @@ impl<'a> ScanReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ScanReply::VT_CURSOR, Some(0)).unwrap()}
   }
-  /// Number of keys in the shard at that index.
+  /// The number of keys that the shard had in the scanned namespace and period at `applied_index`.
   #[inline]
   pub fn keys_total(&self) -> u64 {
     // Safety:
@@ -9941,7 +9975,7 @@ impl<'a> ScanReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(ScanReply::VT_LAST, Some(false)).unwrap()}
   }
-  /// The keys are in no particular order. Each key of the shard is in exactly one piece, if it has the prefix.
+  /// The keys, in no particular order. Each of the shard's keys that matches the prefix appears in exactly one piece.
   #[inline]
   pub fn keys(&self) -> ::flatbuffers::Vector<'a, u8> {
     // Safety:
@@ -10098,9 +10132,9 @@ impl ::core::fmt::Debug for ScanReply<'_> {
 pub enum NamespacesRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Lists the namespaces, or changes them. Kind 21. Needs format level 3. A namespace has counters of its own, with their own
-/// TopK and totals. Requests about counters name it by its number, which is never used again. The default namespace has
-/// the number 0 and is not listed.
+/// Lists or changes namespaces. Kind 21. Requires format level 3. Each namespace has its own counters, TopK and totals.
+/// Counter requests identify a namespace by its number, which is never reused. The default namespace has number 0 and
+/// is not listed.
 pub struct NamespacesRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -10160,7 +10194,7 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<NamespacesVerb>(NamespacesRequest::VT_VERB, Some(NamespacesVerb::List)).unwrap()}
   }
-  /// To create one: its name and its settings.
+  /// For Create: the name of the new namespace. The next four fields are its settings.
   #[inline]
   pub fn name(&self) -> Option<&'a str> {
     // Safety:
@@ -10168,7 +10202,7 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(NamespacesRequest::VT_NAME, None)}
   }
-  /// The length of a period; 0: its counts never reset.
+  /// The length of a period, in seconds, or 0 if the counts never reset.
   #[inline]
   pub fn period_seconds(&self) -> u32 {
     // Safety:
@@ -10176,7 +10210,7 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(NamespacesRequest::VT_PERIOD_SECONDS, Some(0)).unwrap()}
   }
-  /// How many finished periods can be read.
+  /// The retention: how many past periods remain readable.
   #[inline]
   pub fn periods_kept(&self) -> u32 {
     // Safety:
@@ -10184,7 +10218,7 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(NamespacesRequest::VT_PERIODS_KEPT, Some(0)).unwrap()}
   }
-  /// The lowest and the highest count of each key, unless a request has bounds of its own.
+  /// The lowest and highest allowed counts for each key, unless a request specifies its own bounds.
   #[inline]
   pub fn minimum(&self) -> i64 {
     // Safety:
@@ -10199,7 +10233,7 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<i64>(NamespacesRequest::VT_MAXIMUM, Some(9223372036854775807)).unwrap()}
   }
-  /// To clear, drop or change one.
+  /// For Clear, Drop, DropPlain and Set: the namespace's number.
   #[inline]
   pub fn namespace(&self) -> u32 {
     // Safety:
@@ -10207,7 +10241,7 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(NamespacesRequest::VT_NAMESPACE, Some(0)).unwrap()}
   }
-  /// To clear one: as in the reply to an earlier request.
+  /// For Clear: the namespace's `cleared` value from an earlier reply.
   #[inline]
   pub fn cleared(&self) -> u64 {
     // Safety:
@@ -10215,7 +10249,7 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(NamespacesRequest::VT_CLEARED, Some(0)).unwrap()}
   }
-  /// To change one: which of `minimum`, `maximum` and `periods_kept` are set. The others stay as they are.
+  /// For Set: which of `minimum`, `maximum` and `periods_kept` to change. The others keep their values.
   #[inline]
   pub fn sets_minimum(&self) -> bool {
     // Safety:
@@ -10237,7 +10271,7 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(NamespacesRequest::VT_SETS_PERIODS_KEPT, Some(false)).unwrap()}
   }
-  /// To change one: a random number other than 0. A retry has the same one, so it does not undo a later change.
+  /// For Set: a nonzero random number. A retry must use the same nonce, so that the retry cannot undo a later change.
   #[inline]
   pub fn nonce(&self) -> u64 {
     // Safety:
@@ -10477,7 +10511,7 @@ impl<'a> Namespace<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<i64>(Namespace::VT_MAXIMUM, Some(0)).unwrap()}
   }
-  /// Identifies the last time that all its keys were deleted; 0: never.
+  /// Identifies the namespace's most recent Clear, or is 0 if the namespace has never been cleared.
   #[inline]
   pub fn cleared(&self) -> u64 {
     // Safety:
@@ -10593,8 +10627,8 @@ impl ::core::fmt::Debug for Namespace<'_> {
 pub enum NamespacesReplyOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Kind 149. All namespaces, after the change. After Clear and Drop the keys are gone in every shard. After Set every
-/// shard applies the new settings.
+/// Kind 149. Lists all namespaces as they are after the change. By the time this reply is sent, every shard has removed
+/// the keys (for Clear and Drop) or is using the new settings (for Set).
 pub struct NamespacesReply<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -10923,7 +10957,7 @@ impl<'a> ShardStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ShardStatus::VT_SESSIONS, Some(0)).unwrap()}
   }
-  /// Expired up to: sessions up to this one have expired in this shard.
+  /// All sessions with ids up to this one have expired in this shard.
   #[inline]
   pub fn session_mark(&self) -> u64 {
     // Safety:
@@ -10931,7 +10965,8 @@ impl<'a> ShardStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ShardStatus::VT_SESSION_MARK, Some(0)).unwrap()}
   }
-  /// Index at which the newest checkpoint begins, and its size; 0 if there is none.
+  /// The log index at which the latest checkpoint begins, and the checkpoint's size. Both are 0 if there is no
+  /// checkpoint.
   #[inline]
   pub fn checkpoint_index(&self) -> u64 {
     // Safety:
@@ -10946,7 +10981,7 @@ impl<'a> ShardStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ShardStatus::VT_CHECKPOINT_BYTES, Some(0)).unwrap()}
   }
-  /// Location of the leader, if this replica knows it; else node 0.
+  /// The leader's location. `leader_node` is 0 if this replica does not know the leader.
   #[inline]
   pub fn leader_node(&self) -> u64 {
     // Safety:
@@ -10961,7 +10996,8 @@ impl<'a> ShardStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u16>(ShardStatus::VT_LEADER_STORE, Some(0)).unwrap()}
   }
-  /// How long ago this replica last had contact with its leader; if it leads, with a quorum.
+  /// The time since this replica last had contact with its leader, in microseconds. On the leader, the time since the
+  /// last contact with a quorum.
   #[inline]
   pub fn word_micros(&self) -> u64 {
     // Safety:
@@ -10969,7 +11005,7 @@ impl<'a> ShardStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ShardStatus::VT_WORD_MICROS, Some(0)).unwrap()}
   }
-  /// If it leads: the state of the other replicas.
+  /// On the leader only: the state of the other replicas.
   #[inline]
   pub fn peers(&self) -> Option<::flatbuffers::Vector<'a, PeerStatus>> {
     // Safety:
@@ -10977,7 +11013,8 @@ impl<'a> ShardStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, PeerStatus>>>(ShardStatus::VT_PEERS, None)}
   }
-  /// Whether this replica has caught up: within the last seconds it had everything that was committed.
+  /// Whether this replica is caught up, meaning that it had all committed entries at some point in the last few
+  /// seconds.
   #[inline]
   pub fn in_step(&self) -> bool {
     // Safety:
@@ -10985,7 +11022,7 @@ impl<'a> ShardStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(ShardStatus::VT_IN_STEP, Some(false)).unwrap()}
   }
-  /// How many sessions the deduplication table has room for.
+  /// The capacity of the deduplication table, in sessions.
   #[inline]
   pub fn sessions_max(&self) -> u64 {
     // Safety:
@@ -11221,7 +11258,7 @@ impl ::core::fmt::Debug for ShardStatus<'_> {
 pub enum WarningOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// A state that needs an operator.
+/// A condition that needs an operator's attention.
 pub struct Warning<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -11254,7 +11291,7 @@ impl<'a> Warning<'a> {
   }
 
 
-  /// What it is about, such as "memory_full". Newer servers may have more kinds.
+  /// The type of warning, such as "memory_full". Newer servers may add more types.
   #[inline]
   pub fn kind(&self) -> Option<&'a str> {
     // Safety:
@@ -11262,7 +11299,7 @@ impl<'a> Warning<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Warning::VT_KIND, None)}
   }
-  /// One line for people: what is wrong, and what to do.
+  /// A human-readable line that says what is wrong and what to do.
   #[inline]
   pub fn text(&self) -> Option<&'a str> {
     // Safety:
@@ -11517,7 +11554,7 @@ impl<'a> StoreStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ShardStatus>>>>(StoreStatus::VT_SHARDS, None)}
   }
-  /// Whether a checkpoint is being written, of which shard, and how many bytes of it are already written.
+  /// Whether a checkpoint is being written and, if so, its shard and the number of bytes written so far.
   #[inline]
   pub fn checkpoint_running(&self) -> bool {
     // Safety:
@@ -11539,7 +11576,7 @@ impl<'a> StoreStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(StoreStatus::VT_CHECKPOINT_RUNNING_BYTES, Some(0)).unwrap()}
   }
-  /// Checkpoints that were completed, and that failed, since the server was started.
+  /// The numbers of checkpoints that have completed and failed since the server started.
   #[inline]
   pub fn checkpoints_completed(&self) -> u64 {
     // Safety:
@@ -11570,7 +11607,7 @@ impl<'a> StoreStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(StoreStatus::VT_CHECKPOINT_RESERVE_BYTES, Some(0)).unwrap()}
   }
-  /// How long log writes have been stalled: no progress although something waits for them. 0 if nothing waits.
+  /// How long pending log writes have made no progress, in microseconds. 0 if no writes are pending.
   #[inline]
   pub fn log_waits_micros(&self) -> u64 {
     // Safety:
@@ -11578,7 +11615,7 @@ impl<'a> StoreStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(StoreStatus::VT_LOG_WAITS_MICROS, Some(0)).unwrap()}
   }
-  /// Whether the log is on a file system in memory (tmpfs, ramfs): a reboot loses it.
+  /// Whether the log is on an in-memory file system (tmpfs, ramfs), and would be lost in a reboot.
   #[inline]
   pub fn log_in_memory(&self) -> bool {
     // Safety:
@@ -11586,7 +11623,7 @@ impl<'a> StoreStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(StoreStatus::VT_LOG_IN_MEMORY, Some(false)).unwrap()}
   }
-  /// The store that leads the meta shard also has the warnings about the whole cluster.
+  /// The store's warnings. The store that leads the meta shard also reports cluster-wide warnings.
   #[inline]
   pub fn warnings(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Warning<'a>>>> {
     // Safety:
@@ -11609,7 +11646,8 @@ impl<'a> StoreStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(StoreStatus::VT_HAS_USERS, Some(false)).unwrap()}
   }
-  /// Fingerprints of the secrets that its node accepts: two during a rotation. The node signs with the first.
+  /// Fingerprints of the secrets that the node accepts. There are two during a rotation, and the node signs with the
+  /// first.
   #[inline]
   pub fn secret_fingerprints(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
     // Safety:
@@ -11617,8 +11655,8 @@ impl<'a> StoreStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(StoreStatus::VT_SECRET_FINGERPRINTS, None)}
   }
-  /// Keys in the increments and in the reads that the store has completed for its clients since the server was
-  /// started.
+  /// The numbers of keys in the increments and in the reads that this store has completed for its clients since the
+  /// server started.
   #[inline]
   pub fn keys_incremented(&self) -> u64 {
     // Safety:
@@ -11633,8 +11671,9 @@ impl<'a> StoreStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(StoreStatus::VT_KEYS_READ, Some(0)).unwrap()}
   }
-  /// Latency histograms since the server was started. Bucket i counts the durations up to (4 + i % 4) << (i / 4 + 2)
-  /// microseconds that no earlier bucket counts. There are at most 84; empty ones at the end may be left out.
+  /// Latency histograms since the server started. Bucket i has an upper bound of `(4 + i % 4) << (i / 4 + 2)`
+  /// microseconds, and the buckets are not cumulative. There are at most 84 buckets; trailing empty ones may be
+  /// omitted.
   #[inline]
   pub fn increment_latency(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:
@@ -11649,7 +11688,7 @@ impl<'a> StoreStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(StoreStatus::VT_LOG_WRITE_LATENCY, None)}
   }
-  /// Space of the file system with the data directory. Both are 0 if it is not known.
+  /// The free and total space of the file system that holds the data directory. Both are 0 if unknown.
   #[inline]
   pub fn disk_free_bytes(&self) -> u64 {
     // Safety:
@@ -12053,7 +12092,7 @@ impl<'a> StatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<StoreStatus>>>>(StatusReply::VT_STORES, None)}
   }
-  /// The highest format level that the node's binary knows. If the cluster's level is lower, finish the upgrade with
+  /// The highest format level that the node's binary supports. If the cluster's level is lower, finish the upgrade with
   /// FinalizeRequest.
   #[inline]
   pub fn level_newest(&self) -> u32 {
@@ -12070,9 +12109,9 @@ impl<'a> StatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u8>(StatusReply::VT_DISK_IO, Some(0)).unwrap()}
   }
-  /// The permissions that the connection's user is known not to have in any namespace: bit n is set for the Right with
-  /// the number n. Clients use it to omit optional requests, whose refusals would be audited. Servers before 0.10.0
-  /// send 0.
+  /// A bit mask of the permissions that the connection's user is known to lack in every namespace. Bit n corresponds to
+  /// the Right with value n. Clients use the mask to skip optional requests whose refusal would be audited. Servers
+  /// before 0.10.0 send 0.
   #[inline]
   pub fn missing_rights(&self) -> u8 {
     // Safety:
@@ -12204,9 +12243,9 @@ impl ::core::fmt::Debug for StatusReply<'_> {
 pub enum FinalizeRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Finishes an upgrade. Kind 14. Raises the cluster's format level to the newest that the server knows, once every node
-/// has saved that no older version may start there. It may be sent again at any time, and continues where the last one
-/// ended.
+/// Finishes an upgrade by raising the cluster's format level to the highest that the server supports. Kind 14. The
+/// level is raised only after every node has persisted it, which prevents older versions from starting on that node.
+/// The request may be repeated at any time, and resumes where the previous one stopped.
 pub struct FinalizeRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -12237,7 +12276,8 @@ impl<'a> FinalizeRequest<'a> {
   }
 
 
-  /// Ids of lost nodes. The level rises although they are unreachable. Servers of level 3 and below ignore this, and wait.
+  /// The ids of lost nodes. The level is raised even though these nodes are unreachable. Servers that support only
+  /// level 3 or below ignore this field and wait for the nodes.
   #[inline]
   pub fn without(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:
@@ -12340,7 +12380,7 @@ impl<'a> FinalizeReply<'a> {
   }
 
 
-  /// The level to which it is to be raised.
+  /// The target format level.
   #[inline]
   pub fn level(&self) -> u32 {
     // Safety:
@@ -12348,7 +12388,7 @@ impl<'a> FinalizeReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(FinalizeReply::VT_LEVEL, Some(0)).unwrap()}
   }
-  /// Whether the cluster has this level now. If not, some node is not ready, or the meta shard did not reply.
+  /// Whether the cluster is now at this level. If false, a node is not ready or the meta shard did not reply.
   #[inline]
   pub fn is_raised(&self) -> bool {
     // Safety:
@@ -12440,8 +12480,8 @@ impl ::core::fmt::Debug for FinalizeReply<'_> {
 pub enum ClusterStatusRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Asks for the nodes of the cluster, its settings and its problems. Kind 15. Needs format level 1, like the requests
-/// that follow.
+/// Reads the cluster's nodes, settings and problems. Kind 15. Requires format level 1, as do the cluster requests
+/// below.
 pub struct ClusterStatusRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -12580,7 +12620,7 @@ impl<'a> ClusterNode<'a> {
   }
 
 
-  /// 1, 2, 3 and so on, in the order in which the nodes joined. Never used again.
+  /// The node's number. Nodes are numbered from 1 in the order in which they joined, and numbers are never reused.
   #[inline]
   pub fn number(&self) -> u32 {
     // Safety:
@@ -12588,7 +12628,7 @@ impl<'a> ClusterNode<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(ClusterNode::VT_NUMBER, Some(0)).unwrap()}
   }
-  /// Its id, as in Welcome.
+  /// The node's id, as in Welcome.
   #[inline]
   pub fn node(&self) -> u64 {
     // Safety:
@@ -12603,7 +12643,7 @@ impl<'a> ClusterNode<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<NodeState>(ClusterNode::VT_STATE, Some(NodeState::Active)).unwrap()}
   }
-  /// Number of its stores.
+  /// The number of stores on the node.
   #[inline]
   pub fn stores(&self) -> u16 {
     // Safety:
@@ -12611,7 +12651,7 @@ impl<'a> ClusterNode<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u16>(ClusterNode::VT_STORES, Some(0)).unwrap()}
   }
-  /// Its failure domain: a rack, a data center, or nothing.
+  /// The node's failure domain, such as a rack or a data center. May be empty.
   #[inline]
   pub fn zone(&self) -> Option<&'a str> {
     // Safety:
@@ -12619,7 +12659,7 @@ impl<'a> ClusterNode<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClusterNode::VT_ZONE, None)}
   }
-  /// host:port of its first store, for clients and for other nodes. The other stores use the ports that follow.
+  /// The client address (host:port) of the node's first store. The other stores use consecutive ports.
   #[inline]
   pub fn address(&self) -> Option<&'a str> {
     // Safety:
@@ -12627,6 +12667,7 @@ impl<'a> ClusterNode<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClusterNode::VT_ADDRESS, None)}
   }
+  /// Like `address`, but for connections from other nodes.
   #[inline]
   pub fn peer_address(&self) -> Option<&'a str> {
     // Safety:
@@ -12634,7 +12675,7 @@ impl<'a> ClusterNode<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClusterNode::VT_PEER_ADDRESS, None)}
   }
-  /// How much longer it is drained, microseconds; 0: it is not.
+  /// How much longer the node stays drained, in microseconds, or 0 if it is not drained.
   #[inline]
   pub fn drained_micros(&self) -> u64 {
     // Safety:
@@ -12642,7 +12683,7 @@ impl<'a> ClusterNode<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ClusterNode::VT_DRAINED_MICROS, Some(0)).unwrap()}
   }
-  /// How long ago it was last seen, microseconds.
+  /// The time since the node was last seen, in microseconds.
   #[inline]
   pub fn silent_micros(&self) -> u64 {
     // Safety:
@@ -12650,7 +12691,7 @@ impl<'a> ClusterNode<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ClusterNode::VT_SILENT_MICROS, Some(0)).unwrap()}
   }
-  /// Number of its replicas, and how many of them lead.
+  /// The number of replicas on the node, and how many of them are leaders.
   #[inline]
   pub fn replicas(&self) -> u32 {
     // Safety:
@@ -12665,7 +12706,7 @@ impl<'a> ClusterNode<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(ClusterNode::VT_LEADERS, Some(0)).unwrap()}
   }
-  /// Memory that its counters use, over all stores, and the limit of each store.
+  /// The memory used by the node's counters, summed over all stores.
   #[inline]
   pub fn memory_bytes(&self) -> u64 {
     // Safety:
@@ -12673,6 +12714,7 @@ impl<'a> ClusterNode<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ClusterNode::VT_MEMORY_BYTES, Some(0)).unwrap()}
   }
+  /// The memory limit per store.
   #[inline]
   pub fn memory_bytes_max(&self) -> u64 {
     // Safety:
@@ -12680,7 +12722,7 @@ impl<'a> ClusterNode<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ClusterNode::VT_MEMORY_BYTES_MAX, Some(0)).unwrap()}
   }
-  /// Replicas that it still has to receive, or that still have to leave it, and their bytes.
+  /// The number of replicas that have yet to move to or from the node.
   #[inline]
   pub fn pending_replicas(&self) -> u32 {
     // Safety:
@@ -12688,6 +12730,7 @@ impl<'a> ClusterNode<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(ClusterNode::VT_PENDING_REPLICAS, Some(0)).unwrap()}
   }
+  /// The total size of those replicas, including an estimate for moves that are not planned yet.
   #[inline]
   pub fn pending_bytes(&self) -> u64 {
     // Safety:
@@ -12901,7 +12944,7 @@ impl<'a> ClusterSettings<'a> {
   }
 
 
-  /// Replicas of each shard.
+  /// The replication factor.
   #[inline]
   pub fn copies(&self) -> u8 {
     // Safety:
@@ -12909,7 +12952,7 @@ impl<'a> ClusterSettings<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u8>(ClusterSettings::VT_COPIES, Some(0)).unwrap()}
   }
-  /// How long a node may be unreachable before its shards are re-replicated, microseconds.
+  /// How long a node may be unreachable before its shards are re-replicated, in microseconds.
   #[inline]
   pub fn dead_after_micros(&self) -> u64 {
     // Safety:
@@ -13050,7 +13093,7 @@ impl<'a> ClusterStatusReply<'a> {
   }
 
 
-  /// Counts the changes of nodes, settings and placements of replicas.
+  /// The revision of the cluster state, which increases with each change to nodes, settings or replica placement.
   #[inline]
   pub fn revision(&self) -> u64 {
     // Safety:
@@ -13065,7 +13108,7 @@ impl<'a> ClusterStatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<ClusterSettings>>(ClusterStatusReply::VT_SETTINGS, None).unwrap()}
   }
-  /// By number, with those that were removed.
+  /// All nodes, including removed ones, sorted by number.
   #[inline]
   pub fn nodes(&self) -> ::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ClusterNode<'a>>> {
     // Safety:
@@ -13073,8 +13116,7 @@ impl<'a> ClusterStatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ClusterNode>>>>(ClusterStatusReply::VT_NODES, None).unwrap()}
   }
-  /// Number of shards, with the meta shard; how many have fewer live replicas than wanted; how many have no reachable
-  /// leader.
+  /// The number of shards, including the meta shard.
   #[inline]
   pub fn shards(&self) -> u32 {
     // Safety:
@@ -13082,6 +13124,7 @@ impl<'a> ClusterStatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(ClusterStatusReply::VT_SHARDS, Some(0)).unwrap()}
   }
+  /// The number of under-replicated shards: those with too few live replicas.
   #[inline]
   pub fn shards_lacking_copies(&self) -> u32 {
     // Safety:
@@ -13089,6 +13132,7 @@ impl<'a> ClusterStatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(ClusterStatusReply::VT_SHARDS_LACKING_COPIES, Some(0)).unwrap()}
   }
+  /// The number of shards without a reachable leader.
   #[inline]
   pub fn shards_without_leader(&self) -> u32 {
     // Safety:
@@ -13096,7 +13140,7 @@ impl<'a> ClusterStatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(ClusterStatusReply::VT_SHARDS_WITHOUT_LEADER, Some(0)).unwrap()}
   }
-  /// What cannot be done at the moment, and why: one line for people each.
+  /// What the cluster currently cannot do, and why. Each entry is one human-readable line.
   #[inline]
   pub fn problems(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
     // Safety:
@@ -13104,7 +13148,7 @@ impl<'a> ClusterStatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(ClusterStatusReply::VT_PROBLEMS, None)}
   }
-  /// The setting of `SetMinShards`; 0: not set.
+  /// The value set by `SetMinShards`, or 0 if none is set.
   #[inline]
   pub fn min_shards(&self) -> u32 {
     // Safety:
@@ -13112,7 +13156,7 @@ impl<'a> ClusterStatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(ClusterStatusReply::VT_MIN_SHARDS, Some(0)).unwrap()}
   }
-  /// Number of splits since the cluster was created, and of further ones that the planner wants. Each adds one shard.
+  /// The number of splits since the cluster was created, and the number still planned. Each split adds one shard.
   #[inline]
   pub fn splits(&self) -> u32 {
     // Safety:
@@ -13261,7 +13305,7 @@ impl ::core::fmt::Debug for ClusterStatusReply<'_> {
 pub enum ChangeClusterRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Changes the cluster. Kind 16. It may be repeated: asking twice leads to the same state.
+/// Changes the cluster. Kind 16. The request is idempotent.
 pub struct ChangeClusterRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -13326,7 +13370,7 @@ impl<'a> ChangeClusterRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<ClusterChangeKind>(ChangeClusterRequest::VT_KIND, Some(ClusterChangeKind::Drain)).unwrap()}
   }
-  /// The number of a node.
+  /// The target node's number, as in ClusterNode.
   #[inline]
   pub fn node(&self) -> u32 {
     // Safety:
@@ -13463,7 +13507,7 @@ impl ::core::fmt::Debug for ChangeClusterRequest<'_> {
 pub enum ChangeClusterReplyOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Kind 144. The change is made, by this copy of the request or by an earlier one.
+/// Kind 144. The change has been applied, by this attempt or an earlier one.
 pub struct ChangeClusterReply<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -13494,7 +13538,7 @@ impl<'a> ChangeClusterReply<'a> {
   }
 
 
-  /// The node that the change is about; 0: none.
+  /// The number of the affected node, or 0 if there is none.
   #[inline]
   pub fn node(&self) -> u32 {
     // Safety:
@@ -13718,7 +13762,7 @@ impl<'a> PlanClusterReply<'a> {
   }
 
 
-  /// Number of replicas that would move, and their bytes.
+  /// The number of replicas that would move, and their total size.
   #[inline]
   pub fn replicas(&self) -> u32 {
     // Safety:
@@ -13733,7 +13777,7 @@ impl<'a> PlanClusterReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PlanClusterReply::VT_BYTES, Some(0)).unwrap()}
   }
-  /// The bytes that the busiest store would receive. They determine how long it takes.
+  /// The number of bytes that the busiest store would receive, which determines how long the moves take.
   #[inline]
   pub fn busiest_bytes(&self) -> u64 {
     // Safety:
@@ -13741,7 +13785,7 @@ impl<'a> PlanClusterReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PlanClusterReply::VT_BUSIEST_BYTES, Some(0)).unwrap()}
   }
-  /// What would not be possible, and why: one line for people each.
+  /// What would not be possible, and why. Each entry is one human-readable line.
   #[inline]
   pub fn problems(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
     // Safety:
@@ -13749,7 +13793,7 @@ impl<'a> PlanClusterReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(PlanClusterReply::VT_PROBLEMS, None)}
   }
-  /// Number of splits before the moves. Each adds one shard.
+  /// The number of splits that would precede the moves. Each split adds one shard.
   #[inline]
   pub fn splits(&self) -> u32 {
     // Safety:
@@ -13849,8 +13893,8 @@ impl ::core::fmt::Debug for PlanClusterReply<'_> {
 pub enum JoinClusterRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// A new node joins the cluster. Kind 18. Only for servers, and only below format level 5; see AdmitRequest. It may be
-/// repeated with the same invitation.
+/// Adds a new node to the cluster. Kind 18. Sent only by servers, and only below format level 5; see AdmitRequest. The
+/// request may be retried with the same invitation.
 pub struct JoinClusterRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -13901,8 +13945,7 @@ impl<'a> JoinClusterRequest<'a> {
   }
 
 
-  /// The invitation: its number, the node that is replaced (0: none), and the code that proves that a node of the
-  /// cluster has made it.
+  /// The invitation's number. The next three fields are also part of the invitation.
   #[inline]
   pub fn invitation(&self) -> u64 {
     // Safety:
@@ -13910,6 +13953,7 @@ impl<'a> JoinClusterRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(JoinClusterRequest::VT_INVITATION, Some(0)).unwrap()}
   }
+  /// The number of the node being replaced, or 0 if there is none.
   #[inline]
   pub fn replaces(&self) -> u32 {
     // Safety:
@@ -13917,6 +13961,7 @@ impl<'a> JoinClusterRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(JoinClusterRequest::VT_REPLACES, Some(0)).unwrap()}
   }
+  /// The message authentication code (MAC), which proves that a node of the cluster issued the invitation.
   #[inline]
   pub fn mac_low(&self) -> u64 {
     // Safety:
@@ -13931,7 +13976,7 @@ impl<'a> JoinClusterRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(JoinClusterRequest::VT_MAC_HIGH, Some(0)).unwrap()}
   }
-  /// What the node says about itself, as in ClusterNode.
+  /// The remaining fields describe the joining node, as in ClusterNode.
   #[inline]
   pub fn node(&self) -> u64 {
     // Safety:
@@ -13939,7 +13984,7 @@ impl<'a> JoinClusterRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(JoinClusterRequest::VT_NODE, Some(0)).unwrap()}
   }
-  /// A random number, drawn when the node was formatted.
+  /// A random number generated when the node was formatted.
   #[inline]
   pub fn incarnation(&self) -> u64 {
     // Safety:
@@ -14163,7 +14208,7 @@ impl<'a> JoinClusterReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(JoinClusterReply::VT_NUMBER, Some(0)).unwrap()}
   }
-  /// The state of the cluster, encoded as in its log.
+  /// The cluster state, in the same encoding as in the log.
   #[inline]
   pub fn state(&self) -> ::flatbuffers::Vector<'a, u8> {
     // Safety:
@@ -14356,8 +14401,8 @@ impl ::core::fmt::Debug for ErrorReply<'_> {
 pub enum CallRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// A control request, from format level 5 on. Kind 22. The payload of the reply, a frame of kind 150, is the reply
-/// table of the call itself. README.md lists the calls.
+/// A control request, or call. Kind 22. Requires format level 5, except for calls 70 and above. The reply is a frame of
+/// kind 150 whose payload is the call's reply table, with no wrapper. README.md lists the calls.
 pub struct CallRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -14523,7 +14568,7 @@ impl<'a> User<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(User::VT_NAME, None).unwrap()}
   }
-  /// SHA-256 of the 16 bytes that the hexadecimal digits of the token stand for.
+  /// The SHA-256 hash of the 16 bytes encoded by the token's hexadecimal digits.
   #[inline]
   pub fn hash(&self) -> ::flatbuffers::Vector<'a, u8> {
     // Safety:
@@ -14538,7 +14583,8 @@ impl<'a> User<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, Right>>>(User::VT_MAY, None).unwrap()}
   }
-  /// If one of these two is set, Read, Count and Manage apply only there. A `*` at the end of a name matches any ending.
+  /// If `namespaces` or `default_namespace` is set, Read, Count and Manage apply only to the namespaces that these
+  /// fields select. A trailing `*` in a name matches any suffix.
   #[inline]
   pub fn namespaces(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
     // Safety:
@@ -14553,7 +14599,7 @@ impl<'a> User<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(User::VT_DEFAULT_NAMESPACE, Some(false)).unwrap()}
   }
-  /// The revision of the users in which it was created.
+  /// The revision of the user list at which this user was created.
   #[inline]
   pub fn revision(&self) -> u64 {
     // Safety:
@@ -14664,7 +14710,7 @@ impl ::core::fmt::Debug for User<'_> {
 pub enum ListUsersOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 2. Its reply is a UserList.
+/// Call 2. Lists the users. The reply is a UserList.
 pub struct ListUsers<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -14695,7 +14741,7 @@ impl<'a> ListUsers<'a> {
   }
 
 
-  /// Otherwise all hashes are zeros.
+  /// Whether to return the token hashes. If false, every hash is all zeros.
   #[inline]
   pub fn with_hashes(&self) -> bool {
     // Safety:
@@ -14799,7 +14845,7 @@ impl<'a> UserList<'a> {
   }
 
 
-  /// By name, without the built-in user `operator`.
+  /// The users, sorted by name, excluding the built-in user `operator`.
   #[inline]
   pub fn users(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<User<'a>>>> {
     // Safety:
@@ -14807,7 +14853,7 @@ impl<'a> UserList<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<User>>>>(UserList::VT_USERS, None)}
   }
-  /// The last change of the users, the last drop, and the last drop of `operator`.
+  /// The revision of the latest change to the user list.
   #[inline]
   pub fn revision(&self) -> u64 {
     // Safety:
@@ -14815,6 +14861,7 @@ impl<'a> UserList<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(UserList::VT_REVISION, Some(0)).unwrap()}
   }
+  /// The revision at which a user was last dropped.
   #[inline]
   pub fn last_drop(&self) -> u64 {
     // Safety:
@@ -14822,6 +14869,7 @@ impl<'a> UserList<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(UserList::VT_LAST_DROP, Some(0)).unwrap()}
   }
+  /// The revision at which `operator` was last dropped, which replaces its token.
   #[inline]
   pub fn operator_revision(&self) -> u64 {
     // Safety:
@@ -14913,7 +14961,7 @@ impl ::core::fmt::Debug for UserList<'_> {
 pub enum CreateUserOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 3. Its reply is a UsersChanged.
+/// Call 3. Creates a user. The reply is a UsersChanged.
 pub struct CreateUser<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -14953,7 +15001,7 @@ impl<'a> CreateUser<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<User>>(CreateUser::VT_USER, None).unwrap()}
   }
-  /// From a UserList. The call is refused if a user was dropped since.
+  /// The `last_drop` from a UserList. The call is refused if a user has been dropped since then.
   #[inline]
   pub fn last_drop(&self) -> u64 {
     // Safety:
@@ -15030,7 +15078,7 @@ impl ::core::fmt::Debug for CreateUser<'_> {
 pub enum DropUserOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 4. Its reply is a UsersChanged.
+/// Call 4. Drops a user. The reply is a UsersChanged.
 pub struct DropUser<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -15070,7 +15118,7 @@ impl<'a> DropUser<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(DropUser::VT_NAME, None).unwrap()}
   }
-  /// Nothing is dropped unless the user has this revision.
+  /// The user is dropped only if its `revision` equals this value.
   #[inline]
   pub fn revision(&self) -> u64 {
     // Safety:
@@ -15147,7 +15195,8 @@ impl ::core::fmt::Debug for DropUser<'_> {
 pub enum RestoreUsersOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 5: adds the users of a backup, except those whose name or token is taken. Its reply is a UsersChanged.
+/// Call 5. Adds the users from a backup, skipping those whose name or token is already in use. The reply is a
+/// UsersChanged.
 pub struct RestoreUsers<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -15297,7 +15346,8 @@ impl<'a> UsersChanged<'a> {
   }
 
 
-  /// A revision that has the change. After CreateUser, the token is `dkc_`, this number, `_` and its digits.
+  /// A revision of the user list that includes the change. After CreateUser, the new token is `dkc_REVISION_SECRET`,
+  /// where REVISION is this number and SECRET is the token's hexadecimal digits.
   #[inline]
   pub fn revision(&self) -> u64 {
     // Safety:
@@ -15397,7 +15447,8 @@ impl ::core::fmt::Debug for UsersChanged<'_> {
 pub enum ConfirmUsersOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 6, which nodes send to each other: succeeds if the store has this revision of the users, and its node has saved it.
+/// Call 6, sent between nodes. Succeeds if the store knows this revision of the user list, and its node has persisted
+/// it.
 pub struct ConfirmUsers<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -15495,7 +15546,8 @@ impl ::core::fmt::Debug for ConfirmUsers<'_> {
 pub enum ShardLocationsOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// The reply to call 31, which has no body. Gateways send it to find shards that have moved. From format level 6 on.
+/// The reply to call 31, which gateways send to locate shards that have moved. The call has an empty body and requires
+/// format level 6.
 pub struct ShardLocations<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -15526,7 +15578,7 @@ impl<'a> ShardLocations<'a> {
   }
 
 
-  /// The replicas of one shard after another, as they were last reported. A shard's leader comes first.
+  /// The last reported replica locations, grouped by shard, with each shard's leader first.
   #[inline]
   pub fn replicas(&self) -> Option<::flatbuffers::Vector<'a, ReplicaLocation>> {
     // Safety:
@@ -15594,7 +15646,7 @@ impl ::core::fmt::Debug for ShardLocations<'_> {
 pub enum AdmitRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 20: a new node joins the cluster. Only for servers. It needs TLS, and no login.
+/// Call 20. Adds a new node to the cluster. Sent only by servers. The call requires TLS, but no login.
 pub struct AdmitRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -15631,7 +15683,7 @@ impl<'a> AdmitRequest<'a> {
   }
 
 
-  /// The code of the invitation also covers the next two fields.
+  /// The invitation's MAC also covers `is_rebuild` and `expires`.
   #[inline]
   pub fn join(&self) -> JoinClusterRequest<'a> {
     // Safety:
@@ -15639,7 +15691,8 @@ impl<'a> AdmitRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<JoinClusterRequest>>(AdmitRequest::VT_JOIN, None).unwrap()}
   }
-  /// A node replaces itself. It has the cluster's secret, and gets none.
+  /// Whether the node is replacing itself. Such a node already has the cluster's secret, so the reply contains no
+  /// secrets.
   #[inline]
   pub fn is_rebuild(&self) -> bool {
     // Safety:
@@ -15800,7 +15853,7 @@ impl<'a> AdmitReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AdmitReply::VT_STATE, None).unwrap()}
   }
-  /// 16 bytes each: the key of session tokens, and the cluster's current secret. Absent for a rebuild.
+  /// The secret key for session tokens, and the cluster's current secret, 16 bytes each. Absent for a rebuild.
   #[inline]
   pub fn session_secret(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:
@@ -15934,7 +15987,7 @@ impl<'a> TimeZone<'a> {
   }
 
 
-  /// A name of the tz database, such as Europe/Berlin.
+  /// A zone name from the tz database, such as Europe/Berlin.
   #[inline]
   pub fn name(&self) -> &'a str {
     // Safety:
@@ -15942,7 +15995,8 @@ impl<'a> TimeZone<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TimeZone::VT_NAME, None).unwrap()}
   }
-  /// When the offset from UTC changes, in seconds since 1970, ascending. If a request has none, the server reads the zone.
+  /// The times at which the UTC offset changes, in seconds since 1970, in ascending order. If a request has no times,
+  /// the server looks up the zone in its tz database.
   #[inline]
   pub fn times(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
     // Safety:
@@ -15950,7 +16004,8 @@ impl<'a> TimeZone<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(TimeZone::VT_TIMES, None)}
   }
-  /// The offset from each of these times on, in quarter hours from -48 to 56. It is 0 before the first time.
+  /// The UTC offset that takes effect at each of `times`, in quarter hours from -48 to 56. Before the first of those
+  /// times, the offset is 0.
   #[inline]
   pub fn offsets(&self) -> Option<::flatbuffers::Vector<'a, i8>> {
     // Safety:
@@ -16085,7 +16140,7 @@ impl<'a> Calendar<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<CalendarUnit>(Calendar::VT_UNIT, Some(CalendarUnit::Day)).unwrap()}
   }
-  /// How many finished periods can be read.
+  /// The retention: how many past periods remain readable.
   #[inline]
   pub fn kept(&self) -> u32 {
     // Safety:
@@ -16185,7 +16240,7 @@ impl ::core::fmt::Debug for Calendar<'_> {
 pub enum CalendarListOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// In the cluster state and in backups.
+/// The calendars, as stored in the cluster state and in backups.
 pub struct CalendarList<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -16284,7 +16339,7 @@ impl ::core::fmt::Debug for CalendarList<'_> {
 pub enum CreateCalendarOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 50. Creates a calendar namespace. It succeeds if the namespace exists with the same settings.
+/// Call 50. Creates a calendar namespace. Also succeeds if the namespace already exists with the same settings.
 pub struct CreateCalendar<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -16369,7 +16424,8 @@ impl<'a> CreateCalendar<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<i64>(CreateCalendar::VT_MAXIMUM, Some(9223372036854775807)).unwrap()}
   }
-  /// An existing namespace needs only the same unit, and keeps its settings.
+  /// If true, the call also succeeds if the namespace exists with the same `unit` but otherwise different settings. The
+  /// namespace keeps those settings.
   #[inline]
   pub fn accepts_changes(&self) -> bool {
     // Safety:
@@ -16487,7 +16543,7 @@ impl ::core::fmt::Debug for CreateCalendar<'_> {
 pub enum SetZoneOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 51. Changes the time zone of a calendar after its next period.
+/// Call 51. Changes a calendar's time zone. The change takes effect after the next period.
 pub struct SetZone<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -16538,7 +16594,7 @@ impl<'a> SetZone<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TimeZone>>(SetZone::VT_ZONE, None).unwrap()}
   }
-  /// A random number other than 0, the same in all attempts.
+  /// A nonzero random number, which must be the same in every attempt.
   #[inline]
   pub fn nonce(&self) -> u64 {
     // Safety:
@@ -16546,7 +16602,7 @@ impl<'a> SetZone<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(SetZone::VT_NONCE, Some(0)).unwrap()}
   }
-  /// Set by the server: the cluster's time.
+  /// The cluster time, in seconds since 1970. Set by the server.
   #[inline]
   pub fn time(&self) -> u64 {
     // Safety:
@@ -16853,7 +16909,7 @@ impl ::core::fmt::Debug for NamespaceInfo<'_> {
 pub enum ClusterExtensionOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Follows the encoded cluster state from format level 5 on.
+/// Appended to the encoded cluster state at format level 5 and above.
 pub struct ClusterExtension<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -16908,7 +16964,7 @@ impl<'a> ClusterExtension<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, FurtherInvitation>>>(ClusterExtension::VT_FURTHER_INVITATIONS, None)}
   }
-  /// These two are absent below format level 6.
+  /// `splits` and `min_shards` are absent below format level 6.
   #[inline]
   pub fn splits(&self) -> Option<::flatbuffers::Vector<'a, SplitShard>> {
     // Safety:
@@ -17039,7 +17095,7 @@ impl ::core::fmt::Debug for ClusterExtension<'_> {
 pub enum TableIdOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// A table of counters: a namespace, and the number of a period (0 if the namespace has none).
+/// Identifies a table of counters by its namespace and period number. The period is 0 if the namespace has no periods.
 pub struct TableId<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -17269,8 +17325,8 @@ impl ::core::fmt::Debug for RangePosition<'_> {
 pub enum ReadRangeOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 10. A linearizable read of the next keys of a table, in the shard that owns the hash of `from`. The server keeps
-/// no state between two reads.
+/// Call 10. A linearizable read of a table's next page of keys, from the shard that owns the hash in `from`. The server
+/// keeps no state between reads.
 pub struct ReadRange<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -17320,7 +17376,7 @@ impl<'a> ReadRange<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<RangePosition>>(ReadRange::VT_FROM, None).unwrap()}
   }
-  /// Only keys that begin with these bytes.
+  /// Return only keys with this prefix.
   #[inline]
   pub fn prefix(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:
@@ -17492,7 +17548,7 @@ impl<'a> RangeReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(RangeReply::VT_APPLIED_INDEX, Some(0)).unwrap()}
   }
-  /// The periods that the table was created with.
+  /// The period length and retention with which the table was created.
   #[inline]
   pub fn period_seconds(&self) -> u32 {
     // Safety:
@@ -17507,7 +17563,7 @@ impl<'a> RangeReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(RangeReply::VT_PERIODS_KEPT, Some(0)).unwrap()}
   }
-  /// The last clear of the namespace that the shard has applied.
+  /// Identifies the namespace's most recent Clear that this shard has applied.
   #[inline]
   pub fn cleared(&self) -> u64 {
     // Safety:
@@ -17515,7 +17571,7 @@ impl<'a> RangeReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(RangeReply::VT_CLEARED, Some(0)).unwrap()}
   }
-  /// All keys from `from` up to `next`. There may be none although more follow.
+  /// All keys from `from` up to `next`. A page may be empty even if more keys follow.
   #[inline]
   pub fn keys(&self) -> ::flatbuffers::Vector<'a, u8> {
     // Safety:
@@ -17545,7 +17601,7 @@ impl<'a> RangeReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<RangePosition>>(RangeReply::VT_NEXT, None)}
   }
-  /// The next table that the shard has, if any.
+  /// The next table in this shard, if any.
   #[inline]
   pub fn next_table(&self) -> Option<TableId<'a>> {
     // Safety:
@@ -17561,7 +17617,7 @@ impl<'a> RangeReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(RangeReply::VT_DEADLINES, None)}
   }
-  /// Whether there are event ids under the hashes that the read has covered.
+  /// Whether the hash range covered by this read contains any event ids.
   #[inline]
   pub fn has_ids(&self) -> bool {
     // Safety:
@@ -17736,7 +17792,7 @@ impl ::core::fmt::Debug for RangeReply<'_> {
 pub enum SavedNameOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// A session name, with what is needed to restore it.
+/// A session name, with the state needed to restore it.
 pub struct SavedName<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -17793,7 +17849,7 @@ impl<'a> SavedName<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(SavedName::VT_SESSION, Some(0)).unwrap()}
   }
-  /// If not, it is unknown which requests have counted, and the fields below are 0.
+  /// Whether the session was closed. If false, it is unknown which requests were applied, and the fields below are 0.
   #[inline]
   pub fn is_closed(&self) -> bool {
     // Safety:
@@ -17938,8 +17994,9 @@ impl ::core::fmt::Debug for SavedName<'_> {
 pub enum ReadCatalogOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Calls 11 and 53. A linearizable read of the meta shard, with up to 1,000 session names. Call 11 is refused if a namespace
-/// has a calendar. A client that sends call 53 also saves the calendars, which it reads with call 52.
+/// Calls 11 and 53. A linearizable read of the meta shard, which returns up to 1,000 session names per page. Call 11 is
+/// refused if any namespace has a calendar. By sending call 53, a client declares that it also backs up the calendars,
+/// which it reads with call 52.
 pub struct ReadCatalog<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -18131,7 +18188,7 @@ impl<'a> CatalogReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<ClusterSettings>>(CatalogReply::VT_SETTINGS, None).unwrap()}
   }
-  /// The last number that was given to a namespace.
+  /// The most recently assigned namespace number.
   #[inline]
   pub fn last_namespace(&self) -> u32 {
     // Safety:
@@ -18139,7 +18196,7 @@ impl<'a> CatalogReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(CatalogReply::VT_LAST_NAMESPACE, Some(0)).unwrap()}
   }
-  /// Only in the reply with the last names.
+  /// The namespaces. The list is empty on all pages but the last.
   #[inline]
   pub fn namespaces(&self) -> NamespacesReply<'a> {
     // Safety:
@@ -18147,7 +18204,7 @@ impl<'a> CatalogReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<NamespacesReply>>(CatalogReply::VT_NAMESPACES, None).unwrap()}
   }
-  /// The last session that was opened.
+  /// The id of the most recently opened session.
   #[inline]
   pub fn last_session(&self) -> u64 {
     // Safety:
@@ -18312,8 +18369,8 @@ impl ::core::fmt::Debug for CatalogReply<'_> {
 pub enum RestoreNamesOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 12; the reply is empty. Adds up to 1,000 session names. Names that exist stay as they are. A name that is not
-/// closed is added as expired.
+/// Call 12. Adds up to 1,000 session names, leaving existing names unchanged. A name whose session was not closed is
+/// added as Expired. The reply is empty.
 pub struct RestoreNames<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -18346,7 +18403,8 @@ impl<'a> RestoreNames<'a> {
   }
 
 
-  /// The session of the restore. Names are added only while it is open, so a late attempt revives no forgotten name.
+  /// The session that performs the restore. Names are added only while this session is open, so a delayed attempt
+  /// cannot bring back a name that has been forgotten.
   #[inline]
   pub fn session(&self) -> u64 {
     // Safety:
@@ -18430,7 +18488,8 @@ impl ::core::fmt::Debug for RestoreNames<'_> {
 pub enum ResetWindowsOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 13; the reply is empty. The time windows of these namespaces forget all increases so far.
+/// Call 13. Resets the trending windows of these namespaces, discarding all increases recorded so far. The reply is
+/// empty.
 pub struct ResetWindows<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -18687,7 +18746,7 @@ impl<'a> HashedIds<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(HashedIds::VT_HASHES, None).unwrap()}
   }
-  /// 19 bytes for each id. They begin with its digest, and mean the same in every cluster.
+  /// One 19-byte record per id, starting with the id's digest. Records are portable between clusters.
   #[inline]
   pub fn records(&self) -> ::flatbuffers::Vector<'a, u8> {
     // Safety:
@@ -18765,7 +18824,7 @@ impl ::core::fmt::Debug for HashedIds<'_> {
 pub enum ReadEventIdsOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 15. A linearizable read of the next event ids of a table, in the shard that owns the hash of `from`.
+/// Call 15. A linearizable read of a table's next page of event ids, from the shard that owns the hash in `from`.
 pub struct ReadEventIds<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -18809,7 +18868,7 @@ impl<'a> ReadEventIds<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TableId>>(ReadEventIds::VT_TABLE_ID, None).unwrap()}
   }
-  /// Both ends are inclusive.
+  /// The range to read extends from `from` to `last_hash`, both inclusive.
   #[inline]
   pub fn from(&self) -> IdPosition<'a> {
     // Safety:
@@ -18824,7 +18883,7 @@ impl<'a> ReadEventIds<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ReadEventIds::VT_LAST_HASH, Some(0)).unwrap()}
   }
-  /// Only ids of log entries up to this index: the `applied_index` of the range read.
+  /// Return only ids recorded by log entries up to this index. Pass the `applied_index` from the RangeReply.
   #[inline]
   pub fn up_to(&self) -> u64 {
     // Safety:
@@ -18950,7 +19009,7 @@ impl<'a> EventIdsReply<'a> {
   }
 
 
-  /// There may be none although more follow.
+  /// A page may be empty even if more ids follow.
   #[inline]
   pub fn ids(&self) -> HashedIds<'a> {
     // Safety:
@@ -18958,7 +19017,7 @@ impl<'a> EventIdsReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<HashedIds>>(EventIdsReply::VT_IDS, None).unwrap()}
   }
-  /// Where the next read begins, perhaps in another shard. Absent after `last_hash`.
+  /// Where the next read begins, possibly in another shard. Absent once all ids up to `last_hash` have been read.
   #[inline]
   pub fn next(&self) -> Option<IdPosition<'a>> {
     // Safety:
@@ -19035,8 +19094,9 @@ impl ::core::fmt::Debug for EventIdsReply<'_> {
 pub enum RestoreEventIdsOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 16. The shard that owns the first hash adds the ids of its range. Known ids stay as they are. It adds none if the
-/// table does not exist, or if the namespace has a later clear than `cleared`.
+/// Call 16. Restores event ids. The shard that owns the first hash adds the ids that fall within its range, leaving
+/// existing ids unchanged. Nothing is added if the table does not exist, or if the namespace has had a Clear more
+/// recent than `cleared`.
 pub struct RestoreEventIds<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -19200,7 +19260,7 @@ impl<'a> IdsRestored<'a> {
   }
 
 
-  /// The last hash that the shard owns. Later ids need another request.
+  /// The last hash that the shard owns. Send ids with higher hashes in another request.
   #[inline]
   pub fn last_hash(&self) -> u64 {
     // Safety:
@@ -19268,7 +19328,7 @@ impl ::core::fmt::Debug for IdsRestored<'_> {
 pub enum QuotaOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// A memory quota. It has `bytes` or `share`.
+/// A memory quota. Its size is given by either `bytes` or `share`.
 pub struct Quota<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -19305,7 +19365,7 @@ impl<'a> Quota<'a> {
   }
 
 
-  /// The name of a namespace, or a prefix and `*`. The empty pattern is the default namespace.
+  /// A namespace name, or a prefix followed by `*`. The empty pattern matches the default namespace.
   #[inline]
   pub fn pattern(&self) -> &'a str {
     // Safety:
@@ -19313,7 +19373,7 @@ impl<'a> Quota<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Quota::VT_PATTERN, None).unwrap()}
   }
-  /// What the namespaces may take together on each node. Above 0.
+  /// The total memory that the matching namespaces may use on each node, in bytes. Must be greater than 0.
   #[inline]
   pub fn bytes(&self) -> Option<u64> {
     // Safety:
@@ -19321,7 +19381,7 @@ impl<'a> Quota<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(Quota::VT_BYTES, None)}
   }
-  /// The same as a share of the node's memory limit, in hundredths of a percent: 1 to 10,000.
+  /// The quota as a share of the node's memory limit, in hundredths of a percent, from 1 to 10,000.
   #[inline]
   pub fn share(&self) -> Option<u16> {
     // Safety:
@@ -19329,7 +19389,7 @@ impl<'a> Quota<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u16>(Quota::VT_SHARE, None)}
   }
-  /// The change that gave it this size.
+  /// The revision at which the quota was set to this size.
   #[inline]
   pub fn revision(&self) -> u64 {
     // Safety:
@@ -19455,7 +19515,7 @@ impl<'a> QuotaList<'a> {
   }
 
 
-  /// Up to 256, by pattern.
+  /// Up to 256 quotas, sorted by pattern.
   #[inline]
   pub fn quotas(&self) -> ::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Quota<'a>>> {
     // Safety:
@@ -19463,7 +19523,7 @@ impl<'a> QuotaList<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Quota>>>>(QuotaList::VT_QUOTAS, None).unwrap()}
   }
-  /// The last change.
+  /// The revision of the latest change to the quotas.
   #[inline]
   pub fn revision(&self) -> u64 {
     // Safety:
@@ -19540,7 +19600,8 @@ impl ::core::fmt::Debug for QuotaList<'_> {
 pub enum SetQuotasOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 61. Sets and removes quotas, all or none. A change without a size removes the quota of its pattern.
+/// Call 61. Atomically sets and removes quotas. An entry with neither `bytes` nor `share` removes the quota with that
+/// pattern.
 pub struct SetQuotas<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -19580,7 +19641,8 @@ impl<'a> SetQuotas<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Quota>>>>(SetQuotas::VT_CHANGES, None).unwrap()}
   }
-  /// That of the list. After a later change the call is refused, unless it would change nothing.
+  /// The `revision` from a QuotaList. If the quotas have changed since then, the call is refused, unless it would have
+  /// no effect.
   #[inline]
   pub fn revision(&self) -> u64 {
     // Safety:
@@ -19657,7 +19719,7 @@ impl ::core::fmt::Debug for SetQuotas<'_> {
 pub enum QuotaUseOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// How much of a quota is used in one store, and the store's part of it.
+/// A quota's usage in one store (`used_bytes`), and that store's portion of the quota (`bytes_max`).
 pub struct QuotaUse<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -19807,7 +19869,7 @@ impl ::core::fmt::Debug for QuotaUse<'_> {
 pub enum QuotaUseListOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// The reply to call 62: each quota that the user may see, in the fullest store of this node.
+/// The reply to call 62. For each quota that the user may see, reports the usage in this node's fullest store.
 pub struct QuotaUseList<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -19906,7 +19968,8 @@ impl ::core::fmt::Debug for QuotaUseList<'_> {
 pub enum ReadLocalStateOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 70. Reads the node's own copy of the cluster state. It needs no majority, and the copy may be out of date.
+/// Call 70. Reads the node's local copy of the cluster state. The call works without a quorum, but the copy may be
+/// stale.
 pub struct ReadLocalState<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -20038,7 +20101,8 @@ impl<'a> LocalState<'a> {
   }
 
 
-  /// Without a name in the request: the id of node 1, 2 and so on. Empty if the node has no cluster state.
+  /// If the request names no namespace: the node ids, ordered by node number from 1. Empty if this node has no cluster
+  /// state.
   #[inline]
   pub fn nodes(&self) -> ::flatbuffers::Vector<'a, u64> {
     // Safety:
@@ -20046,7 +20110,8 @@ impl<'a> LocalState<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(LocalState::VT_NODES, None).unwrap()}
   }
-  /// Missing if the node does not know the name, or the user may not read the namespace. That is not final.
+  /// Absent if the node does not know the name, or if the user may not read the namespace. This result is not
+  /// authoritative.
   #[inline]
   pub fn namespace(&self) -> Option<NamespaceInfo<'a>> {
     // Safety:
@@ -20123,7 +20188,7 @@ impl ::core::fmt::Debug for LocalState<'_> {
 pub enum UserLoadOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// What a user has asked of a node.
+/// The load that one user puts on a node.
 pub struct UserLoad<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -20156,7 +20221,7 @@ impl<'a> UserLoad<'a> {
   }
 
 
-  /// Empty for all clients without a login.
+  /// The user's name. All clients that are not logged in share the empty name.
   #[inline]
   pub fn user(&self) -> &'a str {
     // Safety:
@@ -20164,8 +20229,9 @@ impl<'a> UserLoad<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(UserLoad::VT_USER, None).unwrap()}
   }
-  /// Requests, keys, and the keys refused for a bound, a bucket, a namespace, memory, a permission, and overload. A
-  /// later version may add counts.
+  /// The number of requests, the number of keys, and then the number of refused keys for each reason, in this order:
+  /// bounds, token bucket, missing namespace or period, memory, permissions, overload. Later versions may add more
+  /// counts.
   #[inline]
   pub fn counts(&self) -> ::flatbuffers::Vector<'a, u64> {
     // Safety:
@@ -20278,8 +20344,9 @@ impl<'a> UserLoadList<'a> {
   }
 
 
-  /// The length of the window, which ended within the last 2 seconds. It began where the previous one ended, so the
-  /// first call after a pause gets a long one. 0 in the first 2 seconds after startup.
+  /// The length of the window, in microseconds, or 0 during the first 2 seconds after startup. The window ended within
+  /// the last 2 seconds. Each window starts where the previous one ended, so the first call after a pause returns a
+  /// long window.
   #[inline]
   pub fn window_micros(&self) -> u64 {
     // Safety:
@@ -20287,7 +20354,7 @@ impl<'a> UserLoadList<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(UserLoadList::VT_WINDOW_MICROS, Some(0)).unwrap()}
   }
-  /// Up to 64, the busiest first.
+  /// Up to 64 users, busiest first.
   #[inline]
   pub fn users(&self) -> ::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<UserLoad<'a>>> {
     // Safety:
@@ -20295,7 +20362,7 @@ impl<'a> UserLoadList<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<UserLoad>>>>(UserLoadList::VT_USERS, None).unwrap()}
   }
-  /// How many further users had any load.
+  /// The number of users that had some load but are not listed.
   #[inline]
   pub fn omitted(&self) -> u32 {
     // Safety:
@@ -20380,7 +20447,7 @@ impl ::core::fmt::Debug for UserLoadList<'_> {
 pub enum SampleKeysOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 72: begins to sample the keys that clients send to this node, or reads the sample.
+/// Call 72. Starts sampling the keys that clients send to this node, or reads the current sample.
 pub struct SampleKeys<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -20411,7 +20478,8 @@ impl<'a> SampleKeys<'a> {
   }
 
 
-  /// 1 to 60: forgets the sample, and samples for at least this long. 0: only reads.
+  /// A value from 1 to 60 discards the current sample, and samples for at least that many seconds. 0 only reads the
+  /// sample.
   #[inline]
   pub fn seconds(&self) -> u32 {
     // Safety:
@@ -20479,7 +20547,7 @@ impl ::core::fmt::Debug for SampleKeys<'_> {
 pub enum HotKeyOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// A key that a node was often asked for.
+/// A key that was frequently requested from a node.
 pub struct HotKey<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -20516,7 +20584,7 @@ impl<'a> HotKey<'a> {
   }
 
 
-  /// Missing for the default namespace.
+  /// The namespace's name. Absent for the default namespace.
   #[inline]
   pub fn namespace(&self) -> Option<&'a str> {
     // Safety:
@@ -20538,7 +20606,7 @@ impl<'a> HotKey<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(HotKey::VT_SHARD, Some(0)).unwrap()}
   }
-  /// About how often it was in a request, during the window.
+  /// The estimated number of times that the key appeared in requests during the window.
   #[inline]
   pub fn requests(&self) -> u64 {
     // Safety:
@@ -20664,7 +20732,8 @@ impl<'a> HotKeyList<'a> {
   }
 
 
-  /// For how long the node has sampled. 0 if it has no sample: it keeps one for at least 30 seconds after its end.
+  /// The time that the sample covers, in microseconds, or 0 if the node has no sample. A sample is kept for at least 30
+  /// seconds after sampling ends.
   #[inline]
   pub fn window_micros(&self) -> u64 {
     // Safety:
@@ -20672,7 +20741,7 @@ impl<'a> HotKeyList<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(HotKeyList::VT_WINDOW_MICROS, Some(0)).unwrap()}
   }
-  /// Up to 100, the most requested first.
+  /// Up to 100 keys, most requested first.
   #[inline]
   pub fn keys(&self) -> ::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<HotKey<'a>>> {
     // Safety:
