@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn archives_come_back() {
+    fn archives_round_trip() {
         let page_piece = sample();
         let bytes = page_piece.archive();
         assert_eq!(PagePiece::restore(&bytes), Ok(page_piece));

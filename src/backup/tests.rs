@@ -229,7 +229,7 @@ fn a_key_outside_its_range_is_refused() {
 }
 
 #[test]
-fn a_numbered_key_of_a_billion_takes_less_than_nine_bytes_with_its_count() {
+fn a_key_from_a_billion_numeric_ids_takes_less_than_nine_bytes_with_its_count() {
     let (mut prng, keys) = (Prng::new(2), 8_192);
     let mut row = |_| {
         ((Table::default(), format!("user:{:011}", prng.below(1_000_000_000)).into_bytes()), prng.below(1_000) as i64)

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_a_shard_is_given_out_when_it_is_full() {
+    fn each_shard_has_its_own_batch_which_is_returned_when_it_is_full() {
         let mut batcher = Batcher::new();
         batcher.set_keys_max(2);
         assert_eq!(batcher.push(0, b"a", 1), Ok(None));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn merging_adds_up_equal_keys_unless_the_sum_is_no_delta() {
+    fn merging_adds_up_equal_keys_unless_the_sum_overflows() {
         let mut batcher = Batcher::new();
         batcher.set_merging(true);
         for (key, delta) in [("a", 1), ("b", i64::MAX), ("a", 2), ("b", 1), ("b", 1), ("a", -5)] {

@@ -112,7 +112,7 @@ mod tests {
     use crate::client::process::*;
 
     #[test]
-    fn a_process_knows_itself_and_no_other() {
+    fn the_current_process_is_distinguished_from_its_parent() {
         let process = Process::current();
         assert!(process.is_current() && Process::current().is_current());
         assert!(!Process::parent().is_current());
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_system_that_accepts_any_advice_is_not_trusted() {
+    fn wipe_on_fork_is_not_trusted_if_madvise_accepts_any_value() {
         assert!(!wipe_on_fork(|_| true));
         assert!(!wipe_on_fork(|_| false));
         assert!(wipe_on_fork(|advice| advice == libc::MADV_WIPEONFORK));

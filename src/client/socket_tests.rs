@@ -41,7 +41,7 @@ fn single_calls_round_trip() {
 }
 
 #[test]
-fn connections_that_break_cost_no_increment_and_double_none() {
+fn broken_connections_neither_lose_nor_duplicate_increments() {
     let server = Server::start_breaking(3);
     let mut client = Client::connect(&[server.endpoint()], PATIENCE).expect("served");
     for count in 1..=40 {
@@ -94,7 +94,7 @@ fn increments_that_a_dropped_producer_has_not_sent_are_reported() {
 }
 
 #[test]
-fn what_is_sent_once_and_lost_is_unknown_and_what_has_an_id_is_resolved() {
+fn a_lost_reply_makes_the_outcome_unknown_and_a_request_id_resolves_it() {
     // The second request of each pair breaks the connection: in turns it was applied, and it was not.
     let server = Server::start_breaking(2);
     let mut client = Client::new(Config::new(&[server.endpoint()]), PATIENCE);

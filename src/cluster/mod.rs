@@ -276,7 +276,7 @@ mod tests {
     use crate::types::ids::{HashRange, KeyHash};
 
     #[test]
-    fn maps_cover_every_hash_once_and_come_back() {
+    fn maps_cover_every_hash_once_and_round_trip() {
         for (stores, shards) in [(1, 1), (2, 2), (3, 7), (2, 64), (5, 1_000)] {
             let nodes: Vec<_> = (1..=u64::from(stores)).map(|node| (NodeId(node), stores)).collect();
             for copies in 1..=nodes.len() {
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_knows_what_was_made_there() {
+    fn the_founding_map_lists_the_shards_created_on_each_store() {
         let map = FoundingMap::even(5, NodeId(1), 2, 4);
         let at = |store| {
             map.shards_created_at(StoreLocation { node: NodeId(1), store: StoreId(store) })

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_led_falls_to_all_others() {
+    fn the_shards_that_a_node_leads_fail_over_to_all_other_nodes() {
         let cluster: Vec<_> = (0..4).map(|node| (NodeId(node), 1)).collect();
         let locations = place_replicas(&cluster, 40, 2);
         let heirs: std::collections::BTreeSet<_> = locations

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_shows_what_was_when_it_began_whatever_happens_meanwhile() {
+    fn a_scan_returns_a_point_in_time_view_despite_concurrent_writes() {
         for seed in 0..300 {
             let mut prng = Prng::new(seed);
             let route = if seed % 2 == 0 { KeyHash::of } else { colliding_hash };
@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn a_scan_that_forgets_changes_is_noticed() {
         for mutant in ["scan-shows-changes", "scan-lacks-deleted-keys"] {
-            crate::mutant::assert_caught(mutant, a_scan_shows_what_was_when_it_began_whatever_happens_meanwhile);
+            crate::mutant::assert_caught(mutant, a_scan_returns_a_point_in_time_view_despite_concurrent_writes);
         }
     }
 

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_entry_limits_the_candidate_set_itself_and_earns_a_whole_training() {
+    fn oversized_entries_keep_the_candidate_set_bounded_and_still_train_compression() {
         let mut counters = empty();
         apply_entry(&mut counters, 1, 100_000);
         assert!(counters.candidates.members.len() <= 9_000);

@@ -228,7 +228,7 @@ fn refusals_of_some_parts_are_outcomes_and_of_all_parts_an_error() {
 
 /// R5: a definite refusal of the whole request must be true of every part, in whatever order they answer.
 #[test]
-fn of_several_refusals_the_one_that_promises_least_is_reported() {
+fn the_least_definite_refusal_is_reported_if_shards_refuse_differently() {
     use ErrorCode::{Fenced, Overloaded, SessionExpired, Unknown};
     for (codes, told) in [
         ([Unknown, Overloaded], Unknown),
@@ -396,7 +396,7 @@ const CREDENTIALS: Credentials = Credentials { session: SessionId(5), epoch: Ses
 
 /// Answers to requests of the process before must not match a request of this one.
 #[test]
-fn answers_to_the_process_before_are_not_accepted() {
+fn replies_to_requests_from_before_a_restart_are_not_accepted() {
     fn tickets_begin_with_the_generation_of_the_process() {
         let mut subject = Subject::new(1);
         subject.gateway =
@@ -816,7 +816,7 @@ fn no_bound_is_ignored_by_an_older_node() {
 }
 
 #[test]
-fn the_level_comes_with_the_nodes_of_the_cluster() {
+fn the_gateway_learns_the_format_level_from_the_cluster_state() {
     let mut subject = Subject::greeted(1);
     subject.gateway.view.config.level = FormatLevel::CLUSTERS;
     let description = NodeDescription { node: NodeId(1), stores: 1, ..NodeDescription::default() };

@@ -156,7 +156,7 @@ mod tests {
     use crate::node_file::members::*;
 
     #[test]
-    fn stores_have_the_ports_that_follow() {
+    fn stores_use_consecutive_ports() {
         let member = |clients: &str| ClusterMember {
             node: NodeId(1),
             stores: 2,

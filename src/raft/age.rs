@@ -166,7 +166,7 @@ mod tests {
     use crate::raft::age::*;
 
     #[test]
-    fn an_age_counts_once_what_was_committed_then_is_applied() {
+    fn a_freshness_timestamp_takes_effect_once_its_commit_index_is_applied() {
         let mut age = Age::default();
         assert_eq!(age.at(Index(9)), None);
         age.learn(Index(4), Index(5), Micros(100));

@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn a_history_gives_back_what_was_in_force() {
+    fn the_history_returns_the_configuration_in_effect_at_an_index() {
         let one = Configuration::initial(&locations(1)).unwrap();
         let two = one.changed(&Change::Add(locations(2)[1])).unwrap();
         let three = two.changed(&Change::Add(locations(3)[2])).unwrap();

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_are_known_from_the_entry_before_the_first_on() {
+    fn terms_are_known_from_the_last_compacted_entry_to_the_last_entry() {
         let log = log((5, 2), &[2, 3, 3]);
         assert_eq!(
             [4, 5, 6, 8, 9].map(|i| log.term_at(Index(i)).map(|term| term.0)),
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_may_go_is_forgotten() {
+    fn trimming_stops_at_the_byte_target_or_the_given_index() {
         let mut log = log((0, 0), &[1, 1, 2, 2]);
         log.trim(Index(3), log.bytes() - 1);
         assert_eq!(log.before(), EntryId { index: Index(1), term: Term(1) });

@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_gets_one_small_append_at_a_time_and_twice_what_the_log_gains() {
+    fn a_learner_is_throttled_to_one_small_append_plus_twice_the_log_growth() {
         let mut peer = progress();
         peer.note_growth(1 << 20);
         peer.ack(Index(10), Index(1));

@@ -136,7 +136,7 @@ mod tests {
 
     /// Compares all results with what plain counting gives.
     #[test]
-    fn quorums_are_what_counting_subsets_says() {
+    fn quorum_results_match_a_brute_force_count() {
         let mut prng = Prng::new(5);
         for _ in 0..20_000 {
             let mut half = |least: u64| -> Vec<u64> { (1..=7).filter(|_| prng.chance(1, 2)).chain([least]).collect() };

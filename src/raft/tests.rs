@@ -73,7 +73,7 @@ fn nothing_is_committed_before_it_is_durable() {
 }
 
 #[test]
-fn inherited_entries_are_committed_through_the_own_term() {
+fn entries_of_earlier_terms_commit_with_an_entry_of_the_current_term() {
     let mut group = group(1, restored(3, 7, &[(8, 3)]));
     let mut effects = Effects::default();
     group.campaign_alone(NOW, &mut effects);
@@ -96,7 +96,7 @@ fn late_messages_of_an_older_term_change_nothing() {
 }
 
 #[test]
-fn strangers_have_no_vote() {
+fn votes_from_non_members_are_ignored() {
     let (mut group, mut effects) = (alone(), Effects::default());
     group.campaign_alone(NOW, &mut effects);
     let mut vote = effects.send_after.pop().expect("the own vote");
@@ -131,7 +131,7 @@ fn what_is_committed_is_never_taken_back() {
 
 /// Rule B10: the bytes of proposals in progress are limited, and committed entries free their share.
 #[test]
-fn proposals_are_bounded_by_what_is_not_settled() {
+fn uncommitted_proposals_are_limited_in_bytes() {
     let (mut group, mut effects) = (alone(), Effects::default());
     group.campaign_alone(NOW, &mut effects);
     durable(&mut group, &mut effects);
@@ -149,7 +149,7 @@ fn proposals_are_bounded_by_what_is_not_settled() {
 
 /// A learner may have applied, and shown to readers, an entry that this leader has committed but not applied.
 #[test]
-fn reads_without_asking_wait_for_all_that_is_committed() {
+fn a_sole_voter_serves_reads_only_after_applying_all_committed_entries() {
     let (mut group, mut effects) = (alone(), Effects::default());
     group.campaign_alone(NOW, &mut effects);
     durable(&mut group, &mut effects);
@@ -163,7 +163,7 @@ fn reads_without_asking_wait_for_all_that_is_committed() {
 
 /// Otherwise a leader could not offer the checkpoint to followers that it needs for a quorum.
 #[test]
-fn what_a_checkpoint_ends_with_is_committed() {
+fn recovery_treats_the_last_entry_of_a_checkpoint_as_committed() {
     let restored = RecoveredReplica { consistent_from: Index(9), ..restored(3, 7, &[(8, 3), (9, 3), (10, 3)]) };
     assert_eq!(group(3, restored).commit(), Index(9));
 }

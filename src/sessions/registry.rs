@@ -535,7 +535,7 @@ mod tests {
 
     /// S1: if a leader's clock jumps, sessions age by no more than the limit for one entry.
     #[test]
-    fn log_time_is_capped_an_entry() {
+    fn one_entry_advances_log_time_by_a_limited_amount() {
         let mut registry = SessionRegistry::default();
         registry.open();
         assert_eq!(registry.due(u64::MAX, LOG_TIME_STEP_MICROS_MAX + 1), None);
@@ -545,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_taken_over_while_open_and_goes_on_where_it_was_closed() {
+    fn a_named_session_is_taken_over_while_open_and_resumes_after_it_was_closed() {
         let mut registry = SessionRegistry::default();
         assert_eq!(opened(registry.open_named(b"job", OpeningId(0), false)), (1, 1, 0, false));
         assert_eq!(opened(registry.open_named(b"job", OpeningId(0), false)), (1, 2, 0, true));
@@ -571,7 +571,7 @@ mod tests {
 
     /// A late copy of an opening must not take the session from its owner, or open it again after it was closed.
     #[test]
-    fn a_copy_of_an_opening_opens_nothing() {
+    fn a_duplicate_open_request_has_no_effect() {
         let (mut registry, first, second) = (SessionRegistry::default(), OpeningId(7), OpeningId(8));
         for _ in 0..2 {
             assert_eq!(opened(registry.open_named(b"job", first, false)), (1, 1, 0, false));

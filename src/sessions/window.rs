@@ -630,7 +630,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_holder_ends_the_earlier_one() {
+    fn attaching_with_a_newer_epoch_fences_the_previous_holder() {
         let mut windows = DedupTable::default();
         assert_eq!(decide(&mut windows, stamp(7, 3, 2), 0), Decision::Apply);
         assert_eq!(
@@ -668,7 +668,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_window_takes_what_makes_room() {
+    fn a_full_window_still_accepts_retries_and_the_oldest_unacknowledged_request() {
         let mut windows = DedupTable::default();
         let values = vec![0; SESSION_WINDOW_BYTES_MAX / 8].into_boxed_slice();
         assert_eq!(decide(&mut windows, stamp(7, 2, 0), 0), Decision::Apply);

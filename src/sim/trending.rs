@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_that_go_back_excuse_no_wrong_answer() {
+    fn the_checker_catches_wrong_replies_even_if_clocks_go_back() {
         assert_eq!(check(&[(b"a", 5)], 600, 0), Ok(()));
         assert!(check(&[], 600, 0).is_err(), "empty");
         assert!(check(&[], 600, 5).is_err(), "vague without a reason");

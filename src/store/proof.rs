@@ -9,7 +9,7 @@
 //!
 //! | rule | in short | shown by |
 //! |---|---|---|
-//! | C1 | an increment is refused only because of its own key's count, and applying an entry never refuses for lack of room | `overflow-refuses-others` `entries_between_pages_are_applied_once_and_answered_as_ever` |
+//! | C1 | an increment is refused only because of its own key's count, and applying an entry never refuses for lack of room | `overflow-refuses-others` `entries_written_during_a_checkpoint_apply_once_and_retries_get_their_original_replies` |
 //! | C2 | the highest counts are found again from all pages | `candidates-of-some-pages` `restored-ties-dropped` |
 //! | C3 | a state between a checkpoint's first and last entry is inconsistent: it is not read and not saved, and its sessions are replaced at the end; and no entry counts as committed because it is in a checkpoint | `sessions-at-the-end-ignored` `checkpoint-commits-from-the-start` `unfinished-states-are-read` |
 //! | C4 | a checkpoint counts from the log record that names it, which comes after its last entry and its durable file | `checkpoint-not-synced` `arrived-checkpoints-not-synced` `leftovers-removed-at-once` `a_checkpoint_that_the_log_does_not_name_is_not_used` |
@@ -20,21 +20,21 @@
 //! | W2 | each start of a process begins a new segment, whose header fixes the end of what came before | `dead-files-recycled` `header-not-awaited` |
 //! | W3 | only a write that is provably torn is truncated: it lacks a sector, which is zero or has exactly a stamp of the file's previous use; no flipped bit can cause that | `tail-cut-whatever-is-wrong` `close-stamps-kept` `near-stamp-is-blank` `any-stamp-is-blank` `scan-ends-at-head` `every_tear_of_the_last_write_keeps_what_was_acknowledged` `every_flipped_byte_is_refused_or_harmless` |
 //! | W4 | a segment's header repeats what must outlive the segments before it | `headers-forget-checkpoints` `released_segments_are_recycled_and_votes_survive_them` |
-//! | W5 | durable is what was written whole and synced; any failure stops the log | `failed-writes-ignored` `a_failed_write_latches_the_log_for_good` |
-//! | W6 | a full disk has room left for what must be logged, and for a checkpoint | `reserve-given-away` `parents-keep-two-checkpoints` `a_full_disk_is_no_end` |
-//! | W7 | a start merges almost empty segments into one, and removes them once the merged one has its name and is durable | `merged-segments-removed-first` `what_was_merged_is_passed_over_and_removed_if_it_is_still_there` |
+//! | W5 | durable is what was written whole and synced; any failure stops the log | `failed-writes-ignored` `a_failed_write_poisons_the_log_permanently` |
+//! | W6 | a full disk has room left for what must be logged, and for a checkpoint | `reserve-given-away` `parents-keep-two-checkpoints` `checkpoints_still_free_the_log_on_a_full_disk` |
+//! | W7 | a start merges almost empty segments into one, and removes them once the merged one has its name and is durable | `merged-segments-removed-first` `recovery_skips_and_removes_leftover_merged_segments` |
 //! | S1 | sessions expire by age, in the order of their ids, by log entries alone | `expired-taken-for-new` `mark-not-logged` `window-evicted` `expired-sent-again` |
 //! | S2 | only the client says up to where it has had answers; those outcomes are forgotten, and their requests never applied again | `unacknowledged-outcomes-dropped` `forgotten-applied` `low-water-past-unknown` `values-not-kept` |
 //! | S3 | a request number belongs to one content, and its answer to positions in the original request | `content-not-compared` `retry-applied-again` `retry-answered-from-now` |
 //! | S4 | a request that was resolved as not applied is fenced in every shard that could still apply it | `resolve-without-fence` `fence-forgets-repeats` `resolving_asks_the_shards_of_the_keys_or_all` |
 //! | S5 | a faulty store cannot expire or end all sessions that will ever be opened | `sessions-expired-by-any-store` `sessions-expired-at-any-step` |
-//! | N1 | an ended session is refused for ever: its id is not used again | `ended-sessions-forgotten` `a_closed_session_gives_its_place_back_and_its_late_copies_are_refused` `ranges_are_the_set_of_their_ids` |
-//! | N2 | shards are told again and again which sessions have ended, because they may have a new leader since | `sessions_that_ended_are_told_round_and_round` |
+//! | N1 | an ended session is refused for ever: its id is not used again | `ended-sessions-forgotten` `a_closed_session_frees_its_slot_and_its_late_requests_are_refused` `ranges_are_the_set_of_their_ids` |
+//! | N2 | shards are told again and again which sessions have ended, because they may have a new leader since | `ended_sessions_are_announced_repeatedly` |
 //! | N3 | applying an entry uses no limit, setting or clock: the leader writes down which sessions are evicted | `the_oldest_sessions_make_room_and_names_stay` |
 //! | N4 | a format is written only once every node can read it | `below_level_1_nothing_new_is_written` |
 //! | T1 | a new key is considered for the highest counts, whatever its sign | `birth-below-zero-not-tested` |
 //! | T2 | boundaries rise before any member is dropped | `flags-cleared-first` |
-//! | T3 | a second list of a shard replaces the first | `second-round-left-out` `what_rose_between_the_rounds_is_where_it_is_now` |
+//! | T3 | a second list of a shard replaces the first | `second-round-left-out` `a_key_that_rises_between_rounds_is_ranked_by_its_new_count` |
 //! | T4 | members are identified by hashes, not by positions | `members-told-apart-by-one-hash` |
 //! | T5 | a request shares only a round whose parts are sent after it has arrived | `top-joins-a-running-round` `passed-round-joins-a-running-round` `a_request_does_not_join_a_running_round` |
 //! | M1 | a read checks who owns its keys when it is answered: a split returns all reads and parts that wait | `all_replicas_split_and_waiting_parts_go_back` |

@@ -56,7 +56,7 @@ mod tests {
     use crate::store::shutdown::*;
 
     #[test]
-    fn a_store_waits_for_its_successors_and_for_late_writes_but_not_for_ever() {
+    fn a_stopping_store_waits_a_limited_time_for_new_leaders_and_late_writes() {
         let timing = Timing::for_round_trip(30_000);
         let mut shutdown = Shutdown::new(Micros(0), timing);
         assert_eq!(shutdown.deadline(Micros(0)), None, "it has led nothing");

@@ -76,7 +76,7 @@ fn a_large_message_arrives_whole_however_it_is_cut() {
 }
 
 #[test]
-fn what_is_sealed_during_the_handshake_follows_it() {
+fn data_written_during_the_handshake_is_sent_after_it() {
     let (mut wire, mut answer, mut received) = (Vec::new(), Vec::new(), Vec::new());
     let mut client = client(OLD).connect(&mut wire).expect("a tunnel");
     let mut server = node(OLD, &[]).client_acceptor().accept().expect("a tunnel");

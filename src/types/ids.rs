@@ -420,7 +420,7 @@ mod tests {
     ];
 
     #[test]
-    fn routing_hash_is_pinned_for_every_length_with_code_of_its_own() {
+    fn routing_hash_is_pinned_for_every_key_length_with_its_own_code_path() {
         let key: Vec<u8> = (0..300u32).map(|place| (7 * place + 3) as u8).collect();
         for &(length, hash) in BY_LENGTH {
             assert_eq!(KeyHash::of(0x9e37_79b9_7f4a_7c15, &key[..length]).0, hash, "{length} bytes");

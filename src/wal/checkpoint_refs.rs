@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn only_own_names_are_checkpoints() {
+    fn only_canonical_checkpoint_file_names_are_parsed() {
         let file = CheckpointFile { shard: ShardId(0x1f), number: CheckpointNumber(0x2a) };
         assert_eq!(CheckpointFile::parse(&file.name()), Some(file));
         let last = CheckpointFile { number: CheckpointNumber(u64::MAX), ..file }.name();

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn only_own_names_are_segments() {
+    fn only_canonical_segment_file_names_are_parsed() {
         let epoch = SegmentEpoch(0x2a);
         assert_eq!(parse_segment_file_name(&segment_file_name(epoch)), Some(epoch));
         let last = segment_file_name(SegmentEpoch(u64::MAX));

@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_says_by_itself_whose_it_is_and_is_read_as_recovery_reads_it() {
+    fn inspection_finds_the_owner_of_a_log_and_reads_its_records_without_changing_it() {
         let (mut dir, records) = long_log();
         let view = read_headers(&mut dir).expect("it is listed");
         assert_eq!(view.owner, Some((IDENTITY, CONFIG)));
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_by_themselves_hold_together_what_the_log_holds() {
+    fn reading_segments_one_by_one_returns_all_records_of_the_log() {
         let (mut dir, records) = long_log();
         let mut found = Vec::new();
         for segment in read_headers(&mut dir).expect("it is listed").segments {
@@ -299,7 +299,7 @@ mod tests {
     /// A segment with one changed byte is refused, or its records are unchanged and the junk is reported. It never
     /// yields records that were not written.
     #[test]
-    fn every_flipped_byte_is_told_or_harmless() {
+    fn every_flipped_byte_is_reported_or_harmless() {
         for log in FILE_USES.map(SmallLog::new).map(SmallLog::first_segment_only) {
             let SmallLog { dir, records, .. } = log.clone();
             for place in 0..10 * WAL_BLOCK_BYTES {
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_any_length_and_name_are_told_and_not_believed() {
+    fn a_segment_with_the_wrong_length_or_name_is_an_error() {
         let (dir, ..) = small_log();
         for (bytes, epoch) in [(0, 1), (100, 1), (4_096, 1), (8_191, 1), (100_000, 1), (64 << 10, u64::MAX - 1)] {
             let mut other = dir.clone();

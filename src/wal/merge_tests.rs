@@ -51,7 +51,7 @@ fn shard() -> Shard {
 }
 
 #[test]
-fn a_process_that_dies_young_each_time_leaves_few_segments() {
+fn a_crash_loop_leaves_few_segments() {
     let (mut dir, mut shard) = (MemoryDir::default(), shard());
     let mut written = lives(&mut dir, &mut shard, &[2], 100);
     for life in 0..200 {
@@ -68,7 +68,7 @@ fn a_process_that_dies_young_each_time_leaves_few_segments() {
 
 /// The process may die before a removal, and a power failure may undo any removal.
 #[test]
-fn what_was_merged_is_passed_over_and_removed_if_it_is_still_there() {
+fn recovery_skips_and_removes_leftover_merged_segments() {
     let (mut dir, mut shard) = (MemoryDir::default(), shard());
     // First a full segment, which stays; then small ones that were not merged.
     let mut written = lives(&mut dir, &mut shard, &[20], 2_000);
@@ -135,7 +135,7 @@ fn a_log_that_the_first_release_may_have_to_read_has_no_gap() {
 }
 
 #[test]
-fn what_nothing_needs_goes_before_a_segment_is_laid_out() {
+fn released_segments_are_removed_at_startup_before_a_new_one_is_allocated() {
     let (mut dir, mut shard) = (MemoryDir::default(), shard());
     let written = lives(&mut dir, &mut shard, &[25, 25, 25], 2_000);
     let before = epochs(&dir).len();

@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sealed_opens() {
+    fn a_sealed_record_round_trips() {
         let mut stream = sealed();
         stream.extend_from_slice(b"rest");
         let (mut sealing, mut opening) = (CHAIN, CHAIN);
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_another_place_does_not_open() {
+    fn a_record_from_another_store_segment_or_position_is_refused() {
         let stream = sealed();
         assert!(Chain { store: StoreId(4), ..CHAIN }.open(&stream).is_err(), "another store");
         assert!(Chain { epoch: SegmentEpoch(8), ..CHAIN }.open(&stream).is_err(), "another life of the file");

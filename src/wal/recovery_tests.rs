@@ -33,7 +33,7 @@ fn log_missing() {
 }
 
 #[test]
-fn prepared() {
+fn preallocated_segments_that_were_never_used_are_removed() {
     let (mut dir, records, _) = small_log();
     assert_eq!(dir.files.len(), 3, "one used, two prepared");
     dir.files.insert(unfinished_file_name(SegmentEpoch(4)), vec![0; 100]);
@@ -142,7 +142,7 @@ fn header_unreadable() {
 }
 
 #[test]
-fn foreign() {
+fn a_log_of_another_cluster_or_segment_size_is_refused() {
     let (mut dir, ..) = small_log();
     let mut recover_as =
         |identity, config| recover(&mut dir, identity, config, true, &mut |_| Ok(())).unwrap_err().case;
@@ -170,7 +170,7 @@ fn chain_broken_or_end_moved() {
 }
 
 #[test]
-fn sector_foreign() {
+fn a_misdirected_sector_is_refused() {
     for log in FILE_USES.map(SmallLog::new) {
         let SmallLog { dir, .. } = log.clone();
         let offsets = log.offsets();
@@ -286,7 +286,7 @@ fn end_moved() {
 }
 
 #[test]
-fn contradiction() {
+fn records_that_contradict_each_other_are_refused() {
     let (mut dir, ..) = small_log();
     let (mut wal, _) = dir.open();
     wal.append(Shard { shard: ShardId(1), last: 7 }.entry(1, 10));
@@ -392,7 +392,7 @@ fn a_replica_that_was_removed_is_remembered_and_a_later_one_begins_with_nothing(
 }
 
 #[test]
-fn io() {
+fn an_io_error_is_not_reported_as_damage() {
     struct Broken;
     impl super::SegmentDir for Broken {
         fn list(&mut self) -> Result<Vec<super::FileInfo>, crate::wal::DiskError> {

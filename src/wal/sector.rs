@@ -134,7 +134,7 @@ mod tests {
 
     /// A log of a few terabytes would contain a sector for which two independent hashes are equal.
     #[test]
-    fn no_place_has_one_stamp_for_both() {
+    fn the_start_and_continuation_stamps_of_a_sector_always_differ() {
         for (epoch, sector) in (0..1_000).flat_map(|epoch| (0..1_000).map(move |sector| (epoch, sector))) {
             let stamps = [true, false].map(|starts| stamp(StoreId(0), SegmentEpoch(epoch), sector, starts));
             assert_eq!(stamps[0] ^ stamps[1], !1, "segment {epoch}, sector {sector}");
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_spread_is_gathered() {
+    fn data_round_trips_through_stamped_sectors() {
         let (store, epoch) = (StoreId(1), SegmentEpoch(2));
         for len in [1, 507, 508, 509, 4_063, 4_064, 4_065, 20_000] {
             let stream: Vec<u8> = (0..len).map(|i| i as u8 | 1).collect();

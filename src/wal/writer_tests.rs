@@ -27,7 +27,7 @@ fn take(wal: &mut Wal) -> Vec<DiskOp> {
 }
 
 #[test]
-fn a_segment_is_used_only_after_zeros_sync_name_and_directory() {
+fn a_segment_is_zero_filled_synced_and_durably_renamed_before_use() {
     let (mut wal, _) = MemoryDir::default().open();
     let mut dir = MemoryDir::default();
     let mut seen = Vec::new();
@@ -49,7 +49,7 @@ fn a_segment_is_used_only_after_zeros_sync_name_and_directory() {
 }
 
 #[test]
-fn one_write_is_under_way_and_the_rest_gathers() {
+fn records_are_batched_while_a_write_is_in_flight() {
     let (mut dir, mut wal) = fresh();
     let (mut a, mut b) = (shard(1), shard(2));
     wal.append(a.hard_state(1));
@@ -161,7 +161,7 @@ fn files_of_a_dead_process_are_removed_and_never_used_again() {
 }
 
 #[test]
-fn a_log_that_keeps_all_has_every_entry_also_after_restarts() {
+fn keep_log_retains_every_entry_across_restarts() {
     let (mut dir, _) = fresh();
     let config = WalConfig { keeps_all: true, ..CONFIG };
     let mut shard = shard(1);
@@ -215,7 +215,7 @@ fn a_restart_still_frees_the_log_before_a_received_checkpoint() {
 }
 
 #[test]
-fn the_log_from_before_a_shard_was_added_counts_as_laid_out_before_its_entries() {
+fn the_bytes_before_an_entry_include_the_log_from_before_its_shard_was_added() {
     let (mut dir, mut wal) = fresh();
     let (mut old, mut new) = (shard(1), shard(2));
     for shard in [&mut old, &mut new] {
@@ -288,7 +288,7 @@ fn a_log_of_one_file_and_its_reserve_frees_itself_on_a_full_disk() {
 
 /// W6: without the reserve, a full disk stops the log.
 #[test]
-fn the_reserve_is_what_keeps_a_full_disk_from_being_the_end() {
+fn giving_away_the_reserve_of_a_full_disk_is_caught() {
     crate::mutant::assert_caught("reserve-given-away", a_full_disk_leaves_a_reserve_and_recovers);
 }
 
@@ -309,7 +309,7 @@ fn accepting_never_leads_to_a_stall_on_a_full_disk() {
 }
 
 #[test]
-fn a_failed_write_latches_the_log_for_good() {
+fn a_failed_write_poisons_the_log_permanently() {
     let (mut dir, mut wal) = fresh();
     let mut shard = shard(1);
     wal.append(shard.hard_state(1));
@@ -325,7 +325,7 @@ fn a_failed_write_latches_the_log_for_good() {
 }
 
 #[test]
-fn a_failed_first_preparation_latches_unless_there_may_be_room_later() {
+fn a_failure_to_prepare_the_first_segment_poisons_the_log_unless_it_is_transient() {
     for step in 0..4 {
         for error in [DiskError::Full, DiskError::TooManyFiles, DiskError::Failed("EIO".into())] {
             let (mut wal, _) = MemoryDir::default().open();

@@ -515,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_and_kinds_agree() {
+    fn frame_kinds_round_trip_through_their_numbers() {
         for number in 0..=u8::MAX {
             if let Some(kind) = FrameKind::from_u8(number) {
                 assert_eq!(kind as u8, number);

@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_command_is_refused_at_once() {
+    fn malformed_commands_are_refused_immediately() {
         for (bytes, error) in [
             (&b"*x\r\n"[..], RespError::WordCount),
             (b"*123456789012345678901", RespError::WordCount),

@@ -66,7 +66,7 @@ fn a_start_right_after_a_kill_gets_the_data_directory() {
 
 /// If it created a new node, that would serve without any counts, at the address of a node that has lost its disk.
 #[test]
-fn a_node_of_a_cluster_is_not_made_by_starting_it() {
+fn a_cluster_member_refuses_to_start_in_an_unformatted_directory() {
     let folder = tempfile::tempdir().unwrap();
     for flag in ["--member", "--peer-listen=127.0.0.1:0"] {
         let text = refusal(folder.path(), &[flag]);
@@ -199,7 +199,7 @@ fn a_lost_log_is_not_an_empty_one() {
 }
 
 #[test]
-fn another_shape_than_the_formatted_one_is_refused() {
+fn a_different_number_of_shards_is_refused_after_formatting() {
     let folder = used();
     assert!(refusal(folder.path(), &["--shards", "7"]).contains("shards"));
 }

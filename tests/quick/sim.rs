@@ -7,13 +7,13 @@ use dkc::mutant::{self, Search};
 use dkc::sim::{Sabotage, run, run_sabotaged, search};
 
 #[test]
-fn smoke_seeds_hold_and_repeat_themselves() {
+fn smoke_seeds_pass_and_are_deterministic() {
     run_seeds(0..12);
 }
 
 #[test]
 #[ignore = "takes a minute; `cargo xtask check simulator` runs it"]
-fn more_smoke_seeds_hold_and_repeat_themselves() {
+fn more_smoke_seeds_pass_and_are_deterministic() {
     run_seeds(12..50);
 }
 

@@ -243,7 +243,7 @@ fn nothing_is_left_unfinished() {
 }
 
 #[test]
-fn names_stay_where_they_belong() {
+fn restricted_identifiers_appear_only_where_they_are_allowed() {
     let mut violations = Vec::new();
     for rule in NAMES {
         let concerned = |path: &str| {

@@ -72,7 +72,7 @@ mod tests {
     use std::rc::Rc;
 
     #[test]
-    fn a_child_closes_an_inherited_socket_but_not_its_successor() {
+    fn a_forked_child_closes_an_inherited_socket_but_not_one_that_reuses_its_descriptor() {
         let [inherited, successor] = [(); 2].map(|()| Rc::new(UnixDatagram::unbound().expect("created")));
         for (present, owners) in [(&inherited, 1), (&successor, 2)] {
             let mut file = ForkSafe::new(Rc::clone(&inherited));

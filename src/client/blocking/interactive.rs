@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_is_told_once_and_the_call_goes_on() {
+    fn an_outage_is_reported_once_while_the_call_keeps_retrying() {
         let closed = ClosedPort::new();
         let (mut client, told) = client(closed.endpoint(), 3 * OUTAGE_AFTER);
         assert!(matches!(client.get(&["a"]), Err(ClientError::Unreachable { .. })));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn full_memory_is_told_once_and_the_call_goes_on() {
+    fn full_memory_is_reported_once_while_the_call_keeps_retrying() {
         let server = Server::start();
         server.fill_memory_after(Some(0));
         let mut client = Client::new(Config::new(&[server.endpoint()]), 3 * OUTAGE_AFTER);

@@ -801,7 +801,7 @@ mod tests {
     /// The time between calls must not make increments unknown that were counted, for example if the input is a pipe
     /// that pauses.
     #[test]
-    fn a_pause_of_the_caller_makes_nothing_late() {
+    fn a_pause_between_calls_does_not_make_requests_time_out() {
         const PAUSE: Duration = Duration::from_secs(30);
         let server = Server::start();
         let mut client = Client::connect(&[server.endpoint()], PAUSE / 3).expect("it is there");

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_default_limit_leaves_out_requests_that_wait() {
+    fn only_the_default_in_flight_limit_excludes_stalled_requests() {
         let [default, set] = [None, Some(1_024)].map(|limit| Places::new(limit, 100));
         assert!(set.is_full(1_024, 500, 0) && !set.is_full(1_023, 500, 0));
         assert!(default.is_full(1_524, 500, 0) && !default.is_full(1_523, 500, 0));
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_yields_from_half_of_a_limit_until_its_last_chance() {
+    fn a_request_yields_once_half_of_the_slots_or_bytes_are_taken_unless_its_deadline_is_near() {
         let must_yield = |requests, bytes, left| Places::new(Some(8), 100).must_yield(Taken { requests, bytes }, left);
         let early = CLIENT_LAST_CHANCE_MICROS + 1;
         assert!(must_yield(4, 0, early) && must_yield(1, 51, early));
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn the_share_runs_short_at_a_quarter_of_a_limit() {
+    fn capacity_for_stalled_requests_counts_as_low_at_a_quarter_of_the_slots_or_bytes() {
         let is_short = |requests, bytes| Places::new(Some(8), 100).is_share_short(Taken { requests, bytes });
         assert!(is_short(2, 0) && is_short(1, 26) && !is_short(1, 25));
     }

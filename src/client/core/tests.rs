@@ -209,7 +209,7 @@ fn welcome(shards: u16) -> Welcome {
 }
 
 #[test]
-fn a_session_is_left_for_the_next_after_a_minute_and_nothing_waits_for_that() {
+fn a_session_is_replaced_after_a_minute_without_delaying_requests() {
     let (mut script, link) = Script::warm();
     script.wait(CLIENT_SESSION_MICROS_MAX);
     script.submit("a", LONG).expect("room");
@@ -239,7 +239,7 @@ fn idle() -> (Script, LinkId, u64) {
 }
 
 #[test]
-fn a_session_that_was_not_used_for_long_is_used_if_no_other_comes() {
+fn a_long_idle_session_is_reused_if_a_new_one_does_not_open_in_time() {
     let (mut script, link, _) = idle();
     script.wait(CLIENT_SESSION_WAIT_MICROS - 1);
     assert!(script.read(link).is_empty());
@@ -306,7 +306,7 @@ fn a_session_that_was_opened_by_a_second_copy_is_closed() {
 }
 
 #[test]
-fn a_request_goes_out_again_under_its_number_and_a_late_answer_to_any_copy_will_do() {
+fn a_retry_keeps_its_sequence_number_and_a_late_reply_to_any_attempt_completes_it() {
     let (mut script, link) = Script::warm();
     script.submit("a", LONG).expect("room");
     let (first, stamp) = script.increment(link);
@@ -322,7 +322,7 @@ fn a_request_goes_out_again_under_its_number_and_a_late_answer_to_any_copy_will_
 }
 
 #[test]
-fn an_expired_session_that_had_the_only_copy_is_followed_by_a_new_number() {
+fn a_request_is_retried_in_a_new_session_if_its_only_attempt_finds_the_session_expired() {
     let (mut script, link) = Script::warm();
     script.submit("a", LONG).expect("room");
     let (id, _) = script.increment(link);
@@ -357,7 +357,7 @@ fn a_request_whose_copies_were_all_refused_gets_a_new_number() {
 }
 
 #[test]
-fn an_expired_session_that_had_another_copy_makes_it_unknown() {
+fn the_outcome_is_unknown_if_the_session_expires_while_another_attempt_is_in_doubt() {
     let (mut script, link, _, stamp) = half_expired();
     script.step(Event::Disconnected(link, "gone".to_owned()));
     script.wait(CLIENT_DIAL_BACK_OFF_MICROS_MIN);
@@ -373,7 +373,7 @@ fn an_expired_session_that_had_another_copy_makes_it_unknown() {
 }
 
 #[test]
-fn a_number_that_ended_unknown_holds_up_the_mark_until_the_session_is_replaced() {
+fn an_unknown_outcome_holds_back_the_low_water_mark_until_the_session_is_replaced() {
     let (mut script, link) = Script::warm();
     script.submit("lost", 1_000_000).expect("room");
     script.increment(link);
@@ -414,7 +414,7 @@ fn links_of_a_forked_process_have_new_ids() {
 }
 
 #[test]
-fn what_never_left_whole_was_never_sent() {
+fn a_partly_sent_request_counts_as_not_sent() {
     let (mut script, link) = Script::warm();
     script.submit("a", 1_000_000).expect("room");
     let count = script.client.unsent(link).len();
@@ -449,7 +449,7 @@ fn stores_are_connected_to_when_a_few_requests_wanted_them() {
 }
 
 #[test]
-fn what_is_accepted_is_bounded_and_so_are_the_links() {
+fn pending_requests_and_connections_are_bounded() {
     let mut script = Script::new(&["s0", "s1", "s2"]);
     let room = script.client.links.options.config.requests_max;
     let mut accepted = 0;
@@ -576,7 +576,7 @@ fn taken_over() -> (Script, LinkId) {
 }
 
 #[test]
-fn a_client_that_closes_short_of_a_former_holder_is_noticed() {
+fn closing_a_session_before_resending_the_previous_holders_requests_is_caught() {
     let (mut script, _) = taken_over();
     let closes = || script.client.submit(script.now, Op::Close, script.now.plus(LONG)).is_ok();
     let closed = mutant::with(mutant::caught_here("closed-short-of-former-holder"), closes);
@@ -585,7 +585,7 @@ fn a_client_that_closes_short_of_a_former_holder_is_noticed() {
 
 /// Otherwise the requests that the earlier holder had sent would count again in the next session.
 #[test]
-fn a_session_is_not_closed_short_of_where_its_former_holder_came() {
+fn a_session_cannot_be_closed_until_the_previous_holders_requests_are_settled() {
     let (mut script, link) = taken_over();
     assert!(matches!(script.client.submit(script.now, Op::Close, script.now.plus(LONG)), Err(SubmitError::Refused(_))));
     script.submit_numbered(5).expect("its turn");
@@ -618,7 +618,7 @@ fn opened_tracked(opened: Opened, attached: Option<AttachReply>) -> (Script, Lin
 }
 
 #[test]
-fn a_later_run_is_told_the_input_up_to_the_last_request_of_those_before() {
+fn a_resumed_session_reports_the_input_progress_of_earlier_runs() {
     let credentials = Credentials { session: SessionId(1), epoch: SessionEpoch(2), token: SessionToken(3) };
     let input = |digest, is_complete| Some(InputProgress { digest, is_complete });
     let opened =
@@ -640,7 +640,7 @@ fn a_later_run_is_told_the_input_up_to_the_last_request_of_those_before() {
 
 /// Otherwise the next run would take the request for counted: shards drop fences up to the acknowledged number.
 #[test]
-fn a_fence_in_tracked_input_holds_up_the_mark() {
+fn a_fenced_request_with_tracked_input_holds_back_the_low_water_mark() {
     let credentials = Credentials { session: SessionId(1), epoch: SessionEpoch(1), token: SessionToken(3) };
     let input = Some(InputProgress::default());
     let opened = Opened { credentials, age_micros_max: AGE, progress: Sequence(0), resumed: false, input };
@@ -818,7 +818,7 @@ fn a_local_read_does_not_wait_behind_requests_for_the_leader() {
 
 /// Refusals come at once. An overloaded cluster must not get more load for them.
 #[test]
-fn refusals_earn_no_hedged_requests() {
+fn refusals_do_not_add_to_the_hedging_budget() {
     let (mut script, link) = Script::warm();
     while script.client.hedging.take_hedge(0) {}
     script.submit("a", LONG).expect("room");
@@ -955,7 +955,7 @@ fn a_closing_that_was_lost_on_its_way_is_not_called_refused() {
 }
 
 #[test]
-fn a_cancelled_operation_says_what_that_means() {
+fn a_cancelled_operation_reports_whether_it_may_have_been_applied() {
     let (mut script, link) = Script::warm();
     script.submit("sent", LONG).expect("room");
     script.increment(link);

@@ -257,7 +257,7 @@ mod tests {
     ];
 
     #[test]
-    fn row_1_what_every_shard_decided_ends_a_request_whatever_its_other_copies_do() {
+    fn row_1_a_reply_that_decides_every_increment_ends_the_request_despite_other_attempts() {
         for codes in [vec![], vec![OK, OK], vec![OK, ErrorCode::Overflow], vec![ErrorCode::Fenced, OK]] {
             for attempts in [1, 3] {
                 assert_eq!(sent(attempts).answered(reply(&codes)), Verdict::Done(reply(&codes)));
@@ -275,14 +275,14 @@ mod tests {
     }
 
     #[test]
-    fn row_2_a_fence_settles_every_copy() {
+    fn row_2_a_fenced_reply_settles_every_attempt() {
         for attempts in [1, 3] {
             assert_eq!(sent(attempts).refused(ErrorCode::Fenced, "text".into()), refused(ErrorCode::Fenced));
         }
     }
 
     #[test]
-    fn row_3_a_mix_with_refusals_for_the_moment_goes_out_again() {
+    fn row_3_a_request_that_is_temporarily_refused_in_part_is_retried() {
         for code in FOR_THE_MOMENT.into_iter().chain([ErrorCode::Unknown]) {
             let mut attempts = sent(1);
             assert_eq!(attempts.answered(reply(&[OK, code])), Verdict::Retry);
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn row_4_a_refusal_for_the_moment_goes_out_again_and_leaves_no_doubt() {
+    fn row_4_a_temporary_refusal_is_retried_and_leaves_no_doubt() {
         for code in FOR_THE_MOMENT {
             let mut attempts = sent(1);
             assert_eq!(attempts.refused(code, "text".into()), Verdict::Retry);
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn row_5_an_unknown_copy_stays_in_doubt() {
+    fn row_5_an_attempt_with_an_unknown_outcome_stays_in_doubt() {
         let mut attempts = sent(1);
         assert_eq!(attempts.refused(ErrorCode::Unknown, "text".into()), Verdict::Retry);
         attempts.sent();
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn row_6_a_definite_mix_of_the_only_copy_ends_a_request() {
+    fn row_6_a_permanent_partial_refusal_of_the_only_attempt_ends_the_request() {
         for code in FOR_GOOD {
             assert_eq!(sent(1).answered(reply(&[OK, code])), Verdict::Done(reply(&[OK, code])));
             let advice = Verdict::Refused(code, code.advice().to_owned());
@@ -320,14 +320,14 @@ mod tests {
     }
 
     #[test]
-    fn row_7_a_definite_mix_says_nothing_of_other_copies() {
+    fn row_7_a_permanent_partial_refusal_does_not_settle_other_attempts() {
         for code in FOR_GOOD {
             assert!(is_unknown(&sent(2).answered(reply(&[OK, code]))), "{code:?}");
         }
     }
 
     #[test]
-    fn rows_8_and_9_a_refusal_of_the_only_copy_means_not_applied() {
+    fn rows_8_and_9_a_refusal_of_the_only_attempt_means_not_applied() {
         for code in FOR_GOOD {
             let expected = if code == ErrorCode::SessionExpired { Verdict::Expired } else { refused(code) };
             assert_eq!(sent(1).refused(code, "text".into()), expected);
@@ -339,14 +339,14 @@ mod tests {
     }
 
     #[test]
-    fn row_10_a_refusal_of_one_copy_says_nothing_of_another() {
+    fn row_10_a_refusal_of_one_attempt_does_not_settle_another() {
         for code in FOR_GOOD {
             assert!(is_unknown(&sent(2).refused(code, "text".into())), "{code:?}");
         }
     }
 
     #[test]
-    fn row_11_what_an_earlier_copy_did_in_part_is_the_answer() {
+    fn row_11_a_refused_retry_returns_the_partial_result_of_an_earlier_attempt() {
         for code in FOR_GOOD {
             let mut attempts = sent(1);
             let mixed = reply(&[OK, ErrorCode::Overloaded]);
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn row_12_a_deadline_without_doubt_says_what_was_applied() {
+    fn row_12_a_timeout_with_no_attempt_in_doubt_reports_what_was_applied() {
         assert_eq!(sent(0).end(), Verdict::Unreachable);
         let busy = ErrorCode::Overloaded;
         let mut attempts = sent(1);
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn row_13_a_deadline_with_a_copy_in_doubt_is_unknown() {
+    fn row_13_a_timeout_with_an_attempt_in_doubt_is_unknown() {
         assert!(is_unknown(&sent(1).end()));
         let mut attempts = sent(1);
         assert_eq!(attempts.answered(reply(&[OK, ErrorCode::Unknown])), Verdict::Retry);
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_14_and_15_what_never_left_is_in_no_doubt_and_what_was_lost_is() {
+    fn rows_14_and_15_an_attempt_is_in_doubt_only_if_it_was_sent_completely() {
         let mut attempts = sent(2);
         attempts.never_left();
         assert!(attempts.may_be_applied());

@@ -454,7 +454,10 @@ fn random_clusters_keep_all_rules_and_come_to_rest() {
 fn each_rule_is_checked() {
     assert_caught("targets-never-given-up", a_target_that_dies_is_given_up);
     assert_caught("full-disks-awaited", problems::a_replica_goes_elsewhere_if_its_target_has_no_disk_space);
-    assert_caught("meta-shard-stays-small", copies_change_in_steps_that_never_need_two_of_two);
+    assert_caught(
+        "meta-shard-stays-small",
+        the_replication_factor_changes_without_ever_needing_a_quorum_of_two_out_of_two,
+    );
     assert_caught("removed-without-reports", a_node_is_not_removed_before_all_shards_have_reported);
     assert_caught("replaced-whatever-is-silent", nothing_is_re_replicated_when_the_network_may_have_failed);
     for name in [
@@ -538,7 +541,7 @@ fn of_a_leaving_or_dead_node_only_its_own_replicas_move() {
 }
 
 #[test]
-fn copies_change_in_steps_that_never_need_two_of_two() {
+fn the_replication_factor_changes_without_ever_needing_a_quorum_of_two_out_of_two() {
     let mut world = World::new(1, 1, PLAIN, 8, 1, 1 << 20);
     world.join(2, PLAIN);
     world.settle(false);
@@ -702,7 +705,7 @@ fn a_dead_node_gets_nothing_however_short_its_silence_is() {
 
 /// The meta shard gets five replicas as soon as there are five nodes. One of these leaves and dies before that is done.
 #[test]
-fn a_shard_gets_fewer_replicas_if_a_node_dies_that_it_needs_for_more() {
+fn the_meta_shard_returns_to_three_replicas_if_a_node_dies_while_it_grows_to_five() {
     let mut world = World::new(1, 4, PLAIN, 24, 3, 1 << 20);
     world.join(5, PLAIN);
     while world.groups[&ShardId::META].learners.len() < 2 {
@@ -834,7 +837,7 @@ fn waiting_for_a_leaving_node_is_noticed() {
 }
 
 #[test]
-fn another_replica_is_kept_if_the_one_dies_that_was_to_be_the_last() {
+fn shrinking_to_one_replica_keeps_another_one_if_the_chosen_replica_dies() {
     let mut world = World::new(1, 3, PLAIN, 6, 3, 1 << 20);
     assert!(world.set_replication_factor(1));
     assert!(world.step(false));

@@ -29,7 +29,7 @@ fn key(len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn entries_of_every_length_and_width_come_back() {
+fn entries_of_every_key_length_and_count_width_round_trip() {
     let pool = Pool::borrowed();
     for len in (0..=KEY_INLINE_BYTES_MAX + 2).chain([1_024]) {
         let mut arena = Arena::default();

@@ -85,7 +85,7 @@ fn an_id_takes_at_most_40_bytes_also_while_others_expire() {
 }
 
 #[test]
-fn indexes_compare_across_their_40_bits_and_the_last_deadline_never_comes() {
+fn log_indexes_compare_across_40_bit_wraparound_and_the_maximum_deadline_never_expires() {
     let (mut map, id) = (IdMap::new(&config()), id(1 << 40, 1, u64::MAX));
     insert(&mut map, id);
     map.sweep(&(IdKey::FIRST..=IdKey::LAST), UnixSeconds(u64::MAX));

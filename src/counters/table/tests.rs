@@ -155,7 +155,7 @@ fn wider_counts_move_and_pages_are_packed() {
 }
 
 #[test]
-fn lookups_end_right_although_the_table_changes_meanwhile() {
+fn pipelined_lookups_are_correct_even_if_the_table_changes_meanwhile() {
     let hash = |key: &[u8]| first_bytes(0, key);
     let mut prng = Prng::new(5);
     for count in [1, 2, 7, 8, 31, 32, 33, 500] {

@@ -266,7 +266,7 @@ fn keys_are_compressed_soon_after_keys_that_did_not_shrink() {
 
 /// Keys of another kind replace the first ones, and the table does not grow.
 #[test]
-fn symbols_follow_the_keys() {
+fn compression_adapts_when_the_kind_of_keys_changes() {
     let count = 20_000;
     let mut counters = filled(&config(Some(Compression::DEFAULT)), (0..count).map(|number| USERS(number, count)));
     for number in 0..count {

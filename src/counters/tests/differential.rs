@@ -175,7 +175,7 @@ const ENEMIES: [(&str, RoutingHash); 4] = [
 ];
 
 #[test]
-fn hostile_hashes_cost_no_answer_and_no_memory() {
+fn adversarial_hashes_cause_no_wrong_results_and_no_extra_memory_use() {
     let hostile_keys = 12_000u64;
     for (name, route) in ENEMIES {
         let mut pair = Pair::new(512, 50, route);
@@ -193,14 +193,14 @@ fn hostile_hashes_cost_no_answer_and_no_memory() {
 }
 
 #[test]
-fn the_enemy_of_tags_knows_the_constant() {
+fn the_adversarial_hash_function_really_produces_equal_tags() {
     let (_, equal_tags) = ENEMIES[3];
     let tags = (0..100u64).map(|number| hashing::index_hash(equal_tags(0, &number.to_be_bytes()).0) >> 57);
     assert!(tags.into_iter().all(|tag| tag == 0));
 }
 
 #[test]
-fn the_secret_shows_in_no_answer() {
+fn results_do_not_depend_on_the_hash_secret() {
     let run = |secret| {
         let setup = CountersConfig { page_keys_max: 16, secret, ..CountersConfig::new(HashRange::ALL, 0, 8) };
         let mut counters = Counters::with_hash(setup, |_, _| KeyHash(77));

@@ -228,7 +228,7 @@ fn members_that_rise_in_the_middle_of_a_compaction_leave_the_set_bounded() {
 
 // Otherwise each search for one of them would compare all of them.
 #[test]
-fn keys_that_share_a_hash_are_told_apart_by_the_second() {
+fn keys_that_share_a_hash_are_separated_by_the_secondary_hash() {
     let searched = |seed| {
         let mut counters = Counters::new(CountersConfig::new(HashRange::ALL, 0, 2_048));
         (0..10_000u64).for_each(|number| add(&mut counters, &number.to_be_bytes(), 1));
@@ -271,7 +271,7 @@ fn a_read_is_answered_although_the_highest_counts_keep_falling() {
 }
 
 #[test]
-fn copies_from_before_a_rebuild_do_not_spoil_it() {
+fn a_rebuild_during_a_compaction_needs_only_one_scan() {
     let stages: [fn(&Compaction) -> bool; 2] = [
         |compaction| matches!(compaction, Compaction::Gathering { at, .. } if *at > 70),
         |compaction| matches!(compaction, Compaction::Raising(_)),

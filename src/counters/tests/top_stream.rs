@@ -197,7 +197,7 @@ fn reads_in_the_middle_of_a_sliced_compaction() {
 
 /// After the head is dropped, a new highest key must still replace the old one in the answer.
 #[test]
-fn so_many_rise_that_the_head_is_given_up() {
+fn the_top_key_stays_correct_after_the_cached_head_overflows() {
     let mut stream = Stream::new(1, 400, 1_000);
     stream.add(0, 1_000_000);
     (1..400).for_each(|key| stream.add(key, 1));

@@ -57,7 +57,7 @@ fn a_restored_table_needs_no_scan_although_all_counts_tie() {
 }
 
 #[test]
-fn only_a_large_table_certifies_a_large_read() {
+fn only_a_large_table_serves_a_large_top_k_without_a_scan() {
     let mut small = tied(small_config(), 1_000);
     small.top(20);
     assert_eq!(small.take_scanned_keys(), 1_000);
@@ -196,6 +196,6 @@ fn the_search_for_due_keys_visits_at_most_250_keys_for_each() {
 #[test]
 fn bugs_in_the_candidates_of_restored_and_large_tables_are_noticed() {
     assert_caught("restored-ties-dropped", a_restored_table_needs_no_scan_although_all_counts_tie);
-    assert_caught("set-grows-without-a-rebuild", only_a_large_table_certifies_a_large_read);
+    assert_caught("set-grows-without-a-rebuild", only_a_large_table_serves_a_large_top_k_without_a_scan);
     assert_caught("answers-keep-deleted-keys", no_read_waits_while_the_highest_keys_are_deleted_or_lowered);
 }

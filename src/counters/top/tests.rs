@@ -53,7 +53,7 @@ impl CandidateSet {
 }
 
 #[test]
-fn rising_counts_certify_the_target_for_ever() {
+fn the_candidate_set_always_covers_the_top_k_if_counts_only_rise() {
     for seed in 0..200 {
         let mut prng = Prng::new(seed);
         let target = 1 + prng.below(12) as usize;
@@ -154,7 +154,7 @@ fn a_sliced_compaction_keeps_the_set_bounded_and_the_best_in_it() {
 }
 
 #[test]
-fn a_walk_lets_compaction_go_first_and_exceeds_its_target_by_a_page_at_most() {
+fn a_rebuild_yields_to_compaction_and_overshoots_its_limit_by_at_most_a_page() {
     let (page, target) = (64, 200);
     let mut set = CandidateSet::new(4, 16);
     let mut table = table(page);
@@ -200,12 +200,12 @@ fn a_set_whose_counts_keep_falling_grows_up_to_a_thousandth_of_the_keys() {
 }
 
 #[test]
-fn candidates_fall_with_the_number_of_shards() {
+fn each_shard_keeps_fewer_candidates_when_there_are_more_shards() {
     assert_eq!([0, 1, 4, 16, 64, 256, 4_096].map(candidates_per_shard), [2_048, 2_048, 612, 180, 128, 128, 128]);
 }
 
 #[test]
-fn the_head_answers_and_gives_up_when_it_grows() {
+fn the_cached_head_serves_small_reads_until_it_grows_too_large() {
     let mut set = CandidateSet::new(1_000, TOP_SLICE_MEMBERS);
     let mut table = table(64);
     for number in 0..5_000 {

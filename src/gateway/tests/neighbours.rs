@@ -218,7 +218,7 @@ fn kinds_of_rounds_are_spread_over_the_stores() {
 
 /// T5: an increment may be acknowledged between a shard's read and the second request.
 #[test]
-fn a_passed_round_does_not_join_a_running_round() {
+fn a_forwarded_top_k_request_does_not_join_a_running_round() {
     let mut node = Node::new(STORES);
     let runner = node.runner(1);
     let [one, other] = [1, 2].map(|offset| (runner + offset) % usize::from(STORES));

@@ -186,7 +186,7 @@ fn a_retry_in_a_later_period_needs_no_memory() {
 }
 
 #[test]
-fn a_first_copy_counts_only_in_a_period_that_can_be_read() {
+fn a_first_attempt_is_applied_only_in_a_readable_period() {
     let mut node = Node::new();
     // Shards would accept both periods, because clocks differ.
     for time in [START - 120, START + 60] {

@@ -303,7 +303,7 @@ fn without_a_login_a_secure_port_only_admits_nodes_and_an_open_one_keeps_its_rig
 }
 
 #[test]
-fn the_parts_of_a_request_agree_with_its_row() {
+fn the_parts_of_a_request_are_routed_as_its_spec_says() {
     let mut subject = gateway(&cluster(limited(Right::Admin)), true);
     log_in(&mut subject, Some(TOKEN));
     for (_, frame) in [NamespaceId::DEFAULT, OWN].into_iter().flat_map(requests) {

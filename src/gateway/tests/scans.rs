@@ -66,7 +66,7 @@ fn a_scan_that_no_replica_has_is_lost_and_the_route_stays() {
 }
 
 #[test]
-fn a_first_piece_causes_no_search() {
+fn the_first_request_of_a_scan_does_not_search_other_replicas() {
     assert_lost(&mut lost_at_the_leader(&[3], 0));
 }
 

@@ -298,7 +298,7 @@ fn a_boot_with_a_wrong_clock_changes_no_period() {
 }
 
 #[test]
-fn a_period_of_the_future_goes_when_a_true_one_would_have() {
+fn a_future_period_left_by_a_wrong_clock_expires_after_the_normal_retention_time() {
     let mut server = Server::with(Some(Periods { seconds: 10, kept: 1 }), Bounds::NONE);
     server.add(OPERATOR, 1, None);
     server.reboot(u64::MAX, START - DAY);

@@ -151,7 +151,7 @@ fn the_gateway_of_a_sick_node_still_asks_its_own_replica() {
 }
 
 #[test]
-fn both_faults_of_the_skip_are_noticed() {
+fn bugs_in_skipping_sick_nodes_are_caught() {
     mutant::assert_caught("sick-nodes-guessed", no_write_goes_to_a_sick_node_during_an_election);
     mutant::assert_caught("sick-nodes-never-guessed", a_sick_leader_that_no_replica_names_is_found_within_one_request);
 }

@@ -393,7 +393,7 @@ fn clients_get_the_present_map_and_at_most_one_notice_a_second() {
 }
 
 #[test]
-fn mistakes_with_children_are_caught() {
+fn bugs_in_routing_to_child_shards_are_caught() {
     let caught: [(&str, fn()); 8] = [
         ("scans-go-on-in-a-child", a_scan_of_a_split_shard_is_lost_and_one_of_a_future_shard_is_refused),
         ("upper-child-left-out", an_attach_reaches_all_children),

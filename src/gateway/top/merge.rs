@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_window_leaves_out_is_bounded_over_all_shards() {
+    fn a_merged_trending_list_bounds_the_increase_of_omitted_keys() {
         let mut prng = Prng::new(9);
         for _ in 0..2_000 {
             let shards = 1 + prng.below(6) as usize;
@@ -547,7 +547,7 @@ mod tests {
 
     // T3: the second pass reads the counts again, and its list replaces the first one.
     #[test]
-    fn what_rose_between_the_rounds_is_where_it_is_now() {
+    fn a_key_that_rises_between_rounds_is_ranked_by_its_new_count() {
         let counters = |counts: &[(&str, i64)]| -> Vec<(String, i64)> {
             counts.iter().map(|&(key, count)| (key.to_owned(), count)).collect()
         };
@@ -583,7 +583,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_table_certifies_what_the_largest_read_asks_for() {
+    fn a_large_table_keeps_enough_candidates_for_the_largest_top_k() {
         use crate::types::limits::{SHARDS_MAX, TOP_FIRST_MARGIN, TOP_KEYS_MAX};
         for shards in 1..=SHARDS_MAX {
             let asked = TopKMerge::new(TOP_KEYS_MAX, shards, TOP_FIRST_MARGIN).asked();

@@ -127,7 +127,7 @@ fn equal_scores_are_read_to_their_end() {
 }
 
 #[test]
-fn bounds_answer_the_count_and_what_was_added() {
+fn increx_returns_the_new_count_and_the_applied_delta() {
     let said = talk(&[
         "increx stock byint 3 lbound 0",
         "increx stock byint -5 lbound 0",
@@ -148,7 +148,7 @@ fn another_database_counts_nothing() {
 }
 
 #[test]
-fn what_libraries_say_first_is_answered() {
+fn the_handshake_commands_of_client_libraries_are_supported() {
     let said = talk(&[
         "hello 3 auth default any setname me",
         "client getname",
@@ -293,7 +293,7 @@ fn info_has_several_sections_and_agrees_with_dbsize() {
 
 /// Another node has changed it, and this node has not heard of that yet.
 #[test]
-fn a_set_that_this_node_knows_wrongly_is_looked_up() {
+fn a_set_is_looked_up_again_if_the_cached_metadata_is_stale() {
     for (command, expected) in [
         ("zscore views a", "$1 7 "),
         ("zincrby views 1 a", "$1 8 "),

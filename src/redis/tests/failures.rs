@@ -82,7 +82,7 @@ fn ask_slowly(subject: &mut Subject, commands: &str) -> String {
 }
 
 #[test]
-fn the_time_limit_is_between_two_replies() {
+fn the_timeout_of_a_pipeline_restarts_after_each_reply() {
     let mut subject = Subject::new();
     subject.ask("zincrby s 1 m\nzincrby t 1 m\nzincrby u 1 m\n");
     assert_eq!(ask_slowly(&mut subject, &"incr k\nget k\n".repeat(9)).matches('-').count(), 0);
@@ -206,7 +206,7 @@ fn a_node_that_is_cut_off_refuses_at_once() {
 }
 
 #[test]
-fn a_number_that_no_retry_can_settle_has_its_own_word() {
+fn an_increment_that_no_retry_can_resolve_gets_the_error_unknown_forgotten() {
     for code in [ErrorCode::Forgotten, ErrorCode::SessionExpired, ErrorCode::SessionTaken] {
         let mut subject = Subject::new();
         subject.failing_key = Some((b"a", code));

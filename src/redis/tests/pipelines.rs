@@ -194,7 +194,7 @@ fn commands_on_different_keys_share_log_writes() {
 }
 
 #[test]
-fn all_commands_in_turns_take_one_log_write_for_ten() {
+fn a_mix_of_all_commands_takes_one_log_write_per_ten_commands() {
     let offered = "INCR a#,INCRBY b# 2,INCRBY c# 1 IDMP a-1-5 #,DECR d#,DECRBY e# 2,INCREX f# UBOUND #,GET a#,\
         MGET b# d#,EXISTS e# x#,DEL a#,UNLINK b# d#,ZINCRBY s 1 m#,ZSCORE s m#,ZMSCORE s m# n#,ZREM s n#,ZCARD s,\
         ZREVRANGE s 0 9,ZRANGE s 0 -1 REV,DBSIZE,DKC.TOP 5,DKC.SESSION,DKC.RESOLVE a-1-5 #,INFO,CONFIG GET save,\
@@ -296,7 +296,7 @@ fn a_bad_line_does_not_end_a_mass_insertion() {
 }
 
 #[test]
-fn a_web_page_counts_nothing() {
+fn an_http_request_is_refused_and_its_body_is_not_executed() {
     let long = format!("POST /{} HTTP/1.1\r\n", "a".repeat(INLINE_BYTES_MAX));
     for start in
         ["POST / HTTP/1.1\r\n", "DEL /a HTTP/1.1\r\n", "POST /' HTTP/1.1\r\n", &long, "PUT /'\r\nhost: it's\r\n"]
@@ -308,7 +308,7 @@ fn a_web_page_counts_nothing() {
 }
 
 #[test]
-fn the_connection_closes_behind_the_replies_that_are_owed() {
+fn the_connection_closes_after_sending_its_pending_replies() {
     for (end, farewell) in [("*1\r\n:5\r\n", "the commands from here on were not applied "), ("QUIT\r\n", "+OK ")] {
         let mut subject = Subject::new();
         subject.send(format!("incr a\nget a\nincr a\n{end}incr a\n"));

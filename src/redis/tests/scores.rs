@@ -125,7 +125,7 @@ fn each_request_of_a_read_has_the_start_of_its_period() {
 }
 
 #[test]
-fn a_time_behind_a_list_is_never_taken_for_members() {
+fn a_trailing_at_option_is_never_parsed_as_members() {
     assert_eq!(rounds("zmscore hourly a AT b at 1800000001\n"), [[Some(1_800_000_000)]]);
     let mut subject = subject_with_periods();
     assert_eq!(subject.say("zmscore hourly AT b AT 1800000001\n"), "*2 $1 1 $-1 ");

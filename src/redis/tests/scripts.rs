@@ -220,7 +220,7 @@ fn slow_scripts_are_run_a_few_at_a_time() {
 }
 
 #[test]
-fn a_script_reads_the_time_of_a_deadline_that_it_does_not_keep() {
+fn a_script_can_read_a_deadline_that_it_sets_and_then_removes() {
     let script =
         "redis.call('set', 'k', 1, 'px', 5) return {redis.call('pexpiretime', 'k'), redis.call('persist', 'k')}";
     assert_eq!(Subject::new().eval(script, &[]), format!("*2 :{} :1", START.0 + 5));

@@ -579,7 +579,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn every_sample_stands_behind_its_metric_and_none_twice() {
+    fn every_sample_follows_its_metric_header_and_appears_once() {
         let peer = PeerStatus { matched_index: Index(3), silent_micros: 2_000_000, ..PeerStatus::default() };
         let shard = ShardStatus { last_index: Index(7), peers: vec![peer], ..ShardStatus::default() };
         let report = |store| {

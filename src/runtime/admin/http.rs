@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_say_when_they_were_given() {
+    fn responses_have_a_date_header() {
         for (seconds, text) in [
             (0, "Thu, 01 Jan 1970 00:00:00 GMT"),
             (784_111_777, "Sun, 06 Nov 1994 08:49:37 GMT"),

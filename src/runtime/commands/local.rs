@@ -577,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_is_there_is_not_gone_on_with_as_another() {
+    fn flags_that_contradict_an_existing_local_cluster_are_reported() {
         let port = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
         let addresses = ClusterPorts::choose(port(7_400), 3, 2).expect("enough ports").addresses;
         let cluster = ClusterFile::new(&addresses, 2, 24, 3).expect("possible");

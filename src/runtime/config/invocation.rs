@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_need_be_said() {
+    fn every_setting_has_a_default() {
         let config = parse(&[]).expect("defaults");
         assert_eq!(config.data_dir, PathBuf::from("dkc-data"));
         assert_eq!((&config.listen, &config.peer_listen), (&None, &None));
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_can_be_said() {
+    fn settings_can_be_given_as_flags() {
         let config = parse(&[
             "--data-dir=/tmp/x",
             "--listen=[::1]:0",
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_is_asked_for_by_a_flag_and_by_nothing_else() {
+    fn verify_mode_is_selected_only_by_its_flag() {
         let parse = |flags: &[&str], variable: &str| {
             let said = |name: &str| (name == variable).then(|| "true".into());
             Config::parse(std::iter::once(&"dkc-server").chain(flags), said).expect("valid")
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn to_start_is_no_command_and_others_are() {
+    fn start_runs_the_server_and_other_subcommands_are_parsed_as_commands() {
         let parse = |words: &[&str]| Config::parse(std::iter::once(&"dkc-server").chain(words), |_| None);
         assert!(matches!(parse(&["start", "--data-dir=x"]), Ok(Invocation::Serve(config)) if config.data_dir == *"x"));
         let Ok(Invocation::Command(ServerCommand::NewCluster(wanted))) = parse(&["new-cluster", "--nodes=a:1,b:2"])
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_limits() {
+    fn invalid_and_out_of_range_values_are_refused() {
         for flags in [
             ["--memory-max=10"],
             ["--stores=0"],

@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_stand_over_environment_over_file_over_defaults() {
+    fn precedence_is_flags_then_environment_then_file_then_defaults() {
         let file = "stores = 3\nlisten = '127.0.0.1:1'\nmemory_max = \"1GiB\"\nwal_segment = 33554432\n";
         let environment = [("DKC_LISTEN", "127.0.0.1:2"), ("DKC_MEMORY_MAX", "2GiB")];
         let config = configured(file, &environment, &["--memory-max=3GiB"]).config();
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_variable_is_none() {
+    fn an_empty_variable_counts_as_unset() {
         let config = configured("stores = 3\n", &[("DKC_LISTEN", ""), ("DKC_STORES", "")], &[]).config();
         assert_eq!((config.listen, config.shape.stores), (None, Some(3)));
         let environment = |name: &str| (name == FILE_VARIABLE).then(Default::default);
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_names_the_file_rather_than_the_environment() {
+    fn the_config_flag_overrides_the_file_named_in_the_environment() {
         let other = configured("stores = 5\n", &[], &[]);
         let mut this = configured("stores = 3\n", &[], &[]);
         let flag: &'static str = Box::leak(format!("--config={}", other.path()).into_boxed_str());
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told_with_their_place() {
+    fn errors_name_the_file_and_line_or_the_variable() {
         for (file, line, what) in [
             ("stores = 3\n\nmemory_mx = 1\n", 3, "there is no setting memory_mx"),
             ("data-dir = 'x'\n", 1, "there is no setting data-dir"),
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_says_where_it_came_from() {
+    fn print_config_shows_the_source_of_each_value() {
         let file = "stores = 3\nlisten = '127.0.0.1:1'\n";
         let configured = configured(file, &[("DKC_SESSION_AGE", "90m")], &["--print-config", "--memory-max", "3GiB"]);
         let text = configured.printed();
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_is_a_file_that_says_the_same() {
+    fn the_output_of_print_config_loads_as_the_same_configuration() {
         let flags = [
             "--print-config",
             "--data-dir=/a \"quoted\\ path\"",

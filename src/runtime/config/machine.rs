@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_first_try_stops_at_four_stores() {
+    fn the_default_is_capped_at_four_stores_only_for_an_unconfigured_server() {
         assert_eq!(stores(LARGE, &[], ""), 4);
         assert_eq!(stores(LARGE, &["--listen=127.0.0.1:1"], ""), 4);
         assert_eq!(stores(LARGE, &["--stores=16"], ""), 16);

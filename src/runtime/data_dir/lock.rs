@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_locks_and_writes_nothing() {
+    fn a_read_only_lock_excludes_servers_and_writes_nothing() {
         let parent = tempfile::tempdir().expect("a temporary directory");
         assert!(DirectoryLock::acquire_read_only(parent.path()).expect("nobody holds it").is_none());
         assert_eq!(fs::read_dir(parent.path()).expect("it is there").count(), 0);

@@ -638,7 +638,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shape_of_a_formatted_directory_never_changes() {
+    fn stores_shards_and_segment_size_cannot_change_after_formatting() {
         let (directory, _) = formatted();
         assert!(Node::open_or_format(directory.path(), REQUESTED).is_ok());
         for (requested, flag) in [

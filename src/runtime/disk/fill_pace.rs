@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_log_meets_one_small_piece_at_a_time() {
+    fn zero_filling_writes_one_small_piece_at_a_time_while_the_log_is_busy() {
         for micros in [130, 200, 330, 450] {
             let (mut paces, start) = serving(1);
             let bursts = steady_second(&mut paces[0], start, Duration::from_micros(micros));
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn turns_add_nothing_to_a_busy_log_and_resume_when_it_is_quiet() {
+    fn the_minimum_fill_rate_applies_only_while_the_log_is_quiet() {
         let (mut paces, start) = serving(1);
         let pieces = |bursts: Vec<usize>| bursts.iter().sum::<usize>() / PIECE_BYTES_MIN;
         let busy = pieces(steady_second(&mut paces[0], start, Duration::from_micros(250)));
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_grow_until_the_turn_and_begin_short_after_a_piece() {
+    fn a_store_backs_off_until_its_turn_to_fill_and_then_resets_its_backoff() {
         let (mut paces, mut now) = serving(32);
         now += PAUSE;
         assert!(paces[..24].iter_mut().all(|pace| burst(pace, now) == 0));
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pieces_of_logs_that_grow_in_step_are_due_at_different_times() {
+    fn zero_filling_is_staggered_across_logs_that_grow_at_the_same_rate() {
         let (mut paces, now) = serving(32);
         for _ in 0..100 {
             let zeros = paces.iter_mut().map(|pace| {
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_no_pause_while_zeros_are_behind_the_log() {
+    fn zero_filling_does_not_pause_while_it_lags_behind_the_log() {
         for (blocks, missing) in [1, 7, 8, 9, 100, 512].into_iter().flat_map(|blocks| [(blocks, 1), (blocks, 2)]) {
             let ((mut paces, now), mut zeros) = (serving(32), 0);
             paces[0].begin_segment(now, WAL_SEGMENTS_AHEAD - missing);

@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_path_is_made_and_nothing_is_left_of_the_probe() {
+    fn opening_creates_parent_directories_and_leaves_no_probe_file() {
         let temporary = tempfile::tempdir().expect("a temporary directory");
         let data = temporary.path().join("not/there/yet");
         for _ in 0..2 {
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_pass_does_not_end_the_process() {
+    fn a_lack_of_space_or_descriptors_is_not_a_fatal_error() {
         let converted = |errno: Errno| disk_error("write 0.wal", &errno.into());
         assert_eq!([converted(Errno::NOSPC), converted(Errno::DQUOT)], [DiskError::Full, DiskError::Full]);
         assert_eq!([Errno::MFILE, Errno::NFILE].map(converted), [DiskError::TooManyFiles, DiskError::TooManyFiles]);
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_that_is_written_whole_takes_no_room_for_its_zeros() {
+    fn a_segment_that_is_written_in_one_call_is_a_sparse_file() {
         let (_data, mut directory) = directory_with(b"");
         let (epoch, bytes) = (EPOCH.next(), 64 << 20);
         let mut content = AlignedBuffer::zeroed(3 * WAL_BLOCK_BYTES);

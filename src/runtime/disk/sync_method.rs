@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_faster_way_is_found_and_left_again_when_it_is_no_longer() {
+    fn the_faster_sync_method_is_chosen_and_dropped_when_it_slows_down() {
         let mut sync_method = SyncMethodChooser::on(FileSystem::SyncsWrites);
         let first = appends(&mut sync_method, 10_000, 100, 80);
         assert!(first > 9_000, "{first}");

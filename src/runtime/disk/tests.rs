@@ -245,7 +245,7 @@ fn a_published_segment_is_never_replaced() {
 }
 
 #[test]
-fn what_cannot_be_started_is_refused_with_its_buffer() {
+fn an_operation_that_cannot_start_fails_and_returns_its_buffer() {
     let data = tempfile::tempdir().expect("a temporary directory");
     let mut bench = Bench::new(&log_directory(data.path()));
     let write = |bytes| DiskAction::Write { epoch: SegmentEpoch(9), offset: 0, buffer: AlignedBuffer::zeroed(bytes) };
@@ -535,7 +535,7 @@ fn a_file_is_freed_at_once_if_disk_space_is_short() {
 
 /// ext4 gives a reservation that does not fit all the room that is left, which the log may need.
 #[test]
-fn what_does_not_fit_takes_no_room() {
+fn an_allocation_that_does_not_fit_consumes_no_disk_space() {
     let data = tempfile::tempdir().expect("a temporary directory");
     let directory = StoreDirectory::open(data.path(), StoreId(0)).expect("the directory can be made");
     let mut bench = Bench::new(&directory.log);
@@ -572,7 +572,7 @@ fn segment_files_are_for_their_owner_alone() {
 }
 
 #[test]
-fn both_ways_of_an_append_are_durable_and_their_failures_are_told() {
+fn both_sync_methods_make_appends_durable_and_report_failures() {
     let data = tempfile::tempdir().expect("a directory");
     let mut directory = log_directory(data.path());
     let mut bench = Bench::new(&directory);

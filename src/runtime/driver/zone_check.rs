@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn only_rules_that_can_still_be_changed_count() {
+    fn changed_time_zone_rules_matter_only_for_periods_that_can_still_change() {
         let old = UtcOffsets::new([(0, -32), (100 * DAY, -28), (300 * DAY, -32)]).unwrap();
         let abolished = UtcOffsets::new([(0, -32), (100 * DAY, -28)]).unwrap();
         let moved = UtcOffsets::new([(0, -32), (110 * DAY, -28), (300 * DAY, -32)]).unwrap();

@@ -549,7 +549,7 @@ mod tests {
     use crate::runtime::links::outgoing::*;
 
     #[test]
-    fn the_backoff_ends_once_for_each_start_of_the_other_store() {
+    fn the_backoff_is_reset_once_per_restart_of_the_peer() {
         let (mut link, now) = (Outgoing::default(), Micros(1));
         let mut may_dial_after_hello = |id| {
             (0..10).for_each(|_| link.back_off(now));

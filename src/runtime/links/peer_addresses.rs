@@ -280,7 +280,7 @@ mod tests {
     /// An answer that takes longer than two seconds must not be thrown away, or a node that has moved is never found
     /// again.
     #[test]
-    fn a_slow_answer_is_kept_and_a_good_one_outlives_bad_ones() {
+    fn a_slow_dns_reply_is_used_and_a_failed_lookup_keeps_the_last_address() {
         let (names, say) = names("db:7");
         let ip = |last| SocketAddr::from(([10, 0, 0, last], 0));
         assert_eq!((found(&names, 0, false), found(&names, 0, true)), (None, None));

@@ -247,7 +247,7 @@ mod tests {
     use tempfile::tempdir;
 
     #[test]
-    fn starts_are_listed_until_the_disk_refuses_and_damage_is_named() {
+    fn the_startup_history_tolerates_a_failed_write_and_reports_corruption() {
         let folder = tempdir().expect("a temporary directory");
         let store = folder.path().join("store-001");
         fs::create_dir(&store).expect("created");
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_comes_back_unless_it_is_damaged() {
+    fn the_known_startups_of_peers_round_trip_unless_the_file_is_damaged() {
         let folder = tempdir().expect("a temporary directory");
         assert_eq!(read_peers(folder.path()), KnownStarts::default());
         let location = |store| StoreLocation { node: NodeId(1 << 47), store: StoreId(store) };

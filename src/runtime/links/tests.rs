@@ -247,8 +247,8 @@ fn an_older_program_is_reported_only_while_it_responds() {
 
 #[test]
 fn connections_of_other_stores_are_counted() {
-    mutant::assert_caught("links-not-counted", connected_once_too_often);
-    mutant::assert_caught("links-not-counted", connected_as_a_store_that_does_not_exist);
+    mutant::assert_caught("links-not-counted", an_excess_connection_from_a_store_replaces_its_longest_idle_one);
+    mutant::assert_caught("links-not-counted", a_connection_from_a_store_that_does_not_exist_is_refused);
 }
 
 /// Node 1 of two, and its address.
@@ -277,7 +277,7 @@ fn connect(now: Micros, to: &mut Peer, address: SocketAddr, from: StoreLocation)
 
 /// A store whose connections have died unnoticed connects again.
 #[test]
-fn connected_once_too_often() {
+fn an_excess_connection_from_a_store_replaces_its_longest_idle_one() {
     let (mut peer, address) = first_of_two();
     let there = StoreLocation { node: NodeId(2), store: StoreId(0) };
     let mut in_use = connect(Micros(1), &mut peer, address, there);
@@ -293,7 +293,7 @@ fn connected_once_too_often() {
 }
 
 #[test]
-fn connected_as_a_store_that_does_not_exist() {
+fn a_connection_from_a_store_that_does_not_exist_is_refused() {
     let (mut peer, address) = first_of_two();
     let _socket = connect(Micros(1), &mut peer, address, StoreLocation { node: NodeId(2), store: StoreId(1) });
     assert!(peer.links.incoming.is_empty());

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_pays_when_all_together_are_too_much() {
+    fn the_oldest_partial_frame_is_evicted_when_the_memory_limit_is_exceeded() {
         let unfinished = |bytes: usize| PartialFrame::of(&vec![0; bytes]);
         let mut partial_frames = PartialFrames::new(3_000);
         let third = 1_000;

@@ -134,7 +134,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn the_budget_follows_the_memory_that_counters_leave() {
+    fn the_reply_budget_scales_with_spare_memory() {
         let budget = |limit, counters, stores| ReplyMemory::new(limit, counters, stores).bytes_max as u64 / MIB;
         let by_default = |limit, stores| budget(limit * MIB, default_for_counters(limit * MIB, stores), stores);
         assert_eq!([by_default(256, 1), by_default(256, 8), by_default(8_192, 4)], [76, 76, 1_536]);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_may_have_in_flight_what_the_others_leave() {
+    fn the_in_flight_limit_of_a_connection_shrinks_as_others_use_the_reply_budget() {
         let mut replies = UnreadReplies::new(ReplyMemory::new(0, 0, 1), StoreId(0));
         for (others, expected) in [(0, 32), (30, 8), (100, 1)] {
             replies.waiting_bytes = (others + 2) << 20;

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_told() {
+    fn a_failure_of_a_store_thread_is_reported() {
         let (sender, receiver) = mpsc::channel();
         let failed = move |text| sender.send(text).expect("the test listens");
         let thread = spawn(StoreId(0), IoMode::Threads, Placement::default(), async || Err("no disk".into()), failed)

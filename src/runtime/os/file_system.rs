@@ -44,7 +44,7 @@ mod tests {
     use std::fs::File;
 
     #[test]
-    fn only_file_systems_that_are_known_to_sync_are_believed() {
+    fn only_known_file_systems_are_trusted_to_sync_writes() {
         for magic in [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010] {
             assert_eq!(FileSystem::of_magic(magic), FileSystem::SyncsWrites, "{magic:x}");
         }
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_known_for_what_it_is() {
+    fn tmpfs_is_detected_as_an_in_memory_file_system() {
         let mounts = std::fs::read_to_string("/proc/self/mounts").expect("Linux tells its mounts");
         let types = mounts.lines().filter_map(|line| {
             let mut fields = line.split(' ').skip(1);

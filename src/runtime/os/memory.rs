@@ -178,7 +178,7 @@ mod tests {
     use crate::types::update::Update;
 
     #[test]
-    fn every_group_around_the_process_binds() {
+    fn the_lowest_limit_of_all_enclosing_cgroups_applies() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let write = |file: &str, text: &str| {
             let file = folder.path().join(file);
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_is_a_number() {
+    fn a_cgroup_file_sets_a_limit_only_if_it_contains_a_number() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let file = directory.path().join("memory.max");
         assert_eq!(read_limit(&file), None);

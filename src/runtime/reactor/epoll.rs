@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_is_told_of_once_for_each_time_that_something_comes() {
+    fn socket_readiness_is_edge_triggered() {
         let epoll = Rc::new(Epoll::new().expect("a descriptor"));
         let (mut there, mut here) = UnixStream::pair().expect("a pair");
         let registration = epoll.add_socket(here.as_fd(), SOURCE).expect("room");

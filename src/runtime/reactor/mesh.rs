@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_has_no_way_to_itself_and_to_stores_that_do_not_exist() {
+    fn a_request_to_the_same_store_or_a_nonexistent_one_is_refused() {
         let mailboxes = mailboxes(1);
         let mut mesh = Mesh::new(StoreId(0), mailboxes.clone());
         mesh.send(StoreId(0), request(1));

@@ -296,7 +296,7 @@ mod tests {
     use crate::runtime::reactor::metrics::*;
 
     #[test]
-    fn kinds_stand_at_their_numbers() {
+    fn request_kinds_are_listed_in_numeric_order() {
         assert!((1..).zip(KINDS).all(|(number, (kind, _))| kind as usize == number));
         assert!((0..=u8::MAX).filter_map(ErrorCode::from_u8).count() <= CODES);
     }

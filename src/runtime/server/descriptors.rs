@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_get_all_that_the_present_cluster_leaves() {
+    fn clients_get_all_descriptors_that_the_current_cluster_does_not_need() {
         let single = divide(4_096, &ClusterShape::single(16));
         assert!(single.check().is_ok() && single.connections() >= 2_500 && single.warning().is_some());
         for cluster in [ClusterShape::single(256), ClusterShape::uniform(3, 8, 48, 3)] {
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_founders_count_until_the_state_lists_nodes() {
+    fn the_budget_uses_the_founding_nodes_until_the_cluster_state_lists_nodes() {
         let addresses = ["db1", "db2", "db3"].map(|host| (format!("{host}:7400"), format!("{host}:8400")));
         let node = ClusterFile::new(&addresses, 2, 8, 3).expect("possible").node(1, 64 << 20).expect("there");
         assert_eq!(ClusterShape::of(&node, &ClusterState::default()), ClusterShape::uniform(3, 2, 8, 3));

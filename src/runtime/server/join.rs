@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_final_until_there_is_another_invitation_and_silence_is_not() {
+    fn a_refused_join_is_an_error_but_unreachable_contacts_are_retried() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let (folder, file) = (folder.path(), folder.path().join("db4.toml"));
         invite(&file, vec![serve(Err((ErrorCode::Refused, "the invitation was used already, by node 3")))]);

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn both_settings_move_a_node() {
+    fn changing_both_the_listen_and_the_advertised_address_updates_the_peer_address() {
         for (case, listened, advertised, is_new, here, expected) in [
             ("both name one host", "10.0.0.2:8", "10.0.0.2:8", false, &[][..], "10.0.0.2:8"),
             ("it gets a name", "10.0.0.1:8", "db:8", true, &["db:8", "old:8"], "db:8"),

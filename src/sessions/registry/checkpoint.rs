@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn registries_come_back_out_of_their_pieces() {
+    fn registries_round_trip_through_checkpoint_pieces() {
         for seed in 0..40 {
             let registry = history(seed, 200);
             assert_eq!(again(&registry), Ok(registry), "seed {seed}");

@@ -199,7 +199,7 @@ mod tests {
     use crate::types::prng::Prng;
 
     #[test]
-    fn chunks_are_a_map_and_their_copies_stay() {
+    fn a_chunked_map_behaves_like_a_btree_map_and_its_snapshots_do_not_change() {
         let mut prng = Prng::new(1);
         let mut chunked = ChunkedMap::<u64, u64>::default();
         let mut map = BTreeMap::<u64, u64>::new();

@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_come_back_out_of_their_pieces() {
+    fn windows_round_trip_through_checkpoint_pieces() {
         for seed in 0..40 {
             let windows = history(seed, 6);
             let ended = pieces(&windows.ended().iter().collect::<Vec<_>>(), FormatLevel::FIRST);

@@ -131,7 +131,7 @@ mod tests {
 
     /// The map behaves like a plain map, and copies do not change.
     #[test]
-    fn blocks_are_a_map_and_their_copies_stay() {
+    fn a_cow_map_behaves_like_a_btree_map_and_its_clones_do_not_change() {
         let mut prng = Prng::new(1);
         let (mut blocks, mut map) = (CowMap::default(), BTreeMap::new());
         let mut copies = Vec::new();

@@ -150,7 +150,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_results_come_back(
+        fn any_results_round_trip_through_packing(
             positions: Option<Vec<u32>>, refused: Vec<u32>, values: Vec<i64>, limit: Option<[i64; 3]>,
         ) {
             let positions = positions.map(Into::into);

@@ -51,7 +51,7 @@ mod tests {
     use super::shrink;
 
     #[test]
-    fn what_does_not_matter_goes() {
+    fn shrinking_removes_bytes_that_do_not_affect_the_failure() {
         let bytes: Vec<u8> = (0..200).collect();
         let fails = |bytes: &[u8]| bytes.contains(&77) && bytes.iter().filter(|byte| **byte > 150).count() >= 2;
         let small = shrink(bytes, 10_000, fails);

@@ -28,7 +28,7 @@ fn every_bug_of_the_core_is_noticed() {
 }
 
 #[test]
-fn every_short_sequence_of_events_holds() {
+fn invariants_hold_for_every_short_sequence_of_events() {
     let runs = run_every(4).unwrap_or_else(|violation| panic!("{violation}"));
     assert!(runs > 300, "{runs}");
 }
@@ -36,13 +36,13 @@ fn every_short_sequence_of_events_holds() {
 /// Late votes can make a leader of an earlier term than the one in which the last entry was committed. Leader
 /// completeness does not apply to that entry.
 #[test]
-fn a_late_leader_of_an_earlier_term_breaks_no_law() {
+fn a_late_leader_of_an_earlier_term_violates_no_invariant() {
     let bytes = include_bytes!("late_leader.bytes").to_vec();
     run_bytes(bytes, None).unwrap_or_else(|violation| panic!("{violation}"));
 }
 
 #[test]
-fn smoke_seeds_hold_and_repeat_themselves() {
+fn smoke_seeds_pass_and_are_deterministic() {
     for seed in 0..60 {
         let first = run(seed).unwrap_or_else(|violation| panic!("{violation}"));
         let second = run(seed).unwrap_or_else(|violation| panic!("{violation}"));

@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn an_envelope_opens_in_its_place_of_its_file_only() {
+    fn an_envelope_is_valid_only_at_its_own_position_in_its_own_file() {
         let start = EnvelopeCursor::first(&preamble().encode());
         let mut writing = start;
         let (mut first, mut second) = (Vec::new(), Vec::new());

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_spent_comes_back_at_the_lowest_rate() {
+    fn spent_tokens_refill_at_the_minimum_rate() {
         let mut rate_limit = RateLimit::new(RATE, Micros(0));
         assert!(rate_limit.has_tokens() && rate_limit.ready_at().is_none());
         rate_limit.spend(burst(RATE) as usize + 499);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn short_whiles_add_up() {
+    fn very_short_refill_intervals_add_up() {
         let mut rate_limit = RateLimit::new(1_000, Micros(0));
         rate_limit.spend(burst(1_000) as usize + 9);
         (1..=100_000).for_each(|at| rate_limit.refill(Micros(at), 0, false));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_brings_its_share_and_no_more_than_the_highest_rate() {
+    fn log_growth_adds_tokens_up_to_the_maximum_rate() {
         let mut rate_limit = spent();
         rate_limit.set_pace(30_000, 1_000_000, 10_000);
         rate_limit.refill(Micros(1_000), 1_002_000, false);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_awaited_has_the_highest_rate() {
+    fn an_awaited_checkpoint_gets_the_maximum_rate() {
         let mut rate_limit = spent();
         rate_limit.refill(Micros(1_000), 0, true);
         assert_eq!(rate_limit.tokens, CHECKPOINT_IDLE_DIVISOR as i64 * 1_000);

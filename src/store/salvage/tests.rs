@@ -140,14 +140,14 @@ fn truncation(term: u64, index: u64) -> Record {
 }
 
 #[test]
-fn uncommitted_entries_are_applied_but_give_no_time() {
+fn uncommitted_entries_are_applied_but_do_not_advance_the_recovery_point() {
     let salvaged = Log::new(3).count((1, 1), 0, "a").count((1, 2), 1, "b").count((1, 3), 1, "c").salvage();
     assert_eq!((salvaged.keys(), salvaged.losses()), ("abc".into(), (0, false, Some(100))));
     assert!(salvaged.catalog.is_none());
 }
 
 #[test]
-fn a_lost_entry_is_counted_and_ends_the_time() {
+fn a_lost_entry_is_counted_and_the_recovery_point_stays_before_it() {
     let mut log = Log::new(3);
     log.count((1, 1), 0, "a").count((1, 2), 1, "b").damage().count((1, 3), 2, "c").count((1, 4), 3, "d");
     let salvaged = log.salvage();

@@ -248,7 +248,7 @@ fn a_part_is_not_accepted_while_the_backlog_may_fill_the_memory() {
 }
 
 #[test]
-fn entries_are_cut_by_their_keys() {
+fn log_entries_are_limited_by_their_number_of_keys() {
     let (mut cluster, _) = start(1, |config| config);
     let before = group(&cluster, 0).last();
     (0..40).for_each(|_| cluster.ask_shard(0, SHARD, part(0..ENTRY_KEYS_TARGET / 8, 1)));

@@ -71,7 +71,7 @@ fn web() -> CreateUser {
 }
 
 #[test]
-fn a_plan_is_the_same_as_a_call_and_as_the_older_part() {
+fn the_plan_call_and_the_legacy_plan_request_give_the_same_result() {
     let (mut host, joining) = (start(MemoryDir::default()), vec![PlannedNode { stores: 1, memory_bytes_max: 1 << 30 }]);
     let leaving = vec![crate::types::ids::NodeNumber(1)];
     let older = PartBody::PlanCluster { without: leaving.clone(), with: PlannedNode::describe_all(&joining) };

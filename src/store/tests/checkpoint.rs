@@ -109,7 +109,7 @@ fn a_restart_begins_with_the_newest_checkpoint() {
 /// C1, C3: entries are written between the pages. Replay skips what the pages have and decides no overflow again. What
 /// it cannot know is in the second copy of the sessions: retries get their original answers.
 #[test]
-fn entries_between_pages_are_applied_once_and_answered_as_ever() {
+fn entries_written_during_a_checkpoint_apply_once_and_retries_get_their_original_replies() {
     for seed in 0..60 {
         let mut prng = Prng::new(seed);
         let mut subject = Subject::open(MemoryDir::default(), eager());
@@ -464,7 +464,7 @@ fn frequent_restarts_do_not_fill_the_disk() {
 
 /// W6: a full disk does not prevent the checkpoints that free the log, even if none would be due for a long time.
 #[test]
-fn a_full_disk_is_no_end() {
+fn checkpoints_still_free_the_log_on_a_full_disk() {
     for log_bytes in [1, 64 << 10] {
         let checkpoints = CheckpointConfig { log_bytes, bytes_per_second: u64::MAX };
         let mut subject = Subject::open(MemoryDir::default(), StoreConfig { checkpoints, ..eager() });

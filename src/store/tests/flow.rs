@@ -183,7 +183,7 @@ fn a_voter_that_is_always_congested_leaves_bulk_writes_a_trickle() {
 }
 
 #[test]
-fn a_sick_voter_paces_nobody() {
+fn a_sick_voter_does_not_throttle_writes() {
     let (mut cluster, leader, follower) = with_silent_follower();
     let mark = Mark { node: location(follower).node, sickness: Sickness::Starved, micros_left: 60_000_000 };
     cluster.hosts[leader].store.health.marks = Marks::new(cluster.now, vec![mark]);
@@ -191,7 +191,7 @@ fn a_sick_voter_paces_nobody() {
 }
 
 #[test]
-fn a_drained_voter_paces_nobody_until_its_drain_ends() {
+fn a_drained_voter_does_not_throttle_writes_until_its_drain_ends() {
     let (mut cluster, leader, follower) = with_silent_follower();
     let describe = |site| NodeDescription { node: location(site).node, stores: 1, ..NodeDescription::default() };
     let mut state = ClusterState::default();
@@ -206,7 +206,7 @@ fn a_drained_voter_paces_nobody_until_its_drain_ends() {
 }
 
 #[test]
-fn a_distant_voter_paces_only_with_a_backlog_of_more_than_a_round_trip() {
+fn a_distant_voter_throttles_writes_only_if_its_backlog_exceeds_a_round_trip() {
     let (mut cluster, leader, follower) = with_silent_follower();
     cluster.input(leader, Input::RoundTrip(location(follower).node, 10_000));
     assert!(!paces(&mut cluster, leader, location(follower), CONGESTED));
@@ -214,7 +214,7 @@ fn a_distant_voter_paces_only_with_a_backlog_of_more_than_a_round_trip() {
 }
 
 #[test]
-fn a_voter_that_was_absent_paces_only_after_it_has_caught_up() {
+fn a_voter_that_was_absent_throttles_writes_only_after_it_has_caught_up() {
     let (mut cluster, leader, follower) = with_silent_follower();
     cluster.down.insert(follower);
     (0..20).for_each(|_| _ = paces(&mut cluster, leader, location(follower), BacklogReport::default()));

@@ -276,11 +276,14 @@ fn a_commit_index_travels_with_the_next_entries() {
 
 #[test]
 fn late_messages_do_not_revive_a_removed_replica() {
-    mutant::assert_caught("removed-replicas-begin-again", written_to_after_it_was_removed);
+    mutant::assert_caught(
+        "removed-replicas-begin-again",
+        appends_to_a_removed_replica_are_ignored_even_after_a_restart,
+    );
 }
 
 #[test]
-fn written_to_after_it_was_removed() {
+fn appends_to_a_removed_replica_are_ignored_even_after_a_restart() {
     let mut follower = Follower::new(quiet());
     follower.append(2, 1, EntryId::default(), 1, &[1, 1]);
     follower.step(Input::Peer(LEADER, PeerMessage::Removed { shard: SHARD, replica: ReplicaId(2) }));
@@ -297,11 +300,14 @@ fn written_to_after_it_was_removed() {
 /// A faulty store must not be able to delete the replicas of others.
 #[test]
 fn a_replica_with_a_leader_believes_no_other_store_that_it_was_removed() {
-    mutant::assert_caught("removals-not-questioned", told_that_it_was_removed);
+    mutant::assert_caught(
+        "removals-not-questioned",
+        a_removal_notice_is_trusted_only_from_the_leader_or_after_a_membership_query,
+    );
 }
 
 #[test]
-fn told_that_it_was_removed() {
+fn a_removal_notice_is_trusted_only_from_the_leader_or_after_a_membership_query() {
     let at = |node| StoreLocation { node: NodeId(node), store: StoreId(0) };
     let initial = Configuration::initial(&[LEADER, at(2), at(3)]).expect("three places");
     let learns = initial.changed(&Change::Voters(vec![ReplicaId(1), ReplicaId(3)])).expect("it leaves").leave_joint();
@@ -358,11 +364,14 @@ fn a_replica_learns_from_a_node_that_has_joined_that_it_was_removed() {
 /// Another leader may yet truncate the entry that removes it.
 #[test]
 fn a_replica_counts_as_removed_only_once_that_is_committed() {
-    mutant::assert_caught("removed-before-that-is-committed", asked_about_a_replica_that_is_being_removed);
+    mutant::assert_caught(
+        "removed-before-that-is-committed",
+        a_membership_query_reports_a_removal_only_once_it_is_committed,
+    );
 }
 
 #[test]
-fn asked_about_a_replica_that_is_being_removed() {
+fn a_membership_query_reports_a_removal_only_once_it_is_committed() {
     let third = StoreLocation { node: NodeId(3), store: StoreId(0) };
     let initial =
         Configuration::initial(&[LEADER, StoreLocation { node: NodeId(2), store: StoreId(0) }]).expect("two places");
@@ -481,13 +490,13 @@ fn a_late_message_about_expired_sessions_does_not_replace_a_newer_one() {
 /// opened.
 #[test]
 fn a_wrong_message_expires_few_sessions() {
-    mutant::assert_caught("sessions-expired-by-any-store", told_that_all_sessions_have_expired);
-    mutant::assert_caught("sessions-expired-at-any-step", told_that_all_sessions_have_expired);
-    mutant::assert_caught("sessions-expired-at-any-step", told_that_all_sessions_have_ended);
+    mutant::assert_caught("sessions-expired-by-any-store", a_claim_that_all_sessions_have_expired_has_a_limited_effect);
+    mutant::assert_caught("sessions-expired-at-any-step", a_claim_that_all_sessions_have_expired_has_a_limited_effect);
+    mutant::assert_caught("sessions-expired-at-any-step", a_claim_that_all_sessions_have_ended_has_a_limited_effect);
 }
 
 #[test]
-fn told_that_all_sessions_have_expired() {
+fn a_claim_that_all_sessions_have_expired_has_a_limited_effect() {
     let mut leader = Follower::new(quiet());
     leader.lead();
     let expired = |leader: &Follower| leader.store.status().shards.iter().map(|shard| shard.session_mark).max();
@@ -503,7 +512,7 @@ fn told_that_all_sessions_have_expired() {
 }
 
 #[test]
-fn told_that_all_sessions_have_ended() {
+fn a_claim_that_all_sessions_have_ended_has_a_limited_effect() {
     let mut leader = Follower::new(quiet());
     leader.lead();
     let stamp = |session| Some(stamp((SessionId(session), SessionEpoch(1)), 1, 0));
@@ -622,11 +631,14 @@ fn an_expiry_that_was_refused_during_a_leadership_transfer_is_proposed_again() {
 /// A follower must not accept entries on a full disk until there is no room for what frees space.
 #[test]
 fn a_follower_does_not_use_the_reserve_of_a_full_disk() {
-    mutant::assert_caught("reserve-taken-by-leaders", written_to_on_a_full_disk);
+    mutant::assert_caught(
+        "reserve-taken-by-leaders",
+        a_follower_with_a_full_disk_refuses_entries_but_still_logs_new_terms,
+    );
 }
 
 #[test]
-fn written_to_on_a_full_disk() {
+fn a_follower_with_a_full_disk_refuses_entries_but_still_logs_new_terms() {
     let mut follower = Follower::new(quiet());
     follower.dir.full = true;
     let last =

@@ -284,12 +284,18 @@ fn a_replica_that_knows_no_configuration_does_not_campaign() {
 /// A follower of a large shard has to catch up even while the shard is written to.
 #[test]
 fn what_is_written_while_a_checkpoint_is_sent_is_kept_for_the_follower() {
-    mutant::assert_caught("checkpoints-outdated-under-way", written_to_while_a_checkpoint_is_sent);
-    mutant::assert_caught("hiccups-taken-for-absence", written_to_while_a_checkpoint_is_sent);
+    mutant::assert_caught(
+        "checkpoints-outdated-under-way",
+        a_follower_catches_up_despite_writes_during_its_snapshot_transfer,
+    );
+    mutant::assert_caught(
+        "hiccups-taken-for-absence",
+        a_follower_catches_up_despite_writes_during_its_snapshot_transfer,
+    );
 }
 
 #[test]
-fn written_to_while_a_checkpoint_is_sent() {
+fn a_follower_catches_up_despite_writes_during_its_snapshot_transfer() {
     let mut leader = Follower::new(StoreConfig { cache_bytes_max: 256, election_micros: Some(150_000), ..eager() });
     leader.lead();
     let (mut offered, mut written, mut stored, mut hiccup) = (None, 0, 0, 0..100);
@@ -333,11 +339,14 @@ fn written_to_while_a_checkpoint_is_sent() {
 /// Leaders must not make one checkpoint after another for a node that is down.
 #[test]
 fn no_checkpoints_are_made_for_a_follower_that_is_down() {
-    mutant::assert_caught("checkpoints-for-the-absent", written_to_while_a_follower_is_away);
+    mutant::assert_caught(
+        "checkpoints-for-the-absent",
+        a_leader_under_load_stops_making_checkpoints_for_an_absent_follower,
+    );
 }
 
 #[test]
-fn written_to_while_a_follower_is_away() {
+fn a_leader_under_load_stops_making_checkpoints_for_an_absent_follower() {
     let checkpoints = CheckpointConfig { log_bytes: u64::MAX, bytes_per_second: u64::MAX };
     let mut leader = Follower::new(StoreConfig { cache_bytes_max: 256, checkpoints, ..config() });
     leader.lead();
@@ -388,11 +397,14 @@ fn a_new_replica_keeps_its_log_whatever_its_predecessor_released() {
 /// The pages of a checkpoint show different moments until its last entry has been applied.
 #[test]
 fn an_inconsistent_state_is_not_read() {
-    mutant::assert_caught("unfinished-states-are-read", read_between_a_checkpoint_and_its_last_entry);
+    mutant::assert_caught(
+        "unfinished-states-are-read",
+        a_received_checkpoint_serves_no_reads_until_its_last_entry_is_applied,
+    );
 }
 
 #[test]
-fn read_between_a_checkpoint_and_its_last_entry() {
+fn a_received_checkpoint_serves_no_reads_until_its_last_entry_is_applied() {
     let source = Source::new(0, true);
     let mut follower = Follower::new(quiet());
     follower.send_rest(&source, 2, 9, 0);

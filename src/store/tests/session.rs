@@ -46,7 +46,7 @@ fn kept(subject: &Subject) -> (u64, u64) {
 
 /// N1: an ended session is never taken for a new one, however late a request comes.
 #[test]
-fn a_closed_session_gives_its_place_back_and_its_late_copies_are_refused() {
+fn a_closed_session_frees_its_slot_and_its_late_requests_are_refused() {
     let mut subject = Subject::open(MemoryDir::default(), newest());
     let (first, second, third) = (subject.session(b""), subject.session(b""), subject.session(b""));
     for session in [first, second, third] {
@@ -89,7 +89,7 @@ fn many_sessions_are_dropped_in_steps() {
 
 /// N2: what was announced once and lost is announced again.
 #[test]
-fn sessions_that_ended_are_told_round_and_round() {
+fn ended_sessions_are_announced_repeatedly() {
     let mut subject = Subject::open(MemoryDir::default(), newest());
     let (stays, leaves) = (subject.session(b""), subject.session(b""));
     close(&mut subject, leaves, 0);
@@ -144,7 +144,7 @@ fn nodes_that_the_cluster_map_does_not_name_learn_which_sessions_have_ended() {
 
 /// How many have to go is known only when the evictions before are applied.
 #[test]
-fn no_more_sessions_are_evicted_than_there_is_room_wanted() {
+fn no_more_sessions_are_evicted_than_necessary() {
     let mut subject = Subject::open(MemoryDir::default(), newest());
     for _ in 0..ROOM.open_max {
         subject.session(b"");

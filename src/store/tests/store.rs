@@ -517,7 +517,7 @@ fn an_entry_of_another_epoch_uses_no_sequence_number() {
 
 /// Long reads stop when the budget is spent, so that nothing waits behind all of them.
 #[test]
-fn tops_take_turns_with_everything_else() {
+fn top_k_reads_do_not_block_other_requests() {
     let mut subject = Subject::open(MemoryDir::default(), config());
     subject.increment(&[("a", 5), ("b", 7)]);
     subject.settle();

@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn guards_hold_up_to_their_ends() {
+    fn guards_match_exactly_up_to_their_boundaries() {
         let exists = |deadline| Guard::Exists((2..=3).into(), deadline);
         let states = [None, key(2, 1_000), key(2, 0), key(3, 1_001), key(3, 1_002), key(4, 0)];
         for (guard, expected) in [
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn effects_give_the_state_after() {
+    fn each_effect_produces_the_expected_count_and_deadline() {
         use CountEffect::{Add, Delete, Keep, Set};
         use DeadlineEffect::{At, Clear, In};
         let applied = Verdict::Applied(0);

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_and_a_refund_create_no_key_and_force_makes_debt() {
+    fn a_zero_cost_or_a_refund_creates_no_key_and_force_overdraws_the_bucket() {
         let throttle = Throttle::of_numbers([1, 1_000, 5, 1]).expect("valid");
         let key = &mut None;
         for cost in [0, -1, i64::MIN] {

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_purge_leaves_a_log_that_keeps_all_as_it_is() {
+    fn a_purge_removes_nothing_with_keep_log() {
         let (mut dir, mut wal) = abandoned(WalConfig { keeps_all: true, ..CONFIG });
         wal.release(SHARD, Index(3));
         dir.drive(&mut wal, NOW);

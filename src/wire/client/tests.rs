@@ -93,7 +93,7 @@ fn requests_without_columns_round_trip() {
 }
 
 #[test]
-fn requests_about_counters_say_which() {
+fn counter_requests_carry_their_namespace_and_time() {
     let scope = Scope { namespace: NamespaceId(7), at: Some(UnixSeconds(1_700_000_000)) };
     let keys = packed(&[b"a".to_vec()]);
     let scan = ScanRequest { shard: ShardId(1), scan: 1, piece: 0, cursor: 0 };

@@ -162,13 +162,13 @@ fn assert_that_runs_reach_the_whole_cluster(stores: u16) {
 }
 
 #[test]
-fn runs_take_the_nodes_in_turn_and_routed_ones_write_to_all_shards() {
+fn runs_spread_over_all_nodes_and_routed_runs_write_to_all_shards() {
     assert_that_runs_reach_the_whole_cluster(2);
 }
 
 #[test]
 #[ignore = "it starts 24 stores, with over 1 GiB of log files"]
-fn runs_take_the_nodes_in_turn_and_routed_ones_write_to_all_shards_at_full_size() {
+fn runs_spread_over_all_nodes_and_routed_runs_write_to_all_shards_at_full_size() {
     assert_that_runs_reach_the_whole_cluster(8);
 }
 

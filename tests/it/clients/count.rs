@@ -40,7 +40,7 @@ fn top_csv(server: &Server, k: usize) -> Vec<(String, i64)> {
 }
 
 #[test]
-fn words_of_a_real_text_are_counted_to_the_last_tie_and_survive_a_kill() {
+fn words_of_a_real_text_are_counted_and_ranked_exactly_and_survive_a_kill() {
     let folder = tempfile::tempdir().unwrap();
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(TEXT)).unwrap();
     let expected = expected(words(&text));

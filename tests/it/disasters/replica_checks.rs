@@ -187,12 +187,12 @@ fn passes_report_nothing(kills: usize, passes_per_life: f64) {
 }
 
 #[test]
-fn passes_under_load_and_kills_report_nothing() {
+fn replica_checks_raise_no_false_alarm_under_load_and_kills() {
     passes_report_nothing(0, 3.0);
 }
 
 #[test]
 #[ignore = "takes a minute"]
-fn passes_under_load_and_kills_report_nothing_at_full_size() {
+fn replica_checks_raise_no_false_alarm_under_load_and_kills_at_full_size() {
     passes_report_nothing(19, 5.0);
 }

@@ -195,12 +195,12 @@ fn no_damage_is_reported(lives: u64, passes: u64, checkpoints: u64) {
 }
 
 #[test]
-fn passes_under_load_and_kills_report_no_damage() {
+fn scrubbing_raises_no_false_alarm_under_load_and_kills() {
     no_damage_is_reported(2, 2, 0);
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn passes_under_load_and_kills_report_no_damage_at_full_size() {
+fn scrubbing_raises_no_false_alarm_under_load_and_kills_at_full_size() {
     no_damage_is_reported(10, 10, 2);
 }

@@ -279,7 +279,7 @@ fn a_node_joins_under_load_and_another_one_leaves() {
 }
 
 #[test]
-fn a_node_that_is_lost_is_made_up_for_and_replaced() {
+fn the_shards_of_a_lost_node_are_re_replicated_and_the_node_is_replaced() {
     let mut operator = Operator::new(start(4));
     let writers = start_writers(&operator);
     operator.configure(3);
@@ -309,7 +309,7 @@ fn a_node_that_is_lost_is_made_up_for_and_replaced() {
 }
 
 #[test]
-fn a_single_server_becomes_a_cluster_of_five_and_one_copy_is_left() {
+fn a_single_server_grows_to_five_nodes_and_returns_to_one_replica() {
     // With fewer than 1.5 shards for each of the ten stores, they would split.
     const SHARDS: u32 = 15;
     let mut operator = Operator::new(Cluster::start_single(SHARDS));

@@ -30,7 +30,7 @@ use std::path::Path;
 use commands::Script;
 
 #[test]
-fn scripts_say_what_happens() {
+fn scripts_produce_their_expected_output() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/quick/raft/scripts");
     let mut paths: Vec<_> =
         fs::read_dir(folder).expect("scripts").map(|entry| entry.expect("an entry").path()).collect();

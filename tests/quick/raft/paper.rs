@@ -127,7 +127,7 @@ fn heartbeats_keep_elections_away() {
 /// 5.2: "A candidate wins an election if it receives votes from a majority of the servers in the full cluster for the
 /// same term."
 #[test]
-fn a_majority_of_all_elects() {
+fn a_candidate_needs_votes_from_a_majority_of_the_full_cluster() {
     for (up, wins) in [(2, false), (3, true)] {
         let mut cluster = cluster(5, &[]);
         (up + 1..=5).for_each(|id| cluster.crash(id, 0));
@@ -233,7 +233,7 @@ fn a_followers_log_becomes_the_leaders() {
 
 /// 5.4.1: "the voter denies its vote if its own log is more up-to-date than that of the candidate".
 #[test]
-fn a_log_that_lacks_something_wins_nothing() {
+fn a_candidate_with_an_outdated_log_loses_the_election() {
     for (candidate, voters, wins) in [
         (&[1, 1][..], &[1, 1, 1][..], false),
         (&[1, 1, 1], &[2], false),

@@ -270,7 +270,7 @@ fn slow_disks_elect_somebody_all_the_same() {
 
 /// Rule B10: the bytes of proposals in progress are limited.
 #[test]
-fn a_leader_that_cannot_commit_takes_only_so_much() {
+fn a_leader_that_cannot_commit_limits_its_proposals() {
     notices("proposals-unbounded", || {
         let mut one = One::new(&[1, 2], &[]);
         one.lead();
@@ -282,7 +282,7 @@ fn a_leader_that_cannot_commit_takes_only_so_much() {
 
 /// Rule B10: committed entries free their share.
 #[test]
-fn what_is_settled_gives_its_room_back() {
+fn committed_entries_free_capacity_for_new_proposals() {
     notices("room-never-given-back", || {
         let mut one = One::new(&[1], &[]);
         one.group.campaign_alone(one.now, &mut one.effects);
@@ -353,7 +353,7 @@ fn a_candidate_does_not_depose_a_leader_that_is_heard() {
 
 /// Rule L7: leadership transfer.
 #[test]
-fn a_request_to_lead_is_followed_in_time_only() {
+fn a_stale_or_invalid_timeout_now_is_ignored() {
     notices("late-timeouts-heeded", || {
         let mut one = One::new(&[1, 2, 3], &[1]);
         one.receive(
@@ -383,7 +383,7 @@ fn votes_go_by_log_and_term_and_not_by_the_own_configuration() {
 
 /// Rule D1: a configuration change may leave a round with all the answers that it needs.
 #[test]
-fn a_read_does_not_wait_for_those_who_are_dismissed() {
+fn a_read_does_not_wait_for_removed_voters() {
     notices("rounds-not-looked-at-after-changes", || {
         let mut one = One::new(&[1, 2], &[]);
         one.lead();
@@ -403,7 +403,7 @@ fn a_read_does_not_wait_for_those_who_are_dismissed() {
 
 /// Rule R1: a new replica gets messages only when the entry that adds it is committed.
 #[test]
-fn a_replica_is_written_to_when_it_is_added_for_good() {
+fn a_new_replica_gets_messages_only_once_its_addition_is_committed() {
     let mut one = One::new(&[1, 2], &[]);
     one.lead();
     one.receive(2, 1, appended(1));
@@ -509,7 +509,7 @@ fn every_proof_that_the_store_names_exists() {
 
 /// Rule B9: an answer may take longer than a heartbeat interval.
 #[test]
-fn a_probe_is_answered_also_when_the_next_has_left() {
+fn a_reply_to_a_probe_counts_even_after_the_next_probe_was_sent() {
     let mut one = One::new(&[1, 2, 3], &[1, 1, 1]);
     one.lead();
     for number in 1..9 {
@@ -533,7 +533,7 @@ fn a_probe_is_answered_also_when_the_next_has_left() {
 
 /// Rule F7: the entries after a checkpoint are kept until its receiver has them.
 #[test]
-fn what_follows_a_checkpoint_is_there_when_it_is_in_force() {
+fn entries_after_a_checkpoint_are_kept_until_its_receiver_has_them() {
     const PIECE: usize = 1 << 20;
     let mut one = One::new(&[1, 2, 3], &[]);
     one.lead();

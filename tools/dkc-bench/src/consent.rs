@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_counted_something_is_asked_and_scripts_are_not() {
+    fn confirmation_is_needed_only_for_interactive_runs_on_servers_with_data() {
         let decided = |there, answer: Option<&str>| {
             let mut out = Vec::new();
             let notice = notice(&Plan::parse(&["--keys", "1000"]).expect("valid"), "a:1", there);

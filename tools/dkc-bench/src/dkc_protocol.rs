@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_a_connection_is_no_answer() {
+    fn connection_errors_and_unexpected_frames_are_not_counted_as_replies() {
         assert!(answers(|e, out| e.error(out, NO_REQUEST, ErrorCode::ShuttingDown, "bye")).is_err());
         assert!(answers(|e, out| e.status_reply(out, 3, &Status::default())).is_err());
         assert!(answers(|_, out| out.extend([0; 64])).is_err());
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_have_to_fit() {
+    fn a_reply_must_match_the_operation_and_key_count_of_its_request() {
         assert!(Answer::Acknowledged { keys: 2 }.fits(Operation::Increment, 2));
         assert!(!Answer::Acknowledged { keys: 1 }.fits(Operation::Increment, 2));
         assert!(!Answer::Acknowledged { keys: 2 }.fits(Operation::Get, 2));

@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_lies_between_the_acknowledged_and_the_possible() {
+    fn a_count_may_exceed_the_acknowledged_increments_only_by_the_unknown_ones() {
         let expected = Expected { acknowledged: 3, unknown: 2 };
         let allowed: Vec<i64> = (-1..8).filter(|&count| expected.allows(count)).collect();
         assert_eq!(allowed, [3, 4, 5]);

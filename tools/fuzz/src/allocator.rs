@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_height_is_told_and_not_the_end() {
+    fn peak_memory_is_reported_rather_than_final_memory() {
         let (kept, peak) = peak_of(|| {
             drop(std::hint::black_box(vec![0u8; 100_000]));
             vec![0u8; 1_000]

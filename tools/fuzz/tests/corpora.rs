@@ -38,7 +38,7 @@ fn every_committed_input_passes() {
 }
 
 #[test]
-fn seeds_are_those_of_the_formats_as_they_are() {
+fn the_committed_seeds_match_the_current_formats() {
     for target in Target::ALL {
         for (name, seed) in seeds::of(target.name) {
             let path = folder("corpus").join(target.name).join(format!("seed-{name}"));

@@ -46,7 +46,7 @@ fn failover(script: &mut Script, link: LinkId) -> BTreeSet<String> {
 }
 
 #[test]
-fn nothing_that_is_meant_for_a_copy_reaches_the_original() {
+fn requests_for_a_cloned_server_never_reach_the_original() {
     for (seed, remote, advertised) in [
         ("db1:7500", "10.0.0.1:7500", "db1"),
         ("db1:7401", "10.0.0.1:7401", "db1"),

@@ -152,7 +152,7 @@ fn batch_reply(is_partial: bool) -> IncrementReply {
 }
 
 #[test]
-fn new_keys_take_half_of_the_share_and_further_ones_end_with_their_refusal() {
+fn only_a_limited_number_of_refused_new_keys_wait_and_the_rest_fail() {
     fn check() {
         let mut quota = Quota::with_limit(LIMIT);
         let writes: Vec<OpId> = (0..LIMIT).map(|_| quota.write("new")).collect();
@@ -190,7 +190,7 @@ fn a_lone_write_waits_whatever_the_limits_are() {
 }
 
 #[test]
-fn the_writes_of_a_single_caller_wait_and_hold_back_their_lane() {
+fn refused_writes_of_a_single_caller_wait_and_hold_back_its_later_writes() {
     let mut quota = Quota::new(Patience::default());
     let writes: Vec<OpId> = (0..LIMIT).map(|_| quota.write("new")).collect();
     assert!(quota.holds_back("known"));
@@ -198,7 +198,7 @@ fn the_writes_of_a_single_caller_wait_and_hold_back_their_lane() {
 }
 
 #[test]
-fn writes_for_a_lost_shard_wait_and_a_new_key_gives_way_to_them() {
+fn writes_for_a_lost_shard_wait_and_displace_a_refused_new_key() {
     let mut quota = Quota::with_limit(LIMIT);
     let new = quota.write("new");
     let lost: Vec<OpId> = (0..LIMIT / 2).map(|_| quota.write("lost")).collect();
@@ -208,7 +208,7 @@ fn writes_for_a_lost_shard_wait_and_a_new_key_gives_way_to_them() {
 }
 
 #[test]
-fn a_refused_write_that_then_meets_a_lost_shard_holds_back_its_lane() {
+fn a_refused_write_whose_retry_finds_the_shard_lost_holds_back_later_writes() {
     let mut quota = Quota::with_limit(LIMIT);
     quota.script.client.session_sizes.sessions_max = 1;
     let write = quota.write("new");

@@ -23,7 +23,7 @@ fn refused_at(at: u64, replies: bool) -> (Script, LinkId, SessionStamp) {
 }
 
 #[test]
-fn a_time_that_comes_before_the_deadline_is_retried_with_a_new_number() {
+fn a_write_is_retried_with_a_new_number_if_its_period_begins_before_the_timeout() {
     for at in [NOW, NOW + 9] {
         let (mut script, link, stamp) = refused_at(at, true);
         script.wait(CLIENT_BACK_OFF_MICROS_MAX);
@@ -36,7 +36,7 @@ fn a_time_that_comes_before_the_deadline_is_retried_with_a_new_number() {
 }
 
 #[test]
-fn any_other_time_is_refused_at_once_with_the_reason() {
+fn a_write_for_a_past_or_distant_period_is_refused_immediately_with_the_reason() {
     for (at, reason) in [
         (NOW - 1, "1970-01-12T13:46:39Z is behind the cluster's clock, which shows 1970-01-12T13:46:40Z"),
         (NOW + 10, "1970-01-12T13:46:50Z is ahead"),
@@ -52,7 +52,7 @@ fn any_other_time_is_refused_at_once_with_the_reason() {
 }
 
 #[test]
-fn a_lost_probe_leaves_no_doubt() {
+fn a_refusal_stays_definite_if_the_clock_probe_gets_no_reply() {
     let (mut script, ..) = refused_at(NOW + 1, false);
     script.wait(10_000_000);
     assert!(matches!(script.done[..], [(_, Err(ClientError::Refused { code: ErrorCode::NoPeriod, .. }))]));

@@ -4,7 +4,7 @@ use super::*;
 use crate::client::core::recycling::SPARES_MAX;
 
 #[test]
-fn only_a_request_that_was_asked_for_comes_back_and_the_next_one_inherits_nothing() {
+fn a_request_is_handed_back_only_on_demand_and_its_reused_memory_keeps_no_state() {
     let (mut script, link) = Script::warm();
     let asked = script.submit("asked", LONG).expect("room");
     script.client.return_request(asked);

@@ -382,7 +382,7 @@ fn large_batches_recover_from_lost_connections() {
 }
 
 #[test]
-fn a_rare_caller_loses_one_call_with_its_connection() {
+fn a_dead_connection_fails_only_one_call_of_an_infrequent_caller() {
     let mut site = Site::warm("s0", 1);
     site.set_paths(Path::Lost);
     site.new_path = FAST;
@@ -432,7 +432,7 @@ fn a_replaced_connection_stays_for_a_request_that_cannot_be_repeated() {
 }
 
 #[test]
-fn requests_without_an_owner_leave_only_a_much_slower_node() {
+fn requests_that_any_node_can_serve_switch_nodes_only_if_theirs_is_much_slower() {
     for (micros, is_left) in [(80 * MILLI, true), (STEP, false)] {
         let mut site = Site::warm("s0", 3);
         site.paths.insert(LinkId(1), Path::ServesAfter(micros));

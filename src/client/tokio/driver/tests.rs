@@ -47,7 +47,7 @@ fn callers_that_never_pause_cannot_hold_back_a_request() {
 }
 
 #[test]
-fn one_refused_write_waits_and_the_next_ends_when_the_share_runs_short() {
+fn one_refused_write_waits_and_the_next_fails_when_in_flight_slots_run_low() {
     let server = Server::start();
     server.fill_memory_after(Some(0));
     let runtime = ::tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

@@ -39,7 +39,7 @@ fn a_returning_node_keeps_its_replicas_while_its_stores_start() {
 }
 
 #[test]
-fn copies_after_a_return_are_noticed() {
+fn needless_re_replication_after_a_node_returns_is_caught() {
     for name in ["returning-replicas-replaced", "returning-nodes-copy-their-replicas"] {
         assert_caught(name, a_returning_node_keeps_its_replicas_while_its_stores_start);
     }

@@ -49,7 +49,7 @@ fn shards_split_before_they_move_as_the_forecast_says() {
 }
 
 #[test]
-fn the_founding_number_holds_until_a_node_joins_and_the_cluster_is_finalized() {
+fn no_shard_splits_until_a_node_joins_and_the_cluster_is_finalized() {
     assert_eq!(planned(&world(3, PLAIN, 3, 3, 0)).splits, []);
     let mut world = World::new(1, 3, PLAIN, 3, 3, 0);
     world.join(4, PLAIN);

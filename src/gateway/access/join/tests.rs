@@ -161,7 +161,7 @@ fn after(steps: usize) -> Secrets {
 }
 
 #[test]
-fn nodes_accept_each_other_unless_one_is_two_steps_ahead() {
+fn nodes_accept_each_other_if_they_are_at_most_one_rotation_step_apart() {
     let accepts = |one: &Secrets, other: &Secrets| one.accepted().any(|secret| secret == other.signing());
     for (one, other) in (0..4_usize).flat_map(|one| (0..4).map(move |other| (one, other))) {
         let are_linked = accepts(&after(one), &after(other)) && accepts(&after(other), &after(one));

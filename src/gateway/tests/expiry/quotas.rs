@@ -221,7 +221,7 @@ fn a_follower_over_its_quota_stops_the_team_also_after_a_split_and_a_failover() 
 }
 
 #[test]
-fn the_report_of_a_dead_follower_ends() {
+fn the_quota_usage_of_a_dead_follower_stops_blocking_writes() {
     let memory_of = |node| if node == NodeId(3) { 64 << 20 } else { 1 << 30 };
     let mut rig = Rig::with(3, 1, &|config| StoreConfig { memory_bytes_max: memory_of(config.node), ..config });
     let ads = rig.team("ads");

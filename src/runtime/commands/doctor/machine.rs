@@ -141,7 +141,7 @@ mod tests {
     use crate::runtime::commands::doctor::machine::*;
 
     #[test]
-    fn huge_pages_are_missed_only_if_they_are_wanted() {
+    fn missing_huge_pages_cause_a_warning_only_if_they_were_requested() {
         assert_eq!(judge_huge_pages(true, "always [madvise] never\n"), Finding::Passed("enabled (madvise)".into()));
         for modes in ["always madvise [never]\n", ""] {
             assert!(matches!(judge_huge_pages(true, modes), Finding::Warning(_)), "{modes}");

@@ -20,7 +20,7 @@ use crate::wal::recovery::RecoveryCase;
 use crate::wal::{Recycled, segment_file_name};
 
 #[test]
-fn only_an_intact_file_keeps_its_range() {
+fn a_recycled_file_keeps_its_old_content_only_if_it_has_the_expected_size() {
     const BYTES: usize = 64 << 10;
     let (old, new) = (SegmentEpoch(1), SegmentEpoch(2));
     for (old_bytes, keep_until) in
@@ -42,7 +42,10 @@ fn only_an_intact_file_keeps_its_range() {
 
 #[test]
 fn a_new_file_with_a_hole_is_noticed() {
-    crate::mutant::assert_caught("new-file-keeps", only_an_intact_file_keeps_its_range);
+    crate::mutant::assert_caught(
+        "new-file-keeps",
+        a_recycled_file_keeps_its_old_content_only_if_it_has_the_expected_size,
+    );
 }
 
 /// Follows a real directory and the syncs in it, to tell what a crash could leave. Files are identified by inode.

@@ -212,7 +212,7 @@ fn a_stop_closes_a_client_at_its_reply_limit_and_does_not_wait_for_a_stranger() 
 }
 
 #[test]
-fn a_lingering_slow_reader_outlasts_other_closes_but_yields_its_place_to_a_new_client() {
+fn a_lingering_slow_reader_outlasts_other_closes_but_yields_its_slot_to_a_new_client() {
     let mut store = TestStore::open();
     store.clients.set_capacity(Capacity { lingering_connections: 2, ..Capacity::DEFAULT });
     let _reader = store.add_slow_reader("QUIT\r\n", 100 << 10);

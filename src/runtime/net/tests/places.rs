@@ -79,7 +79,7 @@ fn line_of(client: &TcpStream) -> String {
 }
 
 #[test]
-fn stores_share_the_places_and_refusals_have_their_own() {
+fn stores_share_connection_slots_and_refused_connections_have_a_separate_limit() {
     let places = places(2, 1);
     let [mut one, mut other] = [(); 2].map(|()| TestStore::new(&places));
     let asked = [one.ask("ping"), one.ask("ping"), other.ask("ping"), one.ask("ping")];
@@ -118,7 +118,7 @@ fn older_refused_connections_give_way_to_new_ones() {
 }
 
 #[test]
-fn a_refused_client_has_the_time_of_a_hello_for_its_first_byte() {
+fn a_refused_client_has_until_the_hello_timeout_to_send_its_first_byte() {
     let mut store = TestStore::new(&places(0, 4));
     let [mut slow, silent] = [(); 2].map(|()| store.connect_silently(Micros(0)));
     store.wait_until(Micros(PATIENT.hello_micros - 1));
@@ -192,7 +192,7 @@ fn a_full_store_answers_a_few_status_requests_and_nothing_else() {
 }
 
 #[test]
-fn a_lingering_connection_keeps_its_place() {
+fn a_lingering_connection_keeps_its_slot() {
     let mut store = TestStore::new(&places(1, 9));
     let (_client, line) = store.ask("quit");
     assert_eq!((line.as_str(), store.clients.count()), ("+OK\r\n", 0));
@@ -202,7 +202,7 @@ fn a_lingering_connection_keeps_its_place() {
 }
 
 #[test]
-fn a_connection_keeps_its_place_while_it_moves() {
+fn a_connection_keeps_its_slot_when_it_moves_to_another_store() {
     let places = places(1, 9);
     let [mut one, mut other] = [(); 2].map(|()| TestStore::new(&places));
     let (client, _) = one.ask("ping");
@@ -214,7 +214,7 @@ fn a_connection_keeps_its_place_while_it_moves() {
 }
 
 #[test]
-fn silent_connections_at_one_store_leave_places_for_the_others() {
+fn silent_connections_at_one_store_leave_slots_for_other_stores() {
     let places = places(32, 9);
     let [mut one, mut other] = [(); 2].map(|()| TestStore::new(&places));
     let _burst: Vec<_> = (0..32).map(|_| one.connect_silently(Micros(0))).collect();
@@ -241,7 +241,7 @@ fn a_connection_with_a_request_in_flight_is_closed_last() {
 }
 
 #[test]
-fn only_the_excess_is_closed_when_the_places_shrink() {
+fn only_excess_connections_are_closed_when_the_limit_is_lowered() {
     let places = places(5, 0);
     let mut store = TestStore::new(&places);
     let clients: Vec<_> = (0..5).map(|_| store.ask("ping").0).collect();

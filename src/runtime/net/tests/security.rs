@@ -142,7 +142,7 @@ fn a_client_without_a_login_is_limited_in_size_and_time() {
 }
 
 #[test]
-fn a_full_store_gives_a_handshake_the_time_of_a_hello() {
+fn a_store_at_its_connection_limit_waits_for_a_handshake_until_the_hello_timeout() {
     for (pause_micros, reply) in [(PATIENT.hello_micros / 4, "-ERR max number"), (PATIENT.hello_micros + 1_000, "")] {
         let mut store = SecureStore::new(ClientLimits { connections: 1, ..PATIENT });
         let mut served = store.log_in();
@@ -159,7 +159,7 @@ fn a_full_store_gives_a_handshake_the_time_of_a_hello() {
 }
 
 #[test]
-fn a_client_without_a_login_is_the_first_to_lose_its_place() {
+fn a_client_without_a_login_is_evicted_first() {
     let mut store = SecureStore::new(ClientLimits { connections: 2, ..PATIENT });
     let (mut user, mut stranger) = (store.log_in(), store.connect());
     assert!(store.request(&mut stranger, "PING\r\n").starts_with("-NOAUTH"));
@@ -170,7 +170,7 @@ fn a_client_without_a_login_is_the_first_to_lose_its_place() {
 }
 
 #[test]
-fn a_client_that_logs_out_loses_its_place_like_a_new_one() {
+fn a_client_that_logs_out_can_be_evicted_like_a_new_one() {
     let mut store = SecureStore::new(ClientLimits { connections: 1, ..PATIENT });
     let mut former_user = store.log_in();
     assert_eq!(store.request(&mut former_user, "RESET\r\n"), "+RESET\r\n");

@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_gets_its_share_of_a_pass() {
+    fn the_pause_after_a_range_is_proportional_to_its_size() {
         let pause = |weight| ReplicaChecks::default().pause(1_000_000, weight, 1_000).0;
         assert_eq!([1, 250, 2_000].map(pause), [CHECK_PAUSE_MICROS_MIN, 250_000, 1_000_000]);
     }

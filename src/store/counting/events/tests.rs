@@ -153,7 +153,7 @@ fn single_events_in_one_entry_have_the_outcomes_that_they_have_in_separate_entri
 }
 
 #[test]
-fn a_copy_gets_the_first_verdict_and_the_present_count() {
+fn a_duplicate_event_gets_the_original_outcome_and_the_current_count() {
     let mut shard = Shard::new();
     for (update, event, expected) in [
         (QUOTA, (0, 1, 5), (5, true, ErrorCode::Ok)),
@@ -368,7 +368,7 @@ fn the_sweep_waits_for_the_earliest_deadline_of_old_new_and_restored_ids() {
 fn broken_rules_are_noticed() {
     assert_caught("replay-decides-events-again", a_fuzzy_checkpoint_and_its_log_restore_counts_and_ids);
     assert_caught("events-replayed-over-newer-pages", a_fuzzy_checkpoint_and_its_log_restore_counts_and_ids);
-    assert_caught("refused-events-forgotten", a_copy_gets_the_first_verdict_and_the_present_count);
+    assert_caught("refused-events-forgotten", a_duplicate_event_gets_the_original_outcome_and_the_current_count);
     assert_caught("deletes-forget-ids", only_a_sweep_after_the_deadline_forgets_an_id);
     assert_caught("entry-times-expire-ids", only_a_sweep_after_the_deadline_forgets_an_id);
     for name in ["ids-swept-by-a-new-time", "ids-swept-a-second-early", "id-sweeps-ignore-ttls"] {

@@ -569,7 +569,7 @@ mod tests {
     }
 
     #[test]
-    fn a_due_key_goes_without_a_read() {
+    fn an_expired_key_is_swept_without_being_read() {
         let mut all = with_deadline();
         assert_eq!(sweep(&mut all, true), (1, vec![]));
         assert!(!all.replicas[0].has_deadlines());

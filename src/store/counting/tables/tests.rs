@@ -44,7 +44,7 @@ fn list(revision: u64, last: u32, existing: &[(u32, u64)]) -> NamespaceList {
 }
 
 #[test]
-fn the_present_period_and_those_to_keep_stay() {
+fn the_current_period_and_the_retained_ones_are_kept() {
     let mut tables = tables();
     for day in 100..110 {
         count(&mut tables, scope(1, Some(day)), noon(day));
@@ -132,7 +132,7 @@ fn a_namespace_is_cleared_and_dropped_for_good() {
 
 #[test]
 fn a_wrong_period_that_stays_is_noticed() {
-    mutant::assert_caught("oldest-period-goes", the_present_period_and_those_to_keep_stay);
+    mutant::assert_caught("oldest-period-goes", the_current_period_and_the_retained_ones_are_kept);
 }
 
 /// A list of format level 4 with one namespace, which was created as [`DAILY`].
@@ -279,7 +279,7 @@ fn the_tables_of_a_dropped_replica_are_freed_in_slices() {
 }
 
 #[test]
-fn the_work_of_all_tables_is_taken_once() {
+fn the_work_of_all_tables_is_accounted_for_once() {
     let mut tables = tables();
     (0..100).for_each(|namespace| count(&mut tables, scope(namespace, None), None));
     assert_eq!([tables.take_work(), tables.take_work()], [300, 0], "each key is looked up, inserted and admitted");
@@ -289,7 +289,7 @@ fn the_work_of_all_tables_is_taken_once() {
 }
 
 #[test]
-fn splits_of_pages_and_growing_indexes_are_work() {
+fn page_splits_and_index_growth_count_as_work() {
     let mut tables = Tables::new(CountersConfig { page_keys_max: 300, compression: None, ..tables().setup });
     tables.begin_entry(Index(1), None);
     let work_of_key = |number: u64| {

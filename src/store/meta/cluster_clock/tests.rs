@@ -118,7 +118,7 @@ fn a_reply_from_before_a_suspension_or_start_is_ignored() {
 }
 
 #[test]
-fn a_single_server_deletes_nothing_until_a_new_time_has_held() {
+fn a_single_server_deletes_no_period_after_a_clock_jump_until_the_time_is_stable() {
     let (hourly, short) = (Periods { seconds: 3_600, kept: 1 }, Periods { seconds: 10, kept: 1 });
     let mut host = boot(1, 2 * HOUR);
     for ahead_micros in [2 * HOUR, 0] {
@@ -195,7 +195,7 @@ fn clocks_that_are_wrong_in_turn_are_no_majority() {
 }
 
 #[test]
-fn a_first_time_takes_a_second_round_to_outvote_the_controllers_clock() {
+fn outvoting_the_controllers_clock_at_startup_takes_two_polls() {
     let check = || {
         let both_wrong = &[(2, 9), (3, 9)];
         assert_eq!(hours_off(3, &[both_wrong, &[(2, 0), (3, 9)]]), [None, Some(0)], "the fault has moved");

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn the_common_end_of_stalled_links_is_marked() {
+    fn the_node_that_stalled_links_have_in_common_is_marked_sick() {
         let marked = |seconds, links: [&[u64]; 3]| Subject::default().run(seconds, &links.map(stalled));
         assert_eq!(marked(1, [&[], &[], &[1, 2]]), [(3, Sickness::StalledLinks)]);
         assert_eq!(marked(1, [&[2], &[], &[2]]), [(2, Sickness::StalledLinks)]);
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_does_not_follow_a_busy_shard() {
+    fn a_busy_shard_does_not_get_one_node_after_another_marked_sick() {
         let mut subject = Subject::default();
         subject.run(20, &[50, 0, 0, 0, 0].map(paused));
         assert_eq!(subject.run(120, &[0, 50, 0, 0, 0].map(paused)), [(1, Sickness::Starved)]);

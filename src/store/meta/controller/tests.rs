@@ -59,7 +59,7 @@ fn a_new_controller_learns_how_long_nodes_have_been_silent() {
 }
 
 #[test]
-fn a_node_returns_with_its_first_report_and_after_a_long_outage_but_not_when_it_flaps() {
+fn a_node_counts_as_returned_at_its_first_report_and_after_a_long_outage_but_not_when_it_flaps() {
     let (state, mut controller) = begin(report([0; 4]));
     let mut returned_at = |seconds: u64, store| {
         let now = NOW.plus(seconds * SECOND);
@@ -146,7 +146,7 @@ fn silence_counts_only_while_the_controller_listens() {
 }
 
 #[test]
-fn silence_that_nobody_listened_to_is_noticed() {
+fn counting_silence_while_the_controller_was_not_listening_is_caught() {
     crate::mutant::assert_caught("silence-from-before-leading", silence_counts_only_while_the_controller_listens);
     crate::mutant::assert_caught("own-pause-taken-for-silence", silence_counts_only_while_the_controller_listens);
 }

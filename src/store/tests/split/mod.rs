@@ -311,7 +311,7 @@ fn a_shard_with_a_diverged_replica_is_not_split_and_children_inherit_the_verdict
 }
 
 #[test]
-fn the_narrowest_shard_is_not_split_and_starts_from_its_founder() {
+fn the_narrowest_shard_is_not_split_and_recovers_from_its_original_ancestor() {
     let test = || {
         let mut cluster = ClusterHost::with_parent(1);
         cluster.has_background_work = false;

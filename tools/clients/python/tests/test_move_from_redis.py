@@ -706,7 +706,7 @@ def copy_with(release: str, options: str = PATTERNS, dies_after_sending: bool = 
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_a_move_of_a_release_continues_with_its_interrupted_batch(site: Site, release: str) -> None:
+def test_a_move_begun_by_an_older_release_resumes_its_interrupted_batch(site: Site, release: str) -> None:
     run(site.old, "MSET a 5 gone 6 credit:a 400")
     copy_with(release)
     run(site.old, "INCR a")

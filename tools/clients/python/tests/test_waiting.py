@@ -54,7 +54,7 @@ def test_threads_that_would_wait_let_others_pass(key: str) -> None:
     assert all(isinstance(call.exception(), dkc.Error) for call in calls)
 
 
-def test_pauses_grow_and_end_at_the_last_chance(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pauses_grow_and_end_shortly_before_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     request = Request(lib.dkc_get, (), None, None, timeout=15)
     pauses: list[float] = []
     monkeypatch.setattr(time, "monotonic", lambda: sum(pauses))

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_load_is_a_run() {
+    fn every_load_parses_as_a_valid_plan() {
         for (name, load) in [1, 128].into_iter().flat_map(loads).chain(routed_loads(128, 4_096)) {
             let rate = load.ends_with("--rate").then_some("1000");
             let words: Vec<&str> = load.split(' ').chain(rate).collect();

@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_floor_is_measured_and_leaves_nothing_behind() {
+    fn raw_disk_and_network_latency_are_measured_without_leaving_files() {
         let folder = std::env::temp_dir().join(format!("dkc-bench-test-{}", std::process::id()));
         fs::create_dir(&folder).expect("a new folder");
         let mut file = DurableFile::create(&folder).expect("a folder to write in");

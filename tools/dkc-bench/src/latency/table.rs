@@ -241,7 +241,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn no_replies_are_no_latency_of_zero() {
+    fn latency_is_absent_rather_than_zero_without_replies() {
         let figures = Total::of(&[]).figures();
         assert_eq!((figures.latencies, figures.load_per_second), ([[None; 3]; 2], None));
     }

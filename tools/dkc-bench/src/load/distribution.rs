@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hot_set_has_its_probability_and_the_rest_the_rest() {
+    fn hot_and_cold_keys_are_drawn_with_their_configured_probabilities() {
         for (fraction, probability) in [(0.01, 0.9), (0.25, 0.5), (1e-9, 1.0)] {
             let distribution = Distribution::Hot { fraction, probability };
             let hot = ((fraction * 400.0).round() as usize).max(1);
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_are_likelier_by_zipf_s_law_and_one_in_twenty_is_new() {
+    fn the_latest_distribution_favors_recent_keys_and_one_key_in_twenty_is_new() {
         let mut drawn = frequencies(Distribution::Latest, 1_000);
         drawn.reverse();
         assert_shares(Distribution::Latest, &drawn, &zipf_weights(LATEST_EXPONENT, 1_000));

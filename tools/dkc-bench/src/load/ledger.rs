@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_increment_keeps_its_fate_and_counted_ones_take_no_memory() {
+    fn each_outcome_is_recorded_and_applied_increments_take_no_memory() {
         let mut ledger = Ledger::default();
         ledger.note(0, [ErrorCode::Ok, ErrorCode::Duplicate]);
         assert!(ledger.pages.is_empty());

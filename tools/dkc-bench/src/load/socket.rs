@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_and_silence_are_told_apart() {
+    fn a_closed_port_is_distinguished_from_a_silent_server() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let endpoint = listener.local_addr().expect("bound").to_string();
         let mut socket = Socket::connect(&Options::new(&[]), &endpoint, Instant::now() + Duration::from_secs(60))

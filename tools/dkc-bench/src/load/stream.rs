@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_column_is_the_same_whatever_it_held_before() {
+    fn a_reused_key_column_equals_a_new_one() {
         let plan = Plan::parse(&["--prefix", "abc", "--key-bytes", "21"]).expect("valid");
         let keys = |column: &mut KeyColumn, numbers: std::ops::Range<u64>| {
             column.clear();

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_measured_is_no_reason_to_fail() {
+    fn an_empty_histogram_can_be_printed() {
         assert!(printed(&histogram()).contains("Total count    =            0]"));
     }
 }

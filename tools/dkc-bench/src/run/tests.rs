@@ -89,7 +89,7 @@ fn plan(arguments: &[&str]) -> Plan {
 }
 
 #[test]
-fn a_number_of_requests_is_kept_to_over_all_threads_and_connections() {
+fn the_request_count_is_exact_across_all_threads_and_connections() {
     let server = serve(|_, stream| acknowledge(stream));
     for pace in [&[][..], &["--rate", "10000"], &["--rate", "10000", "--arrivals", "poisson"]] {
         let shape = ["--requests", "101", "--connections", "5", "--threads", "2", "--depth", "3", "--batch", "7"];

@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_parsed_and_ignored() {
+    fn invalid_times_and_unsupported_annotations_are_refused() {
         let annotated = ["2026-12-24T10:00[u-ca=hebrew]", "2026-12-24T10:00[No/Where]", "2026-12-24T10:00+02:00[UTC]"];
         for bad in ["", "2026-13-01", "2026-13", "12-24", "2026", "1", "-1d", "+1d", "tomorrow", "2026-12-24 junk"]
             .into_iter()

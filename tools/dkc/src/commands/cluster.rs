@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_in_the_way_is_named() {
+    fn nodes_that_block_finalize_are_named() {
         let said = [Readiness::Ready, Readiness::OlderProgram, Readiness::Silent, Readiness::Silent];
         let nodes = (1..).map(NodeId).zip(said).map(|(node, readiness)| NodeReadiness { node, readiness });
         let addresses = (1..=3).map(|node| (NodeId(node), format!("db{node}:7400"))).collect();

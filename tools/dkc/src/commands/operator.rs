@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn new_nodes_have_as_many_stores_as_most() {
+    fn new_nodes_default_to_the_most_common_number_of_stores() {
         let active = NodeState::Active;
         assert_eq!(usual_stores(&status(&[("a:1", 2, active), ("b:1", 8, active), ("c:1", 8, active)])), 8);
         assert_eq!(usual_stores(&status(&[])), 1);

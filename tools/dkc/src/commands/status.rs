@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_that_is_to_be_finished_is_said() {
+    fn an_unfinished_upgrade_is_reported() {
         let status = |level, level_newest| {
             let (shard, level, applied_index) = (ShardId::META, FormatLevel(level), Index(1));
             let meta = ShardStatus { shard, level, applied_index, ..ShardStatus::default() };
@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lack_of_sessions_is_said_before_it_comes() {
+    fn the_status_warns_before_sessions_run_out() {
         let status = |sessions, sessions_max| {
             let (shard, role) = (ShardId::META, "leader".into());
             let meta = ShardStatus { shard, role, sessions, sessions_max, ..ShardStatus::default() };

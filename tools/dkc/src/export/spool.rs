@@ -162,7 +162,7 @@ mod tests {
     use std::thread;
 
     #[test]
-    fn nobody_waits_for_a_reader_that_pauses() {
+    fn a_paused_reader_does_not_block_the_writer() {
         let (mut reader, writer) = pipe().expect("a pipe");
         let writer = File::from(std::os::fd::OwnedFd::from(writer));
         let spool = Spool::new();

@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_there_before_the_next_bytes_are() {
+    fn a_line_is_returned_without_waiting_for_more_input() {
         struct Once(bool);
         impl Read for Once {
             fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -375,7 +375,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_without_a_sign_pass_as_they_are(bytes in prop::collection::vec(any::<u8>(), 0..600), step in 1_usize..700) {
+        fn plain_input_is_unchanged(bytes in prop::collection::vec(any::<u8>(), 0..600), step in 1_usize..700) {
             // Any part of the start may decide.
             prop_assume!((0..=bytes.len().min(START_BYTES)).all(|length| signature::detect(&bytes[..length]).is_none()));
             prop_assert_eq!(decode(&bytes, step), Ok(bytes));

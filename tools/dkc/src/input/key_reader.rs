@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn every_line_is_counted_as_what_it_is() {
+    fn line_statistics_count_skipped_empty_padded_and_overlong_lines() {
         let text = format!("a\n\nb \r\nc\rd\n{}\n \te", "k".repeat(1_025));
         let counts = KeyCounts { lines: 7, skipped: 1, taken: 4, too_long: 1, padded: 1, ..KeyCounts::default() };
         assert_eq!(keys(&text, 1, false), (["b ", "c", "d", " \te"].map(str::to_owned).to_vec(), counts));

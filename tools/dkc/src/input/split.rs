@@ -281,7 +281,7 @@ mod tests {
         }
 
         #[test]
-        fn where_other_keys_begin_is_said(
+        fn the_first_difference_from_the_legacy_splitter_is_marked(
             runs in prop::collection::vec("[a-c]{1,3}|[ \n]|[ \n]|\r|\r\n|'|\u{e4}|\u{301}|\u{ad}|-|\u{2014}|k{700}", 0..12),
             words in any::<bool>(),
         ) {

@@ -75,7 +75,7 @@ mod tests {
     const HOSTILE: &str = "é\u{1b}[2J\u{7f}\u{9b}\u{202e}\u{2067}\r";
 
     #[test]
-    fn messages_keep_their_lines_and_lose_their_controls() {
+    fn messages_keep_newlines_and_tabs_and_escape_other_control_characters() {
         assert_eq!(message("two\nlines\t\\"), "two\nlines\t\\");
         assert_eq!(message(HOSTILE), r"é\x1b[2J\x7f\xc2\x9b\xe2\x80\xae\xe2\x81\xa7\x0d");
     }

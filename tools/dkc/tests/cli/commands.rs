@@ -513,7 +513,7 @@ fn an_export_ends_when_its_reader_has_seen_enough() {
 }
 
 #[test]
-fn what_cannot_be_exported_or_imported_is_said() {
+fn export_and_import_errors_name_their_cause() {
     let server = Server::start();
     let endpoint = server.endpoint();
     assert_fails(&dkc(&endpoint, &["export", "/nonexistent/counts.csv"]), 1, "/nonexistent/counts.csv was not written");
@@ -643,7 +643,7 @@ fn an_upgrade_is_finalized_although_an_election_is_under_way() {
 }
 
 #[test]
-fn a_port_that_is_no_servers_is_said_at_once() {
+fn a_port_with_another_protocol_is_reported_immediately() {
     let endpoint = start_http_server();
     // The timeout is far longer than the test, so only an early error can end the call.
     assert_fails(&dkc(&endpoint, &["--timeout", "24h", "get", "a"]), 3, "an HTTP server replied");
@@ -687,7 +687,7 @@ fn count_as_before(endpoint: &str, session: &str, requests: &[(&[u8], usize, i64
 }
 
 #[test]
-fn a_session_counts_once_what_former_versions_read_otherwise() {
+fn a_session_counts_input_once_even_if_older_versions_parsed_it_differently() {
     let text = format!("{}{}", "a\n".repeat(5_000), "a\r\nb\r\n\r\n".repeat(5_000));
     let counted = "a\t10000\nb\t5000\n";
     for begun in [&[][..], &[(&b"a"[..], 4_096, 1)]] {

@@ -125,7 +125,7 @@ fn a_named_session_refuses_other_columns_even_with_the_same_values() {
 }
 
 #[test]
-fn a_file_that_was_counted_in_another_reading_is_refused_until_that_is_undone() {
+fn a_file_that_was_imported_with_other_quoting_is_refused_until_that_is_undone() {
     let log =
         "a \"GET /a HTTP/1.1\" 200 -5120 410 5400\nb \"GET /b HTTP/1.1\" 304 - 520 180\nc \"GET / x\" 200 7 1 2\n";
     for session in ["", " --session s"] {

@@ -211,7 +211,7 @@ fn stop_in_the_middle(server: &Server, args: &[&str]) -> String {
 }
 
 #[test]
-fn a_count_that_is_stopped_says_how_to_go_on_and_that_counts_the_rest_once() {
+fn a_stopped_count_prints_a_command_that_counts_the_rest_exactly_once() {
     let (server, folder) = (Server::start(), tempfile::tempdir().expect("a directory"));
     let file = folder.path().join("it's big.txt");
     write_words(&file);

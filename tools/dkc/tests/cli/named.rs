@@ -157,7 +157,7 @@ fn a_run_that_was_killed_goes_on_with_its_own_input_only() {
 }
 
 #[test]
-fn a_run_whose_input_has_grown_since_it_was_killed_counts_what_it_was() {
+fn a_killed_run_whose_input_has_grown_counts_only_the_original_input() {
     let setup = Setup::new();
     setup.count_and_kill("job", "a\nb\n", "b");
     assert_said(&setup.count("job", "a\nb\nc\n"), 4, &["the input has grown since", "line 3 of input.txt"]);

@@ -115,7 +115,7 @@ fn a_namespace_with_a_highest_count_is_a_limit() {
 }
 
 #[test]
-fn times_before_all_periods_are_not_the_present() {
+fn times_outside_all_periods_are_refused() {
     let cluster = Cluster::start();
     cluster.printed(&["namespace", "create", "daily", "--every", "1d"]);
     cluster.printed(&["-n", "daily", "incr", "a", "3"]);

@@ -256,7 +256,7 @@ fn walk(mode: Mode, table: usize, format: &str) {
 }
 
 #[test]
-fn the_walk_has_every_command() {
+fn the_test_table_lists_every_command() {
     fn names(prefix: &str, command: &clap::Command) -> BTreeSet<String> {
         if !command.has_subcommands() {
             return BTreeSet::from([prefix.trim().to_owned()]);

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_joined_only_with_its_own_profile() {
+    fn a_result_line_is_matched_only_with_its_own_profile() {
         let text = "part: 1\ndesc: Trigger: Client Request: parts/3/12\nevents: Ir\ntotals: 600\n";
         let measurement = parse("name=parts/3/12 keys=20", String::new(), text).expect("they belong together");
         assert_eq!(measurement.work("keys").round() as u64, 30);

@@ -110,7 +110,7 @@ fn a_node_may_return_to_fewer_stores_when_one_key_has_reached_a_quota() {
 }
 
 #[test]
-fn the_successor_holds_what_the_old_node_holds_and_all_that_has_no_other_node() {
+fn the_replacement_is_sized_for_the_old_nodes_replicas_and_those_that_fit_nowhere_else() {
     // The replicas of the old node depend on its zone. It has none if they were re-replicated.
     for (others, replicas, has_meta, expected) in
         [(5, 25, true, 24), (5, 7, true, 6), (5, 7, false, 7), (5, 0, true, 12), (2, 7, true, 24)]

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_requests_get_half_of_a_limit_until_their_last_chance() {
+    fn stalled_requests_get_half_of_the_slots_unless_their_deadline_is_near() {
         let server = Server::start();
         let mut client = with_waiting_write(&server, Some(4));
         assert_eq!(submit(&mut client, Parameters::default().increment(&KEY), 1), Status::Ok);

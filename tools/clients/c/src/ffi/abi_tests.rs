@@ -137,7 +137,7 @@ fn render() -> Vec<String> {
 }
 
 #[test]
-fn the_library_has_all_that_it_ever_had() {
+fn the_abi_stays_backward_compatible() {
     let is_entry = |line: &&str| ["CONSTANT(", "FIELD(", "FUNCTION("].iter().any(|start| line.starts_with(start));
     let listed: Vec<String> =
         LIST.lines().filter(is_entry).map(|line| line.replace("char*", "byte*").replace("uint8_t*", "byte*")).collect();

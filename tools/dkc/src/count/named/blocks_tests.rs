@@ -387,7 +387,7 @@ fn two_runs_at_a_time_count_one_input_once() {
 }
 
 #[test]
-fn an_input_that_has_grown_is_told_from_where_it_was_counted() {
+fn a_grown_input_is_recognized_and_a_shortened_or_changed_one_is_refused() {
     let (mut cluster, prng) = (Cluster::default(), &mut Prng::new(1));
     let inputs = inputs();
     assert_eq!(run(&mut cluster, &inputs[0], usize::MAX, prng), Some(Ending::Counted(9)));

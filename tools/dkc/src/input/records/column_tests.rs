@@ -176,7 +176,7 @@ fn a_field_that_was_not_selected_is_no_deadline() {
 }
 
 #[test]
-fn a_file_with_several_readings_is_refused_with_its_columns_and_the_options() {
+fn an_ambiguous_file_is_refused_with_its_columns_and_the_options_to_use() {
     for (file, text, columns) in [
         ("t.tsv", "sencha\t14\t250\nassam\t6\t80\n", r#"line 1 has the columns 1 "sencha", 2 "14", 3 "250""#),
         ("t.txt", "1\tsencha\t14\n2\tassam\t6\n", r#"1 "1", 2 "sencha", 3 "14""#),
@@ -235,7 +235,7 @@ fn numbers_can_be_names_of_columns() {
 }
 
 #[test]
-fn two_columns_with_one_reading_need_no_options() {
+fn two_unambiguous_columns_need_no_options() {
     assert_read("t.txt", "sencha 14\nassam 6\n", &TEAS, &["a space is taken for the separator"]);
     assert_read("t", "sencha|14\nassam|6\n", &TEAS, &[r#"line 1 has the key "sencha""#]);
     assert_read("t", "sencha,14\nassam,6\n", &TEAS, &["a comma"]);
@@ -415,7 +415,7 @@ fn a_quoted_text_between_spaces_is_one_column() {
 const REQUESTS: &str = "a \"GET /a HTTP/1.1\" 200 5120 410 5400\nb \"GET /b HTTP/1.1\" 304 - 520 180\n";
 
 #[test]
-fn only_the_option_decides_for_quotes_if_both_readings_fit() {
+fn ambiguous_quotes_are_parsed_as_quotes_only_with_format_csv() {
     let read = |column: u8, file: &str| format!("--separator space --key-column 1 --count-column {column} {file}");
     let note = concat!(
         r#"line 1 is read with the key "a" and the count "410"; with --format text, quotes are plain characters, "#,
@@ -436,7 +436,7 @@ fn only_the_option_decides_for_quotes_if_both_readings_fit() {
 }
 
 #[test]
-fn readings_may_differ_in_a_later_row_in_the_key_or_between_tabs() {
+fn ambiguous_quoting_is_noted_in_later_rows_in_keys_and_between_tabs() {
     let later = "a \"x y\" 1 1\nb \"x y\" 2 -\n";
     assert_read("--key-column 1 --count-column 4 t.log", later, &[("a", 1), ("b", 2)], &["line 2 is read with"]);
     let keys = "14 \"x y\" sencha green\n";
@@ -446,7 +446,7 @@ fn readings_may_differ_in_a_later_row_in_the_key_or_between_tabs() {
 }
 
 #[test]
-fn a_file_with_one_reading_or_two_equal_ones_keeps_its_counts() {
+fn a_file_without_ambiguous_quotes_has_the_same_counts_in_every_format() {
     for file in ["--format csv t.log", "t.csv", "t.log"] {
         let read = |column: u8| format!("--separator space --key-column 1 --count-column {column} {file}");
         assert_read(&read(2), "sencha 14 \"hot water\"\nassam 6 \"cold milk\"\n", &TEAS, &[]);
@@ -461,7 +461,7 @@ fn a_file_with_one_reading_or_two_equal_ones_keeps_its_counts() {
 }
 
 #[test]
-fn both_readings_have_the_same_session() {
+fn the_session_name_does_not_depend_on_how_quotes_are_parsed() {
     let text = "tea \"the pot\" cups\nsencha \"very hot\" 14\n";
     for file in ["--format csv t.log", "t.csv", "t.log"] {
         let (_, findings) = import(&format!("--key-column tea --count-column cups {file}"), text).expect(file);
@@ -470,7 +470,7 @@ fn both_readings_have_the_same_session() {
 }
 
 #[test]
-fn a_row_that_hides_others_is_not_skipped() {
+fn a_row_whose_stray_quote_swallows_other_rows_is_refused() {
     let options = "--key-column tea --count-column cups t.csv";
     let table = |rows: &str| format!("tea,pot,cups\nsencha,small,14\n{rows}\nassam,small,6\n");
     for rows in

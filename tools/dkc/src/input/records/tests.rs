@@ -134,7 +134,7 @@ fn json_is_read_in_lines_and_in_arrays() {
 }
 
 #[test]
-fn backslashes_of_others_and_of_ours_are_told_apart() {
+fn literal_backslashes_are_distinguished_from_escapes() {
     let text = "C:\\temp,1\nC:\\x64,2\n\\q,3\n\\xc3\\xa9,4\n\\x2d5,5\n";
     assert_read(FileFormat::Csv, text, &[("C:\\temp", 1), ("C:\\x64", 2), ("\\q", 3), ("\u{e9}", 4), ("-5", 5)], &[]);
     // The second backslash of a pair does not begin an escape, whatever follows it.
@@ -148,7 +148,7 @@ fn backslashes_of_others_and_of_ours_are_told_apart() {
 }
 
 #[test]
-fn what_may_be_meant_otherwise_is_noted() {
+fn input_that_may_be_misinterpreted_gets_a_note() {
     assert_read(FileFormat::Csv, "a;1,5\nb;2,0\n", &[("a;1", 5), ("b;2", 0)], &["use --separator semicolon"]);
     assert_read(FileFormat::Csv, "a,1\n b,2\n", &[("a", 1), (" b", 2)], &["line 2: \" b\" has spaces at its ends"]);
     let line = r#"{"key":" a ","count":5}"#;

@@ -232,7 +232,7 @@ fn a_row_with_other_columns_than_its_table_is_skipped() {
 }
 
 #[test]
-fn input_with_several_readings_is_refused_before_the_first_key() {
+fn ambiguous_input_is_refused_before_the_first_key() {
     let table = "tea,cups\nmate,2\n";
     assert_refused("--field 1 t.csv", table, r#"line 1 may be a header: it has the fields 1 "tea", 2 "cups""#);
     assert_found("--field 1 --header t.csv", table, &["mate"]);

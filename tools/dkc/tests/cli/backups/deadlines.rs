@@ -47,7 +47,7 @@ impl Site {
 }
 
 #[test]
-fn a_limit_says_when_it_ends_and_then_ends() {
+fn a_key_at_its_limit_reports_its_ttl_and_then_expires() {
     let site = Site::start();
     assert_eq!(site.printed("incr login --max 2 --ttl 1h"), "1\n");
     assert_eq!(site.printed("incr login --max 2 --ttl 9h"), "2\n");

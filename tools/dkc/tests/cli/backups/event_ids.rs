@@ -46,7 +46,7 @@ impl Site {
 }
 
 #[test]
-fn each_part_brings_its_ids_and_no_others() {
+fn a_partial_restore_brings_back_only_the_event_ids_of_its_keys() {
     let (from, restore) = Site::with_events();
     assert!(from.printed("inspect backup night.dkc").contains("\n5 event ids\n"));
     for (options, ids) in

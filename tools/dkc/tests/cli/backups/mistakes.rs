@@ -138,7 +138,7 @@ fn a_mistyped_key_restores_nothing() {
 }
 
 #[test]
-fn only_an_unfinished_restore_that_adds_blocks_missing() {
+fn restore_missing_is_blocked_only_by_an_unfinished_additive_restore() {
     let from = Site::start();
     let restore = format!("restore {}", from.fill_and_back_up());
     let (to, _) = Site::restore_until_full(Site::with_room_for_two_blocks, &restore, 1);

@@ -288,7 +288,7 @@ fn each_hash_comes_from_its_newest_source_and_a_gap_needs_partial() {
 }
 
 #[test]
-fn another_preference_does_not_add_again() {
+fn repeating_a_restore_with_another_prefer_option_does_not_add_twice() {
     // Here `newest` has the session name of release b014d5c, which has no --prefer.
     for (first, second, count, code_without) in [("newest", "complete", 20, 0), ("complete", "newest", 10, 4)] {
         let site = Site::start();
