@@ -10,10 +10,10 @@ use super::options::Options;
 use super::transport::Transport;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::id_map::IdMap;
 use crate::types::ids::{ClusterId, NodeId};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::Scope;
+use crate::types::ring_map::RingMap;
 use crate::types::update::Update;
 use crate::wire::client::{
     Encoder, Hello, OperateOptions, PROTOCOL_VERSION, Reply, ScanRequest, SessionStamp, StatusExtras, decode_reply,
@@ -98,7 +98,7 @@ pub(super) struct Pipeline {
     /// Whether the driver calls [`seal_unsent`](Self::seal_unsent). Otherwise each request is sealed when it is queued.
     is_sealed_by_driver: bool,
     last_id: u64,
-    unanswered: IdMap<u64, Unanswered>,
+    unanswered: RingMap<u64, Unanswered>,
     replies: VecDeque<(u64, Reply)>,
     /// The server has announced that the shard map of its last welcome is out of date.
     map_changed: bool,
@@ -117,7 +117,7 @@ impl Pipeline {
             transport,
             is_sealed_by_driver: false,
             last_id: 0,
-            unanswered: IdMap::default(),
+            unanswered: RingMap::default(),
             replies: VecDeque::new(),
             map_changed: false,
             has_received_frame: false,

@@ -6,8 +6,6 @@ pub mod cluster;
 mod counting;
 pub mod disk_io;
 pub mod error;
-#[doc(hidden)]
-pub mod id_map;
 pub mod ids;
 pub mod latency;
 pub mod limits;
@@ -16,6 +14,8 @@ pub mod location;
 pub mod operator;
 pub mod prng;
 pub mod quota;
+#[doc(hidden)]
+pub mod ring_map;
 pub mod session;
 pub mod status;
 mod text;

@@ -35,7 +35,6 @@ use crate::client::options::Options;
 use crate::client::pipeline::Pipeline;
 use crate::client::{ClientError, TOO_LATE, Transport};
 use crate::mutant::mutant;
-use crate::types::id_map::IdMap;
 use crate::types::ids::{ClusterId, KeyHash, Micros, NamespaceId, NodeId, ShardId, StoreId};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
@@ -44,6 +43,7 @@ use crate::types::limits::{
     CLIENT_SILENCE_MICROS_MAX, CONNECTION_REQUESTS_MAX,
 };
 use crate::types::prng::Prng;
+use crate::types::ring_map::RingMap;
 use crate::wire::client::{PROTOCOL_VERSION, ShardRange, Welcome};
 use first_link::FirstLink;
 use health::Health;
@@ -85,7 +85,7 @@ pub(super) struct Link {
     dialled: Micros,
     pub(super) pipeline: Pipeline,
     /// The operation that each request belongs to. Requests of operations that have ended are removed.
-    pub(super) operations: IdMap<u64, super::OpId>,
+    pub(super) operations: RingMap<u64, super::OpId>,
     /// The request for the shard map, if one is in flight.
     pub(super) greeting: Option<u64>,
     /// Why it is being closed, if no retry can change that.

@@ -80,10 +80,10 @@ use super::request_id::RequestId;
 use super::{BELONGS_TO_PARENT, ClientError};
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
-use crate::types::id_map::{Id, IdMap};
 use crate::types::ids::{Micros, OpeningId, Sequence, SessionId, ShardId};
 use crate::types::namespace::Scope;
 use crate::types::prng::Prng;
+use crate::types::ring_map::{Id, RingMap};
 use crate::types::session::Credentials;
 pub use any_op::{AnyOp, Operation, Rejected};
 pub use cluster::{ClusterAnswer, ClusterOp};
@@ -184,7 +184,7 @@ pub struct Client {
     /// Reads of the cluster's time, after a request was refused with `NoPeriod`.
     probes: periods::Probes,
     /// In boxes, because the map has vacant slots.
-    operations: IdMap<OpId, Box<Pending>>,
+    operations: RingMap<OpId, Box<Pending>>,
     recycler: Recycler,
     last_operation: u64,
     /// Estimated memory of all `operations`.
@@ -242,7 +242,7 @@ impl Client {
             has_extra_places: false,
             session_sizes: SessionSizes::default(),
             probes: periods::Probes::new(),
-            operations: IdMap::default(),
+            operations: RingMap::default(),
             recycler: Recycler::default(),
             last_operation: 0,
             bytes: 0,

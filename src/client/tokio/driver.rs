@@ -4,9 +4,9 @@ use super::{Command, Reply};
 use crate::client::core::{self, Event, LinkId, NO_ROOM, OpId, Patience, Rejected};
 use crate::client::process::{self, Process};
 use crate::client::{Options, first_address};
-use crate::types::id_map::IdMap;
 use crate::types::ids::Micros;
 use crate::types::limits::CLIENT_LAST_CHANCE_MICROS;
+use crate::types::ring_map::RingMap;
 use ::tokio::net::{TcpStream, lookup_host};
 use ::tokio::sync::mpsc;
 use ::tokio::time::{Instant, Sleep, sleep_until};
@@ -52,7 +52,7 @@ pub(super) struct Driver {
     /// A command that the core has no room for yet.
     waiting: Option<Command>,
     closed: bool,
-    replies: IdMap<OpId, Reply>,
+    replies: RingMap<OpId, Reply>,
     dialling: BTreeMap<LinkId, Dialling>,
     sockets: BTreeMap<LinkId, TcpStream>,
     timer: Pin<Box<Sleep>>,
@@ -74,7 +74,7 @@ impl Driver {
             yields: 0,
             waiting: None,
             closed: false,
-            replies: IdMap::default(),
+            replies: RingMap::default(),
             dialling: BTreeMap::new(),
             sockets: BTreeMap::new(),
             timer: Box::pin(sleep_until(Instant::now())),

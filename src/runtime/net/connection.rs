@@ -2,9 +2,9 @@
 
 use std::net::{Shutdown, SocketAddr};
 
-use super::backlog::Backlog;
 use super::buffered_socket::{BufferedSocket, Received};
 use super::partial_frames::PartialFrame;
+use super::undelivered::Undelivered;
 use crate::gateway::{ClientOrigin, ConnectionId, Gateway, Unencoded};
 use crate::redis;
 use crate::runtime::config::ClientLimits;
@@ -94,7 +94,7 @@ pub(super) struct Connection {
     /// When the first byte of the current, incomplete frame arrived.
     frame_since: Option<Micros>,
     /// Set while the kernel has not taken all replies.
-    backlog: Option<Backlog>,
+    undelivered: Option<Undelivered>,
     /// The socket, and the queued replies.
     socket: BufferedSocket,
     pub(super) protocol: Protocol,
@@ -150,7 +150,7 @@ impl Connection {
             accepted_at: now,
             active_at: now,
             frame_since: None,
-            backlog: None,
+            undelivered: None,
             socket,
             protocol: Protocol::Unknown,
             is_refused: false,
@@ -215,11 +215,11 @@ impl Connection {
         let is_open = self.state == ConnectionPhase::Open;
         let redis = if let Protocol::Redis(session) = &self.protocol { Some(session) } else { None };
         let frame_since = if is_open { self.frame_since } else { None };
-        let owes_nothing = self.waiting == 0 && frame_since.is_none() && self.backlog.is_none();
+        let owes_nothing = self.waiting == 0 && frame_since.is_none() && self.undelivered.is_none();
         let silence = match (is_open, self.has_spoken) {
             (true, _) if self.awaits_login => Some((self.accepted_at.plus(limits.hello_micros), Timeout::Login)),
             // Reading slowly must not extend the time without a login.
-            (false, _) if self.awaits_login && self.backlog.is_some() => {
+            (false, _) if self.awaits_login && self.undelivered.is_some() => {
                 Some((self.accepted_at.plus(limits.hello_micros), Timeout::Reply))
             }
             // Pools of connections are silent at first. When places run short, the oldest silent connection goes.
@@ -232,7 +232,7 @@ impl Connection {
         };
 
         let frame = frame_since.map(|since| (since.plus(limits.frame_micros), Timeout::Frame));
-        let reply = self.backlog.map(|backlog| (backlog.deadline(limits.reply_micros), Timeout::Reply));
+        let reply = self.undelivered.map(|undelivered| (undelivered.deadline(limits.reply_micros), Timeout::Reply));
         let answer = redis.and_then(|session| session.deadline()).map(|due| (due, Timeout::Answer));
 
         // The dismissal of a Redis client waits until nothing is left to read or to send.
@@ -245,9 +245,9 @@ impl Connection {
     }
 
     /// Finds out whether a client with unsent replies has read any. Call it before acting on [`Timeout::Reply`].
-    pub(super) fn poll_backlog(&mut self, now: Micros) {
-        if let Some(backlog) = &mut self.backlog {
-            backlog.poll(now, self.socket.unacknowledged_bytes());
+    pub(super) fn poll_undelivered(&mut self, now: Micros) {
+        if let Some(undelivered) = &mut self.undelivered {
+            undelivered.poll(now, self.socket.unacknowledged_bytes());
         }
     }
 
@@ -389,7 +389,7 @@ impl Connection {
 
     /// Commands of a Redis client were taken. It may read replies only after it has sent everything.
     pub(super) fn note_progress(&mut self, now: Micros) {
-        self.backlog = self.backlog.map(|_| Backlog::new(now));
+        self.undelivered = self.undelivered.map(|_| Undelivered::new(now));
         self.frame_taken(now, 0);
     }
 
@@ -465,9 +465,9 @@ impl Connection {
         // The timeout for replies begins again whenever the client reads.
         if self.reply_bytes() == 0 {
             self.active_at = if waiting > 0 { now } else { self.active_at };
-            self.backlog = None;
-        } else if self.reply_bytes() < waiting || self.backlog.is_none() {
-            self.backlog = Some(Backlog::new(now));
+            self.undelivered = None;
+        } else if self.reply_bytes() < waiting || self.undelivered.is_none() {
+            self.undelivered = Some(Undelivered::new(now));
         }
         sent.unwrap_or(true)
     }

@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 use std::net::Shutdown;
 use std::rc::Rc;
 
-use super::backlog::Backlog;
 use super::buffered_socket::{BufferedSocket, Received};
 use super::connection::Connection;
 use super::turn_budget::{TurnBudget, VISIT_BYTES_MAX};
+use super::undelivered::Undelivered;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::places::Place;
 use crate::runtime::reactor::source::{LingeringId, Source};
@@ -55,7 +55,7 @@ struct ClosedSocket {
     socket: BufferedSocket,
     place: Place,
     /// `None` once the replies are delivered, and for a client without a login.
-    backlog: Option<Backlog>,
+    undelivered: Option<Undelivered>,
     /// The bytes behind the last reply: `close_notify` and the FIN. A client that has vanished never acknowledges them.
     trailer_bytes: usize,
     closed_at: Micros,
@@ -68,14 +68,14 @@ struct ClosedSocket {
 impl ClosedSocket {
     /// Whether the socket can be closed.
     fn is_over(&mut self, now: Micros, rules: Rules) -> bool {
-        if let Some(backlog) = &mut self.backlog {
+        if let Some(undelivered) = &mut self.undelivered {
             let kernel_bytes = self.socket.unacknowledged_bytes();
             if kernel_bytes > self.trailer_bytes {
-                backlog.poll(now, kernel_bytes);
+                undelivered.poll(now, kernel_bytes);
                 self.since = now;
-                return backlog.deadline(rules.reply_micros) <= now;
+                return undelivered.deadline(rules.reply_micros) <= now;
             }
-            self.backlog = None;
+            self.undelivered = None;
         }
         match rules.is_stopping {
             true => self.active_at.is_none_or(|at| at.plus(STOP_PAUSE_MICROS) <= now),
@@ -124,9 +124,11 @@ impl Lingering {
         self.last_id += 1;
         let id = LingeringId(self.last_id);
         socket.set_source(Source::Lingering(id));
-        let backlog = active_at.map(|_| Backlog::new(now));
-        self.sockets
-            .insert(id, ClosedSocket { socket, place, backlog, trailer_bytes, closed_at: now, since: now, active_at });
+        let undelivered = active_at.map(|_| Undelivered::new(now));
+        self.sockets.insert(
+            id,
+            ClosedSocket { socket, place, undelivered, trailer_bytes, closed_at: now, since: now, active_at },
+        );
 
         // What has come already is not reported again. Most of it is left to a visit, which has a budget.
         self.discard(now, id, 1);
@@ -135,7 +137,7 @@ impl Lingering {
     /// Cuts off one connection: if possible one that loses no reply. Otherwise the newest, so that a burst of closes
     /// does not hit a slow reader.
     fn evict(&mut self) {
-        if self.sockets.extract_if(.., |_, closed| closed.backlog.is_none()).next().is_none() {
+        if self.sockets.extract_if(.., |_, closed| closed.undelivered.is_none()).next().is_none() {
             self.sockets.pop_last();
         }
         #[cfg(test)]

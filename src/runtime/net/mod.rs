@@ -35,7 +35,6 @@
 //!
 //! `tests/seeded` runs all of this on several stores, with clients that a seed generates.
 
-mod backlog;
 mod buffered_socket;
 mod cause;
 mod clients;
@@ -50,6 +49,7 @@ mod security;
 #[cfg(test)]
 mod tests;
 mod turn_budget;
+mod undelivered;
 mod unread_replies;
 
 pub(in crate::runtime) use buffered_socket::{BufferedSocket, Received};

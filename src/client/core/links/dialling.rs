@@ -5,11 +5,11 @@
 use super::{Endpoint, Health, Link, LinkId, Links, Phase, REDIAL_MICROS_MIN};
 use crate::client::Transport;
 use crate::client::pipeline::Pipeline;
-use crate::types::id_map::IdMap;
 use crate::types::ids::{Micros, NodeId};
 use crate::types::limits::{
     CLIENT_AVOIDED_NODES_MAX, CLIENT_DIAL_MICROS_MAX, CLIENT_DIAL_STAGGER_MICROS, CLIENT_LINKS_MAX,
 };
+use crate::types::ring_map::RingMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -81,7 +81,7 @@ impl Links {
             dialled: now,
             // It is replaced before anything is sent.
             pipeline: Pipeline::new(Transport::plain()),
-            operations: IdMap::default(),
+            operations: RingMap::default(),
             greeting: None,
             rejection: None,
             last_progress: now,

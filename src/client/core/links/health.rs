@@ -5,8 +5,8 @@
 
 use crate::client::core::operation::Pending;
 use crate::mutant::mutant;
-use crate::types::id_map::IdMap;
 use crate::types::ids::Micros;
+use crate::types::ring_map::RingMap;
 
 /// No link is stalled sooner. This is twice the longest supported pause of a server.
 const STALL_MICROS_MIN: u64 = 500_000;
@@ -40,7 +40,7 @@ struct LongTransfer {
 #[derive(Debug, Default)]
 pub(in crate::client::core) struct Health {
     /// The requests without a reply, by id.
-    awaited: IdMap<u64, Awaited>,
+    awaited: RingMap<u64, Awaited>,
     /// The last long transfer, while it is awaited.
     long_transfer: Option<LongTransfer>,
     /// The smoothed latency of results.

@@ -58,7 +58,7 @@ impl Clients {
             // The connection may have been active since this check was scheduled.
             let connection = connection_mut(&mut self.slots, id).expect("only connections that exist are looked at");
             connection.check_at = None;
-            connection.poll_backlog(now);
+            connection.poll_undelivered(now);
             let Some((_, what)) = connection.next_timeout(&self.limits).filter(|(due, _)| *due <= now) else {
                 connection.was_late = false;
                 schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);

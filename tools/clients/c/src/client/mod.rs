@@ -27,9 +27,9 @@ use dkc::client::blocking::{Polled, Wakeup};
 use dkc::client::core::{Answer, AnyOp, Op, OpId, Patience, Places, Rejected};
 use dkc::client::{ClientError, Namespace, Options, Scope};
 use dkc::types::error::ErrorCode;
-use dkc::types::id_map::IdMap;
 use dkc::types::ids::Micros;
 use dkc::types::limits::CLIENT_REQUEST_BYTES_DEFAULT;
+use dkc::types::ring_map::RingMap;
 use gathering::Gathering;
 use namespaces::{Cached, Deferred, Lookup, Named, Retry, find_compatible, scope_in};
 use spares::Spares;
@@ -55,7 +55,7 @@ pub(crate) struct Client {
     gathered: Gathering,
     /// Whether the descriptor was made readable for the gathered requests.
     is_announced: bool,
-    in_flight: IdMap<OpId, Pending>,
+    in_flight: RingMap<OpId, Pending>,
     spares: Spares,
     /// The bytes of the requests that are deferred, gathered or in flight.
     bytes: usize,
@@ -110,7 +110,7 @@ impl Client {
             lookup: None,
             gathered: Gathering::default(),
             is_announced: false,
-            in_flight: IdMap::default(),
+            in_flight: RingMap::default(),
             spares: Spares::default(),
             bytes: 0,
             ready: VecDeque::new(),

@@ -14,7 +14,7 @@ const SPARE_SLOTS: usize = 64;
 /// The ring of an empty map keeps at most this many slots.
 const IDLE_SLOTS_MAX: usize = 1_024;
 
-/// A key of an [`IdMap`].
+/// A key of a [`RingMap`].
 pub trait Id: Copy {
     /// The number that orders it.
     fn number(self) -> u64;
@@ -35,7 +35,7 @@ impl Id for u64 {
 
 /// A map that iterates in the order of its ids. Ids may come in any order, but only ascending ones are fast.
 #[derive(Debug)]
-pub struct IdMap<K, V> {
+pub struct RingMap<K, V> {
     /// The entries with numbers below `first`.
     old: BTreeMap<u64, V>,
     /// The number of the first slot of `ring`.
@@ -46,13 +46,13 @@ pub struct IdMap<K, V> {
     key: PhantomData<K>,
 }
 
-impl<K, V> Default for IdMap<K, V> {
+impl<K, V> Default for RingMap<K, V> {
     fn default() -> Self {
-        IdMap { old: BTreeMap::new(), first: 0, ring: VecDeque::new(), ring_entries: 0, key: PhantomData }
+        RingMap { old: BTreeMap::new(), first: 0, ring: VecDeque::new(), ring_entries: 0, key: PhantomData }
     }
 }
 
-impl<K: Id, V> IdMap<K, V> {
+impl<K: Id, V> RingMap<K, V> {
     /// Number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -189,7 +189,7 @@ fn occupied<K: Id, V>(first: u64, slots: impl Iterator<Item = Option<V>>) -> imp
     slots.zip(first..=u64::MAX).filter_map(|(slot, number)| Some((K::of_number(number), slot?)))
 }
 
-impl<K: Id, V> Index<&K> for IdMap<K, V> {
+impl<K: Id, V> Index<&K> for RingMap<K, V> {
     type Output = V;
 
     fn index(&self, id: &K) -> &V {
@@ -206,7 +206,7 @@ mod tests {
     fn it_behaves_like_an_ordered_map() {
         for seed in 0..40 {
             let mut prng = Prng::new(seed);
-            let (mut map, mut model) = (IdMap::<u64, u64>::default(), BTreeMap::new());
+            let (mut map, mut model) = (RingMap::<u64, u64>::default(), BTreeMap::new());
             let mut newest = 0;
             for value in 0..1_000 {
                 // Most ids are recent. Some skip ahead, and some are long past.
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn an_entry_that_stays_does_not_make_the_ring_grow() {
-        let mut map = IdMap::<u64, ()>::default();
+        let mut map = RingMap::<u64, ()>::default();
         for id in 0..10_000 {
             map.insert(id, ());
             if id > 10 {
@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn the_memory_of_a_burst_is_released() {
-        let mut map = IdMap::<u64, ()>::default();
+        let mut map = RingMap::<u64, ()>::default();
         (0..10_000).for_each(|id| map.insert(id, ()));
         assert!((0..10_000).all(|id| map.remove(&id).is_some()));
         assert!(map.ring.capacity() <= IDLE_SLOTS_MAX);

@@ -11,7 +11,7 @@ const POLLS_PER_TIMEOUT: u64 = 4;
 
 /// Replies that have not reached their client.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Backlog {
+pub(super) struct Undelivered {
     /// When the client was last seen to read.
     progress_at: Micros,
     polled_at: Micros,
@@ -19,10 +19,10 @@ pub(super) struct Backlog {
     kernel_bytes: usize,
 }
 
-impl Backlog {
-    /// A backlog whose client has just made progress.
-    pub(super) fn new(now: Micros) -> Backlog {
-        Backlog { progress_at: now, polled_at: now, kernel_bytes: usize::MAX }
+impl Undelivered {
+    /// Replies whose client has just made progress.
+    pub(super) fn new(now: Micros) -> Undelivered {
+        Undelivered { progress_at: now, polled_at: now, kernel_bytes: usize::MAX }
     }
 
     /// Notes the current length of the kernel's queue.
