@@ -1,4 +1,4 @@
-//! What the seeded tests of the peer port and the admin port share.
+//! What the seeded tests of the client, peer and admin ports share.
 
 pub(super) mod remote;
 pub(super) mod seeds;

@@ -1,8 +1,13 @@
-//! Runs a test with many seeds, and counts the paths that it reaches.
+//! Runs the seeded tests of the client, peer and admin ports, and counts the paths that they reach.
 //!
 //! A seed decides what is sent. When the kernel delivers it is not up to the seed, so a failure may need several runs.
+//!
+//! | variable | meaning for the long mode, which is each port's ignored test |
+//! |---|---|
+//! | `DKC_SECONDS` | how long it runs |
+//! | `DKC_SEED` | it runs only this seed |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -10,15 +15,25 @@ use crate::types::prng::{Prng, mix};
 
 /// How long the long mode runs, unless `DKC_SECONDS` is set.
 const LONG_SECONDS: u64 = 60;
+/// The search for a path that the usual seeds have missed, or for a mutant, ends at this seed.
+pub(in crate::runtime) const SEEDS_MAX: u64 = 5_000;
+/// How many seeds a test may abandon, however many it runs.
+const ABANDONED_SEEDS_MAX: usize = 2;
 
 /// The random choices of one seed, and the paths that it has reached.
 pub(in crate::runtime) struct Run {
     pub(in crate::runtime) seed: u64,
+    /// Whether the machine was too busy to finish the seed. Its paths then do not count.
+    pub(in crate::runtime) is_abandoned: bool,
     prng: Prng,
-    reached: Vec<&'static str>,
+    reached: BTreeSet<String>,
 }
 
 impl Run {
+    pub(in crate::runtime) fn new(seed: u64) -> Run {
+        Run { seed, is_abandoned: false, prng: Prng::new(seed), reached: BTreeSet::new() }
+    }
+
     pub(in crate::runtime) fn below(&mut self, bound: usize) -> usize {
         self.prng.below(bound as u64) as usize
     }
@@ -42,9 +57,15 @@ impl Run {
         words.as_flattened()[..count].to_vec()
     }
 
-    pub(in crate::runtime) fn reach(&mut self, path: &'static str) {
-        if !self.reached.contains(&path) {
-            self.reached.push(path);
+    pub(in crate::runtime) fn reach(&mut self, path: &str) {
+        if !self.reached.contains(path) {
+            self.reached.insert(path.to_owned());
+        }
+    }
+
+    pub(in crate::runtime) fn reach_if(&mut self, is_reached: bool, path: &str) {
+        if is_reached {
+            self.reach(path);
         }
     }
 }
@@ -57,28 +78,81 @@ impl Drop for Run {
     }
 }
 
-/// Runs `test` with these seeds. Fails unless each of the `paths` is reached.
-pub(in crate::runtime) fn run_seeds(seeds: impl Iterator<Item = u64>, paths: &[&'static str], test: impl Fn(&mut Run)) {
-    let mut counts: BTreeMap<&str, u64> = paths.iter().map(|path| (*path, 0)).collect();
-    let mut runs = 0;
-    for seed in seeds {
-        let mut run = Run { seed, prng: Prng::new(seed), reached: Vec::new() };
-        test(&mut run);
-        run.reached.iter().for_each(|path| *counts.entry(path).or_default() += 1);
-        runs += 1;
-    }
-    println!("of {runs} seeds, these have reached each path: {counts:#?}");
-    counts.retain(|_, count| *count == 0);
-    assert!(counts.is_empty(), "never reached: {:?}", counts.keys());
+/// What the seeds of a test have reached.
+#[derive(Default)]
+struct Coverage {
+    seeds_by_path: BTreeMap<String, u64>,
+    finished: u64,
+    abandoned: Vec<u64>,
 }
 
-/// Runs the `usual` seeds, and then new ones until `DKC_SECONDS` have passed. With `DKC_SEED`, runs only that one.
-pub(in crate::runtime) fn run_new_seeds(usual: Range<u64>, paths: &[&'static str], test: impl Fn(&mut Run)) {
+impl Coverage {
+    fn run(&mut self, seed: u64, test: impl Fn(&mut Run)) {
+        let mut run = Run::new(seed);
+        test(&mut run);
+        if run.is_abandoned {
+            self.abandoned.push(seed);
+            assert!(self.abandoned.len() <= ABANDONED_SEEDS_MAX, "too many abandoned seeds: {:?}", self.abandoned);
+            return;
+        }
+        self.finished += 1;
+        for path in std::mem::take(&mut run.reached) {
+            *self.seeds_by_path.entry(path).or_default() += 1;
+        }
+    }
+
+    /// Runs the `usual` seeds. Some paths depend on the kernel's timing, so further seeds run while one is missing.
+    fn reach_all(&mut self, usual: Range<u64>, paths: &[&str], test: impl Fn(&mut Run)) {
+        usual.clone().for_each(|seed| self.run(seed, &test));
+        for seed in usual.end.. {
+            let missing: Vec<_> = paths.iter().filter(|path| !self.seeds_by_path.contains_key(**path)).collect();
+            if missing.is_empty() {
+                break;
+            }
+            assert!(seed < SEEDS_MAX, "never reached: {missing:?}");
+            self.run(seed, &test);
+        }
+    }
+
+    fn report(&self) {
+        let Coverage { seeds_by_path, finished, abandoned } = self;
+        println!("{finished} seeds finished; abandoned: {abandoned:?}; seeds per path: {seeds_by_path:#?}");
+        assert!(*finished > 0, "no seed has finished");
+    }
+}
+
+/// Runs `test` with the `usual` seeds. Fails unless each of the `paths` is reached.
+pub(in crate::runtime) fn run_seeds(usual: Range<u64>, paths: &[&str], test: impl Fn(&mut Run)) {
+    let mut coverage = Coverage::default();
+    coverage.reach_all(usual, paths, test);
+    coverage.report();
+}
+
+/// The long mode: like [`run_seeds`], and then runs new seeds until the time is over.
+pub(in crate::runtime) fn run_new_seeds(usual: Range<u64>, paths: &[&str], test: impl Fn(&mut Run)) {
     let variable = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     if let Some(seed) = variable("DKC_SEED") {
-        return run_seeds([seed].into_iter(), &[], test);
+        return run_seeds(seed..seed + 1, &[], test);
     }
     let until = Instant::now() + Duration::from_secs(variable("DKC_SECONDS").unwrap_or(LONG_SECONDS));
     let first = mix(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64) / 2;
-    run_seeds(usual.chain((first..).take_while(|_| Instant::now() < until)), paths, test);
+    let mut coverage = Coverage::default();
+    coverage.reach_all(usual, paths, &test);
+    (first..).take_while(|_| Instant::now() < until).for_each(|seed| coverage.run(seed, &test));
+    coverage.report();
+}
+
+#[test]
+#[should_panic(expected = "too many abandoned seeds: [0, 10, 20]")]
+fn a_test_may_abandon_only_a_few_seeds() {
+    run_seeds(0..100, &[], |run| run.is_abandoned = run.seed.is_multiple_of(10));
+}
+
+#[test]
+#[should_panic(expected = "never reached: [\"rare\"]")]
+fn the_paths_of_an_abandoned_seed_do_not_count() {
+    run_seeds(0..10, &["usual", "rare"], |run| {
+        run.is_abandoned = run.seed == 3;
+        run.reach(if run.is_abandoned { "rare" } else { "usual" });
+    });
 }

@@ -316,9 +316,7 @@ impl Connection {
 }
 
 fn run_seed(run: &mut Run) {
-    if run_scripts(run).is_none() {
-        run.reach("given up, because the kernel may have ended a link");
-    }
+    run.is_abandoned = run_scripts(run).is_none();
 }
 
 fn run_scripts(run: &mut Run) -> Option<()> {
@@ -362,7 +360,7 @@ fn the_model_of_the_peer_port_notices_injected_bugs() {
         "messages-taken-before-registration",
         "relay-handshakes-never-time-out",
     ] {
-        let without_limits = || run_seeds(SEEDS.skip(LIMITS.len()), &[], run_seed);
+        let without_limits = || run_seeds(LIMITS.len() as u64..SEEDS.end, &[], run_seed);
         mutant::assert_caught(name, without_limits);
     }
 }

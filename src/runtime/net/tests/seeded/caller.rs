@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use socket2::{Domain, SockRef, Socket, Type};
 
-use super::coverage::{Coverage, RECORD_BYTES_MAX};
+use super::coverage::{RECORD_BYTES_MAX, reach_size};
 use super::model::{Model, Scene};
 use super::script::Script;
-use super::shape::Dice;
+use super::shape::draw_size;
 use crate::runtime::net::clients::Capacity;
+use crate::runtime::tests::seeds::Run;
 use crate::tls::{Authority, Connector, Tunnel};
 use crate::types::ids::ClusterId;
 use crate::types::limits::CONNECTION_RECEIVE_BYTES;
@@ -68,10 +69,10 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    pub(super) fn connect(number: usize, to: SocketAddr, scene: &Scene<'_>, dice: &mut Dice) -> Caller {
+    pub(super) fn connect(number: usize, to: SocketAddr, scene: &Scene<'_>, run: &mut Run) -> Caller {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a descriptor");
         socket.set_tcp_nodelay(true).expect("set");
-        if dice.one_in(2) {
+        if run.one_in(2) {
             // With the segment size of loopback, a small window would open again only by the kernel's timers.
             socket.set_tcp_mss(1_400).and_then(|()| socket.set_recv_buffer_size(8 << 10)).expect("set");
         }
@@ -79,23 +80,23 @@ impl Caller {
         socket.set_nonblocking(true).expect("set");
         let stream = TcpStream::from(socket);
 
-        let script = Script::draw(number, scene.shape, dice);
+        let script = Script::draw(number, scene.shape, run);
         let mut wire = Vec::new();
         let tunnel = script.is_encrypted.then(|| CONNECTOR.connect(&mut wire).expect("a tunnel"));
-        let leaving = match dice.below(20) {
+        let leaving = match run.below(20) {
             0..=3 => Leaving::HalfClose,
             4 if script.is_encrypted => Leaving::CloseNotify,
             5 => Leaving::CloseWithoutReading,
             6 => Leaving::Reset,
             7 if script.is_encrypted => Leaving::DamagedRecord,
-            8 if script.is_encrypted && dice.one_in(2) => Leaving::UnfinishedHandshake,
+            8 if script.is_encrypted && run.one_in(2) => Leaving::UnfinishedHandshake,
             _ => Leaving::Last,
         };
 
         // The server promises to read a whole pipeline only of a Redis client with a login, and up to its limit.
         let has_login = !script.logs_out && script.requests.iter().skip(1).all(|request| !request.lacks_login);
         let has_room = scene.shape.capacity.redis_reply_bytes == Capacity::DEFAULT.redis_reply_bytes;
-        let reading = match dice.pick(&[Reading::Promptly, Reading::Slowly, Reading::Late, Reading::AfterWriting]) {
+        let reading = match run.pick(&[Reading::Promptly, Reading::Slowly, Reading::Late, Reading::AfterWriting]) {
             Reading::AfterWriting if !(script.is_redis && has_login && has_room) => Reading::Promptly,
             reading => reading,
         };
@@ -109,12 +110,12 @@ impl Caller {
             position: 0,
             has_written_all: false,
             has_said_goodbye: false,
-            writes_much: dice.one_in(2),
+            writes_much: run.one_in(2),
             reading,
             leaving,
         };
         if leaving == Leaving::UnfinishedHandshake {
-            caller.wire.truncate(1 + dice.below(100));
+            caller.wire.truncate(1 + run.below(100));
             caller.model.abandon_handshake();
         }
         caller
@@ -132,27 +133,28 @@ impl Caller {
     }
 
     /// Writes one chunk. Returns whether anything has changed.
-    pub(super) fn write(&mut self, scene: &Scene<'_>, dice: &mut Dice, coverage: &mut Coverage) -> bool {
+    pub(super) fn write(&mut self, scene: &Scene<'_>, run: &mut Run) -> bool {
         if self.has_written_all || self.model.has_ended {
             return false;
         }
-        if self.leaving == Leaving::Reset && dice.one_in(5) {
-            coverage.reach("client: reset");
+        if self.leaving == Leaving::Reset && run.one_in(5) {
+            run.reach("client: reset");
             self.abort();
             return true;
         }
         if self.wire.is_empty() && self.leaving != Leaving::UnfinishedHandshake {
-            self.fill_wire(scene, dice, coverage);
+            self.fill_wire(scene, run);
         }
         if self.wire.is_empty() {
-            return self.leave(coverage);
+            return self.leave(run);
         }
 
-        let bytes = if self.writes_much && !dice.one_in(3) { usize::MAX } else { dice.size(CONNECTION_RECEIVE_BYTES) };
+        let bytes =
+            if self.writes_much && !run.one_in(3) { usize::MAX } else { draw_size(run, CONNECTION_RECEIVE_BYTES) };
         let Some(stream) = &mut self.stream else { return false };
         match stream.write(&self.wire[..bytes.min(self.wire.len())]) {
             Ok(count) => {
-                coverage.size("chunk", count);
+                reach_size(run, "chunk", count);
                 self.model.wrote_after_stop |= scene.stopped_at.is_some();
                 self.wire.drain(..count);
             }
@@ -164,9 +166,10 @@ impl Caller {
     }
 
     /// Moves the next piece of the script to `wire`. During a TLS handshake, the tunnel holds it back.
-    fn fill_wire(&mut self, scene: &Scene<'_>, dice: &mut Dice, coverage: &mut Coverage) {
+    fn fill_wire(&mut self, scene: &Scene<'_>, run: &mut Run) {
         let rest = &self.model.script.bytes[self.position..];
-        let bytes = if self.writes_much && !dice.one_in(3) { usize::MAX } else { dice.size(CONNECTION_RECEIVE_BYTES) };
+        let bytes =
+            if self.writes_much && !run.one_in(3) { usize::MAX } else { draw_size(run, CONNECTION_RECEIVE_BYTES) };
         let mut piece = &rest[..bytes.min(rest.len())];
         self.position += piece.len();
         match &mut self.tunnel {
@@ -174,48 +177,48 @@ impl Caller {
             Some(tunnel) => {
                 while !piece.is_empty() {
                     let record;
-                    (record, piece) = piece.split_at(dice.size(RECORD_BYTES_MAX).min(piece.len()));
-                    coverage.size("TLS record", record.len());
+                    (record, piece) = piece.split_at(draw_size(run, RECORD_BYTES_MAX).min(piece.len()));
+                    reach_size(run, "TLS record", record.len());
                     tunnel.seal(record, &mut self.wire).expect("sealed");
                 }
             }
         }
         self.model.sent_up_to(scene.now, self.position);
 
-        if self.leaving == Leaving::DamagedRecord && !self.wire.is_empty() && dice.one_in(3) {
-            coverage.reach("client: damaged TLS record");
+        if self.leaving == Leaving::DamagedRecord && !self.wire.is_empty() && run.one_in(3) {
+            run.reach("client: damaged TLS record");
             *self.wire.last_mut().expect("not empty") ^= 1;
             self.model.has_misbehaved = true;
         }
     }
 
     /// Acts on the end of the script. Returns whether anything has changed.
-    fn leave(&mut self, coverage: &mut Coverage) -> bool {
+    fn leave(&mut self, run: &mut Run) -> bool {
         let is_handshaking = self.tunnel.as_ref().is_some_and(Tunnel::is_handshaking);
         match (self.leaving, &mut self.tunnel) {
-            (Leaving::UnfinishedHandshake, _) => coverage.reach("client: unfinished handshake"),
+            (Leaving::UnfinishedHandshake, _) => run.reach("client: unfinished handshake"),
             _ if is_handshaking => return false,
             (Leaving::CloseNotify, Some(tunnel)) if !self.has_said_goodbye => {
-                coverage.reach("client: close_notify");
+                run.reach("client: close_notify");
                 tunnel.close(&mut self.wire);
                 self.has_said_goodbye = true;
                 self.model.has_half_closed = true;
                 return true;
             }
             (Leaving::HalfClose, _) => {
-                coverage.reach("client: half-close");
+                run.reach("client: half-close");
                 // It fails if the server has reset the connection.
                 let _ = self.stream.as_ref().map(|stream| stream.shutdown(Shutdown::Write));
                 self.model.has_half_closed = true;
             }
             (Leaving::CloseWithoutReading, _) => {
-                coverage.reach("client: close without reading");
+                run.reach("client: close without reading");
                 self.stream = None;
                 self.abort();
             }
             _ => {}
         }
-        coverage.reach_if(self.reading == Reading::AfterWriting, "client: reads after it has written everything");
+        run.reach_if(self.reading == Reading::AfterWriting, "client: reads after it has written everything");
         self.has_written_all = true;
         true
     }
@@ -230,14 +233,14 @@ impl Caller {
     }
 
     /// Reads once, if its habits allow that. Returns whether anything has changed.
-    pub(super) fn read(&mut self, scene: &Scene<'_>, dice: &mut Dice, coverage: &mut Coverage) -> bool {
+    pub(super) fn read(&mut self, scene: &Scene<'_>, run: &mut Run) -> bool {
         let is_handshaking = self.tunnel.as_ref().is_some_and(Tunnel::is_handshaking);
         let bytes = match self.reading {
             _ if self.model.has_ended => return false,
-            _ if is_handshaking => dice.size(RECORD_BYTES_MAX),
+            _ if is_handshaking => draw_size(run, RECORD_BYTES_MAX),
             Reading::AfterWriting if !self.has_written_all => return false,
             Reading::Late if !scene.is_finishing => return false,
-            Reading::Slowly if !scene.is_finishing => dice.size(256),
+            Reading::Slowly if !scene.is_finishing => draw_size(run, 256),
             _ => CONNECTION_RECEIVE_BYTES,
         };
         let Some(stream) = &mut self.stream else { return false };
@@ -249,9 +252,9 @@ impl Caller {
             Err(error) if error.kind() == ErrorKind::WouldBlock => return false,
             Ok(count @ 1..) => received.truncate(count),
             Ok(0) | Err(_) => {
-                self.model.end(scene, coverage);
+                self.model.end(scene, run);
                 // A connection pool does not notice the end, and leaves the server to stop lingering.
-                if !dice.one_in(3) {
+                if !run.one_in(3) {
                     self.abort();
                 }
                 return true;
@@ -263,7 +266,7 @@ impl Caller {
             assert!(opened.is_ok() || self.model.has_misbehaved, "{opened:?}");
             self.has_written_all |= opened.is_err();
         }
-        self.model.receive(&received, scene, coverage);
+        self.model.receive(&received, scene, run);
         true
     }
 }

@@ -1,9 +1,7 @@
-//! Counts the paths that the seeds reach, and lists those that they must reach.
-
-use std::collections::BTreeMap;
-use std::fmt;
+//! The paths that the seeds must reach.
 
 use super::shape::{BUFFER_LIMITS, NEAR_BYTES};
+use crate::runtime::tests::seeds::Run;
 use crate::types::limits::CONNECTION_RECEIVE_BYTES;
 
 /// The largest plaintext of a TLS record.
@@ -74,48 +72,23 @@ const PATHS: &[&str] = &[
     "client: writes after the stop, and gets all replies",
 ];
 
-/// How often each path was reached.
-#[derive(Default)]
-pub(super) struct Coverage(BTreeMap<String, u64>);
+/// Records a size as a path, if it is near a buffer limit.
+pub(super) fn reach_size(run: &mut Run, what: &str, bytes: usize) {
+    if let Some(&limit) = BUFFER_LIMITS.iter().find(|limit| limit.abs_diff(bytes) <= NEAR_BYTES) {
+        run.reach(&size_path(what, limit, bytes > limit));
+    }
+}
 
-impl Coverage {
-    pub(super) fn reach(&mut self, path: &str) {
-        match self.0.get_mut(path) {
-            Some(count) => *count += 1,
-            None => _ = self.0.insert(path.to_owned(), 1),
+pub(super) fn paths() -> Vec<&'static str> {
+    let mut paths = PATHS.to_vec();
+    for (what, limit_max) in SIZED {
+        for limit in BUFFER_LIMITS.into_iter().filter(|limit| *limit <= limit_max) {
+            paths.extend([false, true].map(|is_above| &*size_path(what, limit, is_above).leak()));
         }
     }
-
-    pub(super) fn reach_if(&mut self, is_reached: bool, path: &str) {
-        if is_reached {
-            self.reach(path);
-        }
-    }
-
-    /// Counts a size if it is near a buffer limit.
-    pub(super) fn size(&mut self, what: &str, bytes: usize) {
-        if let Some(&limit) = BUFFER_LIMITS.iter().find(|limit| limit.abs_diff(bytes) <= NEAR_BYTES) {
-            self.reach(&size_path(what, limit, bytes > limit));
-        }
-    }
-
-    pub(super) fn missing(&self) -> Vec<String> {
-        let mut paths: Vec<String> = PATHS.iter().map(ToString::to_string).collect();
-        for (what, limit_max) in SIZED {
-            let limits = BUFFER_LIMITS.into_iter().filter(|limit| *limit <= limit_max);
-            paths.extend(limits.flat_map(|limit| [false, true].map(|is_above| size_path(what, limit, is_above))));
-        }
-        paths.retain(|path| !self.0.contains_key(path));
-        paths
-    }
+    paths
 }
 
 fn size_path(what: &str, limit: usize, is_above: bool) -> String {
     format!("size: {what} just {} {limit} bytes", if is_above { "above" } else { "within" })
-}
-
-impl fmt::Display for Coverage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|(path, count)| writeln!(f, "{count:>10}  {path}"))
-    }
 }

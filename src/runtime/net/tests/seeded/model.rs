@@ -7,13 +7,14 @@
 
 use std::fmt;
 
-use super::coverage::Coverage;
+use super::coverage::reach_size;
 use super::node::Applied;
 use super::script::{Expected, Request, Script, count_of};
 use super::shape::Shape;
 use crate::runtime::net::cause::Cause;
 use crate::runtime::net::clients::{Capacity, STOP_WAIT_MICROS_MAX};
 use crate::runtime::net::connection::Timeout;
+use crate::runtime::tests::seeds::Run;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
 use crate::types::limits::{BEFORE_LOGIN_BYTES_MAX, FRAME_HEADER_BYTES, REDIS_REPLY_MICROS_MAX, REPLY_BYTES_MAX};
@@ -170,19 +171,19 @@ impl Model {
     }
 
     /// Checks the next bytes from the server.
-    pub(super) fn receive(&mut self, bytes: &[u8], scene: &Scene<'_>, coverage: &mut Coverage) {
+    pub(super) fn receive(&mut self, bytes: &[u8], scene: &Scene<'_>, run: &mut Run) {
         let mut unparsed = std::mem::take(&mut self.unparsed);
         unparsed.extend_from_slice(bytes);
         let mut rest = &unparsed[..];
         let take = if self.script.is_redis { Model::take_text } else { Model::take_frame };
-        while let Some(length) = take(self, rest, scene, coverage) {
+        while let Some(length) = take(self, rest, scene, run) {
             rest = &rest[length..];
         }
         self.unparsed = rest.to_vec();
     }
 
     /// Checks the first Redis reply, if it is whole. Returns its length.
-    fn take_text(&mut self, bytes: &[u8], scene: &Scene<'_>, coverage: &mut Coverage) -> Option<usize> {
+    fn take_text(&mut self, bytes: &[u8], scene: &Scene<'_>, run: &mut Run) -> Option<usize> {
         let line = bytes.windows(2).position(|pair| pair == b"\r\n")?;
         let bulk = str::from_utf8(&bytes[..line]).ok().and_then(|line| line.strip_prefix('$')?.parse::<usize>().ok());
         let reply = bytes.get(..line + 2 + bulk.map_or(0, |length| length + 2))?;
@@ -205,14 +206,14 @@ impl Model {
             self.refused_from = Some(position);
         } else if reply.starts_with(b"-ERR max number of clients") && position == 0 && scene.shape.few_places.is_some()
         {
-            coverage.reach("reply: too many connections");
+            run.reach("reply: too many connections");
             self.refused_from = Some(0);
         } else if is_correct {
-            self.record(position, Outcome::Succeeded, coverage);
+            self.record(position, Outcome::Succeeded, run);
         } else if reply[0] == b'-' && asks_shard && self.may_shard_fail(position, scene) {
-            coverage.reach("reply: the shard has not answered");
+            run.reach("reply: the shard has not answered");
             let outcome = if reply.starts_with(b"-UNKNOWN") { Outcome::Unknown } else { Outcome::NotApplied };
-            self.record(position, outcome, coverage);
+            self.record(position, outcome, run);
         } else if reply.starts_with(b"-NOAUTH this port") && expected.is_some() && self.is_partial_and_plain() {
             self.refused_from = Some(position);
         } else {
@@ -227,7 +228,7 @@ impl Model {
     }
 
     /// Checks the first frame, if it is whole. Returns its length.
-    fn take_frame(&mut self, bytes: &[u8], scene: &Scene<'_>, coverage: &mut Coverage) -> Option<usize> {
+    fn take_frame(&mut self, bytes: &[u8], scene: &Scene<'_>, run: &mut Run) -> Option<usize> {
         let frame = Frame::parse(bytes, REPLY_BYTES_MAX).unwrap_or_else(|error| panic!("{error}: {self}"))?;
         let reply = decode_reply(frame.kind, frame.payload).expect("an intact reply");
         let length = FRAME_HEADER_BYTES + frame.payload.len();
@@ -245,7 +246,7 @@ impl Model {
             (_, Reply::Error { code: ErrorCode::Overloaded, .. })
                 if position == 0 && scene.shape.few_places.is_some() =>
             {
-                coverage.reach("reply: too many connections");
+                run.reach("reply: too many connections");
                 self.refused_from = Some(0);
                 Outcome::NotApplied
             }
@@ -258,7 +259,7 @@ impl Model {
             }
             (expected, _) => panic!("request {position} expects {expected:?}, and gets {reply:?}: {self}"),
         };
-        self.record(position, outcome, coverage);
+        self.record(position, outcome, run);
         Some(length)
     }
 
@@ -266,15 +267,15 @@ impl Model {
         scene.shape.is_cut_off || self.sent_at[position].plus(SHARD_TIMEOUT_MICROS_MIN) <= scene.now
     }
 
-    fn record(&mut self, position: usize, outcome: Outcome, coverage: &mut Coverage) {
+    fn record(&mut self, position: usize, outcome: Outcome, run: &mut Run) {
         self.outcomes[position] = Some(outcome);
         self.replies += 1;
 
         // A path is counted once per connection and login state, so that long pipelines stay cheap.
         let request = &self.script.requests[position];
         let protocol = if self.script.is_redis { "Redis" } else { "native" };
-        coverage.size(if self.script.is_redis { "Redis request" } else { "native request" }, request.bytes.len());
-        coverage.reach_if(request.is_last, "reply: to a request that ends the connection");
+        reach_size(run, if self.script.is_redis { "Redis request" } else { "native request" }, request.bytes.len());
+        run.reach_if(request.is_last, "reply: to a request that ends the connection");
         if position == 0 || self.script.requests[position - 1].lacks_login != request.lacks_login {
             let transport = if self.script.is_encrypted { "TLS" } else { "plain" };
             let login = match (self.script.requests[0].lacks_login, request.lacks_login) {
@@ -282,12 +283,12 @@ impl Model {
                 (true, true) => "before the login",
                 (true, false) => "after the login",
             };
-            coverage.reach(&format!("reply: {protocol}, {transport}, {login}"));
+            run.reach(&format!("reply: {protocol}, {transport}, {login}"));
         }
     }
 
     /// Checks the end of the stream, or a reset.
-    pub(super) fn end(&mut self, scene: &Scene<'_>, coverage: &mut Coverage) {
+    pub(super) fn end(&mut self, scene: &Scene<'_>, run: &mut Run) {
         let shape = scene.shape;
         self.has_ended = true;
 
@@ -313,13 +314,13 @@ impl Model {
             || self.has_misbehaved
             || scene.stopped_at.is_some();
         let found_no_place = !has_reason && shape.few_places.is_some() && self.replies == 0;
-        coverage.reach_if(found_no_place, "limit: no place for a refusal");
+        run.reach_if(found_no_place, "limit: no place for a refusal");
         assert!(has_reason || found_no_place, "the connection ends without a reason: {self}");
         assert!(self.unparsed.is_empty() || self.may_lack_replies || self.has_misbehaved, "half a reply: {self}");
     }
 
     /// Compares the replies with what the shards have applied, at the end of the seed.
-    pub(super) fn check_applied(&self, applied: &Applied, coverage: &mut Coverage) {
+    pub(super) fn check_applied(&self, applied: &Applied, run: &mut Run) {
         let caller = self.script.caller;
         let mut is_any_applied = false;
         for &(_, position) in applied.range((caller, 0)..(caller + 1, 0)) {
@@ -332,7 +333,7 @@ impl Model {
             assert!(outcome.is_some() || is_excused, "{position} is applied, but not answered: {self}");
         }
         let was_checked = is_any_applied && !self.may_lack_replies && !self.has_misbehaved;
-        coverage.reach_if(was_checked && self.wrote_after_stop, "client: writes after the stop, and gets all replies");
+        run.reach_if(was_checked && self.wrote_after_stop, "client: writes after the stop, and gets all replies");
     }
 }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use socket2::SockRef;
 
-use super::coverage::Coverage;
 use super::script::{RequestName, count_of, request_of};
 use super::shape::Shape;
 use crate::gateway::{Gateway, GatewayConfig};
@@ -19,6 +18,7 @@ use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::{Mail, Mailbox, MeshMessage};
 use crate::runtime::reactor::mesh::Mesh;
 use crate::runtime::reactor::places::ClientPlaces;
+use crate::runtime::tests::seeds::Run;
 use crate::store::command::{Batch, CommandPart};
 use crate::store::part::{PartBody, PartReply, PartRequest, PartResult};
 use crate::store::peer::handshake::PortSecurity;
@@ -118,13 +118,13 @@ impl Node {
 
 impl Store {
     /// Takes the same steps as a turn of the driver.
-    pub(super) fn turn(&mut self, turn: Turn, shape: &Shape, coverage: &mut Coverage) {
+    pub(super) fn turn(&mut self, turn: Turn, shape: &Shape, run: &mut Run) {
         let Turn { now, .. } = turn;
         self.inbox.wait(Duration::ZERO);
         if turn.is_stopping && !std::mem::replace(&mut self.is_stopping, true) {
             self.clients.stop(now);
         }
-        self.take_mail(now, coverage);
+        self.take_mail(now, run);
 
         let clock = &|| now.plus(if turn.is_slow { 1_000 } else { 0 });
         let (gateway, mesh) = (&mut self.gateway, &mut self.mesh);
@@ -139,45 +139,45 @@ impl Store {
         self.parts.extend(output.parts.drain(..).map(|(_, part)| part));
         self.clients.queue(now, &output);
         if let Some(store) = self.clients.close_largest_readers() {
-            coverage.reach("limit: unread replies on another store");
+            run.reach("limit: unread replies on another store");
             self.mesh.send(store, MeshMessage::RepliesOverLimit);
         }
         self.mesh.flush();
         self.clients.flush(now, in_a_hurry, &mut self.gateway);
 
         self.clients.assert_consistent();
-        self.count_paths(shape, coverage);
+        self.count_paths(shape, run);
         self.has_drained |= self.is_stopping && self.gateway.in_flight() == 0 && self.clients.is_drained();
     }
 
-    fn take_mail(&mut self, now: Micros, coverage: &mut Coverage) {
+    fn take_mail(&mut self, now: Micros, run: &mut Run) {
         let mut mail = Mail::default();
         self.mailbox.take(&mut mail);
         for (_, message) in mail.messages {
             let MeshMessage::RedisClient(socket, received) = message else { continue };
-            coverage.reach(if socket.tunnel.is_some() { "handover: TLS" } else { "handover: plain" });
-            coverage.reach(match received.len() {
+            run.reach(if socket.tunnel.is_some() { "handover: TLS" } else { "handover: plain" });
+            run.reach(match received.len() {
                 bytes if bytes <= PARTIAL_FRAME_BYTES_COPIED => "handover: a small buffer",
                 bytes if bytes <= CONNECTION_RECEIVE_BYTES => "handover: a large buffer",
                 _ => "handover: more than one receive",
             });
-            coverage.reach_if(self.is_stopping, "handover: to a stopping store");
+            run.reach_if(self.is_stopping, "handover: to a stopping store");
             self.clients.admit_redis(now, *socket, &received, &mut self.gateway);
         }
     }
 
-    fn count_paths(&self, shape: &Shape, coverage: &mut Coverage) {
+    fn count_paths(&self, shape: &Shape, run: &mut Run) {
         for connection in self.clients.connections() {
             let has_replies = connection.reply_bytes() > 0;
-            coverage.reach_if(has_replies, "state: replies wait for a slow reader");
+            run.reach_if(has_replies, "state: replies wait for a slow reader");
             let is_closing = connection.state == ConnectionPhase::Closing;
-            coverage.reach_if(has_replies && is_closing, "state: closing while replies wait");
+            run.reach_if(has_replies && is_closing, "state: closing while replies wait");
             if connection.throttled && !connection.has_room() {
-                coverage.reach(limit_reached_by(connection));
+                run.reach(limit_reached_by(connection));
             }
             if connection.is_refused {
                 let is_store_full = self.clients.count() > shape.limits.connections;
-                coverage.reach(if is_store_full {
+                run.reach(if is_store_full {
                     "limit: connections of a store"
                 } else {
                     "limit: connections of the node"
@@ -185,8 +185,8 @@ impl Store {
             }
         }
         let lingering = self.clients.lingering_count();
-        coverage.reach_if(lingering > 0 && self.is_stopping, "state: lingering during a stop");
-        coverage.reach_if(self.clients.has_evicted_lingering(), "limit: lingering connections");
+        run.reach_if(lingering > 0 && self.is_stopping, "state: lingering during a stop");
+        run.reach_if(self.clients.has_evicted_lingering(), "limit: lingering connections");
     }
 
     /// Lets the shards answer the parts that `is_due` selects. Returns whether there was one.

@@ -5,8 +5,9 @@
 
 use std::ops::Range;
 
-use super::shape::{Dice, Shape};
+use super::shape::{Shape, draw_near, draw_size};
 use crate::gateway::login::operator_token;
+use crate::runtime::tests::seeds::Run;
 use crate::sessions::token::SessionSecret;
 use crate::types::consistency::ReadConsistency;
 use crate::types::keys::PackedKeys;
@@ -71,32 +72,32 @@ pub(super) struct Script {
 }
 
 impl Script {
-    pub(super) fn draw(caller: usize, shape: &Shape, dice: &mut Dice) -> Script {
+    pub(super) fn draw(caller: usize, shape: &Shape, run: &mut Run) -> Script {
         let mut script = Script {
             caller,
-            is_redis: !dice.one_in(3),
-            is_encrypted: if shape.is_secure { !dice.one_in(8) } else { dice.one_in(3) },
+            is_redis: !run.one_in(3),
+            is_encrypted: if shape.is_secure { !run.one_in(8) } else { run.one_in(3) },
             bytes: Vec::new(),
             requests: Vec::new(),
             lacks_login: shape.is_secure,
             logs_out: false,
             is_secure: shape.is_secure,
         };
-        if dice.one_in(15) {
+        if run.one_in(15) {
             return script;
         }
 
-        if !script.is_redis || (shape.is_secure && !dice.one_in(4)) {
-            script.log_in(dice);
+        if !script.is_redis || (shape.is_secure && !run.one_in(4)) {
+            script.log_in(run);
         }
         if shape.little_reply_memory.is_some() {
-            script.ask_for_much(dice);
+            script.ask_for_much(run);
         }
-        for _ in 0..=dice.below(4) {
-            script.add_burst(dice);
+        for _ in 0..=run.below(4) {
+            script.add_burst(run);
         }
-        if dice.one_in(5) {
-            script.cut_last_request(dice);
+        if run.one_in(5) {
+            script.cut_last_request(run);
         }
         script
     }
@@ -106,30 +107,30 @@ impl Script {
         self.requests.last().is_some_and(|request| request.is_last)
     }
 
-    fn add_burst(&mut self, dice: &mut Dice) {
-        match dice.below(16) {
+    fn add_burst(&mut self, run: &mut Run) {
+        match run.below(16) {
             0..=7 => {
-                let long = dice.near(CONNECTION_REQUESTS_MAX) + CONNECTION_REQUESTS_MAX * dice.below(2);
-                let count = dice.pick(&[1, 3, 15, 16, 17, 300, 300, long]);
-                let writes = dice.pick(&[0, 1, 2, 2]);
+                let long = draw_near(run, CONNECTION_REQUESTS_MAX) + CONNECTION_REQUESTS_MAX * run.below(2);
+                let count = run.pick(&[1, 3, 15, 16, 17, 300, 300, long]);
+                let writes = run.pick(&[0, 1, 2, 2]);
                 for _ in 0..count {
-                    let (is_write, key_bytes) = (dice.below(2) < writes, 14 + dice.below(112));
+                    let (is_write, key_bytes) = (run.below(2) < writes, 14 + run.below(112));
                     self.count(is_write, key_bytes);
                 }
             }
             8..=11 => {
-                let limit_max = if dice.one_in(2) { REQUEST_BYTES_MAX } else { CONNECTION_RECEIVE_BYTES };
-                let bytes = dice.size(limit_max);
-                if self.is_redis { self.echo(bytes, dice.one_in(4)) } else { self.read_batch(bytes) }
+                let limit_max = if run.one_in(2) { REQUEST_BYTES_MAX } else { CONNECTION_RECEIVE_BYTES };
+                let bytes = draw_size(run, limit_max);
+                if self.is_redis { self.echo(bytes, run.one_in(4)) } else { self.read_batch(bytes) }
             }
-            12 => self.ask_for_much(dice),
-            13 if self.is_redis && self.is_secure => self.log_in(dice),
-            14 if self.is_redis && dice.one_in(2) => {
+            12 => self.ask_for_much(run),
+            13 if self.is_redis && self.is_secure => self.log_in(run),
+            14 if self.is_redis && run.one_in(2) => {
                 self.push(b"RESET\r\n", text("+RESET\r\n"), false);
                 self.lacks_login = self.is_secure;
                 self.logs_out = self.is_secure;
             }
-            _ => self.end_connection(dice),
+            _ => self.end_connection(run),
         }
     }
 
@@ -170,8 +171,8 @@ impl Script {
         name.clone() + &"k".repeat(bytes.saturating_sub(name.len()))
     }
 
-    fn log_in(&mut self, dice: &mut Dice) {
-        let is_correct = !self.is_secure || !dice.one_in(8);
+    fn log_in(&mut self, run: &mut Run) {
+        let is_correct = !self.is_secure || !run.one_in(8);
         let token: Token = operator_token(&SessionSecret([u8::from(!is_correct); 16]), &Default::default());
         if self.is_redis {
             let reply = if is_correct { "+OK\r\n" } else { "-WRONGPASS" };
@@ -238,25 +239,25 @@ impl Script {
     }
 
     /// Requests whose replies are large compared with the socket's buffers.
-    fn ask_for_much(&mut self, dice: &mut Dice) {
+    fn ask_for_much(&mut self, run: &mut Run) {
         if self.is_redis {
-            (0..dice.pick(&[10, 30, 100])).for_each(|_| self.echo(3_000, false));
+            (0..run.pick(&[10, 30, 100])).for_each(|_| self.echo(3_000, false));
         } else {
-            for _ in 0..dice.pick(&[1, 1, 10]) {
+            for _ in 0..run.pick(&[1, 1, 10]) {
                 self.push_protected(&self.encode_read(BATCH_KEYS_MAX - 1, 1), Expected::Read);
             }
         }
     }
 
     /// A request after which the server closes the connection.
-    fn end_connection(&mut self, dice: &mut Dice) {
+    fn end_connection(&mut self, run: &mut Run) {
         if !self.is_redis {
             let (mut keys, mut frame) = (PackedKeys::default(), Vec::new());
             keys.push(b"k");
             Encoder::new().get(&mut frame, self.next_id(), &keys, ReadConsistency::Linearizable);
             *frame.last_mut().expect("not empty") ^= 1;
             self.push(&frame, Expected::Error, true);
-        } else if dice.one_in(2) {
+        } else if run.one_in(2) {
             self.push(b"QUIT\r\n", text("+OK\r\n"), true);
         } else {
             self.push(b"*x\r\n", text("-ERR Protocol error"), true);
@@ -264,11 +265,11 @@ impl Script {
     }
 
     /// Leaves the last request unfinished. Logins stay whole, so that the script's login state stays correct.
-    fn cut_last_request(&mut self, dice: &mut Dice) {
+    fn cut_last_request(&mut self, run: &mut Run) {
         let is_closed = self.is_closed();
         let Some(last) = self.requests.last_mut() else { return };
         if !is_closed && last.lacks_login == self.lacks_login {
-            self.bytes.truncate(last.bytes.start + 1 + dice.below(last.bytes.len() - 1));
+            self.bytes.truncate(last.bytes.start + 1 + run.below(last.bytes.len() - 1));
             last.expected = Expected::Nothing;
         }
     }

@@ -4,11 +4,11 @@ use super::coverage::RECORD_BYTES_MAX;
 use crate::runtime::config::ClientLimits;
 use crate::runtime::net::clients::Capacity;
 use crate::runtime::net::tests::PATIENT;
+use crate::runtime::tests::seeds::Run;
 use crate::types::limits::{
     BEFORE_LOGIN_BYTES_MAX, CONNECTION_RECEIVE_BYTES, CONNECTION_SEND_BYTES_MAX, PARTIAL_FRAME_BYTES_COPIED,
     REQUEST_BYTES_MAX,
 };
-use crate::types::prng::Prng;
 
 /// The sizes at which the connection code changes its behaviour. The first is that of a receive ahead.
 pub(super) const BUFFER_LIMITS: [usize; 6] = [
@@ -24,41 +24,20 @@ const _: () = assert!(PARTIAL_FRAME_BYTES_COPIED == BEFORE_LOGIN_BYTES_MAX, "oth
 /// How far from a limit a size may be to count as near it. That includes the header of a frame or a TLS record.
 pub(super) const NEAR_BYTES: usize = 32;
 
-/// The choices of a seed.
-pub(super) struct Dice(Prng);
+/// A size on either side of a limit.
+pub(super) fn draw_near(run: &mut Run, limit: usize) -> usize {
+    let distance = run.pick(&[1, 2, NEAR_BYTES]);
+    limit - distance + run.below(2 * distance + 1)
+}
 
-impl Dice {
-    pub(super) fn new(seed: u64) -> Dice {
-        Dice(Prng::new(seed))
-    }
-
-    pub(super) fn below(&mut self, bound: usize) -> usize {
-        self.0.below(bound as u64) as usize
-    }
-
-    pub(super) fn one_in(&mut self, times: usize) -> bool {
-        self.below(times) == 0
-    }
-
-    pub(super) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.below(choices.len())]
-    }
-
-    /// A size on either side of a limit.
-    pub(super) fn near(&mut self, limit: usize) -> usize {
-        let distance = self.pick(&[1, 2, NEAR_BYTES]);
-        limit - distance + self.below(2 * distance + 1)
-    }
-
-    /// A size of at least one byte: tiny, arbitrary, or near one of the buffer limits up to `limit_max`.
-    pub(super) fn size(&mut self, limit_max: usize) -> usize {
-        let limits = BUFFER_LIMITS.partition_point(|limit| *limit <= limit_max);
-        let limit = self.pick(&BUFFER_LIMITS[..limits]);
-        match self.below(4) {
-            0 => self.pick(&[1, 1, 2, 5, 23, 24, 25]),
-            1 => 1 + self.below(limit),
-            _ => self.near(limit),
-        }
+/// A size of at least one byte: tiny, arbitrary, or near one of the buffer limits up to `limit_max`.
+pub(super) fn draw_size(run: &mut Run, limit_max: usize) -> usize {
+    let limits = BUFFER_LIMITS.partition_point(|limit| *limit <= limit_max);
+    let limit = run.pick(&BUFFER_LIMITS[..limits]);
+    match run.below(4) {
+        0 => run.pick(&[1, 1, 2, 5, 23, 24, 25]),
+        1 => 1 + run.below(limit),
+        _ => draw_near(run, limit),
     }
 }
 
@@ -87,10 +66,10 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    pub(super) fn draw(dice: &mut Dice) -> Shape {
-        let has_timeouts = dice.one_in(3);
+    pub(super) fn draw(run: &mut Run) -> Shape {
+        let has_timeouts = run.one_in(3);
         let mut timeout =
-            |patient| if has_timeouts && dice.one_in(2) { dice.pick(&[50_000, 2_000_000]) } else { patient };
+            |patient| if has_timeouts && run.one_in(2) { run.pick(&[50_000, 2_000_000]) } else { patient };
         let mut limits = ClientLimits {
             hello_micros: timeout(PATIENT.hello_micros),
             frame_micros: timeout(PATIENT.frame_micros),
@@ -100,38 +79,38 @@ impl Shape {
         };
 
         let mut capacity = Capacity::DEFAULT;
-        if dice.one_in(4) {
-            capacity.partial_frame_bytes = dice.pick(&[100, 5_000, 150_000]);
+        if run.one_in(4) {
+            capacity.partial_frame_bytes = run.pick(&[100, 5_000, 150_000]);
         }
-        if dice.one_in(4) {
-            capacity.redis_reply_bytes = dice.pick(&[5_000, 100_000]);
+        if run.one_in(4) {
+            capacity.redis_reply_bytes = run.pick(&[5_000, 100_000]);
         }
-        if dice.one_in(6) {
+        if run.one_in(6) {
             capacity.lingering_connections = 1;
         }
-        let is_crowded = dice.one_in(4);
+        let is_crowded = run.one_in(4);
         if is_crowded {
-            limits.connections = dice.pick(&[1, 2, PATIENT.connections]);
-            capacity.refused_connections = dice.pick(&[1, capacity.refused_connections]);
+            limits.connections = run.pick(&[1, 2, PATIENT.connections]);
+            capacity.refused_connections = run.pick(&[1, capacity.refused_connections]);
         }
 
         Shape {
-            stores: dice.pick(&[2, 2, 3, 4]),
-            is_secure: dice.one_in(2),
+            stores: run.pick(&[2, 2, 3, 4]),
+            is_secure: run.one_in(2),
             limits,
             capacity,
-            few_places: is_crowded.then(|| (1 + dice.below(5), dice.below(4))),
-            little_reply_memory: dice.one_in(5).then(|| dice.pick(&[20_000, 100_000, 150_000, 320_000])),
-            send_buffer_bytes: dice.pick(&[8 << 10, 64 << 10, 1 << 20]),
+            few_places: is_crowded.then(|| (1 + run.below(5), run.below(4))),
+            little_reply_memory: run.one_in(5).then(|| run.pick(&[20_000, 100_000, 150_000, 320_000])),
+            send_buffer_bytes: run.pick(&[8 << 10, 64 << 10, 1 << 20]),
             time_step_micros: if has_timeouts {
-                dice.pick(&[30_000, 1_000_000])
+                run.pick(&[30_000, 1_000_000])
             } else {
-                dice.pick(&[1, 30_000, 2_000_000])
+                run.pick(&[1, 30_000, 2_000_000])
             },
-            shard_slowness: dice.pick(&[1, 1, 10, 1_000]),
-            is_cut_off: dice.one_in(12),
-            has_request_timeouts: dice.one_in(2),
-            stops: dice.one_in(3),
+            shard_slowness: run.pick(&[1, 1, 10, 1_000]),
+            is_cut_off: run.one_in(12),
+            has_request_timeouts: run.one_in(2),
+            stops: run.one_in(3),
         }
     }
 }

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use super::caller::Caller;
-use super::coverage::Coverage;
 use super::model::Scene;
 use super::node::{Applied, Node, Turn};
-use super::shape::{Dice, Shape};
+use super::shape::Shape;
 use crate::runtime::net::tests::PATIENT;
+use crate::runtime::tests::seeds::Run;
 use crate::types::ids::Micros;
 
 /// How many clients a seed has at most.
@@ -21,7 +21,7 @@ const KERNEL_WAIT: Duration = Duration::from_micros(200);
 pub(super) struct Stalled(pub(super) String);
 
 pub(super) struct World<'a> {
-    dice: Dice,
+    run: &'a mut Run,
     shape: Shape,
     node: Node,
     callers: Vec<Caller>,
@@ -31,7 +31,6 @@ pub(super) struct World<'a> {
     is_finishing: bool,
     /// The real time after which the world counts as stalled.
     patience: Duration,
-    coverage: &'a mut Coverage,
 }
 
 /// The scene of a world. It is a macro so that it borrows only these fields.
@@ -47,11 +46,10 @@ macro_rules! scene {
 }
 
 impl<'a> World<'a> {
-    pub(super) fn new(seed: u64, patience: Duration, coverage: &'a mut Coverage) -> World<'a> {
-        let mut dice = Dice::new(seed);
-        let shape = Shape::draw(&mut dice);
+    pub(super) fn new(run: &'a mut Run, patience: Duration) -> World<'a> {
+        let shape = Shape::draw(run);
         World {
-            dice,
+            run,
             node: Node::start(&shape),
             shape,
             callers: Vec::new(),
@@ -60,7 +58,6 @@ impl<'a> World<'a> {
             stopped_at: None,
             is_finishing: false,
             patience,
-            coverage,
         }
     }
 
@@ -72,8 +69,8 @@ impl<'a> World<'a> {
             (0..self.node.stores.len()).for_each(|store| self.turn(store));
         }
 
-        let steps = 1 + self.dice.below(STEPS_MAX);
-        let stop_step = self.shape.stops.then(|| self.dice.below(steps));
+        let steps = 1 + self.run.below(STEPS_MAX);
+        let stop_step = self.shape.stops.then(|| self.run.below(steps));
         for step in 0..steps {
             if stop_step == Some(step) {
                 self.stopped_at = Some(self.now);
@@ -98,27 +95,27 @@ impl<'a> World<'a> {
         // Once the remaining clients have left, nothing of them may stay. The server may close before they do.
         self.callers.iter_mut().filter(|caller| !caller.model.has_ended).for_each(Caller::abort);
         self.settle(PATIENT.hello_micros / 3, |world| world.node.is_at_rest())?;
-        self.callers.iter().for_each(|caller| caller.model.check_applied(&self.applied, self.coverage));
+        self.callers.iter().for_each(|caller| caller.model.check_applied(&self.applied, self.run));
         self.callers.iter_mut().for_each(Caller::abort);
         Ok(())
     }
 
     /// Lets one party act.
     fn step(&mut self) {
-        let store = self.dice.below(self.shape.stores.into());
-        let position = self.dice.below(self.callers.len().max(1));
-        match (self.dice.below(40), self.callers.get_mut(position)) {
+        let store = self.run.below(self.shape.stores.into());
+        let position = self.run.below(self.callers.len().max(1));
+        match (self.run.below(40), self.callers.get_mut(position)) {
             (0, _) | (_, None) => self.connect(store),
-            (1..=12, Some(caller)) => _ = caller.write(scene!(self), &mut self.dice, self.coverage),
-            (13..=18, Some(caller)) => _ = caller.read(scene!(self), &mut self.dice, self.coverage),
-            (19..=23, _) if !self.shape.is_cut_off && self.dice.one_in(self.shape.shard_slowness) => {
+            (1..=12, Some(caller)) => _ = caller.write(scene!(self), self.run),
+            (13..=18, Some(caller)) => _ = caller.read(scene!(self), self.run),
+            (19..=23, _) if !self.shape.is_cut_off && self.run.one_in(self.shape.shard_slowness) => {
                 let Some(store) = self.node.stores.get_mut(store) else { return };
-                store.answer(&mut self.applied, || !self.dice.one_in(4));
+                store.answer(&mut self.applied, || !self.run.one_in(4));
             }
-            (24..=25, _) => self.now = self.now.plus(self.dice.below(self.shape.time_step_micros as usize) as u64),
-            (26, _) if self.dice.one_in(8) => {
+            (24..=25, _) => self.now = self.now.plus(self.run.below(self.shape.time_step_micros as usize) as u64),
+            (26, _) if self.run.one_in(8) => {
                 if let Some((served, refused)) = self.shape.few_places {
-                    self.node.places.resize(1 + self.dice.below(served), refused);
+                    self.node.places.resize(1 + self.run.below(served), refused);
                 }
             }
             _ => self.turn(store),
@@ -129,7 +126,7 @@ impl<'a> World<'a> {
         // After a stop, another test may have the port.
         if self.callers.len() < CALLERS_MAX && self.stopped_at.is_none() {
             let address = self.node.stores[store].address;
-            self.callers.push(Caller::connect(self.callers.len(), address, scene!(self), &mut self.dice));
+            self.callers.push(Caller::connect(self.callers.len(), address, scene!(self), self.run));
         }
     }
 
@@ -140,13 +137,13 @@ impl<'a> World<'a> {
             now: self.now,
             is_stopping: self.stopped_at.is_some(),
             is_cut_off: self.shape.is_cut_off && !self.is_finishing,
-            is_slow: self.dice.one_in(4),
+            is_slow: self.run.one_in(4),
         };
-        store.turn(turn, &self.shape, self.coverage);
+        store.turn(turn, &self.shape, self.run);
 
         // A client that has reset its connection before it was accepted has no address. Its port may be in use again.
         for (address, cause) in store.clients.causes.drain(..) {
-            self.coverage.reach(&format!("cause: {cause:?}"));
+            self.run.reach(&format!("cause: {cause:?}"));
             let caller = self.callers.iter_mut().rfind(|caller| caller.address == address);
             if let Some(caller) = caller.filter(|caller| !caller.model.has_ended) {
                 caller.model.take_cause(cause, scene!(self));
@@ -171,8 +168,8 @@ impl<'a> World<'a> {
                 has_moved |= store.answer(&mut self.applied, || true) || !store.inbox.is_empty();
             }
             for caller in &mut self.callers {
-                has_moved |= caller.write(scene!(self), &mut self.dice, self.coverage);
-                has_moved |= caller.read(scene!(self), &mut self.dice, self.coverage);
+                has_moved |= caller.write(scene!(self), self.run);
+                has_moved |= caller.read(scene!(self), self.run);
             }
 
             if has_moved {
