@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::types::cluster::ClusterChange;
 use dkc::types::ids::NodeNumber;
@@ -290,9 +291,13 @@ pub(super) fn drains_beside_wrong_mtu(report: &mut Report) {
         let mut operator = connect();
         let mut drain = |node: usize, micros| {
             let change = ClusterChange::Drain { node: NodeNumber(node as u32 + 1), micros };
-            // A drain is refused while another replica lags, or while a late retry has renewed the previous drain.
-            let is_accepted = || operator.change_cluster(cluster.operator_key(), change.clone()).is_ok();
-            time_within(90 * SECOND, is_accepted).expect("a majority remains");
+            // A late retry can renew an earlier drain, which then blocks this one until it expires.
+            let is_accepted = || match operator.change_cluster(cluster.operator_key(), change.clone()) {
+                Ok(_) => true,
+                Err(ClientError::Refused { text, .. }) if text.contains("is drained; first run") => false,
+                Err(error) => panic!("{change:?}: {error}"),
+            };
+            time_within(45 * SECOND, is_accepted).expect("the earlier drain expires");
         };
         let mut transfers = 0;
         for node in HEALTHY.into_iter().cycle().take(times(12)) {

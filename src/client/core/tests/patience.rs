@@ -295,7 +295,7 @@ fn a_batch_does_not_end_early_while_another_shard_has_a_passing_fault() {
 
     // The retry meets only the quota.
     quota.wait(RETRY);
-    assert!(quota.result(write).is_some());
+    assert_eq!(quota.result(write), Some(&Ok(Answer::Incremented(batch_reply(true)))));
 }
 
 #[test]

@@ -144,14 +144,21 @@ impl World<'_> {
         World { run, peer, address, is_secure, ports, connections: Vec::new(), now: Micros(1) }
     }
 
-    /// Fails unless `holds`. But if the machine is so busy that the kernel may have ended a link, only the seed ends.
-    fn ensure(&self, holds: bool, index: Option<usize>, wrong: &str) -> Option<()> {
+    /// Fails unless `holds`.
+    fn ensure(&self, holds: bool, index: Option<usize>, wrong: &str) {
         let fate = index.map(|index| self.connections[index].fate);
-        assert!(holds || self.peer.started.elapsed() > STALL, "connection {index:?}, with fate {fate:?}: {wrong}");
-        if !holds {
-            eprintln!("seed {} is given up: {wrong}", self.run.seed);
+        assert!(holds, "connection {index:?}, with fate {fate:?}: {wrong}");
+    }
+
+    /// Fails if a connection has ended too early. But if the machine is so busy that the kernel may have ended it, the
+    /// seed is abandoned. No other failure is forgiven.
+    fn ensure_not_cut(&self, is_cut: bool, index: Option<usize>, wrong: &str) -> Option<()> {
+        if !is_cut {
+            return Some(());
         }
-        holds.then_some(())
+        self.ensure(self.peer.started.elapsed() > STALL, index, wrong);
+        eprintln!("seed {} is abandoned: {wrong}", self.run.seed);
+        None
     }
 
     /// Whether the node has accepted the connection, and has not dropped it.
@@ -166,6 +173,8 @@ impl World<'_> {
         self.peer.turn(self.now);
         let round_trips = self.peer.round_trips.drain(..).map(|(node, micros)| LinkEvent::RoundTrip(node, micros));
         self.peer.arrived.extend(round_trips);
+        let has_timed_out = self.peer.arrived.iter().any(|event| matches!(event, LinkEvent::TimedOut { .. }));
+        self.ensure_not_cut(has_timed_out, None, "the kernel has ended a link")?;
         while let Some(event) = self.peer.arrived.pop_front() {
             let (node, arrival) = match event {
                 LinkEvent::Message(from, message) => (from.node, Arrival::Message(message)),
@@ -175,12 +184,12 @@ impl World<'_> {
                 }
                 LinkEvent::Reply(reply) => (NodeId(reply.ticket.slot.into()), Arrival::Reply(reply)),
                 LinkEvent::RoundTrip(node, _) => (node, Arrival::RoundTrip),
-                other => return self.ensure(false, None, &format!("{other:?}")),
+                other => panic!("an unexpected event: {other:?}"),
             };
             let index = self.connections.iter().position(|one| one.store.is_some_and(|store| store.node == node));
             let connection = index.map(|index| &mut self.connections[index]).filter(|one| one.fate != Fate::Held);
             let is_next = connection.and_then(|one| one.arrivals.pop_front()) == Some(arrival);
-            self.ensure(is_next, index, "an event has arrived out of order, or must not arrive at all")?;
+            self.ensure(is_next, index, "an event has arrived out of order, or must not arrive at all");
         }
         self.peer.links.flush(self.now);
 
@@ -214,8 +223,8 @@ impl World<'_> {
             connection.output.as_ref().is_none_or(|all| all[connection.matched_bytes..].starts_with(&received));
         connection.matched_bytes += received.len();
         let has_ended_early = connection.remote.has_ended && connection.fate != Fate::Ends;
-        self.ensure(is_next, Some(index), "the node has sent wrong bytes")?;
-        self.ensure(!has_ended_early, Some(index), "it has ended")
+        self.ensure(is_next, Some(index), "the node has sent wrong bytes");
+        self.ensure_not_cut(has_ended_early, Some(index), "it has ended")
     }
 
     /// Whether nothing more will happen to a connection until time passes.
@@ -255,8 +264,10 @@ impl World<'_> {
             }
         }
         for (index, one) in self.connections.iter().enumerate().filter(|(_, one)| one.fate == Fate::Ends) {
-            self.ensure(one.has_all_output() || one.loss != Loss::Nothing, Some(index), "bytes are lost")?;
-            self.ensure(one.arrivals.is_empty() || one.loss == Loss::Anything, Some(index), "events are lost")?;
+            let lacks_bytes = !one.has_all_output() && one.loss == Loss::Nothing;
+            let lacks_events = !one.arrivals.is_empty() && one.loss != Loss::Anything;
+            self.ensure_not_cut(lacks_bytes, Some(index), "it has ended before its last bytes")?;
+            self.ensure_not_cut(lacks_events, Some(index), "it has ended before its last events")?;
         }
         Some(())
     }
@@ -267,14 +278,14 @@ impl World<'_> {
         self.expect_pings();
         self.settle()?;
         for (index, one) in self.connections.iter().enumerate().filter(|(_, one)| one.fate == Fate::TimesOut) {
-            self.ensure(one.link.is_none() || self.has_link(one), Some(index), "it has timed out too early")?;
+            self.ensure(one.link.is_none() || self.has_link(one), Some(index), "it has timed out too early");
         }
 
         self.now = self.now.plus(1);
         self.change_fates(Fate::Held, Fate::Stays);
         self.turn()?;
         for (index, one) in self.connections.iter().enumerate().filter(|(_, one)| one.fate == Fate::TimesOut) {
-            self.ensure(!self.has_link(one), Some(index), "it has not timed out")?;
+            self.ensure(!self.has_link(one), Some(index), "it has not timed out");
         }
         self.change_fates(Fate::TimesOut, Fate::Ends);
         self.settle()
@@ -363,4 +374,26 @@ fn the_model_of_the_peer_port_notices_injected_bugs() {
         let without_limits = || run_seeds(LIMITS.len() as u64..SEEDS.end, &[], run_seed);
         mutant::assert_caught(name, without_limits);
     }
+}
+
+/// Connects a well-behaved peer in a seed that is older than [`STALL`], and plants a fault in its connection.
+fn settle_with_fault(plant: impl FnOnce(&mut Connection)) -> Option<()> {
+    let mut run = Run::new(0);
+    let mut world = World::new(&mut run);
+    world.peer.started -= 2 * STALL;
+    let (_, member) = SCRIPTS[0];
+    member(&mut world, StoreLocation { node: NodeId(SCRIPT_NODES.start), store: StoreId(0) })?;
+    plant(&mut world.connections[0]);
+    world.settle()
+}
+
+#[test]
+#[should_panic(expected = "the node has sent wrong bytes")]
+fn wrong_bytes_fail_even_a_slow_seed() {
+    settle_with_fault(|connection| connection.remote.received.extend(b"planted"));
+}
+
+#[test]
+fn an_ended_connection_only_abandons_a_slow_seed() {
+    assert_eq!(settle_with_fault(|connection| connection.remote.has_ended = true), None);
 }

@@ -23,7 +23,7 @@ impl Connection {
 
 impl World<'_> {
     /// Returns a store that the node tries to reach through `relay`. Direct connections to it hang.
-    pub(super) fn hide_behind(&mut self, relay: StoreLocation) -> Option<StoreLocation> {
+    pub(super) fn hide_behind(&mut self, relay: StoreLocation) -> StoreLocation {
         let to = StoreLocation { node: NodeId(relay.node.0 - SCRIPT_NODES.start + HIDDEN_NODES.start), ..relay };
         self.ports[&to.node].listen(64).expect("it is bound");
 
@@ -34,8 +34,8 @@ impl World<'_> {
         candidates.apply(&ClusterCommand::Found(vec![record.description.clone()], 1)).expect("the first node");
         candidates.raise_level(RELAY_LEVEL);
         links.relay_paths.note_failure(self.now, to, Path::Direct, &candidates);
-        self.ensure(self.peer.links.relay_paths.path(to) == Path::Via(relay), None, "it has no relay")?;
-        Some(to)
+        self.ensure(self.peer.links.relay_paths.path(to) == Path::Via(relay), None, "it has no relay");
+        to
     }
 
     /// The next ping is due. A relay path with too many unanswered ones ends instead.

@@ -34,9 +34,13 @@ pub(super) const SCRIPTS: [Script; 18] = [
     ("relay without a destination", relay_without_a_destination),
     ("outgoing link", outgoing_link),
     ("outgoing link without a welcome", outgoing_link_without_a_welcome),
-    ("link through a relay", |world, relay| world.hide_behind(relay).and_then(|to| outgoing_link(world, to))),
+    ("link through a relay", |world, relay| {
+        let to = world.hide_behind(relay);
+        outgoing_link(world, to)
+    }),
     ("link through a relay without a welcome", |world, relay| {
-        world.hide_behind(relay).and_then(|to| outgoing_link_without_a_welcome(world, to))
+        let to = world.hide_behind(relay);
+        outgoing_link_without_a_welcome(world, to)
     }),
 ];
 
