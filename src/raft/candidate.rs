@@ -207,11 +207,16 @@ impl Group {
         transfer: bool,
         effects: &mut Effects,
     ) {
+        if mutant!("only-members-get-votes") && !self.history.current().votes(from) {
+            return self.send_after(from, Message::VoteReply { granted: false }, effects);
+        }
+        if mutant!("votes-twice") && !self.is_leader() && self.is_up_to_date(last) {
+            self.unsaved |= std::mem::replace(&mut self.vote, from) != from;
+        }
+
         // One vote in a term, and only for a log with all committed entries (Raft paper 5.2, 5.4.1).
         let free = self.vote == from || (self.vote == ReplicaId::NONE && self.leader.is_none());
-        let free = free || (mutant!("votes-twice") && !self.is_leader());
-        let stranger = mutant!("only-members-get-votes") && !self.history.current().votes(from);
-        let granted = free && self.is_up_to_date(last) && !stranger;
+        let granted = free && self.is_up_to_date(last);
         if granted {
             // The request may have arrived twice.
             self.unsaved |= self.vote != from;

@@ -368,15 +368,24 @@ impl Group {
         let configuration = self.history.current();
         let sole = configuration.is_sole_voter(me);
         let heard = leader.reached_by(me, now, |peer| peer.last_contact);
-        let cut_off = quorum::reached(configuration, heard).plus(timeout) < now && !mutant!("leads-without-a-quorum");
-        if !sole && (cut_off || (conditions.log_stalled && mutant!("stalled-leaders-step-down"))) {
+        let mut cut_off = quorum::reached(configuration, heard).plus(timeout) < now;
+        if mutant!("leads-without-a-quorum") {
+            cut_off = false;
+        }
+        if !sole && cut_off {
+            return self.become_follower(now, None, effects);
+        }
+        if mutant!("stalled-leaders-step-down") && !sole && conditions.log_stalled {
             return self.become_follower(now, None, effects);
         }
 
         // A transfer blocks proposals, so it must end even if the successor never campaigns.
-        if leader.transfer.as_ref().is_some_and(|transfer| transfer.has_failed(now, self.timing, &leader.peers))
-            && !mutant!("transfers-never-end")
-        {
+        let mut has_failed =
+            leader.transfer.as_ref().is_some_and(|transfer| transfer.has_failed(now, self.timing, &leader.peers));
+        if mutant!("transfers-never-end") {
+            has_failed = false;
+        }
+        if has_failed {
             leader.transfer = None;
             leader.reads.give_up_transfer();
         }
@@ -399,7 +408,10 @@ impl Group {
         }
         self.send_heartbeats(effects);
 
-        if conditions.log_stalled && !sole && !mutant!("leads-with-a-stalled-log") {
+        if mutant!("leads-with-a-stalled-log") {
+            return;
+        }
+        if conditions.log_stalled && !sole {
             self.seek_successor(now, effects);
         }
     }

@@ -532,15 +532,23 @@ impl Group {
     /// Returns the next committed entry that has not been applied, and counts it as applied. The owner may leave
     /// entries for later: nothing here expects that all committed entries are applied.
     pub fn next_committed(&mut self) -> Option<Entry> {
-        if self.applied == self.commit && !(mutant!("applied-before-committed") && self.applied < self.log.last().index)
-        {
+        if mutant!("applied-before-committed") && self.applied < self.log.last().index {
+            return Some(self.advance_applied());
+        }
+        if self.applied == self.commit {
             return None;
         }
+        Some(self.advance_applied())
+    }
+
+    /// Counts the next entry of the log as applied, and returns it.
+    #[inline]
+    fn advance_applied(&mut self) -> Entry {
         let entry = self.log.get(self.applied.next()).expect("entries above applied are in memory").clone();
         self.applied = entry.index;
         self.unapplied_bytes = self.unapplied_bytes.saturating_sub(log::bytes_of(&entry));
         self.trim(log::bytes_of(&entry));
-        Some(entry)
+        entry
     }
 
     /// The replica that this follower waits to hear from: its leader, or else the candidate that has its vote.
@@ -649,8 +657,10 @@ impl Group {
     /// know to be committed. The voters that the change keeps may lack its entry. Then their logs are too old to win,
     /// and a voter that the change removes has to lead (Ongaro 4.2.2).
     fn is_promotable(&self) -> bool {
-        let of_the_latest = mutant!("dismissed-voters-do-not-lead") && !self.history.current().votes(self.me);
-        self.history.since(self.commit).any(|(_, configuration)| configuration.votes(self.me)) && !of_the_latest
+        if mutant!("dismissed-voters-do-not-lead") && !self.history.current().votes(self.me) {
+            return false;
+        }
+        self.history.since(self.commit).any(|(_, configuration)| configuration.votes(self.me))
     }
 
     /// Raises the commit index.
@@ -678,7 +688,10 @@ impl Group {
 
     /// Records term and vote if they have changed.
     fn save(&mut self, effects: &mut Effects) {
-        if std::mem::take(&mut self.unsaved) && !(mutant!("terms-not-saved") && self.vote == ReplicaId::NONE) {
+        if mutant!("terms-not-saved") && self.vote == ReplicaId::NONE {
+            self.unsaved = false;
+        }
+        if std::mem::take(&mut self.unsaved) {
             let Group { shard, term, vote, commit, .. } = *self;
             effects.records.push(Record::HardState { shard, term, vote, commit });
         }
