@@ -340,6 +340,11 @@ impl Batch {
         }
     }
 
+    /// The server is about to exit: refuses the commands that were not sent.
+    pub(super) fn stop(&mut self) {
+        self.abandoned.get_or_insert(Failure::Code(ErrorCode::ShuttingDown));
+    }
+
     /// The time is up: refuses the commands that were not sent.
     fn abandon(&mut self, now: Micros) {
         self.abandoned.get_or_insert(Failure::Late);

@@ -116,8 +116,6 @@ impl Scratch {
 pub struct Progress {
     /// Replies for the client.
     pub replies: Vec<u8>,
-    /// Number of commands that were read.
-    pub commands: u64,
     /// The name of each refused command in lower case, or [`unsupported::UNKNOWN_NAME`].
     pub refused: Vec<&'static str>,
 }
@@ -127,8 +125,8 @@ pub struct Progress {
 pub struct Session {
     connection: ConnectionState,
     has_greeted: bool,
-    /// Whether any command has come.
-    has_commands: bool,
+    /// How many commands were read.
+    commands: u64,
     /// The last bytes for the client, if the connection closes. They follow the replies to all commands that were read.
     farewell: Option<Vec<u8>>,
     /// The next command needs at least this many bytes.
@@ -136,6 +134,8 @@ pub struct Session {
     skipping: Option<Skipping>,
     /// Whether the last command for the cluster was refused because the node is cut off.
     is_refusing: bool,
+    /// See [`Session::refuse_new_commands`].
+    is_stopping: bool,
     last_request: u64,
     /// See [`Session::take_steps`].
     steps: usize,
@@ -188,11 +188,12 @@ impl Session {
         Session {
             connection: ConnectionState::new(id),
             has_greeted: false,
-            has_commands: false,
+            commands: 0,
             farewell: None,
             wanted: 1,
             skipping: None,
             is_refusing: false,
+            is_stopping: false,
             last_request: 0,
             steps: 0,
             load: Load::default(),
@@ -229,7 +230,7 @@ impl Session {
         if matches!(self.running, Running::Nothing) && self.can_read(bytes) {
             if let Some(Gathered { bytes: taken, effect }) = self.gather_plain(bytes, node, words, request) {
                 let count = request.len();
-                progress.commands += count as u64;
+                self.commands += count as u64;
                 self.load.requests += count as u64;
                 self.load.keys += count as u64;
                 self.last_request += 1;
@@ -276,10 +277,11 @@ impl Session {
         request: &mut RequestScratch,
     ) -> Option<Gathered> {
         // These cases need the checks of `read_batch`. For example, the first command may be an HTTP request.
-        if !self.has_commands
+        if self.commands == 0
             || self.is_skipping()
             || !self.connection.counts_in_default_namespace()
             || node.is_cut_off()
+            || self.is_stopping
         {
             return None;
         }
@@ -330,6 +332,9 @@ impl Session {
     ) -> usize {
         let is_cut_off = node.is_cut_off();
         let mut batch = Batch::new(now, is_cut_off);
+        if self.is_stopping {
+            batch.stop();
+        }
         let mut taken = 0;
         let mut steps = 0;
         while self.can_read(&bytes[taken..])
@@ -366,8 +371,7 @@ impl Session {
                 continue;
             }
 
-            self.has_commands = true;
-            progress.commands += 1;
+            self.commands += 1;
             if command.needs_cluster() {
                 self.is_refusing = is_cut_off;
             }
@@ -502,7 +506,7 @@ impl Session {
         if let Some(Skipping { rest, name }) = self.skipping {
             return self.skip(bytes, rest, name);
         }
-        if !self.has_commands && bytes[0] != b'*' && resp::begins_with_binary(bytes) {
+        if self.commands == 0 && bytes[0] != b'*' && resp::begins_with_binary(bytes) {
             self.close("ERR Protocol error: neither a command nor a frame");
             return Read::Nothing;
         }
@@ -518,7 +522,7 @@ impl Session {
 
         // A web page must not be able to count: see "Not a web server" above.
         let words: &'a Words = words;
-        if words.is_inline && parse::is_http(bytes, words.of(bytes), !self.has_commands) {
+        if words.is_inline && parse::is_http(bytes, words.of(bytes), self.commands == 0) {
             self.farewell = Some(NOT_HTTP.into());
             return Read::Nothing;
         }
@@ -571,6 +575,24 @@ impl Session {
     /// As [`Session::close`], but without an error.
     pub fn finish(&mut self) {
         self.farewell.get_or_insert_default();
+    }
+
+    /// The server is about to exit: commands that are read from now on get an error, and are not applied.
+    pub fn refuse_new_commands(&mut self) {
+        self.is_stopping = true;
+    }
+
+    /// The same for commands that were read, but have not been sent to their shards.
+    pub fn refuse_unsent_commands(&mut self) {
+        if let Running::Batch(batch) = &mut self.running {
+            batch.stop();
+        }
+    }
+
+    /// How many commands were read so far.
+    #[must_use]
+    pub fn commands(&self) -> u64 {
+        self.commands
     }
 
     /// Whether it reads no more commands.

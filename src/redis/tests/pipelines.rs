@@ -159,7 +159,7 @@ fn log_writes(commands: impl Iterator<Item = String>) -> usize {
         log_writes += usize::from(subject.writes > before);
         subject.run();
     }
-    assert_eq!((subject.progress.commands, subject.session.is_waiting()), (2_000, false));
+    assert_eq!((subject.session.commands(), subject.session.is_waiting()), (2_000, false));
     log_writes
 }
 
@@ -260,7 +260,7 @@ fn a_pipeline_holds_little_memory() {
     }
     let mut subject = Subject::new();
     subject.send(format!("incr a\n{}", "x\n".repeat(REPLY_BYTES_AHEAD_MAX / 10)));
-    assert!(subject.progress.commands < REPLY_BYTES_AHEAD_MAX as u64 / 20);
+    assert!(subject.session.commands() < REPLY_BYTES_AHEAD_MAX as u64 / 20);
     assert_eq!(subject.ask("").lines().count(), 1 + REPLY_BYTES_AHEAD_MAX / 10);
 }
 

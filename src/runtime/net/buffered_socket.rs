@@ -38,9 +38,24 @@ pub(in crate::runtime) struct BufferedSocket {
     ahead_bytes: [u8; AHEAD_BYTES],
     /// Whether the last bytes that came would have fit there.
     gets_little: bool,
+    history: History,
+    tls: Option<Box<Encryption>>,
+}
+
+/// What the system calls on a socket have reported so far.
+#[derive(Default)]
+struct History {
+    received_bytes: u64,
     /// Whether the kernel has ended the connection with `ETIMEDOUT`.
     has_timed_out: bool,
-    tls: Option<Box<Encryption>>,
+}
+
+/// What the other side has sent so far.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrived {
+    /// All bytes that have reached the kernel, whether or not they were read.
+    pub(super) bytes: u64,
+    pub(super) has_unread: bool,
 }
 
 /// The TLS state of a socket (`buffered_socket/tls.rs`).
@@ -80,7 +95,7 @@ impl BufferedSocket {
             ahead: None,
             ahead_bytes: [0; AHEAD_BYTES],
             gets_little: false,
-            has_timed_out: false,
+            history: History::default(),
             tls: None,
         })
     }
@@ -127,7 +142,7 @@ impl BufferedSocket {
                 (received, count)
             }
             None if self.registration.has_bytes() => {
-                read(&self.stream, &self.registration, &mut self.has_timed_out, decoder.space(bytes))
+                read(&self.stream, &self.registration, &mut self.history, decoder.space(bytes))
             }
             None => return Received::Nothing,
         };
@@ -139,7 +154,7 @@ impl BufferedSocket {
     /// Receives once for the next [`BufferedSocket::receive`], if little will probably come.
     pub(in crate::runtime) fn receive_ahead(&mut self) {
         if self.gets_little && self.ahead.is_none() && self.registration.has_bytes() {
-            let result = read(&self.stream, &self.registration, &mut self.has_timed_out, &mut self.ahead_bytes);
+            let result = read(&self.stream, &self.registration, &mut self.history, &mut self.ahead_bytes);
             // If nothing came, the socket may be reported again before it is read.
             self.ahead = Some(result).filter(|(received, _)| *received != Received::Nothing);
         }
@@ -151,7 +166,7 @@ impl BufferedSocket {
         let mut space = [0; DISCARD_BYTES];
         let mut bytes = 0;
         for _ in 0..bytes_max.div_ceil(DISCARD_BYTES) {
-            match read(&self.stream, &self.registration, &mut self.has_timed_out, &mut space) {
+            match read(&self.stream, &self.registration, &mut self.history, &mut space) {
                 (Received::Some, count) => bytes += count,
                 (received, _) => return (received, bytes),
             }
@@ -162,6 +177,20 @@ impl BufferedSocket {
     /// Whether the socket may have bytes to receive, or an end or an error to report.
     pub(in crate::runtime) fn has_input(&self) -> bool {
         self.registration.has_bytes()
+    }
+
+    /// Asks the kernel what has arrived.
+    pub(super) fn arrived(&self) -> Arrived {
+        // It fails only for a listening socket.
+        let unread_bytes = rustix::io::ioctl_fionread(&self.stream).unwrap_or(0);
+        let has_unread = unread_bytes > 0 || self.ahead.is_some_and(|(_, count)| count > 0);
+        Arrived { bytes: self.history.received_bytes + unread_bytes, has_unread }
+    }
+
+    /// Whether the kernel can deliver nothing more, for example after a reset. A receive does not show a reset that
+    /// follows a FIN, and only the first call that meets a socket's error reports it.
+    pub(super) fn is_disconnected(&self) -> bool {
+        self.stream.peer_addr().is_err()
     }
 
     /// Bytes that the kernel has taken, and the other side has not acknowledged.
@@ -191,7 +220,7 @@ impl BufferedSocket {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => {
-                    self.has_timed_out |= error.kind() == ErrorKind::TimedOut;
+                    self.history.has_timed_out |= error.kind() == ErrorKind::TimedOut;
                     return Err(error);
                 }
             }
@@ -271,20 +300,21 @@ impl BufferedSocket {
 
     /// Whether the connection has ended because the other side acknowledged nothing.
     pub(in crate::runtime) fn has_timed_out(&self) -> bool {
-        self.has_timed_out
+        self.history.has_timed_out
     }
 }
 
 fn read(
     mut stream: &TcpStream,
     registration: &EpollRegistration,
-    has_timed_out: &mut bool,
+    history: &mut History,
     space: &mut [u8],
 ) -> (Received, usize) {
     registration.calls().receives.update(|calls| calls + 1);
     match stream.read(space) {
         Ok(0) => (Received::End, 0),
         Ok(count) => {
+            history.received_bytes += count as u64;
             // If the buffer was not filled, nothing is left, except perhaps the end of the stream.
             if count < space.len() {
                 registration.mark_drained();
@@ -297,7 +327,7 @@ fn read(
         }
         Err(error) if error.kind() == ErrorKind::Interrupted => (Received::Some, 0),
         Err(error) => {
-            *has_timed_out |= error.kind() == ErrorKind::TimedOut;
+            history.has_timed_out |= error.kind() == ErrorKind::TimedOut;
             (Received::Broken, 0)
         }
     }

@@ -6,6 +6,7 @@ mod closing;
 mod inspection;
 mod intake;
 mod refusal;
+pub(super) mod stop;
 mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -34,10 +35,10 @@ use crate::runtime::reactor::source::Source;
 use crate::store::peer::handshake::PortSecurity;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::{
-    CONNECTION_SEND_BYTES_MAX, LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, SHUTDOWN_MICROS_MAX,
-    STORE_PARTIAL_FRAME_BYTES_MAX,
+    CONNECTION_SEND_BYTES_MAX, LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, STORE_PARTIAL_FRAME_BYTES_MAX,
 };
 use intake::{Intake, take_requests};
+use stop::Stop;
 
 pub use intake::Visit;
 
@@ -56,8 +57,6 @@ const RECEIVE_AHEAD_MAX: usize = 256;
 const UNREAD_MICROS_MAX: u64 = 100_000;
 /// For how long it does that. Meanwhile light clients still come first, but no turn ends early for them.
 const CATCH_UP_MICROS: u64 = 1_000_000;
-/// How long a stopping store waits for its clients. The process needs the rest of its time to exit.
-pub(super) const STOP_WAIT_MICROS_MAX: u64 = SHUTDOWN_MICROS_MAX - 400_000;
 
 /// What the connections need of their store during a turn.
 pub struct ClientTurn<'a> {
@@ -91,8 +90,8 @@ pub struct Clients {
     decoders: DecoderPool,
     partial_frames: PartialFrames,
     unread: UnreadReplies,
-    /// Set once the server is stopping: when it no longer waits for clients.
-    give_up_at: Option<Micros>,
+    /// Set once the server is stopping.
+    stop: Option<Stop>,
     /// See [`CATCH_UP_MICROS`].
     catching_up_until: Micros,
     redis: RedisFront,
@@ -179,7 +178,7 @@ impl Clients {
             decoders: DecoderPool::default(),
             partial_frames: PartialFrames::new(capacity.partial_frame_bytes),
             unread: UnreadReplies::new(reply_memory, store),
-            give_up_at: None,
+            stop: None,
             catching_up_until: Micros(0),
             redis: RedisFront::new(limits.redis_protocol, store, redis_shared),
             security,
@@ -225,7 +224,7 @@ impl Clients {
     /// Checks from time to time whether the store is cut off. `last_contact` says when any of its replicas last heard
     /// its leader.
     pub fn check_contact(&mut self, now: Micros, last_contact: impl FnOnce() -> Option<Micros>, gateway: &mut Gateway) {
-        if self.give_up_at.is_none() {
+        if self.stop.is_none() {
             self.redis.cut_off.check(now, last_contact, gateway);
         }
     }

@@ -1,8 +1,11 @@
 //! One client connection: the replies it still has to send, its timeouts, and whether it may be read.
 
+mod stop;
+
 use std::net::{Shutdown, SocketAddr};
 
 use super::buffered_socket::{BufferedSocket, Received};
+use super::last_pipeline::{LastPipeline, pause_micros};
 use super::partial_frames::PartialFrame;
 use super::undelivered::Undelivered;
 use crate::gateway::{ClientOrigin, ConnectionId, Gateway, Unencoded};
@@ -106,6 +109,10 @@ pub(super) struct Connection {
     pub(super) status_requests: u8,
     /// Whether a Redis client has sent its last byte. The connection stays open until its commands are answered.
     has_input_ended: bool,
+    /// Until when more of a Redis client's current pipeline may come.
+    pipeline_until: Micros,
+    /// Set while a stopping server waits for the end of that pipeline.
+    last_pipeline: Option<Box<LastPipeline>>,
 }
 
 /// What a client speaks.
@@ -157,6 +164,8 @@ impl Connection {
             has_short_timeout: false,
             status_requests: 0,
             has_input_ended: false,
+            pipeline_until: Micros(0),
+            last_pipeline: None,
         }
     }
 
@@ -343,9 +352,11 @@ impl Connection {
         !(matches!(self.protocol, Protocol::Unknown) && decoder.is_empty())
     }
 
-    /// The session of a Redis client, and the queue for its replies.
+    /// The session of a Redis client, and the queue for its replies. Call [`Connection::pass_on_replies`] after writing
+    /// to it.
     pub(super) fn redis(&mut self) -> Option<(&mut redis::Session, &mut Vec<u8>)> {
-        if let Protocol::Redis(session) = &mut self.protocol { Some((session, self.socket.queue())) } else { None }
+        let Protocol::Redis(session) = &mut self.protocol else { return None };
+        Some((session, self.last_pipeline.as_mut().map_or(self.socket.queue(), |last| &mut last.withheld)))
     }
 
     /// Adds what a Redis session has counted to the load of its user.
@@ -364,6 +375,7 @@ impl Connection {
         if session.is_ready() {
             self.throttle();
         }
+        self.pass_on_replies();
         true
     }
 
@@ -388,7 +400,8 @@ impl Connection {
     }
 
     /// Commands of a Redis client were taken. It may read replies only after it has sent everything.
-    pub(super) fn note_progress(&mut self, now: Micros) {
+    pub(super) fn note_progress(&mut self, now: Micros, commands: u64, bytes: usize) {
+        self.pipeline_until = self.pipeline_until.max(now.plus(pause_micros(commands, bytes)));
         self.undelivered = self.undelivered.map(|_| Undelivered::new(now));
         self.frame_taken(now, 0);
     }
@@ -441,6 +454,7 @@ impl Connection {
     /// Sends as much as the kernel takes now, up to [`CONNECTION_SEND_BYTES_MAX`]. False if it might take more at once;
     /// otherwise the connection becomes ready when it takes more.
     pub(super) fn send(&mut self, now: Micros) -> bool {
+        self.pass_on_replies();
         let waiting = self.reply_bytes();
         let queued = self.queue_bytes();
         let sent =

@@ -5,6 +5,7 @@
 //!
 //! | end | when it applies |
 //! |---|---|
+//! | the client resets the connection | always |
 //! | the client closes | always; but a stopping server first delivers the replies, as its network may go away with it |
 //! | the client has read nothing for `--reply-timeout` | while replies are undelivered |
 //! | [`LINGER_MICROS`] have passed | once they are delivered, or if the client has never logged in |
@@ -68,6 +69,10 @@ struct ClosedSocket {
 impl ClosedSocket {
     /// Whether the socket can be closed.
     fn is_over(&mut self, now: Micros, rules: Rules) -> bool {
+        // After a reset, the kernel still counts the replies that it has discarded as unacknowledged.
+        if self.socket.is_disconnected() {
+            return true;
+        }
         if let Some(undelivered) = &mut self.undelivered {
             let kernel_bytes = self.socket.unacknowledged_bytes();
             if kernel_bytes > self.trailer_bytes {

@@ -25,6 +25,7 @@
 //! - **Closing.** A connection ends when the client closes its side, when the gateway asks for it, when a frame is
 //!   damaged, or when the server stops (`clients/closing.rs`). Requests accepted before are still answered. Then the
 //!   server closes its side, and waits for the client to read the last reply (`lingering`).
+//! - **Stopping.** A graceful stop lets a Redis client finish its pipeline first (`clients/stop.rs`).
 //! - **Handover.** A new Redis connection moves to the next store, whole or not at all (`clients/turn.rs`).
 //! - **TLS.** The first bytes show whether a client speaks TLS (`buffered_socket/tls.rs`). A turn has at most one step
 //!   of a handshake. A secure port refuses plain text, and limits a client until it has logged in
@@ -40,6 +41,7 @@ mod cause;
 mod clients;
 mod connection;
 mod cut_off;
+mod last_pipeline;
 mod lingering;
 mod listen;
 mod partial_frames;

@@ -115,9 +115,10 @@ impl RedisFront {
         out: &mut Vec<u8>,
     ) -> (usize, Next<'_>) {
         let mut node = NodeView { gateway, connection, is_cut_off: self.cut_off.is_cut_off(), shared: &self.shared };
+        let commands_before = session.commands();
         let next = session.next(now, bytes, &mut node, &mut self.scratch, &mut self.progress);
-        let Progress { replies, commands, refused } = &mut self.progress;
-        add(&self.shared.stores[self.store].commands, std::mem::take(commands));
+        let Progress { replies, refused } = &mut self.progress;
+        add(&self.shared.stores[self.store].commands, session.commands() - commands_before);
         if !replies.is_empty() {
             out.append(replies);
             replies.shrink_to(REPLY_BYTES_KEPT);

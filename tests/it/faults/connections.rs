@@ -87,6 +87,26 @@ fn a_stop_answers_every_increment_that_it_has_counted_although_the_client_reads_
     assert_eq!(count_at(&start(&folder, &[])), answered);
 }
 
+#[test]
+fn a_stop_answers_both_writes_of_a_pipeline() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(&folder, &[]);
+    let mut client = RedisClient::connect(&server.address);
+
+    // Each pair needs a log write of its own, so the second write is still unread at the signal.
+    client.send("INCR k\r\nGET k\r\n".repeat(100));
+    assert_eq!(client.reply().as_deref(), Some(":1"));
+    client.send("INCR k\r\n".repeat(100));
+    server.signal();
+
+    // A very slow disk makes the server refuse the last commands.
+    let replies: Vec<String> = std::iter::from_fn(|| client.reply()).collect();
+    assert_eq!(replies.len(), 299);
+    let applied = 1 + replies.iter().filter(|reply| reply.starts_with(':')).count() as i64;
+    assert!({ server }.wait().success());
+    assert_eq!(start(&folder, &[]).connect().get(&["k"]).expect("it answers"), [Some(applied)]);
+}
+
 /// Makes one connection that ends in one of several ways.
 fn visit_briefly(server: &Server, keys: &Keys, prng: &mut Prng) {
     let key = format!("key{}", prng.below(100));

@@ -80,7 +80,7 @@ impl BufferedSocket {
                     (received, count)
                 }
                 None if self.registration.has_bytes() => {
-                    read(&self.stream, &self.registration, &mut self.has_timed_out, wire)
+                    read(&self.stream, &self.registration, &mut self.history, wire)
                 }
                 None => return Received::Nothing,
             };

@@ -1,13 +1,12 @@
-//! When and how the server ends a connection: for a timeout, for a limit, or because it is stopping.
+//! When and how the server ends a connection: for a timeout or for a limit. `stop.rs` has the graceful stop.
 //!
 //! A connection is either *closed* or *cut off*. A closed one takes no further request, gets the replies to those that
 //! were taken, and then lingers. One that is cut off gets nothing more. Neither ever continues.
 
 use std::mem;
 
-use super::{Clients, STOP_WAIT_MICROS_MAX, Slot, connection_mut, mark_dirty, schedule_timeout_check};
+use super::{Clients, Slot, connection_mut, mark_dirty, schedule_timeout_check};
 use crate::gateway::{ConnectionId, Gateway};
-use crate::mutant::mutant;
 use crate::runtime::net::cause::Cause;
 use crate::runtime::net::connection::{ConnectionPhase, Protocol, Timeout};
 use crate::runtime::net::listen::Listener;
@@ -29,9 +28,8 @@ impl Clients {
     #[must_use]
     pub fn deadline(&self) -> Option<Micros> {
         let timeout_check = self.timeout_checks.first().map(|&(check_at, _)| check_at);
-        let give_up_at = self.give_up_at.filter(|_| !self.is_drained());
         let accept_retry = self.listener.as_ref().and_then(Listener::deadline);
-        [timeout_check, self.lingering.deadline(), give_up_at, accept_retry].into_iter().flatten().min()
+        [timeout_check, self.lingering.deadline(), self.stop_deadline(), accept_retry].into_iter().flatten().min()
     }
 
     /// Closes the connections that have timed out, or that the node has no places for.
@@ -43,9 +41,7 @@ impl Clients {
         self.listener.iter().for_each(|listener| listener.retry(now, &self.inbox));
         self.lingering.sweep(now);
         self.check_timeouts(now, gateway);
-        if self.give_up_at.is_some_and(|at| at <= now) && !self.is_drained() {
-            self.give_up(gateway);
-        }
+        self.advance_stop(now, gateway);
     }
 
     /// Checks the connections whose time has come, and closes those that have timed out. Each one is checked twice: if
@@ -196,58 +192,12 @@ impl Clients {
         self.free_slot(id, gateway).is_some()
     }
 
-    /// Begins a graceful stop: accepts nothing more, and closes all connections. The requests that they have in flight
-    /// are still answered.
-    pub fn stop(&mut self, now: Micros) {
-        self.listener = None;
-        self.give_up_at.get_or_insert(now.plus(STOP_WAIT_MICROS_MAX));
-        self.lingering.stop();
-        self.ids().into_iter().for_each(|id| self.close_for_stop(id));
-    }
-
-    /// The client gets no error: a library could take that for the reply to its next request, and not reconnect.
-    pub(super) fn close_for_stop(&mut self, id: ConnectionId) {
-        self.note(id, Cause::Stop);
-        self.partial_frames.forget(id);
-        let Some(connection) = connection_mut(&mut self.slots, id) else { return };
-        connection.unfinished = PartialFrame::Nothing;
-        if !connection.was_admitted && connection.reply_bytes() > 0 {
-            // A client without a login must not be able to delay the stop.
-            connection.abort();
-        } else if connection.tell_session(|session, _| session.finish()) {
-            connection.throttle();
-        } else if connection.state == ConnectionPhase::Open {
-            connection.state = ConnectionPhase::Closing;
-        }
-        mark_dirty(&mut self.dirty, id, connection, true);
-    }
-
-    /// Whether no client is left. After [`stop`](Clients::stop), the process can then exit without losing a reply.
-    #[must_use]
-    pub fn is_drained(&self) -> bool {
-        self.count() == 0 && (self.lingering.count() == 0 || mutant!("stops-do-not-linger"))
-    }
-
-    /// Cuts off the remaining clients, because the time for a stop is over.
-    fn give_up(&mut self, gateway: &mut Gateway) {
-        tracing::warn!(
-            store = self.store.0,
-            connections = self.count() + self.lingering.count(),
-            "stopping without waiting longer for clients; they may not get their last replies"
-        );
-        self.lingering.clear();
-        for id in self.ids() {
-            self.note(id, Cause::StopTimedOut);
-            self.free_slot(id, gateway);
-        }
-    }
-
     /// Ends a connection that is over.
     pub(super) fn end(&mut self, now: Micros, id: ConnectionId, gateway: &mut Gateway) {
         let Some((connection, place)) = self.free_slot(id, gateway) else { return };
         match connection.state {
             ConnectionPhase::Closing => self.lingering.add(now, connection, place),
-            ConnectionPhase::Finishing if self.give_up_at.is_some() => self.lingering.add(now, connection, place),
+            ConnectionPhase::Finishing if self.stop.is_some() => self.lingering.add(now, connection, place),
             ConnectionPhase::Finishing => _ = connection.into_socket().close_tls(),
             ConnectionPhase::Open | ConnectionPhase::Broken => {}
         }

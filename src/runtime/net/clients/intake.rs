@@ -144,11 +144,14 @@ fn take_commands(
     let Some((session, out)) = connection.redis() else { return ControlFlow::Break(()) };
 
     // The session translates commands. Scripts are charged by their steps, because a short script can take long.
+    let commands_before = session.commands();
     let (count, next) = redis.next(now, (id, session), decoder.pending(), gateway, out);
     intake.left.bytes = intake.left.bytes.saturating_sub(session.take_steps());
+    let commands = session.commands() - commands_before;
+    connection.pass_on_replies();
     decoder.consume(count);
     if count > 0 {
-        connection.note_progress(now);
+        connection.note_progress(now, commands, count);
     }
 
     // A session has one batch of commands in flight. Later commands wait for its replies, which keeps their order.

@@ -112,7 +112,7 @@ impl Clients {
         self.inbox.wake(Source::Connection(id));
 
         // This store may have reported that it is done, so the process can end before a reply would be sent.
-        if self.give_up_at.is_some() {
+        if self.stop.is_some() {
             self.close_for_stop(id);
         }
     }

@@ -1,10 +1,13 @@
 //! Slow readers, lingering, and the graceful stop. The tests set the time, and run each turn.
 
+mod pipelines;
+
 use socket2::{Domain, SockRef, Socket, Type};
 
 use super::redis::{moved, sockets};
 use super::*;
-use crate::runtime::net::clients::{Capacity, STOP_WAIT_MICROS_MAX};
+use crate::runtime::net::clients::Capacity;
+use crate::runtime::net::clients::stop::STOP_WAIT_MICROS_MAX;
 use crate::runtime::net::connection::ConnectionPhase;
 use crate::runtime::net::lingering::LINGER_MICROS;
 use crate::runtime::os::send_queue::unacknowledged_bytes;
@@ -18,6 +21,8 @@ struct TestStore {
     inbox: Rc<Inbox>,
     places: Arc<ClientPlaces>,
     now: Micros,
+    /// Parts that wait for their shard.
+    parts: Vec<PartRequest>,
 }
 
 /// A client with a small receive buffer, and the server's end of its connection.
@@ -34,7 +39,14 @@ impl TestStore {
         let (security, places) = (Security::for_tests(port), places(1_000, 9));
         let clients = Clients::new(inbox.clone(), limits, places.clone(), memory, StoreId(0), redis_shared, security);
         let config = GatewayConfig { requires_login: port == PortSecurity::Secure, ..gateway_config() };
-        TestStore { clients, gateway: Gateway::new(config, Micros(0)), inbox, places, now: Micros(0) }
+        TestStore {
+            clients,
+            gateway: Gateway::new(config, Micros(0)),
+            inbox,
+            places,
+            now: Micros(0),
+            parts: Vec::new(),
+        }
     }
 
     fn open() -> TestStore {
@@ -45,7 +57,9 @@ impl TestStore {
         self.inbox.wait(Duration::ZERO);
         visit_ready(self.now, &mut self.clients, &mut self.gateway);
         self.clients.run_timers(self.now, &mut self.gateway);
-        self.clients.queue(self.now, &self.gateway.take_output());
+        let mut output = self.gateway.take_output();
+        self.parts.extend(output.parts.drain(..).map(|(_, part)| part));
+        self.clients.queue(self.now, &output);
         self.clients.flush(self.now, false, &mut self.gateway);
     }
 
@@ -80,6 +94,14 @@ impl TestStore {
         self.clients.admit_redis(self.now, moved, commands.as_bytes(), &mut self.gateway);
         self.pass(0);
         SlowReader { stream: socket.into(), server }
+    }
+}
+
+fn await_kernel(is_done: impl Fn() -> bool) {
+    let began = std::time::Instant::now();
+    while !is_done() {
+        assert!(began.elapsed() < PATIENCE, "the kernel has not delivered it");
+        std::thread::yield_now();
     }
 }
 
@@ -195,6 +217,22 @@ fn a_stop_delivers_the_replies_of_a_client_that_has_closed_its_side() {
         std::thread::yield_now();
     }
     store.pass(100_000);
+    assert!(store.clients.is_drained());
+}
+
+#[test]
+fn a_stop_does_not_wait_for_a_client_that_has_closed_its_side_and_then_reset_the_connection() {
+    let mut store = TestStore::open();
+    let SlowReader { stream, server } = store.add_slow_reader("", 100 << 10);
+    store.clients.stop(store.now);
+    stream.shutdown(Shutdown::Write).expect("open");
+    store.pass(0);
+    assert!(!store.clients.is_drained());
+
+    // Closing a socket with unread input resets its connection.
+    drop(stream);
+    await_kernel(|| server.peer_addr().is_err());
+    store.pass(50_000);
     assert!(store.clients.is_drained());
 }
 

@@ -109,7 +109,7 @@ fn refuse_command(now: Micros, connection: &mut Connection) {
         }
     }
     out.append(&mut progress.replies);
-    connection.note_progress(now);
+    connection.note_progress(now, 1, 1);
 }
 
 #[test]

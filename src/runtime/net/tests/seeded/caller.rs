@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::os::fd::AsFd;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use super::model::{Model, Scene};
 use super::script::Script;
 use super::shape::draw_size;
 use crate::runtime::net::clients::Capacity;
+use crate::runtime::os::send_queue::unacknowledged_bytes;
 use crate::runtime::tests::seeds::Run;
 use crate::tls::{Authority, Connector, Tunnel};
 use crate::types::ids::ClusterId;
@@ -142,6 +144,7 @@ impl Caller {
             self.abort();
             return true;
         }
+        let piece_start = self.position;
         if self.wire.is_empty() && self.leaving != Leaving::UnfinishedHandshake {
             self.fill_wire(scene, run);
         }
@@ -157,12 +160,23 @@ impl Caller {
                 reach_size(run, "chunk", count);
                 self.model.wrote_after_stop |= scene.stopped_at.is_some();
                 self.wire.drain(..count);
+                if self.wire.is_empty() {
+                    self.model.wrote_together(scene.now, piece_start..self.position);
+                }
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => return false,
             // The replies that have arrived can still be read.
             Err(_) => self.has_written_all = true,
         }
         true
+    }
+
+    /// Tells the model if the server's kernel has acknowledged everything that was written.
+    pub(super) fn check_arrival(&mut self) {
+        let is_written = self.wire.is_empty() && !self.tunnel.as_ref().is_some_and(Tunnel::is_handshaking);
+        if is_written && self.stream.as_ref().is_some_and(|stream| unacknowledged_bytes(stream.as_fd()) == 0) {
+            self.model.arrived_up_to(self.position);
+        }
     }
 
     /// Moves the next piece of the script to `wire`. During a TLS handshake, the tunnel holds it back.

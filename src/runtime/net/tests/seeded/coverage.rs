@@ -70,6 +70,8 @@ const PATHS: &[&str] = &[
     "client: unfinished handshake",
     "client: reads after it has written everything",
     "client: writes after the stop, and gets all replies",
+    "stop: commands that had arrived are answered",
+    "stop: it waits for a pause after a pipeline",
 ];
 
 /// Records a size as a path, if it is near a buffer limit.

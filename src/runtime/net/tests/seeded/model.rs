@@ -4,16 +4,20 @@
 //! 2. The server acts on a timeout or a limit only if the client and the node have given it that reason.
 //! 3. A connection ends only for such a reason, or because the client has asked for it. After a timeout, it does end.
 //! 4. A refused increment is not applied. An applied one is answered, unless the connection was cut off.
+//! 5. A stop ends a Redis connection between pipelines: after a pause, and with replies to all that has arrived.
 
 use std::fmt;
+use std::ops::Range;
 
 use super::coverage::reach_size;
 use super::node::Applied;
 use super::script::{Expected, Request, Script, count_of};
 use super::shape::Shape;
 use crate::runtime::net::cause::Cause;
-use crate::runtime::net::clients::{Capacity, STOP_WAIT_MICROS_MAX};
+use crate::runtime::net::clients::Capacity;
+use crate::runtime::net::clients::stop::{STOP_INPUT_MICROS, STOP_NEW_BATCHES_MICROS, STOP_WAIT_MICROS_MAX};
 use crate::runtime::net::connection::Timeout;
+use crate::runtime::net::last_pipeline::SHORT_PAUSE_MICROS;
 use crate::runtime::tests::seeds::Run;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
@@ -23,6 +27,8 @@ use crate::wire::frame::Frame;
 
 /// No request to a shard fails sooner than this, unless the node is cut off.
 const SHARD_TIMEOUT_MICROS_MIN: u64 = 1_000_000;
+/// If this many commands are written together, the server reads several of them together.
+const PIPELINE_COMMANDS_MIN: usize = 8;
 
 /// What a model knows of the world.
 pub(super) struct Scene<'a> {
@@ -60,6 +66,12 @@ pub(super) struct Model {
     pub(super) has_misbehaved: bool,
     pub(super) has_ended: bool,
     pub(super) wrote_after_stop: bool,
+    /// How many whole requests are known to have reached the server's kernel.
+    arrived: usize,
+    /// When the client last wrote many requests together, and how many it had written by then.
+    last_pipeline: Option<(Micros, usize)>,
+    /// How many replies the stop owes it.
+    owed_by_stop: usize,
 }
 
 impl Model {
@@ -79,6 +91,9 @@ impl Model {
             has_misbehaved: false,
             has_ended: false,
             wrote_after_stop: false,
+            arrived: 0,
+            last_pipeline: None,
+            owed_by_stop: 0,
         }
     }
 
@@ -92,6 +107,44 @@ impl Model {
     pub(super) fn sent_up_to(&mut self, now: Micros, position: usize) {
         let begun = self.script.requests.partition_point(|request| request.bytes.start < position);
         self.sent_at.resize(begun, now);
+    }
+
+    fn whole_requests_before(&self, position: usize) -> usize {
+        let is_whole = |request: &Request| request.bytes.end <= position && request.expected != Expected::Nothing;
+        self.script.requests.partition_point(is_whole)
+    }
+
+    /// The client has written this part of its script in one system call.
+    pub(super) fn wrote_together(&mut self, now: Micros, piece: Range<usize>) {
+        let written = self.whole_requests_before(piece.end);
+        if written >= self.whole_requests_before(piece.start) + PIPELINE_COMMANDS_MIN {
+            self.last_pipeline = Some((now, written));
+        }
+    }
+
+    pub(super) fn arrived_up_to(&mut self, position: usize) {
+        self.arrived = self.whole_requests_before(position);
+    }
+
+    /// Checks the moment at which a stop closes the connection.
+    fn check_stop(&mut self, scene: &Scene<'_>, run: &mut Run) {
+        let is_served = self.script.is_redis && self.has_login() && !self.has_misbehaved && !self.is_being_closed();
+        let has_room = scene.shape.capacity.redis_reply_bytes == Capacity::DEFAULT.redis_reply_bytes;
+        if !is_served || !has_room || has_stop_lasted(scene, STOP_INPUT_MICROS) {
+            return;
+        }
+        self.owed_by_stop = self.arrived;
+        run.reach_if(self.arrived > self.replies, "stop: commands that had arrived are answered");
+
+        // A client that has ended the connection itself cannot continue its pipeline.
+        if let Some((written_at, written)) = self.last_pipeline
+            && written <= self.arrived
+            && !(self.script.is_closed() || self.has_half_closed)
+        {
+            let pause_end = written_at.plus(SHORT_PAUSE_MICROS);
+            assert!(pause_end <= scene.now, "the stop has not waited for a pause: {self}");
+            run.reach_if(scene.stopped_at < Some(pause_end), "stop: it waits for a pause after a pipeline");
+        }
     }
 
     fn has_partial_request(&self) -> bool {
@@ -131,7 +184,7 @@ impl Model {
     }
 
     /// Checks a reason for which the server has just acted on the connection.
-    pub(super) fn take_cause(&mut self, cause: Cause, scene: &Scene<'_>) {
+    pub(super) fn take_cause(&mut self, cause: Cause, scene: &Scene<'_>, run: &mut Run) {
         let Scene { now, shape, .. } = *scene;
         let limits = shape.limits;
         let is_older = |micros| self.connected_at.plus(micros) <= now;
@@ -164,9 +217,12 @@ impl Model {
             }
             Cause::Revoked => shape.few_places.is_some(),
             Cause::Stop => scene.stopped_at.is_some(),
-            Cause::StopTimedOut => has_stop_timed_out(scene),
+            Cause::StopTimedOut => has_stop_lasted(scene, STOP_WAIT_MICROS_MAX),
         };
         assert!(is_justified, "{cause:?} has no reason: {self}");
+        if cause == Cause::Stop {
+            self.check_stop(scene, run);
+        }
         self.causes.push(cause);
     }
 
@@ -264,7 +320,9 @@ impl Model {
     }
 
     fn may_shard_fail(&self, position: usize, scene: &Scene<'_>) -> bool {
-        scene.shape.is_cut_off || self.sent_at[position].plus(SHARD_TIMEOUT_MICROS_MIN) <= scene.now
+        scene.shape.is_cut_off
+            || self.sent_at[position].plus(SHARD_TIMEOUT_MICROS_MIN) <= scene.now
+            || (self.script.is_redis && has_stop_lasted(scene, STOP_NEW_BATCHES_MICROS))
     }
 
     fn record(&mut self, position: usize, outcome: Outcome, run: &mut Run) {
@@ -306,7 +364,7 @@ impl Model {
             || may_be_stranger
             || shape.few_places.is_some()
             || shape.capacity.lingering_connections < Capacity::DEFAULT.lingering_connections
-            || has_stop_timed_out(scene);
+            || has_stop_lasted(scene, STOP_WAIT_MICROS_MAX);
 
         let has_asked = self.script.is_closed() || self.has_half_closed;
         let has_reason = self.is_being_closed()
@@ -316,7 +374,9 @@ impl Model {
         let found_no_place = !has_reason && shape.few_places.is_some() && self.replies == 0;
         run.reach_if(found_no_place, "limit: no place for a refusal");
         assert!(has_reason || found_no_place, "the connection ends without a reason: {self}");
-        assert!(self.unparsed.is_empty() || self.may_lack_replies || self.has_misbehaved, "half a reply: {self}");
+        let is_excused = self.may_lack_replies || self.has_misbehaved;
+        assert!(self.unparsed.is_empty() || is_excused, "half a reply: {self}");
+        assert!(self.replies >= self.owed_by_stop || is_excused, "the stop has cut a pipeline: {self}");
     }
 
     /// Compares the replies with what the shards have applied, at the end of the seed.
@@ -337,8 +397,8 @@ impl Model {
     }
 }
 
-fn has_stop_timed_out(scene: &Scene<'_>) -> bool {
-    scene.stopped_at.is_some_and(|at| at.plus(STOP_WAIT_MICROS_MAX) <= scene.now)
+fn has_stop_lasted(scene: &Scene<'_>, micros: u64) -> bool {
+    scene.stopped_at.is_some_and(|at| at.plus(micros) <= scene.now)
 }
 
 impl fmt::Display for Model {

@@ -109,6 +109,11 @@ impl Node {
         assert_eq!(self.reply_memory.charged_bytes(), charged_bytes, "the node's memory for replies");
     }
 
+    /// Whether any connection still takes requests.
+    pub(super) fn reads_requests(&self) -> bool {
+        self.stores.iter().flat_map(|store| store.clients.connections()).any(|connection| !connection.is_ending())
+    }
+
     /// Whether no connection, place or request is left. [`Clients::assert_consistent`] ties all counters to these.
     pub(super) fn is_at_rest(&self) -> bool {
         let is_empty = |store: &Store| store.clients.is_drained() && store.gateway.in_flight() == 0;

@@ -6,6 +6,7 @@ use super::caller::Caller;
 use super::model::Scene;
 use super::node::{Applied, Node, Turn};
 use super::shape::Shape;
+use crate::runtime::net::clients::stop::STOP_CHECK_MICROS;
 use crate::runtime::net::tests::PATIENT;
 use crate::runtime::tests::seeds::Run;
 use crate::types::ids::Micros;
@@ -139,6 +140,9 @@ impl<'a> World<'a> {
             is_cut_off: self.shape.is_cut_off && !self.is_finishing,
             is_slow: self.run.one_in(4),
         };
+        if turn.is_stopping {
+            self.callers.iter_mut().for_each(Caller::check_arrival);
+        }
         store.turn(turn, &self.shape, self.run);
 
         // A client that has reset its connection before it was accepted has no address. Its port may be in use again.
@@ -146,7 +150,7 @@ impl<'a> World<'a> {
             self.run.reach(&format!("cause: {cause:?}"));
             let caller = self.callers.iter_mut().rfind(|caller| caller.address == address);
             if let Some(caller) = caller.filter(|caller| !caller.model.has_ended) {
-                caller.model.take_cause(cause, scene!(self));
+                caller.model.take_cause(cause, scene!(self), self.run);
             }
         }
 
@@ -157,6 +161,7 @@ impl<'a> World<'a> {
     }
 
     /// Lets all parties act in rounds, until `is_done`. Time passes by `idle_micros` in each round without progress.
+    /// While a stop waits for a client to pause, it passes in small steps instead.
     fn settle(&mut self, idle_micros: u64, is_done: impl Fn(&World<'_>) -> bool) -> Result<(), Stalled> {
         let mut progress_at = Instant::now();
         while !is_done(self) {
@@ -178,7 +183,8 @@ impl<'a> World<'a> {
                 let callers: Vec<String> = self.callers.iter().map(Caller::describe).collect();
                 return Err(Stalled(format!("{:?}\n{}", self.shape, callers.join("\n"))));
             } else {
-                self.now = self.now.plus(idle_micros);
+                let awaits_pause = self.stopped_at.is_some() && self.node.reads_requests();
+                self.now = self.now.plus(if awaits_pause { STOP_CHECK_MICROS } else { idle_micros });
                 // Only a longer pause needs the kernel's timers.
                 if progress_at.elapsed() > KERNEL_WAIT {
                     self.node.stores.first().inspect(|store| store.inbox.wait(KERNEL_WAIT));

@@ -1,0 +1,72 @@
+//! Finds the end of a Redis client's pipeline, so that a graceful stop can close the connection there.
+//!
+//! A library that loses its connection resends the whole pipeline, including the commands that were applied. The
+//! protocol does not mark the end of a pipeline, and the socket is also empty between two of the library's writes. But a
+//! library begins its next pipeline only when it has all replies. So the server withholds the last bytes of its replies,
+//! and takes a pause of the client for the end of the pipeline:
+//!
+//! ```text
+//!                    stop
+//! client   ─ write ───┼── write ── write ─────── pause ───────┬─ the next pipeline is not read, and is safe to resend
+//! server   ── replies ┼──── replies, except their last bytes ─┴─ the last byte, and FIN
+//! ```
+//!
+//! A pause that is too short cuts the pipeline of a thread that waits for a CPU. One that is too long runs into the
+//! client's timeout, which also makes it resend. So the pause depends on what the client has sent, and the withheld
+//! bytes trickle out during it: most libraries apply their timeout to each read.
+
+use crate::types::ids::Micros;
+
+/// The pause that ends a pipeline.
+pub(super) const SHORT_PAUSE_MICROS: u64 = 20_000;
+/// The same for a pipeline that is so long that a library may write it in pieces.
+pub(super) const LONG_PAUSE_MICROS: u64 = 80_000;
+/// How long the rest of a command may take. It allows for one retransmission by TCP.
+pub(super) const PARTIAL_COMMAND_MICROS: u64 = 300_000;
+/// Commands of this size belong to a long pipeline. redis-py writes pieces of 6,000 bytes, which may arrive in halves.
+const LONG_PIPELINE_BYTES: usize = 3_000;
+/// How many bytes are withheld. These are only a few replies, because each may belong to another caller of the client.
+const WITHHELD_BYTES_MAX: usize = 16;
+
+/// For how long more of a pipeline may come, after commands of this number and size were read together.
+#[inline]
+pub(super) fn pause_micros(commands: u64, bytes: usize) -> u64 {
+    match commands {
+        _ if bytes >= LONG_PIPELINE_BYTES => LONG_PAUSE_MICROS,
+        0 | 1 => 0,
+        _ => SHORT_PAUSE_MICROS,
+    }
+}
+
+/// The state of a connection that a stopping server still reads.
+pub(super) struct LastPipeline {
+    /// The end of the replies. The session writes here instead of to the socket's queue.
+    pub(super) withheld: Vec<u8>,
+    /// How much the client had sent at the last check.
+    pub(super) arrived_bytes: u64,
+    /// Since when the first of the withheld bytes has been waiting for its turn.
+    trickled_at: Micros,
+}
+
+impl LastPipeline {
+    pub(super) fn new(now: Micros, arrived_bytes: u64) -> LastPipeline {
+        LastPipeline { withheld: Vec::new(), arrived_bytes, trickled_at: now }
+    }
+
+    /// Moves all but the last bytes of the replies to `queue`.
+    pub(super) fn pass_on(&mut self, queue: &mut Vec<u8>) {
+        queue.extend(self.withheld.drain(..self.withheld.len().saturating_sub(WITHHELD_BYTES_MAX)));
+        self.withheld.shrink_to(WITHHELD_BYTES_MAX);
+    }
+
+    /// Moves withheld bytes to `queue`, evenly spread over the time until `pause_end`. The last byte always stays.
+    pub(super) fn trickle(&mut self, now: Micros, pause_end: Micros, queue: &mut Vec<u8>) {
+        let elapsed = now.0.saturating_sub(self.trickled_at.0);
+        let remaining = pause_end.0.saturating_sub(now.0).max(1);
+        let due = self.withheld.len() as u64 * elapsed / (elapsed + remaining);
+        if due > 0 || self.withheld.len() <= 1 {
+            self.trickled_at = now;
+        }
+        queue.extend(self.withheld.drain(..due as usize));
+    }
+}
