@@ -7,6 +7,7 @@
 //! A store does not busy-poll: that takes the core that the kernel needs to finish a log write. A blocking write on the
 //! store's thread, as in Redis, is no faster either.
 
+mod handover;
 mod host;
 mod leader_log;
 mod long_turns;
@@ -50,6 +51,7 @@ use crate::types::location::StoreLocation;
 use crate::types::viewer::Viewer;
 use crate::types::warning::Warning;
 use crate::wal::DiskDone;
+use handover::Handover;
 use leader_log::LeaderLog;
 use long_turns::LongTurnLog;
 use pauses::PauseMeter;
@@ -125,6 +127,7 @@ pub struct LoopState {
     long_turns: LongTurnLog,
     leaders: LeaderLog,
     pauses: PauseMeter,
+    handover: Handover,
     zones: ZoneReader,
     zone_check: ZoneCheck,
     reported_log: bool,
@@ -282,6 +285,9 @@ impl Driver {
 
     /// Runs the timers of the engine, the listeners, the clients and the links that are due.
     fn run_timers(&mut self, now: Micros, core: &mut Core) {
+        if self.state.handover.take_due(now) {
+            core.store.step(now, Input::Drain);
+        }
         core.tick(now);
         self.clients.check_contact(now, || core.store.last_contact(now), &mut core.gateway);
         self.clients.run_timers(now, &mut core.gateway);
@@ -314,6 +320,7 @@ impl Driver {
             if core.has_work(now) { Some(now) } else { core.deadline() },
             self.clients.deadline(),
             self.links.deadline(),
+            self.state.handover.deadline(),
             self.state.peers.as_ref().and_then(Listener::deadline),
         ];
         deadlines.into_iter().flatten().fold(now.plus(DRIVER_SLEEP_MICROS_MAX), Micros::min)
@@ -324,6 +331,7 @@ impl Driver {
         for done in self.state.disk_done.drain(..) {
             self.state.metrics.disk_operation_ended(&done.result);
             self.state.slow_log.note_log_write(now, self.disk.take_longest_append_micros());
+            self.state.handover.note_log_write(now);
             core.store.step(now, Input::Disk(done));
         }
         for done in self.state.files_done.drain(..) {
@@ -336,7 +344,7 @@ impl Driver {
     fn take_mail(&mut self, now: Micros, core: &mut Core) {
         // Phases, status requests and scrub messages are rare, so they need no budget.
         if let Some(phase) = self.state.mail.phase.take() {
-            self.apply_phase(now, phase, core);
+            self.apply_phase(now, phase);
         }
         if !self.state.mail.status_requests.is_empty() {
             // The status of an idle store is out of date until the store is stepped.
@@ -492,7 +500,7 @@ impl Driver {
         warnings.into_iter().flatten()
     }
 
-    fn apply_phase(&mut self, now: Micros, phase: Phase, core: &mut Core) {
+    fn apply_phase(&mut self, now: Micros, phase: Phase) {
         let before = self.state.phase.replace(phase);
         if before == Some(phase) {
             return;
@@ -513,7 +521,7 @@ impl Driver {
         // A stopping store accepts nothing new, and finishes what it has accepted.
         if phase >= Phase::Draining {
             self.clients.stop(now);
-            core.store.step(now, Input::Drain);
+            self.state.handover.schedule(now, self.state.peers.is_some());
         }
     }
 
@@ -565,6 +573,7 @@ impl Driver {
     /// those are answered.
     fn is_quiet(&self, core: &Core) -> bool {
         core.gateway.in_flight() == 0
+            && self.state.handover.deadline().is_none()
             && core.store.is_quiet()
             && self.links.is_flushed()
             && self.clients.is_drained()

@@ -88,6 +88,8 @@ use store_setup::StoreSetup;
 
 /// How long a stopping server waits for its stores to end once they have nothing left to do.
 const STOP_MICROS_MAX: u64 = 1_000_000;
+/// The part of the time for a shutdown that is kept for ending the threads and the process.
+const EXIT_MICROS: u64 = 200_000;
 /// How long a node that has never connected to a peer waits for the first connection before it reports that it is
 /// ready. The first node of a new cluster always waits this long.
 const FIRST_PEER_MICROS_MAX: u64 = 250_000;
@@ -612,7 +614,7 @@ impl Server {
     fn drain(mut self) -> Result<(), ServeError> {
         self.manager.notify_stopping();
         self.lifecycle.enter(Phase::Draining);
-        let deadline = self.clock.now().plus(SHUTDOWN_MICROS_MAX);
+        let deadline = self.clock.now().plus(SHUTDOWN_MICROS_MAX - EXIT_MICROS);
         let mut busy = self.threads.len();
         while busy > 0 {
             match self.next_event(Some(deadline))? {

@@ -46,8 +46,8 @@ impl Store {
             return Intake::Answered(replica.redirect(body));
         }
 
-        // A stopping store still takes parts of its own node: those gateways only finish requests that they have
-        // accepted.
+        // A stopping store still takes parts of its own node: those gateways only finish the requests and
+        // pipelines that clients have begun.
         if self.shutdown.is_some() && is_remote {
             return refused(ErrorCode::ShuttingDown);
         }
