@@ -178,8 +178,6 @@ pub struct StoreConfig {
     pub wal: WalConfig,
     /// When checkpoints are made, and how fast.
     pub checkpoints: CheckpointConfig,
-    /// The rate of snapshot transfers in bytes per second, if it is not that of checkpoints.
-    pub transfer_rate: Option<u64>,
     /// When deleted keys are purged from the disk: [`PurgeDelay::of_store`] except in simulations.
     pub purge_delay: PurgeDelay,
     /// Interval of scrubbing and of replica checks; 0 if they are off.
@@ -368,7 +366,7 @@ impl Store {
             wal,
             checkpoints: Checkpoints::new(
                 scheduler,
-                Transfers::new(identity, config.transfer_rate.unwrap_or(config.checkpoints.bytes_per_second), now),
+                Transfers::new(identity, config.checkpoints.bytes_per_second, now),
                 PurgeTimer::new(config.checkpoints, config.purge_delay, peak_bytes),
             ),
             memory: MemoryUse::new(pool, &mut replicas),

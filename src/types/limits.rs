@@ -536,7 +536,8 @@ pub const CHECKPOINT_LOG_BYTES_DEFAULT: u64 = 256 << 20;
 pub const CHECKPOINT_LOG_BYTES_MIN: u64 = 16 << 20;
 /// Default rate limit of a store's checkpoints, bytes per second.
 pub const CHECKPOINT_RATE_DEFAULT: u64 = 64 << 20;
-/// Default rate limit of the checkpoints of all stores of a node together, bytes per second.
+/// The checkpoint rate that the stores of a node share by default, bytes per second. A store exceeds its share only to
+/// keep up with its log, or on a full disk.
 pub const NODE_CHECKPOINT_RATE_DEFAULT: u64 = 512 << 20;
 /// Lowest rate limit of checkpoints that can be configured, bytes per second.
 pub const CHECKPOINT_RATE_MIN: u64 = 1 << 20;

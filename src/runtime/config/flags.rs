@@ -156,7 +156,7 @@ pub(super) struct Flags {
     /// Maximum rate at which each store writes checkpoints, in bytes per second, such as 64MiB. It also limits how fast
     /// a store reads checkpoints to send them to other nodes. Writing usually stays below the limit, because a
     /// checkpoint is throttled to finish shortly before the next one is due [default: 64MiB; with more than 8 stores,
-    /// the write limit is 512MiB divided by the number of stores]
+    /// each exceeds its share of 512MiB only to keep up with its log, or on a full disk]
     #[arg(long, value_name = "SIZE", value_parser = parse_checkpoint_rate)]
     checkpoint_rate: Option<u64>,
 

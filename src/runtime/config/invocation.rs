@@ -227,7 +227,7 @@ impl Config {
             chosen(
                 "checkpoint_rate",
                 self.checkpoints_for(shape.stores).bytes_per_second.to_string(),
-                "default: 512 MiB divided by the number of stores, and at most 64 MiB",
+                "default: 64 MiB; stores that log little share 512 MiB",
             ),
         ]
     }
@@ -352,7 +352,9 @@ mod tests {
         assert!(config.memory_bytes_for(2) > 0);
         assert_eq!(config.session_age_micros, 24 * 3_600_000_000);
         assert_eq!(config.checkpoints_for(1), CheckpointConfig::default());
-        assert_eq!([8, 16, 64].map(|stores| config.checkpoints_for(stores).bytes_per_second >> 20), [64, 32, 8]);
+        let checkpoints = [8, 16, 64].map(|stores| config.checkpoints_for(stores));
+        assert_eq!(checkpoints.map(|one| one.share_bytes_per_second >> 20), [64, 32, 8]);
+        assert_eq!(checkpoints.map(|one| one.bytes_per_second >> 20), [64; 3]);
         assert_eq!((config.scrub_every_micros, config.election_micros), (24 * 3_600_000_000, None));
         assert_eq!(config.clients.idle_micros, Some(600_000_000));
         assert_eq!(config.clients.connections, STORE_CONNECTIONS_MAX);
@@ -400,7 +402,7 @@ mod tests {
         assert_eq!(config.log_format, LogFormat::Json);
         assert_eq!(config.log_level, "warn,dkc=debug");
         assert_eq!(config.session_age_micros, 5_400_000_000);
-        assert_eq!(config.checkpoints_for(256), CheckpointConfig { log_bytes: 1 << 30, bytes_per_second: 5 << 20 });
+        assert_eq!(config.checkpoints_for(256), CheckpointConfig::new(1 << 30, 5 << 20));
         assert!(config.keep_log && config.scrub_every_micros == 0);
         assert_eq!(config.election_micros, Some(2_000_000));
         let clients = ClientLimits {

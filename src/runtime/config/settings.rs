@@ -110,13 +110,15 @@ impl Config {
     }
 
     /// When each store of a node with this many stores makes checkpoints, and at which rate. The stores share one disk,
-    /// and even hashing makes their checkpoints due together. So they share the default rate.
+    /// and even hashing makes their checkpoints due together. So by default each has a share of the rate, which it
+    /// exceeds only to keep up with its log.
     #[must_use]
     pub fn checkpoints_for(&self, stores: u16) -> CheckpointConfig {
         let share = (NODE_CHECKPOINT_RATE_DEFAULT / u64::from(stores)).min(CHECKPOINT_RATE_DEFAULT);
         CheckpointConfig {
             log_bytes: self.checkpoint_log_bytes,
-            bytes_per_second: self.checkpoint_rate.unwrap_or(share),
+            bytes_per_second: self.checkpoint_rate.unwrap_or(CHECKPOINT_RATE_DEFAULT),
+            share_bytes_per_second: self.checkpoint_rate.unwrap_or(share),
         }
     }
 

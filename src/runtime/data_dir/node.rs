@@ -41,7 +41,7 @@ use crate::store::{CONTROLLER_POLL_MICROS, SessionLimits, StoreConfig};
 use crate::tls::Authority;
 use crate::types::cluster::{NodeDescription, NodeState};
 use crate::types::ids::{ClusterId, FormatLevel, NodeId, StoreId};
-use crate::types::limits::{CHECKPOINT_RATE_DEFAULT, PAGE_KEYS_MAX, STORE_CACHE_BYTES_MAX};
+use crate::types::limits::{PAGE_KEYS_MAX, STORE_CACHE_BYTES_MAX};
 use crate::types::location::StoreLocation;
 use crate::types::operator::JoinProof;
 use crate::wal::WalConfig;
@@ -227,8 +227,6 @@ impl Node {
             controller_poll_micros: CONTROLLER_POLL_MICROS,
             wal: WalConfig { keeps_all: config.keep_log, ..WalConfig::with_segments_of(shape.segment_bytes) },
             checkpoints: config.checkpoints_for(shape.stores),
-            // Transfers are seldom due in all stores together, and a repair must not be slow on an idle disk.
-            transfer_rate: Some(config.checkpoint_rate.unwrap_or(CHECKPOINT_RATE_DEFAULT)),
             purge_delay: PurgeDelay::of_store(store, shape.stores),
             scrub_every_micros: config.scrub_every_micros,
             election_micros: config.election_micros,

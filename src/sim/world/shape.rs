@@ -109,7 +109,6 @@ pub(super) fn store_config(
         controller_poll_micros: 40_000 << prng.below(6),
         wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },
         checkpoints: checkpoints(prng),
-        transfer_rate: None,
         purge_delay: PurgeDelay { steady_micros: 200_000, turn_micros: 0 },
         scrub_every_micros: 0,
         election_micros: None,
@@ -161,5 +160,8 @@ fn checkpoints(prng: &mut Prng) -> CheckpointConfig {
     let log_bytes = if prng.chance(1, 6) { u64::MAX } else { 256 << prng.below(6) };
     // Even the slowest rate sends the chunks of a checkpoint before followers stop waiting for them. `limits.rs`
     // asserts the same of the rates that can be configured.
-    CheckpointConfig { log_bytes, bytes_per_second: 1 << (13 + prng.below(21)) }
+    let exponent = 13 + prng.below(21);
+    // Half of the worlds have a hard limit. The others have the default mode of a node with 64 stores.
+    let headroom = if exponent.is_multiple_of(2) { 1 } else { 8 };
+    CheckpointConfig { log_bytes, bytes_per_second: headroom << exponent, share_bytes_per_second: 1 << exponent }
 }

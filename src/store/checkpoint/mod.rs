@@ -136,12 +136,22 @@ pub struct CheckpointConfig {
     /// store together are more than [`CHECKPOINTS_PER_LOG`](crate::types::limits::CHECKPOINTS_PER_LOG) times as large.
     /// So checkpoints write at most that many times as much as the log does.
     pub log_bytes: u64,
-    /// Rate limit of a store's checkpoints, in bytes per second.
+    /// Rate limit of a store's checkpoints, in bytes per second. Its snapshot transfers have the same limit.
     pub bytes_per_second: u64,
+    /// The store's share of the node's disk. Checkpoints exceed it only to keep up with the log, or on a full disk.
+    pub share_bytes_per_second: u64,
+}
+
+impl CheckpointConfig {
+    /// For a store whose share of the disk is its whole rate limit.
+    #[must_use]
+    pub fn new(log_bytes: u64, bytes_per_second: u64) -> CheckpointConfig {
+        CheckpointConfig { log_bytes, bytes_per_second, share_bytes_per_second: bytes_per_second }
+    }
 }
 
 impl Default for CheckpointConfig {
     fn default() -> CheckpointConfig {
-        CheckpointConfig { log_bytes: CHECKPOINT_LOG_BYTES_DEFAULT, bytes_per_second: CHECKPOINT_RATE_DEFAULT }
+        CheckpointConfig::new(CHECKPOINT_LOG_BYTES_DEFAULT, CHECKPOINT_RATE_DEFAULT)
     }
 }

@@ -248,7 +248,7 @@ impl CheckpointScheduler {
             purge: marker.map(|marker| Purge { marker, step: PurgeStep::ReplaceFiles }),
             leftovers,
             reserve: Reserve::default(),
-            rate_limit: RateLimit::new(config.bytes_per_second, now),
+            rate_limit: RateLimit::new(config.bytes_per_second, config.share_bytes_per_second, now),
             failing: BTreeMap::new(),
             completed: 0,
             failed: 0,

@@ -19,7 +19,7 @@ use super::decoder::CheckpointDecoder;
 use super::envelope::Preamble;
 use super::files::{FileAction, FileDone, FileOp, FileOpId};
 use super::loader::{LoadOptions, LoadedCheckpoint};
-use super::rate_limit::RateLimit;
+use super::rate_limit::{RateLimit, Urgency};
 use crate::mutant::mutant;
 use crate::raft::snapshot_transfer::{Bytes, CheckpointId, Stored};
 use crate::types::ids::{CheckpointNumber, EntryId, Micros, ReplicaId, ShardId};
@@ -313,7 +313,7 @@ impl Transfers {
         if self.op.is_some() {
             return;
         }
-        self.rate_limit.refill(now, 0, true);
+        self.rate_limit.refill(now, 0, Urgency::Routine);
         if self.outgoing.is_empty() && self.incoming.is_none() && self.to_remove.is_empty() {
             return;
         }

@@ -258,10 +258,7 @@ fn log_entries_are_limited_by_their_number_of_keys() {
 
 #[test]
 fn a_checkpoint_is_written_although_applying_could_spend_every_turn() {
-    let checkpoints = |config| StoreConfig {
-        checkpoints: CheckpointConfig { log_bytes: 64 << 10, bytes_per_second: u64::MAX },
-        ..config
-    };
+    let checkpoints = |config| StoreConfig { checkpoints: CheckpointConfig::new(64 << 10, u64::MAX), ..config };
     let (mut cluster, _) = start(1, checkpoints);
     (0..150).for_each(|nth| cluster.ask_shard(0, SHARD, part(nth % 30 * PART_KEYS..(nth % 30 + 1) * PART_KEYS, 1)));
     while cluster.replies.len() < 140 {
@@ -277,7 +274,7 @@ fn checkpoints_and_sweeps_keep_up_with_a_steady_bulk_load() {
     let test = || {
         let tune = |config| StoreConfig {
             wal: WalConfig { segment_bytes: 512 << 10, write_bytes_max: 64 << 10, keeps_all: false },
-            checkpoints: CheckpointConfig { log_bytes: 128 << 10, bytes_per_second: u64::MAX },
+            checkpoints: CheckpointConfig::new(128 << 10, u64::MAX),
             page_keys_max: PAGE_KEYS_MAX,
             compression: None,
             ..config

@@ -28,13 +28,13 @@ const SHARD: ShardId = ShardId(1);
 
 /// Makes one checkpoint after another, of small pages.
 fn eager() -> StoreConfig {
-    let checkpoints = CheckpointConfig { log_bytes: 1, bytes_per_second: u64::MAX };
+    let checkpoints = CheckpointConfig::new(1, u64::MAX);
     StoreConfig { checkpoints, page_keys_max: 2, ..config() }
 }
 
 /// Makes no further checkpoints.
 fn content() -> StoreConfig {
-    StoreConfig { checkpoints: CheckpointConfig { log_bytes: u64::MAX, bytes_per_second: 1 }, ..eager() }
+    StoreConfig { checkpoints: CheckpointConfig::new(u64::MAX, 1), ..eager() }
 }
 
 impl Subject {
@@ -466,7 +466,7 @@ fn frequent_restarts_do_not_fill_the_disk() {
 #[test]
 fn checkpoints_still_free_the_log_on_a_full_disk() {
     for log_bytes in [1, 64 << 10] {
-        let checkpoints = CheckpointConfig { log_bytes, bytes_per_second: u64::MAX };
+        let checkpoints = CheckpointConfig::new(log_bytes, u64::MAX);
         let mut subject = Subject::open(MemoryDir::default(), StoreConfig { checkpoints, ..eager() });
         subject.increment(&[("a", 1), ("b", 1)]);
         subject.settle();
@@ -515,7 +515,7 @@ fn the_log_gets_disk_space_before_checkpoints() {
 /// Small writes are padded to blocks. What counts is the room that the log takes on disk.
 #[test]
 fn the_log_stays_as_short_on_disk_as_configured() {
-    let checkpoints = CheckpointConfig { log_bytes: 128 << 10, bytes_per_second: u64::MAX };
+    let checkpoints = CheckpointConfig::new(128 << 10, u64::MAX);
     let mut subject = Subject::open(MemoryDir::default(), StoreConfig { checkpoints, ..eager() });
     let mut segments = 0;
     for _ in 0..4_000 {

@@ -146,12 +146,7 @@ impl ClusterHost {
 /// Checkpoints after every few entries, and no entries in memory for followers that lag. A snapshot must fit the pages of its
 /// receiver.
 fn with_snapshots(config: StoreConfig) -> StoreConfig {
-    StoreConfig {
-        checkpoints: CheckpointConfig { log_bytes: 256, bytes_per_second: u64::MAX },
-        cache_bytes_max: 1,
-        page_keys_max: 4,
-        ..config
-    }
+    StoreConfig { checkpoints: CheckpointConfig::new(256, u64::MAX), cache_bytes_max: 1, page_keys_max: 4, ..config }
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn key(number: u64) -> String {
 }
 
 fn with(compression: Option<Compression>) -> StoreConfig {
-    let checkpoints = CheckpointConfig { log_bytes: 256 << 10, bytes_per_second: u64::MAX };
+    let checkpoints = CheckpointConfig::new(256 << 10, u64::MAX);
     StoreConfig { compression, checkpoints, level: FormatLevel::NEWEST, ..config() }
 }
 

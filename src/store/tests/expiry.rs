@@ -21,7 +21,7 @@ const BOOT: u64 = 1_800_000_000_000_000;
 /// A single server with small pages, whose clock is `ahead_micros` ahead. It writes a checkpoint every `log_bytes`.
 fn open(dir: MemoryDir, now: Micros, log_bytes: u64, ahead_micros: u64) -> Subject {
     let (config, level) = (config(), FormatLevel::NEWEST);
-    let checkpoints = CheckpointConfig { log_bytes, bytes_per_second: u64::MAX };
+    let checkpoints = CheckpointConfig::new(log_bytes, u64::MAX);
     let stores = config.founding_map.stores().into();
     let config = StoreConfig { stores, checkpoints, page_keys_max: 2, level, adopted_level: level, ..config };
     let mut subject = Subject::open_at(now, dir, StoreConfig { session_age_micros: BOOT, ..config });

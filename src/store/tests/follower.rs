@@ -40,7 +40,7 @@ pub(super) const STEP_MICROS: u64 = 50_000;
 
 /// Makes no checkpoints of its own.
 pub(super) fn quiet() -> StoreConfig {
-    let checkpoints = CheckpointConfig { log_bytes: u64::MAX, bytes_per_second: 1 };
+    let checkpoints = CheckpointConfig::new(u64::MAX, 1);
     StoreConfig { checkpoints, page_keys_max: 4, ..config() }
 }
 

@@ -34,7 +34,7 @@ const FIRST_BYTES: usize = 4_096;
 
 /// Makes one checkpoint after another.
 fn eager() -> StoreConfig {
-    StoreConfig { checkpoints: CheckpointConfig { log_bytes: 1, bytes_per_second: u64::MAX }, ..quiet() }
+    StoreConfig { checkpoints: CheckpointConfig::new(1, u64::MAX), ..quiet() }
 }
 
 /// A checkpoint that a leader has.
@@ -347,7 +347,7 @@ fn no_checkpoints_are_made_for_a_follower_that_is_down() {
 
 #[test]
 fn a_leader_under_load_stops_making_checkpoints_for_an_absent_follower() {
-    let checkpoints = CheckpointConfig { log_bytes: u64::MAX, bytes_per_second: u64::MAX };
+    let checkpoints = CheckpointConfig::new(u64::MAX, u64::MAX);
     let mut leader = Follower::new(StoreConfig { cache_bytes_max: 256, checkpoints, ..config() });
     leader.lead();
     let mut made = Vec::new();

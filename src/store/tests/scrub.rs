@@ -12,7 +12,7 @@ use crate::types::warning::WarningKind;
 
 /// An idle store with two checkpoints of each shard, whose log has lost its beginning. It makes no more by itself.
 fn idle_store() -> Subject {
-    let checkpoints = CheckpointConfig { log_bytes: 1, bytes_per_second: u64::MAX };
+    let checkpoints = CheckpointConfig::new(1, u64::MAX);
     let mut subject = Subject::open(MemoryDir::default(), StoreConfig { checkpoints, ..config() });
     for _ in 0..20 {
         subject.increment(&[("a", 1)]);

@@ -14,7 +14,7 @@ use crate::types::update::Update;
 const KEYS: usize = 6_000;
 
 fn open(dir: MemoryDir) -> Subject {
-    let (checkpoints, level) = (CheckpointConfig { log_bytes: 1, bytes_per_second: u64::MAX }, FormatLevel::NEWEST);
+    let (checkpoints, level) = (CheckpointConfig::new(1, u64::MAX), FormatLevel::NEWEST);
     Subject::open(dir, StoreConfig { checkpoints, page_keys_max: 256, level, adopted_level: level, ..config() })
 }
 

@@ -96,10 +96,7 @@ impl World {
         let write_bytes_max = if has_bulk { 512 << 10 } else { 32 << 10 };
         self.config = StoreConfig {
             wal: WalConfig { segment_bytes: 8 * write_bytes_max as u64, write_bytes_max, keeps_all: false },
-            checkpoints: CheckpointConfig {
-                log_bytes: CHECKPOINT_LOG_BYTES_MIN,
-                bytes_per_second: CHECKPOINT_RATE_DEFAULT,
-            },
+            checkpoints: CheckpointConfig::new(CHECKPOINT_LOG_BYTES_MIN, CHECKPOINT_RATE_DEFAULT),
             controller_poll_micros: CONTROLLER_POLL_MICROS,
             page_keys_max: PAGE_KEYS_MAX,
             cache_bytes_max: STORE_CACHE_BYTES_MAX,

@@ -5,6 +5,7 @@ use crate::mutant::mutant;
 use crate::raft::configuration::Configuration;
 use crate::store::checkpoint::builder::CheckpointBuilder;
 use crate::store::checkpoint::envelope::Preamble;
+use crate::store::checkpoint::rate_limit::Urgency;
 use crate::store::machine::StateMachine;
 use crate::types::ids::{EntryId, FormatLevel, HashRange, Index, Lsn, Micros, ShardId};
 use crate::types::limits::{CHECKPOINT_RETRY_MICROS_MAX, CHECKPOINT_RETRY_MICROS_MIN};
@@ -54,8 +55,13 @@ impl CheckpointScheduler {
 
     /// Gives the rate limit its tokens for the time and the growth of the log since the last call.
     pub fn refill(&mut self, now: Micros, total_disk_bytes: u64, disk_is_full: bool) {
-        let is_awaited = disk_is_full || !self.urgent.is_empty() || !self.repairs.is_empty() || self.has_children();
-        self.rate_limit.refill(now, total_disk_bytes, is_awaited);
+        let is_awaited = !self.urgent.is_empty() || !self.repairs.is_empty() || self.has_children();
+        let urgency = match (disk_is_full, is_awaited) {
+            (true, _) => Urgency::DiskFull,
+            (false, true) => Urgency::Awaited,
+            (false, false) => Urgency::Routine,
+        };
+        self.rate_limit.refill(now, total_disk_bytes, urgency);
     }
 
     /// The shard whose checkpoint may write another piece now, if any.

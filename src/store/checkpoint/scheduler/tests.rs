@@ -12,7 +12,7 @@ const SHARD: ShardId = ShardId(1);
 
 fn scheduler() -> CheckpointScheduler {
     let store = WalIdentity { cluster: ClusterId(1), node: NodeId(1), store: StoreId(0) };
-    let config = CheckpointConfig { log_bytes: LOG_BYTES, bytes_per_second: u64::MAX };
+    let config = CheckpointConfig::new(LOG_BYTES, u64::MAX);
     CheckpointScheduler::new(store, config, CheckpointNumber(9), Vec::new(), Micros(0))
 }
 

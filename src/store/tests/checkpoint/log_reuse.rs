@@ -14,7 +14,7 @@ use crate::wal::segment_file_name;
 /// One node with two stores. Their checkpoints are six segments apart.
 fn node(level: FormatLevel) -> ClusterHost {
     let mut cluster = ClusterHost::empty(FoundingMap::even(9, NodeId(1), 2, 2), 2);
-    let checkpoints = CheckpointConfig { log_bytes: 6 * (64 << 10), bytes_per_second: u64::MAX };
+    let checkpoints = CheckpointConfig::new(6 * (64 << 10), u64::MAX);
     (0..2).for_each(|_| _ = cluster.add_store(level, |config| StoreConfig { checkpoints, ..config }));
     cluster.advance(1_000_000);
     cluster

@@ -23,7 +23,7 @@ const PART_KEYS: u64 = 500;
 /// Three nodes with 4 MB of keys that do not compress.
 fn filled(log_bytes: u64, absent: Option<usize>) -> ClusterHost {
     let addresses = ["a:1", "b:1", "c:1"].map(String::from);
-    let checkpoints = CheckpointConfig { log_bytes, bytes_per_second: u64::MAX };
+    let checkpoints = CheckpointConfig::new(log_bytes, u64::MAX);
     let tune = |config| StoreConfig { checkpoints, page_keys_max: 1_024, cache_bytes_max: 64 << 10, ..config };
     let mut cluster = ClusterHost::found(&addresses, 1, WallClock::showing(Micros(0), 1 << 50), tune);
     cluster.down.extend(absent);
@@ -150,7 +150,7 @@ impl Searched {
         let addresses = Vec::from_iter((0..nodes).map(|node| format!("db{node}:1")));
         let tune = |config| StoreConfig {
             wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },
-            checkpoints: CheckpointConfig { log_bytes, bytes_per_second: u64::MAX },
+            checkpoints: CheckpointConfig::new(log_bytes, u64::MAX),
             purge_delay: PurgeDelay {
                 steady_micros: Searched::WAIT_MICROS / 2,
                 turn_micros: Searched::WAIT_MICROS / 2,
