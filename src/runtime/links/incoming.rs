@@ -12,7 +12,7 @@ use crate::store::peer::PeerMessage;
 use crate::store::peer::handshake::{KnownPeers, Refusal};
 use crate::store::peer::starts::Start;
 use crate::tls::is_tls;
-use crate::types::ids::{FormatLevel, Micros};
+use crate::types::ids::{FormatLevel, Lsn, Micros};
 use crate::types::limits::{CONNECTION_RECEIVE_BYTES, CONNECTION_SEND_BYTES_MAX, LINK_HANDSHAKE_MICROS_MAX};
 use crate::types::location::StoreLocation;
 use crate::wire::frame::Frame;
@@ -49,6 +49,8 @@ pub(super) struct Incoming {
     stranger: Option<StoreLocation>,
     /// Whether it has sent anything since it was welcomed.
     start_confirmed: bool,
+    /// The durable position of its log in the last heartbeat.
+    durable: Option<Lsn>,
     /// Whether nothing is read, because it may be a copy of a running store (`probes.rs`).
     is_held: bool,
     since: Micros,
@@ -67,6 +69,7 @@ impl Incoming {
             level: FormatLevel::FIRST,
             stranger: None,
             start_confirmed: false,
+            durable: None,
             is_held: false,
             since: now,
             last_seen_at: now,
@@ -191,7 +194,11 @@ impl Incoming {
                 }
                 (Some(_), PeerFrame::Ping) => encoder.pong(self.socket.queue()),
                 (Some((from, start)), PeerFrame::Beats(beats, durable)) => {
-                    greeter.identities.with(|known| known.note_durable(from, start, durable));
+                    // All stores share this lock, and each round of reads sends heartbeats. But every change must be
+                    // noted immediately, or an older copy of the disk could be accepted.
+                    if self.durable.replace(durable) != Some(durable) {
+                        greeter.identities.with(|known| known.note_durable(from, start, durable));
+                    }
                     arrived.push(LinkEvent::Message(from, beats));
                 }
                 (Some((from, _)), PeerFrame::Message(message)) => arrived.push(LinkEvent::Message(from, message)),

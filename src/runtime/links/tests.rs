@@ -2,6 +2,7 @@
 
 mod encryption;
 mod former_leaders;
+mod heartbeats;
 mod idle;
 mod lanes;
 mod relay_paths;
