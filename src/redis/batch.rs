@@ -27,6 +27,7 @@ use super::reply::{Failure, KeyResult, Outcome};
 use super::request::{Arguments, Call, Next, RequestScratch, Size};
 use super::script::HeldScripts;
 use super::task::Task;
+use super::unsupported::CommandName;
 use super::words::is_valid_key;
 use super::work::Work;
 use crate::types::error::ErrorCode;
@@ -102,6 +103,7 @@ enum Entry {
 
 #[derive(Debug)]
 struct Unfinished {
+    name: CommandName,
     task: Task,
     /// Where the name of its set and its keys are in `Batch::words`.
     set: Option<u32>,
@@ -164,6 +166,8 @@ pub(super) struct Batch {
     results: Vec<KeyResult>,
     /// The keys of its commands, and those that were refused. The session takes them.
     pub(super) load: Load,
+    /// The names of the commands that were refused. The session takes them.
+    pub(super) refused: Vec<&'static str>,
 }
 
 impl Batch {
@@ -192,16 +196,17 @@ impl Batch {
     }
 
     /// Adds a command, a script or a transaction on one counter.
-    pub(super) fn push_plan(&mut self, KeyedPlan { key, plan }: KeyedPlan<'_>, version: RespVersion) {
+    pub(super) fn push_plan(&mut self, name: &[u8], KeyedPlan { key, plan }: KeyedPlan<'_>, version: RespVersion) {
         self.held_bytes += plan.held_bytes;
         self.scripts.add(plan.invocations());
         self.has_operations |= plan.writes;
-        self.push(None, key.as_deref().into_iter(), Work::Plan(plan), version);
+        self.push(name, None, key.as_deref().into_iter(), Work::Plan(plan), version);
     }
 
     /// Adds a command.
     pub(super) fn push<'a>(
         &mut self,
+        name: &[u8],
         set: Option<&[u8]>,
         keys: impl Iterator<Item = &'a [u8]>,
         work: Work,
@@ -216,7 +221,8 @@ impl Batch {
         let keys = first..self.words.len() as u32;
         self.load.keys += (keys.len() * work.results_per_key()) as u64;
         self.has_operations |= matches!(work, Work::Throttle(_));
-        self.entries.push(Entry::Unfinished(Unfinished { task: Task::new(work), set, keys, version, wave: 0 }));
+        let name = CommandName::new(name);
+        self.entries.push(Entry::Unfinished(Unfinished { name, task: Task::new(work), set, keys, version, wave: 0 }));
     }
 
     /// Adds a reply that needs no request. It goes to `out` if no command is before it.
@@ -422,8 +428,11 @@ impl Batch {
         let mut held = Vec::new();
         let target = if position as usize == self.oldest { &mut *out } else { &mut held };
         let arguments = command.arguments(&self.words, self.login_namespace.as_deref());
-        let version = command.version;
-        let result = step(&mut command.task, arguments, &mut Replies { out: target, version }, &mut self.load);
+        let mut replies = Replies::new(target, command.version);
+        let result = step(&mut command.task, arguments, &mut replies, &mut self.load);
+        if replies.has_refused {
+            self.refused.push(command.name.known());
+        }
 
         if result.is_none() {
             self.entries[position as usize] = Entry::Finished(held);

@@ -55,6 +55,15 @@ impl<'a> Command<'a> {
         }
     }
 
+    /// Whether it is known before it runs that it gets a [refusal](crate::wire::resp::Replies::refusal).
+    pub(super) fn is_refused(&self) -> bool {
+        match self {
+            Command::Refused(text) => !text.starts_with("UNAVAILABLE"),
+            Command::Local(Local::Select(database)) => *database != 0,
+            _ => false,
+        }
+    }
+
     /// Whether it is about counts.
     pub(super) fn has_keys(&self) -> bool {
         match self {

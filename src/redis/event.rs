@@ -65,7 +65,7 @@ impl Event {
             Outcome::Keys(&[result], limit) => (result, limit),
             Outcome::Failed(Failure::Code(ErrorCode::NoPeriod)) => (KeyResult::of(ErrorCode::NoPeriod, 0), None),
             Outcome::Failed(failure) => {
-                replies.error(&failure.text(Effect::Counts));
+                failure.write(Effect::Counts, replies);
                 return ControlFlow::Break(());
             }
             _ => (KeyResult::of(ErrorCode::Unknown, 0), None),
@@ -80,10 +80,10 @@ impl Event {
                 replies.error(TOO_EARLY);
             }
             (Call::Read(..), ErrorCode::Ok | ErrorCode::NoKey) => {
-                replies.error(&Failure::Code(ErrorCode::NoPeriod).text(Effect::Counts));
+                Failure::Code(ErrorCode::NoPeriod).write(Effect::Counts, replies);
             }
             // Without the time, the refusal is not known to be final.
-            (Call::Read(..), _) => replies.error(&Failure::Code(ErrorCode::Unavailable).text(Effect::Counts)),
+            (Call::Read(..), _) => Failure::Code(ErrorCode::Unavailable).write(Effect::Counts, replies),
             _ => self.reply(result, limit, replies),
         }
         ControlFlow::Break(())
@@ -112,7 +112,7 @@ impl Event {
             }
             ErrorCode::RefusedBefore => replies.error(&format!("ERR {out_of_bounds}: {}", code.advice())),
             ErrorCode::OtherDelta => replies.error(&format!("ERR {}", code.advice())),
-            code => replies.error(&Failure::Code(code).text(Effect::Counts)),
+            code => Failure::Code(code).write(Effect::Counts, replies),
         }
     }
 }

@@ -217,11 +217,11 @@ impl Keyspace {
     }
 
     fn fail(&self, failure: &Failure, replies: &mut Replies<'_>) {
-        replies.error(&match (self.has_deleted, self.deletes) {
-            (true, _) => reply::partly_deleted(failure),
-            (false, true) => failure.text(Effect::Deletes),
-            (false, false) => failure.text(Effect::Reads),
-        });
+        match (self.has_deleted, self.deletes) {
+            (true, _) => replies.error(&reply::partly_deleted(failure)),
+            (false, true) => failure.write(Effect::Deletes, replies),
+            (false, false) => failure.write(Effect::Reads, replies),
+        }
     }
 }
 

@@ -74,7 +74,7 @@ impl ConnectionState {
             self.name = name[..name.len().min(CLIENT_NAME_BYTES_MAX)].to_vec();
         }
 
-        let mut replies = Replies { out, version: self.version };
+        let mut replies = Replies::new(out, self.version);
         match local {
             // Pools and proxies check a node's health with it.
             Local::Ping(_) if is_cut_off => replies.error(&Failure::CutOff.text(Effect::Reads)),

@@ -64,8 +64,8 @@ pub mod unsupported;
 mod words;
 mod work;
 
-use std::mem;
 use std::sync::Arc;
+use std::{iter, mem};
 
 use crate::mutant::mutant;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
@@ -111,15 +111,6 @@ impl Scratch {
     }
 }
 
-/// What a session has done in one call of [`Session::next`]. The caller empties it.
-#[derive(Debug, Default)]
-pub struct Progress {
-    /// Replies for the client.
-    pub replies: Vec<u8>,
-    /// The name of each refused command in lower case, or [`unsupported::UNKNOWN_NAME`].
-    pub refused: Vec<&'static str>,
-}
-
 /// The session of one connection.
 #[derive(Debug)]
 pub struct Session {
@@ -141,6 +132,8 @@ pub struct Session {
     steps: usize,
     /// See [`Session::take_load`].
     load: Load,
+    /// See [`Session::take_refused`].
+    refused: Vec<&'static str>,
     running: Running,
 }
 
@@ -197,6 +190,7 @@ impl Session {
             last_request: 0,
             steps: 0,
             load: Load::default(),
+            refused: Vec::new(),
             running: Running::Nothing,
         }
     }
@@ -208,14 +202,15 @@ impl Session {
         first.get(1).map(|second| *second >= 10)
     }
 
-    /// Takes commands from the beginning of `bytes`. Returns how many bytes it has taken, and what to do next.
+    /// Takes commands from the beginning of `bytes`. Returns how many bytes it has taken, and what to do next. Replies
+    /// that need no request are written to `out`, which the caller empties.
     pub fn next<'s>(
         &mut self,
         now: Micros,
         bytes: &[u8],
         node: &mut impl Node,
         scratch: &'s mut Scratch,
-        progress: &mut Progress,
+        out: &mut Vec<u8>,
     ) -> (usize, Next<'s>) {
         let Scratch { words, request, shared } = scratch;
 
@@ -241,11 +236,11 @@ impl Session {
                 };
                 return (taken, next);
             }
-            taken = self.read_batch(now, bytes, node, words, shared, progress);
+            taken = self.read_batch(now, bytes, node, words, shared, out);
         }
 
         if let Running::Batch(batch) = &mut self.running {
-            if let Some(next) = batch.next_request(now, node, &mut self.last_request, request, &mut progress.replies) {
+            if let Some(next) = batch.next_request(now, node, &mut self.last_request, request, out) {
                 return (taken, next);
             }
             self.end_batch();
@@ -255,7 +250,7 @@ impl Session {
         let can_read = self.can_read(&bytes[taken..]);
         match (&self.running, &mut self.farewell) {
             (Running::Nothing, Some(farewell)) => {
-                progress.replies.append(farewell);
+                out.append(farewell);
                 (bytes.len(), Next::Close)
             }
             (Running::Nothing, None) if can_read => (taken, Next::Again),
@@ -328,7 +323,7 @@ impl Session {
         node: &mut impl Node,
         words: &mut Words,
         shared: &mut Shared,
-        progress: &mut Progress,
+        out: &mut Vec<u8>,
     ) -> usize {
         let is_cut_off = node.is_cut_off();
         let mut batch = Batch::new(now, is_cut_off);
@@ -338,7 +333,7 @@ impl Session {
         let mut taken = 0;
         let mut steps = 0;
         while self.can_read(&bytes[taken..])
-            && progress.replies.len() + batch.held_bytes() < REPLY_BYTES_AHEAD_MAX
+            && out.len() + batch.held_bytes() < REPLY_BYTES_AHEAD_MAX
             && steps < BATCH_STEPS_MAX
         {
             let (command, name, length) = match self.read(&bytes[taken..], words) {
@@ -375,10 +370,10 @@ impl Session {
             if command.needs_cluster() {
                 self.is_refusing = is_cut_off;
             }
-            if matches!(command, Command::Refused(_)) {
-                progress.refused.push(unsupported::known_name(name));
+            if command.is_refused() {
+                self.refused.push(unsupported::known_name(name));
             }
-            self.add(command, &mut batch, node, &mut progress.replies);
+            self.add(name, command, &mut batch, node, out);
             // A login counts for the user that it has proved.
             self.load.requests += 1;
         }
@@ -404,19 +399,19 @@ impl Session {
     }
 
     /// Adds a command that was prepared, or its reply, to the batch.
-    fn add(&mut self, command: Command<'_>, batch: &mut Batch, node: &mut impl Node, out: &mut Vec<u8>) {
+    fn add(&mut self, name: &[u8], command: Command<'_>, batch: &mut Batch, node: &mut impl Node, out: &mut Vec<u8>) {
         let version = self.connection.version;
         match command {
             // These never arrive: the caller skips `Nothing`, and prepares the other two.
             Command::Nothing | Command::Unprepared(..) | Command::Queued(_) => {}
-            Command::Add { key, delta } => batch.push(None, [key].into_iter(), work::Work::Add(delta), version),
+            Command::Add { key, delta } => batch.push(name, None, [key].into_iter(), work::Work::Add(delta), version),
             Command::Task { set, keys, work } => {
                 // `keys` is an `Option`. With a sorted `set` they are members, and the step skips the scores of `ZADD`.
                 let keys = keys.into_iter().flatten().step_by(work.words_per_key());
-                batch.push(set, keys, work, version);
+                batch.push(name, set, keys, work, version);
             }
-            Command::Plan(plan) => batch.push_plan(plan, version),
-            Command::Reply(returned) => batch.reply(out, |out| returned.write(&mut Replies { out, version })),
+            Command::Plan(plan) => batch.push_plan(name, plan, version),
+            Command::Reply(returned) => batch.reply(out, |out| returned.write(&mut Replies::new(out, version))),
 
             // The queued commands become one plan, so that a shard applies them in one log entry. They are all on one
             // key: `prepare` refuses a second one.
@@ -424,15 +419,15 @@ impl Session {
                 match transaction.end() {
                     Ok(plan) if mutant!("transactions-sent-in-pieces") => {
                         let pieces = plan.pieces();
-                        batch.reply(out, |out| Replies { out, version }.array(pieces.len()));
-                        pieces.for_each(|piece| batch.push_plan(piece, version));
+                        batch.reply(out, |out| Replies::new(out, version).array(pieces.len()));
+                        pieces.for_each(|piece| batch.push_plan(name, piece, version));
                     }
                     Ok(plan) => {
                         // The caller has not set this, because `needs_cluster` is false for `EXEC`.
                         self.is_refusing = node.is_cut_off();
-                        batch.push_plan(plan, version);
+                        batch.push_plan(name, plan, version);
                     }
-                    Err(text) => batch.reply(out, |out| Replies { out, version }.error(&text)),
+                    Err(text) => batch.reply(out, |out| Replies::new(out, version).error(&text)),
                 }
             }
 
@@ -444,7 +439,7 @@ impl Session {
                 if let Some(transaction) = &mut self.connection.transaction {
                     transaction.fail(&text);
                 }
-                batch.reply(out, |out| Replies { out, version }.error(&text));
+                batch.reply(out, |out| Replies::new(out, version).error(&text));
             }
         }
     }
@@ -464,6 +459,16 @@ impl Session {
         mem::take(&mut self.load)
     }
 
+    /// The commands that have got a [refusal](Replies::refusal) since the last call: the name of each in lower case, or
+    /// [`unsupported::UNKNOWN_NAME`].
+    #[inline]
+    pub fn take_refused(&mut self) -> Vec<&'static str> {
+        if let Running::Batch(batch) = &mut self.running {
+            self.refused.append(&mut batch.refused);
+        }
+        mem::take(&mut self.refused)
+    }
+
     /// Runs a command that concerns only the connection, and writes its reply.
     fn run_local(&mut self, local: Local<'_>, node: &mut impl Node, out: &mut Vec<u8>) {
         if local.changes_user() {
@@ -473,7 +478,7 @@ impl Session {
         }
 
         if let Some(login) = local.login() {
-            let mut replies = Replies { out, version: self.connection.version };
+            let mut replies = Replies::new(out, self.connection.version);
             match login.run(node) {
                 Ok(()) => {
                     self.connection.lacks_login = false;
@@ -568,7 +573,7 @@ impl Session {
     pub fn close(&mut self, error: &str) {
         let mut farewell = Vec::new();
         let text = format!("{error}; the connection is closed, and the commands from here on were not applied");
-        Replies { out: &mut farewell, version: self.connection.version }.error(&text);
+        Replies::new(&mut farewell, self.connection.version).error(&text);
         self.farewell.get_or_insert(farewell);
     }
 
@@ -646,7 +651,7 @@ impl Session {
     ) {
         match &mut self.running {
             Running::Plain { effect, count, .. } if request_id == self.last_request => {
-                let mut replies = Replies { out, version: self.connection.version };
+                let mut replies = Replies::new(out, self.connection.version);
                 match (*effect, answer) {
                     (Effect::Counts, Ok(batch::Answer::Written(reply))) => {
                         reply::counts(reply, &mut replies, &mut self.load);
@@ -655,8 +660,12 @@ impl Session {
                     (effect, answer) => {
                         let failure = answer.err().unwrap_or(Failure::Code(ErrorCode::Unknown));
                         failure.count(*count, &mut self.load);
-                        let text = failure.text(effect);
-                        (0..*count).for_each(|_| replies.error(&text));
+                        (0..*count).for_each(|_| failure.write(effect, &mut replies));
+                        if replies.has_refused {
+                            // The fast path keeps no names, so `INCR` and `DECR` count as `INCRBY`.
+                            let name = if effect == Effect::Reads { "get" } else { "incrby" };
+                            self.refused.extend(iter::repeat_n(name, *count));
+                        }
                     }
                 }
                 self.running = Running::Nothing;
@@ -670,10 +679,11 @@ impl Session {
     }
 
     fn end_batch(&mut self) {
-        if let Running::Batch(batch) = &self.running
+        if let Running::Batch(batch) = &mut self.running
             && batch.is_done()
         {
             self.load += batch.load;
+            self.refused.append(&mut batch.refused);
             self.running = Running::Nothing;
         }
     }

@@ -14,7 +14,7 @@ use super::counter::syntax::{self, ONE_KEY, Rejection};
 use super::node::Node;
 use super::reply::{Effect, Failure};
 use super::request::Size;
-use super::script::{HeldScripts, STEPS_MAX, ScriptCall, Scripts};
+use super::script::{HeldScripts, NO_SCRIPT, STEPS_MAX, ScriptCall, Scripts};
 use super::unsupported;
 use super::words::{Refusal, readable, wrong_arity};
 use super::work::Work;
@@ -172,7 +172,7 @@ impl Preparer<'_> {
         match self.plan(entry, &words) {
             Ok(plan) => Ok(Command::Plan(plan)),
             // Libraries expect `NOSCRIPT`, so it is not counted and logged as a refusal.
-            Err(Rejection::Invalid(error)) if entry.name == "evalsha" => Ok(Command::Reply(Returned::Error(error))),
+            Err(Rejection::Invalid(error)) if error == NO_SCRIPT => Ok(Command::Reply(Returned::Error(error))),
             Err(rejection) => Err(rejection.into_text()),
         }
     }

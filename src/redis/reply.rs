@@ -131,6 +131,26 @@ impl Failure {
         }
     }
 
+    /// Whether the command will keep failing until the application or the cluster's setup is changed.
+    fn is_permanent(&self) -> bool {
+        use ErrorCode::{BadSession, Forbidden, Malformed, Refused, TooLarge, Unsupported};
+        match self {
+            // A set that is still being dropped has no error code of its own.
+            Failure::Refused(why) => !why.ends_with("try again"),
+            Failure::Forbidden(_) => true,
+            Failure::Code(code) => {
+                matches!(code, BadSession | Forbidden | Malformed | Refused | TooLarge | Unsupported)
+            }
+            Failure::Late | Failure::Skipped | Failure::CutOff | Failure::NoClusterTime => false,
+        }
+    }
+
+    /// Writes the error.
+    pub(super) fn write(&self, effect: Effect, replies: &mut Replies<'_>) {
+        let text = self.text(effect);
+        if self.is_permanent() { replies.refusal(&text) } else { replies.error(&text) }
+    }
+
     /// The error. Libraries send a command again after some errors that they know, so only numbered increments get
     /// these.
     pub(super) fn text(&self, effect: Effect) -> Cow<'static, str> {
@@ -233,7 +253,7 @@ pub(super) fn counts(reply: &IncrementReply, replies: &mut Replies<'_>, load: &m
             ErrorCode::Ok => replies.integer(*value),
             code => {
                 load.note(code, 1);
-                replies.error(&Failure::Code(code).text(Effect::Counts));
+                Failure::Code(code).write(Effect::Counts, replies);
             }
         }
     }
@@ -280,7 +300,7 @@ pub(super) fn bounded(delta: i64, update: Update, KeyResult { code, value, .. }:
         (ErrorCode::OutOfBounds, Update::Saturate(bounds)) => (bounds.reached(delta, value), value),
         (ErrorCode::OutOfBounds, _) => (value, 0),
         (ErrorCode::Overflow, Update::Saturate(_)) => return replies.error("ERR applied increment would overflow"),
-        (code, _) => return replies.error(&Failure::Code(code).text(Effect::Counts)),
+        (code, _) => return Failure::Code(code).write(Effect::Counts, replies),
     };
     replies.array(2);
     replies.integer(count);

@@ -82,8 +82,10 @@ impl NewScores {
         };
         if added + changed > 0 || results.iter().any(|result| result.code == ErrorCode::Unknown) {
             replies.error(&format!("UNKNOWN some scores may have been set: {}", failure.cause()));
-        } else {
+        } else if failed.code == ErrorCode::OutOfBounds {
             replies.error(&failure.text(Effect::Writes));
+        } else {
+            failure.write(Effect::Writes, replies);
         }
     }
 }

@@ -136,8 +136,8 @@ impl MemberRank {
                 return ControlFlow::Continue(());
             }
             (Outcome::Keys(..), _) => self.reply(None, replies),
-            (Outcome::Failed(failure), _) => replies.error(&failure.text(Effect::Reads)),
-            _ => replies.error(&Failure::Code(ErrorCode::Unknown).text(Effect::Reads)),
+            (Outcome::Failed(failure), _) => failure.write(Effect::Reads, replies),
+            _ => Failure::Code(ErrorCode::Unknown).write(Effect::Reads, replies),
         }
         ControlFlow::Break(())
     }
@@ -172,7 +172,7 @@ impl MemberRank {
                 return ControlFlow::Continue(());
             }
             Some(found) => self.reply(Some(found), replies),
-            None => replies.error("ERR only the 10,000 highest scores have a rank"),
+            None => replies.refusal("ERR only the 10,000 highest scores have a rank"),
         }
         ControlFlow::Break(())
     }

@@ -69,7 +69,7 @@ impl Task {
         let right = if self.work.effect() == Effect::Reads { Right::Read } else { Right::Count };
         if !context.may(right, name) {
             load.refuse(RefusalReason::Right, self.keys(arguments));
-            replies.error(&Failure::lacks(right).text(self.work.effect()));
+            Failure::lacks(right).write(self.work.effect(), replies);
             return ControlFlow::Break(None);
         }
 
@@ -84,7 +84,7 @@ impl Task {
         let name = String::from_utf8_lossy(name);
         let mut refuse = |text: &str| {
             load.refuse(RefusalReason::Namespace, self.keys(arguments));
-            replies.error(text);
+            replies.refusal(text);
         };
         match self.work {
             _ if arguments.set.is_none() => refuse(&format!(
@@ -120,7 +120,7 @@ impl Task {
         if set.is_some_and(|set| set.periods.is_some())
             && let Some(refusal) = self.work.refusal_with_periods()
         {
-            replies.error(refusal);
+            replies.refusal(refusal);
             return None;
         }
         let namespace = set.map_or(NamespaceId::DEFAULT, |set| set.id);
@@ -129,7 +129,7 @@ impl Task {
         let time = self.work.read_time();
         let period = set.zip(time).and_then(|(set, time)| period_start(context.node, set, time));
         if time.is_some() && period.is_none() {
-            replies.error(NO_PERIODS);
+            replies.refusal(NO_PERIODS);
             return None;
         }
 
@@ -148,7 +148,7 @@ impl Task {
             Work::Bounded { update, .. } => Call::Write(namespace, *update),
             Work::Remove => Call::Write(namespace, Update::Delete),
             Work::Numbered { number, credentials, .. } => Call::Numbered(namespace, **credentials, *number),
-            Work::Event(event) => return event.call(context.node, set).inspect_err(|text| replies.error(text)).ok(),
+            Work::Event(event) => return event.call(context.node, set).inspect_err(|text| replies.refusal(text)).ok(),
             Work::Read(..) => Call::Read(namespace, period),
             Work::Keyspace(keyspace) => return keyspace.call(namespace, arguments, context, replies, load),
             Work::Top { k, last_seconds } => {
@@ -192,13 +192,13 @@ impl Task {
             }
             (Work::Keyspace(keyspace), outcome) => return keyspace.take(call, outcome, arguments, replies),
             (_, Outcome::Reply(Reply::Namespaces(_))) => {
-                replies.error(&Failure::Code(ErrorCode::NoNamespace).text(effect));
+                Failure::Code(ErrorCode::NoNamespace).write(effect, replies);
             }
             // The command itself was not sent.
             (_, Outcome::Failed(Failure::Code(ErrorCode::Unknown)))
                 if matches!(call, Call::Lookup | Call::Create(_)) =>
             {
-                replies.error(&Failure::Late.text(effect));
+                Failure::Late.write(effect, replies);
             }
             (Work::Info(info), outcome) => return info.take(call, outcome, replies),
             (Work::Event(event), outcome) => return event.take(call, outcome, replies),
@@ -210,10 +210,10 @@ impl Task {
                     *range = wider;
                     return ControlFlow::Continue(());
                 }
-                Ranked::Refused(text) => replies.error(text),
+                Ranked::Refused(text) => replies.refusal(text),
                 Ranked::Members(members) => reply::members(&members, range.with_scores, replies),
             },
-            (_, Outcome::Failed(failure)) => replies.error(&failure.text(effect)),
+            (_, Outcome::Failed(failure)) => failure.write(effect, replies),
             (work, outcome) => write_reply(work, outcome, arguments.set.is_some(), replies),
         }
         ControlFlow::Break(())
@@ -286,7 +286,7 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
                 ErrorCode::Ok if is_score => replies.score(value),
                 ErrorCode::Ok => replies.integer(value),
                 ErrorCode::OutOfBounds => replies.error(&reply::refused_count(value, Some(*delta), limit)),
-                code => replies.error(&Failure::Code(code).text(work.effect())),
+                code => Failure::Code(code).write(work.effect(), replies),
             }
         }
         (Work::Bounded { delta, update }, Outcome::Keys(&[result], _)) => {
@@ -305,7 +305,7 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
         (Work::Top { .. }, Outcome::Reply(Reply::TopK(top))) => reply::top(top, replies),
         (Work::Size(_), Outcome::Reply(Reply::TopK(top))) => match top.totals {
             Some(totals) => replies.integer(totals.keys.try_into().unwrap_or(i64::MAX)),
-            None => replies.error(reply::NO_TOTALS),
+            None => replies.refusal(reply::NO_TOTALS),
         },
         (Work::OpenSession, Outcome::Reply(Reply::OpenSession(opened))) => {
             replies.string(session_word(&opened.credentials).as_bytes());
@@ -314,6 +314,6 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
         (Work::Config(query), Outcome::Reply(Reply::Status(status))) => query.answer(status, replies),
 
         // The answer does not fit the command.
-        _ => replies.error(&Failure::Code(ErrorCode::Unknown).text(work.effect())),
+        _ => Failure::Code(ErrorCode::Unknown).write(work.effect(), replies),
     }
 }

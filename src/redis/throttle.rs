@@ -33,11 +33,11 @@ pub(super) fn parse(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
 /// bucket is full. The wait is -1 if it was allowed, or never will be.
 pub(super) fn reply(throttle: Throttle, result: KeyResult, replies: &mut Replies<'_>) {
     if !result.was_taken() {
-        return replies.error(&Failure::Code(result.code).text(Effect::Writes));
+        return Failure::Code(result.code).write(Effect::Writes, replies);
     }
     let decision = match throttle.decision_at(result.state(), result.time) {
         Ok(decision) => decision,
-        Err(error) => return replies.error(&format!("WRONGTYPE {error}")),
+        Err(error) => return replies.refusal(&format!("WRONGTYPE {error}")),
     };
 
     // Seconds are rounded up, so that a client which waits for so long finds its tokens.

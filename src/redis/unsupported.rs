@@ -106,9 +106,35 @@ pub(super) fn known_name(name: &[u8]) -> &'static str {
     offered.or_else(|| find(name).map(|(_, name)| name)).unwrap_or(UNKNOWN_NAME)
 }
 
+/// A copy of a command's name, in case the command is refused later. Looking up each name would take longer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CommandName {
+    bytes: [u8; NAME_BYTES_MAX],
+    length: u8,
+}
+
+impl CommandName {
+    pub(super) fn new(name: &[u8]) -> CommandName {
+        let mut copy = CommandName::default();
+        if let Some(bytes) = copy.bytes.get_mut(..name.len()) {
+            bytes.copy_from_slice(name);
+            copy.length = name.len() as u8;
+        }
+        copy
+    }
+
+    /// See [`known_name`].
+    pub(super) fn known(&self) -> &'static str {
+        known_name(&self.bytes[..self.length.into()])
+    }
+}
+
 /// What to use instead of a command that is not offered.
 #[must_use]
 pub fn advice(name: &str) -> Option<&'static str> {
+    if name == "select" {
+        return Some("only database 0 exists; remove the number from the client's URL, and prefix its keys instead");
+    }
     find(name.as_bytes()).map(|(family, _)| family.advice)
 }
 

@@ -347,9 +347,16 @@ pub struct Replies<'a> {
     pub out: &'a mut Vec<u8>,
     /// How the client wants them.
     pub version: RespVersion,
+    /// Whether [`Replies::refusal`] was called.
+    pub has_refused: bool,
 }
 
 impl Replies<'_> {
+    /// Appends replies to `out`.
+    pub fn new(out: &mut Vec<u8>, version: RespVersion) -> Replies<'_> {
+        Replies { out, version, has_refused: false }
+    }
+
     fn text_line(&mut self, first: u8, text: &str) {
         self.out.push(first);
         // A line break would begin another reply.
@@ -379,6 +386,13 @@ impl Replies<'_> {
     /// An error. Its first word is its code.
     pub fn error(&mut self, text: &str) {
         self.text_line(b'-', text);
+    }
+
+    /// An error that recurs until the application or the cluster's setup is changed. An alert fires for these, so a
+    /// transient error or an exceeded bound is not a refusal.
+    pub fn refusal(&mut self, text: &str) {
+        self.has_refused = true;
+        self.error(text);
     }
 
     /// An integer.
@@ -498,7 +512,7 @@ mod tests {
     fn numbers_are_whole_and_have_64_bits() {
         for value in [0, 7, -1, 1_234_567, i64::MAX, i64::MIN] {
             let mut out = Vec::new();
-            Replies { out: &mut out, version: RespVersion::Two }.integer(value);
+            Replies::new(&mut out, RespVersion::Two).integer(value);
             assert_eq!(out, format!(":{value}\r\n").as_bytes());
             assert_eq!(number(value.to_string().as_bytes()), Some(value));
         }
@@ -544,7 +558,7 @@ mod tests {
     fn replies_are_written_as_the_client_wants_them() {
         let written = |version, write: fn(&mut Replies<'_>)| {
             let mut out = Vec::new();
-            write(&mut Replies { out: &mut out, version });
+            write(&mut Replies::new(&mut out, version));
             String::from_utf8(out).expect("text")
         };
         let two = |write| written(RespVersion::Two, write);
@@ -572,7 +586,7 @@ mod tests {
         #[test]
         fn commands_round_trip(sent in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 1..6)) {
             let mut bytes = Vec::new();
-            let mut replies = Replies { out: &mut bytes, version: RespVersion::Two };
+            let mut replies = Replies::new(&mut bytes, RespVersion::Two);
             replies.array(sent.len());
             sent.iter().for_each(|word| replies.string(word));
             let (parsed, found) = words(&bytes).expect("a command");

@@ -155,7 +155,7 @@ impl Plan {
         // A shard takes or refuses all operations of a key together. Only the bounds of a namespace refuse single ones.
         let was_taken = |code| matches!(code, ErrorCode::Ok | ErrorCode::NoKey | ErrorCode::OutOfBounds);
         if let Some(failed) = results.iter().find(|result| !was_taken(result.code)) {
-            return replies.error(&Failure::Code(failed.code).text(self.effect()));
+            return Failure::Code(failed.code).write(self.effect(), replies);
         }
 
         if let Body::Transaction(operations) = &self.body {
@@ -164,8 +164,11 @@ impl Plan {
         for (operation, result) in self.body.operations().iter().zip(results.iter().cycle()) {
             match result.state() {
                 _ if result.code == ErrorCode::OutOfBounds => replies.error(&refused_count(result.value, None, limit)),
-                None if self.names_set && operation.applies_to_sets() => replies.error(NAMES_A_SET),
-                before => operation.returned(before, result.time).write(replies),
+                None if self.names_set && operation.applies_to_sets() => replies.refusal(NAMES_A_SET),
+                before => match operation.returned(before, result.time) {
+                    Returned::Error(text) if operation.is_refusal(&text) => replies.refusal(&text),
+                    returned => returned.write(replies),
+                },
             }
         }
     }

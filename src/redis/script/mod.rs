@@ -45,6 +45,10 @@ use parser::{Parsed, Script};
 const TOKEN_BYTES: usize = 96;
 /// Hexadecimal digits of a SHA-1.
 const NAME_BYTES: usize = 40;
+/// The error for a script that is not in the cache.
+pub(super) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+/// Precedes the line number in the error of a script that was aborted.
+pub(super) const ABORTED_AT: &str = "on @user_script:";
 /// Stands for `KEYS[1]` in an invocation that serves all keys.
 const ANY_KEY: &[u8] = b"*";
 
@@ -61,7 +65,7 @@ impl<'a, 'w> ScriptCall<'a, 'w> {
     /// From the words behind `EVAL` or `EVALSHA`.
     pub(super) fn parse(is_named: bool, words: &'a [&'w [u8]], scripts: &Scripts) -> Result<Self, Rejection> {
         let invalid = |text: &'static str| Rejection::Invalid(text.into());
-        let no_script = || invalid("NOSCRIPT No matching script. Please use EVAL.");
+        let no_script = || invalid(NO_SCRIPT);
         let [script, key_count, arguments @ ..] = words else { return Err(no_script()) };
         if is_named && script.len() != NAME_BYTES {
             return Err(no_script());

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::mem;
 
+use super::ABORTED_AT;
 use super::limits::{Line, STEPS_MAX, VALUE_BYTES_MAX, no_command, too_long};
 use super::name_use::NameUse;
 use super::number::{Number, Step};
@@ -56,7 +57,7 @@ pub(super) fn run<'a>(
 
     // An error of Lua or of a command is a reply like any other. Only a `Stop` leaves the run without one.
     let line = run.line;
-    let error = |text: &str| Returned::Error(format!("{text} script: {}, on @user_script:{line}.", script.name).into());
+    let error = |text: &str| Returned::Error(format!("{text} script: {}, {ABORTED_AT}{line}.", script.name).into());
     match result {
         Ok(value) => {
             run.name.note_read(&value);

@@ -230,7 +230,7 @@ fn refusals_say_why_and_are_counted_by_name() {
     ] {
         let said = subject.ask(array(command));
         assert!(said.starts_with(&format!("-{refusal}")), "{command}: {said}");
-        assert_eq!(std::mem::take(&mut subject.progress.refused), [name]);
+        assert_eq!(subject.session.take_refused(), [name]);
     }
     assert!(subject.sets.is_empty() && subject.counts.is_empty());
 }
@@ -350,6 +350,6 @@ fn only_the_subscriptions_of_an_application_count_as_refusals() {
     {
         let mut subject = Subject::new();
         assert!(subject.say(format!("SUBSCRIBE {channels}\n")).starts_with("-UNSUPPORTED SUBSCRIBE"));
-        assert_eq!(subject.progress.refused.len(), refusals, "{channels}");
+        assert_eq!(subject.session.take_refused().len(), refusals, "{channels}");
     }
 }

@@ -241,6 +241,7 @@ fn a_store_has_few_large_transactions_open() {
         others.push(std::mem::replace(&mut subject.session, Session::new(8)));
     }
     assert!(subject.say(&large).starts_with("+OK -UNAVAILABLE too many large transactions"));
+    assert!(subject.session.take_refused().is_empty(), "the error is transient");
     assert!(subject.say("EXEC\n").starts_with("-EXECABORT"));
     assert_eq!(subject.say("MULTI\nINCR a\nEXEC\n"), "+OK +QUEUED *1 :1 ", "small ones go on");
     others.pop();

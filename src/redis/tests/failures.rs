@@ -1,11 +1,14 @@
 //! Requests that fail or get no answer, and a node that is cut off.
 
 use super::{Subject, named};
+use crate::cluster::state::ChangeError;
+use crate::redis::reply::{Effect, Failure};
 use crate::redis::request::whole;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::Micros;
 use crate::wire::client::Encoder;
 use crate::wire::frame::FrameKind;
+use crate::wire::resp::{Replies, RespVersion};
 
 /// The time limit on a local network. Some libraries send a command again after 3 s.
 const ANSWER_MICROS_MAX: u64 = 2_600_000;
@@ -243,4 +246,22 @@ fn commands_find_a_login_namespace_that_another_node_has_created_again() {
         assert_eq!(subject.say(format!("{command}\n")), reply, "{command}");
         assert!(subject.counts.is_empty());
     }
+}
+
+#[test]
+fn transient_errors_are_not_counted_as_refusals() {
+    use ErrorCode::{DiskFull, MemoryFull, Overloaded, ShuttingDown, Unavailable, Unknown};
+    let mut subject = Subject::new();
+    for code in [DiskFull, MemoryFull, Overloaded, ShuttingDown, Unavailable, Unknown] {
+        for command in ["SET a 1\n", "INCR a\n", "GET a\n", "DEL a\n", "ZINCRBY s 1 m\n"] {
+            subject.send(command);
+            subject.answer(Some(code));
+            assert!(subject.take().starts_with('-') && subject.session.take_refused().is_empty(), "{code:?} {command}");
+        }
+    }
+
+    let dropping = Failure::Refused(ChangeError::NamespaceDropping("s".into()).to_string());
+    let mut replies = Replies::new(&mut subject.out, RespVersion::Two);
+    dropping.write(Effect::Counts, &mut replies);
+    assert!(!replies.has_refused);
 }

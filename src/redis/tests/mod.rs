@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::counters::simple::updated;
 use crate::redis::facts::Statistics;
 use crate::redis::request::whole;
-use crate::redis::{Next, Node, Progress, Scratch, Session};
+use crate::redis::{Next, Node, Scratch, Session};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
     FormatLevel, Index, Micros, NamespaceId, Sequence, SessionEpoch, SessionId, SessionToken, UnixMillis, UnixSeconds,
@@ -91,7 +91,7 @@ impl Node for View {
 struct Subject {
     session: Session,
     scratch: Scratch,
-    progress: Progress,
+    written: Vec<u8>,
     view: View,
     counts: Table,
     deadlines: BTreeMap<Vec<u8>, UnixMillis>,
@@ -120,7 +120,7 @@ impl Subject {
         Subject {
             session: Session::new(7),
             scratch: Scratch::default(),
-            progress: Progress::default(),
+            written: Vec::new(),
             view: View {
                 namespaces: Vec::new(),
                 level: FormatLevel::NEWEST,
@@ -160,9 +160,9 @@ impl Subject {
     fn run(&mut self) {
         while !self.is_closed {
             let (taken, next) =
-                self.session.next(self.now, &self.unread, &mut self.view, &mut self.scratch, &mut self.progress);
+                self.session.next(self.now, &self.unread, &mut self.view, &mut self.scratch, &mut self.written);
             self.unread.drain(..taken);
-            self.out.append(&mut self.progress.replies);
+            self.out.append(&mut self.written);
             let mut frame = Vec::new();
             match next {
                 Next::Request(Frame { request_id: 0, .. }) | Next::Again => continue,

@@ -255,8 +255,8 @@ fn a_pipeline_holds_little_memory() {
         assert_eq!(subject.requests.len(), 1, "{command}");
         subject.answer(None);
         let (_, next) =
-            subject.session.next(subject.now, &[], &mut subject.view, &mut subject.scratch, &mut subject.progress);
-        assert!(subject.progress.replies.len() < 20_000, "one at a time: {command} {next:?}");
+            subject.session.next(subject.now, &[], &mut subject.view, &mut subject.scratch, &mut subject.written);
+        assert!(subject.written.len() < 20_000, "one at a time: {command} {next:?}");
     }
     let mut subject = Subject::new();
     subject.send(format!("incr a\n{}", "x\n".repeat(REPLY_BYTES_AHEAD_MAX / 10)));
@@ -279,7 +279,7 @@ fn an_oversized_command_gets_one_error_and_is_never_held() {
         }
         let [":1", error, ":1"] = replies.lines().collect::<Vec<_>>()[..] else { panic!("{replies}") };
         assert!(error.starts_with("-ERR") && error.contains(&limit.to_string()) && !subject.is_closed, "{error}");
-        assert_eq!(subject.progress.refused, ["mget"]);
+        assert_eq!(subject.session.take_refused(), ["mget"]);
     }
 }
 

@@ -179,7 +179,7 @@ fn scripts_are_known_by_name_until_others_take_their_place() {
     const NAME: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
     let mut subject = Subject::new();
     let call = format!("EVALSHA {} 0\n", NAME.to_uppercase());
-    assert!(subject.ask(&call).starts_with("-NOSCRIPT") && subject.progress.refused.is_empty());
+    assert!(subject.ask(&call).starts_with("-NOSCRIPT") && subject.session.take_refused().is_empty());
     assert_eq!(
         subject.say(format!("SCRIPT LOAD 'return 1'\n{call}SCRIPT EXISTS {NAME} x\n")),
         format!("$40 {NAME} :1 *2 :1 :0 ")
@@ -212,8 +212,8 @@ fn slow_scripts_are_run_a_few_at_a_time() {
     let loaded =
         subject.ask(array(&["SCRIPT", "LOAD", &format!("local n = tonumber(redis.call('get', 'k')) {paths}")]));
     let calls = format!("EVALSHA {} 0\n", loaded.lines().nth(1).unwrap()).repeat(100);
-    let Subject { session, view, scratch, progress, now, .. } = &mut subject;
-    let (taken, _) = session.next(*now, calls.as_bytes(), view, scratch, progress);
+    let Subject { session, view, scratch, written, now, .. } = &mut subject;
+    let (taken, _) = session.next(*now, calls.as_bytes(), view, scratch, written);
     assert!(
         taken <= calls.len() / 10 && (BATCH_STEPS_MAX..BATCH_STEPS_MAX + 2 * STEPS_MAX).contains(&session.take_steps())
     );

@@ -421,7 +421,7 @@ impl Exposition {
     fn refused_commands(&mut self, reports: &[StoreReport]) {
         self.metric(
             "dkc_redis_commands_refused_total",
-            "Redis commands refused as unsupported or malformed, by name. Libraries may hide these errors.",
+            "Redis commands that got a permanent error, such as unsupported ones, by name. Libraries may hide these errors.",
         );
         let Some(report) = reports.first() else { return };
         for (command, count) in &report.metrics.refused_commands {

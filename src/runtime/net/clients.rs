@@ -490,7 +490,7 @@ impl Clients {
         for id in dirty.drain(..) {
             let Some(connection) = connection_mut(&mut self.slots, id) else { continue };
             connection.dirty = false;
-            connection.report_load(id, gateway);
+            connection.report_load(id, gateway, &self.redis);
             let has_much = connection.reply_bytes() > REPLY_BYTES_AT_ONCE;
             let waits = in_a_hurry && has_much && connection.state != ConnectionPhase::Broken;
             if waits || !connection.send(now) {
@@ -523,7 +523,7 @@ impl Clients {
     fn free_slot(&mut self, id: ConnectionId, gateway: &mut Gateway) -> Option<(Connection, Place)> {
         let slot = &mut self.slots[slot_index(id)];
         let (mut connection, place) = slot.connection.take().zip(slot.place.take())?;
-        connection.report_load(id, gateway);
+        connection.report_load(id, gateway, &self.redis);
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(slot_index(id) as u32);
         self.unread.replace(id, connection.charged_bytes, 0);

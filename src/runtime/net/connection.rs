@@ -7,6 +7,7 @@ use std::net::{Shutdown, SocketAddr};
 use super::buffered_socket::{BufferedSocket, Received};
 use super::last_pipeline::{LastPipeline, pause_micros};
 use super::partial_frames::PartialFrame;
+use super::redis_front::RedisFront;
 use super::undelivered::Undelivered;
 use crate::gateway::{ClientOrigin, ConnectionId, Gateway, Unencoded};
 use crate::redis;
@@ -359,11 +360,12 @@ impl Connection {
         Some((session, self.last_pipeline.as_mut().map_or(self.socket.queue(), |last| &mut last.withheld)))
     }
 
-    /// Adds what a Redis session has counted to the load of its user.
+    /// Adds what a Redis session has counted to the load of its user, and to the node's refused commands.
     #[inline]
-    pub(super) fn report_load(&mut self, id: ConnectionId, gateway: &mut Gateway) {
+    pub(super) fn report_load(&mut self, id: ConnectionId, gateway: &mut Gateway, front: &RedisFront) {
         if let Protocol::Redis(session) = &mut self.protocol {
             gateway.add_load(id, session.take_load());
+            front.take_refused(session);
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::cut_off::CutOffDetector;
 use crate::gateway::{ConnectionId, Gateway};
 use crate::redis::facts::Statistics;
-use crate::redis::{self, Next, Progress, Scratch, Scripts, Session, unsupported};
+use crate::redis::{self, Next, Scratch, Scripts, Session, unsupported};
 use crate::types::calendar::Calendar;
 use crate::types::ids::{FormatLevel, Micros, StoreId};
 use crate::types::load::Load;
@@ -43,6 +43,14 @@ impl RedisShared {
 
     fn refused(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
         self.refused.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    #[inline]
+    fn take_refused(&self, session: &mut Session) {
+        let names = session.take_refused();
+        if !names.is_empty() {
+            self.count_refused(names.into_iter());
+        }
     }
 
     /// Counts refused commands. Libraries may hide the error, so the first of each name is logged.
@@ -84,16 +92,16 @@ pub(super) struct RedisFront {
     /// It also runs if they are not served, for the health check of load balancers.
     pub(super) cut_off: CutOffDetector,
     scratch: Scratch,
-    progress: Progress,
+    replies: Vec<u8>,
     shared: Arc<RedisShared>,
     store: usize,
 }
 
 impl RedisFront {
     pub(super) fn new(is_enabled: bool, store: StoreId, shared: Arc<RedisShared>) -> RedisFront {
-        let (cut_off, progress) = Default::default();
+        let (cut_off, replies) = Default::default();
         let scratch = Scratch::new(shared.scripts.clone());
-        RedisFront { is_enabled, cut_off, scratch, progress, shared, store: store.0.into() }
+        RedisFront { is_enabled, cut_off, scratch, replies, shared, store: store.0.into() }
     }
 
     pub(super) fn count_connection(&self) {
@@ -116,17 +124,20 @@ impl RedisFront {
     ) -> (usize, Next<'_>) {
         let mut node = NodeView { gateway, connection, is_cut_off: self.cut_off.is_cut_off(), shared: &self.shared };
         let commands_before = session.commands();
-        let next = session.next(now, bytes, &mut node, &mut self.scratch, &mut self.progress);
-        let Progress { replies, refused } = &mut self.progress;
+        let next = session.next(now, bytes, &mut node, &mut self.scratch, &mut self.replies);
         add(&self.shared.stores[self.store].commands, session.commands() - commands_before);
-        if !replies.is_empty() {
-            out.append(replies);
-            replies.shrink_to(REPLY_BYTES_KEPT);
+        if !self.replies.is_empty() {
+            out.append(&mut self.replies);
+            self.replies.shrink_to(REPLY_BYTES_KEPT);
         }
-        if !refused.is_empty() {
-            self.shared.count_refused(refused.drain(..));
-        }
+        self.shared.take_refused(session);
         next
+    }
+
+    /// Counts the commands that the gateway's replies have made a session refuse.
+    #[inline]
+    pub(super) fn take_refused(&self, session: &mut Session) {
+        self.shared.take_refused(session);
     }
 }
 

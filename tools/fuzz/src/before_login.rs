@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dkc::cluster::FoundingMap;
 use dkc::gateway::{ConnectionId, Gateway, GatewayConfig};
 use dkc::redis::facts::Statistics;
-use dkc::redis::{Next, Node, Progress, Scratch, Session};
+use dkc::redis::{Next, Node, Scratch, Session};
 use dkc::sessions::token::SessionSecret;
 use dkc::types::ids::{ClusterId, FormatLevel, Micros, NodeId, StoreId};
 use dkc::types::limits::BEFORE_LOGIN_BYTES_MAX;
@@ -77,10 +77,9 @@ fn as_frames(mut frames: &[u8], requires_login: bool) {
 }
 
 fn as_commands(mut bytes: &[u8], requires_login: bool) {
-    let (mut session, mut scratch, mut progress) = (Session::new(1), Scratch::default(), Progress::default());
+    let (mut session, mut scratch, mut written) = (Session::new(1), Scratch::default(), Vec::new());
     loop {
-        let (taken, next) =
-            session.next(Micros(0), bytes, &mut NoUsers { requires_login }, &mut scratch, &mut progress);
+        let (taken, next) = session.next(Micros(0), bytes, &mut NoUsers { requires_login }, &mut scratch, &mut written);
         bytes = &bytes[taken..];
         match next {
             Next::Request(frame) if frame.kind == FrameKind::Hello as u8 => {}

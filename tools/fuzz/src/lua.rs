@@ -4,7 +4,7 @@
 //! has done what the script does. A call that follows calls with other keys and arguments must equal a first call, which
 //! finds nothing in the cache of operations.
 
-use dkc::redis::{Next, Progress, Scratch, Session};
+use dkc::redis::{Next, Scratch, Session};
 use dkc::types::ids::{Micros, UnixMillis};
 use dkc::types::operation::{KeyState, Outcome, evaluate};
 use dkc::types::update::Bounds;
@@ -66,15 +66,15 @@ fn call_in_all_states(input: &[u8], command: &[u8], scratch: &mut Scratch, fault
 
 /// The reply, and the payload of the request, which is empty if there was none.
 fn call(mut command: &[u8], state: Option<KeyState>, scratch: &mut Scratch, fault: Fault) -> (Vec<u8>, Vec<u8>) {
-    let (mut session, mut node, mut progress) = (Session::new(1), OneSet::new(), Progress::default());
+    let (mut session, mut node, mut written) = (Session::new(1), OneSet::new(), Vec::new());
     let mut payload = Vec::new();
     loop {
-        let (taken, next) = session.next(Micros(0), command, &mut node, scratch, &mut progress);
+        let (taken, next) = session.next(Micros(0), command, &mut node, scratch, &mut written);
         command = &command[taken..];
         let frame = match next {
             Next::Request(frame) if frame.request_id > 0 => frame,
             Next::Request(_) | Next::Again => continue,
-            _ => return (progress.replies, payload),
+            _ => return (written, payload),
         };
         let (parts, mut answer) = (vec![Part { keys: 1, ..Part::default() }], Vec::new());
         match decode_request(frame.kind, frame.payload).expect("a session makes valid requests") {
@@ -85,7 +85,7 @@ fn call(mut command: &[u8], state: Option<KeyState>, scratch: &mut Scratch, faul
                 // The planted fault: the outcome is lost.
                 let operations = vec![Some(outcome).filter(|_| !fault.is_planted())];
                 let reply = IncrementReply { parts, operations, ..IncrementReply::default() };
-                session.incremented(Micros(0), frame.request_id, &reply, &mut progress.replies);
+                session.incremented(Micros(0), frame.request_id, &reply, &mut written);
             }
             Request::Get(_) => {
                 let key = state.unwrap_or_default();
@@ -93,7 +93,7 @@ fn call(mut command: &[u8], state: Option<KeyState>, scratch: &mut Scratch, faul
                 let (deadlines, millis_left) = (vec![key.deadline], vec![key.millis_left(TIME).unwrap_or(0)]);
                 let reply = GetReply { parts, found, counts, deadlines, millis_left, ..GetReply::default() };
                 Encoder::new().get_reply(&mut answer, frame.request_id, &reply);
-                session.answered(Micros(0), &answer, &mut progress.replies);
+                session.answered(Micros(0), &answer, &mut written);
             }
             other => panic!("a script sends {other:?}"),
         }

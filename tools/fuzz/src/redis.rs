@@ -2,7 +2,7 @@
 //! command may be noticed later when it comes in slices, because the session waits for as many bytes as it would need.
 
 use dkc::redis::facts::Statistics;
-use dkc::redis::{Next, Node, Progress, Scratch, Session};
+use dkc::redis::{Next, Node, Scratch, Session};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{FormatLevel, Micros, NamespaceId};
 use dkc::types::namespace::Namespace;
@@ -79,16 +79,16 @@ impl Node for OneSet {
 
 /// The replies, and whether the session closed the connection.
 fn talk(input: &[u8], slice: usize) -> (Vec<u8>, bool) {
-    let (mut session, mut scratch, mut progress) = (Session::new(1), Scratch::default(), Progress::default());
+    let (mut session, mut scratch, mut written) = (Session::new(1), Scratch::default(), Vec::new());
     let mut node = OneSet::new();
     let (mut unread, mut out, mut encoder) = (Vec::new(), Vec::new(), Encoder::new());
     for bytes in input.chunks(slice) {
         unread.extend_from_slice(bytes);
         let mut requests = Vec::new();
         loop {
-            let (taken, next) = session.next(Micros(0), &unread, &mut node, &mut scratch, &mut progress);
+            let (taken, next) = session.next(Micros(0), &unread, &mut node, &mut scratch, &mut written);
             unread.drain(..taken);
-            out.append(&mut progress.replies);
+            out.append(&mut written);
             match next {
                 Next::Request(frame) => {
                     if frame.kind == FrameKind::Events as u8 {

@@ -1,6 +1,7 @@
 //! Logins and rights of Redis clients, with a real gateway and a real store.
 
 mod login_namespace;
+mod refusals;
 mod user_load;
 
 use std::collections::BTreeSet;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::gateway::ConnectionId;
 use crate::redis::facts::Statistics;
-use crate::redis::{Next, Node, Progress, Scratch};
+use crate::redis::{Next, Node, Scratch};
 use crate::runtime::net::buffered_socket::BufferedSocket;
 use crate::runtime::net::connection::{Connection, Timeout};
 use crate::types::ids::UnixMillis;
@@ -101,14 +101,14 @@ impl Node for CutOffNode {
 /// Lets the session refuse one command, and queues the reply.
 fn refuse_command(now: Micros, connection: &mut Connection) {
     let (session, out) = connection.redis().expect("it speaks Redis");
-    let (mut bytes, mut scratch, mut progress) = (&b"incr a\n"[..], Scratch::default(), Progress::default());
+    let (mut bytes, mut scratch, mut written) = (&b"incr a\n"[..], Scratch::default(), Vec::new());
     loop {
-        match session.next(now, bytes, &mut CutOffNode, &mut scratch, &mut progress) {
+        match session.next(now, bytes, &mut CutOffNode, &mut scratch, &mut written) {
             (_, Next::Bytes) => break,
             (taken, _) => bytes = &bytes[taken..],
         }
     }
-    out.append(&mut progress.replies);
+    out.append(&mut written);
     connection.note_progress(now, 1, 1);
 }
 
