@@ -454,7 +454,7 @@ struct RecordLimiter<'a, R> {
 impl<'a, R> RecordLimiter<'a, R> {
     /// For records of CSV.
     fn new(source: R, left: &'a Cell<usize>) -> RecordLimiter<'a, R> {
-        RecordLimiter { source, left, what: "a record (is a quote missing?)", bytes_max: LINE_BYTES_MAX }
+        RecordLimiter { source, left, what: "a record (is a quote missing?)", bytes_max: RECORD_BYTES_MAX }
     }
 }
 

@@ -320,7 +320,31 @@ fn what_earlier_versions_read_as_a_key_stays_one() {
     assert_read(two, "a,b,1\n,b,2\n,,3\n", &[("a,b", 1), (",b", 2), (",", 3)], &[]);
     assert_read("--key-column tea --count-column cups t.log", "#Fields: tea cups\n- 70\n", &[("-", 70)], &[]);
     // With semicolons, the second row would have no key.
-    assert_read("--key-column 1 --count-column 2 t.csv", "a;1;x,5\n;2;y,6\n", &[("a;1;x", 5), (";2;y", 6)], &[]);
+    assert_read(
+        "--key-column 1 --count-column 2 t.csv",
+        "a;1;x,5\n;2;y,6\n",
+        &[("a;1;x", 5), (";2;y", 6)],
+        &["use --separator semicolon"],
+    );
+}
+
+#[test]
+fn a_row_without_a_key_does_not_decide_the_separator() {
+    let options = |rest: &str| format!("--key-column 1 --count-column 2 {rest}");
+    for (text, meant, earlier) in [
+        ("sencha,14,Tier 2\n,70,Tier 1\nassam,6,Tier 2\n", "comma", "space"),
+        ("sencha|14|Tier 2\n|70|Tier 1\nassam|6|Tier 2\n", "pipe", "space"),
+        ("sencha;14;1,5\n;70;2,5\nassam;6;3,5\n", "semicolon", "comma"),
+    ] {
+        for file in ["t.csv", "t.txt"] {
+            assert_refused(&options(file), text, &["several ways", &format!("only --separator {earlier} resumes")]);
+            assert_read(&options(&format!("--separator {meant} {file}")), text, &TEAS, &["1 row has no key"]);
+
+            // Earlier versions found two columns, whose session has no suffix.
+            let (rows, findings) = import(&options(&format!("--separator {earlier} {file}")), text).expect(text);
+            assert_eq!((rows.len(), findings.session_suffix().as_str()), (3, ""));
+        }
+    }
 }
 
 #[test]

@@ -52,6 +52,7 @@ impl Dialect {
 }
 
 /// A row of a table.
+#[derive(Clone)]
 pub(super) struct Row<C> {
     /// The line in which it begins.
     pub(super) line: u64,

@@ -99,6 +99,7 @@ impl Layout {
         {
             bail!("the file can be read in several ways: {}; {}; {CHOOSE}", fit.describe(), rival.describe());
         }
+        let keyless_note = check_keyless_rivals(fit, &tables, args)?;
         if args.selected().next().is_none() && fit.may_be_reversed(is_usual || is_given) {
             bail!("both columns have numbers, and either may be the count: {}; {CHOOSE}", fit.describe());
         }
@@ -126,6 +127,7 @@ impl Layout {
         } else if dialect == COMMAS && fit.header.is_none() {
             layout.notes.extend(decimal_comma_note(fit, &tables));
         }
+        layout.notes.extend(keyless_note);
         Ok(layout)
     }
 }
@@ -142,6 +144,40 @@ fn read_tables(dialects: Vec<Dialect>, args: &ColumnArgs, start: Sample<'_>, fir
         tables.iter_mut().for_each(|table| table.skips_keyless = true);
     }
     tables
+}
+
+/// Looks for a separator that has lost to `fit` only because of rows without a key. Returns a note about it if `fit` is
+/// the more likely reading anyway: its dialect has priority, and its comma cannot be a decimal one.
+///
+/// # Errors
+/// The other reading is as likely, so only a row without a key would decide the separator.
+fn check_keyless_rivals(fit: &Fit<'_>, tables: &[Table], args: &ColumnArgs) -> anyhow::Result<Option<(Note, String)>> {
+    if args.key_column.is_empty() || fit.table.skips_keyless {
+        return Ok(None);
+    }
+    let separator = fit.table.dialect.separator;
+    let mut has_priority = false;
+    for table in tables {
+        has_priority |= table.dialect.separator == separator;
+        let table = Table { skips_keyless: true, ..table.clone() };
+        let Some(rival) = table.best_fit(args).filter(|other| other.is_complete() && other.rivals(fit)) else {
+            continue;
+        };
+        let has_decimal_comma = separator == Separator::COMMA && decimal_comma_note(fit, tables).is_some();
+        if has_priority && !has_decimal_comma {
+            return Ok(separator_note(fit, table.dialect.separator));
+        }
+
+        // The separator is part of the session's name, so another one would count an imported file again.
+        bail!(
+            "the file can be read in several ways: {}; {}; choose the separator with --separator. If dkc 0.10.0 or \
+             earlier has imported any of this file, only --separator {separator} resumes that import; another \
+             separator imports the file again",
+            rival.describe(),
+            fit.describe()
+        );
+    }
+    Ok(None)
 }
 
 /// Whether to read with quotes, although all rows of the sample fit without them.
@@ -268,7 +304,11 @@ fn decimal_comma_note(fit: &Fit<'_>, tables: &[Table]) -> Option<(Note, String)>
     };
     let mut others =
         tables.iter().filter(|table| ![Separator::COMMA, Separator::Spaces].contains(&table.dialect.separator));
-    let separator = others.find(ends_with_numbers)?.dialect.separator;
+    separator_note(fit, others.find(ends_with_numbers)?.dialect.separator)
+}
+
+/// Shows the first key, and suggests another separator.
+fn separator_note(fit: &Fit<'_>, separator: Separator) -> Option<(Note, String)> {
     let (line, key) = fit.first_key()?;
     let name = separator_name(separator);
     let text =
@@ -277,6 +317,7 @@ fn decimal_comma_note(fit: &Fit<'_>, tables: &[Table]) -> Option<(Note, String)>
 }
 
 /// The sample in one dialect.
+#[derive(Clone)]
 struct Table {
     dialect: Dialect,
     /// The first line that may have a row.

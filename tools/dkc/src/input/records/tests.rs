@@ -241,6 +241,8 @@ fn memory_is_bounded_by_a_row() {
     );
     let long = [b"a".repeat(4 * RECORD_BYTES_MAX), b"\t1\n".to_vec()].concat();
     assert!(refusal(FileFormat::Text, &long).contains("line 1: "));
+    let long = [b"a,1\n".to_vec(), b"a".repeat(90_000), b",1\n".to_vec()].concat();
+    assert!(refusal(FileFormat::Csv, &long).contains("has over 77824 bytes"));
     let long = format!("[{{\"key\":\"{}\",\"count\":1}}]", "a".repeat(crate::input::columns::OBJECT_BYTES_MAX));
     assert!(refusal(FileFormat::Json, long.as_bytes()).contains("an object has over"));
 }
