@@ -392,11 +392,17 @@ class StateFile:
         return sorted(path for path in self.path.parent.glob("*.sqlite") if path.name != self.path.name)
 
     @classmethod
-    def first_copied(cls, path: Path, rows: list[Row]) -> Row | None:
-        """The first of these counts that another file records as copied. It may be locked, or not a state file."""
+    def first_copied(cls, path: Path, database: int, rows: list[Row]) -> Row | None:
+        """The first of these counts that another file records as copied from a Redis database with this number.
+
+        That file may be locked, or not a state file. Its host and run id prove nothing, since a failover changes them.
+        """
         query = f"SELECT 1 FROM counts WHERE zset = ? AND key = ? AND {cls.COPIED}"
         uri = f"{path.absolute().as_uri()}?mode=ro"
         with suppress(sqlite3.Error), closing(sqlite3.connect(uri, timeout=0, uri=True)) as other:
+            for (addresses,) in other.execute("SELECT value FROM notes WHERE name = 'addresses'"):
+                if (ast.literal_eval(addresses)[3] or 0) != database:
+                    return None
             return next((row for row in rows if other.execute(query, [row.zset, row.key]).fetchone()), None)
         return None
 
@@ -505,7 +511,7 @@ class Move:
             # Best scores may come from several sources, since copying them twice does no harm.
             additive = [row for row in present if self.kind(row.origin) != "best"]
             for path in neighbors:
-                if row := StateFile.first_copied(path, additive):
+                if row := StateFile.first_copied(path, self.addresses[3] or 0, additive):
                     raise ValueError(
                         f"{self.state.path} records no copy, but {path} has already copied {quoted(row.origin)}. Use "
                         f"--state {path}, even after a failover. If that file is from another Redis, put "

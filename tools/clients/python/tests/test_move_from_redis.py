@@ -408,6 +408,23 @@ def test_other_files_do_not_stop_a_first_copy_of_other_counts(site: Site, cleanu
     assert site.counts("a", "b", "early", "ann") == [1, 2, 1, 9]
 
 
+def test_a_second_database_moves_although_it_shares_a_key_name(site: Site) -> None:
+    run(site.old, "SET total 5")
+    copy_with("0.10.0")
+    site.patch.setenv("FROM_URL", f"{site.server.url}/3")
+    third = redis.Redis.from_url(os.environ["FROM_URL"], protocol=2)
+    run(third, "MSET total 7 a 1")
+    assert site.move("copy", 1, f"{PATTERNS} --state db3.sqlite").keys() == {"total"}
+
+    # A mistaken state file still writes nothing, and the advice names the file of the same database.
+    for database, client, state in ((3, third, "db3.sqlite"), (0, site.old, "move.sqlite")):
+        run(client, "SET new 1")
+        site.patch.setenv("FROM_URL", f"{site.server.url}/{database}")
+        site.move("copy", 2, f"{PATTERNS} --state mistake.sqlite")
+        assert f"--state {state}" in site.log
+    assert site.counts("total", "a", "new") == [5, 1, None]
+
+
 def test_a_state_file_names_its_addresses(site: Site) -> None:
     run(site.old, "SET a 1")
     site.move("copy")
