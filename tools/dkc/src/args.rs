@@ -483,9 +483,9 @@ pub enum Cluster {
     /// Finalize an upgrade, once every node runs the new version
     ///
     /// Until you finalize, the cluster writes only formats that the previous version can read, so any node can be
-    /// downgraded, and `dkc status` shows the upgrade as unfinished. Afterwards, older versions refuse to start on the
-    /// cluster's nodes. If a node runs an older version or is unreachable, the command fails and names that node. It is
-    /// safe to repeat at any time.
+    /// downgraded, and `dkc status` shows the upgrade as unfinished. Afterwards, versions that do not support the new
+    /// format level refuse to start on the cluster's nodes. If a node runs such a version or is unreachable, the command
+    /// fails and names that node. It is safe to repeat at any time.
     Finalize {
         /// Finalize even though these lost nodes (numbers or addresses) are unreachable. They can then be replaced, and
         /// can rejoin only with the new version

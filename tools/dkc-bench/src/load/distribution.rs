@@ -71,19 +71,26 @@ impl FromStr for Distribution {
 
     fn from_str(text: &str) -> Result<Distribution, String> {
         let (name, rest) = text.split_once(':').unwrap_or((text, ""));
-        let number = |text: &str, min: f64, max: f64| -> Result<f64, String> {
+        let number = |part: &str, text: &str, min: f64, max: f64| -> Result<f64, String> {
             let within = text.parse().ok().filter(|number| (min..=max).contains(number));
-            within.ok_or(format!("{text:?} in {name} is not a number from {min} to {max}"))
+            let form = match name {
+                "zipf" => "zipf:EXPONENT, such as zipf:0.99",
+                _ => "hot:FRACTION:PROBABILITY, such as hot:0.01:0.9",
+            };
+            within.ok_or(format!("expected {form}, where {part} is a number from {min} to {max}"))
         };
         match (name, rest.split_once(':')) {
             ("uniform", None) if rest.is_empty() => Ok(Distribution::Uniform),
             ("latest", None) if rest.is_empty() => Ok(Distribution::Latest),
             ("sequential", None) if rest.is_empty() => Ok(Distribution::Sequential),
-            ("zipf", None) => Ok(Distribution::Zipf { exponent: number(rest, 0.01, 10.0)? }),
-            ("hot", Some((fraction, probability))) => Ok(Distribution::Hot {
-                fraction: number(fraction, 1e-12, 1.0)?,
-                probability: number(probability, 0.0, 1.0)?,
-            }),
+            ("zipf", _) => Ok(Distribution::Zipf { exponent: number("EXPONENT", rest, 0.01, 10.0)? }),
+            ("hot", parts) => {
+                let (fraction, probability) = parts.unwrap_or((rest, ""));
+                Ok(Distribution::Hot {
+                    fraction: number("FRACTION", fraction, 1e-12, 1.0)?,
+                    probability: number("PROBABILITY", probability, 0.0, 1.0)?,
+                })
+            }
             _ => Err("expected uniform, zipf:EXPONENT, hot:FRACTION:PROBABILITY, latest or sequential".to_owned()),
         }
     }
@@ -365,6 +372,14 @@ mod tests {
             "latest:1",
         ] {
             assert!(text.parse::<Distribution>().is_err(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_missing_parameter_is_reported_with_a_valid_example() {
+        for (text, example) in [("zipf", "zipf:0.99"), ("hot", "hot:0.01:0.9"), ("hot:0.1", "hot:0.01:0.9")] {
+            assert!(text.parse::<Distribution>().is_err_and(|error| error.contains(example)), "{text}");
+            assert!(example.parse::<Distribution>().is_ok());
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::warn;
 use dkc::client::blocking::{Client, Connection, NodeReport, survey_with};
 use dkc::client::{ClientError, Options};
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::NodeId;
+use dkc::types::ids::{FormatLevel, NodeId};
 use dkc::wire::client::{FinalizeReply, Readiness};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -144,11 +144,11 @@ fn write(
     let address = |node: NodeId| addresses.get(&node).map_or("", String::as_str);
     match format {
         Format::Text => {
-            writeln!(
-                out,
-                "the cluster has format level {}; older versions can no longer start on its nodes",
-                reply.level
-            )
+            let excluded = match first_release_with(reply.level) {
+                Some(release) => format!("versions before {release}"),
+                None => "versions that do not support this level".to_owned(),
+            };
+            writeln!(out, "the cluster has format level {}; {excluded} cannot start on its nodes", reply.level)
         }
         Format::Json => {
             let node = |node: NodeId| json!({ "node": node.0, "address": address(node) });
@@ -160,6 +160,19 @@ fn write(
             nodes.try_for_each(|one| writeln!(out, "{},{},{}", one.node, csv_field(address(one.node)), reply.level))
         }
     }
+}
+
+/// The first release that supports a format level, if this program knows it.
+fn first_release_with(level: FormatLevel) -> Option<&'static str> {
+    Some(match level.0 {
+        4..=6 => "0.1.0",
+        7 => "0.2.0",
+        8 => "0.3.0",
+        9 => "0.4.0",
+        10 => "0.5.0",
+        11 => "0.9.0",
+        _ => return None,
+    })
 }
 
 /// The addresses of the nodes in this state, if there are any.
@@ -188,7 +201,7 @@ fn explain_refusal(reply: &FinalizeReply, addresses: &BTreeMap<NodeId, String>) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dkc::types::ids::{FormatLevel, NodeNumber};
+    use dkc::types::ids::NodeNumber;
     use dkc::wire::client::NodeReadiness;
 
     #[test]
@@ -202,6 +215,17 @@ mod tests {
         let nodes = [(1, "db1:7400"), (2, "db1:7500"), (3, "db3:7400")].map(report);
         let found = ["3", "db3", "db1:7500", "db1", "4"].map(|name| find(&nodes, name).ok().map(|node| node.0));
         assert_eq!(found, [Some(103), Some(103), Some(102), None, None]);
+    }
+
+    #[test]
+    fn finalize_names_the_versions_that_its_level_excludes() {
+        for (level, excluded) in [(10, "before 0.5.0"), (11, "before 0.9.0"), (99, "that do not support this level")] {
+            let reply = FinalizeReply { level: FormatLevel(level), is_raised: true, nodes: Vec::new() };
+            let mut out = Vec::new();
+            write(&mut out, Format::Text, &reply, &BTreeMap::new()).expect("memory");
+            assert!(String::from_utf8_lossy(&out).contains(&format!("versions {excluded} cannot start")));
+        }
+        assert!(first_release_with(FormatLevel::NEWEST).is_some());
     }
 
     #[test]

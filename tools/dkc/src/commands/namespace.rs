@@ -153,8 +153,8 @@ pub(crate) fn run(
             client.describe_namespaces()?.iter().try_for_each(|namespace| write(out, format, namespace))?;
         }
 
-        NamespaceCommand::Clear { names } => change_each(client, names, Client::clear_namespace)?,
-        NamespaceCommand::Drop { names } => change_each(client, names, Client::drop_namespace)?,
+        NamespaceCommand::Clear { names } => change_each(client, names, Client::clear_namespace, "cleared")?,
+        NamespaceCommand::Drop { names } => change_each(client, names, Client::drop_namespace, "dropped")?,
     }
     Ok(())
 }
@@ -194,16 +194,20 @@ pub(crate) fn create_saved(
     Ok(client.create_calendar(CreateCalendar::restoring(&saved.name, saved.bounds, calendar))?.namespace)
 }
 
-/// Changes namespaces one after another, until one fails.
+/// Clears or drops namespaces one after another, until one fails. Reports each one with `verb`.
 fn change_each(
     client: &mut Client,
     names: &[String],
     change: fn(&mut Client, &Namespace) -> Result<(), ClientError>,
+    verb: &str,
 ) -> anyhow::Result<()> {
     for (done, name) in names.iter().enumerate() {
         let mut find_and_change = || -> anyhow::Result<()> {
             let namespace = find(client, name)?;
-            Ok(change(client, &namespace)?)
+            change(client, &namespace)?;
+            let periods = if namespace.periods.is_some() { ", in all periods" } else { "" };
+            warn(&format!("{verb} namespace {}: deleted all its keys and event ids{periods}", escape(name.as_bytes())));
+            Ok(())
         };
         find_and_change().map_err(|error| failed_after(done > 0, error))?;
     }

@@ -94,7 +94,7 @@ fn write_text(
     write_sessions(out, cluster)?;
     quotas::write_uses(out, quotas)?;
     cluster.status.iter().try_for_each(|status| write_splits(out, status))?;
-    write_warnings(out, cluster, quotas)?;
+    write_warnings(out, cluster, quotas, health)?;
     for finding in cluster.host_majorities() {
         writeln!(out, "note: {} {}", finding.text, finding.remedy)?;
     }
@@ -173,14 +173,20 @@ fn write_level(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
 
 /// Prints the warnings of all stores. In a small cluster each node has its own lines. In a large one, equal warnings of
 /// several nodes are one line. The lines of `quotas` replace the warnings about them.
-fn write_warnings(out: &mut impl Write, cluster: &Survey, quotas: &[QuotaReport]) -> io::Result<()> {
+fn write_warnings(
+    out: &mut impl Write,
+    cluster: &Survey,
+    quotas: &[QuotaReport],
+    health: &HealthReport,
+) -> io::Result<()> {
     let nodes = &cluster.nodes;
     let shows_full_quota = quotas.iter().any(|report| report.usage.is_almost_reached());
     for group in nodes.chunks(if nodes.len() <= NODES_LISTED_MAX { 1 } else { nodes.len() }) {
         let mut warned = BTreeMap::<_, BTreeSet<_>>::new();
         for node in group {
             for warning in node.status.iter().flat_map(|status| &status.stores).flat_map(|store| &store.warnings) {
-                if warning.kind != WarningKind::MemoryQuota || !shows_full_quota {
+                let is_shown_as_quota = warning.kind == WarningKind::MemoryQuota && shows_full_quota;
+                if !is_shown_as_quota && !health.superseded.contains(&warning.text) {
                     warned.entry((printable(&warning.text), warning.kind)).or_default().insert(node.number);
                 }
             }
@@ -468,6 +474,20 @@ mod tests {
         {
             assert!(text.contains(expected), "{expected:?} is missing in\n{text}");
         }
+    }
+
+    #[test]
+    fn starting_nodes_is_advised_only_if_one_is_unreachable() {
+        const ADVICE: &str = "there is no leader: start the unreachable nodes";
+        let warnings = vec![Warning { kind: WarningKind::Leaderless, text: ADVICE.into() }];
+        let nodes = vec![report_of(1, StoreStatus { warnings, ..StoreStatus::default() }), report(2, vec![])];
+        let mut cluster = Survey { nodes, shards: vec![ShardId(1)], status: None };
+        let text = printed(Format::Text, &cluster);
+        assert!(text.contains("peer ports") && !text.contains("unreachable"), "{text}");
+        assert!(printed(Format::Json, &cluster).contains(ADVICE) && !is_healthy(&cluster));
+
+        cluster.nodes[1].status = Err(ClientError::Unreachable { reason: "refused".into() });
+        assert!(printed(Format::Text, &cluster).contains(ADVICE));
     }
 
     #[test]

@@ -20,6 +20,9 @@ pub(crate) struct HealthReport {
     /// Lines for the text of `dkc node list`. JSON has them among the findings.
     #[serde(skip)]
     pub(crate) replica_warnings: Vec<String>,
+    /// Warnings of the controller that text output replaces with the first finding.
+    #[serde(skip)]
+    pub(crate) superseded: Vec<String>,
 }
 
 impl HealthReport {
@@ -33,8 +36,19 @@ impl HealthReport {
             shards_under_replicated: survey.shards_under_replicated(),
             findings: health.findings,
             replica_warnings: replica_warnings(survey),
+            superseded: superseded(survey),
         }
     }
+}
+
+/// For a shard without a leader, the controller advises starting the unreachable nodes. That does not fit if all nodes
+/// reply to this client: then they cannot reach each other, which the first finding says.
+fn superseded(survey: &Survey) -> Vec<String> {
+    if survey.statuses().count() < survey.nodes.len() || survey.leaderless_shards().is_empty() {
+        return Vec::new();
+    }
+    let warnings = survey.statuses().flat_map(|status| &status.stores).flat_map(|store| &store.warnings);
+    warnings.filter(|warning| warning.kind == WarningKind::Leaderless).map(|warning| warning.text.clone()).collect()
 }
 
 /// The warnings about replicas that differ or take no writes. The controller counts such replicas like all others.

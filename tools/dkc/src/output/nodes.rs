@@ -168,7 +168,13 @@ pub(crate) fn write(
             for warning in progress.health.iter().flat_map(|health| &health.replica_warnings) {
                 writeln!(out, "{warning}")?;
             }
-            status.problems.iter().try_for_each(|problem| writeln!(out, "{}", printable(problem)))
+            status.problems.iter().try_for_each(|problem| {
+                let health = progress.health.as_ref().filter(|health| health.superseded.contains(problem));
+                match health.and_then(|health| health.findings.first()) {
+                    Some(finding) => writeln!(out, "{} {}", finding.text, finding.remedy),
+                    None => writeln!(out, "{}", printable(problem)),
+                }
+            })
         }
         Format::Json => {
             let nodes: Value = nodes.into_iter().map(|node| json_of(node, progress)).collect();

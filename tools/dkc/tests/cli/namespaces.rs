@@ -64,9 +64,13 @@ fn namespaces_are_created_listed_cleared_and_dropped() {
         "{\"every_seconds\":86400,\"keep\":30,\"name\":\"views\"}\n{\"max\":9,\"min\":0,\"name\":\"a,b\"}\n"
     );
     cluster.printed(&["-n", "views", "incr", "page"]);
-    cluster.printed(&["namespace", "clear", "views"]);
+    assert_eq!(
+        cluster.said(0, &["namespace", "clear", "views", "a,b"]),
+        "dkc: cleared namespace views: deleted all its keys and event ids, in all periods\n\
+         dkc: cleared namespace a,b: deleted all its keys and event ids\n"
+    );
     assert_eq!(cluster.printed(&["-n", "views", "top"]), "");
-    cluster.printed(&["namespace", "drop", "views"]);
+    assert!(cluster.said(0, &["namespace", "drop", "views"]).starts_with("dkc: dropped namespace views: deleted all"));
     assert!(cluster.said(4, &["-n", "views", "top"]).contains("no namespace \"views\""));
     assert!(
         cluster
