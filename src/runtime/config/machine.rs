@@ -38,11 +38,19 @@ impl Machine {
     }
 
     /// The same, as far as half of the memory and half of the free disk space suffice for stores with a log of this
-    /// size. The other halves are for counters and checkpoints.
-    pub(super) fn stores_that_fit(self, log_bytes: u64) -> u16 {
+    /// size. The other halves are for counters and checkpoints. Also returns why the machine gets no more.
+    pub(super) fn stores_that_fit(self, log_bytes: u64) -> (u16, &'static str) {
+        let by_cores = self.stores_for_cores();
         let by_memory = self.memory_bytes / 2 / (STORE_CACHE_BYTES_MAX + STORE_REQUEST_BYTES_MAX) as u64;
         let by_disk = self.free_disk_bytes.map_or(u64::MAX, |free| free / 2 / log_bytes);
-        by_memory.min(by_disk).clamp(1, self.stores_for_cores().into()) as u16
+        let stores = by_memory.min(by_disk).clamp(1, by_cores.into()) as u16;
+        let reason = match stores == by_cores {
+            true if self.cpus <= 2 => "a machine with up to two CPUs gets one store by default",
+            true => "the default is one store per physical core that the process may use",
+            false if by_memory <= by_disk => "more stores would need over half of the memory",
+            false => "more stores would need over half of the free disk space",
+        };
+        (stores, reason)
     }
 }
 
@@ -94,5 +102,18 @@ mod tests {
         }
         let huge = Machine { cores: 1_000, cpus: 1_000, memory_bytes: u64::MAX, free_disk_bytes: None };
         assert_eq!(usize::from(stores(huge, &["--data-dir=x"], "")), STORES_MAX);
+    }
+
+    #[test]
+    fn the_resource_that_limits_the_stores_is_named() {
+        for (machine, stores, resource) in [
+            (LARGE, 32, "physical core"),
+            (Machine { cpus: 2, ..LARGE }, 1, "two CPUs"),
+            (Machine { memory_bytes: 2 << 30, ..LARGE }, 3, "memory"),
+            (Machine { free_disk_bytes: Some(8 << 30), ..LARGE }, 4, "disk space"),
+        ] {
+            let (found, reason) = machine.stores_that_fit(1 << 30);
+            assert!(found == stores && reason.contains(resource), "{found}: {reason}");
+        }
     }
 }

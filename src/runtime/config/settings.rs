@@ -129,17 +129,23 @@ impl Config {
     }
 
     pub(super) fn shape_on(&self, machine: Machine) -> Shape {
-        let stores = self.stores_that_fit(machine);
+        let (stores, _) = self.stores_that_fit(machine);
         self.shape.or_stores(if self.is_first_try { stores.min(FIRST_TRY_STORES_MAX) } else { stores })
     }
 
     /// The stores that a single server with a data directory would choose on this machine.
     #[must_use]
     pub fn stores_of_single_server(&self) -> u16 {
-        self.stores_that_fit(Machine::read(&self.data_dir))
+        self.stores_that_fit(Machine::read(&self.data_dir)).0
     }
 
-    fn stores_that_fit(&self, machine: Machine) -> u16 {
+    /// Why a new data directory gets no more stores on this machine. `None` if the user has chosen their number.
+    #[must_use]
+    pub fn reason_for_stores(&self) -> Option<&'static str> {
+        self.shape.stores.is_none().then(|| self.stores_that_fit(Machine::read(&self.data_dir)).1)
+    }
+
+    fn stores_that_fit(&self, machine: Machine) -> (u16, &'static str) {
         let segment_bytes = self.shape.segment_bytes.unwrap_or(WAL_SEGMENT_BYTES_DEFAULT);
         // The log is kept from the older of two checkpoints on. It also has a partly used file at each end, and spare files.
         let extra_bytes = (2 + WAL_SEGMENTS_AHEAD as u64) * segment_bytes;
@@ -156,7 +162,7 @@ impl Config {
             return None;
         }
         let condition =
-            if self.stores_that_fit(machine) < cores { "provide more memory or disk space, and " } else { "" };
+            if self.stores_that_fit(machine).0 < cores { "provide more memory or disk space, and " } else { "" };
         Some(format!("for one store on each core, {condition}start with --stores {cores} and an empty --data-dir"))
     }
 }

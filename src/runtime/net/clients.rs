@@ -225,7 +225,7 @@ impl Clients {
     /// its leader.
     pub fn check_contact(&mut self, now: Micros, last_contact: impl FnOnce() -> Option<Micros>, gateway: &mut Gateway) {
         if self.stop.is_none() {
-            self.redis.cut_off.check(now, last_contact, gateway);
+            self.redis.cut_off.check(now, self.listener.is_some(), last_contact, gateway);
         }
     }
 

@@ -30,6 +30,7 @@ pub(super) struct CutOffDetector {
     probes: u64,
     probed_key: u64,
     has_had_contact: bool,
+    has_warned: bool,
 }
 
 impl CutOffDetector {
@@ -42,8 +43,15 @@ impl CutOffDetector {
         self.has_had_contact && !self.is_cut_off()
     }
 
-    /// Checks the contact if that is due. `last_contact` says when any replica last heard its leader.
-    pub(super) fn check(&mut self, now: Micros, last_contact: impl FnOnce() -> Option<Micros>, gateway: &mut Gateway) {
+    /// Checks the contact if that is due. `last_contact` says when any replica last heard its leader. Until
+    /// the store `accepts_clients`, a lack of contact is no reason for a warning: the node may still be starting.
+    pub(super) fn check(
+        &mut self,
+        now: Micros,
+        accepts_clients: bool,
+        last_contact: impl FnOnce() -> Option<Micros>,
+        gateway: &mut Gateway,
+    ) {
         if now < self.check_at {
             return;
         }
@@ -54,13 +62,20 @@ impl CutOffDetector {
             return self.note_contact();
         }
         self.failed_checks = self.failed_checks.saturating_add(1);
-        if self.failed_checks == CUT_OFF_AFTER_CHECKS {
-            tracing::warn!(
-                "this store reaches no leader: any Redis clients are refused and disconnected until it does"
-            );
+        if accepts_clients {
+            self.warn_if_cut_off();
         }
         if self.failed_checks >= PROBE_AFTER_CHECKS {
             self.probe(now, gateway);
+        }
+    }
+
+    /// Logs a warning, once per outage.
+    fn warn_if_cut_off(&mut self) {
+        if self.is_cut_off() && !std::mem::replace(&mut self.has_warned, true) {
+            tracing::warn!(
+                "this store reaches no leader: any Redis clients are refused and disconnected until it does"
+            );
         }
     }
 
@@ -73,7 +88,7 @@ impl CutOffDetector {
     }
 
     fn note_contact(&mut self) {
-        if self.is_cut_off() {
+        if std::mem::take(&mut self.has_warned) {
             tracing::info!("this store reaches a leader again");
         }
         self.failed_checks = 0;

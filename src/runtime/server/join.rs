@@ -13,6 +13,7 @@ use std::path::Path;
 use super::descriptors::ClusterShape;
 use super::first_start;
 use super::join_request::{Applicant, JoinReply, Pause, Request};
+use super::startup_message::show_stores;
 use crate::cluster::state::ClusterState;
 use crate::node_file::members::{ClusterMember, JoinRecord, is_loopback, peers_above};
 use crate::runtime::config::{Config, JoinSettings, Listen, resolve};
@@ -95,7 +96,23 @@ fn format(config: &Config, wanted: &JoinSettings, peers: String) -> Result<Node,
     if let Some(warning) = large_shards_warning(&node, file.stores()) {
         tracing::warn!("{warning}");
     }
+    if let Some(warning) = fewer_stores_warning(shape.stores, file.stores(), config.reason_for_stores()) {
+        tracing::warn!("{warning}");
+    }
     Ok(node)
+}
+
+/// A warning for a node that gets fewer stores than the inviting one by default, for this reason.
+fn fewer_stores_warning(stores: u16, inviter_stores: u16, reason: Option<&str>) -> Option<String> {
+    let reason = reason?;
+    (stores < inviter_stores).then(|| {
+        format!(
+            "this node gets {} although the inviting node has {inviter_stores}, because {reason}. To override that, \
+             pass --stores {inviter_stores} to `join` with an empty directory. If the node has already joined, stop it \
+             and run `dkc-server rebuild --stores {inviter_stores}`; see docs/operating/change-stores.md",
+            show_stores(stores)
+        )
+    })
 }
 
 /// A warning for a successor whose stores may be too small for the shards. An invitation does not tell the splits, so
@@ -396,6 +413,14 @@ mod tests {
         assert!(open_with_expiry(1).expect_err("the first invitation").contains("has expired"));
         open_with_expiry(i64::MAX).expect("formatted");
         assert!(open_with_expiry(1).expect_err("another invitation").contains("has expired"));
+    }
+
+    #[test]
+    fn a_node_is_warned_if_it_gets_fewer_stores_than_its_inviter_by_default() {
+        let warning = fewer_stores_warning(1, 2, Some("it is small")).expect("a warning");
+        assert!(["1 store although", "because it is small", "--stores 2"].iter().all(|part| warning.contains(part)));
+        assert_eq!(fewer_stores_warning(2, 2, Some("it is small")), None);
+        assert_eq!(fewer_stores_warning(1, 2, None), None, "the user has chosen the number");
     }
 
     #[test]
