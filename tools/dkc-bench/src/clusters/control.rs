@@ -6,6 +6,8 @@
 //! Both sides get the same plan: connection *n* sends the keys of store *n*, either to that store or to server *n*. Both
 //! are started for this comparison, because the measured cluster already has the keys and the logs of earlier loads.
 //!
+//! A lone one-store server takes a turn in the same rounds, so that the speed-up meets the same noise as that ratio.
+//!
 //! Each server places its own threads, as in production. A single store is not pinned unless the machine has only one
 //! core, so the kernel spreads the separate servers. It does not do that on isolated CPUs; see [`check_cpus`].
 
@@ -34,7 +36,11 @@ const ISOLATED_FILES: [&str; 2] = ["/sys/devices/system/cpu/isolated", "/sys/fs/
 pub(super) enum Side {
     OneServer,
     SeparateServers,
+    /// The base of the speed-up. It runs only if the other sides have several stores.
+    OneStore,
 }
+
+const SIDES: [Side; 3] = [Side::OneServer, Side::SeparateServers, Side::OneStore];
 
 /// What one side did in one round.
 #[derive(Clone, Copy, Debug)]
@@ -46,24 +52,26 @@ pub(super) struct Turn {
 /// The comparison under one load.
 pub(super) struct Control {
     /// Indexed by [`Side`]. There is at least one round.
-    rounds: Vec<[Turn; 2]>,
+    rounds: Vec<Vec<Turn>>,
     /// Of both sides, before the first round.
     pub(super) log_state: LogState,
 }
 
 impl Control {
-    /// Runs the rounds. The sides alternate in going first, so that a drift of the machine favours neither.
+    /// Runs the rounds. Every other round reverses the order of the sides, so that a drift of the machine favours none.
     pub(super) fn take_turns(
         rounds: u32,
+        sides: &[Side],
         log_state: LogState,
         mut turn: impl FnMut(Side) -> anyhow::Result<Turn>,
     ) -> anyhow::Result<Control> {
         let round = |round: u32| {
             if round.is_multiple_of(2) {
-                return Ok([turn(Side::OneServer)?, turn(Side::SeparateServers)?]);
+                return sides.iter().map(|side| turn(*side)).collect();
             }
-            let separate = turn(Side::SeparateServers)?;
-            Ok([turn(Side::OneServer)?, separate])
+            let mut turns = sides.iter().rev().map(|side| turn(*side)).collect::<anyhow::Result<Vec<_>>>()?;
+            turns.reverse();
+            Ok(turns)
         };
         Ok(Control { rounds: (0..rounds).map(round).collect::<anyhow::Result<_>>()?, log_state })
     }
@@ -78,9 +86,18 @@ impl Control {
     }
 
     pub(super) fn ratio(&self) -> Ratio {
+        self.ratio_to(Side::SeparateServers, "rate, one server / separate servers")
+    }
+
+    /// The speed-up of the one server over a single store. `None` if it has only one.
+    pub(super) fn speed_up(&self) -> Option<Ratio> {
+        (self.rounds[0].len() == SIDES.len()).then(|| self.ratio_to(Side::OneStore, "rate, one server / one store"))
+    }
+
+    fn ratio_to(&self, other: Side, name: &str) -> Ratio {
         // A stall may leave a short turn without replies. The ratio must stay finite, or JSON could not hold it.
-        let in_round = |[one, separate]: &[Turn; 2]| one.throughput.rate / separate.throughput.rate.max(1.0);
-        Ratio::new("rate, one server / separate servers".to_owned(), self.rounds.iter().map(in_round).collect())
+        let pairs = self.rates(Side::OneServer).into_iter().zip(self.rates(other));
+        Ratio::new(name.to_owned(), pairs.map(|(one, other)| one / other.max(1.0)).collect())
     }
 
     /// The keys that were refused with `Overloaded`, in all turns.
@@ -99,6 +116,8 @@ impl Control {
             "one_server": side(Side::OneServer),
             "separate_servers": side(Side::SeparateServers),
             "ratio": self.ratio().json(),
+            "one_store": self.speed_up().map(|_| side(Side::OneStore)),
+            "speed_up": self.speed_up().map(|ratio| ratio.json()),
             "overloaded": self.overloaded(),
             "generator_was_limit": self.was_generator_the_limit(),
             "log_state": self.log_state.name(),
@@ -106,7 +125,7 @@ impl Control {
     }
 }
 
-/// Starts both sides, and compares them under each routed load.
+/// Starts the sides, and compares them under each routed load.
 ///
 /// # Errors
 /// A server cannot be started, or a request failed or was refused.
@@ -115,24 +134,33 @@ pub(super) fn measure(args: &ClustersArgs, stores: u16) -> anyhow::Result<Vec<Co
     let one = start(args, "one", stores, stores.into())?;
     let start_separate = |number| start(args, &format!("separate-{number}"), 1, 1);
     let separate: Vec<LocalCluster> = (0..stores).map(start_separate).collect::<anyhow::Result<_>>()?;
-    let servers: Vec<_> = separate.iter().chain([&one]).map(|server| options_of(&server.endpoint)).collect();
+    let lone = (stores > 1).then(|| start(args, "lone", 1, 1)).transpose()?;
+    let sides = if lone.is_some() { &SIDES[..] } else { &SIDES[..2] };
+    let servers: Vec<_> =
+        separate.iter().chain([&one]).chain(&lone).map(|server| options_of(&server.endpoint)).collect();
     if args.steady {
         servers.iter().try_for_each(|server| warm_up(server).map(drop)).context("cannot warm up the logs")?;
     }
 
     let targets = Targets::new(&one.endpoint, separate.iter().map(|server| server.endpoint.clone()).collect())?;
-    let compare = |load: &str| {
+    let compare = |load: &str, lone_load: &str| {
         let mut log_state = LogState::Steady;
         for server in &servers {
             log_state = log_state.min(Logs::read(server)?.state_since_creation());
         }
 
         // All turns have the same keys, so that the tables do not grow. But each needs its own plan, for new event ids.
-        let load = format!("{load} --prefix {}", random_prefix().map_err(anyhow::Error::msg)?);
-        Control::take_turns(args.rounds, log_state, |side| targets.run(side, plan_of(args, &one.endpoint, &load)?))
+        let prefix = random_prefix().map_err(anyhow::Error::msg)?;
+        let plan = |server: &LocalCluster, load| plan_of(args, &server.endpoint, &format!("{load} --prefix {prefix}"));
+        Control::take_turns(args.rounds, sides, log_state, |side| match (side, &lone) {
+            (Side::OneStore, Some(lone)) => {
+                Targets::new(&lone.endpoint, Vec::new())?.run(Side::OneServer, plan(lone, lone_load)?)
+            }
+            _ => targets.run(side, plan(&one, load)?),
+        })
     };
-    let loads = routed_loads(args.threads.min(stores.into()), stores.into());
-    loads.iter().map(|(name, load)| compare(load).context(*name)).collect()
+    let loads = routed_loads(args.threads.min(stores.into()), stores.into()).into_iter().zip(routed_loads(1, 1));
+    loads.map(|((name, load), (_, lone_load))| compare(&load, &lone_load).context(name)).collect()
 }
 
 /// Where the connections of each side go.
@@ -192,12 +220,16 @@ pub(super) mod tests {
 
     /// A control whose turns have these rates, in the order in which they run.
     pub(in crate::clusters) fn control(rates: &[f64], was_generator_the_limit: bool) -> Control {
+        control_of(&SIDES[..2], rates, was_generator_the_limit)
+    }
+
+    fn control_of(sides: &[Side], rates: &[f64], was_generator_the_limit: bool) -> Control {
         let mut left = rates.iter();
         let turn = |_| {
-            let throughput = Throughput { rate: *left.next().expect("two for each round"), overloaded: 0 };
+            let throughput = Throughput { rate: *left.next().expect("one per turn"), overloaded: 0 };
             Ok(Turn { throughput, was_generator_the_limit })
         };
-        Control::take_turns(rates.len() as u32 / 2, LogState::Steady, turn).expect("no turn fails")
+        Control::take_turns((rates.len() / sides.len()) as u32, sides, LogState::Steady, turn).expect("no turn fails")
     }
 
     #[test]
@@ -207,6 +239,14 @@ pub(super) mod tests {
         assert_eq!(json["separate_servers"], json!({ "per_second": 30.0, "rounds": [20.0, 40.0, 30.0] }));
         assert_eq!(["median", "min", "max"].map(|at| json["ratio"][at].clone()), [0.75, 0.5, 3.0]);
         assert!(control(&[5.0, 0.0], false).ratio().max.is_finite());
+    }
+
+    #[test]
+    fn the_speed_up_is_taken_within_the_same_rounds() {
+        let json = control_of(&SIDES, &[20.0, 20.0, 10.0, 40.0, 60.0, 60.0, 30.0, 30.0, 30.0], false).json();
+        assert_eq!(json["one_store"]["rounds"], json!([10.0, 40.0, 30.0]));
+        assert_eq!(["median", "min", "max"].map(|at| json["speed_up"][at].clone()), [1.5, 1.0, 2.0]);
+        assert!(control(&[5.0, 5.0], false).json()["speed_up"].is_null());
     }
 
     #[test]

@@ -349,6 +349,11 @@ fn text_of_control(out: &mut impl Write, results: &Results, rounds: u32) -> io::
         control_row("  lowest and highest round", |control| {
             format!("{:.2} to {:.2}", control.ratio().min, control.ratio().max)
         })?;
+        control_row("  speed-up in these rounds", |control| {
+            control
+                .speed_up()
+                .map_or("-".to_owned(), |one| format!("{:.2} ({:.2} to {:.2})", one.median, one.min, one.max))
+        })?;
         control_row("  state of the logs", |control| control.log_state.name().to_owned())?;
     }
     writeln!(
