@@ -66,7 +66,7 @@ impl EventOptions {
         EventOptions { bounds: self.bounds.minimum(minimum), ..self }
     }
 
-    /// Sets the highest new count, instead of the namespace's.
+    /// Overrides the namespace's maximum.
     #[must_use]
     pub fn maximum(self, maximum: impl Into<Option<i64>>) -> EventOptions {
         EventOptions { bounds: self.bounds.maximum(maximum), ..self }

@@ -39,7 +39,7 @@ impl IncrementOptions {
         IncrementOptions { minimum: minimum.into(), ..self }
     }
 
-    /// Sets the highest new count, instead of the namespace's.
+    /// Overrides the namespace's maximum.
     #[must_use]
     pub fn maximum(self, maximum: impl Into<Option<i64>>) -> IncrementOptions {
         IncrementOptions { maximum: maximum.into(), ..self }

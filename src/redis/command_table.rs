@@ -86,7 +86,7 @@ pub(super) const COMMANDS: &[CommandEntry] = &[
     entry("setnx", 3, Write(One), "string", "key, count", "Sets a count if the key is missing."),
     entry("setex", 4, Write(One), "string", "key, seconds, count", "Sets a count and its TTL."),
     entry("psetex", 4, Write(One), "string", "key, milliseconds, count", "Sets a count and its TTL."),
-    entry("getset", 3, Write(One), "string", "key, count", "Sets a count, and returns the one before."),
+    entry("getset", 3, Write(One), "string", "key, count", "Sets a count and returns its previous value."),
     entry("getdel", 2, Write(One), "string", "key", "Deletes a counter, and returns its count."),
     entry(
         "getex",

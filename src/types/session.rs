@@ -116,7 +116,7 @@ pub enum NamedState {
     /// A client uses it, or died without closing it.
     #[default]
     Open = 0,
-    /// It was closed. The next opening continues it.
+    /// The session is closed. Reopening it resumes where it stopped.
     Closed = 1,
     /// Its whole input was counted.
     Complete = 2,

@@ -181,7 +181,7 @@ fn parse_array(bytes: &[u8], words: &mut Words) -> Result<Parsed, RespError> {
     for left in (0..count).rev() {
         // The name is always read first, so that an oversized command can be counted by its name.
         let behind = if words.is_empty() { 0 } else { left.saturating_mul(WORD_BYTES_MIN as u64) };
-        // The words behind are waited for, too. Otherwise a client that sends byte by byte would cause quadratic work.
+        // Wait for the remaining arguments too. Otherwise a client that sends byte by byte would cause quadratic work.
         let (word, needed) = match word_header(bytes, at)? {
             Some((length, start)) => (Some((length, start)), length + start as u64 + 2),
             None => (None, (bytes.len() + 1).max(at + WORD_BYTES_MIN) as u64),

@@ -77,7 +77,7 @@ impl ArchivedPageImage {
         symbols: &Symbols,
         mut each: impl FnMut(&[u8], KeyState, ImageEntry<'_>) -> Result<(), &'static str>,
     ) -> Result<(), &'static str> {
-        const WRONG_NUMBER: &str = "a page image has another number of counters than it says";
+        const WRONG_NUMBER: &str = "the number of counters in a page image does not match its header";
         const CROSSES_BLOCK: &str = "an entry of a page image crosses the end of its block";
         let block_bytes = self.block_bytes.to_native() as usize;
         let mut left = self.keys.to_native();

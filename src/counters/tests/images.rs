@@ -128,8 +128,8 @@ fn malformed_images_are_refused() {
     let valid = || image_with(1, &[1, 5, 0]);
     let with_symbols = |symbols: &[u8]| PageImage { symbols: symbols.to_vec(), ..valid() };
     for (image, reason) in [
-        (PageImage { keys: 0, ..valid() }, "another number"),
-        (PageImage { keys: 2, ..valid() }, "another number"),
+        (PageImage { keys: 0, ..valid() }, "number of counters"),
+        (PageImage { keys: 2, ..valid() }, "number of counters"),
         (PageImage { keys: u32::MAX, ..valid() }, "too many"),
         (PageImage { block_bytes: 0, ..valid() }, "block size"),
         (PageImage { block_bytes: 2, ..valid() }, "crosses"),

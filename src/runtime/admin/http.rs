@@ -1,6 +1,6 @@
 //! Minimal HTTP: parses GET and HEAD requests, and encodes responses.
 //!
-//! A web framework would bring a second async runtime.
+//! httparse does the parsing. A few read-only routes do not justify the dependencies of a web framework.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -48,7 +48,7 @@ use warnings::Problems;
 
 /// How often the controller asks for reports, except in simulations.
 pub const CONTROLLER_POLL_MICROS: u64 = 2_000_000;
-/// This many times in this interval the controller looks at what is to be done.
+/// How many times the controller runs per poll interval.
 const RUNS_PER_POLL: u64 = 4;
 /// A report counts for this many intervals. A shard of which there is no younger one has no leader.
 const REPORT_POLLS_MAX: u64 = 5;

@@ -55,7 +55,7 @@ fn change_of(command: &Command) -> Option<&'static str> {
         Command::Set { .. } => "the count was set",
         Command::Expire(_) => "the TTL was changed",
         Command::Delete { .. } => "the keys were deleted",
-        Command::Resolve { .. } => "a request that was not applied may be cancelled now, and it is safe to ask again",
+        Command::Resolve { .. } => "the request may have been cancelled; it is safe to run this command again",
         Command::Namespace(NamespaceCommand::Create { .. }) => "the namespace was created",
         Command::Namespace(NamespaceCommand::Set { .. }) => "the namespace was changed",
         Command::Cluster(Cluster::Finalize { .. }) => "the upgrade was finalized",
