@@ -290,7 +290,7 @@ pub const ROUND_REQUESTS_MAX: usize = 64;
 /// The expected size of the replies of a round, bytes. The slowest supported link carries that in a quarter of a
 /// second.
 pub const ROUND_REPLY_BYTES_TARGET: usize = 640 << 10;
-/// How long a graceful shutdown takes at most. The server waits slightly less for requests, and for clients to read.
+/// The time for a graceful shutdown. The server waits slightly less for requests, and for clients to read.
 pub const SHUTDOWN_MICROS_MAX: u64 = 5_000_000;
 
 /// Signals within this time of the first one are a single request to stop, and do not force an immediate exit.

@@ -5,7 +5,7 @@ mod stop;
 use std::net::{Shutdown, SocketAddr};
 
 use super::buffered_socket::{BufferedSocket, Received};
-use super::last_pipeline::{LastPipeline, pause_micros};
+use super::last_pipeline::{LastPipeline, Piece};
 use super::partial_frames::PartialFrame;
 use super::redis_front::RedisFront;
 use super::undelivered::Undelivered;
@@ -110,7 +110,9 @@ pub(super) struct Connection {
     pub(super) status_requests: u8,
     /// Whether a Redis client has sent its last byte. The connection stays open until its commands are answered.
     has_input_ended: bool,
-    /// Until when more of a Redis client's current pipeline may come.
+    /// What was taken of a Redis client's current write.
+    piece: Piece,
+    /// Until when more of its pipeline may come.
     pipeline_until: Micros,
     /// Set while a stopping server waits for the end of that pipeline.
     last_pipeline: Option<Box<LastPipeline>>,
@@ -165,6 +167,7 @@ impl Connection {
             has_short_timeout: false,
             status_requests: 0,
             has_input_ended: false,
+            piece: Piece::default(),
             pipeline_until: Micros(0),
             last_pipeline: None,
         }
@@ -402,8 +405,7 @@ impl Connection {
     }
 
     /// Commands of a Redis client were taken. It may read replies only after it has sent everything.
-    pub(super) fn note_progress(&mut self, now: Micros, commands: u64, bytes: usize) {
-        self.pipeline_until = self.pipeline_until.max(now.plus(pause_micros(commands, bytes)));
+    pub(super) fn note_progress(&mut self, now: Micros) {
         self.undelivered = self.undelivered.map(|_| Undelivered::new(now));
         self.frame_taken(now, 0);
     }

@@ -23,18 +23,29 @@ pub(super) const SHORT_PAUSE_MICROS: u64 = 20_000;
 pub(super) const LONG_PAUSE_MICROS: u64 = 80_000;
 /// How long the rest of a command may take. It allows for one retransmission by TCP.
 pub(super) const PARTIAL_COMMAND_MICROS: u64 = 300_000;
-/// Commands of this size belong to a long pipeline. redis-py writes pieces of 6,000 bytes, which may arrive in halves.
-const LONG_PIPELINE_BYTES: usize = 3_000;
+/// A piece of this size belongs to a long pipeline. redis-py writes pieces of 6,000 bytes, and the server may read the
+/// first few commands separately.
+const LONG_PIPELINE_BYTES: usize = 5_500;
 /// How many bytes are withheld. These are only a few replies, because each may belong to another caller of the client.
 const WITHHELD_BYTES_MAX: usize = 16;
 
-/// For how long more of a pipeline may come, after commands of this number and size were read together.
-#[inline]
-pub(super) fn pause_micros(commands: u64, bytes: usize) -> u64 {
-    match commands {
-        _ if bytes >= LONG_PIPELINE_BYTES => LONG_PAUSE_MICROS,
-        0 | 1 => 0,
-        _ => SHORT_PAUSE_MICROS,
+/// Commands that a client has written together. The network may split them, usually within a command, so a piece ends
+/// when no input is left over.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Piece {
+    pub(super) commands: u64,
+    pub(super) bytes: usize,
+}
+
+impl Piece {
+    /// For how long more of its pipeline may follow.
+    #[inline]
+    pub(super) fn pause_micros(self) -> u64 {
+        match self.commands {
+            _ if self.bytes >= LONG_PIPELINE_BYTES => LONG_PAUSE_MICROS,
+            0 | 1 => 0,
+            _ => SHORT_PAUSE_MICROS,
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use crate::gateway::{Admission, ConnectionId, Gateway};
 use crate::mutant::mutant;
 use crate::redis;
 use crate::runtime::net::connection::{Connection, ConnectionPhase, Protocol};
+use crate::runtime::net::last_pipeline::Piece;
 use crate::runtime::net::redis_front::RedisFront;
 use crate::runtime::net::turn_budget::{TurnBudget, VISIT_BYTES_MAX};
 use crate::store::peer::handshake::PortSecurity;
@@ -151,7 +152,8 @@ fn take_commands(
     connection.pass_on_replies();
     decoder.consume(count);
     if count > 0 {
-        connection.note_progress(now, commands, count);
+        connection.note_progress(now);
+        connection.note_piece(now, Piece { commands, bytes: count }, !decoder.is_empty());
     }
 
     // A session has one batch of commands in flight. Later commands wait for its replies, which keeps their order.

@@ -33,7 +33,7 @@ pub(in crate::runtime::net) const STOP_REQUESTS_MICROS: u64 = STOP_WAIT_MICROS_M
 pub(in crate::runtime::net) const STOP_WAIT_MICROS_MAX: u64 = SHUTDOWN_MICROS_MAX - 400_000;
 /// How often Redis connections are checked. A pause causes no event, so the store has to poll.
 pub(in crate::runtime::net) const STOP_CHECK_MICROS: u64 = 5_000;
-/// The interval is at least this long per connection, so that checks leave most of the CPU time to the pipelines.
+/// The interval is at least this long per connection that is still read, so that checks leave CPU time for pipelines.
 const CHECK_MICROS_PER_CONNECTION: u64 = 20;
 
 /// A graceful stop in progress.
@@ -83,7 +83,9 @@ impl Clients {
 
         let mut sessions = mem::take(&mut stop.sessions);
         sessions.retain(|id| self.check_session(now, began, *id));
-        let interval = STOP_CHECK_MICROS.max(sessions.len() as u64 * CHECK_MICROS_PER_CONNECTION);
+        let is_read = |id: &&ConnectionId| connection_mut(&mut self.slots, **id).is_some_and(|one| !one.is_ending());
+        let interval =
+            STOP_CHECK_MICROS.max(sessions.iter().filter(is_read).count() as u64 * CHECK_MICROS_PER_CONNECTION);
         self.stop = Some(Stop { began, sessions, check_at: now.plus(interval) });
     }
 

@@ -4,10 +4,18 @@ use std::mem;
 
 use super::{Connection, Protocol};
 use crate::runtime::net::buffered_socket::Arrived;
-use crate::runtime::net::last_pipeline::{LastPipeline, PARTIAL_COMMAND_MICROS, SHORT_PAUSE_MICROS};
+use crate::runtime::net::last_pipeline::{LastPipeline, PARTIAL_COMMAND_MICROS, Piece, SHORT_PAUSE_MICROS};
 use crate::types::ids::Micros;
 
 impl Connection {
+    /// Notes commands that were taken, so that a stop knows whether a pipeline is under way.
+    #[inline]
+    pub(in crate::runtime::net) fn note_piece(&mut self, now: Micros, taken: Piece, has_input_left: bool) {
+        let piece = Piece { commands: self.piece.commands + taken.commands, bytes: self.piece.bytes + taken.bytes };
+        self.pipeline_until = self.pipeline_until.max(now.plus(piece.pause_micros()));
+        self.piece = if has_input_left { piece } else { Piece::default() };
+    }
+
     /// Begins to wait for the end of the client's pipeline, if it may be in the middle of one. Returns whether it did.
     pub(in crate::runtime::net) fn begin_last_pipeline(&mut self, now: Micros) -> bool {
         if !self.can_finish_pipeline() {
@@ -38,13 +46,15 @@ impl Connection {
         self.can_finish_pipeline() && self.is_inside_pipeline(now, arrived)
     }
 
-    /// Queues the replies that a session has written during a stop. Once the connection ends, nothing is withheld.
+    /// Queues the replies that a session has written during a stop. Nothing is withheld once the connection ends,
+    /// nor while the client waits for a later reply anyway.
     #[inline]
     pub(in crate::runtime::net) fn pass_on_replies(&mut self) {
         let Some(mut last) = self.last_pipeline.take() else { return };
-        if self.is_ending() {
+        if self.is_ending() || matches!(&self.protocol, Protocol::Redis(session) if session.is_waiting()) {
             self.socket.queue().append(&mut last.withheld);
-        } else {
+        }
+        if !self.is_ending() {
             last.pass_on(self.socket.queue());
             self.last_pipeline = Some(last);
         }

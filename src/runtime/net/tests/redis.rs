@@ -109,7 +109,7 @@ fn refuse_command(now: Micros, connection: &mut Connection) {
         }
     }
     out.append(&mut written);
-    connection.note_progress(now, 1, 1);
+    connection.note_progress(now);
 }
 
 #[test]

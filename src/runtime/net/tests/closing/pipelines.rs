@@ -118,6 +118,23 @@ fn the_reply_to_a_single_command_is_not_delayed() {
 }
 
 #[test]
+fn only_a_long_write_earns_the_long_pause_even_if_it_arrives_in_parts() {
+    let commands = PING.repeat(1_000);
+    for (split_at, is_one_write) in [(3_000, false), (3_001, true)] {
+        let mut scene = Scene::stop_after(&[&commands[..split_at], &commands[split_at..]]);
+        scene.pass(SHORT_PAUSE_MICROS);
+        assert_eq!(scene.is_closed(), !is_one_write);
+    }
+}
+
+#[test]
+fn a_finished_reply_does_not_wait_for_a_later_command() {
+    let mut scene = Scene::stop_after(&["INCR a\r\n", "INCR b\r\n"]);
+    scene.reply();
+    assert_eq!(scene.received, ":7\r\n");
+}
+
+#[test]
 fn the_rest_of_a_command_is_awaited_for_a_limited_time() {
     for (rest, replies) in [("NG\r\n", 2), ("N", 1)] {
         let mut scene = Scene::stop_after(&["PING\r\nPI"]);
