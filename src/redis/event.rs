@@ -80,7 +80,10 @@ impl Event {
                 replies.error(TOO_EARLY);
             }
             (Call::Read(..), ErrorCode::Ok | ErrorCode::NoKey) => {
-                Failure::Code(ErrorCode::NoPeriod).write(Effect::Counts, replies);
+                // Late events are normal. One far in the future is a mistake, such as a time in milliseconds.
+                let text = Failure::Code(ErrorCode::NoPeriod).text(Effect::Counts);
+                let is_future = self.refused_period.is_some_and(|start| start.0 > result.time.0 / 1_000);
+                if is_future { replies.refusal(&text) } else { replies.error(&text) }
             }
             // Without the time, the refusal is not known to be final.
             (Call::Read(..), _) => Failure::Code(ErrorCode::Unavailable).write(Effect::Counts, replies),

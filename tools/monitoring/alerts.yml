@@ -409,4 +409,4 @@ groups:
           summary: '{{ $labels.instance }} refuses the Redis command {{ $labels.command }}'
           description: >-
             `journalctl -u dkc-server` there has the first refusal.
-            Change the client: some libraries hide the error.
+            Change the client, or its user or namespace: some libraries hide the error.

@@ -43,6 +43,8 @@ fn commands_that_cannot_work_with_periods_are_counted() {
     server.assert_refusals("INCR a,EXPIRE a 60,CL.THROTTLE b 4 1 60", "cl.throttle expire");
     server.assert_refusals(&format!("{LIMITER} a,DKC.TOP 1 LAST 60"), "dkc.top eval");
     server.assert_refusals("DKC.INCR a 1 ID x,DEL api", "del dkc.incr");
+    server.assert_refusals("DKC.INCR a 1 ID x AT 1800000000000", "dkc.incr");
+    server.assert_refusals("DKC.INCR a 1 ID x AT 1000000000", "");
 }
 
 #[test]
