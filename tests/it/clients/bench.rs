@@ -362,7 +362,7 @@ fn the_speed_up_by_stores_is_measured_and_drawn() {
 }
 
 #[test]
-#[ignore = "each of its 17 loads has a second of warm-up"]
+#[ignore = "each of its 21 loads has a second of warm-up"]
 fn a_server_is_compared_with_separate_servers_in_turns() {
     let folder = tempfile::tempdir().unwrap();
     let args = "clusters --nodes 1 --stores 2 --control --rounds 2 --seconds 1 --wal-segment 16MiB --save c.json";
@@ -370,7 +370,7 @@ fn a_server_is_compared_with_separate_servers_in_turns() {
     assert!(table.contains("ratio, one / separate"), "{table}");
     let saved: Value = serde_json::from_slice(&fs::read(folder.path().join("c.json")).unwrap()).expect("JSON");
     for control in [7, 8].map(|position| &saved["clusters"][0]["loads"][position]["control"]) {
-        for side in ["one_server", "separate_servers"] {
+        for side in ["one_server", "separate_servers", "one_store"] {
             assert!(
                 control[side]["per_second"].as_f64() > Some(0.0) && control[side]["rounds"][1].is_number(),
                 "{control}"

@@ -352,7 +352,8 @@ pub(crate) struct ClustersArgs {
     ///
     /// Both sides get the same routed workloads and take turns. The separate servers share only the machine, so a ratio
     /// near 1 means that the machine limits the speed-up, and a lower one that the server does. Both sides exist at the
-    /// same time, which doubles the disk space and memory needed.
+    /// same time, and a further one-store server measures the speed-up. This more than doubles the disk space and memory
+    /// needed.
     #[arg(long, requires = "stores", conflicts_with = "shards")]
     pub(crate) control: bool,
 

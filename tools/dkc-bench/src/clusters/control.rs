@@ -6,7 +6,7 @@
 //! Both sides get the same plan: connection *n* sends the keys of store *n*, either to that store or to server *n*. Both
 //! are started for this comparison, because the measured cluster already has the keys and the logs of earlier loads.
 //!
-//! A lone one-store server takes a turn in the same rounds, so that the speed-up meets the same noise as that ratio.
+//! A lone one-store server takes a turn in the same rounds, so that the speed-up is subject to the same noise.
 //!
 //! Each server places its own threads, as in production. A single store is not pinned unless the machine has only one
 //! core, so the kernel spreads the separate servers. It does not do that on isolated CPUs; see [`check_cpus`].
@@ -100,14 +100,14 @@ impl Control {
         Ratio::new(name.to_owned(), pairs.map(|(one, other)| one / other.max(1.0)).collect())
     }
 
-    /// The keys that were refused with `Overloaded`, in all turns.
+    /// The keys that were refused with `Overloaded`, in the turns of the two compared sides.
     pub(super) fn overloaded(&self) -> u64 {
-        self.rounds.iter().flatten().map(|turn| turn.throughput.overloaded).sum()
+        self.rounds.iter().flat_map(|round| &round[..2]).map(|turn| turn.throughput.overloaded).sum()
     }
 
-    /// Whether that was so in any turn. It moves the ratio towards 1.
+    /// Whether that was so in any of those turns. It moves the ratio towards 1.
     pub(super) fn was_generator_the_limit(&self) -> bool {
-        self.rounds.iter().flatten().any(|turn| turn.was_generator_the_limit)
+        self.rounds.iter().flat_map(|round| &round[..2]).any(|turn| turn.was_generator_the_limit)
     }
 
     pub(super) fn json(&self) -> Value {

@@ -70,8 +70,17 @@ fn table(controls: &[Control]) -> Table {
         let limits = [(control.was_generator_the_limit, "the generator"), (control.was_overloaded, "overload")];
         let limits: Vec<&str> = limits.into_iter().filter_map(|(is_so, name)| is_so.then_some(name)).collect();
         let [stores, one, separate] = [control.stores, control.one_per_second, control.separate_per_second].map(whole);
-        vec![control.load.clone(), stores, one, separate, describe(control.ratio), limits.join(", ")]
+        let speed_up = control.speed_up.map(describe).unwrap_or_default();
+        vec![control.load.clone(), stores, one, separate, describe(control.ratio), limits.join(", "), speed_up]
     };
-    let header = ["", "stores", "one server, keys per second", "separate servers", "ratio", "limited by"];
+    let header = [
+        "",
+        "stores",
+        "one server, keys per second",
+        "separate servers",
+        "ratio",
+        "limited by",
+        "speed-up in these rounds",
+    ];
     Table { folded_title: None, header: header.map(str::to_owned).into(), rows: controls.iter().map(row).collect() }
 }

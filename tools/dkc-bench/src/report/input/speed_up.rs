@@ -55,6 +55,8 @@ pub(crate) struct Control {
     pub(crate) one_per_second: f64,
     pub(crate) separate_per_second: f64,
     pub(crate) ratio: Bar,
+    /// Over a single store, in the same rounds. Older files lack it.
+    pub(crate) speed_up: Option<Bar>,
     pub(crate) was_generator_the_limit: bool,
     pub(crate) was_overloaded: bool,
 }
@@ -69,6 +71,7 @@ impl Control {
             one_per_second: control.get("one_server").get("per_second").number()?,
             separate_per_second: control.get("separate_servers").get("per_second").number()?,
             ratio: control.get("ratio").bar()?,
+            speed_up: control.get("speed_up").present().map(|field| field.bar()).transpose()?,
             was_generator_the_limit: control.get("generator_was_limit").flag() == Some(true),
             was_overloaded: control.get("overloaded").number()? > 0.0,
         }))
