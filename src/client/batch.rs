@@ -52,7 +52,7 @@ impl From<Batch> for BatchBuffers {
 }
 
 impl BatchBuffers {
-    /// Like [`Batch::of`], in this memory.
+    /// Like [`Batch::of`], but reuses these buffers.
     #[must_use]
     pub fn into_batch(self, update: Update) -> Batch {
         Batch { update, keys: self.keys, deltas: self.deltas, operations: None, events: None }

@@ -60,7 +60,7 @@ impl From<EventError> for ClientError {
 }
 
 impl EventOptions {
-    /// Sets the lowest new count, instead of the namespace's.
+    /// Overrides the namespace's minimum.
     #[must_use]
     pub fn minimum(self, minimum: impl Into<Option<i64>>) -> EventOptions {
         EventOptions { bounds: self.bounds.minimum(minimum), ..self }

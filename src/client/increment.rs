@@ -33,7 +33,7 @@ pub struct Incremented {
 }
 
 impl IncrementOptions {
-    /// Sets the lowest new count, instead of the namespace's.
+    /// Overrides the namespace's minimum.
     #[must_use]
     pub fn minimum(self, minimum: impl Into<Option<i64>>) -> IncrementOptions {
         IncrementOptions { minimum: minimum.into(), ..self }

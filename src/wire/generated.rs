@@ -12244,7 +12244,7 @@ pub enum FinalizeRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
 /// Finishes an upgrade by raising the cluster's format level to the highest that the server supports. Kind 14. The
-/// level is raised only after every node has persisted it, which prevents older versions from starting on that node.
+/// level is raised only after every node has persisted it, after which versions without that level cannot start there.
 /// The request may be repeated at any time, and resumes where the previous one stopped.
 pub struct FinalizeRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
