@@ -36,8 +36,8 @@ use super::counter::syntax::{Rejection, canonical};
 use super::words::{NOT_A_NUMBER, Refusal, is, is_valid_key, readable};
 use crate::types::keys::PackedKeys;
 use cache::ScriptCache;
+pub(super) use limits::{ABORTED_AT, STEPS_MAX, refusal, too_long};
 use limits::{ARGUMENTS_MAX, LoadError, SOURCE_BYTES_MAX};
-pub(super) use limits::{STEPS_MAX, refusal, too_long};
 pub(super) use name_use::NameUse;
 use parser::{Parsed, Script};
 
@@ -47,8 +47,6 @@ const TOKEN_BYTES: usize = 96;
 const NAME_BYTES: usize = 40;
 /// The error for a script that is not in the cache.
 pub(super) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
-/// Precedes the line number in the error of a script that was aborted.
-pub(super) const ABORTED_AT: &str = "on @user_script:";
 /// Stands for `KEYS[1]` in an invocation that serves all keys.
 const ANY_KEY: &[u8] = b"*";
 

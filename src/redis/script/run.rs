@@ -4,8 +4,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::mem;
 
-use super::ABORTED_AT;
-use super::limits::{Line, STEPS_MAX, VALUE_BYTES_MAX, no_command, too_long};
+use super::limits::{ABORTED_AT, Line, STEPS_MAX, VALUE_BYTES_MAX, no_command, too_long};
 use super::name_use::NameUse;
 use super::number::{Number, Step};
 use super::parser::{Comparison, Expression, Function, Kind, Script, Statement};

@@ -38,7 +38,6 @@ use crate::types::limits::{
     CONNECTION_SEND_BYTES_MAX, LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, STORE_PARTIAL_FRAME_BYTES_MAX,
 };
 use intake::{Intake, take_requests};
-use stop::Stop;
 
 pub use intake::Visit;
 
@@ -122,6 +121,14 @@ impl Capacity {
         lingering_connections: LINGERING_CONNECTIONS_MAX,
         refused_connections: REFUSED_CONNECTIONS_MAX,
     };
+}
+
+/// A graceful stop in progress (`clients/stop.rs`).
+struct Stop {
+    began: Micros,
+    /// The Redis connections that may still run commands.
+    sessions: Vec<ConnectionId>,
+    check_at: Micros,
 }
 
 /// The place of a new connection.

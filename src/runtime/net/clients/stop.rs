@@ -12,7 +12,7 @@
 
 use std::mem;
 
-use super::{Clients, connection_mut, mark_dirty};
+use super::{Clients, Stop, connection_mut, mark_dirty};
 use crate::gateway::{ConnectionId, Gateway};
 use crate::mutant::mutant;
 use crate::runtime::net::cause::Cause;
@@ -35,14 +35,6 @@ pub(in crate::runtime::net) const STOP_WAIT_MICROS_MAX: u64 = SHUTDOWN_MICROS_MA
 pub(in crate::runtime::net) const STOP_CHECK_MICROS: u64 = 5_000;
 /// The interval is at least this long per connection that is still read, so that checks leave CPU time for pipelines.
 const CHECK_MICROS_PER_CONNECTION: u64 = 20;
-
-/// A graceful stop in progress.
-pub(super) struct Stop {
-    began: Micros,
-    /// The Redis connections that may still run commands.
-    sessions: Vec<ConnectionId>,
-    check_at: Micros,
-}
 
 impl Clients {
     /// Begins a graceful stop: accepts no more connections, and closes each one as soon as that harms no pipeline.
