@@ -116,3 +116,21 @@ impl CutOffDetector {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{CUT_OFF_AFTER_CHECKS, CutOffDetector, Micros};
+    use crate::runtime::net::tests::gateway;
+
+    #[test]
+    fn the_warning_waits_until_the_store_accepts_clients() {
+        let mut gateway = gateway(Micros(0));
+        let mut detector = CutOffDetector::default();
+        for _ in 0..2 * CUT_OFF_AFTER_CHECKS {
+            detector.check(detector.check_at, false, || None, &mut gateway);
+        }
+        assert!(detector.is_cut_off() && !detector.has_warned);
+        detector.check(detector.check_at, true, || None, &mut gateway);
+        assert!(detector.has_warned);
+    }
+}

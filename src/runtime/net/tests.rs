@@ -86,7 +86,7 @@ fn open_port_with(inbox: &Rc<Inbox>, limits: ClientLimits, places: Arc<ClientPla
     Clients::new(inbox.clone(), limits, places, ReplyMemory::new(0, 0, 1), StoreId(0), redis_shared, security)
 }
 
-fn gateway(now: Micros) -> Gateway {
+pub(super) fn gateway(now: Micros) -> Gateway {
     Gateway::new(gateway_config(), now)
 }
 
