@@ -78,6 +78,8 @@ impl Caller {
             // With the segment size of loopback, a small window would open again only by the kernel's timers.
             socket.set_tcp_mss(1_400).and_then(|()| socket.set_recv_buffer_size(8 << 10)).expect("set");
         }
+        // The server's causes name a client by its address. Connections to different stores may get the same port.
+        socket.bind(&SocketAddr::from(([127, 0, 1, 1 + number as u8], 0)).into()).expect("a free port");
         socket.connect(&to.into()).expect("it listens");
         socket.set_nonblocking(true).expect("set");
         let stream = TcpStream::from(socket);

@@ -145,10 +145,10 @@ impl<'a> World<'a> {
         }
         store.turn(turn, &self.shape, self.run);
 
-        // A client that has reset its connection before it was accepted has no address. Its port may be in use again.
+        // A client that has reset its connection before it was accepted has no address.
         for (address, cause) in store.clients.causes.drain(..) {
             self.run.reach(&format!("cause: {cause:?}"));
-            let caller = self.callers.iter_mut().rfind(|caller| caller.address == address);
+            let caller = self.callers.iter_mut().find(|caller| caller.address == address);
             if let Some(caller) = caller.filter(|caller| !caller.model.has_ended) {
                 caller.model.take_cause(cause, scene!(self), self.run);
             }
