@@ -376,7 +376,9 @@ impl Model {
         assert!(has_reason || found_no_place, "the connection ends without a reason: {self}");
         let is_excused = self.may_lack_replies || self.has_misbehaved;
         assert!(self.unparsed.is_empty() || is_excused, "half a reply: {self}");
-        assert!(self.replies >= self.owed_by_stop || is_excused, "the stop has cut a pipeline: {self}");
+        // During a stop, the reply to a malformed command is recorded as a refusal.
+        let replies = self.replies + usize::from(self.refused_from.is_some());
+        assert!(replies >= self.owed_by_stop || is_excused, "the stop has cut a pipeline: {self}");
     }
 
     /// Compares the replies with what the shards have applied, at the end of the seed.
