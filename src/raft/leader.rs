@@ -369,20 +369,20 @@ impl Group {
         let sole = configuration.is_sole_voter(me);
         let heard = leader.reached_by(me, now, |peer| peer.last_contact);
         let mut cut_off = quorum::reached(configuration, heard).plus(timeout) < now;
-        if mutant!("leads-without-a-quorum") {
+        if cut_off && mutant!("leads-without-a-quorum") {
             cut_off = false;
         }
         if !sole && cut_off {
             return self.become_follower(now, None, effects);
         }
-        if mutant!("stalled-leaders-step-down") && !sole && conditions.log_stalled {
+        if !sole && conditions.log_stalled && mutant!("stalled-leaders-step-down") {
             return self.become_follower(now, None, effects);
         }
 
         // A transfer blocks proposals, so it must end even if the successor never campaigns.
         let mut has_failed =
             leader.transfer.as_ref().is_some_and(|transfer| transfer.has_failed(now, self.timing, &leader.peers));
-        if mutant!("transfers-never-end") {
+        if has_failed && mutant!("transfers-never-end") {
             has_failed = false;
         }
         if has_failed {
@@ -408,7 +408,7 @@ impl Group {
         }
         self.send_heartbeats(effects);
 
-        if mutant!("leads-with-a-stalled-log") {
+        if conditions.log_stalled && mutant!("leads-with-a-stalled-log") {
             return;
         }
         if conditions.log_stalled && !sole {

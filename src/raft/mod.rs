@@ -532,7 +532,7 @@ impl Group {
     /// Returns the next committed entry that has not been applied, and counts it as applied. The owner may leave
     /// entries for later: nothing here expects that all committed entries are applied.
     pub fn next_committed(&mut self) -> Option<Entry> {
-        if mutant!("applied-before-committed") && self.applied < self.log.last().index {
+        if self.applied == self.commit && mutant!("applied-before-committed") && self.applied < self.log.last().index {
             return Some(self.advance_applied());
         }
         if self.applied == self.commit {
@@ -688,7 +688,7 @@ impl Group {
 
     /// Records term and vote if they have changed.
     fn save(&mut self, effects: &mut Effects) {
-        if mutant!("terms-not-saved") && self.vote == ReplicaId::NONE {
+        if self.unsaved && mutant!("terms-not-saved") && self.vote == ReplicaId::NONE {
             self.unsaved = false;
         }
         if std::mem::take(&mut self.unsaved) {
