@@ -532,23 +532,19 @@ impl Group {
     /// Returns the next committed entry that has not been applied, and counts it as applied. The owner may leave
     /// entries for later: nothing here expects that all committed entries are applied.
     pub fn next_committed(&mut self) -> Option<Entry> {
-        if self.applied == self.commit && mutant!("applied-before-committed") && self.applied < self.log.last().index {
-            return Some(self.advance_applied());
+        let mut is_caught_up = self.applied == self.commit;
+        if is_caught_up && mutant!("applied-before-committed") && self.applied < self.log.last().index {
+            is_caught_up = false;
         }
-        if self.applied == self.commit {
+        if is_caught_up {
             return None;
         }
-        Some(self.advance_applied())
-    }
 
-    /// Counts the next entry of the log as applied, and returns it.
-    #[inline]
-    fn advance_applied(&mut self) -> Entry {
         let entry = self.log.get(self.applied.next()).expect("entries above applied are in memory").clone();
         self.applied = entry.index;
         self.unapplied_bytes = self.unapplied_bytes.saturating_sub(log::bytes_of(&entry));
         self.trim(log::bytes_of(&entry));
-        entry
+        Some(entry)
     }
 
     /// The replica that this follower waits to hear from: its leader, or else the candidate that has its vote.
@@ -688,10 +684,11 @@ impl Group {
 
     /// Records term and vote if they have changed.
     fn save(&mut self, effects: &mut Effects) {
-        if self.unsaved && mutant!("terms-not-saved") && self.vote == ReplicaId::NONE {
-            self.unsaved = false;
+        let mut has_changed = std::mem::take(&mut self.unsaved);
+        if has_changed && mutant!("terms-not-saved") && self.vote == ReplicaId::NONE {
+            has_changed = false;
         }
-        if std::mem::take(&mut self.unsaved) {
+        if has_changed {
             let Group { shard, term, vote, commit, .. } = *self;
             effects.records.push(Record::HardState { shard, term, vote, commit });
         }
