@@ -377,7 +377,8 @@ impl Model {
         let is_excused = self.may_lack_replies || self.has_misbehaved;
         assert!(self.unparsed.is_empty() || is_excused, "half a reply: {self}");
         // During a stop, the reply to a malformed command is recorded as a refusal.
-        let replies = self.replies + usize::from(self.refused_from.is_some());
+        let refused = self.refused_from.and_then(|position| self.script.requests.get(position));
+        let replies = self.replies + usize::from(refused.is_some_and(Request::is_malformed_command));
         assert!(replies >= self.owed_by_stop || is_excused, "the stop has cut a pipeline: {self}");
     }
 

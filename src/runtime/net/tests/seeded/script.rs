@@ -19,6 +19,9 @@ use crate::types::user::Token;
 use crate::wire::client::{Encoder, Hello};
 use crate::wire::resp::{COMMAND_BYTES_MAX, INLINE_BYTES_MAX};
 
+/// How the reply to a malformed Redis command begins.
+const PROTOCOL_ERROR: &str = "-ERR Protocol error";
+
 /// A request: the number of its client, and its position in the script.
 pub(super) type RequestName = (usize, usize);
 
@@ -55,6 +58,12 @@ pub(super) struct Request {
     pub(super) lacks_login: bool,
     /// Whether the server closes the connection after its reply.
     pub(super) is_last: bool,
+}
+
+impl Request {
+    pub(super) fn is_malformed_command(&self) -> bool {
+        self.expected == text(PROTOCOL_ERROR)
+    }
 }
 
 #[derive(Debug)]
@@ -260,7 +269,7 @@ impl Script {
         } else if run.one_in(2) {
             self.push(b"QUIT\r\n", text("+OK\r\n"), true);
         } else {
-            self.push(b"*x\r\n", text("-ERR Protocol error"), true);
+            self.push(b"*x\r\n", text(PROTOCOL_ERROR), true);
         }
     }
 
