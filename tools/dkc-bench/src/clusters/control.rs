@@ -100,26 +100,37 @@ impl Control {
         Ratio::new(name.to_owned(), pairs.map(|(one, other)| one / other.max(1.0)).collect())
     }
 
-    /// The keys that were refused with `Overloaded`, in the turns of the two compared sides.
-    pub(super) fn overloaded(&self) -> u64 {
-        self.rounds.iter().flat_map(|round| &round[..2]).map(|turn| turn.throughput.overloaded).sum()
+    /// The turns from which the ratio to the `other` side is computed.
+    fn compared_turns(&self, other: Side) -> impl Iterator<Item = Turn> {
+        self.rounds.iter().flat_map(move |round| [Side::OneServer, other].map(|side| round[side as usize]))
     }
 
-    /// Whether that was so in any of those turns. It moves the ratio towards 1.
-    pub(super) fn was_generator_the_limit(&self) -> bool {
-        self.rounds.iter().flat_map(|round| &round[..2]).any(|turn| turn.was_generator_the_limit)
+    /// The keys that were refused with `Overloaded` by the one server or by the `other` side.
+    pub(super) fn overloaded(&self, other: Side) -> u64 {
+        self.compared_turns(other).map(|turn| turn.throughput.overloaded).sum()
+    }
+
+    /// Whether the generator limited a turn of the one server or of the `other` side, which distorts their ratio.
+    pub(super) fn was_generator_the_limit(&self, other: Side) -> bool {
+        self.compared_turns(other).any(|turn| turn.was_generator_the_limit)
     }
 
     pub(super) fn json(&self) -> Value {
         let side = |side| json!({ "per_second": self.median_rate(side), "rounds": self.rates(side) });
+        let speed_up = self.speed_up().map(|ratio| {
+            let mut json = ratio.json();
+            json["overloaded"] = self.overloaded(Side::OneStore).into();
+            json["generator_was_limit"] = self.was_generator_the_limit(Side::OneStore).into();
+            json
+        });
         json!({
             "one_server": side(Side::OneServer),
             "separate_servers": side(Side::SeparateServers),
             "ratio": self.ratio().json(),
-            "one_store": self.speed_up().map(|_| side(Side::OneStore)),
-            "speed_up": self.speed_up().map(|ratio| ratio.json()),
-            "overloaded": self.overloaded(),
-            "generator_was_limit": self.was_generator_the_limit(),
+            "one_store": speed_up.is_some().then(|| side(Side::OneStore)),
+            "speed_up": speed_up,
+            "overloaded": self.overloaded(Side::SeparateServers),
+            "generator_was_limit": self.was_generator_the_limit(Side::SeparateServers),
             "log_state": self.log_state.name(),
         })
     }
@@ -223,6 +234,13 @@ pub(super) mod tests {
         control_of(&SIDES[..2], rates, was_generator_the_limit)
     }
 
+    /// A control with a speed-up of 2, in which the generator has limited only the turn of this side.
+    pub(in crate::clusters) fn control_limited_in(side: Side) -> Control {
+        let mut control = control_of(&SIDES, &[20.0, 20.0, 10.0], false);
+        control.rounds[0][side as usize].was_generator_the_limit = true;
+        control
+    }
+
     fn control_of(sides: &[Side], rates: &[f64], was_generator_the_limit: bool) -> Control {
         let mut left = rates.iter();
         let turn = |_| {
@@ -247,6 +265,18 @@ pub(super) mod tests {
         assert_eq!(json["one_store"]["rounds"], json!([10.0, 40.0, 30.0]));
         assert_eq!(["median", "min", "max"].map(|at| json["speed_up"][at].clone()), [1.5, 1.0, 2.0]);
         assert!(control(&[5.0, 5.0], false).json()["speed_up"].is_null());
+    }
+
+    #[test]
+    fn a_limited_turn_marks_only_the_figures_that_are_computed_from_it() {
+        for (side, expected) in SIDES.into_iter().zip([[true, true], [true, false], [false, true]]) {
+            let mut control = control_limited_in(side);
+            control.rounds[0][side as usize].throughput.overloaded = 1;
+            let json = control.json();
+            let figures = [&json, &json["speed_up"]];
+            assert_eq!(figures.map(|figure| figure["generator_was_limit"].clone()), expected, "{side:?}");
+            assert_eq!(figures.map(|figure| figure["overloaded"].clone()), expected.map(u64::from), "{side:?}");
+        }
     }
 
     #[test]

@@ -17,6 +17,7 @@ use crate::args::ClustersArgs;
 use crate::local_cluster::LocalCluster;
 use crate::results::environment::Environment;
 use crate::results::processor::time_of;
+use crate::results::ratio::Ratio;
 use crate::results::report::{micros, was_generator_the_limit};
 use crate::run;
 use crate::steady_state::{LogState, Logs, warm_up};
@@ -343,16 +344,14 @@ fn text_of_control(out: &mut impl Write, results: &Results, rounds: u32) -> io::
         control_row("  one server, per second", |control| whole(control.median_rate(Side::OneServer)))?;
         control_row("  separate servers, per second", |control| whole(control.median_rate(Side::SeparateServers)))?;
         control_row("  ratio, one / separate", |control| {
-            let limit = mark_of_limit(control.overloaded(), control.was_generator_the_limit());
-            format!("{limit}{:.2}", control.ratio().median)
+            marked_median(control, Side::SeparateServers, &control.ratio())
         })?;
-        control_row("  lowest and highest round", |control| {
-            format!("{:.2} to {:.2}", control.ratio().min, control.ratio().max)
-        })?;
+        control_row("  lowest and highest round", |control| range_of(&control.ratio()))?;
         control_row("  speed-up in these rounds", |control| {
-            control
-                .speed_up()
-                .map_or("-".to_owned(), |one| format!("{:.2} ({:.2} to {:.2})", one.median, one.min, one.max))
+            control.speed_up().map_or("-".to_owned(), |ratio| marked_median(control, Side::OneStore, &ratio))
+        })?;
+        control_row("  lowest and highest speed-up", |control| {
+            control.speed_up().as_ref().map_or("-".to_owned(), range_of)
         })?;
         control_row("  state of the logs", |control| control.log_state.name().to_owned())?;
     }
@@ -361,6 +360,16 @@ fn text_of_control(out: &mut impl Write, results: &Results, rounds: u32) -> io::
         "\nat a ratio near 1, the machine limits the speed-up; at a lower one, the stores of one server slow each other \
          down"
     )
+}
+
+/// The median of a control's `ratio` to the `other` side, with a mark if one of their turns was limited.
+fn marked_median(control: &Control, other: Side, ratio: &Ratio) -> String {
+    let limit = mark_of_limit(control.overloaded(other), control.was_generator_the_limit(other));
+    format!("{limit}{:.2}", ratio.median)
+}
+
+fn range_of(ratio: &Ratio) -> String {
+    format!("{:.2} to {:.2}", ratio.min, ratio.max)
 }
 
 /// The mark before a figure that may not show what the servers can do.
@@ -469,6 +478,16 @@ pub(crate) mod tests {
         results
     }
 
+    /// The same, but the generator has limited the lone store of the batches, and the separate servers of the events.
+    fn results_with_limited_speed_up() -> Results {
+        let mut results = results_with_control();
+        let sides = [Side::OneStore, Side::SeparateServers];
+        for (load, side) in results.clusters[0].loads[LOADS.len()..].iter_mut().zip(sides) {
+            load.control = Some(control::tests::control_limited_in(side));
+        }
+        results
+    }
+
     fn json_of_all(results: &Results) -> Value {
         let clusters: Value = results.clusters.iter().map(|cluster| json_of(results, cluster)).collect();
         json!({ "nodes": 1, "clusters": clusters })
@@ -480,6 +499,19 @@ pub(crate) mod tests {
 
     pub(crate) fn json_with_control() -> Value {
         json_of_all(&results_with_control())
+    }
+
+    pub(crate) fn json_with_limited_speed_up() -> Value {
+        json_of_all(&results_with_limited_speed_up())
+    }
+
+    #[test]
+    fn the_text_of_a_control_marks_a_limited_speed_up() {
+        let mut text = Vec::new();
+        text_of_control(&mut text, &results_with_limited_speed_up(), 1).expect("a Vec");
+        let text = String::from_utf8(text).expect("text");
+        let cells = text.lines().filter_map(|line| line.strip_prefix("  speed-up in these rounds")).map(str::trim);
+        assert_eq!(cells.collect::<Vec<_>>(), ["(generator's limit) 2.00", "2.00"], "{text}");
     }
 
     #[test]

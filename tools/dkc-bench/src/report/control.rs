@@ -2,7 +2,7 @@
 
 use super::chart::{Axis, Bar, Panel, WIDTH, fitted, whole};
 use super::input::Input;
-use super::input::speed_up::Control;
+use super::input::speed_up::{Control, Limits};
 use super::page::{Note, Section, Table};
 use dkc::types::plural::counted;
 
@@ -22,7 +22,7 @@ pub(super) fn section(input: &Input, controls: &[Control]) -> Option<Section> {
          take turns. Thin lines reach from the lowest round to the highest.",
         counted(controls.first()?.rounds, "round")
     );
-    if controls.iter().any(|control| control.was_generator_the_limit) {
+    if controls.iter().any(|control| control.limits.was_generator_the_limit) {
         summary += " The generator has limited some turns, which moves their ratios towards 1.";
     }
     Some(Section {
@@ -37,6 +37,11 @@ pub(super) fn section(input: &Input, controls: &[Control]) -> Option<Section> {
 fn describe(ratio: Bar) -> String {
     let range = ratio.range.map(|(min, max)| format!(" ({min:.2} to {max:.2})")).unwrap_or_default();
     format!("{:.2}{range}", ratio.value)
+}
+
+fn names_of(limits: Limits) -> String {
+    let limits = [(limits.was_generator_the_limit, "the generator"), (limits.was_overloaded, "overload")];
+    limits.into_iter().filter_map(|(is_so, name)| is_so.then_some(name)).collect::<Vec<_>>().join(", ")
 }
 
 fn panel(controls: &[Control]) -> Panel {
@@ -67,11 +72,10 @@ fn panel(controls: &[Control]) -> Panel {
 
 fn table(controls: &[Control]) -> Table {
     let row = |control: &Control| {
-        let limits = [(control.was_generator_the_limit, "the generator"), (control.was_overloaded, "overload")];
-        let limits: Vec<&str> = limits.into_iter().filter_map(|(is_so, name)| is_so.then_some(name)).collect();
         let [stores, one, separate] = [control.stores, control.one_per_second, control.separate_per_second].map(whole);
-        let speed_up = control.speed_up.map(describe).unwrap_or_default();
-        vec![control.load.clone(), stores, one, separate, describe(control.ratio), limits.join(", "), speed_up]
+        let cells = |(ratio, limits)| [describe(ratio), names_of(limits)];
+        let ratios = [cells((control.ratio, control.limits)), control.speed_up.map(cells).unwrap_or_default()];
+        [control.load.clone(), stores, one, separate].into_iter().chain(ratios.into_iter().flatten()).collect()
     };
     let header = [
         "",
@@ -81,6 +85,7 @@ fn table(controls: &[Control]) -> Table {
         "ratio",
         "limited by",
         "speed-up in these rounds",
+        "limited by",
     ];
     Table { folded_title: None, header: header.map(str::to_owned).into(), rows: controls.iter().map(row).collect() }
 }

@@ -2,7 +2,7 @@
 
 use super::input::Input;
 use super::{page, sections};
-use crate::clusters::tests::{json_of_results, json_with_control};
+use crate::clusters::tests::{json_of_results, json_with_control, json_with_limited_speed_up};
 use crate::load::mix::Operation;
 use crate::load::tally::Tallies;
 use crate::plan::Plan;
@@ -348,4 +348,13 @@ fn a_control_is_drawn_even_for_a_single_cluster_and_only_if_it_was_measured() {
 
     let pages = report("a", &json_of_results().to_string()).expect("valid");
     assert!(pages.iter().all(|page| !page.contains("separate servers")));
+}
+
+#[test]
+fn the_ratio_and_the_speed_up_of_a_control_each_name_their_own_limit() {
+    let [html, _] = report("a", &json_with_limited_speed_up().to_string()).expect("valid");
+    for [of_ratio, of_speed_up] in [["", "the generator"], ["the generator", ""]] {
+        let cells = format!("<td>{of_ratio}</td><td>2.00 (2.00 to 2.00)</td><td>{of_speed_up}</td>");
+        assert!(html.contains(&cells), "{html}");
+    }
 }

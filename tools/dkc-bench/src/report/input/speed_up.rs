@@ -56,14 +56,31 @@ pub(crate) struct Control {
     pub(crate) separate_per_second: f64,
     pub(crate) ratio: Bar,
     /// Over a single store, in the same rounds. Older files lack it.
-    pub(crate) speed_up: Option<Bar>,
+    pub(crate) speed_up: Option<(Bar, Limits)>,
+    /// Those of the `ratio`.
+    pub(crate) limits: Limits,
+}
+
+/// What has limited the turns from which a figure of a control is computed.
+#[derive(Clone, Copy)]
+pub(crate) struct Limits {
     pub(crate) was_generator_the_limit: bool,
     pub(crate) was_overloaded: bool,
+}
+
+impl Limits {
+    fn read(figure: &Field<'_>) -> Result<Limits> {
+        Ok(Limits {
+            was_generator_the_limit: figure.get("generator_was_limit").flag() == Some(true),
+            was_overloaded: figure.get("overloaded").optional_number()? > Some(0.0),
+        })
+    }
 }
 
 impl Control {
     fn read(cluster: &Field<'_>, load: &Field<'_>) -> Result<Option<Control>> {
         let Some(control) = load.get("control").present() else { return Ok(None) };
+        let speed_up = control.get("speed_up").present().map(|field| anyhow::Ok((field.bar()?, Limits::read(&field)?)));
         Ok(Some(Control {
             load: load.get("name").text()?.to_owned(),
             stores: cluster.get("stores").number()?,
@@ -71,9 +88,8 @@ impl Control {
             one_per_second: control.get("one_server").get("per_second").number()?,
             separate_per_second: control.get("separate_servers").get("per_second").number()?,
             ratio: control.get("ratio").bar()?,
-            speed_up: control.get("speed_up").present().map(|field| field.bar()).transpose()?,
-            was_generator_the_limit: control.get("generator_was_limit").flag() == Some(true),
-            was_overloaded: control.get("overloaded").number()? > 0.0,
+            speed_up: speed_up.transpose()?,
+            limits: Limits::read(&control)?,
         }))
     }
 }
