@@ -34,6 +34,18 @@ fn a_restart_may_apply_entries_that_no_replica_has_applied() {
     run_seeds([586]);
 }
 
+/// Damage destroys the records that remove a replica and add its replacement. The first one's log lacks its beginning.
+#[test]
+fn salvage_skips_no_intact_entry_of_a_replica_that_was_added_again() {
+    run_seeds([1_785_825_234]);
+}
+
+/// Only three of the first keys belong to the sick node's shard, which is too little for a message that stalls.
+#[test]
+fn a_node_that_loses_large_packets_is_found_whichever_shard_it_leads() {
+    run_seeds([1_785_821_366]);
+}
+
 fn run_seeds(seeds: impl IntoIterator<Item = u64>) {
     for seed in seeds {
         let report = || run(seed).unwrap_or_else(|violation| panic!("{violation}"));

@@ -17,6 +17,7 @@
 mod catalog;
 mod pieces;
 mod replay;
+mod rewinds;
 mod splits;
 #[cfg(test)]
 mod tests;
@@ -46,6 +47,7 @@ use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointPair, CheckpointRef, R
 use catalog::CatalogSources;
 pub use pieces::Piece;
 use replay::{Replay, Replayed};
+use rewinds::Rewinds;
 use splits::{Replays, link_children};
 
 /// What salvage must know about a store. The node file has all of it.
@@ -133,7 +135,8 @@ impl<W: Write> Salvage<W> {
         // The second pass replays the entries after the checkpoints.
         let begin = |shard, replica: &FoundReplica| {
             let needs_checkpoint = !has_other_beginning(config.founding_map, &replicas, shard);
-            begin_replay(config, dir.checkpoints(), shard, replica, needs_checkpoint, &mut report)
+            let replay = begin_replay(config, dir.checkpoints(), shard, replica, needs_checkpoint, &mut report)?;
+            Some(replay.with_rewinds(replica.rewinds.clone()))
         };
         let mut replays = Replays::begin(config.founding_map, &replicas, begin);
         report.log = log.read(dir.log(), &mut |lsn, found| replays.take(lsn, found));
@@ -250,6 +253,7 @@ struct FoundReplica {
     is_split: bool,
     /// The log still has entry 1.
     has_first_entry: bool,
+    rewinds: Rewinds,
     split_entry: Option<EntryId>,
     kept: CheckpointPair,
     /// Complete checkpoints that the log does not name, perhaps because that record is lost.
@@ -300,7 +304,8 @@ fn find_replicas(map: &FoundingMap, log: &TolerantLog, dir: &mut dyn StoreDir) -
                     replica.logged_id = id;
                     replica.kept = CheckpointPair::default();
                 }
-                Record::HardState { .. } | Record::Entry { .. } | Record::Truncate { .. } => {}
+                Record::Entry { index, .. } => replica.rewinds.note_entry(lsn, index),
+                Record::HardState { .. } | Record::Truncate { .. } => {}
             }
         }
         // A segment header repeats the state of every Raft group.

@@ -5,7 +5,7 @@
 //!
 //! | after the gap | conclusion |
 //! |---|---|
-//! | the index skips | the entries between are lost |
+//! | the index skips | the entries between are lost, unless a later replica logs them again (`rewinds`) |
 //! | the index goes back | a truncation is lost; the entries that it removed are dropped |
 //! | the term has changed | uncommitted entries from before the gap may have been replaced: more may be lost |
 //! | nothing | more may be lost |
@@ -13,6 +13,7 @@
 use std::collections::VecDeque;
 
 use super::catalog::MetaBeforeLoss;
+use super::rewinds::Rewinds;
 use crate::backup::Freshness;
 use crate::cluster::FoundingMap;
 use crate::mutant::mutant;
@@ -32,6 +33,7 @@ pub(super) struct Replay {
     routing_seed: u64,
     /// Earlier records belong to earlier replicas of the shard.
     since: Lsn,
+    rewinds: Rewinds,
     /// Whether an entry in the log can have been replaced by another one. An undamaged single server never does that.
     may_replace_entries: bool,
     checkpoint: Option<CheckpointRef>,
@@ -77,6 +79,7 @@ impl Replay {
             range,
             routing_seed,
             since,
+            rewinds: Rewinds::default(),
             may_replace_entries: has_peers,
             checkpoint,
             lost_hashes: Vec::new(),
@@ -95,6 +98,11 @@ impl Replay {
         Replay { lost_hashes, freshness: Freshness { may_lack_more, ..self.freshness }, ..self }
     }
 
+    /// Its log goes back to earlier entries at these positions.
+    pub(super) fn with_rewinds(self, rewinds: Rewinds) -> Replay {
+        Replay { rewinds, ..self }
+    }
+
     /// Records may be missing before this position.
     pub(super) fn gap(&mut self, lsn: Lsn) {
         self.is_after_gap |= lsn >= self.since;
@@ -110,7 +118,7 @@ impl Replay {
     pub(super) fn header(&mut self, lsn: Lsn, group: &GroupState) {
         if lsn >= self.since {
             self.end_at(EntryId { index: group.last_index, term: group.last_term });
-            self.commit(group.commit);
+            self.commit(lsn, group.commit);
         }
     }
 
@@ -125,16 +133,16 @@ impl Replay {
                 self.continue_after(Index(index.0.saturating_sub(1)), term);
                 self.freshness.last = EntryId { index, term };
                 self.pending.push_back(Entry { term, index, payload });
-                self.commit(commit);
+                self.commit(lsn, commit);
             }
-            Record::HardState { commit, .. } => self.commit(commit),
-            Record::Checkpoint { kept, .. } => self.commit(kept.newest.map_or(Index(0), |newest| newest.to.index)),
+            Record::HardState { commit, .. } => self.commit(lsn, commit),
+            Record::Checkpoint { kept, .. } => self.commit(lsn, kept.newest.map_or(Index(0), |newest| newest.to.index)),
             Record::Truncate { last, .. } => self.end_at(last),
             Record::ReceivedCheckpoint { kept, .. } => {
                 let from = kept.newest.map(|newest| newest.from).unwrap_or_default();
                 self.pending.clear();
                 self.end_at(from);
-                self.commit(from.index);
+                self.commit(lsn, from.index);
             }
             Record::Split { entry, .. } => self.end_with_split(entry),
             // `since` is after the last of them, except for the one that frees a parent.
@@ -185,7 +193,8 @@ impl Replay {
         self.continue_after(Index(split.index.0.saturating_sub(1)), split.term);
         self.freshness.last = split;
         self.pending.push_back(Entry { term: split.term, index: split.index, payload: SPLIT.to_vec().into() });
-        self.commit(split.index);
+        // No later record is replayed, so nothing can fill a hole.
+        self.commit(Lsn(u64::MAX), split.index);
     }
 
     /// Ends the replay: applies the entries that are not known to be committed, and works out how current the state is.
@@ -241,8 +250,8 @@ impl Replay {
         }
     }
 
-    /// Applies committed entries at once, so that the log need not fit in memory.
-    fn commit(&mut self, index: Index) {
+    /// Applies the entries that the record at `lsn` marks as committed, so that the log need not fit in memory.
+    fn commit(&mut self, lsn: Lsn, index: Index) {
         self.freshness.committed = self.freshness.committed.max(index);
         // The index may be about entries that have replaced the pending ones.
         if self.is_after_gap {
@@ -250,6 +259,11 @@ impl Replay {
         }
         let committed = self.freshness.committed;
         while let Some(entry) = self.pending.pop_front_if(|entry| entry.index <= committed) {
+            let follows_hole = entry.index.0.saturating_sub(self.applied.index.0) > 1;
+            if follows_hole && self.rewinds.goes_below(entry.index, lsn) {
+                continue;
+            }
+
             self.apply(&entry);
             // Whatever was acknowledged before a committed entry was proposed comes before it in the log.
             if (self.is_intact() || mutant!("salvage-claims-times-after-a-gap"))

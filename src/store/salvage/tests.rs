@@ -213,6 +213,52 @@ fn only_the_last_replica_of_a_shard_is_salvaged() {
     assert_eq!(log.count((1, 1), 0, "a").salvage().keys(), "a");
 }
 
+/// Two replicas of a shard, one after the other, with these entries. Entry 1 counts `a`, entry 2 counts `b`, and so on.
+/// The records of the removal and of the addition are damaged.
+fn log_of_two_replicas(first: &[u64], second: &[u64]) -> Log {
+    let mut log = Log::new(3);
+    let count_all = |log: &mut Log, indexes: &[u64]| {
+        for &index in indexes {
+            log.count((1, index), index - 1, &char::from(b'a' + index as u8 - 1).to_string());
+        }
+    };
+    count_all(&mut log, first);
+    log.write(Record::ReplicaRemoved { shard: SHARD, replica: ReplicaId(1) }).damage();
+    log.write(Record::ReplicaAdded { shard: SHARD, replica: ReplicaId(4) }).damage();
+    count_all(&mut log, second);
+    log
+}
+
+#[test]
+fn a_hole_in_the_log_of_a_removed_replica_costs_no_entry_that_the_next_replica_has() {
+    for (first, second, keys, losses) in [
+        (&[4, 5, 6][..], &[1, 2, 3, 4, 5, 6, 7][..], "abcdefg", (0, false, Some(600))),
+        (&[4, 5, 6], &[2, 3, 4, 5, 6, 7], "bcdefg", (1, false, None)),
+        (&[1, 4, 5, 6], &[3, 4, 5, 6, 7], "acdefg", (1, false, Some(100))),
+        (&[4, 5, 6], &[1, 2], "ab", (0, false, Some(200))),
+    ] {
+        let salvaged = log_of_two_replicas(first, second).salvage();
+        assert_eq!((salvaged.keys(), salvaged.losses()), (keys.into(), losses), "{first:?}, {second:?}");
+    }
+}
+
+#[test]
+fn a_removed_replica_supplies_the_entries_that_the_next_replica_has_lost() {
+    for (first, second, keys, lost) in
+        [(&[1, 2, 3, 4, 5][..], &[3, 5, 6][..], "abcdef", 0), (&[2, 3, 4, 5], &[4, 5, 6], "bcdef", 1)]
+    {
+        let salvaged = log_of_two_replicas(first, second).salvage();
+        assert_eq!((salvaged.keys(), salvaged.losses().0), (keys.into(), lost), "{first:?}, {second:?}");
+    }
+}
+
+#[test]
+fn a_later_truncation_does_not_hide_that_a_replica_has_logged_entries_again() {
+    let mut log = log_of_two_replicas(&[3, 4], &[1, 2, 3, 4]);
+    let salvaged = log.count((1, 5), 4, "x").write(truncation(1, 4)).count((2, 5), 4, "e").salvage();
+    assert_eq!((salvaged.keys(), salvaged.losses()), ("abcde".into(), (0, false, Some(400))));
+}
+
 #[test]
 fn a_replica_that_has_diverged_ranks_last() {
     let mut log = Log::new(1);

@@ -3,11 +3,13 @@
 //! A client of the healthy nodes sends a batch for all shards each second. After a time that depends on the fault, all
 //! batches succeed, the sick node leads nothing, and the controller names it. After its recovery it leads again.
 
+use crate::sim::lineage::owns;
 use crate::sim::physics::{DiskQueue, DiskSpeed};
 use crate::sim::workload::{ClientRequest, CountersAsked};
 use crate::sim::world::World;
 use crate::sim::world::peers::stalls::StallRule;
 use crate::store::peer::Lane;
+use crate::types::ids::NamespaceId;
 use crate::types::update::Update;
 use crate::types::warning::WarningKind;
 
@@ -19,6 +21,8 @@ const CHECKED_SECONDS: u64 = 50;
 const RECOVERY_SECONDS_MAX: u64 = 600;
 /// A flapping node is cut off for the first three seconds of each such period.
 const FLAP_SECONDS: u64 = 11;
+/// A batch has this many keys of 400 bytes. The shards get equal shares, so each part needs several packets.
+const BATCH_KEYS: usize = 32;
 
 /// The seed of a world with a sick node. Different numbers give different worlds.
 #[must_use]
@@ -107,7 +111,12 @@ impl World {
     fn serve_a_second(&mut self, sick: Option<(usize, Fault)>, second: u64) -> Result<(), String> {
         let founders = self.config.founders.len();
         let healthy = (sick.map_or(0, |(node, _)| node) + 1 + self.prng.below(founders as u64 - 1) as usize) % founders;
-        let items = (0..32).map(|key| (format!("{key:0400}").into_bytes(), 1)).collect();
+        let map = &self.config.founding_map;
+        let keys_of = |shard| {
+            let keys = (0..).map(|number: u32| format!("{number:0400}").into_bytes());
+            keys.filter(move |key| owns(map, shard, NamespaceId::DEFAULT, key)).take(BATCH_KEYS / map.shards.len())
+        };
+        let items = map.shards.iter().flat_map(|one| keys_of(one.shard)).map(|key| (key, 1)).collect();
         let batch = ClientRequest::Increment { items, update: Update::Add, want_values: false };
         self.ask(healthy * self.stores, CountersAsked::default(), batch);
 
