@@ -36,7 +36,11 @@ fn count(mut client: Client, number: u64, load: &Load) {
 /// Whether a store of a running node writes to a file with stale sectors.
 fn is_reusing(cluster: &Cluster, node: usize) -> bool {
     let has_stale_sectors = |store: StoreId, epoch| {
-        let mut log = LogDirectory::open_read_only(&cluster.data_dir(node), store).expect("readable").expect("a log");
+        let mut log = match LogDirectory::open_read_only(&cluster.data_dir(node), store) {
+            // The server has renamed a segment while the directory was being listed. The caller polls again.
+            Err(error) if error.to_string().contains("No such file or directory") => return false,
+            opened => opened.expect("readable").expect("a log"),
+        };
         matches!(beginning(&mut log, epoch, WAL_SEGMENT_BYTES_MIN), Ok(Beginning::Header(_, header)) if header.reuse_distance > 0)
     };
     let stores = cluster.connect(node).status().map_or(Vec::new(), |status| status.stores);
