@@ -240,6 +240,12 @@ impl Disk {
         self.file_system == FileSystem::Memory
     }
 
+    /// Whether a write to the log is in flight.
+    #[must_use]
+    pub fn is_appending(&self) -> bool {
+        self.site.pace.is_appending()
+    }
+
     /// How long writes to the log have taken until they were durable.
     #[must_use]
     pub fn append_times(&self) -> &DurationHistogram {

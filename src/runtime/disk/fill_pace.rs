@@ -10,6 +10,9 @@
 //! | zeros are *due*: two for each byte of its log, and for each spare segment that it lacks | those, at once |
 //! | otherwise | a small piece when it is its turn. The node has one turn for each `PAUSE` |
 //!
+//! A log is in use during a write, and for [`IDLE_AFTER`] after it. Otherwise a slow write would release the zeros of
+//! all other stores, and these would slow down the next write.
+//!
 //! Turns are the minimum rate for quiet logs. A store that writes due zeros while it waits for its turn skips that turn.
 //!
 //! Due zeros alone complete the spare segments when half of the present one is used. A saturated disk takes one piece
@@ -39,6 +42,8 @@ pub(super) const PIECE_BYTES_MAX: usize = ZEROS_PER_LOG_BYTE * WAL_WRITE_BYTES_M
 const ZEROS_PER_LOG_BYTE: usize = 2;
 /// After this time without a log write, other work of the disk delays nobody.
 pub(super) const IDLE_AFTER: Duration = Duration::from_millis(20);
+/// A log write keeps the node in use for this long at most, because its store may hang.
+const APPEND_LEASE: Duration = Duration::from_secs(1);
 /// After a piece of a store's first segment, the node counts as in use for this long, or until all stores have a log.
 const FIRST_SEGMENT_LEASE: Duration = Duration::from_secs(1);
 
@@ -51,9 +56,17 @@ pub struct NodeFillPace {
     starting_stores: AtomicUsize,
     first_segments_until: AtomicU64,
     appends_until: AtomicU64,
+    /// One for each store.
+    append_leases: Vec<AppendLease>,
     /// The latest turn that a store has taken.
     last_turn: AtomicU64,
 }
+
+/// Until when a store's log write keeps the node in use, or 0 between its writes. It changes with each write, so it has
+/// its own cache line. Other stores read it only after [`IDLE_AFTER`] without the beginning or the end of any write.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct AppendLease(AtomicU64);
 
 impl NodeFillPace {
     /// For a starting node with this many stores.
@@ -65,6 +78,7 @@ impl NodeFillPace {
             starting_stores: AtomicUsize::new(stores.into()),
             first_segments_until: AtomicU64::new(0),
             appends_until: AtomicU64::new(0),
+            append_leases: (0..stores).map(|_| AppendLease::default()).collect(),
             last_turn: AtomicU64::new(0),
         })
     }
@@ -88,7 +102,8 @@ impl NodeFillPace {
     fn is_idle(&self, now: Instant) -> bool {
         let now = self.millis(now);
         let is_starting = self.starting_stores.load(Relaxed) > 0 && now < self.first_segments_until.load(Relaxed);
-        !is_starting && self.appends_until.load(Relaxed) <= now
+        let is_over = |until: &AtomicU64| until.load(Relaxed) <= now;
+        !is_starting && is_over(&self.appends_until) && self.append_leases.iter().all(|lease| is_over(&lease.0))
     }
 
     /// The time of the next free turn. A store takes one turn at a time, so it waits one pause for each store at most.
@@ -177,15 +192,26 @@ impl FillPace {
         self.due_bytes = self.due_bytes.saturating_add(zeros);
         self.newly_due_bytes = self.newly_due_bytes.saturating_add(zeros);
         self.node.note_append(now);
+        self.set_lease(self.node.millis(now + APPEND_LEASE));
     }
 
     /// The log write has ended.
     pub(super) fn end_append(&mut self, now: Instant) {
         self.is_appending = false;
         self.node.note_append(now);
+        self.set_lease(0);
         if !std::mem::replace(&mut self.has_log, true) {
             self.node.starting_stores.fetch_sub(1, Relaxed);
         }
+    }
+
+    /// Whether a log write of this store is in flight.
+    pub(super) fn is_appending(&self) -> bool {
+        self.is_appending
+    }
+
+    fn set_lease(&self, until_millis: u64) {
+        self.node.append_leases[usize::from(self.store.0)].0.store(until_millis, Relaxed);
     }
 
     /// Size of the next piece of a segment, in whole blocks. `None` if a [pause](FillPace::next_pause) comes first.
@@ -389,10 +415,36 @@ mod tests {
     }
 
     #[test]
+    fn a_slow_log_write_releases_no_zeros_of_idle_stores() {
+        let (mut paces, start) = serving(64);
+        paces[0].begin_append(start, WAL_BLOCK_BYTES);
+        // Without the head starts, only turns allow zeros.
+        paces.iter_mut().for_each(|pace| pace.due_bytes = 0);
+        let mut zeros = 0;
+        for now in (0..=100).map(|pauses| start + pauses * PAUSE) {
+            zeros += paces[1..].iter_mut().map(|pace| burst(pace, now)).sum::<usize>();
+        }
+        assert_eq!(zeros, 100 * PIECE_BYTES_MIN, "one piece per turn");
+
+        // The lease ends with the write.
+        let end = start + 100 * PAUSE;
+        paces[0].end_append(end);
+        assert_eq!([(); 3].map(|()| paces[1].next_piece(end + IDLE_AFTER, SEGMENT_BYTES)), [Some(PIECE_BYTES_MIN); 3]);
+    }
+
+    #[test]
+    fn a_slow_log_write_does_not_delay_the_zeros_that_another_log_needs() {
+        let (mut paces, now) = serving(2);
+        paces[0].begin_append(now, WAL_BLOCK_BYTES);
+        append(&mut paces[1], now, WAL_WRITE_BYTES_MAX);
+        assert!(burst(&mut paces[1], now + 5 * IDLE_AFTER) >= 2 * WAL_WRITE_BYTES_MAX);
+    }
+
+    #[test]
     fn a_log_write_that_hangs_holds_back_other_stores_only_briefly() {
         let (mut paces, now) = serving(2);
         paces[0].begin_append(now, WAL_BLOCK_BYTES);
-        let later = now + IDLE_AFTER;
+        let later = now + APPEND_LEASE;
         assert_eq!(burst(&mut paces[0], later), 0, "a log whose write waits is not idle");
         assert_eq!(paces[1].next_piece(later, SEGMENT_BYTES), Some(WAL_ZERO_BYTES_MAX / 2));
         paces[0].end_append(later);

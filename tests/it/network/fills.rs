@@ -22,6 +22,9 @@ const BULK: &str = "--route --key-bytes 100";
 /// How many times its p99 between the fills a light load may have during a fill.
 const SLOWDOWN_MAX: f64 = 3.0;
 
+/// The median latency of a lone client while 63 idle stores fill their spare segments.
+const LONE_MILLIS_MAX: f64 = 30.0;
+
 struct Node {
     server: Server,
     data_dir: PathBuf,
@@ -92,4 +95,27 @@ pub(super) fn slow_disk(report: &mut Report, stores: usize) {
     node.await_spare_segments();
     let bulk = node.run(BULK, seconds(17));
     figure("bulk load: keys a second", bulk["keys_per_second"].as_f64().expect("a number").round());
+}
+
+/// One client increments one key without a pause, soon after 64 stores have started on a disk of 70 MB/s.
+pub(super) fn idle_stores(report: &mut Report) {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let disk = FaultyDisk::mount(folder.path()).expect("this case needs root and /dev/fuse");
+    disk.slow_down(70_000_000, Duration::ZERO);
+    let node = Node { server: Server::start(&disk.data_dir(), &["--stores", "64"]), data_dir: disk.data_dir() };
+
+    let (mut connection, began, mut latencies) = (node.server.connect(), Instant::now(), Vec::new());
+    while began.elapsed() < Duration::from_secs(5) {
+        let sent = Instant::now();
+        connection.increment(&[("key", 1)]).expect("counted");
+        latencies.push(sent.elapsed());
+    }
+    latencies.sort_unstable();
+    assert!(node.filling_stores() > 0, "the client has met a fill");
+    let median_millis = latencies[latencies.len() / 2].as_secs_f64() * 1e3;
+    report.at_most("lone client: median latency, ms", median_millis, LONE_MILLIS_MAX);
+
+    let idle_since = Instant::now();
+    node.await_spare_segments();
+    figure("then, until the idle node has its spare segments", format!("{:.1?}", idle_since.elapsed()));
 }

@@ -63,6 +63,7 @@ cases! {
     disk_slow_election: outages::election_on_slow_disks,
     disk_fills_16_stores: |report| fills::slow_disk(report, 16),
     disk_fills_32_stores: |report| fills::slow_disk(report, 32),
+    disk_fills_idle_stores: fills::idle_stores,
     pauses: outages::pauses,
     hang_during_splits: outages::hang_during_splits,
     splits_hang_on_loopback: splits::hang_on_loopback,
