@@ -7,7 +7,7 @@
 //! A store does not busy-poll: that takes the core that the kernel needs to finish a log write. A blocking write on the
 //! store's thread, as in Redis, is no faster either.
 
-mod handover;
+pub mod handover;
 mod host;
 mod leader_log;
 mod long_turns;
@@ -95,6 +95,8 @@ pub struct Driver {
     pub security: Arc<Security>,
     /// The format level in the node file.
     pub adopted: Arc<AdoptedLevel>,
+    /// Decides when a stopping store hands over its leaderships.
+    pub handover: Handover,
     /// For clients. It listens already, but is accepted from only in the phase `Serving`.
     pub listener: Option<TcpListener>,
     /// For stores of other nodes. It is accepted from since the phase `Starting`, because no leader can be elected
@@ -127,7 +129,6 @@ pub struct LoopState {
     long_turns: LongTurnLog,
     leaders: LeaderLog,
     pauses: PauseMeter,
-    handover: Handover,
     zones: ZoneReader,
     zone_check: ZoneCheck,
     reported_log: bool,
@@ -245,6 +246,7 @@ impl Driver {
             self.inbox.wake(Source::Continue);
         }
 
+        self.handover.end_turn(now, self.disk.is_appending());
         self.measure_turn(now, core);
         self.state.wake_at = self.next_turn_at(now, core);
         if self.state.warnings.is_due(now) {
@@ -285,7 +287,7 @@ impl Driver {
 
     /// Runs the timers of the engine, the listeners, the clients and the links that are due.
     fn run_timers(&mut self, now: Micros, core: &mut Core) {
-        if self.state.handover.take_due(now) {
+        if self.handover.take_due(now) {
             core.store.step(now, Input::Drain);
         }
         core.tick(now);
@@ -320,7 +322,7 @@ impl Driver {
             if core.has_work(now) { Some(now) } else { core.deadline() },
             self.clients.deadline(),
             self.links.deadline(),
-            self.state.handover.deadline(),
+            self.handover.deadline(),
             self.state.peers.as_ref().and_then(Listener::deadline),
         ];
         deadlines.into_iter().flatten().fold(now.plus(DRIVER_SLEEP_MICROS_MAX), Micros::min)
@@ -331,7 +333,6 @@ impl Driver {
         for done in self.state.disk_done.drain(..) {
             self.state.metrics.disk_operation_ended(&done.result);
             self.state.slow_log.note_log_write(now, self.disk.take_longest_append_micros());
-            self.state.handover.note_log_write(now);
             core.store.step(now, Input::Disk(done));
         }
         for done in self.state.files_done.drain(..) {
@@ -344,7 +345,7 @@ impl Driver {
     fn take_mail(&mut self, now: Micros, core: &mut Core) {
         // Phases, status requests and scrub messages are rare, so they need no budget.
         if let Some(phase) = self.state.mail.phase.take() {
-            self.apply_phase(now, phase);
+            self.apply_phase(now, phase, core);
         }
         if !self.state.mail.status_requests.is_empty() {
             // The status of an idle store is out of date until the store is stepped.
@@ -424,7 +425,10 @@ impl Driver {
         let mut events = self.links.take_events();
         for arrived in events.drain(..) {
             match arrived {
-                LinkEvent::Message(from, message) => core.store.step(now, Input::Peer(from, message)),
+                LinkEvent::Message(from, message) => {
+                    self.handover.note_message(now, &message);
+                    core.store.step(now, Input::Peer(from, message));
+                }
                 LinkEvent::Part(part) => core.take_part(now, part, self),
                 LinkEvent::Reply(reply) => core.gateway.on_reply(reply),
                 LinkEvent::RoundTrip(node, micros) => core.store.step(now, Input::RoundTrip(node, micros)),
@@ -500,7 +504,7 @@ impl Driver {
         warnings.into_iter().flatten()
     }
 
-    fn apply_phase(&mut self, now: Micros, phase: Phase) {
+    fn apply_phase(&mut self, now: Micros, phase: Phase, core: &Core) {
         let before = self.state.phase.replace(phase);
         if before == Some(phase) {
             return;
@@ -521,7 +525,7 @@ impl Driver {
         // A stopping store accepts nothing new, and finishes what it has accepted.
         if phase >= Phase::Draining {
             self.clients.stop(now);
-            self.state.handover.schedule(now, self.state.peers.is_some());
+            self.handover.schedule(now, core.store.has_other_nodes());
         }
     }
 
@@ -573,7 +577,7 @@ impl Driver {
     /// those are answered.
     fn is_quiet(&self, core: &Core) -> bool {
         core.gateway.in_flight() == 0
-            && self.state.handover.deadline().is_none()
+            && self.handover.deadline().is_none()
             && core.store.is_quiet()
             && self.links.is_flushed()
             && self.clients.is_drained()

@@ -53,6 +53,7 @@ use crate::runtime::data_dir::node::{
 use crate::runtime::data_dir::{nodes_file, permissions};
 use crate::runtime::disk::fill_pace::NodeFillPace;
 use crate::runtime::disk::scrubber::Scrubber;
+use crate::runtime::driver::handover::NodeHandover;
 use crate::runtime::links::starts_file::{self, PeersFile};
 use crate::runtime::links::{PeerAddresses, PeerIdentities};
 use crate::runtime::net::{RedisShared, ReplyMemory, Security};
@@ -101,7 +102,7 @@ const MET_MICROS_MAX: u64 = 5_000_000;
 /// # Errors
 /// If the server could not start, or if a store failed.
 pub fn run(config: &Config) -> Result<(), ServeError> {
-    // Before the first thread: each thread has a user of its own, and inherits it.
+    // Both come before the first thread. Each thread has a user of its own, and inherits it.
     create_files_for_owner_of(&config.data_dir);
     let logs = logs::start(config.log_format, &config.log_level);
     config.log_warnings();
@@ -470,6 +471,7 @@ impl Server {
         let reply_memory =
             ReplyMemory::new(memory::process_limit(), config.memory_bytes_for(shape.stores), shape.stores);
         let fill_pace = NodeFillPace::new(shape.stores);
+        let handover = Arc::new(NodeHandover::default());
 
         let back_ends = std::mem::take(&mut self.back_ends.of_stores);
         let listeners = ports.clients.into_iter().zip(ports.peers);
@@ -502,6 +504,7 @@ impl Server {
                 places: self.client_share.places.clone(),
                 reply_memory: reply_memory.clone(),
                 fill_pace: fill_pace.clone(),
+                handover: handover.clone(),
                 mailboxes: self.mailboxes.clone(),
                 redis_shared: self.redis_shared.clone(),
                 user_load: self.user_load.clone(),

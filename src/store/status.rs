@@ -79,6 +79,12 @@ impl Store {
         self.cluster.state.nodes().map(|(number, node)| (node.description.node, number)).collect()
     }
 
+    /// Whether the cluster has any node besides this store's.
+    #[must_use]
+    pub fn has_other_nodes(&self) -> bool {
+        self.cluster.stores().iter().any(|store| store.node != self.cluster.here.node)
+    }
+
     /// The store's status. The runtime adds what only it knows: connections, and how and where the log is
     /// written.
     #[must_use]

@@ -16,6 +16,7 @@
 mod authority;
 #[cfg(feature = "server")]
 mod node;
+mod record_boundary;
 #[cfg(all(test, feature = "server"))]
 mod tests;
 mod tunnel;

@@ -6,6 +6,7 @@ use std::io::{self, BufRead as _, Read, Write as _};
 use rustls::Connection;
 
 use super::TlsError;
+use super::record_boundary::RecordBoundary;
 
 /// The size of rustls's receive buffer, until a larger record makes it grow.
 const SMALL_RECORD_BYTES: usize = 4 << 10;
@@ -17,13 +18,14 @@ const SMALL_RECORD_BYTES: usize = 4 << 10;
 pub struct Tunnel {
     connection: Connection,
     is_closed: bool,
+    received: RecordBoundary,
 }
 
 impl Tunnel {
     pub(super) fn new(mut connection: Connection) -> Tunnel {
         // With a limit, rustls would take only a part of a large reply. The owner limits its own queue.
         connection.set_buffer_limit(None);
-        Tunnel { connection, is_closed: false }
+        Tunnel { connection, is_closed: false, received: RecordBoundary::default() }
     }
 
     /// Takes bytes that were received. Appends their plaintext to `plaintext`, and bytes to send to `answer`.
@@ -44,6 +46,7 @@ impl Tunnel {
         mut take: impl FnMut(&[u8]),
         answer: &mut Vec<u8>,
     ) -> Result<(), TlsError> {
+        self.received.advance(wire);
         let mut result = Ok(());
         let mut has_large_record = false;
         let mut take = |chunk: &[u8]| {
@@ -109,6 +112,12 @@ impl Tunnel {
     #[must_use]
     pub fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
+    }
+
+    /// Whether the received bytes end within a record, so that the other side has sent more.
+    #[must_use]
+    pub fn has_partial_record(&self) -> bool {
+        self.received.is_inside_record()
     }
 
     /// Whether the other side has ended its direction. Later bytes are ignored.

@@ -50,7 +50,7 @@ const UNSAFE: &[(&str, &str)] = &[
     ("src/runtime/os/c_library.rs", "the clocks and system parameters of rustix crash under valgrind"),
     ("src/runtime/os/file_reader.rs", "glommio takes a file that is open already only as a raw descriptor"),
     ("src/runtime/os/memory.rs", "returns free memory to the kernel"),
-    ("src/runtime/os/send_queue.rs", "rustix has no call for SIOCOUTQ, which shows whether a slow client reads"),
+    ("src/runtime/os/tcp.rs", "rustix has no call for SIOCOUTQ or TCP_INFO, which show slow readers and round trips"),
     (ENVIRONMENT, "changes the environment, which is sound only before a second thread starts"),
     ("tests/it/clients/fork.rs", "forks, as applications do"),
     ("benches/capacity/allocator.rs", "counts allocations, so that a check can fail when they grow"),

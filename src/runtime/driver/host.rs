@@ -12,6 +12,7 @@ use crate::store::Store;
 use crate::store::output::{Broadcast, Output, ReplicaEvent};
 use crate::store::part::{PartReply, PartRequest, PartResult};
 use crate::turn::{Core, Host};
+use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, StoreId};
 use crate::types::location::StoreLocation;
 use crate::wal::DiskOp;
@@ -27,6 +28,11 @@ impl Host for Driver {
 
     fn adopt_level(&mut self, level: FormatLevel) {
         self.notify_main_thread(ServerEvent::RaiseLevel(level));
+    }
+
+    fn inspect_part(&mut self, part: &PartRequest) -> Option<ErrorCode> {
+        self.handover.note_part(&part.body);
+        None
     }
 
     fn inspect_reply(&mut self, reply: &mut PartReply) {

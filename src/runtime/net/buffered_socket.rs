@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd};
 
-use crate::runtime::os::send_queue::unacknowledged_bytes;
+use crate::runtime::os::tcp::unacknowledged_bytes;
 use crate::runtime::reactor::epoll::EpollRegistration;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::MovedSocket;
@@ -185,6 +185,17 @@ impl BufferedSocket {
         let unread_bytes = rustix::io::ioctl_fionread(&self.stream).unwrap_or(0);
         let has_unread = unread_bytes > 0 || self.ahead.is_some_and(|(_, count)| count > 0);
         Arrived { bytes: self.history.received_bytes + unread_bytes, has_unread }
+    }
+
+    /// How many bytes were read from the kernel so far.
+    pub(super) fn received_bytes(&self) -> u64 {
+        self.history.received_bytes
+    }
+
+    /// Makes the kernel acknowledge what was read now, instead of with the next reply or after 40 ms.
+    pub(super) fn acknowledge(&self) {
+        // It fails only for a socket that is not TCP.
+        let _ = socket2::SockRef::from(&self.stream).set_tcp_quickack(true);
     }
 
     /// Whether the kernel can deliver nothing more, for example after a reset. A receive does not show a reset that

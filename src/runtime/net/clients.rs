@@ -17,6 +17,7 @@ use std::{io, mem};
 
 use super::buffered_socket::BufferedSocket;
 use super::connection::{Connection, ConnectionPhase, Protocol, REDIS_REPLY_BYTES_MAX};
+use super::last_pipeline::RoundTripMeter;
 use super::lingering::Lingering;
 use super::listen::Listener;
 use super::partial_frames::{DecoderPool, PartialFrame, PartialFrames};
@@ -27,6 +28,7 @@ use super::turn_budget::{TurnBudget, VISIT_BYTES_MAX};
 use super::unread_replies::{ReplyMemory, UnreadReplies};
 use crate::gateway::{ConnectionId, Gateway, GatewayOutput};
 use crate::runtime::config::ClientLimits;
+use crate::runtime::os::tcp::round_trip_micros;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::MovedSocket;
 use crate::runtime::reactor::mesh::Mesh;
@@ -91,6 +93,8 @@ pub struct Clients {
     unread: UnreadReplies,
     /// Set once the server is stopping.
     stop: Option<Stop>,
+    /// Tests replace it, because their time is simulated.
+    round_trip: RoundTripMeter,
     /// See [`CATCH_UP_MICROS`].
     catching_up_until: Micros,
     redis: RedisFront,
@@ -186,6 +190,7 @@ impl Clients {
             partial_frames: PartialFrames::new(capacity.partial_frame_bytes),
             unread: UnreadReplies::new(reply_memory, store),
             stop: None,
+            round_trip: round_trip_micros,
             catching_up_until: Micros(0),
             redis: RedisFront::new(limits.redis_protocol, store, redis_shared),
             security,

@@ -5,7 +5,7 @@ mod stop;
 use std::net::{Shutdown, SocketAddr};
 
 use super::buffered_socket::{BufferedSocket, Received};
-use super::last_pipeline::{LastPipeline, Piece};
+use super::last_pipeline::{ClientWrite, LastPipeline};
 use super::partial_frames::PartialFrame;
 use super::redis_front::RedisFront;
 use super::undelivered::Undelivered;
@@ -111,7 +111,7 @@ pub(super) struct Connection {
     /// Whether a Redis client has sent its last byte. The connection stays open until its commands are answered.
     has_input_ended: bool,
     /// What was taken of a Redis client's current write.
-    piece: Piece,
+    write: ClientWrite,
     /// Until when more of its pipeline may come.
     pipeline_until: Micros,
     /// Set while a stopping server waits for the end of that pipeline.
@@ -167,7 +167,7 @@ impl Connection {
             has_short_timeout: false,
             status_requests: 0,
             has_input_ended: false,
-            piece: Piece::default(),
+            write: ClientWrite::default(),
             pipeline_until: Micros(0),
             last_pipeline: None,
         }

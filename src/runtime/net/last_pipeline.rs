@@ -14,30 +14,50 @@
 //! A pause that is too short cuts the pipeline of a thread that waits for a CPU. One that is too long runs into the
 //! client's timeout, which also makes it resend. So the pause depends on what the client has sent, and the withheld
 //! bytes trickle out during it: most libraries apply their timeout to each read.
+//!
+//! The network can cause a pause, too. The client's kernel holds back what was written until it gets an ACK, because of
+//! Nagle's algorithm or a full congestion window. So a stopping server acknowledges input immediately, and adds the
+//! connection's round trip to every pause.
+
+use std::os::fd::BorrowedFd;
 
 use crate::types::ids::Micros;
 
+/// The pause after a single command. It suffices for the client's kernel to act on the ACK.
+pub(super) const ACK_PAUSE_MICROS: u64 = 2_000;
 /// The pause that ends a pipeline.
 pub(super) const SHORT_PAUSE_MICROS: u64 = 20_000;
-/// The same for a pipeline that is so long that a library may write it in pieces.
+/// The same for a pipeline that is so long that a library may need several writes for it.
 pub(super) const LONG_PAUSE_MICROS: u64 = 80_000;
-/// How long the rest of a command may take. It allows for one retransmission by TCP.
+/// How long the rest of a command or of a TLS record may take. It allows for one retransmission by TCP.
 pub(super) const PARTIAL_COMMAND_MICROS: u64 = 300_000;
-/// A piece of this size belongs to a long pipeline. redis-py writes pieces of 6,000 bytes, and the server may read the
+/// The most that the round trip adds to a pause.
+pub(super) const NETWORK_DELAY_MICROS_MAX: u64 = 300_000;
+/// The longest pause between two complete commands of a pipeline.
+pub(in crate::runtime) const PIPELINE_PAUSE_MICROS_MAX: u64 = LONG_PAUSE_MICROS + NETWORK_DELAY_MICROS_MAX;
+/// A write of this size belongs to a long pipeline. redis-py writes 6,000 bytes at a time, and the server may read the
 /// first few commands separately.
 const LONG_PIPELINE_BYTES: usize = 5_500;
 /// How many bytes are withheld. These are only a few replies, because each may belong to another caller of the client.
 const WITHHELD_BYTES_MAX: usize = 16;
 
-/// Commands that a client has written together. The network may split them, usually within a command, so a piece ends
+/// Returns the round-trip time of a socket, in microseconds. Tests replace the kernel's measurement.
+pub(super) type RoundTripMeter = fn(BorrowedFd<'_>) -> u64;
+
+/// What a connection with this shortest round trip adds to its pauses. A quarter more allows for jitter.
+pub(super) fn network_delay_micros(round_trip_micros: u64) -> u64 {
+    (round_trip_micros + round_trip_micros / 4).min(NETWORK_DELAY_MICROS_MAX)
+}
+
+/// Commands that a client has written together. The network may split them, usually within a command, so a write ends
 /// when no input is left over.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Piece {
+pub(super) struct ClientWrite {
     pub(super) commands: u64,
     pub(super) bytes: usize,
 }
 
-impl Piece {
+impl ClientWrite {
     /// For how long more of its pipeline may follow.
     #[inline]
     pub(super) fn pause_micros(self) -> u64 {
@@ -55,13 +75,28 @@ pub(super) struct LastPipeline {
     pub(super) withheld: Vec<u8>,
     /// How much the client had sent at the last check.
     pub(super) arrived_bytes: u64,
+    /// How much had been read at the last ACK, and when that was sent.
+    pub(super) acknowledged_bytes: u64,
+    pub(super) acknowledged_at: Micros,
+    pub(super) network_delay_micros: u64,
+    /// Whether the client had all its replies at the stop, and has sent nothing since. Any other client that sends more
+    /// is in a pipeline.
+    pub(super) may_send_lone_command: bool,
     /// Since when the first of the withheld bytes has been waiting for its turn.
     trickled_at: Micros,
 }
 
 impl LastPipeline {
-    pub(super) fn new(now: Micros, arrived_bytes: u64) -> LastPipeline {
-        LastPipeline { withheld: Vec::new(), arrived_bytes, trickled_at: now }
+    pub(super) fn new(now: Micros, arrived_bytes: u64, network_delay_micros: u64) -> LastPipeline {
+        LastPipeline {
+            withheld: Vec::new(),
+            arrived_bytes,
+            acknowledged_bytes: 0,
+            acknowledged_at: now,
+            network_delay_micros,
+            may_send_lone_command: false,
+            trickled_at: now,
+        }
     }
 
     /// Moves all but the last bytes of the replies to `queue`.

@@ -17,7 +17,7 @@ pub(crate) mod prefault;
 pub mod process_usage;
 pub(crate) mod read_ahead;
 pub(crate) mod sd_notify;
-pub(crate) mod send_queue;
 pub(crate) mod signals;
 pub mod tasks;
+pub(crate) mod tcp;
 pub(crate) mod time_zones;

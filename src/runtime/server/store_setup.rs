@@ -16,6 +16,7 @@ use crate::runtime::disk::back_end::BackEnd;
 use crate::runtime::disk::checkpoint_dir::StoreDirectory;
 use crate::runtime::disk::fill_pace::{FillPace, NodeFillPace};
 use crate::runtime::disk::recovery_progress::{self, RecoveryProgress};
+use crate::runtime::driver::handover::{Handover, NodeHandover};
 use crate::runtime::driver::{Driver, LoopState};
 use crate::runtime::links::starts_file;
 use crate::runtime::links::{Greeter, Links, PeerAddresses, PeerIdentities};
@@ -53,6 +54,7 @@ pub(super) struct StoreSetup {
     pub(super) disk_watch: DiskWatch,
     pub(super) back_end: BackEnd,
     pub(super) fill_pace: Arc<NodeFillPace>,
+    pub(super) handover: Arc<NodeHandover>,
     pub(super) slow_request_micros: u64,
     pub(super) huge_pages: bool,
     pub(super) clients: ClientLimits,
@@ -172,6 +174,7 @@ impl StoreSetup {
             inbox,
             security: self.security,
             adopted: self.adopted,
+            handover: Handover::new(self.handover),
             listener: Some(self.listener),
             peer_listener: self.peer_listener,
             state: LoopState::default(),

@@ -7,6 +7,7 @@ pub(crate) mod connections;
 pub(crate) mod degraded;
 pub(crate) mod exact;
 pub(crate) mod full_nodes;
+pub(crate) mod full_shutdown;
 pub(crate) mod hostile;
 pub(crate) mod killed_checkpoints;
 pub(crate) mod local_reads;

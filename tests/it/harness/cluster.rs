@@ -505,7 +505,6 @@ impl Cluster {
     }
 
     /// Waits until a node has stopped by itself.
-    #[allow(dead_code, reason = "only tests/quick uses it")]
     pub(crate) fn await_end(&mut self, number: usize) -> ExitStatus {
         let node = self.nodes[number].as_mut().expect("it runs");
         let since = Instant::now();

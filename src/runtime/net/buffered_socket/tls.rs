@@ -53,6 +53,11 @@ impl BufferedSocket {
         self.tls.as_ref().is_some_and(|tls| tls.tunnel.is_handshaking())
     }
 
+    /// Whether only a part of a TLS record has been received. Its plaintext is not available yet.
+    pub(in crate::runtime::net) fn has_partial_record(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.tunnel.has_partial_record())
+    }
+
     /// Why the socket is [`Received::Broken`], if TLS is the reason.
     pub(in crate::runtime) fn tls_error(&self) -> Option<&TlsError> {
         self.tls.as_ref()?.error.as_ref()

@@ -2,6 +2,7 @@
 
 use super::{Capacity, Clients};
 use crate::runtime::net::connection::{Connection, ConnectionPhase};
+use crate::runtime::net::last_pipeline::RoundTripMeter;
 use crate::runtime::net::lingering::Lingering;
 use crate::runtime::net::partial_frames::PartialFrames;
 
@@ -11,6 +12,11 @@ impl Clients {
         self.capacity = capacity;
         self.partial_frames = PartialFrames::new(capacity.partial_frame_bytes);
         self.lingering = Lingering::new(self.inbox.clone(), self.limits.reply_micros, capacity.lingering_connections);
+    }
+
+    /// Replaces the kernel's measurement of round trips.
+    pub(in crate::runtime::net) fn set_round_trip(&mut self, round_trip: RoundTripMeter) {
+        self.round_trip = round_trip;
     }
 
     pub(in crate::runtime::net) fn connections(&self) -> impl Iterator<Item = &Connection> {

@@ -6,7 +6,7 @@ use crate::gateway::{Admission, ConnectionId, Gateway};
 use crate::mutant::mutant;
 use crate::redis;
 use crate::runtime::net::connection::{Connection, ConnectionPhase, Protocol};
-use crate::runtime::net::last_pipeline::Piece;
+use crate::runtime::net::last_pipeline::ClientWrite;
 use crate::runtime::net::redis_front::RedisFront;
 use crate::runtime::net::turn_budget::{TurnBudget, VISIT_BYTES_MAX};
 use crate::store::peer::handshake::PortSecurity;
@@ -149,11 +149,11 @@ fn take_commands(
     let (count, next) = redis.next(now, (id, session), decoder.pending(), gateway, out);
     intake.left.bytes = intake.left.bytes.saturating_sub(session.take_steps());
     let commands = session.commands() - commands_before;
-    connection.pass_on_replies();
+    connection.end_session_step(now);
     decoder.consume(count);
     if count > 0 {
         connection.note_progress(now);
-        connection.note_piece(now, Piece { commands, bytes: count }, !decoder.is_empty());
+        connection.note_write(now, ClientWrite { commands, bytes: count }, !decoder.is_empty());
     }
 
     // A session has one batch of commands in flight. Later commands wait for its replies, which keeps their order.

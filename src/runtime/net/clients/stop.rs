@@ -4,6 +4,7 @@
 //! |---|---|
 //! | 0 | all connections are closed, except those of Redis clients in the middle of a pipeline (`last_pipeline.rs`) |
 //! | [`STOP_INPUT_MICROS`] | a client that still sends is closed; the others get replies to all that they have sent |
+//! | up to 250 ms later | the node hands over its leaderships, or earlier if it has no work (`driver/handover.rs`) |
 //! | [`STOP_NEW_BATCHES_MICROS`] | commands that were not read yet are refused, so that their pipeline is not resent |
 //! | [`STOP_REQUESTS_MICROS`] | so are commands that wait for earlier ones in their batch |
 //! | [`STOP_WAIT_MICROS_MAX`] | the remaining connections are cut off |
@@ -22,7 +23,7 @@ use crate::types::ids::Micros;
 use crate::types::limits::{LEADER_WAIT_MICROS_MAX, REDIS_REPLY_MICROS_MAX, SHUTDOWN_MICROS_MAX};
 
 /// How long a Redis client may take to send the rest of its pipeline. A shared connection may never pause.
-pub(in crate::runtime::net) const STOP_INPUT_MICROS: u64 = 1_000_000;
+pub(in crate::runtime) const STOP_INPUT_MICROS: u64 = 1_000_000;
 /// A batch that began much later might still be waiting for its shards at the end of the stop. And if one batch has
 /// waited for a leader since before the stop, the next one should not wait again.
 pub(in crate::runtime::net) const STOP_NEW_BATCHES_MICROS: u64 = LEADER_WAIT_MICROS_MAX - 200_000;
@@ -49,7 +50,7 @@ impl Clients {
         for id in self.ids() {
             let Some(connection) = connection_mut(&mut self.slots, id) else { continue };
             sessions.extend(matches!(connection.protocol, Protocol::Redis(_)).then_some(id));
-            if !connection.begin_last_pipeline(now) || mutant!("stops-cut-pipelines") {
+            if !connection.begin_last_pipeline(now, self.round_trip) || mutant!("stops-cut-pipelines") {
                 self.close_for_stop(id);
             }
         }
@@ -73,11 +74,14 @@ impl Clients {
             return self.give_up(gateway);
         }
 
+        let is_first_check = stop.check_at == began.plus(STOP_CHECK_MICROS);
         let mut sessions = mem::take(&mut stop.sessions);
         sessions.retain(|id| self.check_session(now, began, *id));
+
+        // The second check releases the last replies to lone commands, so it does not wait for many busy connections.
         let is_read = |id: &&ConnectionId| connection_mut(&mut self.slots, **id).is_some_and(|one| !one.is_ending());
-        let interval =
-            STOP_CHECK_MICROS.max(sessions.iter().filter(is_read).count() as u64 * CHECK_MICROS_PER_CONNECTION);
+        let busy_connections = if is_first_check { 0 } else { sessions.iter().filter(is_read).count() as u64 };
+        let interval = STOP_CHECK_MICROS.max(busy_connections * CHECK_MICROS_PER_CONNECTION);
         self.stop = Some(Stop { began, sessions, check_at: now.plus(interval) });
     }
 

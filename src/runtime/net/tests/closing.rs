@@ -1,5 +1,6 @@
 //! Slow readers, lingering, and the graceful stop. The tests set the time, and run each turn.
 
+mod held_back;
 mod pipelines;
 
 use socket2::{Domain, SockRef, Socket, Type};
@@ -7,10 +8,11 @@ use socket2::{Domain, SockRef, Socket, Type};
 use super::redis::{moved, sockets};
 use super::*;
 use crate::runtime::net::clients::Capacity;
-use crate::runtime::net::clients::stop::STOP_WAIT_MICROS_MAX;
+use crate::runtime::net::clients::stop::{STOP_CHECK_MICROS, STOP_WAIT_MICROS_MAX};
 use crate::runtime::net::connection::ConnectionPhase;
+use crate::runtime::net::last_pipeline::RoundTripMeter;
 use crate::runtime::net::lingering::LINGER_MICROS;
-use crate::runtime::os::send_queue::unacknowledged_bytes;
+use crate::runtime::os::tcp::unacknowledged_bytes;
 use crate::types::limits::SHUTDOWN_MICROS_MAX;
 
 const REPLY_MICROS: u64 = 4_000_000;
@@ -37,7 +39,9 @@ impl TestStore {
         let limits = ClientLimits { reply_micros: REPLY_MICROS, ..limits };
         let (memory, redis_shared) = (ReplyMemory::new(0, 0, 1), Arc::new(RedisShared::new(1)));
         let (security, places) = (Security::for_tests(port), places(1_000, 9));
-        let clients = Clients::new(inbox.clone(), limits, places.clone(), memory, StoreId(0), redis_shared, security);
+        let mut clients =
+            Clients::new(inbox.clone(), limits, places.clone(), memory, StoreId(0), redis_shared, security);
+        clients.set_round_trip(|_| 0);
         let config = GatewayConfig { requires_login: port == PortSecurity::Secure, ..gateway_config() };
         TestStore {
             clients,
@@ -181,6 +185,8 @@ fn idle_connections_do_not_delay_a_stop_and_all_busy_ones_linger() {
 
     store.clients.stop(store.now);
     store.pass(0);
+    assert_eq!((store.clients.count(), store.clients.lingering_count()), (BUSY, 0));
+    store.pass(STOP_CHECK_MICROS);
     assert_eq!((store.clients.count(), store.clients.lingering_count()), (0, BUSY));
     store.pass(200_000);
     assert!(store.clients.is_drained());

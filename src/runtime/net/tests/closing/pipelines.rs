@@ -9,41 +9,48 @@ use crate::runtime::net::clients::stop::{
 use crate::runtime::net::last_pipeline::{LONG_PAUSE_MICROS, PARTIAL_COMMAND_MICROS, SHORT_PAUSE_MICROS};
 use crate::store::part::PartBody;
 
-const PING: &str = "PING\r\n";
-const PONG: &str = "+PONG\r\n";
+pub(super) const PING: &str = "PING\r\n";
+pub(super) const PONG: &str = "+PONG\r\n";
 const STOPPING: &str = "-UNAVAILABLE the server is stopping; this attempt was not applied\r\n";
 
 /// A store with one Redis client.
-struct Scene {
-    store: TestStore,
-    client: TcpStream,
-    server: TcpStream,
-    received: String,
+pub(super) struct Scene {
+    pub(super) store: TestStore,
+    pub(super) client: TcpStream,
+    pub(super) server: TcpStream,
+    pub(super) received: String,
 }
 
 impl Scene {
-    /// The client has written these commands when the stop begins.
-    fn stop_after(writes: &[&str]) -> Scene {
-        let mut store = TestStore::open();
+    pub(super) fn connect(mut store: TestStore) -> Scene {
         let (client, server) = sockets();
         client.set_nonblocking(true).and_then(|()| client.set_nodelay(true)).expect("set");
         server.set_nodelay(true).expect("set");
         store.clients.admit_redis(store.now, moved(server.try_clone().expect("a descriptor")), b"", &mut store.gateway);
-        let mut scene = Scene { store, client, server, received: String::new() };
+        Scene { store, client, server, received: String::new() }
+    }
+
+    /// The client has written these commands when the stop begins.
+    pub(super) fn stop_after(writes: &[&str]) -> Scene {
+        let mut scene = Scene::connect(TestStore::open());
         writes.iter().for_each(|commands| scene.write(commands));
-        scene.store.clients.stop(scene.store.now);
-        scene.pass(0);
+        scene.stop();
         scene
     }
 
-    fn write(&mut self, commands: &str) {
+    pub(super) fn stop(&mut self) {
+        self.store.clients.stop(self.store.now);
+        self.pass(0);
+    }
+
+    pub(super) fn write(&mut self, commands: &str) {
         self.client.write_all(commands.as_bytes()).expect("there is room");
         await_delivery(&self.client, &self.server);
         self.store.pass(0);
     }
 
     /// Lets time pass, and reads what the server has sent.
-    fn pass(&mut self, micros: u64) {
+    pub(super) fn pass(&mut self, micros: u64) {
         self.store.pass(micros);
         await_delivery(&self.server, &self.client);
         if let Err(error) = self.client.read_to_string(&mut self.received) {
@@ -52,7 +59,7 @@ impl Scene {
     }
 
     /// The shard replies to the request in flight, which has one key. Its count is 7.
-    fn reply(&mut self) {
+    pub(super) fn reply(&mut self) {
         let PartRequest { ticket, shard, body, .. } = self.store.parts.pop().expect("a request");
         let index = Index(1);
         let body = if matches!(body, PartBody::Get { .. }) {
@@ -64,12 +71,12 @@ impl Scene {
         self.pass(0);
     }
 
-    fn is_closed(&self) -> bool {
+    pub(super) fn is_closed(&self) -> bool {
         self.store.clients.count() == 0
     }
 }
 
-fn await_delivery(from: &TcpStream, to: &TcpStream) {
+pub(super) fn await_delivery(from: &TcpStream, to: &TcpStream) {
     await_kernel(|| {
         SockRef::from(to).set_tcp_quickack(true).expect("set");
         unacknowledged_bytes(from.as_fd()) == 0
@@ -111,10 +118,14 @@ fn a_client_with_a_short_read_timeout_keeps_receiving_bytes_during_the_pause() {
 }
 
 #[test]
-fn the_reply_to_a_single_command_is_not_delayed() {
-    let mut scene = Scene::stop_after(&[PING, "INCR a\r\n"]);
-    scene.reply();
-    assert!(scene.received == "+PONG\r\n:7\r\n" && scene.is_closed());
+fn the_reply_to_a_single_command_waits_only_for_the_first_check() {
+    for (shard_micros, delay) in [(0, STOP_CHECK_MICROS), (STOP_CHECK_MICROS, 0)] {
+        let mut scene = Scene::stop_after(&[PING, "INCR a\r\n"]);
+        scene.pass(shard_micros);
+        scene.reply();
+        scene.pass(delay);
+        assert!(scene.received == "+PONG\r\n:7\r\n" && scene.is_closed());
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ use super::model::{Model, Scene};
 use super::script::Script;
 use super::shape::draw_size;
 use crate::runtime::net::clients::Capacity;
-use crate::runtime::os::send_queue::unacknowledged_bytes;
+use crate::runtime::os::tcp::unacknowledged_bytes;
 use crate::runtime::tests::seeds::Run;
 use crate::tls::{Authority, Connector, Tunnel};
 use crate::types::ids::ClusterId;

@@ -72,6 +72,7 @@ const PATHS: &[&str] = &[
     "client: writes after the stop, and gets all replies",
     "stop: commands that had arrived are answered",
     "stop: it waits for a pause after a pipeline",
+    "stop: it waits for the round trip",
 ];
 
 /// Records a size as a path, if it is near a buffer limit.

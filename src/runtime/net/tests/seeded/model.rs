@@ -4,7 +4,8 @@
 //! 2. The server acts on a timeout or a limit only if the client and the node have given it that reason.
 //! 3. A connection ends only for such a reason, or because the client has asked for it. After a timeout, it does end.
 //! 4. A refused increment is not applied. An applied one is answered, unless the connection was cut off.
-//! 5. A stop ends a Redis connection between pipelines: after a pause, and with replies to all that has arrived.
+//! 5. A stop ends a Redis connection between pipelines: after a pause and a round trip, and with replies to all that
+//!    has arrived.
 
 use std::fmt;
 use std::ops::Range;
@@ -12,7 +13,7 @@ use std::ops::Range;
 use super::coverage::reach_size;
 use super::node::Applied;
 use super::script::{Expected, Request, Script, count_of};
-use super::shape::Shape;
+use super::shape::{DISTANT_MICROS, Shape};
 use crate::runtime::net::cause::Cause;
 use crate::runtime::net::clients::Capacity;
 use crate::runtime::net::clients::stop::{STOP_INPUT_MICROS, STOP_NEW_BATCHES_MICROS, STOP_WAIT_MICROS_MAX};
@@ -141,9 +142,12 @@ impl Model {
             && written <= self.arrived
             && !(self.script.is_closed() || self.has_half_closed)
         {
-            let pause_end = written_at.plus(SHORT_PAUSE_MICROS);
+            let round_trip_micros = if scene.shape.has_distant_clients { DISTANT_MICROS } else { 0 };
+            let pause_end = written_at.plus(SHORT_PAUSE_MICROS + round_trip_micros);
             assert!(pause_end <= scene.now, "the stop has not waited for a pause: {self}");
-            run.reach_if(scene.stopped_at < Some(pause_end), "stop: it waits for a pause after a pipeline");
+            let has_waited = scene.stopped_at < Some(pause_end);
+            run.reach_if(has_waited, "stop: it waits for a pause after a pipeline");
+            run.reach_if(has_waited && round_trip_micros > 0, "stop: it waits for the round trip");
         }
     }
 

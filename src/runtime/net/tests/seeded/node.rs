@@ -9,7 +9,7 @@ use std::time::Duration;
 use socket2::SockRef;
 
 use super::script::{RequestName, count_of, request_of};
-use super::shape::Shape;
+use super::shape::{DISTANT_MICROS, Shape};
 use crate::gateway::{Gateway, GatewayConfig};
 use crate::runtime::net::connection::{Connection, ConnectionPhase, Protocol};
 use crate::runtime::net::tests::gateway_config;
@@ -86,6 +86,7 @@ impl Node {
             let mut clients =
                 Clients::new(inbox.clone(), shape.limits, places, reply_memory, id, redis_shared, security);
             clients.set_capacity(shape.capacity);
+            clients.set_round_trip(if shape.has_distant_clients { |_| DISTANT_MICROS } else { |_| 0 });
             clients.listen(listener).expect("room");
             Store {
                 address,

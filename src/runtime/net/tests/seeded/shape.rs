@@ -24,6 +24,9 @@ const _: () = assert!(PARTIAL_FRAME_BYTES_COPIED == BEFORE_LOGIN_BYTES_MAX, "oth
 /// How far from a limit a size may be to count as near it. That includes the header of a frame or a TLS record.
 pub(super) const NEAR_BYTES: usize = 32;
 
+/// The round trip to a distant client.
+pub(super) const DISTANT_MICROS: u64 = 100_000;
+
 /// A size on either side of a limit.
 pub(super) fn draw_near(run: &mut Run, limit: usize) -> usize {
     let distance = run.pick(&[1, 2, NEAR_BYTES]);
@@ -63,6 +66,8 @@ pub(super) struct Shape {
     /// Whether gateways time requests out. They do not after a pause of the process.
     pub(super) has_request_timeouts: bool,
     pub(super) stops: bool,
+    /// Whether the stores measure a round trip of [`DISTANT_MICROS`] to each client, instead of none.
+    pub(super) has_distant_clients: bool,
 }
 
 impl Shape {
@@ -111,6 +116,7 @@ impl Shape {
             is_cut_off: run.one_in(12),
             has_request_timeouts: run.one_in(2),
             stops: run.one_in(3),
+            has_distant_clients: run.seed % 2 == 1,
         }
     }
 }
