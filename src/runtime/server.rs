@@ -104,6 +104,7 @@ const MET_MICROS_MAX: u64 = 5_000_000;
 pub fn run(config: &Config) -> Result<(), ServeError> {
     // Both come before the first thread. Each thread has a user of its own, and inherits it.
     create_files_for_owner_of(&config.data_dir);
+    descriptors::grow_table_early(config);
     let logs = logs::start(config.log_format, &config.log_level);
     config.log_warnings();
     // A start that has to create a file then fails with "No space left on device", which misleads.

@@ -204,6 +204,47 @@ fn a_store_leaves_an_isolated_cpu_alone_while_an_ordinary_core_is_free() {
     }
 }
 
+/// The server's program on a machine whose huge pages have the size in `file`.
+fn with_huge_page_size(file: &Path, inner: &Command) -> Command {
+    const SCRIPT: &str = r#"mount --bind "$0" /sys/kernel/mm/transparent_hugepage/hpage_pmd_size && exec "$@""#;
+    let mut command = bare_command_of(Path::new("unshare"));
+    command.args(["--mount", "sh", "-c", SCRIPT]).arg(file).arg(inner.get_program()).args(inner.get_args());
+    command
+}
+
+#[test]
+fn counters_ask_for_huge_pages_of_2_mib_but_not_of_512_mib() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("size");
+    for (mebibytes, is_used) in [(2, true), (512, false)] {
+        fs::write(&file, format!("{}\n", mebibytes << 20)).unwrap();
+        if !with_huge_page_size(&file, &Command::new("true")).status().is_ok_and(|status| status.success()) {
+            return dkc::skip::skip("this needs root, unshare and a kernel with transparent huge pages");
+        }
+
+        // One store is enough, and saves the doctor's measurement of IOPS.
+        let data_dir = folder.path().join(mebibytes.to_string());
+        let server = Server::await_ready(with_huge_page_size(&file, &command(&data_dir)).arg("--stores=1"));
+        server.connect().increment(&[("key", 1)]).unwrap();
+        let mappings = fs::read_to_string(server.proc_directory().join("smaps")).unwrap();
+        assert_eq!(mappings.lines().any(|line| line.starts_with("VmFlags:") && line.contains(" hg")), is_used);
+
+        let report = with_huge_page_size(&file, &bare_command()).args(["doctor", "--data-dir"]).arg(&data_dir).output();
+        let report = String::from_utf8(report.unwrap().stdout).unwrap();
+        assert_eq!(report.contains("WARN  huge pages      not used, because this kernel's have 512 MiB"), !is_used);
+    }
+}
+
+/// Otherwise a store would sleep in `accept` whenever the table doubles.
+#[test]
+fn the_descriptor_table_has_room_for_all_connections_before_the_first_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path(), &["--stores=2", "--connections-max=200"]);
+    let status = fs::read_to_string(server.proc_directory().join("status")).unwrap();
+    let slots = status.lines().find_map(|line| line.strip_prefix("FDSize:")).map(str::trim);
+    assert_eq!(slots, Some("1024"), "the node needs 876, and the kernel rounds up to a power of two");
+}
+
 #[test]
 fn the_cores_are_found_on_a_machine_with_more_than_1024_possible_cpus() {
     let folder = tempfile::tempdir().unwrap();

@@ -56,6 +56,9 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     report("kernel", machine::kernel(config.io));
     let unused = node.and_then(|node| unused_cores::warning(node, &nodes, config.stores_of_single_server()));
     report("cores", machine::cores(shape.stores, unused));
+    if let Some(finding) = machine::numa_balancing(shape.stores) {
+        report("NUMA balancing", finding);
+    }
     report("locked memory", machine::locked_memory(config.io, shape.stores));
     report("open files", machine::open_files(&cluster, config.clients.connections));
     report("disk I/O", machine::disk_io(config.io, shape.stores));

@@ -123,7 +123,8 @@ pub(super) struct Flags {
     memory_max: Option<u64>,
 
     /// Request huge pages for the counters (MADV_HUGEPAGE). If memory is fragmented, a store may stall while the kernel
-    /// assembles one; to avoid that, set /sys/kernel/mm/transparent_hugepage/defrag to `defer`
+    /// assembles one; to avoid that, set /sys/kernel/mm/transparent_hugepage/defrag to `defer`. Huge pages of more than
+    /// 64 MiB, as on Arm kernels with 64 KiB pages, are never requested
     #[arg(
         long, value_name = "BOOL", default_value = "true", default_missing_value = "true", num_args = 0..=1,
         require_equals = true, action = clap::ArgAction::Set
@@ -154,9 +155,10 @@ pub(super) struct Flags {
     checkpoint_log: u64,
 
     /// Maximum rate at which each store writes checkpoints, in bytes per second, such as 64MiB. It also limits how fast
-    /// a store reads checkpoints to send them to other nodes. Writing usually stays below the limit, because a
-    /// checkpoint is throttled to finish shortly before the next one is due [default: 64MiB; with more than 8 stores,
-    /// each exceeds its share of 512MiB only to keep up with its log, or on a full disk]
+    /// a store reads checkpoints to send them to other nodes; by default each store may send 64MiB per second, however
+    /// many stores there are. Writing usually stays below the limit, because a checkpoint is throttled to finish
+    /// shortly before the next one is due [default: 64MiB; with more than 8 stores, each writes more than its share of
+    /// 512MiB only to keep up with its log, or on a full disk]
     #[arg(long, value_name = "SIZE", value_parser = parse_checkpoint_rate)]
     checkpoint_rate: Option<u64>,
 

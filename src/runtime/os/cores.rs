@@ -73,6 +73,18 @@ impl Cores {
         self.cores.iter().map(Vec::len).sum()
     }
 
+    /// Number of NUMA nodes of the machine. 0 if the kernel does not tell.
+    #[must_use]
+    pub fn numa_node_count(&self) -> usize {
+        self.numa_nodes.len()
+    }
+
+    /// Whether this many stores are pinned to their CPUs.
+    #[must_use]
+    pub fn pins(&self, stores: usize) -> bool {
+        self.of_stores(stores).iter().all(|placement| !placement.cpus.is_empty())
+    }
+
     /// Where each store runs.
     #[must_use]
     pub fn of_stores(&self, stores: usize) -> Vec<Placement> {

@@ -12,6 +12,10 @@
 //! The first 2 MiB are on small pages. Otherwise the first key of each store would wait until a whole huge page is
 //! zeroed.
 //!
+//! Arm kernels with pages of 64 KiB have huge pages of 512 MiB. Linux merges adjacent mappings, so one such page could
+//! hold the tables of several stores, on one NUMA node, and block them all while it is assembled. There, the pool asks
+//! for small pages.
+//!
 //! Addresses are mapped `RESERVE_BYTES` at a time, which costs nothing until they are touched. They are never unmapped.
 //! When the pool shrinks, the kernel gets the memory behind them back (`MADV_DONTNEED`).
 
@@ -24,15 +28,28 @@ use crate::counters::{FRAME_BYTES, Frame, FrameSource, Pool};
 use crate::runtime::os::prefault::{Chunk, Prefaulter};
 use crate::types::limits::{STORE_CACHE_BYTES_MAX, STORE_REPLY_BYTES_MAX, STORE_REQUEST_BYTES_MAX};
 
-/// Size of a huge page on common machines. On others, less of the reserve is on huge pages.
+/// Size of a huge page on common machines.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// How many bytes of addresses to map at a time.
 const RESERVE_BYTES: usize = 64 << 20;
+/// The size of this kernel's huge pages, in bytes.
+const HUGE_PAGE_SIZE_FILE: &str = "/sys/kernel/mm/transparent_hugepage/hpage_pmd_size";
 
 /// A memory pool for the counters of one store, on huge pages if wanted and possible.
 #[must_use]
 pub fn pool(huge_pages: bool) -> Pool {
+    let huge_pages = huge_pages && oversized_huge_page_bytes().is_none();
     Pool::new(MappedFrames { huge_pages, ..MappedFrames::default() })
+}
+
+/// The size of the kernel's huge pages, if they are too large to be used.
+#[must_use]
+pub fn oversized_huge_page_bytes() -> Option<u64> {
+    read_oversized(Path::new(HUGE_PAGE_SIZE_FILE))
+}
+
+fn read_oversized(size_file: &Path) -> Option<u64> {
+    read_bytes(size_file).filter(|bytes| *bytes > RESERVE_BYTES as u64)
 }
 
 /// The frames of one store's pool.
@@ -139,7 +156,7 @@ pub fn process_limit() -> u64 {
 }
 
 fn lowest_limit(machine: u64, cgroups: &Path, groups: &str) -> u64 {
-    limit_files(cgroups, groups).iter().filter_map(|file| read_limit(file)).fold(machine, u64::min)
+    limit_files(cgroups, groups).iter().filter_map(|file| read_bytes(file)).fold(machine, u64::min)
 }
 
 /// The files that may contain a memory limit for a process with this `/proc/self/cgroup`: those of its cgroup and of
@@ -165,9 +182,9 @@ fn limit_files(cgroups: &Path, groups: &str) -> Vec<PathBuf> {
     files
 }
 
-/// The limit in a file. `max`, 0 and anything else mean none.
-fn read_limit(file: &Path) -> Option<u64> {
-    std::fs::read_to_string(file).ok()?.trim().parse().ok().filter(|limit| *limit > 0)
+/// The size or limit in a file of the kernel. `max`, 0 and anything else mean none.
+fn read_bytes(file: &Path) -> Option<u64> {
+    std::fs::read_to_string(file).ok()?.trim().parse().ok().filter(|bytes| *bytes > 0)
 }
 
 #[cfg(test)]
@@ -222,6 +239,18 @@ mod tests {
             assert_eq!(reserve.as_ptr().align_offset(HUGE_PAGE_BYTES), 0);
             assert_eq!(size_of_val(reserve), RESERVE_BYTES);
             assert!(reserve.iter().step_by(16).all(|frame| frame[0] == 0));
+        }
+    }
+
+    #[test]
+    fn only_huge_pages_that_exceed_a_reserve_are_oversized() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let file = directory.path().join("hpage_pmd_size");
+        assert_eq!(read_oversized(&file), None);
+        // Arm kernels with pages of 4, 16 and 64 KiB.
+        for (bytes, is_oversized) in [(2 << 20, false), (32 << 20, false), (512 << 20, true)] {
+            std::fs::write(&file, format!("{bytes}\n")).expect("written");
+            assert_eq!(read_oversized(&file), is_oversized.then_some(bytes));
         }
     }
 
@@ -317,10 +346,10 @@ mod tests {
     fn a_cgroup_file_sets_a_limit_only_if_it_contains_a_number() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let file = directory.path().join("memory.max");
-        assert_eq!(read_limit(&file), None);
+        assert_eq!(read_bytes(&file), None);
         for (text, limit) in [("max\n", None), ("1073741824\n", Some(1 << 30)), ("", None)] {
             std::fs::write(&file, text).expect("written");
-            assert_eq!(read_limit(&file), limit, "{text:?}");
+            assert_eq!(read_bytes(&file), limit, "{text:?}");
         }
         assert!(process_limit() > 0);
     }

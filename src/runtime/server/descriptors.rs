@@ -6,10 +6,15 @@
 //!
 //! The first three get the most that they can need in the present cluster, and clients get the rest. So clients never
 //! take the descriptors of logs, checkpoints and links. When nodes join, the share of clients shrinks.
+//!
+//! The kernel doubles a process's descriptor table when it is full. With several threads, the call that needs the room
+//! sleeps for an RCU grace period, which can take tens of milliseconds. So that this is never a store's `accept`, the
+//! table gets its full size in advance.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rustix::io::fcntl_dupfd_cloexec;
 use rustix::process::Resource;
 
 use super::checks::{CheckError, raise};
@@ -139,6 +144,18 @@ impl DescriptorBudget {
         self.suggested.min(DESCRIPTORS_MAX).max(self.needed)
     }
 
+    /// How many descriptors the node can use. The limit alone is no bound: it can be a billion.
+    fn usable(self) -> u64 {
+        self.allowed.min(self.advised())
+    }
+
+    /// Grows the kernel's descriptor table to hold them all. The table never shrinks, and takes 8 bytes per descriptor.
+    fn grow_table(self) {
+        let highest = i32::try_from(self.usable().saturating_sub(1)).unwrap_or(i32::MAX);
+        // If this fails, the table grows on demand.
+        drop(fcntl_dupfd_cloexec(std::io::stderr(), highest));
+    }
+
     /// How many client connections the node can have.
     pub(crate) fn connections(self) -> u64 {
         self.served.min(self.wanted)
@@ -157,6 +174,13 @@ impl DescriptorBudget {
             )
         })
     }
+}
+
+/// Grows the descriptor table for the node's clients. Before the second thread starts, that needs no grace period.
+/// [`ClientShare`] adds what is known only later, such as the links.
+pub(super) fn grow_table_early(config: &Config) {
+    let shape = Node::read_identity(&config.data_dir).map_or_else(|_| config.new_shape(), |node| node.shape);
+    DescriptorBudget::claim(&ClusterShape::single(shape.stores), config.clients.connections).grow_table();
 }
 
 /// Keeps the places of a node's clients at what the present cluster leaves.
@@ -198,6 +222,7 @@ impl ClientShare {
         if let Some(warning) = budget.warning() {
             tracing::warn!("{warning}");
         }
+        budget.grow_table();
         let count = |places: u64| usize::try_from(places).unwrap_or(usize::MAX);
         self.places.resize(count(budget.served), count(budget.refused));
     }
@@ -223,6 +248,17 @@ mod tests {
             let ample = divide(budget.suggested, &cluster);
             assert_eq!((ample.connections(), ample.warning()), (ample.wanted, None));
         }
+    }
+
+    #[test]
+    fn the_descriptor_table_is_sized_by_the_connections_and_not_by_a_huge_limit() {
+        let cluster = ClusterShape::single(2);
+        let budget = divide(1 << 30, &cluster);
+        assert!(
+            (budget.connections() + cluster.own_descriptors()..2 * budget.connections()).contains(&budget.usable())
+        );
+        assert_eq!(divide(4_096, &cluster).usable(), 4_096);
+        assert_eq!(DescriptorBudget::divide(1 << 30, &cluster, 1 << 28).usable(), DESCRIPTORS_MAX);
     }
 
     #[test]

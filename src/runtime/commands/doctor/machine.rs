@@ -8,11 +8,14 @@ use rustix::process::{Resource, getrlimit};
 use super::finding::{Finding, show_bytes};
 use crate::runtime::os::cores::Cores;
 use crate::runtime::os::executors::IoMode;
-use crate::runtime::os::memory::process_limit;
+use crate::runtime::os::memory::{oversized_huge_page_bytes, process_limit};
 use crate::runtime::server::checks::{self, BackEnds, CheckError};
 use crate::runtime::server::descriptors::{ClusterShape, DescriptorBudget};
 
 const HUGE_PAGES_FILE: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
+const NUMA_BALANCING_FILE: &str = "/proc/sys/kernel/numa_balancing";
+/// The bit in that file for balancing between sockets. Another one only promotes pages from slow memory, such as CXL.
+const NUMA_BALANCING_NORMAL: u32 = 1;
 const CLOCK_SOURCE_FILE: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
 /// Clock sources that need a system call and a slow device access for each reading.
 const SLOW_CLOCK_SOURCES: [&str; 2] = ["acpi_pm", "hpet"];
@@ -62,11 +65,10 @@ pub(super) fn open_files(cluster: &ClusterShape, connections: usize) -> Finding 
 /// `unused` is the warning for a cluster's node with too few stores.
 pub(super) fn cores(stores: u16, unused: Option<String>) -> Finding {
     let cores = Cores::allowed();
-    let is_pinned = cores.of_stores(stores.into()).iter().all(|placement| !placement.cpus.is_empty());
     let found = format!("physical cores: {}; stores: {stores}", cores.count());
     let placement = match cores.count() {
         0 => return Finding::Warning(format!("{found}; the kernel does not tell the CPUs, so set --stores yourself")),
-        _ if is_pinned => "pinned",
+        _ if cores.pins(stores.into()) => "pinned",
         count if usize::from(stores) < count => "not pinned, because there are fewer stores than cores",
         _ => "not pinned, because they are more than the CPUs",
     };
@@ -79,6 +81,24 @@ pub(super) fn cores(stores: u16, unused: Option<String>) -> Finding {
     }
 }
 
+/// A warning if the kernel moves memory between NUMA nodes although the stores cannot move.
+pub(super) fn numa_balancing(stores: u16) -> Option<Finding> {
+    let cores = Cores::allowed();
+    let mode = fs::read_to_string(NUMA_BALANCING_FILE).unwrap_or_default();
+    judge_numa_balancing(&mode, cores.numa_node_count(), cores.pins(stores.into()))
+}
+
+fn judge_numa_balancing(mode: &str, numa_nodes: usize, is_pinned: bool) -> Option<Finding> {
+    let is_on = mode.trim().parse::<u32>().is_ok_and(|mode| mode & NUMA_BALANCING_NORMAL != 0);
+    (is_on && numa_nodes > 1 && is_pinned).then(|| {
+        Finding::Warning(
+            "on, so the kernel periodically unmaps memory that the pinned stores already have on their own node; turn \
+             it off with `sysctl kernel.numa_balancing=0`"
+                .into(),
+        )
+    })
+}
+
 pub(super) fn memory(counter_bytes: u64, stores: u16) -> Finding {
     let limit = process_limit();
     let text = format!("counters may use {} of {}", show_bytes(counter_bytes), show_bytes(limit));
@@ -86,13 +106,18 @@ pub(super) fn memory(counter_bytes: u64, stores: u16) -> Finding {
 }
 
 pub(super) fn huge_pages(is_wanted: bool) -> Finding {
-    judge_huge_pages(is_wanted, &fs::read_to_string(HUGE_PAGES_FILE).unwrap_or_default())
+    judge_huge_pages(is_wanted, &fs::read_to_string(HUGE_PAGES_FILE).unwrap_or_default(), oversized_huge_page_bytes())
 }
 
 /// `modes` lists the kernel's modes, with the selected one in brackets.
-fn judge_huge_pages(is_wanted: bool, modes: &str) -> Finding {
+fn judge_huge_pages(is_wanted: bool, modes: &str, oversized_bytes: Option<u64>) -> Finding {
     match modes.split(['[', ']']).nth(1) {
         _ if !is_wanted => Finding::Passed("turned off with --huge-pages=false".into()),
+        _ if let Some(bytes) = oversized_bytes => Finding::Warning(format!(
+            "not used, because this kernel's have {}, and several stores would share one; lookups of many keys are \
+             faster on a kernel with pages of 4 KiB",
+            show_bytes(bytes)
+        )),
         Some("never") => Finding::Warning(format!(
             "disabled, so lookups of many keys are slower; write `madvise` to {HUGE_PAGES_FILE}"
         )),
@@ -142,10 +167,23 @@ mod tests {
 
     #[test]
     fn missing_huge_pages_cause_a_warning_only_if_they_were_requested() {
-        assert_eq!(judge_huge_pages(true, "always [madvise] never\n"), Finding::Passed("enabled (madvise)".into()));
-        for modes in ["always madvise [never]\n", ""] {
-            assert!(matches!(judge_huge_pages(true, modes), Finding::Warning(_)), "{modes}");
-            assert!(matches!(judge_huge_pages(false, modes), Finding::Passed(_)), "{modes}");
+        let enabled = "always [madvise] never\n";
+        assert_eq!(judge_huge_pages(true, enabled, None), Finding::Passed("enabled (madvise)".into()));
+        for (modes, oversized) in [("always madvise [never]\n", None), ("", None), (enabled, Some(512 << 20))] {
+            assert!(matches!(judge_huge_pages(true, modes, oversized), Finding::Warning(_)), "{modes}");
+            assert!(matches!(judge_huge_pages(false, modes, oversized), Finding::Passed(_)), "{modes}");
+        }
+    }
+
+    #[test]
+    fn numa_balancing_causes_a_warning_only_for_pinned_stores_on_several_numa_nodes() {
+        for mode in ["1\n", "3\n"] {
+            let finding = judge_numa_balancing(mode, 2, true);
+            assert!(matches!(finding, Some(Finding::Warning(text)) if text.contains("kernel.numa_balancing=0")));
+        }
+        for (mode, nodes, is_pinned) in [("0", 2, true), ("2", 2, true), ("", 2, true), ("1", 1, true), ("1", 2, false)]
+        {
+            assert_eq!(judge_numa_balancing(mode, nodes, is_pinned), None, "{mode:?}, {nodes}, {is_pinned}");
         }
     }
 }
