@@ -43,6 +43,7 @@ fn an_old_backup_of_a_node_is_refused_and_the_node_itself_is_not() {
     for _ in 0..3 {
         let text = cluster.refusal(1);
         assert!(text.contains("is an old copy of node") && text.contains("used last"), "{text}");
+        assert!(text.contains("If that directory is refused too, rebuild the node"), "{text}");
     }
     std::fs::remove_dir_all(&data).expect("removed");
     std::fs::rename(&newest, &data).expect("renamed");

@@ -49,8 +49,9 @@ pub enum Refusal {
     #[error("another process is running with the identity of store {} of node {}; stop the copy", .0.store, .0.node)]
     Duplicate(StoreLocation),
     #[error(
-        "this data directory is an old copy of node {node}: {why}, as node {by} remembers. {USE_LAST_DIRECTORY}. Only \
-         if all nodes were restored from the same backup: remove peers.toml from each data directory first"
+        "this data directory is an old copy of node {node}: {why}, as node {by} remembers. {USE_LAST_DIRECTORY}. If \
+         that directory is refused too, rebuild the node (dkc-server rebuild) or replace it. Only if all nodes were \
+         restored from the same backup: remove peers.toml from each data directory first"
     )]
     SelfIsOldCopy { node: NodeId, by: NodeId, why: OldCopy },
     #[error("node {node} {REFORMATTED}, as node {by} remembers. {USE_LAST_DIRECTORY}")]
