@@ -430,7 +430,7 @@ impl Batch {
         let arguments = command.arguments(&self.words, self.login_namespace.as_deref());
         let mut replies = Replies::new(target, command.version);
         let result = step(&mut command.task, arguments, &mut replies, &mut self.load);
-        if replies.has_refused {
+        if replies.has_refused && !command.task.is_probe(&command.arguments(&self.words, None)) {
             self.refused.push(command.name.known());
         }
 

@@ -10,10 +10,11 @@ use std::ops::ControlFlow;
 
 use super::event::NO_NAMESPACE;
 use super::node::{Context, period_start};
-use super::reply::{self, Effect, Failure, KeyResult, Outcome};
+use super::reply::{self, Effect, Failure, KeyResult, Outcome, ReadKind};
 use super::request::{Arguments, Call};
 use super::sorted_set::Ranked;
 use super::throttle;
+use super::unsupported::is_tie_breaker;
 use super::words::session_word;
 use super::work::Work;
 use crate::types::error::ErrorCode;
@@ -217,6 +218,16 @@ impl Task {
             (work, outcome) => write_reply(work, outcome, arguments.set.is_some(), replies),
         }
         ControlFlow::Break(())
+    }
+
+    /// Whether a healthy client sends this command and expects that it may fail, so that its refusal is not counted.
+    pub(super) fn is_probe(&self, arguments: &Arguments<'_>) -> bool {
+        match &self.work {
+            Work::Read(ReadKind::Get, _) => arguments.keys().any(is_tie_breaker),
+            // `move_from_redis.py` sends it with and without `AT`, to find out whether a namespace has periods.
+            Work::Event(event) => event.delta == 0 && event.id == b"probe",
+            _ => false,
+        }
     }
 
     /// Its keys, as the load of its user. A transaction has its key once for each command.

@@ -152,6 +152,12 @@ pub(super) fn is_config_subscription(name: &[u8], mut channels: WordsOf<'_>) -> 
         && channels.all(|channel| channel.ends_with(b"__Booksleeve_MasterChanged"))
 }
 
+/// Whether this is the key that StackExchange.Redis reads when it connects, perhaps with a key prefix.
+#[inline]
+pub(super) fn is_tie_breaker(key: &[u8]) -> bool {
+    key.ends_with(b"__Booksleeve_TieBreak")
+}
+
 #[cfg(test)]
 mod tests {
     use super::{FAMILIES, PROBES};

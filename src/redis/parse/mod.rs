@@ -42,11 +42,11 @@ pub(super) fn command_in_transaction(words: WordsOf<'_>) -> Command<'_> {
     Command::Queued(words)
 }
 
-/// The key of a `GET`, if it is one that can exist.
+/// The key of a `GET`, if it is one that can exist. A probe is left out: the fast path would count its refusal.
 #[inline]
 pub(super) fn plain_get(mut words: WordsOf<'_>) -> Option<&[u8]> {
     let is_get = words.len() == 2 && is(words.next()?, "GET");
-    if is_get { words.next().filter(|key| is_valid_key(key)) } else { None }
+    if is_get { words.next().filter(|key| is_valid_key(key) && !unsupported::is_tie_breaker(key)) } else { None }
 }
 
 /// Whether a line is part of an HTTP request. A browser sends a request line first, and `Host:` before the body.

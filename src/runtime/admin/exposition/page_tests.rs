@@ -14,6 +14,7 @@ const HEAD: &str = "# Metrics
 <!-- Generated from the code: UPDATE_GOLDENFILES=1 cargo test --workspace reference_page -->
 
 Each node exports these metrics at `/metrics` on its admin port; see [monitoring](../operating/monitoring.md).
+The [table of refusals](redis.md#refusals) lists which Redis errors `dkc_redis_refusals_total` counts.
 
 | metric | type | labels | meaning |
 |---|---|---|---|

@@ -27,7 +27,7 @@ SCRIPT = PACKAGE / "move_from_redis.py"
 PAGE = (PACKAGE.parents[2] / "docs/move-from-redis.md").read_text()
 *_, FUNCTION, _, _, LOOP = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
 TOMORROW = int(time.time() + 86400) * 1000
-RELEASES = {"0.8.0": "12c2b146", "0.9.0": "db92dc24", "0.10.0": "53743efe"}
+RELEASES = {"0.8.0": "12c2b146", "0.9.0": "db92dc24", "0.10.0": "53743efe", "0.10.1": "223312cd"}
 PATTERNS = "--sums * --balances credit:*"
 AFTER_LOSS = f"{PATTERNS} --after-loss"
 
@@ -457,6 +457,20 @@ def test_a_namespace_with_periods_takes_counts_beyond_its_maximum(bare_site: Sit
     for step in ("copy", "check-cluster", "check-redis"):
         site.move(step)
     assert site.counts("acme", "bolt") == [900, 5]
+
+
+@pytest.mark.parametrize("every", [None, 366 * 86400])
+def test_a_move_raises_no_refusal_alert(bare_site: Site, every: int | None) -> None:
+    site = bare_site
+    with TLS.client() as admin:
+        admin.create_namespace(site.name, every=every)
+    site.log_in("--namespace", site.name)
+    run(site.old, f"SET acme 900; ZADD {site.name} 5 bolt")
+    refused = site.new.info("stats")["total_commands_refused"]
+    for step in ("copy", "check-cluster", "check-redis"):
+        site.move(step)
+    assert site.counts("acme", "bolt") == [900, 5]
+    assert site.new.info("stats")["total_commands_refused"] == refused
 
 
 def test_a_redis_that_restarts_empty_takes_nothing_out_of_the_cluster(site: Site) -> None:

@@ -56,6 +56,37 @@ fn a_missing_permission_is_counted_and_a_missing_login_is_not() {
 }
 
 #[test]
+fn the_read_in_the_handshake_of_stackexchange_redis_is_not_counted() {
+    let mut server = Server::start(true, limited(Right::Count, false));
+    assert_eq!(server.run(&format!("AUTH {WEB}")), "+OK");
+    assert_eq!(server.text("GET __Booksleeve_TieBreak"), server.text("GET other"));
+    server.assert_refusals("GET other", "get get");
+
+    // Alone, among reads, and among other commands.
+    server.assert_refusals("GET __Booksleeve_TieBreak", "");
+    server.assert_refusals("GET app:__Booksleeve_TieBreak,GET other", "get");
+    server.assert_refusals("ECHO x,GET __Booksleeve_TieBreak,ZCARD own", "");
+    server.assert_refusals(
+        "GET __Booksleeve_TieBreak:1,MGET __Booksleeve_TieBreak,DEL __Booksleeve_TieBreak",
+        "del get mget",
+    );
+}
+
+#[test]
+fn the_probe_of_a_move_from_redis_is_not_counted() {
+    let periods = Some(Periods { seconds: 86_400, kept: 1 });
+    for (periods, unsuitable) in [(None, " AT 1800000000"), (periods, "")] {
+        let mut server = logged_in(Right::Count, Namespace { periods, ..Namespace::default() });
+        for scope in ["", " IN api"] {
+            let event = |delta, id| format!("DKC.INCR k {delta} ID {id} IDTTL 1 LBOUND 1 UBOUND 1{scope}{unsuitable}");
+            server.assert_refusals(&event(0, "probe"), "");
+            server.assert_refusals(&event(1, "probe"), "dkc.incr");
+            server.assert_refusals(&event(0, "other"), "dkc.incr");
+        }
+    }
+}
+
+#[test]
 fn exceeded_bounds_and_expected_errors_are_not_counted() {
     let bounds = Bounds { maximum: 5, ..Bounds::NONE };
     let mut server = logged_in(Right::Count, Namespace { bounds, ..Namespace::default() });
