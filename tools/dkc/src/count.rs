@@ -205,6 +205,7 @@ pub(crate) struct Input<'a> {
     interrupt: &'a Interrupt,
     pub(crate) stats: InputStats,
     pub(crate) session: SessionKind,
+    has_warned_of_mark: bool,
 }
 
 /// A file that is being counted.
@@ -230,7 +231,13 @@ impl From<Stopped> for SourceError {
 
 impl<'a> Input<'a> {
     pub(crate) fn new(progress: ProgressBar, interrupt: &'a Interrupt) -> Input<'a> {
-        Input { progress, interrupt, stats: InputStats::default(), session: SessionKind::Unnamed }
+        Input {
+            progress,
+            interrupt,
+            stats: InputStats::default(),
+            session: SessionKind::Unnamed,
+            has_warned_of_mark: false,
+        }
     }
 
     /// Records that `bytes` more were read.
@@ -442,6 +449,11 @@ impl<'a> Input<'a> {
                     Unit::Words => "words are split at the invalid bytes",
                 };
                 (line, format!("not UTF-8: {effect}; {CONVERT}"))
+            }
+            SplitEvent::ByteOrderMark { .. } if self.has_warned_of_mark => return Ok(()),
+            SplitEvent::ByteOrderMark { line, effect } => {
+                self.has_warned_of_mark = true;
+                (line, format!("{effect}; if files were joined, pass them as separate arguments"))
             }
             SplitEvent::TooLong { line } => (line, format!("a key of over {KEY_BYTES_MAX} bytes is skipped")),
             SplitEvent::NoField { line, reason } if before.without_field < LINES_REPORTED_MAX => {

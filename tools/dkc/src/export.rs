@@ -13,6 +13,7 @@ mod spool;
 
 use crate::args::{ExportArgs, Format};
 use crate::commands::namespace;
+use crate::input::byte_order_mark::BYTE_ORDER_MARK;
 use crate::output::keys::{FORMULA_STARTS, escape};
 use crate::output::spreadsheet::{tsv_key, unquoted_csv_key};
 use crate::output::write_line;
@@ -38,8 +39,6 @@ use std::time::Instant;
 
 /// Bytes per write.
 const CHUNK_BYTES: usize = 64 << 10;
-/// With it, Excel reads a file as UTF-8.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// Extensions of text files that spreadsheets open.
 const TABLE_EXTENSIONS: [&str; 2] = ["tab", "tsv"];
 
@@ -124,6 +123,7 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
     let started = Instant::now();
     let format = RowFormat::new(args.format(format)?, args.file.as_deref());
     let shards = Scan::begin(client)?;
+    // With the mark, Excel reads a file as UTF-8.
     let mark = if args.bom { BYTE_ORDER_MARK } else { b"" };
     let prefix = Vec::new();
     let mut export = Export { client, format, mark, prefix, is_sorted: args.sorted, shards, progress: progress() };

@@ -2,6 +2,7 @@
 //! `records` find the keys and pass them to a `sink`. `backups` opens and checks backup files.
 
 pub(crate) mod backups;
+pub(crate) mod byte_order_mark;
 mod cells;
 pub(crate) mod columns;
 pub(crate) mod decode;

@@ -34,6 +34,7 @@ mod tests;
 mod uniq;
 
 use crate::args::{ColumnArgs, FileFormat, ImportArgs};
+use crate::input::byte_order_mark::{BYTE_ORDER_MARK, describe_key};
 use crate::input::columns::begins_with_total;
 use crate::input::decode::{CONVERT, Decoded, Decompressed};
 use crate::input::sink::{InputPosition, Sink, Stopped};
@@ -156,6 +157,7 @@ enum LegacyResult {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Note {
     Backslashes,
+    ByteOrderMark,
     NotUtf8,
     Spaces,
     Title,
@@ -296,8 +298,19 @@ impl<'a, S: Sink> Rows<'a, S> {
         self.label = begins_with_total(cell).then(|| cell.to_vec());
     }
 
+    /// Notes a key that begins with a byte order mark. The mark must not have been escaped in the file.
+    fn note_mark(&mut self, line: u64, key: &[u8]) {
+        if key.starts_with(BYTE_ORDER_MARK) {
+            let record = self.record;
+            self.note(Note::ByteOrderMark, || {
+                format!("{record} {line}: {}; if files were joined, import each one separately", describe_key(key))
+            });
+        }
+    }
+
     /// Adds a key that may be in escaped form.
     fn add_field(&mut self, line: u64, field: &[u8], count: i64) -> Result<(), ReadError> {
+        self.note_mark(line, field);
         if memchr(b'\\', field).is_none() {
             return self.add_raw(line, field, count);
         }

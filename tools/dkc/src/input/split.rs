@@ -53,6 +53,8 @@ pub(crate) enum SplitEvent<'a> {
         /// The line that it is in, from 1.
         line: u64,
     },
+    /// A byte order mark inside the input has caused a wrong key, as `effect` describes. Reported for each such line.
+    ByteOrderMark { line: u64, effect: &'a str },
     /// A line was skipped because it lacks the field that is counted.
     NoField { line: u64, reason: &'a str },
     /// The field of a line is empty.

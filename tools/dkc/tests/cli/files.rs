@@ -224,3 +224,62 @@ fn names_of_sessions_and_files_are_escaped() {
     site.assert_says(1, "import a\n\x1b", r"a\x0a\x1b: nothing was counted");
     site.assert_says(1, "count c\n\x1b", r"c\x0a\x1b: No such file");
 }
+
+/// Two files that each begin with a byte order mark, joined: as UTF-8, as UTF-16, and compressed.
+fn joined(first: &str, second: &str) -> [Vec<u8>; 3] {
+    let files = [first, second].map(|text| format!("\u{feff}{text}"));
+    let gzip = |text: &String| {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(text.as_bytes()).and_then(|()| encoder.finish()).expect("a Vec takes everything")
+    };
+    let utf16 = files.concat().encode_utf16().flat_map(u16::to_le_bytes).collect();
+    [files.concat().into_bytes(), utf16, files.iter().flat_map(gzip).collect()]
+}
+
+#[test]
+fn a_byte_order_mark_inside_joined_files_causes_one_warning_and_changes_no_key() {
+    let site = Site::with_files(&[]);
+    let mut runs = 0;
+    for (command, first, second) in [
+        ("import", "acme,5\n", "acme,7\n\u{feff}bolt,1\n"),
+        ("import", "\"acme\",5\n", "\"acme\",7\n"),
+        ("import --key-column 2 --key-column 1 --count-column 3", "acme,eu,5\n", "acme,eu,7\n"),
+        ("count", "acme\n", "acme\n\u{feff}bolt\n"),
+        ("count --field 1 --no-header", "\"acme\",5\n", "\"acme\",7\n"),
+        ("count --field plan", "\"customer\",plan\n", "\"customer\",plan\nacme,pro\n"),
+    ] {
+        for content in joined(first, second) {
+            fs::write(site.folder.path().join("all.csv"), content).expect("written");
+            runs += 1;
+            let said = site.pipe("", 0, &format!("{command} --session run-{runs} all.csv"));
+            let warnings: Vec<_> = said.lines().filter(|line| line.contains("byte order mark")).collect();
+            assert!(matches!(warnings[..], [one] if one.contains("line 2: ") && one.contains("joined")), "{said}");
+        }
+    }
+    assert_eq!(site.pipe("", 0, "get \u{feff}acme"), "24\n");
+}
+
+#[test]
+fn only_a_raw_byte_order_mark_at_the_start_of_a_key_causes_a_warning() {
+    let site = Site::with_files(&[]);
+    for (command, text, warns) in [
+        ("import --dry-run --format csv -", "\u{feff}acme,5\n\\xef\\xbb\\xbfacme,7\nac\u{feff}me,1\n", false),
+        ("import --dry-run -", "      1 acme\n      1 \u{feff}acme\n", true),
+        ("import --dry-run -", "{\"key\":\"\\ufeffacme\",\"count\":1}\n", false),
+        ("import --dry-run -", "{\"key\":\"\u{feff}acme\",\"count\":1}\n", true),
+        (
+            "import --dry-run --format json -",
+            "[{\"key\":\"a\u{feff}\",\"count\":1},{\"key\":\"\\ufeffa\",\"count\":1}]",
+            false,
+        ),
+        ("import --dry-run --format json -", "[{\"key\":\"\u{feff}acme\",\"count\":1}]", true),
+        ("count", "\u{feff}acme\nac\u{feff}me\n", false),
+        ("count --skip-lines 2", "acme\n\u{feff}acme\nbolt\n", false),
+        ("count --words", "acme\n\u{feff}acme\n", false),
+        ("count --field key", "{\"key\":\"\\ufeffacme\"}\n", false),
+        ("count --field key", "{\"key\":\"\u{feff}acme\"}\n", true),
+    ] {
+        let said = site.pipe(text, 0, command);
+        assert_eq!(said.contains("byte order mark"), warns, "{command}: {text:?}: {said}");
+    }
+}

@@ -4,6 +4,7 @@
 
 use super::{LegacyResult, ReadError, RecordLimiter, Rows, Sample, count, read_line};
 use crate::args::{Column, ColumnArgs};
+use crate::input::byte_order_mark::{BYTE_ORDER_MARK, MarkFinder, has_mark};
 use crate::input::columns::{OBJECT_BYTES_MAX, column_name, json_field, json_key, list_fields, may_be_rounded};
 use crate::input::decode::CONVERT;
 use crate::input::sink::Sink;
@@ -57,7 +58,7 @@ pub(super) fn read(
         if !line.trim_ascii().is_empty() {
             let value = serde_json::from_slice(&line)
                 .map_err(|error| anyhow!("line {number}: {} is not JSON: {error}{}", excerpt(&line), hint(&line)))?;
-            add(rows, &fields, number, &value).with_context(|| format!("line {number}"))??;
+            add(rows, &fields, number, &value, || has_mark(&line)).with_context(|| format!("line {number}"))??;
         }
     }
     Ok(())
@@ -73,6 +74,8 @@ fn read_values(source: impl BufRead, fields: &Fields<'_>, rows: &mut Rows<'_, im
     rows.note_legacy(LegacyResult::Refused);
     rows.record = "object";
     let left = Cell::new(OBJECT_BYTES_MAX);
+    let has_raw_mark = Cell::new(false);
+    let source = MarkFinder::new(source, &has_raw_mark);
     let source = RecordLimiter { source, left: &left, what: "an object", bytes_max: OBJECT_BYTES_MAX };
     let mut json = serde_json::Deserializer::from_reader(source);
     let mut trouble = None;
@@ -81,7 +84,8 @@ fn read_values(source: impl BufRead, fields: &Fields<'_>, rows: &mut Rows<'_, im
         let mut take = |value: &Value| {
             number += 1;
             left.set(OBJECT_BYTES_MAX);
-            let result = add(rows, fields, number, value).with_context(|| format!("object {number}"));
+            let has_raw_mark = has_raw_mark.take();
+            let result = add(rows, fields, number, value, || has_raw_mark).with_context(|| format!("object {number}"));
             result.map_err(ReadError::from).flatten()
         };
         let each = ObjectVisitor { take: &mut take, trouble: &mut trouble };
@@ -150,12 +154,14 @@ fn with_fields(value: &Value, problem: &str) -> anyhow::Error {
     anyhow!("{problem}; the fields are {}; {CHOOSE}", list_fields(value))
 }
 
-/// Adds an object. The outer error is about the object, the inner one about the sink.
+/// Adds an object. The outer error is about the object, the inner one about the sink. `has_raw_mark` says whether the
+/// object's text has a byte order mark that is not escaped.
 fn add(
     rows: &mut Rows<'_, impl Sink>,
     fields: &Fields<'_>,
     number: u64,
     value: &Value,
+    has_raw_mark: impl FnOnce() -> bool,
 ) -> anyhow::Result<Result<(), ReadError>> {
     // `dkc get` prints this for a key that does not exist. Adding 0 would create the key.
     if rows.findings.columns.is_none() && value["found"] == Value::Bool(false) {
@@ -172,6 +178,9 @@ fn add(
     }
 
     let key = fields.key(value, rows.trim)?;
+    if key.starts_with(BYTE_ORDER_MARK) && has_raw_mark() {
+        rows.note_mark(number, &key);
+    }
     let count = match required(value, &fields.count)? {
         Value::String(count) => {
             rows.note_legacy(LegacyResult::Refused);

@@ -146,6 +146,10 @@ fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: 
     if width > 2 && hides_rows() {
         rows.note(Note::LineBreak, || format!("line {line}: {HIDDEN_ROWS}"));
     }
+    // The first cell may be a later part of a key from several columns.
+    if layout.selection.keys[1..].contains(&0) {
+        rows.note_mark(line, row.cells[0]);
+    }
     rows.note_first_cell(row.cells[0]);
     rows.add_field(line, &key, count)
 }

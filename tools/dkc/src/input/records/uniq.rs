@@ -47,6 +47,7 @@ pub(super) fn read(mut source: impl BufRead, rows: &mut Rows<'_, impl Sink>) -> 
         let key = if rows.trim { key.trim_ascii() } else { key };
         // Empty lines are skipped, as in `dkc count`.
         if !key.is_empty() {
+            rows.note_mark(number, key);
             rows.add_raw(number, key, count::parse(count).map_err(|error| anyhow!("line {number}: {error}"))?)?;
         }
     }

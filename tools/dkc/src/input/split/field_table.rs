@@ -2,8 +2,11 @@
 
 use super::field_layout::FieldOptions;
 use crate::args::Separator;
+use crate::input::byte_order_mark::BYTE_ORDER_MARK;
 use crate::input::cells::{BROKEN_QUOTE, Cells};
-use crate::input::columns::{column_name, is_name, is_total, is_year, list_cells, looks_like_number, named, trim};
+use crate::input::columns::{
+    column_name, is_name, is_total, is_year, list_cells, looks_like_number, named, trim, unquote,
+};
 
 /// What a row has.
 pub(super) enum Found<'a> {
@@ -89,6 +92,15 @@ impl Table {
         let note =
             doubt.map(|Doubt { line, reason, .. }| (line, format!("counted, but it {reason}; see --skip-lines")));
         (self.first.as_ref().map_or(Found::Nothing, |first| self.find_like(first, options)), note)
+    }
+
+    /// Whether only a byte order mark keeps the row in `cells` from being skipped as a repeated header.
+    pub(super) fn repeats_header_after_mark(&self) -> bool {
+        let Some(label) = self.cells.get(0).and_then(|cell| cell.strip_prefix(BYTE_ORDER_MARK)) else { return false };
+        // After a mark, quotes are plain characters.
+        let label = unquote(label).filter(|_| self.cells.is_csv()).unwrap_or(label);
+        let row = std::iter::once(label).chain(self.cells.iter().skip(1));
+        self.has_header && self.first.as_ref().is_some_and(|first| row.eq(first.cells.iter().map(Vec::as_slice)))
     }
 
     /// The line of the last row so far, if it looks like a total.

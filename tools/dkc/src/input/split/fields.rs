@@ -9,6 +9,7 @@ use super::extended_log::{ExtendedLog, is_w3c_directive};
 use super::field_layout::{FieldOptions, Layout, missing_in_json};
 use super::field_table::{Found, Table};
 use crate::args::{FieldFormat, Separator};
+use crate::input::byte_order_mark::{BYTE_ORDER_MARK, describe_key, has_mark};
 use crate::input::columns::{OBJECT_BYTES_MAX, column_name, is_comment, json_field, json_key, separator_hint, unquote};
 use crate::output::keys::excerpt;
 use dkc::types::limits::KEY_BYTES_MAX;
@@ -159,6 +160,7 @@ impl Rows {
         let line = self.open_since.unwrap_or(self.line);
         let field = &self.options.field;
         let (value, key);
+        let is_json = matches!(self.state, State::Json);
         let found = match &mut self.state {
             State::Undecided(_) => Found::Nothing,
             State::Json => {
@@ -191,6 +193,10 @@ impl Rows {
                     Some(_) if table.cells.size() > OBJECT_BYTES_MAX => Found::Refused(open_quote()),
                     Some(_) => Found::Nothing,
                     None => {
+                        if line > self.skip && table.repeats_header_after_mark() {
+                            let effect = "the header is repeated after a byte order mark, so it is counted as a row";
+                            sink(SplitEvent::ByteOrderMark { line, effect })?;
+                        }
                         let (found, note) = table.find(line, &self.options);
                         note.map_or(Ok(()), |(line, text)| sink(SplitEvent::Note { line, text: &text }))?;
                         found
@@ -199,6 +205,14 @@ impl Rows {
             }
         };
 
+        // JSON may have escaped the mark.
+        if let Found::Field(key) = found
+            && key.starts_with(BYTE_ORDER_MARK)
+            && line > self.skip
+            && (!is_json || has_mark(text))
+        {
+            sink(SplitEvent::ByteOrderMark { line, effect: &describe_key(key) })?;
+        }
         self.seen.pass_on(found, line, self.skip, sink)
     }
 

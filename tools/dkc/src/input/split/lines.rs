@@ -2,6 +2,7 @@
 //! byte.
 
 use super::SplitEvent;
+use crate::input::byte_order_mark::{BYTE_ORDER_MARK, describe_key};
 use dkc::types::limits::KEY_BYTES_MAX;
 use memchr::memchr;
 
@@ -199,6 +200,9 @@ impl Lines {
         if !is_ascii && !self.is_reported && str::from_utf8(key).is_err() && !has_controls(key) {
             self.is_reported = true;
             sink(SplitEvent::NotUtf8 { line })?;
+        }
+        if !is_ascii && key.starts_with(BYTE_ORDER_MARK) && key.len() <= KEY_BYTES_MAX {
+            sink(SplitEvent::ByteOrderMark { line, effect: &describe_key(key) })?;
         }
         match key.len() {
             0 => Ok(()),
