@@ -23,7 +23,7 @@ mod timeline;
 
 use anyhow::Context;
 use input::{Content, Input};
-use page::Section;
+use page::{Note, Section};
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]
@@ -71,5 +71,18 @@ fn sections(inputs: &[Input], servers_only: bool) -> Vec<Section> {
             sections
         }
     });
-    latency::sections(inputs).into_iter().chain(own).collect()
+    failed_validations(inputs).into_iter().chain(latency::sections(inputs)).chain(own).collect()
+}
+
+/// Wrong counts matter more than any figure, so they come first.
+fn failed_validations(inputs: &[Input]) -> Option<Section> {
+    let failure = |input: &Input| Some(Note::warning_about(input, input.origin.failed_validation.as_ref()?));
+    let notes: Vec<Note> = inputs.iter().filter_map(failure).collect();
+    (!notes.is_empty()).then(|| Section {
+        title: "Validation failed".to_owned(),
+        summary: "The counts of these runs were wrong, or could not be checked.".to_owned(),
+        panels: Vec::new(),
+        notes,
+        tables: Vec::new(),
+    })
 }

@@ -40,6 +40,11 @@ impl Note {
         let lines = name.into_iter().chain(facts).chain(origin.warnings.iter().map(|warning| (WARNING, warning)));
         Note(lines.map(|(label, text)| (label, text.clone())).collect())
     }
+
+    /// Only the name of a file, and one warning.
+    pub(super) fn warning_about(input: &Input, warning: &str) -> Note {
+        Note(vec![("File", input.name.clone()), (WARNING, warning.to_owned())])
+    }
 }
 
 const WARNING: &str = "Warning";

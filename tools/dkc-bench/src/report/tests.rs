@@ -12,6 +12,7 @@ use crate::results::report::Report;
 use crate::results::steal::Steal;
 use crate::run::{Cost, Measured};
 use crate::topology::Topology;
+use crate::validate::Validation;
 use dkc::types::error::ErrorCode;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -293,6 +294,41 @@ fn text_and_page_name_the_cluster_the_steal_time_and_the_validation() {
         ] {
             assert!(text.contains(expected) && html.contains(expected), "{expected}: {text}");
         }
+    }
+}
+
+/// The text, the JSON, and the two pages of a run with this validation.
+fn validated(flags: &[&str], validation: &Validation) -> (String, Value, [String; 2]) {
+    let (plan, measured) = (&Plan::parse(flags).expect("valid"), &measured(Duration::ZERO));
+    let (topology, environment) = (Topology::default(), &Environment::new(None));
+    let run = Report { plan, addresses: &[], topology, measured, validation: Some(validation), environment };
+    let mut text = Vec::new();
+    run.text(&mut text).expect("a Vec");
+    (String::from_utf8(text).expect("text"), run.json(), report("a", &run.json().to_string()).expect("valid"))
+}
+
+#[test]
+fn a_failed_validation_comes_before_all_charts() {
+    for wrong in [0, 1] {
+        let (_, _, pages) = validated(&["--validate"], &Validation { wrong, ..Validation::default() });
+        for page in pages {
+            let (top, _) = page.split_once("<polyline").expect("a chart");
+            assert_eq!([top.contains("Validation failed"), top.contains("NOT VALID: 1 counts")], [wrong > 0; 2]);
+        }
+    }
+}
+
+#[test]
+fn text_and_page_say_that_the_validation_includes_the_warm_up_and_json_does_not() {
+    for (warm_up, expected) in [("1", "4035 increments including the warm-up, every"), ("0", "4035 increments, every")]
+    {
+        let validation = Validation { acknowledged: 4_035, ..Validation::default() };
+        let (text, json, [html, _]) = validated(&["--validate", "--warmup", warm_up], &validation);
+        assert!(text.contains(expected) && html.contains(expected), "{text}");
+        assert_eq!(
+            json["validation"]["verdict"],
+            "validated: 4035 increments, every count equals what was acknowledged"
+        );
     }
 }
 

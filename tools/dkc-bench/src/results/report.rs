@@ -93,7 +93,7 @@ impl Report<'_> {
         writeln!(out)?;
         match self.validation {
             Some(validation) => {
-                writeln!(out, "{}", validation.verdict())?;
+                writeln!(out, "{}", for_readers(&validation.verdict(), !plan.warmup.is_zero()))?;
                 validation.shown.iter().try_for_each(|line| writeln!(out, "  {line}"))?;
             }
             None => writeln!(out, "{}", without_validation(plan.validate))?,
@@ -355,6 +355,12 @@ fn describe_outage(outage: &Outage) -> String {
         (None, None) => "NOT BACK at the end".to_owned(),
     };
     format!("{}: lost at {:.1} s ({}), {end}", outage.place(), outage.start_seconds, outage.reason)
+}
+
+/// The verdict of a validation, for people: it says why there are more increments than were measured. Scripts get the
+/// plain verdict.
+pub(crate) fn for_readers(verdict: &str, has_warm_up: bool) -> String {
+    verdict.replacen(" increments", if has_warm_up { " increments including the warm-up" } else { " increments" }, 1)
 }
 
 /// What a report says in place of a verdict.

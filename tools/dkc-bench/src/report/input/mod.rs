@@ -47,6 +47,8 @@ pub(super) struct Origin {
     pub(super) facts: Vec<(&'static str, String)>,
     /// Reasons to distrust the results.
     pub(super) warnings: Vec<String>,
+    /// The verdict of a validation that has found wrong counts, or could not be finished.
+    pub(super) failed_validation: Option<String>,
 }
 
 impl Input {
@@ -101,7 +103,7 @@ impl Input {
 impl Origin {
     fn unknown() -> Origin {
         let [command, machine, durability] = [NOT_RECORDED; 3].map(str::to_owned);
-        Origin { command, machine, durability, facts: Vec::new(), warnings: Vec::new() }
+        Origin { command, machine, durability, facts: Vec::new(), warnings: Vec::new(), failed_validation: None }
     }
 
     /// Adds the steal time, if the file has it.
@@ -138,6 +140,6 @@ impl Origin {
         };
         let busy = environment.get("busy").present().map(|busy| busy.text().map(str::to_owned));
         let warnings = busy.into_iter().collect::<Result<_>>()?;
-        Ok(Origin { command: words.join(" "), machine, durability, facts: Vec::new(), warnings })
+        Ok(Origin { command: words.join(" "), machine, durability, warnings, ..Origin::unknown() })
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Origin;
 use super::field::{Field, is_measurement};
-use crate::results::report::{PERCENTILES, without_validation};
+use crate::results::report::{PERCENTILES, for_readers, without_validation};
 use crate::topology::Topology;
 use anyhow::{Context, Result, ensure};
 
@@ -102,15 +102,20 @@ fn read_facts(root: &Field<'_>, origin: &mut Origin) -> Result<()> {
     origin.read_steal(root)?;
 
     // Released versions do not record whether a validation was asked for.
-    let (verdict, is_warning) = match (root.get("validation").present(), root.get("plan").get("validate").flag()) {
-        (Some(validation), _) => (validation.get("verdict").text()?, validation.get("valid").flag() == Some(false)),
-        (None, Some(was_asked)) => (without_validation(was_asked), was_asked),
-        (None, None) => ("not validated", false),
+    let plan = root.get("plan");
+    let (verdict, has_failed) = match (root.get("validation").present(), plan.get("validate").flag()) {
+        (Some(validation), _) => {
+            let has_warm_up = plan.get("warmup_seconds").optional_number()?.is_some_and(|seconds| seconds > 0.0);
+            (for_readers(validation.get("verdict").text()?, has_warm_up), validation.get("valid").flag() == Some(false))
+        }
+        (None, Some(was_asked)) => (without_validation(was_asked).to_owned(), was_asked),
+        (None, None) => ("not validated".to_owned(), false),
     };
-    if is_warning {
-        origin.warnings.push(verdict.to_owned());
+    if has_failed {
+        origin.warnings.push(verdict.clone());
+        origin.failed_validation = Some(verdict);
     } else {
-        origin.facts.push(("Counts", verdict.to_owned()));
+        origin.facts.push(("Counts", verdict));
     }
     Ok(())
 }
