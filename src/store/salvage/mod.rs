@@ -135,8 +135,7 @@ impl<W: Write> Salvage<W> {
         // The second pass replays the entries after the checkpoints.
         let begin = |shard, replica: &FoundReplica| {
             let needs_checkpoint = !has_other_beginning(config.founding_map, &replicas, shard);
-            let replay = begin_replay(config, dir.checkpoints(), shard, replica, needs_checkpoint, &mut report)?;
-            Some(replay.with_rewinds(replica.rewinds.clone()))
+            begin_replay(config, dir.checkpoints(), shard, replica, needs_checkpoint, &mut report)
         };
         let mut replays = Replays::begin(config.founding_map, &replicas, begin);
         report.log = log.read(dir.log(), &mut |lsn, found| replays.take(lsn, found));

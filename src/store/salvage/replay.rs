@@ -260,7 +260,7 @@ impl Replay {
         let committed = self.freshness.committed;
         while let Some(entry) = self.pending.pop_front_if(|entry| entry.index <= committed) {
             let follows_hole = entry.index.0.saturating_sub(self.applied.index.0) > 1;
-            if follows_hole && self.rewinds.goes_below(entry.index, lsn) {
+            if follows_hole && self.rewinds.may_fill(self.applied.index, entry.index, lsn) {
                 continue;
             }
 

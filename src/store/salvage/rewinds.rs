@@ -8,7 +8,8 @@
 //! ```
 //!
 //! Applying entry 47 would give up entries 27 to 46, because the state cannot go back. So the first pass over the log
-//! notes where the index goes back, and the replay skips no entries that it can still meet.
+//! notes where the index goes back, and the replay does not cross a hole that later records may fill. It drops the
+//! removed replica's entries after that hole instead, as it would drop all of them if the log were intact.
 
 use crate::types::ids::{Index, Lsn};
 
@@ -29,9 +30,9 @@ impl Rewinds {
         }
     }
 
-    /// Whether the log goes back to an entry before `index`, somewhere after `lsn`.
-    pub(super) fn goes_below(&self, index: Index, lsn: Lsn) -> bool {
+    /// Whether the log may have an entry between `applied` and `index`, somewhere after `lsn`.
+    pub(super) fn may_fill(&self, applied: Index, index: Index, lsn: Lsn) -> bool {
         let next = self.entries.partition_point(|(at, _)| *at <= lsn);
-        self.entries.get(next).is_some_and(|(_, lowest)| *lowest < index)
+        applied < self.last_index && self.entries.get(next).is_some_and(|(_, lowest)| *lowest < index)
     }
 }

@@ -30,6 +30,7 @@ pub(super) fn link_children(map: &FoundingMap, replicas: &mut BTreeMap<ShardId, 
 /// The replays of a store's replicas.
 pub(super) struct Replays<'a> {
     map: &'a FoundingMap,
+    replicas: &'a BTreeMap<ShardId, FoundReplica>,
     running: BTreeMap<ShardId, Replay>,
     /// Children that wait for their half, each with its parent and the parent's split entry, if that is known.
     waiting: BTreeMap<ShardId, (ShardId, Option<EntryId>)>,
@@ -39,10 +40,10 @@ impl<'a> Replays<'a> {
     /// Begins the replays of all replicas, and of the parents that they need.
     pub(super) fn begin(
         map: &'a FoundingMap,
-        replicas: &BTreeMap<ShardId, FoundReplica>,
+        replicas: &'a BTreeMap<ShardId, FoundReplica>,
         mut begin: impl FnMut(ShardId, &FoundReplica) -> Option<Replay>,
     ) -> Replays<'a> {
-        let mut replays = Replays { map, running: BTreeMap::new(), waiting: BTreeMap::new() };
+        let mut replays = Replays { map, replicas, running: BTreeMap::new(), waiting: BTreeMap::new() };
         // A parent is needed only if a child waits for it, so children come first. They have higher numbers than their
         // parents.
         let parents = replicas.iter().rev().filter(|(_, replica)| replica.is_split);
@@ -52,7 +53,7 @@ impl<'a> Replays<'a> {
             let parent = map.parent_of(shard).and_then(|parent| replicas.get_key_value(&parent));
             match parent.filter(|(_, parent)| parent.is_split && !replica.was_added && !replay.has_checkpoint()) {
                 Some((parent, found)) => _ = replays.waiting.insert(shard, (*parent, found.split_entry)),
-                None => _ = replays.running.insert(shard, replay),
+                None => replays.run(shard, replay),
             }
         }
         replays
@@ -78,6 +79,11 @@ impl<'a> Replays<'a> {
         self.running
     }
 
+    fn run(&mut self, shard: ShardId, replay: Replay) {
+        let rewinds = self.replicas.get(&shard).map(|replica| replica.rewinds.clone());
+        self.running.insert(shard, replay.with_rewinds(rewinds.unwrap_or_default()));
+    }
+
     fn replay_of(&mut self, shard: ShardId) -> Option<&mut Replay> {
         self.divide_parent_of(shard);
         self.running.get_mut(&shard)
@@ -90,7 +96,7 @@ impl<'a> Replays<'a> {
         let halves = self.running.remove(&parent).and_then(|replay| replay.divide(self.map, parent, entry));
         for (shard, half) in halves.into_iter().flatten() {
             if shard == child || self.waiting.remove(&shard).is_some() {
-                self.running.insert(shard, half);
+                self.run(shard, half);
             }
         }
     }

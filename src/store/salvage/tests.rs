@@ -244,9 +244,11 @@ fn a_hole_in_the_log_of_a_removed_replica_costs_no_entry_that_the_next_replica_h
 
 #[test]
 fn a_removed_replica_supplies_the_entries_that_the_next_replica_has_lost() {
-    for (first, second, keys, lost) in
-        [(&[1, 2, 3, 4, 5][..], &[3, 5, 6][..], "abcdef", 0), (&[2, 3, 4, 5], &[4, 5, 6], "bcdef", 1)]
-    {
+    for (first, second, keys, lost) in [
+        (&[1, 2, 3, 4, 5][..], &[3, 5, 6][..], "abcdef", 0),
+        (&[2, 3, 4, 5], &[4, 5, 6], "bcdef", 1),
+        (&[1, 2, 4, 5, 6], &[1, 2], "abde", 1),
+    ] {
         let salvaged = log_of_two_replicas(first, second).salvage();
         assert_eq!((salvaged.keys(), salvaged.losses().0), (keys.into(), lost), "{first:?}, {second:?}");
     }

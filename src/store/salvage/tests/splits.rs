@@ -70,6 +70,21 @@ fn children_continue_from_their_parent_even_if_the_record_is_lost() {
 }
 
 #[test]
+fn a_hole_in_the_log_of_a_removed_child_costs_no_entry_that_the_next_replica_has() {
+    let (mut log, child) = (split(false), CHILDREN[1]);
+    let count_all = |log: &mut Log, indexes: std::ops::Range<u64>| {
+        indexes.for_each(|index| _ = log.entry(child, (2, index), index - 1, batch(index, &increment(0, &keys()[1]))));
+    };
+    log.write(record());
+    count_all(&mut log, 7..9);
+    log.write(Record::ReplicaRemoved { shard: child, replica: ReplicaId(1) }).damage();
+    log.write(Record::ReplicaAdded { shard: child, replica: ReplicaId(4) }).damage();
+    count_all(&mut log, 5..10);
+    let salvaged = log.salvage();
+    assert_eq!((salvaged.counts_of_children(), salvaged.replicas()), ([2, 6], vec![(2, 4, 0), (3, 9, 0)]));
+}
+
+#[test]
 fn a_parent_that_has_lost_its_split_entry_has_the_counts_of_both_children() {
     let mut log = split(false);
     log.damage();
