@@ -260,6 +260,13 @@ fn a_byte_order_mark_inside_joined_files_causes_one_warning_and_changes_no_key()
 }
 
 #[test]
+fn the_error_for_the_header_of_a_joined_file_names_the_byte_order_mark() {
+    let said =
+        Site::with_files(&[]).pipe(&"\u{feff}key,count\nacme,5\n".repeat(2), 1, "import --dry-run --format csv -");
+    assert!(said.contains("line 3, which begins with a byte order mark"), "{said}");
+}
+
+#[test]
 fn only_a_raw_byte_order_mark_at_the_start_of_a_key_causes_a_warning() {
     let site = Site::with_files(&[]);
     for (command, text, warns) in [

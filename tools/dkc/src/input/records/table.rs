@@ -8,6 +8,7 @@ use super::layout::{COMMAS, Layout, SPACES};
 use super::selection::Pair;
 use super::{LegacyResult, Note, ReadError, ReadOptions, Rows, Sample, count};
 use crate::args::{ColumnArgs, FileFormat, Separator};
+use crate::input::byte_order_mark::BYTE_ORDER_MARK;
 use crate::input::columns::{looks_like_number, separator_name, unquote};
 use crate::input::sink::Sink;
 use crate::output::keys::excerpt;
@@ -123,7 +124,13 @@ fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: 
     // Any other row without a key is cut short, so its cells may be in the wrong columns.
     let pair = layout.selection.pair(row, dialect).filter(|pair| !is_shifted && !pair.key.is_empty());
     let Pair { key, count: cell, has_tab } = pair.ok_or_else(|| misfit(row, layout))?;
-    let count = count::parse(cell).with_context(|| format!("line {line}"))?;
+    // The header of a joined file fails here.
+    let count = count::parse(cell).with_context(|| match row.cells[0].starts_with(BYTE_ORDER_MARK) {
+        true => format!(
+            "line {line}, which begins with a byte order mark (if files were joined, import each one separately)"
+        ),
+        false => format!("line {line}"),
+    })?;
     if count::strict(cell).is_none() || (dialect.has_quotes && row.width > 2) || row.width > row.cells.len() {
         rows.note_legacy(LegacyResult::Refused);
     }
