@@ -287,8 +287,8 @@ impl Driver {
 
     /// Runs the timers of the engine, the listeners, the clients and the links that are due.
     fn run_timers(&mut self, now: Micros, core: &mut Core) {
-        if self.handover.take_due(now) {
-            core.store.step(now, Input::Drain);
+        if let Some(drain) = self.handover.take_due(now) {
+            core.store.step(now, drain);
         }
         core.tick(now);
         self.clients.check_contact(now, || core.store.last_contact(now), &mut core.gateway);

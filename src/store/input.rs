@@ -10,7 +10,7 @@ use crate::store::part::PartRequest;
 use crate::store::peer::PeerMessage;
 use crate::store::scrub::ScrubReport;
 use crate::types::cluster::Placement;
-use crate::types::ids::{NodeId, Revision, SessionId, ShardId};
+use crate::types::ids::{Micros, NodeId, Revision, SessionId, ShardId};
 use crate::types::location::StoreLocation;
 
 /// One event. The time is a separate argument of `step`.
@@ -64,5 +64,8 @@ pub enum Input {
     /// The scrubber has read files of this store.
     Scrub(ScrubReport),
     /// Graceful shutdown: finish what this node has accepted, refuse other increments, and transfer leadership.
-    Drain,
+    Drain {
+        /// When to stop waiting for the new leaders at the latest.
+        until: Micros,
+    },
 }

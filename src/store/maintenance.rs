@@ -9,7 +9,7 @@ use crate::store::health::followers::Followers;
 use crate::store::replica::Replica;
 use crate::store::shutdown::Shutdown;
 use crate::types::cluster::Placement;
-use crate::types::ids::{FormatLevel, ShardId};
+use crate::types::ids::{FormatLevel, Micros, ShardId};
 use crate::types::limits::ENTRY_BYTES_TARGET;
 
 /// A sweep visits this many keys in one unit of work: it reads only their deadlines.
@@ -107,8 +107,8 @@ impl Store {
     }
 
     /// Accepts no increments from other nodes, and transfers leadership to other stores.
-    pub(super) fn drain(&mut self) {
-        self.shutdown.get_or_insert(Shutdown::new(self.now, self.latencies.timing()));
+    pub(super) fn drain(&mut self, until: Micros) {
+        self.shutdown.get_or_insert(Shutdown::new(self.now, until, self.latencies.timing()));
         for position in 0..self.replicas.len() {
             if self.replicas[position].has_peers() && self.replicas[position].group.is_leader() {
                 self.transfer_to_successor(position);

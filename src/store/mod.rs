@@ -487,7 +487,7 @@ impl Store {
             Input::SessionsEnded(ranges) => self.refuse_ended_sessions(&ranges),
             Input::Relocate { shard, placement } => self.relocate(shard, placement),
             Input::Scrub(report) => self.take_scrub_report(report),
-            Input::Drain => self.drain(),
+            Input::Drain { until } => self.drain(until),
         }
         self.handle_own_messages();
     }

@@ -23,8 +23,9 @@ pub(super) struct Shutdown {
 }
 
 impl Shutdown {
-    pub(super) fn new(now: Micros, timing: Timing) -> Shutdown {
-        let give_up_at = now.plus(timing.election_micros + 2 * timing.campaign_micros());
+    /// It ends by `until`, even if elections take longer.
+    pub(super) fn new(now: Micros, until: Micros, timing: Timing) -> Shutdown {
+        let give_up_at = until.min(now.plus(timing.election_micros + 2 * timing.campaign_micros()));
         Shutdown { handed_over: BTreeSet::new(), linger_until: now, give_up_at }
     }
 
@@ -58,7 +59,7 @@ mod tests {
     #[test]
     fn a_stopping_store_waits_a_limited_time_for_new_leaders_and_late_writes() {
         let timing = Timing::for_round_trip(30_000);
-        let mut shutdown = Shutdown::new(Micros(0), timing);
+        let mut shutdown = Shutdown::new(Micros(0), Micros(u64::MAX), timing);
         assert_eq!(shutdown.deadline(Micros(0)), None, "it has led nothing");
         shutdown.note_transfer(ShardId(1));
         assert_eq!(shutdown.deadline(Micros(200_000)), Some(Micros(1_380_000)));
@@ -66,5 +67,12 @@ mod tests {
         assert_eq!(shutdown.deadline(Micros(200_000)), Some(Micros(360_000)));
         shutdown.linger(Micros(1_379_000), timing);
         assert_eq!(shutdown.deadline(Micros(1_380_000)), None);
+    }
+
+    #[test]
+    fn the_wait_for_new_leaders_ends_in_time_for_the_exit() {
+        let mut shutdown = Shutdown::new(Micros(0), Micros(500_000), Timing::for_round_trip(30_000));
+        shutdown.note_transfer(ShardId(1));
+        assert_eq!(shutdown.deadline(Micros(0)), Some(Micros(500_000)));
     }
 }

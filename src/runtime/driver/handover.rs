@@ -8,29 +8,36 @@
 //! | the node's work | the handover begins |
 //! |---|---|
 //! | has ended [`QUIET_MICROS`] or more before the stop | immediately |
-//! | ends during the stop | [`QUIET_MICROS`] after that |
+//! | ends by the start of the stop | [`QUIET_MICROS`] after that |
+//! | ends during the stop | after a pause of [`QUIET_MICROS`], plus as long as the work has continued |
 //! | continues, as in a rolling restart under load | [`DELAY_MICROS_MAX`] after the stop has begun |
 //!
-//! Work is a log write, or a linearizable read that a replica serves or confirms.
+//! The pause grows because a client that is still sending is likely to send more, even after a stall.
+//!
+//! Work is a client's write, or a linearizable read that a replica serves or confirms. Until the stop, every log write
+//! counts, which saves decoding the entries.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use crate::raft::Message;
-use crate::runtime::net::{PIPELINE_PAUSE_MICROS_MAX, STOP_INPUT_MICROS};
+use crate::runtime::net::STOP_INPUT_MICROS;
+use crate::store::command::has_client_writes;
+use crate::store::input::Input;
 use crate::store::part::PartBody;
 use crate::store::peer::PeerMessage;
 use crate::types::ids::{Micros, ShardId};
-use crate::types::limits::RAFT_HEARTBEAT_MICROS;
+use crate::types::limits::{RAFT_HEARTBEAT_MICROS, SHUTDOWN_MICROS_MAX};
 
-/// A node is busy for this long after its last work. That outlasts the pauses within a pipeline.
-const QUIET_MICROS: u64 = 400_000;
+/// A node is busy for this long after its last work. That outlasts the round trip of a distant client.
+const QUIET_MICROS: u64 = 250_000;
 /// Work is published to the other stores at most this often, so that the cache line seldom moves between cores.
 const PUBLISH_MICROS: u64 = 10_000;
-const _: () = assert!(PIPELINE_PAUSE_MICROS_MAX + PUBLISH_MICROS < QUIET_MICROS);
 /// The longest delay: the time for input, and for the last commands to reach their leaders.
 const DELAY_MICROS_MAX: u64 = STOP_INPUT_MICROS + 250_000;
+/// When a store stops waiting for new leaders at the latest, counted from the start of the stop.
+const GIVE_UP_MICROS: u64 = SHUTDOWN_MICROS_MAX - 400_000;
 
 /// What the stores of a node share, so that they hand over together. A pipeline may need any of them next.
 #[derive(Debug, Default)]
@@ -43,39 +50,58 @@ pub struct NodeHandover {
 /// One store's timer for the handover.
 pub struct Handover {
     node: Arc<NodeHandover>,
-    /// Whether the current turn has seen a read.
-    has_read: bool,
+    /// Whether the current turn has seen work.
+    has_work: bool,
+    /// Whether a client may be waiting for the log write in flight.
+    is_write_awaited: bool,
     /// The group that the last frame of heartbeats began with, and when it arrived.
     last_heartbeat: Option<(ShardId, Micros)>,
-    /// When the handover is due even if the node is busy. It is set from the stop until the handover begins.
-    latest_at: Option<Micros>,
+    /// Set from the start of the stop until the handover begins.
+    stop: Option<Stop>,
+}
+
+#[derive(Clone, Copy)]
+struct Stop {
+    began: Micros,
+    /// When the handover is due even if the node is busy.
+    latest_at: Micros,
 }
 
 impl Handover {
     /// For a store of this node.
     #[must_use]
     pub fn new(node: Arc<NodeHandover>) -> Handover {
-        Handover { node, has_read: false, last_heartbeat: None, latest_at: None }
+        Handover { node, has_work: false, is_write_awaited: true, last_heartbeat: None, stop: None }
     }
 
-    /// Notes a part for this store. Writes are noted by their log write.
+    /// Notes a part for this store.
     #[inline]
     pub(super) fn note_part(&mut self, body: &PartBody) {
-        let reads_counts =
-            matches!(body.unscoped(), PartBody::Get { .. } | PartBody::TopK { .. } | PartBody::TopRecent { .. });
-        self.has_read |= reads_counts && !body.is_local();
+        match body.unscoped() {
+            PartBody::Increment { .. } => self.is_write_awaited = true,
+            PartBody::Get { .. } | PartBody::TopK { .. } | PartBody::TopRecent { .. } => {
+                self.has_work |= !body.is_local()
+            }
+            _ => {}
+        }
     }
 
-    /// Notes a message from another node, which may confirm a read there.
+    /// Notes a message from another node, which may replicate a write or confirm a read there.
     #[inline]
     pub(super) fn note_message(&mut self, now: Micros, message: &PeerMessage) {
         match message {
-            PeerMessage::Raft(envelope) => self.has_read |= matches!(envelope.message, Message::ReadRequest { .. }),
+            PeerMessage::Raft(envelope) => match &envelope.message {
+                Message::Append { entries, .. } if !self.is_write_awaited => {
+                    self.is_write_awaited = entries.iter().any(|entry| has_client_writes(&entry.payload));
+                }
+                Message::ReadRequest { .. } => self.has_work = true,
+                _ => {}
+            },
             // A leader confirms reads with heartbeats between the periodic ones.
             PeerMessage::Heartbeats { beats, .. } => {
                 let Some(beat) = beats.first().filter(|beat| !beat.is_reply && !beat.is_idle) else { return };
                 let last = self.last_heartbeat.replace((beat.shard, now));
-                self.has_read |=
+                self.has_work |=
                     last.is_some_and(|(shard, at)| shard == beat.shard && now < at.plus(RAFT_HEARTBEAT_MICROS / 2));
             }
             _ => {}
@@ -85,7 +111,9 @@ impl Handover {
     /// Ends a turn. `is_appending` says whether a log write is in flight.
     #[inline]
     pub(super) fn end_turn(&mut self, now: Micros, is_appending: bool) {
-        if std::mem::take(&mut self.has_read) || is_appending {
+        let awaits_disk = is_appending && self.is_write_awaited;
+        self.is_write_awaited = awaits_disk || self.stop.is_none();
+        if std::mem::take(&mut self.has_work) || awaits_disk {
             let until = now.plus(QUIET_MICROS).0;
             if self.node.busy_until_micros.load(Relaxed) + PUBLISH_MICROS <= until {
                 self.node.busy_until_micros.fetch_max(until, Relaxed);
@@ -95,34 +123,35 @@ impl Handover {
 
     /// The stop begins. The only node of a cluster takes writes until it exits, so it needs no delay.
     pub(super) fn schedule(&mut self, now: Micros, has_other_nodes: bool) {
-        self.latest_at = Some(if has_other_nodes { now.plus(DELAY_MICROS_MAX) } else { now });
+        let latest_at = if has_other_nodes { now.plus(DELAY_MICROS_MAX) } else { now };
+        self.stop = Some(Stop { began: now, latest_at });
     }
 
     /// When the handover is due unless more work arrives, if it is scheduled and has not begun.
     pub(super) fn deadline(&self) -> Option<Micros> {
-        let latest_at = self.latest_at?;
+        let Stop { began, latest_at } = self.stop?;
         let busy_until = if self.node.has_begun.load(Relaxed) { 0 } else { self.node.busy_until_micros.load(Relaxed) };
-        Some(latest_at.min(Micros(busy_until)))
+        let continued_micros = busy_until.saturating_sub(began.0 + QUIET_MICROS);
+        Some(latest_at.min(Micros(busy_until + continued_micros)))
     }
 
-    /// Whether to begin the handover now. This is true only once.
-    pub(super) fn take_due(&mut self, now: Micros) -> bool {
-        let is_due = self.deadline().is_some_and(|due_at| due_at <= now);
-        if is_due {
-            self.latest_at = None;
-            self.node.has_begun.store(true, Relaxed);
-        }
-        is_due
+    /// The input that begins the handover, if that is due. It is returned only once.
+    pub(super) fn take_due(&mut self, now: Micros) -> Option<Input> {
+        self.deadline().filter(|due_at| *due_at <= now)?;
+        self.node.has_begun.store(true, Relaxed);
+        self.stop.take().map(|stop| Input::Drain { until: stop.began.plus(GIVE_UP_MICROS) })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::Envelope;
     use crate::raft::heartbeats::Beat;
+    use crate::raft::{Entry, Envelope};
+    use crate::store::command;
     use crate::types::consistency::ReadConsistency;
-    use crate::types::ids::{Index, ReadNumber, ReplicaId, Round, Term};
+    use crate::types::ids::{AppendNumber, EntryId, Index, ReadNumber, ReplicaId, Round, ShardEpoch, Term, UnixMillis};
+    use crate::types::update::Update;
 
     const STOP: Micros = Micros(10_000_000);
 
@@ -131,27 +160,78 @@ mod tests {
         [(); 2].map(|()| Handover::new(node.clone()))
     }
 
-    /// How long a store delays its handover, if another store of its node writes its log in these turns.
-    fn delay_micros(has_other_nodes: bool, is_appending: impl Fn(Micros) -> bool) -> u64 {
+    fn append(payload: Vec<u8>) -> PeerMessage {
+        let entries = vec![Entry { term: Term(1), index: Index(2), payload: payload.into() }];
+        let message =
+            Message::Append { number: AppendNumber(1), previous: EntryId::default(), commit: Index(1), entries };
+        PeerMessage::Raft(Envelope { shard: ShardId(1), from: ReplicaId(2), to: ReplicaId(1), term: Term(1), message })
+    }
+
+    fn increment() -> Vec<u8> {
+        let mut entry = Vec::new();
+        command::begin_batch_at(&mut entry, ShardEpoch(1), UnixMillis(1));
+        command::begin_part(&mut entry, Update::Add, 1, None);
+        command::push_increment(&mut entry, b"key", 1);
+        entry
+    }
+
+    /// How long a store delays its handover, if another store of its node takes these turns.
+    fn delay_micros_with(has_other_nodes: bool, turn: impl Fn(&mut Handover, Micros)) -> u64 {
         let [mut busy, mut idle] = two_stores();
         for now in (STOP.0 - 1_000_000..).step_by(PUBLISH_MICROS as usize).map(Micros) {
             if now == STOP {
+                busy.schedule(now, has_other_nodes);
                 idle.schedule(now, has_other_nodes);
             }
-            if idle.take_due(now) {
-                assert!(!idle.take_due(now) && idle.deadline().is_none());
+            if let Some(input) = idle.take_due(now) {
+                assert!(matches!(input, Input::Drain { until } if until == STOP.plus(GIVE_UP_MICROS)));
+                assert!(idle.take_due(now).is_none() && idle.deadline().is_none());
                 return now.0 - STOP.0;
             }
-            busy.end_turn(now, is_appending(now));
+            turn(&mut busy, now);
         }
         unreachable!("time does not end")
     }
 
+    /// The same, if the other store logs a client's increment in these turns.
+    fn delay_micros(has_other_nodes: bool, has_increment: impl Fn(Micros) -> bool) -> u64 {
+        delay_micros_with(has_other_nodes, |store, now| {
+            if has_increment(now) {
+                store.note_message(now, &append(increment()));
+            }
+            store.end_turn(now, has_increment(now));
+        })
+    }
+
     #[test]
     fn a_node_leads_while_any_store_has_work_but_only_until_all_input_has_ended() {
-        assert_eq!(delay_micros(true, |now| now <= STOP.plus(300_000)), 300_000 + QUIET_MICROS);
+        assert_eq!(delay_micros(true, |now| now <= STOP), QUIET_MICROS);
+        assert_eq!(delay_micros(true, |now| now <= STOP.plus(300_000)), 2 * 300_000 + QUIET_MICROS);
         assert_eq!(delay_micros(true, |_| true), DELAY_MICROS_MAX);
-        assert_eq!(delay_micros(true, |now| now.0.is_multiple_of(PIPELINE_PAUSE_MICROS_MAX)), DELAY_MICROS_MAX);
+        assert_eq!(delay_micros(true, |now| now.0.is_multiple_of(200_000)), DELAY_MICROS_MAX);
+    }
+
+    #[test]
+    fn a_slow_log_write_is_work_while_a_client_waits_for_it() {
+        let delay = delay_micros_with(true, |store, now| {
+            if now == STOP.plus(50_000) {
+                store.note_part(&PartBody::Increment { count: 1, encoded: Vec::new(), want_values: true, stamp: None });
+            }
+            store.end_turn(now, now < STOP || now >= STOP.plus(50_000));
+        });
+        assert_eq!(delay, DELAY_MICROS_MAX);
+    }
+
+    #[test]
+    fn background_log_writes_do_not_extend_the_delay() {
+        let delay = delay_micros_with(true, |store, now| {
+            let is_appending = now.0.is_multiple_of(100_000);
+            if is_appending {
+                store.note_message(now, &append(command::no_op()));
+            }
+            store.end_turn(now, is_appending);
+        });
+        assert_eq!(delay, QUIET_MICROS);
     }
 
     #[test]
@@ -164,10 +244,10 @@ mod tests {
     fn the_log_writes_of_a_handover_do_not_hold_back_the_other_stores() {
         let [mut first, mut second] = two_stores();
         first.schedule(STOP, true);
-        assert!(first.take_due(STOP));
+        assert!(first.take_due(STOP).is_some());
         first.end_turn(STOP, true);
         second.schedule(STOP.plus(5_000), true);
-        assert!(second.take_due(STOP.plus(5_000)));
+        assert!(second.take_due(STOP.plus(5_000)).is_some());
     }
 
     fn is_busy_after(turn: impl FnOnce(&mut Handover)) -> bool {
@@ -175,7 +255,7 @@ mod tests {
         turn(&mut store);
         store.end_turn(STOP, false);
         store.schedule(STOP, true);
-        !store.take_due(STOP)
+        store.take_due(STOP).is_none()
     }
 
     #[test]

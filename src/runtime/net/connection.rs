@@ -97,6 +97,8 @@ pub(super) struct Connection {
     pub(super) active_at: Micros,
     /// When the first byte of the current, incomplete frame arrived.
     frame_since: Option<Micros>,
+    /// When the socket was last read.
+    read_at: Micros,
     /// Set while the kernel has not taken all replies.
     undelivered: Option<Undelivered>,
     /// The socket, and the queued replies.
@@ -160,6 +162,7 @@ impl Connection {
             accepted_at: now,
             active_at: now,
             frame_since: None,
+            read_at: now,
             undelivered: None,
             socket,
             protocol: Protocol::Unknown,
@@ -288,6 +291,7 @@ impl Connection {
     pub(super) fn no_frame_left(&mut self, now: Micros, is_part_left: bool) {
         let is_incomplete = is_part_left || matches!(&self.protocol, Protocol::Redis(session) if session.is_skipping());
         self.frame_since = is_incomplete.then(|| self.frame_since.unwrap_or(now));
+        self.read_at = now;
     }
 
     /// A limit is reached, so no more frames are read. The client cannot be late with a frame meanwhile.

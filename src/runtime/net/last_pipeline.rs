@@ -33,8 +33,6 @@ pub(super) const LONG_PAUSE_MICROS: u64 = 80_000;
 pub(super) const PARTIAL_COMMAND_MICROS: u64 = 300_000;
 /// The most that the round trip adds to a pause.
 pub(super) const NETWORK_DELAY_MICROS_MAX: u64 = 300_000;
-/// The longest pause between two complete commands of a pipeline.
-pub(in crate::runtime) const PIPELINE_PAUSE_MICROS_MAX: u64 = LONG_PAUSE_MICROS + NETWORK_DELAY_MICROS_MAX;
 /// A write of this size belongs to a long pipeline. redis-py writes 6,000 bytes at a time, and the server may read the
 /// first few commands separately.
 const LONG_PIPELINE_BYTES: usize = 5_500;
@@ -75,13 +73,12 @@ pub(super) struct LastPipeline {
     pub(super) withheld: Vec<u8>,
     /// How much the client had sent at the last check.
     pub(super) arrived_bytes: u64,
-    /// How much had been read at the last ACK, and when that was sent.
+    /// How much had been read at the last ACK.
     pub(super) acknowledged_bytes: u64,
-    pub(super) acknowledged_at: Micros,
     pub(super) network_delay_micros: u64,
-    /// Whether the client had all its replies at the stop, and has sent nothing since. Any other client that sends more
-    /// is in a pipeline.
-    pub(super) may_send_lone_command: bool,
+    /// Whether the client has written several commands together. Until then, each command gets only the pause for an ACK,
+    /// so that a shared connection with a moderate load does not lengthen the stop.
+    pub(super) has_pipeline: bool,
     /// Since when the first of the withheld bytes has been waiting for its turn.
     trickled_at: Micros,
 }
@@ -92,9 +89,8 @@ impl LastPipeline {
             withheld: Vec::new(),
             arrived_bytes,
             acknowledged_bytes: 0,
-            acknowledged_at: now,
             network_delay_micros,
-            may_send_lone_command: false,
+            has_pipeline: false,
             trickled_at: now,
         }
     }

@@ -57,7 +57,6 @@ mod unread_replies;
 pub(in crate::runtime) use buffered_socket::{BufferedSocket, Received};
 pub(in crate::runtime) use clients::stop::STOP_INPUT_MICROS;
 pub use clients::{ClientTurn, Clients, Visit};
-pub(in crate::runtime) use last_pipeline::PIPELINE_PAUSE_MICROS_MAX;
 pub use listen::{ListenError, Listener, bind};
 pub use redis_front::RedisShared;
 pub use security::{CertificateFiles, Security, certificate_names};

@@ -539,6 +539,19 @@ pub fn decode(entry: &[u8]) -> Result<Command<'_>, CommandError> {
     }
 }
 
+/// Whether an entry has increments or operations of clients, unlike background work such as a sweep of expired keys.
+#[must_use]
+pub fn has_client_writes(entry: &[u8]) -> bool {
+    let Ok(Command::Batch(mut batch)) = decode(entry) else { return false };
+    while let Ok(Some(part)) = batch.next_part() {
+        // A sweep has an entry of its own, so the first part with keys decides.
+        if let CommandPart::Increments { cases, .. } = part {
+            return !cases.is_some_and(CaseLists::is_sweep);
+        }
+    }
+    false
+}
+
 /// A part of a [`Batch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandPart<'a> {

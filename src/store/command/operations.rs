@@ -98,6 +98,11 @@ impl<'a> CaseLists<'a> {
         CaseListsReader { lists: self, offset: None, cases: Vec::new(), throttle: None }
     }
 
+    /// Whether these are the lists of a sweep: a single one without cases, which only deletes keys that are due.
+    pub(super) fn is_sweep(self) -> bool {
+        self.0 == [0]
+    }
+
     fn has_throttles(self) -> bool {
         self.0.first() == Some(&THROTTLE)
     }

@@ -269,7 +269,7 @@ fn a_stopping_store_hands_its_idle_groups_over_at_once() {
     let mut cluster = ClusterHost::idle();
     let (old, _) = cluster.leadership();
     cluster.advance(400 * MILLI);
-    cluster.input(old, Input::Drain);
+    cluster.input(old, Input::Drain { until: Micros(u64::MAX) });
     cluster.settle();
     assert_ne!(cluster.leadership().0, old);
 }

@@ -306,7 +306,7 @@ fn a_full_disk_refuses_increments_and_answers_reads() {
 fn draining_finishes_what_was_accepted() {
     let mut subject = Subject::open(MemoryDir::default(), config());
     subject.increment(&[("a", 1)]);
-    subject.store.step(NOW, Input::Drain);
+    subject.store.step(NOW, Input::Drain { until: Micros(u64::MAX) });
     // Another store of the node has accepted the first request just before the signal.
     for (node, delta) in [(subject.store.cluster.here.node, 10), (NodeId(9), 100)] {
         let ticket = Ticket { origin: StoreLocation { node, store: StoreId(1) }, slot: 0, generation: 0, part: 0 };

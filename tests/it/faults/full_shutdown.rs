@@ -13,6 +13,7 @@ use crate::harness::tls::{Keys, TlsStream};
 const CALLERS: usize = 100;
 /// A stop shows nothing unless the node has read the connection for most of the second that it allows.
 const CONCLUSIVE: Duration = Duration::from_millis(800);
+const FAILED_STOPS_MAX: usize = 3;
 
 /// What the callers have seen of one stop.
 #[derive(Debug, Default)]
@@ -64,13 +65,14 @@ fn stop_all_under_load(cluster: &mut Cluster, node: usize, command: impl Fn(usiz
     outcome
 }
 
-/// A stall of the machine may fail a command, so the stop is repeated. A node that hands over too early never passes.
+/// A stall of the machine may fail a command, so the stop is repeated, but only a few times after errors.
 fn await_stop_without_errors(mut stop: impl FnMut() -> Outcome) {
     let mut outcomes = Vec::new();
     let since = Instant::now();
     while outcomes.last().is_none_or(|last: &Outcome| last.errors > 0 || last.served_for < CONCLUSIVE) {
         assert!(since.elapsed() < TEST_TIMEOUT, "{outcomes:?}");
         outcomes.push(stop());
+        assert!(outcomes.iter().filter(|one| one.errors > 0).count() <= FAILED_STOPS_MAX, "{outcomes:?}");
     }
 }
 

@@ -17,6 +17,9 @@ impl Connection {
         let write =
             ClientWrite { commands: self.write.commands + taken.commands, bytes: self.write.bytes + taken.bytes };
         self.extend_pause(now, write.pause_micros());
+        if let Some(last) = &mut self.last_pipeline {
+            last.has_pipeline |= write.pause_micros() > 0;
+        }
         self.write = if has_input_left { write } else { ClientWrite::default() };
     }
 
@@ -30,7 +33,7 @@ impl Connection {
         let has_replied = !(self.is_session_waiting() || self.has_untaken_input(arrived) || has_partial_input);
         let mut last = LastPipeline::new(now, arrived.bytes, network_delay_micros(round_trip(self.socket.fd())));
         last.acknowledged_bytes = self.socket.received_bytes();
-        last.may_send_lone_command = has_replied && self.pipeline_until <= now;
+        last.has_pipeline = now < self.pipeline_until;
         self.last_pipeline = Some(Box::new(last));
 
         // The last reply has carried an ACK, and what that has released may still be on its way.
@@ -54,7 +57,7 @@ impl Connection {
             if !accepts_more {
                 return false;
             }
-            if !mem::take(&mut last.may_send_lone_command) {
+            if last.has_pipeline {
                 self.extend_pause(now, SHORT_PAUSE_MICROS);
             }
         }
@@ -95,7 +98,6 @@ impl Connection {
     fn acknowledge_input(&mut self, now: Micros) {
         let Some(last) = &mut self.last_pipeline else { return };
         last.acknowledged_bytes = self.socket.received_bytes();
-        last.acknowledged_at = now;
         self.socket.acknowledge();
         self.extend_pause(now, ACK_PAUSE_MICROS);
     }
@@ -130,7 +132,7 @@ impl Connection {
     /// When the client has paused for long enough, unless it sends more.
     fn pause_end(&self) -> Micros {
         let Some(last) = &self.last_pipeline else { return Micros(0) };
-        let partial_since = self.frame_since.max(self.socket.has_partial_record().then_some(last.acknowledged_at));
+        let partial_since = self.frame_since.max(self.socket.has_partial_record().then_some(self.read_at));
         let rest_due = partial_since.map(|since| since.plus(PARTIAL_COMMAND_MICROS));
         self.pipeline_until.max(rest_due.unwrap_or_default()).plus(last.network_delay_micros)
     }

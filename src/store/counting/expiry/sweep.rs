@@ -595,4 +595,26 @@ mod tests {
         assert_eq!(read(&mut all.replicas[0], 1, 102), None);
         assert_eq!(sweep(&mut all, false), (0, vec![ReadOutcome::Refused(ErrorCode::DiskFull)]));
     }
+
+    /// Otherwise expiring keys would delay the stop of a node without clients.
+    #[test]
+    fn only_the_operations_of_a_sweep_are_not_writes_of_clients() {
+        let mut sweep = SweepEntry { time: UnixMillis(1), parts: Vec::new(), keys: 0, bytes_max: 1_000 };
+        let mut keys = PackedKeys::default();
+        keys.push(b"key");
+        sweep.add(TableKey::DEFAULT, &keys, 0);
+
+        let (mut lists, mut deletion) = (CaseListsWriter::default(), Vec::new());
+        let offset = lists.add(&[Case::new(Guard::Always, CountEffect::Delete, DeadlineEffect::Keep)]);
+        lists.lists().push_to(&mut deletion);
+        command::begin_part(&mut deletion, Update::Add, 1, None);
+        command::push_increment(&mut deletion, b"key", offset);
+
+        for (mut parts, is_of_client) in [(sweep.parts, false), (deletion, true)] {
+            let mut entry = Vec::new();
+            command::begin_batch_at(&mut entry, ShardEpoch(1), sweep.time);
+            entry.append(&mut parts);
+            assert_eq!(command::has_client_writes(&entry), is_of_client);
+        }
+    }
 }

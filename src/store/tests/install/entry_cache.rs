@@ -10,7 +10,7 @@ use crate::store::input::Input;
 use crate::store::output::ReplicaEvent;
 use crate::store::part::PartResult;
 use crate::store::tests::store::increments;
-use crate::types::ids::{FormatLevel, KeyHash, ShardId};
+use crate::types::ids::{FormatLevel, KeyHash, Micros, ShardId};
 
 const SHARD: ShardId = ShardId(1);
 /// The usual cache of a replica.
@@ -67,7 +67,7 @@ fn needs_snapshot(cluster: &mut ClusterHost, node: usize) -> bool {
 }
 
 fn stop_gracefully(cluster: &mut ClusterHost, node: usize) {
-    cluster.input(node, Input::Drain);
+    cluster.input(node, Input::Drain { until: Micros(u64::MAX) });
     cluster.run_until(|cluster| cluster.leader(SHARD).is_some_and(|leader| leader != node));
     cluster.kill(location(node).node);
 }

@@ -36,17 +36,29 @@ fn the_commands_behind_nagles_algorithm_are_released_and_served() {
 fn the_commands_that_a_reply_has_released_just_before_the_stop_are_served() {
     let mut scene = Scene::stop_after(&[PING]);
     assert!(scene.received == PONG && !scene.is_closed());
-    for _ in 0..3 {
-        scene.write(PING);
-        scene.pass(STOP_CHECK_MICROS - 1);
+    for commands in [3, 1, 1] {
+        scene.write(&PING.repeat(commands));
+        scene.pass(SHORT_PAUSE_MICROS - 1);
     }
-    scene.pass(SHORT_PAUSE_MICROS + STOP_CHECK_MICROS);
-    assert!(scene.received == PONG.repeat(4) && scene.is_closed());
+    scene.pass(SHORT_PAUSE_MICROS);
+    assert!(scene.received == PONG.repeat(6) && scene.is_closed());
+}
+
+#[test]
+fn single_commands_of_independent_callers_are_not_a_pipeline() {
+    let mut scene = Scene::stop_after(&[PING]);
+    for _ in 0..2 {
+        scene.pass(STOP_CHECK_MICROS - 1);
+        scene.write(PING);
+        scene.pass(1);
+    }
+    scene.pass(STOP_CHECK_MICROS);
+    assert!(scene.received == PONG.repeat(3) && scene.is_closed());
 }
 
 #[test]
 fn a_client_that_sends_one_command_at_a_time_soon_gets_its_last_reply() {
-    for (sends_at, busy_connections) in [(0, 0), (STOP_CHECK_MICROS - 1, 0), (STOP_CHECK_MICROS - 1, 450)] {
+    for (sends_at, busy_connections) in [(0, 0), (STOP_CHECK_MICROS - 1, 0), (STOP_CHECK_MICROS - 1, 260)] {
         let mut store = TestStore::new(PortSecurity::Open, ClientLimits { connections: 1_000, ..PATIENT });
         let _busy: Vec<_> = (0..busy_connections).map(|_| store.add_slow_reader("PI", 0).stream).collect();
         let mut scene = Scene::connect(store);
@@ -55,7 +67,7 @@ fn a_client_that_sends_one_command_at_a_time_soon_gets_its_last_reply() {
         scene.pass(sends_at);
         scene.write(PING);
         assert_ne!(scene.received, PONG.repeat(2), "with its reply, it would send another command");
-        scene.pass(LONE_DELAY_MICROS_MAX);
+        scene.pass(LONE_DELAY_MICROS_MAX - sends_at);
         assert_eq!((scene.received, scene.store.clients.count()), (PONG.repeat(2), busy_connections));
     }
 }
@@ -153,7 +165,7 @@ fn the_rest_of_a_tls_record_is_awaited_for_a_limited_time() {
         scene.write(&[&first, &second[..arrived_bytes]].concat());
         scene.pass(2 * LONG_PAUSE_MICROS);
         scene.store.clients.stop(scene.store.now);
-        scene.pass(PARTIAL_COMMAND_MICROS - 1);
+        scene.pass(PARTIAL_COMMAND_MICROS - 2 * LONG_PAUSE_MICROS - 1);
         assert_eq!(scene.store.clients.count(), 1);
 
         if arrives_in_time {
