@@ -231,7 +231,10 @@ fn counters_ask_for_huge_pages_of_2_mib_but_not_of_512_mib() {
 
         let report = with_huge_page_size(&file, &bare_command()).args(["doctor", "--data-dir"]).arg(&data_dir).output();
         let report = String::from_utf8(report.unwrap().stdout).unwrap();
-        assert_eq!(report.contains("WARN  huge pages      not used, because this kernel's have 512 MiB"), !is_used);
+        assert_eq!(
+            report.contains("WARN  huge pages      not used, because this kernel's huge pages are 512 MiB"),
+            !is_used
+        );
     }
 }
 
@@ -239,10 +242,12 @@ fn counters_ask_for_huge_pages_of_2_mib_but_not_of_512_mib() {
 #[test]
 fn the_descriptor_table_has_room_for_all_connections_before_the_first_one() {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--stores=2", "--connections-max=200"]);
-    let status = fs::read_to_string(server.proc_directory().join("status")).unwrap();
-    let slots = status.lines().find_map(|line| line.strip_prefix("FDSize:")).map(str::trim);
-    assert_eq!(slots, Some("1024"), "the node needs 876, and the kernel rounds up to a power of two");
+    let server = Server::start(folder.path(), &["--stores=2", "--connections-max=16384"]);
+    let number_after = |file: &str, label: &str| -> u64 {
+        let text = fs::read_to_string(server.proc_directory().join(file)).unwrap();
+        text.split_once(label).unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
+    };
+    assert!(number_after("status", "FDSize:") >= number_after("limits", "Max open files").min(2 * 16_384));
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn salvage_skips_no_intact_entry_of_a_replica_that_was_added_again() {
     run_seeds([1_785_825_234]);
 }
 
-/// Only three of the first keys belong to the sick node's shard, which is too little for a message that stalls.
+/// With fixed keys, the sick node's shard would get too few of them for a message that stalls.
 #[test]
 fn a_node_that_loses_large_packets_is_found_whichever_shard_it_leads() {
     run_seeds([1_785_821_366]);

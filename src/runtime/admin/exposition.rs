@@ -430,7 +430,7 @@ impl Exposition {
         // `increase()` misses the first sample of a series, so this sum begins with 0.
         self.metric(
             "dkc_redis_refusals_total",
-            "Redis commands refused, except unknown ones, such as JSON.GET, and those used for feature detection, such as CONFIG.",
+            "Redis commands refused, except unknown ones and those used for feature detection, such as CONFIG.",
         );
         let refusals = report.metrics.refused_commands.iter().filter(|(command, _)| !is_probe(command));
         self.sample(format_args!(" {}", refusals.map(|(_, count)| count).sum::<u64>()));

@@ -114,8 +114,8 @@ fn judge_huge_pages(is_wanted: bool, modes: &str, oversized_bytes: Option<u64>) 
     match modes.split(['[', ']']).nth(1) {
         _ if !is_wanted => Finding::Passed("turned off with --huge-pages=false".into()),
         _ if let Some(bytes) = oversized_bytes => Finding::Warning(format!(
-            "not used, because this kernel's have {}, and several stores would share one; lookups of many keys are \
-             faster on a kernel with pages of 4 KiB",
+            "not used, because this kernel's huge pages are {}, and several stores would share one; use a kernel with \
+             4 KiB pages for faster lookups of many keys, or set --huge-pages=false",
             show_bytes(bytes)
         )),
         Some("never") => Finding::Warning(format!(
