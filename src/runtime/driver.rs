@@ -333,6 +333,9 @@ impl Driver {
         for done in self.state.disk_done.drain(..) {
             self.state.metrics.disk_operation_ended(&done.result);
             self.state.slow_log.note_log_write(now, self.disk.take_longest_append_micros());
+            if done.buffer.is_some() {
+                self.handover.note_log_write();
+            }
             core.store.step(now, Input::Disk(done));
         }
         for done in self.state.files_done.drain(..) {

@@ -8,14 +8,14 @@
 //! | the node's work | the handover begins |
 //! |---|---|
 //! | has ended [`QUIET_MICROS`] or more before the stop | immediately |
-//! | ends by the start of the stop | [`QUIET_MICROS`] after that |
+//! | ends by the start of the stop | [`QUIET_MICROS`] after the stop has begun |
 //! | ends during the stop | after a pause of [`QUIET_MICROS`], plus as long as the work has continued |
 //! | continues, as in a rolling restart under load | [`DELAY_MICROS_MAX`] after the stop has begun |
 //!
 //! The pause grows because a client that is still sending is likely to send more, even after a stall.
 //!
-//! Work is a client's write, or a linearizable read that a replica serves or confirms. Until the stop, every log write
-//! counts, which saves decoding the entries.
+//! Work is a client's increment or operation, or a linearizable read that a replica serves or confirms. Until the stop,
+//! every log write counts, which saves decoding the entries.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -30,7 +30,7 @@ use crate::store::peer::PeerMessage;
 use crate::types::ids::{Micros, ShardId};
 use crate::types::limits::{RAFT_HEARTBEAT_MICROS, SHUTDOWN_MICROS_MAX};
 
-/// A node is busy for this long after its last work. That outlasts the round trip of a distant client.
+/// A node is busy for this long after its last work. That covers clients with a round trip of up to 240 ms.
 const QUIET_MICROS: u64 = 250_000;
 /// Work is published to the other stores at most this often, so that the cache line seldom moves between cores.
 const PUBLISH_MICROS: u64 = 10_000;
@@ -52,8 +52,8 @@ pub struct Handover {
     node: Arc<NodeHandover>,
     /// Whether the current turn has seen work.
     has_work: bool,
-    /// Whether a client may be waiting for the log write in flight.
-    is_write_awaited: bool,
+    /// For how many log writes a client may still be waiting.
+    awaited_writes: u8,
     /// The group that the last frame of heartbeats began with, and when it arrived.
     last_heartbeat: Option<(ShardId, Micros)>,
     /// Set from the start of the stop until the handover begins.
@@ -71,16 +71,16 @@ impl Handover {
     /// For a store of this node.
     #[must_use]
     pub fn new(node: Arc<NodeHandover>) -> Handover {
-        Handover { node, has_work: false, is_write_awaited: true, last_heartbeat: None, stop: None }
+        Handover { node, has_work: false, awaited_writes: 0, last_heartbeat: None, stop: None }
     }
 
     /// Notes a part for this store.
     #[inline]
     pub(super) fn note_part(&mut self, body: &PartBody) {
         match body.unscoped() {
-            PartBody::Increment { .. } => self.is_write_awaited = true,
+            PartBody::Increment { .. } => self.note_client_write(),
             PartBody::Get { .. } | PartBody::TopK { .. } | PartBody::TopRecent { .. } => {
-                self.has_work |= !body.is_local()
+                self.has_work |= !body.is_local();
             }
             _ => {}
         }
@@ -91,8 +91,10 @@ impl Handover {
     pub(super) fn note_message(&mut self, now: Micros, message: &PeerMessage) {
         match message {
             PeerMessage::Raft(envelope) => match &envelope.message {
-                Message::Append { entries, .. } if !self.is_write_awaited => {
-                    self.is_write_awaited = entries.iter().any(|entry| has_client_writes(&entry.payload));
+                Message::Append { entries, .. }
+                    if self.stop.is_some() && entries.iter().any(|entry| has_client_writes(&entry.payload)) =>
+                {
+                    self.note_client_write();
                 }
                 Message::ReadRequest { .. } => self.has_work = true,
                 _ => {}
@@ -108,12 +110,28 @@ impl Handover {
         }
     }
 
+    /// The client waits for the log write in flight, and for the next one, which has its entry.
+    fn note_client_write(&mut self) {
+        self.has_work = true;
+        self.awaited_writes = 2;
+    }
+
+    /// A log write has ended.
+    #[inline]
+    pub(super) fn note_log_write(&mut self) {
+        self.awaited_writes = self.awaited_writes.saturating_sub(1);
+    }
+
     /// Ends a turn. `is_appending` says whether a log write is in flight.
     #[inline]
     pub(super) fn end_turn(&mut self, now: Micros, is_appending: bool) {
-        let awaits_disk = is_appending && self.is_write_awaited;
-        self.is_write_awaited = awaits_disk || self.stop.is_none();
-        if std::mem::take(&mut self.has_work) || awaits_disk {
+        if !is_appending {
+            self.awaited_writes = 0;
+        } else if self.stop.is_none() {
+            self.note_client_write();
+        }
+
+        if std::mem::take(&mut self.has_work) || self.awaited_writes > 0 {
             let until = now.plus(QUIET_MICROS).0;
             if self.node.busy_until_micros.load(Relaxed) + PUBLISH_MICROS <= until {
                 self.node.busy_until_micros.fetch_max(until, Relaxed);
@@ -131,8 +149,12 @@ impl Handover {
     pub(super) fn deadline(&self) -> Option<Micros> {
         let Stop { began, latest_at } = self.stop?;
         let busy_until = if self.node.has_begun.load(Relaxed) { 0 } else { self.node.busy_until_micros.load(Relaxed) };
+        if busy_until <= began.0 {
+            return Some(began);
+        }
+
         let continued_micros = busy_until.saturating_sub(began.0 + QUIET_MICROS);
-        Some(latest_at.min(Micros(busy_until + continued_micros)))
+        Some(latest_at.min(began.plus(QUIET_MICROS + 2 * continued_micros)))
     }
 
     /// The input that begins the handover, if that is due. It is returned only once.
@@ -205,6 +227,7 @@ mod tests {
 
     #[test]
     fn a_node_leads_while_any_store_has_work_but_only_until_all_input_has_ended() {
+        assert_eq!(delay_micros(true, |now| now.plus(200_000) <= STOP), QUIET_MICROS);
         assert_eq!(delay_micros(true, |now| now <= STOP), QUIET_MICROS);
         assert_eq!(delay_micros(true, |now| now <= STOP.plus(300_000)), 2 * 300_000 + QUIET_MICROS);
         assert_eq!(delay_micros(true, |_| true), DELAY_MICROS_MAX);
@@ -224,12 +247,11 @@ mod tests {
 
     #[test]
     fn background_log_writes_do_not_extend_the_delay() {
+        // Each write begins in the turn in which the previous one ends.
         let delay = delay_micros_with(true, |store, now| {
-            let is_appending = now.0.is_multiple_of(100_000);
-            if is_appending {
-                store.note_message(now, &append(command::no_op()));
-            }
-            store.end_turn(now, is_appending);
+            store.note_log_write();
+            store.note_message(now, &append(command::no_op()));
+            store.end_turn(now, true);
         });
         assert_eq!(delay, QUIET_MICROS);
     }

@@ -76,7 +76,7 @@ pub(super) struct LastPipeline {
     /// How much had been read at the last ACK.
     pub(super) acknowledged_bytes: u64,
     pub(super) network_delay_micros: u64,
-    /// Whether the client has written several commands together. Until then, each command gets only the pause for an ACK,
+    /// Whether a write has had several commands or a long one. Until then, each command gets only the pause for an ACK,
     /// so that a shared connection with a moderate load does not lengthen the stop.
     pub(super) has_pipeline: bool,
     /// Since when the first of the withheld bytes has been waiting for its turn.

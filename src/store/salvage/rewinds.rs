@@ -30,7 +30,8 @@ impl Rewinds {
         }
     }
 
-    /// Whether the log may have an entry between `applied` and `index`, somewhere after `lsn`.
+    /// Whether the log may have an entry between `applied` and `index`, somewhere after `lsn`. This ignores holes in the
+    /// later entries, which need further damage.
     pub(super) fn may_fill(&self, applied: Index, index: Index, lsn: Lsn) -> bool {
         let next = self.entries.partition_point(|(at, _)| *at <= lsn);
         applied < self.last_index && self.entries.get(next).is_some_and(|(_, lowest)| *lowest < index)
