@@ -119,6 +119,7 @@ impl Handover {
     /// A log write has ended.
     #[inline]
     pub(super) fn note_log_write(&mut self) {
+        self.has_work |= self.stop.is_none();
         self.awaited_writes = self.awaited_writes.saturating_sub(1);
     }
 
@@ -128,7 +129,7 @@ impl Handover {
         if !is_appending {
             self.awaited_writes = 0;
         } else if self.stop.is_none() {
-            self.note_client_write();
+            self.has_work = true;
         }
 
         if std::mem::take(&mut self.has_work) || self.awaited_writes > 0 {
@@ -249,8 +250,10 @@ mod tests {
     fn background_log_writes_do_not_extend_the_delay() {
         // Each write begins in the turn in which the previous one ends.
         let delay = delay_micros_with(true, |store, now| {
-            store.note_log_write();
-            store.note_message(now, &append(command::no_op()));
+            if now.0 % 100_000 == 90_000 {
+                store.note_log_write();
+                store.note_message(now, &append(command::no_op()));
+            }
             store.end_turn(now, true);
         });
         assert_eq!(delay, QUIET_MICROS);
@@ -278,6 +281,11 @@ mod tests {
         store.end_turn(STOP, false);
         store.schedule(STOP, true);
         store.take_due(STOP).is_none()
+    }
+
+    #[test]
+    fn the_end_of_a_log_write_before_the_stop_is_work() {
+        assert!(is_busy_after(Handover::note_log_write));
     }
 
     #[test]
