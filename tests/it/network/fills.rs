@@ -104,6 +104,8 @@ pub(super) fn idle_stores(report: &mut Report) {
     disk.slow_down(70_000_000, Duration::ZERO);
     let node = Node { server: Server::start(&disk.data_dir(), &["--stores", "64"]), data_dir: disk.data_dir() };
 
+    // The client arrives at an idle node, so its first write waits behind the zeros of all stores.
+    std::thread::sleep(Duration::from_secs(2));
     let (mut connection, began, mut latencies) = (node.server.connect(), Instant::now(), Vec::new());
     while began.elapsed() < Duration::from_secs(5) {
         let sent = Instant::now();
