@@ -37,6 +37,11 @@ fn every_request_gets_its_own_reply_or_its_connection_ends() {
     run_seeds(SEEDS, &paths(), run_seed);
 }
 
+#[test]
+fn a_stop_owes_no_replies_to_a_client_that_has_logged_out_without_using_its_login() {
+    run_seed(&mut Run::new(6_041_084_577_072_658_083));
+}
+
 /// A stall is not counted as a finding, so a short wait cannot make this pass.
 #[test]
 fn the_seeds_find_the_bugs_that_released_versions_had() {

@@ -362,7 +362,10 @@ impl Model {
             )
         };
         let may_be_stranger = shape.is_secure && self.script.requests.get(1).is_none_or(|next| next.lacks_login);
-        let may_be_stranger = may_be_stranger && !self.has_login();
+        // A login that ends before any request has reached a shard may begin and end within one visit.
+        let reaches_shard = |request: &Request| matches!(request.expected, Expected::Incremented | Expected::Read);
+        let has_unused_login = self.script.logs_out && !self.script.requests.iter().any(reaches_shard);
+        let may_be_stranger = (may_be_stranger || has_unused_login) && !self.has_login();
         self.may_lack_replies = self.causes.iter().any(cuts_off)
             || self.connected_at.plus(shape.limits.reply_micros) <= scene.now
             || may_be_stranger
