@@ -10,7 +10,7 @@
 //! | zeros are *due*: two for each byte of its log, and for each spare segment that it lacks | those, at once |
 //! | otherwise | a small piece when it is its turn. The node has one turn for each `PAUSE` |
 //!
-//! A log is in use during a write, and for [`IDLE_AFTER`] after it. Otherwise a slow write would release the zeros of
+//! A log is in use during a write, and for `IDLE_AFTER` after it. Otherwise a slow write would release the zeros of
 //! all other stores, and these would slow down the next write.
 //!
 //! Turns are the minimum rate for quiet logs. A store that writes due zeros while it waits for its turn skips that turn.

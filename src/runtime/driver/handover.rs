@@ -7,10 +7,10 @@
 //!
 //! | the node's work | the handover begins |
 //! |---|---|
-//! | has ended [`QUIET_MICROS`] or more before the stop | immediately |
-//! | ends by the start of the stop | [`QUIET_MICROS`] after the stop has begun |
-//! | ends during the stop | after a pause of [`QUIET_MICROS`], plus as long as the work has continued |
-//! | continues, as in a rolling restart under load | [`DELAY_MICROS_MAX`] after the stop has begun |
+//! | has ended `QUIET_MICROS` or more before the stop | immediately |
+//! | ends by the start of the stop | `QUIET_MICROS` after the stop has begun |
+//! | ends during the stop | after a pause of `QUIET_MICROS`, plus as long as the work has continued |
+//! | continues, as in a rolling restart under load | `DELAY_MICROS_MAX` after the stop has begun |
 //!
 //! The pause grows because a client that is still sending is likely to send more, even after a stall.
 //!
