@@ -133,15 +133,25 @@ impl Handover {
         }
 
         if std::mem::take(&mut self.has_work) || self.awaited_writes > 0 {
-            let until = now.plus(QUIET_MICROS).0;
-            if self.node.busy_until_micros.load(Relaxed) + PUBLISH_MICROS <= until {
-                self.node.busy_until_micros.fetch_max(until, Relaxed);
-            }
+            self.publish_work(now);
+        }
+    }
+
+    #[inline]
+    fn publish_work(&self, now: Micros) {
+        let until = now.plus(QUIET_MICROS).0;
+        if self.node.busy_until_micros.load(Relaxed) + PUBLISH_MICROS <= until {
+            self.node.busy_until_micros.fetch_max(until, Relaxed);
         }
     }
 
     /// The stop begins. The only node of a cluster takes writes until it exits, so it needs no delay.
     pub(super) fn schedule(&mut self, now: Micros, has_other_nodes: bool) {
+        // After a stall, this turn may have the only recent work, and the handover could begin before the turn ends.
+        if self.has_work {
+            self.publish_work(now);
+        }
+
         let latest_at = if has_other_nodes { now.plus(DELAY_MICROS_MAX) } else { now };
         self.stop = Some(Stop { began: now, latest_at });
     }
@@ -286,6 +296,14 @@ mod tests {
     #[test]
     fn the_end_of_a_log_write_before_the_stop_is_work() {
         assert!(is_busy_after(Handover::note_log_write));
+    }
+
+    #[test]
+    fn work_counts_in_the_turn_in_which_the_stop_begins() {
+        let [mut store, _] = two_stores();
+        store.note_log_write();
+        store.schedule(STOP, true);
+        assert_eq!(store.deadline(), Some(STOP.plus(QUIET_MICROS)));
     }
 
     #[test]
