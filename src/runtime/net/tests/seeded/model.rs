@@ -362,26 +362,22 @@ impl Model {
             )
         };
         let may_be_stranger = shape.is_secure && self.script.requests.get(1).is_none_or(|next| next.lacks_login);
-        // A login that ends before any request has reached a shard may begin and end within one visit.
-        let reaches_shard = |request: &Request| matches!(request.expected, Expected::Incremented | Expected::Read);
-        let has_unused_login = self.script.logs_out && !self.script.requests.iter().any(reaches_shard);
-        let may_be_stranger = (may_be_stranger || has_unused_login) && !self.has_login();
+        let may_be_stranger = (may_be_stranger || self.script.logs_out_early()) && !self.has_login();
         self.may_lack_replies = self.causes.iter().any(cuts_off)
             || self.connected_at.plus(shape.limits.reply_micros) <= scene.now
-            || may_be_stranger
             || shape.few_places.is_some()
             || shape.capacity.lingering_connections < Capacity::DEFAULT.lingering_connections
             || has_stop_lasted(scene, STOP_WAIT_MICROS_MAX);
 
         let has_asked = self.script.is_closed() || self.has_half_closed;
         let has_reason = self.is_being_closed()
-            || (has_asked && (self.has_all_replies() || self.may_lack_replies))
+            || (has_asked && (self.has_all_replies() || self.may_lack_replies || may_be_stranger))
             || self.has_misbehaved
             || scene.stopped_at.is_some();
         let found_no_place = !has_reason && shape.few_places.is_some() && self.replies == 0;
         run.reach_if(found_no_place, "limit: no place for a refusal");
         assert!(has_reason || found_no_place, "the connection ends without a reason: {self}");
-        let is_excused = self.may_lack_replies || self.has_misbehaved;
+        let is_excused = self.may_lack_replies || may_be_stranger || self.has_misbehaved;
         assert!(self.unparsed.is_empty() || is_excused, "half a reply: {self}");
         // During a stop, the reply to a malformed command is recorded as a refusal.
         let refused = self.refused_from.and_then(|position| self.script.requests.get(position));

@@ -21,6 +21,7 @@ use crate::wire::resp::{COMMAND_BYTES_MAX, INLINE_BYTES_MAX};
 
 /// How the reply to a malformed Redis command begins.
 const PROTOCOL_ERROR: &str = "-ERR Protocol error";
+const RESET_REPLY: &str = "+RESET\r\n";
 
 /// A request: the number of its client, and its position in the script.
 pub(super) type RequestName = (usize, usize);
@@ -116,6 +117,16 @@ impl Script {
         self.requests.last().is_some_and(|request| request.is_last)
     }
 
+    /// Whether its first login ends before any request has reached a shard. Such a login may begin and end within one
+    /// visit, so that the server never admits the client.
+    pub(super) fn logs_out_early(&self) -> bool {
+        let reset = text(RESET_REPLY);
+        let after_login = self.requests.iter().skip_while(|request| request.lacks_login);
+        let mut replies = after_login.map(|request| &request.expected);
+        let first = replies.find(|reply| matches!(reply, Expected::Incremented | Expected::Read) || **reply == reset);
+        self.logs_out && first == Some(&reset)
+    }
+
     fn add_burst(&mut self, run: &mut Run) {
         match run.below(16) {
             0..=7 => {
@@ -135,7 +146,7 @@ impl Script {
             12 => self.ask_for_much(run),
             13 if self.is_redis && self.is_secure => self.log_in(run),
             14 if self.is_redis && run.one_in(2) => {
-                self.push(b"RESET\r\n", text("+RESET\r\n"), false);
+                self.push(b"RESET\r\n", text(RESET_REPLY), false);
                 self.lacks_login = self.is_secure;
                 self.logs_out = self.is_secure;
             }
