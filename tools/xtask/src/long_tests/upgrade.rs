@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The released commits, oldest first.
-pub(super) const RELEASES: [&str; 13] = [
+pub(super) const RELEASES: [&str; 14] = [
     "0bcafbb7050f08406ae4dc93e3b1370c5dc17e77",
     "2b067a515c4c2e9c7fa47fa41801c4a150e4530d",
     "b014d5c02cf1e6261645588338b7d0abbdd8b475",
@@ -23,6 +23,7 @@ pub(super) const RELEASES: [&str; 13] = [
     "db92dc24f286e15cd2321f2bf6873afa062bb00d",
     "53743efedd4715513772b45c59bc1ed6b37b0fd0",
     "223312cd56b2ea607f14f68481e20bd355661b7d",
+    "a84c679c9475abdd2086480f7f74540ed6639e01",
 ];
 
 /// It needs the `dkc` of every release, so only `cargo xtask long` runs it.
