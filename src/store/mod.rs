@@ -650,17 +650,18 @@ impl Store {
     /// Whether everything that was accepted is finished.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
-        let hands_over = |replica| self.shutdown.is_some() && self.followers(replica).successor().is_some();
         self.wal.is_all_durable()
             && self.reads.is_empty()
             && !self.flow.has_held()
-            && self.replicas.iter().all(|replica| replica.is_quiet() && !hands_over(replica))
+            && self.replicas.iter().all(Replica::is_quiet)
             && self.lingers_until().is_none()
     }
 
-    /// Until when a stopping store expects writes from other nodes.
+    /// Until when a stopping store waits for its handovers, and expects writes from other nodes.
     fn lingers_until(&self) -> Option<Micros> {
-        self.shutdown.as_ref()?.deadline(self.now)
+        let shutdown = self.shutdown.as_ref()?;
+        let can_hand_over = self.replicas.iter().any(|replica| self.followers(replica).successor().is_some());
+        shutdown.deadline(self.now, can_hand_over)
     }
 
     /// The measured round trips, and the timeouts that follow from them.

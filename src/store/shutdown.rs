@@ -18,7 +18,7 @@ pub(super) struct Shutdown {
     /// The shards that were handed over, and whose new leader is not known yet.
     handed_over: BTreeSet<ShardId>,
     linger_until: Micros,
-    /// The end of all waiting. The other nodes may be stopping, too.
+    /// The end of all waiting. The other nodes may be stopping too, and then hand every leadership back.
     give_up_at: Micros,
 }
 
@@ -45,9 +45,11 @@ impl Shutdown {
         self.linger_until = now.plus(LINGER_MICROS_MIN + LINGER_ROUND_TRIPS * timing.round_trip_micros);
     }
 
-    /// Until when the store has to go on. `None` if it may end now.
-    pub(super) fn deadline(&self, now: Micros) -> Option<Micros> {
-        let until = if self.handed_over.is_empty() { self.linger_until.min(self.give_up_at) } else { self.give_up_at };
+    /// Until when the store has to keep running. `None` if it may exit now. `can_hand_over` says whether it leads a
+    /// shard that has a successor.
+    pub(super) fn deadline(&self, now: Micros, can_hand_over: bool) -> Option<Micros> {
+        let awaits_leaders = can_hand_over || !self.handed_over.is_empty();
+        let until = if awaits_leaders { self.give_up_at } else { self.linger_until.min(self.give_up_at) };
         (now < until).then_some(until)
     }
 }
@@ -60,19 +62,26 @@ mod tests {
     fn a_stopping_store_waits_a_limited_time_for_new_leaders_and_late_writes() {
         let timing = Timing::for_round_trip(30_000);
         let mut shutdown = Shutdown::new(Micros(0), Micros(u64::MAX), timing);
-        assert_eq!(shutdown.deadline(Micros(0)), None, "it has led nothing");
+        assert_eq!(shutdown.deadline(Micros(0), false), None, "it has led nothing");
         shutdown.note_transfer(ShardId(1));
-        assert_eq!(shutdown.deadline(Micros(200_000)), Some(Micros(1_380_000)));
+        assert_eq!(shutdown.deadline(Micros(200_000), false), Some(Micros(1_380_000)));
         shutdown.note_leader(Micros(200_000), timing, ShardId(1));
-        assert_eq!(shutdown.deadline(Micros(200_000)), Some(Micros(360_000)));
+        assert_eq!(shutdown.deadline(Micros(200_000), false), Some(Micros(360_000)));
         shutdown.linger(Micros(1_379_000), timing);
-        assert_eq!(shutdown.deadline(Micros(1_380_000)), None);
+        assert_eq!(shutdown.deadline(Micros(1_380_000), false), None);
+    }
+
+    #[test]
+    fn a_leadership_that_has_come_back_is_awaited_only_until_the_same_deadline() {
+        let shutdown = Shutdown::new(Micros(0), Micros(500_000), Timing::default());
+        assert_eq!(shutdown.deadline(Micros(499_999), true), Some(Micros(500_000)));
+        assert_eq!(shutdown.deadline(Micros(500_000), true), None);
     }
 
     #[test]
     fn the_wait_for_new_leaders_ends_in_time_for_the_exit() {
         let mut shutdown = Shutdown::new(Micros(0), Micros(500_000), Timing::for_round_trip(30_000));
         shutdown.note_transfer(ShardId(1));
-        assert_eq!(shutdown.deadline(Micros(0)), Some(Micros(500_000)));
+        assert_eq!(shutdown.deadline(Micros(0), false), Some(Micros(500_000)));
     }
 }

@@ -124,7 +124,7 @@ fn a_node_with_a_failing_disk_stops_and_can_be_restarted() {
     let writers = Writers::start(&cluster);
     let longest_wait = writers.longest_wait(|| {
         set(&cluster, Fault::Failing);
-        assert!(!cluster.await_end(0).success(), "it says what is wrong");
+        assert!(!cluster.await_end(0).0.success(), "it says what is wrong");
         set(&cluster, Fault::None);
         cluster.start_node(0);
     });

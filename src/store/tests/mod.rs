@@ -20,5 +20,6 @@ mod scrub;
 mod session;
 mod sick_nodes;
 mod split;
+mod stopping;
 mod store;
 mod top;

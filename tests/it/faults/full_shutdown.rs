@@ -1,4 +1,6 @@
 //! All nodes get SIGTERM together, while a Redis connection that many callers share never pauses.
+//!
+//! The variable `DKC_STOPS` sets the length of the long test.
 
 use std::io::{BufRead, BufReader, Write};
 use std::time::{Duration, Instant};
@@ -7,7 +9,7 @@ use dkc::types::ids::ShardId;
 
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::operator::SECURE;
-use crate::harness::server::{TEST_TIMEOUT, await_that};
+use crate::harness::server::{TEST_TIMEOUT, await_that, variable};
 use crate::harness::tls::{Keys, TlsStream};
 
 const CALLERS: usize = 100;
@@ -22,6 +24,8 @@ struct Outcome {
     /// Increments with an unknown outcome.
     unknown: i64,
     errors: usize,
+    /// The nodes that have exited at their deadline.
+    timeouts: usize,
     /// The time from the signal to the last successful reply.
     served_for: Duration,
 }
@@ -60,7 +64,11 @@ fn stop_all_under_load(cluster: &mut Cluster, node: usize, command: impl Fn(usiz
 
     drop(stream);
     assert!(signalled_at.is_some(), "the connection has ended before the signal: {outcome:?}");
-    (0..cluster.len()).for_each(|number| assert!(cluster.await_end(number).success()));
+    for number in 0..cluster.len() {
+        let (status, log) = cluster.await_end(number);
+        assert!(status.success(), "{log}");
+        outcome.timeouts += usize::from(log.contains("shutdown timed out"));
+    }
     (0..cluster.len()).for_each(|number| cluster.start_node(number));
     outcome
 }
@@ -105,4 +113,18 @@ fn no_read_at_a_leader_fails_when_all_nodes_stop_together() {
         });
         stop_all_under_load(&mut cluster, leader.expect("it was awaited"), |_| "GET missing".to_owned())
     });
+}
+
+/// Stopping nodes pass leaderships back and forth. With many shards, one of these transfers is always under way.
+#[test]
+#[ignore = "takes minutes, and needs an idle machine"]
+fn no_stop_of_all_nodes_times_out_with_many_shards() {
+    let mut cluster = Cluster::with_login(Setup { shards: 128, flags: SECURE, ..Setup::default() });
+    let keys: Vec<String> = (0..2_000).map(|key| format!("key{key}")).collect();
+    let stop = |_| {
+        cluster.client(TEST_TIMEOUT).get(&keys).expect("all shards have a leader");
+        stop_all_under_load(&mut cluster, 0, |caller| format!("INCR {}", keys[caller]))
+    };
+    let outcomes: Vec<Outcome> = (0..variable("DKC_STOPS", 30)).map(stop).collect();
+    assert!(outcomes.iter().all(|outcome| outcome.timeouts == 0), "{outcomes:?}");
 }

@@ -504,18 +504,11 @@ impl Cluster {
         }
     }
 
-    /// Waits until a node has stopped by itself.
-    pub(crate) fn await_end(&mut self, number: usize) -> ExitStatus {
-        let node = self.nodes[number].as_mut().expect("it runs");
-        let since = Instant::now();
-        loop {
-            if let Some(status) = node.ended() {
-                self.nodes[number] = None;
-                return status;
-            }
-            assert!(since.elapsed() < TEST_TIMEOUT, "node {number} runs on");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+    /// Waits until a node has stopped by itself. Also returns its log.
+    pub(crate) fn await_end(&mut self, number: usize) -> (ExitStatus, String) {
+        let mut node = self.nodes[number].take().expect("it runs");
+        await_that(&format!("node {number} has ended"), || node.ended().is_some());
+        (node.wait(), node.log())
     }
 
     /// Whether the links between nodes can have faults.
@@ -634,7 +627,6 @@ impl Cluster {
     }
 
     /// Whether a running node reports a full disk.
-    #[allow(dead_code, reason = "only tests/quick uses it")]
     pub(crate) fn is_disk_full(&self, number: usize) -> bool {
         self.connect(number).status().expect("it answers").stores.iter().any(|store| store.disk_full)
     }
