@@ -14,7 +14,7 @@
 //!    never in it;
 //! 8. an answer about a window of time has the right bounds for each key (`trending`);
 //! 9. a local read is not older than it says: it has everything that was answered before its age, counted from when it
-//!    was sent;
+//!    was sent (`ages`);
 //! 10. changes of namespaces take effect in all shards (`namespace_changes`);
 //! 11. a range read has exactly the keys and event ids of its range, as of the log index that it named (`ranges`);
 //! 12. a shard counts and reads only keys of its own range, and a TopK has each hash from exactly one shard;
@@ -24,9 +24,13 @@
 //!
 //! The log of a child goes on from that of its parent (`lineage`), so these rules also hold across splits.
 
+mod ages;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use ages::Ages;
+pub(super) use ages::PausedRead;
 
 use super::deadlines::{
     ClockLog, ClockMark, KeyOutcome, TimeSpan, check_column, check_get, check_none_due, is_keys_only,
@@ -86,8 +90,7 @@ pub(super) struct Model {
     /// The last change that has deleted all keys of a namespace, in every shard.
     cleared: Revision,
     changes: NamespaceChanges,
-    /// When an answer first showed a later entry than all answers before it.
-    shown: BTreeMap<ShardId, Vec<(Micros, Index)>>,
+    pub(super) ages: Ages,
     found: BTreeMap<ShardId, Replay>,
     /// The first answer to any copy of a request with a sequence number, by the position of the key in the request.
     first_answers: BTreeMap<(RequestKey, usize), KeyAnswer>,
@@ -168,7 +171,7 @@ impl Model {
             let past = if matches!(reply, Reply::Increment(_)) { part.first_position + part.keys } else { u32::MAX };
             let acked_up_to = self.acked_up_to.entry(part.shard).or_default();
             if part.applied_index > acked_up_to.0 {
-                self.shown.entry(part.shard).or_default().push((self.now, part.applied_index));
+                self.ages.note_shown(self.now, part.shard, part.applied_index);
             }
             *acked_up_to = (*acked_up_to).max((part.applied_index, past));
         }
@@ -229,19 +232,7 @@ impl Model {
             ) => (&reply.parts, reply.age_micros),
             _ => return Ok(()),
         };
-        let Some(since) = op.asked_at.0.checked_sub(age_micros) else { return Ok(()) };
-        for part in parts {
-            let mut before = of_relatives(map, part.shard, &self.shown).filter_map(|shown| {
-                shown.partition_point(|(at, _)| at.0 < since).checked_sub(1).map(|last| shown[last])
-            });
-            if let Some((at, index)) = before.find(|(_, index)| *index > part.applied_index) {
-                let (shard, applied, late) = (part.shard, part.applied_index, op.asked_at.0 - at.0);
-                return Err(format!(
-                    "shard {shard}: a local read of {applied} says it is {age_micros} us old, and lacks {index}, answered {late} us before"
-                ));
-            }
-        }
-        Ok(())
+        parts.iter().try_for_each(|part| self.ages.check(map, op.asked_at, age_micros, part))
     }
 
     /// Records a piece of a scan, which must be the same each time that it is requested. With the last piece the scan

@@ -236,7 +236,8 @@ pub const SESSION_AGE_MICROS_MAX: u64 = 366 * 24 * 3_600_000_000;
 pub const STORE_REQUESTS_MAX: usize = 65_536;
 /// Maximum size of the requests in flight in one store's gateway, with the largest replies that they may get, bytes.
 pub const STORE_REQUEST_BYTES_MAX: usize = 256 << 20;
-/// The longest stall of all disks that causes no error and no election.
+/// The longest stall of all disks that causes no error. It causes no election either, unless it delays a leadership
+/// transfer: then a voter with a fast disk and a fast network may start a second election.
 pub const DISK_STALL_MICROS_MAX: u64 = 1_500_000;
 /// How long a write waits in the queue of a gateway, before it is refused.
 pub const WRITE_QUEUE_MICROS_MAX: u64 = 1_800_000;

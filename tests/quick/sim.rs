@@ -23,6 +23,18 @@ fn transfers_on_slow_disks_depose_no_leader_and_fail_no_request() {
     run_seeds([1_598, 1_798, 1_870, 3_166, 16_702, 19_006]);
 }
 
+/// The voter has a fast disk, so it does not wait for the stall to end. Every request succeeds.
+#[test]
+fn a_transfer_that_meets_a_stall_of_all_disks_may_take_a_second_election() {
+    run_seeds([1_815_337_638]);
+}
+
+/// The machine's monotonic clock has stood still, so it cannot measure the pause.
+#[test]
+fn the_age_of_a_local_read_may_omit_a_pause_of_its_machine() {
+    run_seeds([2_390_793_525]);
+}
+
 #[test]
 fn a_shard_may_split_after_a_move_has_removed_its_quarantined_replica() {
     run_seeds([18_117]);

@@ -23,6 +23,10 @@ impl DiskQueue {
         DiskQueue { speed, busy_until: Micros(0) }
     }
 
+    pub(in crate::sim) fn sync_micros(&self) -> u64 {
+        self.speed.sync_micros
+    }
+
     /// No operation begins before this time.
     pub(in crate::sim) fn stall(&mut self, until: Micros) {
         self.busy_until = self.busy_until.max(until);

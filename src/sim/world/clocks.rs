@@ -13,8 +13,12 @@
 //! - No leader sweeps event ids by a time that it has not reached.
 //! - In a healed world every store gets the true time, and due keys and event ids go without any request.
 
+use std::ops::Range;
+
 use super::World;
+use crate::sim::model::PausedRead;
 use crate::sim::workload::CountersAsked;
+use crate::store::part::{PartReply, PartResult};
 use crate::types::clock::WallClock;
 use crate::types::cluster::NodeState;
 use crate::types::ids::{FormatLevel, Micros, ShardId, UnixMillis};
@@ -76,6 +80,8 @@ pub(super) struct ProcessClocks {
     origin: i64,
     /// Until this time of the world, both clocks stand still at what they will show then.
     stopped_until: Micros,
+    /// The times of the world in which they stood still, in order.
+    pauses: Vec<Range<Micros>>,
     /// How far the wall clock is ahead of the true time.
     error_micros: i64,
     /// What each store has seen of the wall clock. A store misses a step that is undone before it reads the clock.
@@ -129,6 +135,14 @@ impl ProcessClocks {
         Micros(now.max(self.stopped_until).0.saturating_add_signed(self.origin))
     }
 
+    /// How much time has passed in the world, at most, while the monotonic clock measured its last `micros`.
+    fn with_pauses(&self, now: Micros, micros: u64) -> u64 {
+        self.pauses.iter().rev().fold(micros, |passed, pause| match now.0.saturating_sub(pause.end.0) <= passed {
+            true => passed.saturating_add(pause.end.min(now).0.saturating_sub(pause.start.0)),
+            false => passed,
+        })
+    }
+
     /// A store has read the wall clock. Returns when it last saw a step.
     fn note_reading(&mut self, store: usize, now: Micros) -> Micros {
         let seen = &mut self.seen[store];
@@ -146,6 +160,7 @@ impl World {
         ProcessClocks {
             origin,
             stopped_until: Micros(0),
+            pauses: Vec::new(),
             error_micros,
             seen: vec![SeenClock { error_micros, stepped_at: self.now }; self.stores],
         }
@@ -199,7 +214,9 @@ impl World {
         let Some(process) = &mut self.nodes[node].process else { return };
         let micros = match shift {
             Shift::Pause(micros) => {
-                process.clocks.stopped_until = process.clocks.stopped_until.max(self.now).plus(micros);
+                let begins_at = process.clocks.stopped_until.max(self.now);
+                process.clocks.stopped_until = begins_at.plus(micros);
+                process.clocks.pauses.push(begins_at..process.clocks.stopped_until);
                 process.suspended_until = process.suspended_until.max(process.clocks.stopped_until);
                 -(micros as i64)
             }
@@ -359,6 +376,19 @@ impl World {
         }
     }
 
+    /// Tells the model if a store has served a local read whose age omits a pause of its machine.
+    pub(super) fn note_paused_read(&mut self, site: usize, reply: &PartReply) {
+        let (PartResult::Counts { index, age_micros, .. } | PartResult::Top { index, age_micros, .. }) = reply.body
+        else {
+            return;
+        };
+        let Some(process) = &self.nodes[site / self.stores].process else { return };
+        let true_age_micros = process.clocks.with_pauses(self.now, age_micros);
+        if true_age_micros > age_micros {
+            self.model.ages.note_paused_read(reply.shard, index, PausedRead { served_at: self.now, true_age_micros });
+        }
+    }
+
     /// Checks the time of a store that has just read its wall clock.
     pub(super) fn check_time(&mut self, site: usize) -> Result<(), String> {
         self.note_clock_majority();
@@ -500,6 +530,15 @@ mod tests {
             };
             assert_eq!(run(), Ok(()), "seed {}", world.seed);
         }
+    }
+
+    #[test]
+    fn only_the_pauses_within_a_measured_time_lengthen_it() {
+        let pauses = vec![Micros(100)..Micros(300), Micros(400)..Micros(500)];
+        let clocks = ProcessClocks { origin: 0, stopped_until: Micros(500), pauses, error_micros: 0, seen: Vec::new() };
+        let passed = [99, 100, 199, 200].map(|measured| clocks.with_pauses(Micros(600), measured));
+        assert_eq!(passed, [99, 200, 299, 500]);
+        assert_eq!(clocks.with_pauses(Micros(450), 10), 60, "the pause continues");
     }
 
     #[test]

@@ -355,6 +355,7 @@ impl World {
             return self.answer_operator(site, reply);
         }
         self.note_window_answered(reply);
+        self.note_paused_read(site, reply);
         self.report.scan_pieces_found +=
             u64::from(SEARCH_PARTS.contains(&reply.ticket.part) && matches!(reply.body, PartResult::Scanned(_)));
         self.report.parts_split += u64::from(matches!(reply.body, PartResult::Split { .. }));

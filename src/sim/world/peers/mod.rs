@@ -176,9 +176,10 @@ impl World {
         if is_sabotaged || is_withheld || !self.has_address(site, to) {
             return;
         }
-        if let (Some(traffic), PeerMessage::Raft(envelope)) = (&mut self.traffic, &message) {
+        if let (Some(_), PeerMessage::Raft(envelope)) = (&self.traffic, &message) {
             let term_before = Term(envelope.term.0.saturating_sub(1));
-            traffic.note(envelope, self.peers.leaders.contains_key(&(envelope.shard, term_before)));
+            let had_leader = self.peers.leaders.contains_key(&(envelope.shard, term_before));
+            self.note_traffic([site, self.site(to)], envelope, had_leader);
         }
         if let (Some(traffic), PeerMessage::Heartbeats { .. }) = (&mut self.traffic, &message) {
             traffic.note_heartbeats(self.peers.wires.waiting_bytes(from, to, message.lane()));

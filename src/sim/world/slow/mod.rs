@@ -4,12 +4,13 @@
 //! Slow must not be taken for dead. Once the cluster serves:
 //!
 //! - every request succeeds, also without a session;
-//! - no leader is deposed, and no heartbeat waits behind data;
+//! - no leader is deposed, with one exception (`elections`), and no heartbeat waits behind data;
 //! - entries, chunks and the batches of clients are not sent again needlessly;
 //! - a core that sleeps has nothing to do. So it has reported every deadline.
 //!
 //! Time passes in even steps, and nothing is delayed but by `physics`. Some slow worlds have a `sick` node instead.
 
+mod elections;
 mod short_timeouts;
 mod sick;
 mod traffic;
@@ -18,9 +19,11 @@ pub(super) use sick::is_sick;
 pub use sick::sick_seed;
 pub(super) use traffic::Traffic;
 
+use self::elections::Circumstances;
 use super::World;
 use super::clocks::Clocks;
 use super::raw_clients::RawClient;
+use crate::raft::Envelope;
 use crate::sim::workload::{ClientRequest, CountersAsked};
 use crate::store::checkpoint::CheckpointConfig;
 use crate::store::{CONTROLLER_POLL_MICROS, SessionLimits, StoreConfig};
@@ -91,6 +94,15 @@ impl World {
         if complaints.is_empty() { self.check_at_end() } else { Err(complaints.join("; ")) }
     }
 
+    /// The store at one site sends a Raft message to another. `had_leader` says whether the term before had a leader.
+    pub(super) fn note_traffic(&mut self, sites: [usize; 2], envelope: &Envelope, had_leader: bool) {
+        let [from, to] = sites.map(|site| &self.nodes[site / self.stores]);
+        let round_micros = from.disk_queue.sync_micros() + 2 * from.link_speed.slower(to.link_speed).delay_micros;
+        if let Some(traffic) = &mut self.traffic {
+            traffic.note(envelope, Circumstances { now: self.now, had_leader, round_micros });
+        }
+    }
+
     /// Starts the nodes with the settings of a server. Only the log's segments and writes are smaller, to save time.
     fn start_slow_cluster(&mut self, has_bulk: bool) -> Result<(), String> {
         let write_bytes_max = if has_bulk { 512 << 10 } else { 32 << 10 };
@@ -158,6 +170,7 @@ impl World {
         if self.prng.chance(1, 3) {
             let until = self.now.plus(DISK_STALL_MICROS_MAX);
             self.nodes.iter_mut().for_each(|node| node.disk_queue.stall(until));
+            self.traffic.iter_mut().for_each(|traffic| traffic.elections.note_stall(self.now..until));
             self.report.disk_stalls += 1;
             self.note(&format!("all disks stall until {until}"));
             return self.serve_for(DISK_STALL_MICROS_MAX + RECOVERY_MICROS);

@@ -1,7 +1,8 @@
-//! Watches the Raft messages of a world without faults, for elections and for data that is sent again.
+//! Watches the Raft messages of a world without faults, for `elections` and for data that is sent again.
 
 use std::collections::BTreeSet;
 
+use super::elections::{Circumstances, Elections};
 use crate::raft::snapshot_transfer::CheckpointId;
 use crate::raft::{Envelope, Message};
 use crate::types::ids::{Index, ReplicaId, ShardId, Term};
@@ -40,14 +41,13 @@ impl<K: Ord> Sent<K> {
 pub(in crate::sim::world) struct Traffic {
     entries: Sent<Index>,
     chunks: Sent<(CheckpointId, u64)>,
-    elections: BTreeSet<(ShardId, Term)>,
+    pub(super) elections: Elections,
     heartbeat_backlog_bytes: u64,
 }
 
 impl Traffic {
-    /// Notes a message. `had_leader` says whether the term before had one. If not, an election deposes nobody: the
-    /// shard is new, or its leader has handed over.
-    pub(in crate::sim::world) fn note(&mut self, envelope: &Envelope, had_leader: bool) {
+    pub(super) fn note(&mut self, envelope: &Envelope, circumstances: Circumstances) {
+        self.elections.note(envelope, circumstances);
         match &envelope.message {
             Message::Append { entries, .. } => {
                 entries.iter().for_each(|entry| self.entries.note(envelope, entry.index, entry.payload.len()));
@@ -55,9 +55,6 @@ impl Traffic {
             // An empty chunk is a probe. The small first chunk is repeated until the receiver has room for another snapshot.
             Message::Chunk(chunk) if !chunk.bytes.is_empty() && chunk.offset > 0 => {
                 self.chunks.note(envelope, (chunk.checkpoint, chunk.offset), chunk.bytes.len());
-            }
-            Message::VoteRequest { transfer: false, .. } if had_leader => {
-                self.elections.insert((envelope.shard, envelope.term));
             }
             _ => {}
         }
@@ -70,12 +67,9 @@ impl Traffic {
 
     /// The checks that fail.
     pub(super) fn complaints(&self) -> impl Iterator<Item = String> {
-        let elections = self.elections.first().map(|(shard, term)| {
-            format!("leaders are deposed: {} elections, as of shard {shard} in term {term}", self.elections.len())
-        });
         let backlog = Some(self.heartbeat_backlog_bytes).filter(|bytes| *bytes > HEARTBEAT_BACKLOG_BYTES_MAX);
         let heartbeats = backlog.map(|bytes| format!("heartbeats wait behind {bytes} bytes"));
-        [elections, heartbeats, self.entries.complaint("entries"), self.chunks.complaint("chunks")]
+        [self.elections.complaint(), heartbeats, self.entries.complaint("entries"), self.chunks.complaint("chunks")]
             .into_iter()
             .flatten()
     }
