@@ -388,11 +388,11 @@ impl Client {
         self.end(id, result);
     }
 
-    /// Why there was no answer. If a server is connected and does not answer, the shard usually has no leader.
+    /// Why there was no answer. A client cannot tell why a connected server is silent: the shard may have no leader, or
+    /// the disks of its replicas may be full or stalled.
     fn no_answer(&self) -> String {
         if self.links.is_any_up() {
-            let why = "a server was reached, but the shard may have no leader";
-            return format!("{TOO_LATE}: {why} (no majority of its replicas is running)");
+            return format!("{TOO_LATE}, although a server was reached; check the cluster with `dkc status`");
         }
         format!("{TOO_LATE}: {}", self.links.unreachable_reason())
     }

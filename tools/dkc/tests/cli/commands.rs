@@ -282,7 +282,11 @@ fn what_is_never_answered_is_unknown() {
 fn a_session_that_does_not_open_has_counted_nothing() {
     let start = || start_holding(FrameKind::OpenSession, 0);
     let (_, output) = timed_out(start, &["count", "--session", "job"], "a\n", "a server was reached");
-    assert_fails(&output, 3, "no reply arrived in time");
+    assert_fails(
+        &output,
+        3,
+        "no reply arrived in time, although a server was reached; check the cluster with `dkc status`",
+    );
 }
 
 #[test]
