@@ -294,6 +294,9 @@ impl Restore<'_> {
         let keys = counted(HumanCount(sender.tally.restored), "key");
         let names = counted(HumanCount(names.len() as u64), "session name");
         warn(&format!("{keys} and {names} restored in {}", HumanDuration(started.elapsed())));
+        if !sender.has_matched() && !self.part.is_everything() {
+            warn(&format!("nothing matched: the backup has no key{}", self.part.describe(&self.sources.selection)));
+        }
         if let Some(ids) = &sender.ids {
             ids.report();
         }

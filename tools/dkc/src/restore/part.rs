@@ -66,6 +66,22 @@ impl Part {
         }
     }
 
+    /// Completes "the backup has no key": where keys were looked for, and where else they could be.
+    pub(super) fn describe(&self, selection: &Selection<'_>) -> String {
+        let prefix = self.prefix.as_ref().filter(|prefix| !prefix.is_empty());
+        let prefix = prefix.map(|prefix| format!(" with the prefix {}", escape(prefix))).unwrap_or_default();
+        let period = if self.at.is_some() { " in the period of --at" } else { "" };
+        let namespace = match self.namespaces.first().filter(|_| !self.has_default) {
+            Some(namespace) => format!("namespace {}", escape(namespace.name.as_bytes())),
+            None => "the default namespace".to_owned(),
+        };
+        let advice = match selection.namespaces.values().any(|namespace| !self.has_namespace(namespace.id)) {
+            true => "; select one of its other namespaces with -n NAME (`dkc inspect backup` lists them)",
+            false => "",
+        };
+        format!("{prefix}{period} in {namespace}{advice}")
+    }
+
     /// Whether all keys of the selected namespaces are restored.
     pub(super) fn has_whole_namespaces(&self) -> bool {
         self.prefix.is_none() && self.keys.is_empty() && self.at.is_none()

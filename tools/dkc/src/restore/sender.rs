@@ -114,6 +114,11 @@ impl Sender {
         self.named.session
     }
 
+    /// Whether the files had any key in the part that is restored.
+    pub(super) fn has_matched(&self) -> bool {
+        self.number > Sequence(0)
+    }
+
     /// Takes the next content of the files. Call [`Sender::finish`] after the last.
     pub(super) fn send(&mut self, client: &mut Client, content: Content) -> anyhow::Result<()> {
         match content {

@@ -72,8 +72,7 @@ impl<'a> Sources<'a> {
             Ok(())
         })?;
         let shown: Vec<_> = absent.iter().map(|key| format!("no key {}", escape(key))).collect();
-        let place = if period.is_some() { " in the period of --at" } else { "" };
-        ensure!(shown.is_empty(), "the backup has {}{place}", shown.join(", "));
+        ensure!(shown.is_empty(), "the backup has {}{}", shown.join(", "), part.describe(&self.selection));
         Ok(())
     }
 

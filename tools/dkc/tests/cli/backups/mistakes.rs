@@ -44,6 +44,27 @@ fn a_key_that_has_counted_since_its_delete_is_listed_and_added_by_name() {
 }
 
 #[test]
+fn a_restore_that_matches_nothing_says_so_and_names_the_option_for_other_namespaces() {
+    let site = Site::start();
+    site.run_all(&["incr us:1", "backup plain", "namespace create shop", "-n shop incr eu:1 5", "backup b"]);
+    site.printed("-n shop delete eu:1");
+    let nothing = "nothing matched: the backup has no key with the prefix eu: in the default namespace";
+    site.assert_says(0, "restore plain --prefix eu: --missing", &format!("{nothing}\n"));
+    let advice = "; select one of its other namespaces with -n NAME";
+    for mode in [" --missing", " --add", ""] {
+        site.assert_says(0, &format!("restore b --prefix eu:{mode}"), &format!("{nothing}{advice}"));
+    }
+    site.assert_says(1, "restore b --key eu:1 --add", &format!("no key eu:1 in the default namespace{advice}"));
+    site.assert_says(0, "restore b -n shop --prefix us: --missing", "with the prefix us: in namespace shop\n");
+
+    // The second run restores no key either, but only because the key exists.
+    for _ in 0..2 {
+        assert!(!site.run(0, "restore b -n shop --prefix eu: --missing").1.contains("nothing matched"));
+    }
+    assert_eq!(site.printed("-n shop list"), "eu:1\t5\n");
+}
+
+#[test]
 fn an_interrupted_restore_of_missing_keys_is_repeated_in_all_namespaces_and_periods() {
     let site = Site::start();
     site.fill_and_back_up();
