@@ -104,6 +104,7 @@ impl Health {
         findings.own_network();
         findings.quotas();
         findings.all.extend(survey.host_majorities());
+        findings.all.extend(survey.missing_zones());
         findings.all.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         Health { summary: format!("{of_shards}; {of_nodes}"), findings: findings.all }
     }
@@ -254,6 +255,25 @@ impl Survey {
                 .to_owned(),
         };
         majorities.into_iter().take(HOSTS_NAMED_MAX).map(finding).collect()
+    }
+
+    /// A notice that names the nodes without a zone, if other nodes have one. It is no warning, because zones are added
+    /// one node at a time.
+    #[must_use]
+    pub fn missing_zones(&self) -> Option<Finding> {
+        let active = self.status.as_ref()?.nodes.iter().filter(|node| node.state == NodeState::Active);
+        let (missing, zoned): (Vec<_>, Vec<_>) = active.partition(|node| node.description.zone.is_empty());
+        let numbers: BTreeSet<NodeNumber> = missing.iter().map(|node| node.number).collect();
+        (!missing.is_empty() && !zoned.is_empty()).then(|| Finding {
+            severity: Severity::Notice,
+            text: format!(
+                "{} {} no zone although other nodes have one, so the loss of a zone may stop shards.",
+                name_nodes("Node", &numbers),
+                has(numbers.len())
+            ),
+            remedy: "A node needs its `--zone` at every startup. Set it, and restart the nodes one at a time."
+                .to_owned(),
+        })
     }
 
     /// The cluster's format level and the newest one that a node supports, if the first is lower.
@@ -664,6 +684,31 @@ mod tests {
             assert_eq!(health(hosts, true).findings, [], "{hosts:?}");
         }
         assert_eq!(health(["db1", "db2", "db3", "db1"], false).findings, [], "learners are no part of a majority");
+    }
+
+    #[test]
+    fn nodes_without_a_zone_are_a_notice_if_others_have_one() {
+        let health = |zones: [&str; 3], last: NodeState| {
+            let node = |(number, zone): (u32, &str)| NodeStatus {
+                number: NodeNumber(number),
+                description: NodeDescription { zone: zone.into(), ..NodeDescription::default() },
+                state: if number == 3 { last } else { NodeState::Active },
+                ..NodeStatus::default()
+            };
+            let status = ClusterStatus { nodes: (1..).zip(zones).map(node).collect(), ..ClusterStatus::default() };
+            Health::of(&Survey { status: Some(status), ..survey(&[], |_| {}) })
+        };
+        let mixed = health(["", "a", ""], NodeState::Active);
+        assert!(mixed.is_healthy() && texts(&mixed)[0].starts_with("Nodes 1 and 3 have no zone"), "{mixed:?}");
+        assert!(texts(&health(["a", "", "c"], NodeState::Active))[0].starts_with("Node 2 has no zone"));
+        for (zones, last) in [
+            (["", "", ""], NodeState::Active),
+            (["a", "b", "c"], NodeState::Active),
+            (["a", "b", ""], NodeState::Leaving),
+            (["", "", "c"], NodeState::Removed),
+        ] {
+            assert_eq!(health(zones, last).findings, [], "{zones:?}");
+        }
     }
 
     #[test]

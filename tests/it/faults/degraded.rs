@@ -1,5 +1,7 @@
 //! What a server still does without the cluster's time, without disk space, and without its files.
 
+use std::time::Duration;
+
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::faulty_disk::{Fault, FaultyDisk};
 use crate::harness::redis_client::{RedisClient, array};
@@ -80,6 +82,29 @@ fn backup_and_export_work_on_a_full_disk_while_keys_expire() {
     disk.set(Fault::Full);
     await_that("the log is full", || redis.pipeline(&filler).iter().any(|reply| reply.starts_with("-MISCONF")));
     assert_counts_can_be_saved(&server);
+}
+
+#[test]
+#[ignore = "fills the logs of two nodes"]
+fn two_full_disks_of_three_are_named_by_the_list_of_nodes_and_not_mistaken_for_stopped_nodes() {
+    // With one store, one full log makes the whole node refuse writes.
+    let cluster = Cluster::start(Setup { stores: 1, faulty_disks: 2, ..Setup::default() });
+    let [Some(first), Some(second)] = [0, 1].map(|node| cluster.disk(node)) else { return };
+    let filler: Vec<_> = (0..900).map(|key| (format!("{key:01000}"), 1)).collect();
+    cluster.client(TEST_TIMEOUT).increment_many(&filler).expect("the disks have room");
+    cluster.await_agreement();
+    [first, second].iter().for_each(|disk| disk.set(Fault::Full));
+
+    let mut client = cluster.client(Duration::from_secs(5));
+    await_that("the logs are full", || {
+        let error = client.increment_many(&filler).err().map(|error| error.to_string());
+        assert!(error.as_ref().is_none_or(|error| !error.contains("is running")), "{error:?}");
+        error.is_some() && cluster.is_disk_full(0) && cluster.is_disk_full(1)
+    });
+    await_that("the list names both disks", || {
+        let list = run_dkc(cluster.servers()[2], &["node", "list"]);
+        String::from_utf8_lossy(&list.stdout).matches("WARNING: Nodes 1 and 2: the disk is full").count() == 1
+    });
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::operator::options;
 use crate::harness::raw::{RawConnection, increment, top};
 use crate::harness::redis_client::RedisClient;
-use crate::harness::server::{Server, TEST_TIMEOUT, await_that, command, restricted, run_dkc};
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that, command, restricted, run_dkc, stdout};
 
 fn assert_warns(status: &Output, warning: &str) {
     let text = String::from_utf8_lossy(&status.stdout);
@@ -68,6 +68,9 @@ fn a_full_secure_node_tells_its_status_only_after_a_login() {
     let warning = "WARNING from node 2: new clients are refused: --connections-max allows 4 connections";
     assert_warns(&cluster.dkc(&["status"]), warning);
     assert_warns(&cluster.dkc(&["--endpoints", &second[0], "status"]), warning);
+
+    let list = stdout(&cluster.dkc(&["node", "list"]));
+    assert_eq!(list.matches("WARNING: Node 2: new clients are refused").count(), 1, "{list}");
 
     // A watcher goes on although the node closes each of its connections.
     let mut surveyor = Surveyor::new(options.clone());

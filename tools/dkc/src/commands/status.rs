@@ -95,7 +95,7 @@ fn write_text(
     quotas::write_uses(out, quotas)?;
     cluster.status.iter().try_for_each(|status| write_splits(out, status))?;
     write_warnings(out, cluster, quotas, health)?;
-    for finding in cluster.host_majorities() {
+    for finding in cluster.host_majorities().into_iter().chain(cluster.missing_zones()) {
         writeln!(out, "note: {} {}", finding.text, finding.remedy)?;
     }
 
@@ -701,6 +701,6 @@ mod tests {
         let mut out = Vec::new();
         crate::output::nodes::write(&mut out, Format::Text, &ClusterStatus::default(), &progress, false)
             .expect("written");
-        assert!(out.ends_with(b"WARNING from node 2: its replica differs\n"));
+        assert!(out.ends_with(b"WARNING: Node 2: its replica differs\n"));
     }
 }

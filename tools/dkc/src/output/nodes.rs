@@ -21,6 +21,9 @@ use std::time::Duration;
 /// A node that was seen within this time is not reported as unreachable: nodes report only every two seconds.
 const UNREACHABLE_MICROS: u64 = DEAD_AFTER_MICROS_MIN;
 
+/// How many findings `dkc status --watch` prints, so that the table stays on the screen.
+const WATCHED_FINDINGS_MAX: usize = 4;
+
 /// The columns of the table, without the rates.
 const TITLES: [&str; 8] = ["node", "address", "zone", "state", "replicas", "leaders", "memory", "last seen"];
 
@@ -33,6 +36,8 @@ pub(crate) struct Progress {
     pub(crate) rates: Option<Rates>,
     /// `None` without a survey of all nodes.
     pub(crate) health: Option<HealthReport>,
+    /// Whether the list is printed again and again.
+    pub(crate) is_watched: bool,
 }
 
 impl Progress {
@@ -42,6 +47,11 @@ impl Progress {
             let look = Look { at, left: node.pending_bytes };
             self.nodes.entry(node.number).or_insert(TimeLeft::new(look)).note(look);
         }
+    }
+
+    /// How many findings are printed below the table.
+    pub(crate) fn findings_max(&self) -> usize {
+        if self.is_watched { WATCHED_FINDINGS_MAX } else { usize::MAX }
     }
 
     /// The rates of a node, if rates are measured: of increments and of reads, each `None` if it is not known.
@@ -164,17 +174,7 @@ pub(crate) fn write(
             write_total_rate(out, progress)?;
             write_shards(out, status, progress.health.as_ref())?;
             write_splits(out, status)?;
-            // These lines went through `printable` when the report was made.
-            for warning in progress.health.iter().flat_map(|health| &health.replica_warnings) {
-                writeln!(out, "{warning}")?;
-            }
-            status.problems.iter().try_for_each(|problem| {
-                let health = progress.health.as_ref().filter(|health| health.superseded.contains(problem));
-                match health.and_then(|health| health.findings.first()) {
-                    Some(finding) => writeln!(out, "{} {}", finding.text, finding.remedy),
-                    None => writeln!(out, "{}", printable(problem)),
-                }
-            })
+            write_problems(out, status, progress)
         }
         Format::Json => {
             let nodes: Value = nodes.into_iter().map(|node| json_of(node, progress)).collect();
@@ -195,6 +195,17 @@ pub(crate) fn write(
         }
         Format::Csv => nodes.into_iter().try_for_each(|node| write_csv(out, node)),
     }
+}
+
+/// Prints what is wrong in the cluster, and then what the controller cannot do.
+fn write_problems(out: &mut impl Write, status: &ClusterStatus, progress: &Progress) -> io::Result<()> {
+    let mut superseded = &[][..];
+    if let Some(health) = &progress.health {
+        health.write_findings(out, &status.problems, progress.findings_max())?;
+        superseded = &health.superseded;
+    }
+    let mut problems = status.problems.iter().filter(|problem| !superseded.contains(problem));
+    problems.try_for_each(|problem| writeln!(out, "{}", printable(problem)))
 }
 
 /// Prints a line for each node, in aligned columns. The rates are extra columns, if `progress` has them.

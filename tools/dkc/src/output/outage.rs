@@ -3,7 +3,6 @@
 use crate::commands::rates::Rates;
 use crate::commands::status::printable;
 use crate::output::health::HealthReport;
-use dkc::client::blocking::health::Severity;
 use dkc::client::blocking::{NodeReport, Survey};
 use dkc::types::status::StoreStatus;
 use serde_json::{Value, json};
@@ -11,8 +10,6 @@ use std::io::{self, Write};
 
 /// Why the list is incomplete.
 const NO_CONTROLLER: &str = "NO REPLY FROM SHARD 0, which needs a majority; each node was asked directly";
-/// How many findings are printed, so that the table stays on the screen.
-const FINDINGS_MAX: usize = 4;
 
 /// The sum of a figure over the stores of a node. `None` if the node has not replied.
 fn sum(node: &NodeReport, of: fn(&StoreStatus) -> u64) -> Option<u64> {
@@ -27,8 +24,13 @@ fn leaders(store: &StoreStatus) -> u64 {
     store.shards.iter().filter(|replica| replica.role == "leader").count() as u64
 }
 
-/// Prints a table of the nodes, and what to do.
-pub(crate) fn write_text(out: &mut impl Write, survey: &Survey, health: &HealthReport) -> io::Result<()> {
+/// Prints a table of the nodes, and at most `findings_max` findings that say what to do.
+pub(crate) fn write_text(
+    out: &mut impl Write,
+    survey: &Survey,
+    health: &HealthReport,
+    findings_max: usize,
+) -> io::Result<()> {
     let widths = survey.nodes.iter().map(|node| printable(&node.address).chars().count());
     let width = widths.fold("address".len(), usize::max);
     writeln!(out, "node  {:width$}  state        replicas  leaders", "address")?;
@@ -47,8 +49,7 @@ pub(crate) fn write_text(out: &mut impl Write, survey: &Survey, health: &HealthR
 
     writeln!(out, "{NO_CONTROLLER}")?;
     writeln!(out, "{}", health.summary)?;
-    let mut urgent = health.findings.iter().filter(|finding| finding.severity > Severity::Notice).take(FINDINGS_MAX);
-    urgent.try_for_each(|finding| writeln!(out, "{}", format!("{} {}", finding.text, finding.remedy).trim_end()))
+    health.write_findings(out, &[], findings_max)
 }
 
 /// Prints the same fields as [`nodes::write`](super::nodes::write). Those that only the controller knows are null.
@@ -132,7 +133,7 @@ mod tests {
     #[test]
     fn the_table_has_what_the_nodes_report() {
         let mut out = Vec::new();
-        write_text(&mut out, &survey(), &HealthReport::of(&survey(), &[])).expect("memory");
+        write_text(&mut out, &survey(), &HealthReport::of(&survey(), &[]), usize::MAX).expect("memory");
         let text = String::from_utf8(out).expect("text");
         let expected = "\
 node  address   state        replicas  leaders

@@ -89,6 +89,20 @@ fn a_quota_that_is_reached_at_once_is_pointed_out() {
 }
 
 #[test]
+fn the_list_of_nodes_names_an_exhausted_quota_once() {
+    let site = Site::with_key(Server::start_cluster(3, 3));
+    site.run_all(&["namespace create ads", "-n ads incr a", &format!("{SET} --memory-quota ads=4MiB")]);
+    let healthy = site.printed("node list");
+    assert!(healthy.ends_with("each with 3 replicas\n"), "{healthy}");
+
+    until_it_warns(|| site.run(0, &format!("{SET} --memory-quota ads=4B")));
+    let list = site.printed("node list");
+    let (_, findings) = list.split_once("each with 3 replicas\n").expect("the usual lines");
+    assert!(findings.starts_with(r#"WARNING: The memory quota of "ads" is exhausted"#), "{list}");
+    assert_eq!(findings.lines().count(), 1, "{list}");
+}
+
+#[test]
 fn a_plan_with_moves_shows_the_fullest_quota() {
     const PLAN: &str = "cluster plan --without 4 -o csv";
     let site = Site::with_key(Server::start_cluster(4, 3));

@@ -67,7 +67,7 @@ pub(crate) fn list(client: &mut Client, out: &mut impl Write, format: Format, al
     let is_for_person = format == Format::Text && io::stdout().is_terminal();
     let view = match is_for_person.then(|| View::read(&mut with_short_timeout(client))) {
         Some(Ok(View::Outage(found))) if lacks_majority(&found.survey) => {
-            outage::write_text(out, &found.survey, &found.health)?;
+            write_outage(out, format, &found, &Progress::default())?;
             return Ok(EXIT_REFUSED);
         }
         Some(Ok(view @ View::Controller(_))) => view,
@@ -84,7 +84,10 @@ pub(crate) fn list(client: &mut Client, out: &mut impl Write, format: Format, al
             // CSV has no column for the health.
             if format != Format::Csv {
                 let mut surveyor = surveyor(client);
-                progress.health = surveyor.survey().ok().map(|survey| HealthReport::of(&survey, surveyor.quotas()));
+                match surveyor.survey() {
+                    Ok(survey) => progress.health = Some(HealthReport::of(&survey, surveyor.quotas())),
+                    Err(error) => warn(&format!("cannot check the health of the nodes; try `dkc status`: {error}")),
+                }
             }
             nodes::write(out, format, &status, &progress, all)?;
             Ok(0)
@@ -105,6 +108,7 @@ pub(crate) fn watch(client: &mut Client, out: &mut impl Write, format: Format) -
     let clears = format == Format::Text && io::stdout().is_terminal();
     let started = Instant::now();
     let mut progress = Progress::default();
+    progress.is_watched = true;
     // CSV has no columns for rates.
     let meter = (format != Format::Csv).then(|| RateMeter::start(client.options())).transpose()?;
 
@@ -143,7 +147,7 @@ pub(crate) fn watch(client: &mut Client, out: &mut impl Write, format: Format) -
 
 fn write_outage(out: &mut impl Write, format: Format, found: &Outage, progress: &Progress) -> io::Result<()> {
     match format {
-        Format::Text => outage::write_text(out, &found.survey, &found.health),
+        Format::Text => outage::write_text(out, &found.survey, &found.health, progress.findings_max()),
         Format::Json => outage::write_json(out, &found.survey, &found.health, progress.rates.as_ref()),
         // CSV has no column that could mark a node as unreachable.
         Format::Csv => {
