@@ -15,6 +15,7 @@
 
 pub mod checks;
 pub(crate) mod descriptors;
+mod dropped_zone;
 pub(crate) mod first_start;
 mod join;
 mod join_request;
@@ -268,6 +269,9 @@ impl Prepared {
             tracing::warn!("{warning}");
         }
         if let Some(warning) = unused_cores::warning(&node, &nodes, config.stores_of_single_server()) {
+            tracing::warn!("{warning}");
+        }
+        if let Some(warning) = dropped_zone::warning(&nodes, node.node, &config.zone) {
             tracing::warn!("{warning}");
         }
 

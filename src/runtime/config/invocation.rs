@@ -174,7 +174,9 @@ impl Config {
             Invocation::Serve(mut config) => {
                 let Join { file, at, peers, format_only, secret, .. } = join.clone();
                 config.is_first_try = false;
-                config.join = Some(JoinSettings { file, at, peers, format_only, secret });
+                let typed = Flags::command().try_get_matches_from(join.server_flags())?;
+                let unsaved = layers::unsaved(&Flags::command(), &typed, environment);
+                config.join = Some(JoinSettings { file, at, peers, format_only, secret, unsaved });
                 Ok(Invocation::Serve(config))
             }
             Invocation::Command(_) => {
@@ -310,12 +312,24 @@ mod tests {
             peers: None,
             format_only: false,
             secret: None,
+            unsaved: ["DKC_ZONE", "--memory-max", "--insecure"].map(String::from).into(),
         };
         assert_eq!((config.join, config.shape.stores, config.security.insecure), (Some(join), Some(8), true));
         assert_eq!((config.memory_bytes_max, &config.zone[..]), (Some(8 << 30), "set"));
         assert!(matches!(joined(&["--zone=b"]), Ok(Invocation::Serve(config)) if config.zone == "b"));
         assert!(matches!(joined(&["--", "--print-config"]), Ok(Invocation::Print(_))));
         assert!(joined(&["--", "local"]).is_err() && joined(&["--insecure"]).is_err());
+    }
+
+    #[test]
+    fn a_node_that_joins_knows_which_settings_its_data_directory_does_not_keep() {
+        let unsaved = |flags: &str| {
+            let arguments = ["dkc-server", "join", "db4.toml", "--at=db4:7400"].into_iter().chain(flags.split(' '));
+            let Ok(Invocation::Serve(config)) = Config::parse(arguments, |_| None) else { panic!("{flags}") };
+            config.join.expect("it joins").unsaved
+        };
+        assert_eq!(unsaved("--zone=a -- --tls-name=lb --config=/dev/null"), ["--config", "--zone", "--tls-name"]);
+        assert_eq!(unsaved("--stores=2 --data-dir=/a --peers=db4:8000 -- --wal-segment=16MiB --member"), [""; 0]);
     }
 
     #[test]

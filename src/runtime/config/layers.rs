@@ -23,6 +23,8 @@ use super::settings::{Config, SettingSource};
 pub(super) const FILE_VARIABLE: &str = "DKC_CONFIG";
 /// Flags that are no settings.
 const NOT_SETTINGS: [&str; 3] = ["config", "print_config", "verify"];
+/// Settings that a formatted node of a cluster does not need again.
+const SAVED_SETTINGS: [&str; 5] = ["data_dir", "member", "stores", "shards", "wal_segment"];
 
 /// Where a value was set, if not on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +71,7 @@ impl Layers {
         let mut configured = file.map_or(Ok(BTreeMap::new()), |file| read_file(command, file))?;
         let mut overruled = Vec::new();
         for setting in settings(command) {
-            let variable = format!("DKC_{}", setting.to_uppercase());
+            let variable = variable_of(&setting);
             if let Some(value) = environment(&variable) {
                 let origin = Origin::Environment(variable);
                 let effect = try_value(command, &setting, &value, &origin)?;
@@ -151,6 +153,25 @@ impl Layers {
 fn settings(command: &Command) -> Vec<String> {
     let ids = command.get_arguments().map(|argument| argument.get_id().to_string());
     ids.filter(|id| !NOT_SETTINGS.contains(&id.as_str())).collect()
+}
+
+fn variable_of(setting: &str) -> String {
+    format!("DKC_{}", setting.to_uppercase())
+}
+
+/// The flags and variables in use that apply only to this process, by the names that the user has given. The
+/// configuration file counts as one of them.
+pub(super) fn unsaved(
+    command: &Command,
+    typed: &ArgMatches,
+    environment: impl Fn(&str) -> Option<OsString>,
+) -> Vec<String> {
+    let name = |setting: String| match typed.value_source(&setting) {
+        Some(ValueSource::CommandLine) => Some(format!("--{}", setting.replace('_', "-"))),
+        _ => Some(variable_of(&setting)).filter(|variable| environment(variable).is_some()),
+    };
+    let all = std::iter::once("config".to_owned()).chain(settings(command));
+    all.filter(|setting| !SAVED_SETTINGS.contains(&setting.as_str())).filter_map(name).collect()
 }
 
 /// Reads and checks the configuration file. Returns the value of each setting in it, and the line that it is on.

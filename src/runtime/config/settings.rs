@@ -180,6 +180,8 @@ pub struct JoinSettings {
     pub format_only: bool,
     /// The file with the new secret, during a rotation.
     pub secret: Option<PathBuf>,
+    /// The flags and variables that were given, and that the data directory does not keep.
+    pub unsaved: Vec<String>,
 }
 
 /// Limits for the clients of a store that can be configured. The others are in [`crate::types::limits`].

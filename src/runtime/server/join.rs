@@ -36,18 +36,27 @@ pub(crate) fn open_node(config: &Config, wanted: &JoinSettings) -> Result<Opened
              --peers, too"
         ))
     })?;
-    match Node::open(&config.data_dir, config.shape) {
+    let opened = match Node::open(&config.data_dir, config.shape) {
         Ok(node) => {
             // Other nodes that know the IP address may be unable to resolve the name of `--peer-listen`.
             let is_named = wanted.peers.is_none() && matches!(config.peer_listen, Some(Listen::Name(_)));
             let is_same = |saved: &String| is_named && resolve(&peers).is_ok_and(|new| saved.parse() == Ok(new));
             let kept = node.member().map(|own| own.peers.clone()).filter(is_same);
             let node = update(&node, &config.data_dir, wanted, kept.unwrap_or(peers))?;
-            Ok(OpenedNode { node, is_new: false })
+            OpenedNode { node, is_new: false }
         }
-        Err(NodeError::NoDataDirectory { .. }) => Ok(OpenedNode { node: format(config, wanted, peers)?, is_new: true }),
-        Err(error) => Err(error.into()),
+        Err(NodeError::NoDataDirectory { .. }) => OpenedNode { node: format(config, wanted, peers)?, is_new: true },
+        Err(error) => return Err(error.into()),
+    };
+
+    // The next start may have another command line. A restart with `join` shows that its user repeats this one.
+    if (opened.is_new || wanted.format_only) && !wanted.unsaved.is_empty() {
+        tracing::warn!(
+            "the data directory does not keep these settings, so the node needs them at every startup: {}",
+            wanted.unsaved.join(", ")
+        );
     }
+    Ok(opened)
 }
 
 /// Where the other nodes find this one: as it was said, or where it listens, or above its port for clients.
@@ -447,6 +456,7 @@ mod tests {
             peers: None,
             format_only: false,
             secret: None,
+            unsaved: Vec::new(),
         };
         let told = |wanted: &JoinSettings, listen: Option<&str>| {
             peer_address(wanted, listen.map(|listen| Listen::Address(listen.parse().expect("an address"))).as_ref())
