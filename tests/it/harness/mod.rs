@@ -1,5 +1,6 @@
 //! What the tests run on: servers, clusters, clients, proxies and disks. `tests/quick` includes it too.
 
+pub(crate) mod applications;
 pub(crate) mod cluster;
 #[allow(dead_code, reason = "tests panic where the tools report")]
 #[path = "../../../tools/dkc-bench/src/crash.rs"]

@@ -7,6 +7,7 @@ use std::process::{Command, Output};
 use dkc::client::blocking::Client;
 use dkc::client::{Credentials, Options};
 
+use super::applications::Applications;
 use super::cluster::{Cluster, Setup};
 use super::server::{TEST_TIMEOUT, bare_command, bare_command_of, dkc, stdout};
 
@@ -62,6 +63,19 @@ impl Cluster {
 
     pub(crate) fn credentials(&self, name: &str) -> Credentials {
         Credentials::read(self.path(name)).expect("a credentials file")
+    }
+
+    /// Changes a credentials file.
+    pub(crate) fn edit_credentials(&self, name: &str, edit: impl FnOnce(&mut Credentials)) {
+        let mut credentials = self.credentials(name);
+        edit(&mut credentials);
+        fs::write(self.path(name), credentials.to_text()).expect("written");
+    }
+
+    /// Creates the user `web` with the file `web.pem`, and starts applications that log in with it and know all nodes.
+    pub(crate) fn start_applications(&self) -> Applications {
+        let web = self.save("web.pem", &self.dkc(&["user", "create", "web", "--may", "count"]));
+        Applications::start(&self.endpoints(), Some(&web))
     }
 
     /// A client with `admin.pem`.

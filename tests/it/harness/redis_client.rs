@@ -1,6 +1,6 @@
 //! A small client of the Redis protocol, which returns replies as they were sent.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -38,29 +38,39 @@ impl<S: Read + Write> RedisClient<S> {
 
     /// The next reply, with its lines separated by spaces and other bytes escaped. `None` at the end of the stream.
     pub(crate) fn reply(&mut self) -> Option<String> {
+        self.try_reply().expect("a reply or the end")
+    }
+
+    fn try_reply(&mut self) -> io::Result<Option<String>> {
         let mut line = String::new();
-        self.stream.read_line(&mut line).expect("a reply or the end");
-        let mut reply = line.strip_suffix("\r\n")?.to_owned();
+        self.stream.read_line(&mut line)?;
+        let Some(mut reply) = line.strip_suffix("\r\n").map(str::to_owned) else { return Ok(None) };
         match (line.as_bytes()[0], reply[1..].parse::<usize>()) {
             (b'$', Ok(length)) => {
                 let mut bytes = vec![0; length + 2];
-                self.stream.read_exact(&mut bytes).expect("a whole string");
+                self.stream.read_exact(&mut bytes)?;
                 reply += &format!(" {}", bytes[..length].escape_ascii());
             }
             (kind @ (b'*' | b'%'), Ok(length)) => {
                 for _ in 0..if kind == b'%' { 2 * length } else { length } {
-                    reply += &format!(" {}", self.reply()?);
+                    let Some(item) = self.try_reply()? else { return Ok(None) };
+                    reply += &format!(" {item}");
                 }
             }
             _ => {}
         }
-        Some(reply)
+        Ok(Some(reply))
     }
 
     /// Sends one inline command, and returns its reply.
     pub(crate) fn ask(&mut self, command: &str) -> String {
-        self.send(format!("{command}\r\n"));
-        self.reply().expect("the connection stays open")
+        self.try_ask(command).expect("the connection stays open")
+    }
+
+    /// The same for a connection that may break.
+    pub(crate) fn try_ask(&mut self, command: &str) -> io::Result<String> {
+        self.stream.get_mut().write_all(format!("{command}\r\n").as_bytes())?;
+        self.try_reply()?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
     /// Sends all commands before it reads a reply, as libraries do.

@@ -4,22 +4,55 @@ use std::fs;
 use std::net::TcpStream;
 use std::sync::Arc;
 
-use rcgen::{CertificateParams, KeyPair, date_time_ymd};
-use rustls::pki_types::CertificateDer;
-use rustls::{ClientConfig, ClientConnection, RootCertStore};
+use rcgen::{BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
+use rustls::ClientConnection;
 
+use crate::harness::applications::tls_config;
+use crate::harness::cluster::Cluster;
+use crate::harness::operator::SECURE;
 use crate::harness::server::{Server, await_that, command};
 use crate::harness::tls::{Keys, metrics, sum};
 
 /// Whether a client that trusts only this certificate can connect to `db1` at the address.
-fn is_served(address: &str, certificate: &CertificateDer<'static>) -> bool {
-    let mut roots = RootCertStore::empty();
-    roots.add(certificate.clone()).unwrap();
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
-    let config =
-        builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth();
-    let mut connection = ClientConnection::new(Arc::new(config), "db1".try_into().unwrap()).unwrap();
+fn is_served(address: &str, certificate: &Certificate) -> bool {
+    let config = Arc::new(tls_config(&certificate.pem()));
+    let mut connection = ClientConnection::new(config, "db1".try_into().unwrap()).unwrap();
     connection.complete_io(&mut TcpStream::connect(address).unwrap()).is_ok()
+}
+
+/// The steps of "Your own certificate" in docs/SECURITY.md.
+#[test]
+#[ignore = "takes a rolling restart"]
+fn the_nodes_get_their_own_certificates_while_applications_count() {
+    let mut cluster = Cluster::with_admin(3, SECURE);
+    let mut applications = cluster.start_applications();
+    let mut authority = CertificateParams::default();
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    authority.distinguished_name.push(DnType::CommonName, "the organization");
+    let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate().unwrap()).unwrap();
+    let key = KeyPair::generate().unwrap();
+    let own = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &authority).unwrap();
+    let [certificate_file, key_file] = ["node.crt", "node.key"].map(|name| cluster.path(name));
+    fs::write(&certificate_file, own.pem()).and_then(|()| fs::write(&key_file, key.serialize_pem())).unwrap();
+
+    // Step 1. The native application keeps running throughout.
+    cluster.edit_credentials("web.pem", |web| web.ca += &authority.pem());
+    applications.redis.restart();
+
+    // Step 2.
+    let _servers = [0, 1, 2].map(|node| {
+        cluster.terminate(node);
+        let mut command = cluster.command(node);
+        command.arg("--tls-certificate").arg(&certificate_file).arg("--tls-key").arg(&key_file);
+        let server = Server::await_ready(&mut command);
+        applications.await_counts();
+        server
+    });
+
+    // Step 3.
+    cluster.edit_credentials("web.pem", |web| web.ca = authority.pem());
+    applications.redis.restart();
+    applications.finish(&mut cluster.admin());
 }
 
 #[test]
@@ -44,10 +77,10 @@ fn a_renewed_certificate_is_served_without_a_restart_and_a_mismatched_one_is_not
     let (mut user, before) = (keys.log_in(&server.address), seconds_left());
     fs::write(&certificate_file, second.pem()).unwrap();
     await_that("the server has read the new certificate", || server.log().contains("does not belong"));
-    assert!(ports.iter().all(|port| is_served(port, first.der()) && !is_served(port, second.der())));
+    assert!(ports.iter().all(|port| is_served(port, &first) && !is_served(port, &second)));
 
     fs::write(&key_file, second_key).unwrap();
     await_that("the new certificate is served", || seconds_left() > before);
-    assert!(ports.iter().all(|port| is_served(port, second.der()) && !is_served(port, first.der())));
+    assert!(ports.iter().all(|port| is_served(port, &second) && !is_served(port, &first)));
     assert_eq!([user.ask("INCR a"), keys.log_in(&server.address).ask("INCR a")], [":1", ":2"]);
 }

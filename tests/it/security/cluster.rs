@@ -2,63 +2,53 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use dkc::client::blocking::Client;
 use dkc::types::user::Token;
 
+use crate::harness::applications::Applications;
 use crate::harness::cluster::Cluster;
-use crate::harness::operator::{SECURE, options};
+use crate::harness::operator::SECURE;
 use crate::harness::server::{await_that, bare_command, bare_command_of, dkc, stdout};
 use crate::harness::tls::{Keys, forms, metrics, occurrences};
 
+/// The steps of docs/SECURITY.md from `--insecure` to secure. `upgrade::secure` begins with an earlier release.
 #[test]
-fn a_cluster_becomes_secure_node_by_node_while_a_client_counts() {
+fn a_cluster_becomes_secure_node_by_node_while_applications_count() {
     let mut cluster = Cluster::with_admin(3, &["--member", "--insecure"]);
-    let options = options(&cluster.credentials("admin.pem"));
-    let (count, stops) = (AtomicI64::new(0), AtomicBool::new(false));
-    std::thread::scope(|scope| {
-        let counter = scope.spawn(|| {
-            let mut client = Client::with_options(&options);
-            while !stops.load(Ordering::SeqCst) {
-                assert_eq!(client.increment("key", 1), Ok(count.load(Ordering::SeqCst) + 1), "each once");
-                count.fetch_add(1, Ordering::SeqCst);
-            }
-        });
-        let _stops_on_panic = Stop(&stops);
-        let await_counts = || {
-            let before = count.load(Ordering::SeqCst);
-            await_that("the client counts", || count.load(Ordering::SeqCst) > before + 5 || counter.is_finished());
-        };
-        await_counts();
-        cluster.flags = SECURE;
-        for number in 0..3 {
-            cluster.terminate(number);
-            // While the second node is down, the first secure node and an open one have to form a majority.
-            await_counts();
-            cluster.start_node(number);
-            if number == 0 {
-                let status = cluster.dkc(&["status"]);
-                let names_open_nodes =
-                    String::from_utf8_lossy(&status.stdout).contains("connect to node 2, node 3 can change");
-                assert!(status.status.code() == Some(1) && names_open_nodes, "{status:?}");
-            }
+    let mut applications = Applications::start(&cluster.endpoints(), None);
+
+    // Step 2. A Redis login would select the user's only namespace, where neither its counts nor its event ids are.
+    stdout(&cluster.dkc(&["namespace", "create", "views"]));
+    let create = |name: &str, flags: &[&str]| {
+        let output = cluster.dkc(&[&["user", "create", name, "--may", "count"], flags].concat());
+        Some(cluster.save(&format!("{name}.pem"), &output))
+    };
+    applications.native.settings.credentials = create("web", &[]);
+    applications.redis.settings.credentials = create("cache", &["--namespace", "views", "--default-namespace"]);
+    applications.restart();
+
+    // Step 3.
+    cluster.flags = SECURE;
+    for number in 0..3 {
+        cluster.terminate(number);
+        // While the second node is down, the first secure node and an open one have to form a majority.
+        applications.await_counts();
+        cluster.start_node(number);
+        if number == 0 {
+            let status = cluster.dkc(&["status"]);
+            let names_open_nodes =
+                String::from_utf8_lossy(&status.stdout).contains("connect to node 2, node 3 can change");
+            assert!(status.status.code() == Some(1) && names_open_nodes, "{status:?}");
         }
-    });
-    await_that("the status is good", || cluster.dkc(&["status"]).status.success());
-    assert_eq!(stdout(&cluster.dkc(&["get", "key"])).trim(), count.into_inner().to_string());
-}
-
-/// Sets the flag when it is dropped.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
     }
+    await_that("the status is good", || cluster.dkc(&["status"]).status.success());
+
+    // Step 4.
+    stdout(&cluster.dkc(&["user", "drop", "operator"]));
+    cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
+    applications.finish(&mut cluster.admin());
 }
 
-/// The content of all files in a directory, without the zeros of unused log segments.
 fn content(path: &Path) -> Vec<u8> {
     match fs::read_dir(path) {
         Ok(entries) => entries.flat_map(|entry| content(&entry.unwrap().path())).collect(),

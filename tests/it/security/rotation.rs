@@ -1,11 +1,9 @@
-//! The cluster's secret is rotated while a client counts. Afterwards a copy of an old data directory is of no use.
+//! The cluster's secret is rotated while applications count. Afterwards a copy of an old data directory is of no use.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 
-use dkc::client::blocking::{Client, Connection};
+use dkc::client::blocking::Connection;
 use dkc::client::{ClientError, Credentials};
 use dkc::runtime::data_dir::node::Node;
 use dkc::sessions::join::identity_of;
@@ -18,6 +16,7 @@ use dkc::types::operator::{Invitation, InvitationPurpose, JoinProof};
 use dkc::wire::calls::admission::Admit;
 
 use super::joining::{join, secrets};
+use crate::harness::applications::Applications;
 use crate::harness::cluster::Cluster;
 use crate::harness::operator::{SECURE, copy_directory, failure, options};
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, stdout};
@@ -63,10 +62,18 @@ fn admit(credentials: &Credentials, inviting: &Node, purpose: InvitationPurpose)
     Connection::open(&options(&anonymous))?.admit(request).map(drop)
 }
 
+/// Gives the applications the CA certificates that the nodes have now, and restarts them. Returns how many these are.
+fn update_ca(cluster: &Cluster, applications: &mut Applications) -> usize {
+    cluster.edit_credentials("web.pem", |web| web.ca = stdout(&cluster.run(0, &["ca"])));
+    applications.restart();
+    cluster.credentials("web.pem").ca.matches("BEGIN CERTIFICATE").count()
+}
+
+/// The steps of docs/operating/rotate-secret.md.
 #[test]
-fn the_secret_is_rotated_while_a_client_counts() {
+fn the_secret_is_rotated_while_applications_count() {
     let mut cluster = Cluster::with_admin(NODES, SECURE);
-    cluster.save("web.pem", &cluster.dkc(&["user", "create", "web", "--may", "count"]));
+    let mut applications = cluster.start_applications();
     cluster.save("new.secret", &bare_command().args(["secret", "new"]).output().unwrap());
     cluster.terminate(0);
     copy_directory(&cluster.data_dir(0), &cluster.data_dir(OLD_COPY));
@@ -84,35 +91,24 @@ fn the_secret_is_rotated_while_a_client_counts() {
         "{status:?}"
     );
     assert!(failure(&cluster.run(0, &["invite"])).contains("being rotated"));
-    let mut web = cluster.credentials("web.pem");
-    web.ca = stdout(&cluster.run(0, &["ca"]));
-    assert_eq!(web.ca.matches("BEGIN CERTIFICATE").count(), 2);
-    assert!(is_refused(admit(&web, &old, join)) && !refuses_link(&mut cluster, 0, &old));
+    assert!(is_refused(admit(&cluster.credentials("web.pem"), &old, join)) && !refuses_link(&mut cluster, 0, &old));
 
-    // The client has one session throughout. It stops when the test drops its end of the count.
-    let count = Arc::new(AtomicI64::new(0));
-    let (counted, mut client) = (Arc::downgrade(&count), Client::with_options(&options(&web)));
-    let counter = std::thread::spawn(move || {
-        let mut expected = 0;
-        while counted.upgrade().inspect(|count| count.store(expected, Ordering::SeqCst)).is_some() {
-            expected += 1;
-            assert_eq!(client.increment("key", 1), Ok(expected), "none is lost or doubled");
+    let roll = |cluster: &mut Cluster, applications: &Applications, name, first| {
+        for node in first..NODES {
+            step(cluster, node, name);
+            applications.await_counts();
         }
-        expected
-    });
-    for (name, node) in
-        ["add", "use", "prune"].into_iter().flat_map(|name| (0..NODES).map(move |node| (name, node))).skip(1)
-    {
-        step(&mut cluster, node, name);
-        let before = count.load(Ordering::SeqCst);
-        await_that("the client counts", || count.load(Ordering::SeqCst) > before + 2 || counter.is_finished());
-    }
-    drop(count);
-    let total = counter.join().expect("no increment has failed");
-
+    };
+    roll(&mut cluster, &applications, "add", 1);
+    assert_eq!(update_ca(&cluster, &mut applications), 2);
+    roll(&mut cluster, &applications, "use", 0);
     cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
+    roll(&mut cluster, &applications, "prune", 0);
+    assert_eq!(update_ca(&cluster, &mut applications), 1);
+
     await_that("the rotation is finished", || cluster.dkc(&["status"]).status.success());
-    assert_eq!(cluster.admin().get(&["key"]), Ok(vec![Some(total)]));
+    applications.finish(&mut cluster.admin());
+    cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
     let new = cluster.credentials("admin.pem");
     cluster.save("old.pem", &cluster.run(OLD_COPY, &["credentials"]));
     let mut stolen = cluster.credentials("old.pem");

@@ -1,12 +1,14 @@
-//! Operators are told that credentials files name a removed node.
+//! A node is removed while applications count, and operators are told that credentials files still name it.
 
+use crate::harness::applications::Applications;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::operator::SECURE;
-use crate::harness::server::stdout;
+use crate::harness::server::{await_that, stdout};
 
+/// The steps of "Remove a node" in docs/operating/nodes.md.
 #[test]
 fn a_decommission_and_the_status_name_the_present_endpoints() {
-    let cluster = Cluster::start(Setup { nodes: 4, flags: SECURE, ..Setup::default() });
+    let mut cluster = Cluster::start(Setup { nodes: 4, flags: SECURE, ..Setup::default() });
     cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
     let addresses = cluster.endpoints();
     let note = |file: &str, flags: &[&str]| {
@@ -15,6 +17,12 @@ fn a_decommission_and_the_status_name_the_present_endpoints() {
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     assert_eq!(note("admin.pem", &[]), "");
+
+    // Both applications know only the node that leaves. The native one finds the others itself.
+    let web = cluster.save("web.pem", &cluster.dkc(&["user", "create", "web", "--may", "count"]));
+    let mut applications = Applications::start(&addresses[3..], Some(&web));
+    applications.redis.settings.addresses = addresses[..3].to_vec();
+    applications.redis.restart();
 
     let line = format!("endpoints = {:?}", &addresses[..3]);
     let output = cluster.dkc(&["node", "decommission", "4"]);
@@ -32,4 +40,7 @@ fn a_decommission_and_the_status_name_the_present_endpoints() {
     let new: Vec<_> = old.lines().map(|old| if old.starts_with("endpoints") { &line } else { old }).collect();
     std::fs::write(cluster.path("new.pem"), new.join("\n")).expect("written");
     assert_eq!(note("new.pem", &[]), "");
+
+    await_that("the node has exited", || cluster.has_left(3));
+    applications.finish(&mut cluster.admin());
 }
