@@ -15,6 +15,9 @@
 //! 2. The tail is zeroed, because it may hold stamps of a still earlier use.
 //! 3. The whole file is zeroed if a stale stamp could be mistaken for a new one ([`stamps_are_distinct`]).
 //!
+//! The pool keeps the log near its peak size. It holds at most two files more than the log uses, and only two while any
+//! store of the node lacks disk space.
+//!
 //! Files of earlier processes are removed instead: a write that was in flight when such a process died may still reach
 //! them.
 
