@@ -58,6 +58,18 @@ fn a_partial_restore_brings_back_only_the_event_ids_of_its_keys() {
     }
 }
 
+/// The recipe of "Undo a delete" in docs/operating/backup.md.
+#[test]
+fn a_replay_recovers_the_events_of_a_deleted_key_only_after_a_clear() {
+    const REPLAY: [&str; 2] = ["-n shop incr c 5 --id e", "-n shop incr c 2 --id later"];
+    let (site, restore) = Site::with_events();
+    site.run_all(&[REPLAY[1], "-n shop incr plain", "-n shop delete c"]);
+    site.run_all(&[&format!("{restore} -n shop --missing"), REPLAY[0], REPLAY[1]]);
+    assert_eq!(site.printed("-n shop list --sorted"), "c\t5\nplain\t1\n");
+    site.run_all(&["namespace clear shop", &format!("{restore} -n shop"), REPLAY[0], REPLAY[1]]);
+    assert_eq!(site.printed("-n shop list --sorted"), "c\t7\n");
+}
+
 #[test]
 fn a_key_that_is_skipped_or_overflows_gets_no_ids() {
     let (_from, restore) = Site::with_events();
