@@ -304,6 +304,7 @@ impl From<Flags> for Config {
             log_level: flags.log_level,
             monitoring: flags.monitoring,
             warnings: Vec::new(),
+            unsaved: Vec::new(),
         }
     }
 }

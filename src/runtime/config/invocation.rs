@@ -159,6 +159,7 @@ impl Config {
         let mut config = Config::from(flags);
         config.is_first_try = file.is_none() && !layers.is_set(&matches, "data_dir");
         config.warnings = layers.warnings(&matches);
+        config.unsaved = layers::unsaved(&definition, &matches, environment);
         config.shape.sources = ["stores", "shards", "wal_segment"].map(|setting| layers.source_of(&matches, setting));
 
         Ok(match (print, verify) {
@@ -174,9 +175,7 @@ impl Config {
             Invocation::Serve(mut config) => {
                 let Join { file, at, peers, format_only, secret, .. } = join.clone();
                 config.is_first_try = false;
-                let typed = Flags::command().try_get_matches_from(join.server_flags())?;
-                let unsaved = layers::unsaved(&Flags::command(), &typed, environment);
-                config.join = Some(JoinSettings { file, at, peers, format_only, secret, unsaved });
+                config.join = Some(JoinSettings { file, at, peers, format_only, secret });
                 Ok(Invocation::Serve(config))
             }
             Invocation::Command(_) => {
@@ -312,8 +311,8 @@ mod tests {
             peers: None,
             format_only: false,
             secret: None,
-            unsaved: ["DKC_ZONE", "--memory-max", "--insecure"].map(String::from).into(),
         };
+        assert_eq!(config.unsaved, ["DKC_ZONE", "--memory-max", "--insecure"]);
         assert_eq!((config.join, config.shape.stores, config.security.insecure), (Some(join), Some(8), true));
         assert_eq!((config.memory_bytes_max, &config.zone[..]), (Some(8 << 30), "set"));
         assert!(matches!(joined(&["--zone=b"]), Ok(Invocation::Serve(config)) if config.zone == "b"));
@@ -326,10 +325,10 @@ mod tests {
         let unsaved = |flags: &str| {
             let arguments = ["dkc-server", "join", "db4.toml", "--at=db4:7400"].into_iter().chain(flags.split(' '));
             let Ok(Invocation::Serve(config)) = Config::parse(arguments, |_| None) else { panic!("{flags}") };
-            config.join.expect("it joins").unsaved
+            config.unsaved
         };
         assert_eq!(unsaved("--zone=a -- --tls-name=lb --config=/dev/null"), ["--config", "--zone", "--tls-name"]);
-        assert_eq!(unsaved("--stores=2 --data-dir=/a --peers=db4:8000 -- --wal-segment=16MiB --member"), [""; 0]);
+        assert_eq!(unsaved("--stores=2 --data-dir=/a --peers=db4:8000 -- start --wal-segment=16MiB --member"), [""; 0]);
     }
 
     #[test]

@@ -81,6 +81,8 @@ pub struct Config {
     pub monitoring: MonitoringSettings,
     /// What is doubtful about the sources of these settings, one line for people each.
     pub warnings: Vec<String>,
+    /// The flags and variables that were given, and that the data directory does not keep.
+    pub unsaved: Vec<String>,
 }
 
 impl Config {
@@ -180,8 +182,6 @@ pub struct JoinSettings {
     pub format_only: bool,
     /// The file with the new secret, during a rotation.
     pub secret: Option<PathBuf>,
-    /// The flags and variables that were given, and that the data directory does not keep.
-    pub unsaved: Vec<String>,
 }
 
 /// Limits for the clients of a store that can be configured. The others are in [`crate::types::limits`].

@@ -50,10 +50,10 @@ pub(crate) fn open_node(config: &Config, wanted: &JoinSettings) -> Result<Opened
     };
 
     // The next start may have another command line. A restart with `join` shows that its user repeats this one.
-    if (opened.is_new || wanted.format_only) && !wanted.unsaved.is_empty() {
+    if (opened.is_new || wanted.format_only) && !config.unsaved.is_empty() {
         tracing::warn!(
             "the data directory does not keep these settings, so the node needs them at every startup: {}",
-            wanted.unsaved.join(", ")
+            config.unsaved.join(", ")
         );
     }
     Ok(opened)
@@ -456,7 +456,6 @@ mod tests {
             peers: None,
             format_only: false,
             secret: None,
-            unsaved: Vec::new(),
         };
         let told = |wanted: &JoinSettings, listen: Option<&str>| {
             peer_address(wanted, listen.map(|listen| Listen::Address(listen.parse().expect("an address"))).as_ref())
