@@ -86,7 +86,7 @@ mod tests {
         assert!(is_accepted(Some((1, 4, read(1_010, 510)))));
         assert!(!is_accepted(Some((1, 4, read(1_010, 509)))), "the pause is too short");
         assert!(!is_accepted(Some((1, 4, read(990, 900)))), "an earlier read");
-        assert!(!is_accepted(Some((1, 3, read(1_010, 900)))), "another replica");
+        assert!(!is_accepted(Some((1, 3, read(1_010, 900)))), "a replica with another state");
         assert!(!is_accepted(Some((2, 4, read(1_010, 900)))), "another shard");
     }
 }

@@ -12,8 +12,9 @@ fn open_to_other_nodes() -> (Cluster, Applications) {
 
     // Step 1: the applications log in while the port is still open.
     cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
-    let create = ["--endpoints", &address[0], "user", "create", "web", "--may", "count"];
-    let web = cluster.save("web.pem", &cluster.dkc(&create));
+    // The file has no address yet. For a user, `dkc` finds the server on the default port.
+    cluster.edit_credentials("admin.pem", |admin| admin.endpoints = address.to_vec());
+    let web = cluster.save("web.pem", &cluster.dkc(&["user", "create", "web", "--may", "count"]));
     applications.native.settings.credentials = Some(web.clone());
     applications.redis.settings.credentials = Some(web);
     applications.restart();
@@ -22,7 +23,6 @@ fn open_to_other_nodes() -> (Cluster, Applications) {
     cluster.flags = &["--tls=always"];
     cluster.open_to_others();
     applications.await_counts();
-    cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
     (cluster, applications)
 }
 

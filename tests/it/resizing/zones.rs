@@ -18,16 +18,19 @@ fn no_zone_is_dropped_silently() {
     let start = |flags: &[&str]| {
         Server::await_ready(cluster.subcommand(1, &["--member", "--admin-listen=127.0.0.1:0"]).args(flags))
     };
-    let has_note = || String::from_utf8_lossy(&cluster.dkc(&["status"]).stdout).contains(NOTE);
+    let has_note = |wanted: bool| {
+        let status = String::from_utf8_lossy(&cluster.dkc(&["status"]).stdout).into_owned();
+        status.contains("2 of 2 nodes are reachable") && status.contains(NOTE) == wanted
+    };
     let node = start(&[]);
-    await_that("the status has the note", has_note);
+    await_that("the status has the note", || has_note(true));
     assert!(
         stdout(&cluster.dkc(&["node", "list", "-o", "json"])).contains(r#""severity":"notice","text":"Node 2 has"#)
     );
     assert!(!node.into_log().contains("was in zone"), "the cluster has never known that zone");
 
     let node = start(&["--zone=b"]);
-    await_that("the note is gone", || !has_note());
+    await_that("the note is gone", || has_note(false));
     drop(node);
 
     // If every node loses its zone, only their logs can tell.

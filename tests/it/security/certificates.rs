@@ -10,7 +10,7 @@ use rustls::ClientConnection;
 use crate::harness::applications::tls_config;
 use crate::harness::cluster::Cluster;
 use crate::harness::operator::SECURE;
-use crate::harness::server::{Server, await_that, command};
+use crate::harness::server::{Server, await_that, command, stdout};
 use crate::harness::tls::{Keys, metrics, sum};
 
 /// Whether a client that trusts only this certificate can connect to `db1` at the address.
@@ -35,8 +35,10 @@ fn the_nodes_get_their_own_certificates_while_applications_count() {
     let [certificate_file, key_file] = ["node.crt", "node.key"].map(|name| cluster.path(name));
     fs::write(&certificate_file, own.pem()).and_then(|()| fs::write(&key_file, key.serialize_pem())).unwrap();
 
-    // Step 1. The native application keeps running throughout.
-    cluster.edit_credentials("web.pem", |web| web.ca += &authority.pem());
+    // Step 1. The native application keeps its file, and keeps running.
+    applications.redis.settings.credentials = Some(cluster.path("redis.pem"));
+    fs::copy(cluster.path("web.pem"), cluster.path("redis.pem")).unwrap();
+    cluster.edit_credentials("redis.pem", |redis| redis.ca = authority.pem() + &stdout(&cluster.run(0, &["ca"])));
     applications.redis.restart();
 
     // Step 2.
@@ -50,8 +52,9 @@ fn the_nodes_get_their_own_certificates_while_applications_count() {
     });
 
     // Step 3.
-    cluster.edit_credentials("web.pem", |web| web.ca = authority.pem());
+    cluster.edit_credentials("redis.pem", |redis| redis.ca = authority.pem());
     applications.redis.restart();
+    stdout(&cluster.dkc_as("web.pem", &["get", "native"]));
     applications.finish(&mut cluster.admin());
 }
 

@@ -49,6 +49,7 @@ fn a_cluster_becomes_secure_node_by_node_while_applications_count() {
     applications.finish(&mut cluster.admin());
 }
 
+/// The content of all files in a directory, without the zeros of unused log segments.
 fn content(path: &Path) -> Vec<u8> {
     match fs::read_dir(path) {
         Ok(entries) => entries.flat_map(|entry| content(&entry.unwrap().path())).collect(),
