@@ -1,5 +1,6 @@
 //! External merge sort, for more keys than fit in memory: sorted runs in a temporary file, merged at the end.
 
+use crate::input::source::shown;
 use dkc::types::ids::UnixMillis;
 use dkc::types::operation::KeyState;
 use std::cmp::Reverse;
@@ -66,7 +67,7 @@ impl Sorter {
     /// The temporary file cannot be written.
     pub(super) fn push(&mut self, key: &[u8], state: KeyState) -> io::Result<()> {
         if self.keys.len() + self.entries.len() * size_of::<Entry>() >= self.run_bytes {
-            self.write_run()?;
+            self.write_run().map_err(of_temporary_file)?;
         }
         let row = StoredRow(state.count, state.deadline.map_or(0, |deadline| deadline.0));
         self.entries.push(Entry { start: self.keys.len() as u32, length: key.len() as u32, row });
@@ -88,7 +89,7 @@ impl Sorter {
         if runs < self.ends.len() {
             self.ends.truncate(runs);
             if let Some(mut file) = self.file.as_ref() {
-                file.seek(SeekFrom::Start(self.ends.last().copied().unwrap_or(0)))?;
+                file.seek(SeekFrom::Start(self.ends.last().copied().unwrap_or(0))).map_err(of_temporary_file)?;
             }
         }
         if let Some(first) = self.entries.get(entries) {
@@ -108,19 +109,19 @@ impl Sorter {
             return self.entries.iter().try_for_each(|entry| out(self.key(entry), entry.row.state()));
         }
         self.mark = Mark::default();
-        self.write_run()?;
+        self.write_run().map_err(of_temporary_file)?;
         let Some(file) = &self.file else { return Ok(()) };
         let starts = [0].into_iter().chain(self.ends.iter().copied());
         let run = |(start, &end)| BufReader::with_capacity(READ_BYTES, Run { file, at: start, end });
         let mut runs: Vec<_> = starts.zip(&self.ends).map(run).collect();
         let mut heads = BinaryHeap::with_capacity(runs.len());
         for (number, run) in runs.iter_mut().enumerate() {
-            heads.extend(read_entry(run)?.map(|(key, row)| Reverse((key, number, row))));
+            heads.extend(read_entry(run).map_err(of_temporary_file)?.map(|(key, row)| Reverse((key, number, row))));
         }
         while let Some(mut head) = heads.peek_mut() {
             let Reverse((key, number, row)) = &*head;
             out(key, row.state())?;
-            match read_entry(&mut runs[*number])? {
+            match read_entry(&mut runs[*number]).map_err(of_temporary_file)? {
                 Some((key, row)) => *head = Reverse((key, *number, row)),
                 None => drop(PeekMut::pop(head)),
             }
@@ -169,6 +170,15 @@ impl Sorter {
         self.entries.iter_mut().for_each(|entry| entry.start -= kept_from as u32);
         Ok(())
     }
+}
+
+/// Names the temporary file in one of its errors, which would otherwise seem to be about the output.
+#[allow(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+fn of_temporary_file(error: io::Error) -> io::Error {
+    io::Error::other(format!(
+        "cannot sort the keys in a temporary file in {}: {error}; set TMPDIR to a directory with room for them",
+        shown(&tempfile::env::temp_dir())
+    ))
 }
 
 /// The rest of one run in the file.
@@ -243,6 +253,24 @@ mod tests {
             assert_eq!(*found, expected);
         }
         assert_eq!(sorted(10_000, &[]).0, []);
+    }
+
+    #[test]
+    fn only_errors_of_the_temporary_file_name_its_directory() {
+        let with_one_key = |file: Option<File>| {
+            let mut sorter = Sorter { file, ..Sorter::with_run_bytes(1) };
+            sorter.push(b"a", state_of(1)).expect("it fits in memory");
+            sorter
+        };
+        let read_only = || File::open("/dev/null").ok();
+        let pushed = with_one_key(read_only()).push(b"b", state_of(1));
+        for result in [pushed, with_one_key(read_only()).finish(|_, _| Ok(()))] {
+            let error = result.expect_err("the file cannot be written").to_string();
+            assert!(error.contains("a temporary file in /") && error.contains("set TMPDIR"), "{error}");
+        }
+
+        let closed = with_one_key(tempfile::tempfile().ok()).finish(|_, _| Err(io::ErrorKind::BrokenPipe.into()));
+        assert_eq!(closed.map_err(|error| error.kind()), Err(io::ErrorKind::BrokenPipe));
     }
 
     #[test]
