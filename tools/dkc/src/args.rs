@@ -79,6 +79,7 @@ Examples:
   dkc import --key-column page --count-column views report.csv
   dkc import --key-column 2 --count-column 3 --separator tab words.txt
   dkc import --key-column request.path --count-column hits stats.jsonl
+  dkc import --unescape --key-column 1 postgres-copy.tsv
   dkc import --dry-run --key-column 1 --count-column 4 report.csv";
 
 /// Command-line client for a DistributedKeyCounter cluster.
@@ -576,6 +577,10 @@ pub struct CountArgs {
     /// Strip leading and trailing spaces and tabs from each line or field, and skip it if nothing is left
     #[arg(long)]
     pub trim: bool,
+    /// Decode the backslash escapes that MySQL, ClickHouse and PostgreSQL's COPY write, such as \t, \\ and \". A line
+    /// or field that is \N is null, and is skipped
+    #[arg(long, conflicts_with = "words")]
+    pub unescape: bool,
     /// Use a named session, so that running the command again resumes an interrupted count. The session refuses
     /// different input
     #[arg(long, value_name = "NAME", value_parser = parse_session)]
@@ -663,6 +668,10 @@ pub struct ImportArgs {
     /// Treat backslashes in keys literally, even if they look like the escapes that `dkc` writes
     #[arg(long)]
     pub plain: bool,
+    /// Decode the backslash escapes that MySQL, ClickHouse and PostgreSQL's COPY write, such as \t, \\ and \". A cell
+    /// that is \N is null; --key-column and --count-column skip such rows
+    #[arg(long, conflicts_with_all = ["all", "plain"])]
+    pub unescape: bool,
     /// Strip leading and trailing spaces and tabs from each key column
     #[arg(long, conflicts_with = "all")]
     pub trim: bool,

@@ -156,8 +156,9 @@ fn lines_to_skip(args: &CountArgs, index: usize) -> u64 {
 /// The splitter for the file with this index.
 fn splitter(args: &CountArgs, index: usize, path: &Path) -> Splitter {
     let skip = lines_to_skip(args, index);
-    match FieldOptions::new(&args.fields, args.trim, path) {
+    match FieldOptions::new(args, path) {
         Some(options) => Splitter::of_field(options, skip),
+        None if args.unescape => Splitter::of_escaped_lines(skip),
         None => Splitter::new(if args.words { Unit::Words } else { Unit::Lines }, skip),
     }
 }

@@ -148,7 +148,7 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
     input.stats.is_refused =
         has_periods && outcome.error.as_ref().and_then(ClientError::code) == Some(ErrorCode::Unsupported);
     input.finish();
-    let undo_advice = undo::explain(client, &mut outcome, &name, naming);
+    let undo_advice = undo::explain(client, &mut outcome, &name, naming, args.unescape);
     let code = report.write(&input.stats, &outcome, started.elapsed());
     undo_advice.iter().for_each(|text| warn(text));
     if outcome.was_counted_before() && args.session.is_none() && checked.is_none() {

@@ -73,9 +73,10 @@ impl Rest {
         {
             let words = if args.words { " --words" } else { "" };
             let trim = if args.trim { " --trim" } else { "" };
+            let unescape = if args.unescape { " --unescape" } else { "" };
             let skip = if read.lines == 0 { String::new() } else { format!(" --skip-lines {}", read.lines) };
             let fields = field_options(&args.fields);
-            Some(format!("dkc{} count{words}{fields}{trim}{skip} {}", namespace::options(), names.join(" ")))
+            Some(format!("dkc{} count{words}{fields}{trim}{unescape}{skip} {}", namespace::options(), names.join(" ")))
         } else {
             None
         };
@@ -212,7 +213,7 @@ impl Report<'_> {
         if keys.padded > 0 {
             let ends = if keys.padded == 1 { "ends" } else { "end" };
             let lines = self.with_unit(keys.padded);
-            warn(&format!("{lines} {ends} with spaces, which belong to the key; --trim leaves them out"));
+            warn(&format!("{lines} {ends} with spaces, which belong to the key; if they are padding, use --trim"));
         }
     }
 

@@ -17,15 +17,22 @@ use xxhash_rust::xxh3::xxh3_64;
 const NEGATE: &str = r"sed 's/\t/\t-/; s/\t--/\t/'";
 
 /// The advice that follows the report, if earlier runs may have read the same input in another way. If that is certain,
-/// it also becomes the difference of the outcome.
-pub(super) fn explain(client: &Client, outcome: &mut Outcome, name: &str, naming: Naming<'_>) -> Option<String> {
+/// it also becomes the difference of the outcome. `unescape` says whether this run has that option, which a note of
+/// the earlier run may have advised.
+pub(super) fn explain(
+    client: &Client,
+    outcome: &mut Outcome,
+    name: &str,
+    naming: Naming<'_>,
+    unescape: bool,
+) -> Option<String> {
     let difference = outcome.difference.as_mut()?;
     let condition = match naming {
         Naming::Content(_) => {
             *difference = Difference::SameFile;
             ""
         }
-        Naming::Given(_) if outcome.other_format.is_some() => "if the input is the same, ",
+        Naming::Given(_) if outcome.other_format.is_some() || unescape => "if the input is the same, ",
         Naming::Given(_) => return None,
     };
 
@@ -33,7 +40,7 @@ pub(super) fn explain(client: &Client, outcome: &mut Outcome, name: &str, naming
         Some(FileFormat::Csv) => ("took a quoted text for one column", "--format csv"),
         Some(_) => ("took quotes for plain characters, as --format csv could before version 0.6.0", "--format text"),
         None => (
-            "had another version of dkc, or other options, such as --trim or --plain",
+            "had another version of dkc, or other options, such as --trim, --plain or --unescape",
             "that version and those options",
         ),
     };

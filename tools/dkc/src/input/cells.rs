@@ -2,13 +2,21 @@
 //!
 //! Quotes follow RFC 4180. Between spaces they follow the logs of servers: a quoted cell ends in its line, and a
 //! backslash escapes the next byte. Such escapes stay in the cell, as in an access log.
+//! With `--unescape`, the rules are those of [`escapes`](super::escapes) instead.
 
 use crate::args::Separator;
 use crate::input::columns::split_at_spaces;
+use crate::input::escapes::{Delimiter, RowError, Unescaper};
 use csv_core::{ReadRecordResult, ReaderBuilder, Terminator};
 
 /// Why a row is skipped if it [`is_broken`](Cells::is_broken).
 pub(super) const BROKEN_QUOTE: &str = "a quote is not closed at the end of its field";
+/// Why input is refused if its last row [`ends_in_escape`](Cells::ends_in_escape).
+pub(super) const ENDS_IN_ESCAPE: &str =
+    "the last line ends with a backslash; if backslashes are plain characters, omit --unescape";
+/// Why other formats are refused.
+pub(super) const ONLY_TABLES: &str =
+    "--unescape reads tables, not JSON, logs with named fields or the output of uniq -c; omit the option";
 
 /// Splits the rows of a table into cells, one line at a time.
 pub(super) struct Cells {
@@ -16,11 +24,13 @@ pub(super) struct Cells {
     has_quotes: bool,
     /// Only for RFC 4180.
     reader: Option<csv_core::Reader>,
+    /// Only for `--unescape`.
+    unescaper: Option<Unescaper>,
     /// The cells of the row, one after another.
     bytes: Vec<u8>,
     /// Where each cell ends.
     ends: Vec<usize>,
-    /// Whether the row continues in the next line, within quotes.
+    /// Whether the row continues in the next line, within quotes or after a backslash.
     is_open: bool,
     is_broken: bool,
 }
@@ -29,12 +39,40 @@ impl Cells {
     pub(super) fn new(separator: Separator, has_quotes: bool) -> Cells {
         let reader = || ReaderBuilder::new().delimiter(separator.byte()).terminator(Terminator::Any(b'\n')).build();
         let reader = (has_quotes && separator != Separator::Spaces).then(reader);
-        Cells { separator, has_quotes, reader, bytes: Vec::new(), ends: Vec::new(), is_open: false, is_broken: false }
+        Cells {
+            separator,
+            has_quotes,
+            reader,
+            unescaper: None,
+            bytes: Vec::new(),
+            ends: Vec::new(),
+            is_open: false,
+            is_broken: false,
+        }
     }
 
-    /// Whether the rows follow RFC 4180.
+    /// A splitter that decodes backslash escapes. Its lines end only at an LF, and include a CR before that.
+    pub(super) fn unescaping(separator: Separator, has_quotes: bool) -> Cells {
+        let delimiter = match separator {
+            Separator::Spaces => Delimiter::Spaces,
+            Separator::Byte(byte) => Delimiter::Byte(byte),
+        };
+        Cells { has_quotes, unescaper: Some(Unescaper::new(delimiter, has_quotes)), ..Cells::new(separator, false) }
+    }
+
+    /// Whether the rows have quotes, and a separator other than spaces.
     pub(super) fn is_csv(&self) -> bool {
-        self.reader.is_some()
+        self.has_quotes && self.separator != Separator::Spaces
+    }
+
+    /// What is wrong with the escapes or quotes of the row, with `--unescape`.
+    pub(super) fn error(&self) -> Option<RowError> {
+        self.unescaper.as_ref()?.error()
+    }
+
+    /// Whether the row is open only because its last line ends with a backslash.
+    pub(super) fn ends_in_escape(&self) -> bool {
+        self.is_open && self.unescaper.as_ref().is_some_and(|unescaper| !unescaper.is_quoted())
     }
 
     /// Whether the quotes of the row do not show where its cells end.
@@ -54,8 +92,11 @@ impl Cells {
     /// Adds a line without its line ending. Unless a quote is open, it begins a new row, and must not be empty.
     pub(super) fn push_line(&mut self, line: &[u8]) {
         if !self.is_open {
-            self.bytes.clear();
-            self.ends.clear();
+            self.discard();
+        }
+        if let Some(unescaper) = &mut self.unescaper {
+            self.is_open = unescaper.push_line(line, &mut self.bytes, &mut self.ends);
+            return;
         }
         let mut push = |cell: &[u8]| {
             self.bytes.extend_from_slice(cell);
@@ -70,6 +111,12 @@ impl Cells {
                 self.parse(b"\n");
             }
         }
+    }
+
+    /// Drops what was read of the row.
+    pub(super) fn discard(&mut self) {
+        self.bytes.clear();
+        self.ends.clear();
     }
 
     /// Adds the cells between runs of spaces. `None` if a quote is broken.

@@ -6,6 +6,7 @@
 //! | `dialect` | the rows and cells of a table |
 //! | `layout` | the first rows of a table, to detect its separator and its header |
 //! | `selection` | the columns of key and count |
+//! | `quotes` | rows whose quotes were probably misread |
 //! | `extended_log` | logs with a `#Fields` directive |
 //! | `uniq` | the output of `uniq -c` |
 //! | `json` | objects, one per line or in an array |
@@ -20,12 +21,15 @@
 #[cfg(test)]
 mod column_tests;
 mod count;
+#[cfg(test)]
+mod database_tests;
 mod dialect;
 mod extended_log;
 mod json;
 mod layout;
 mod legacy;
 mod numbered;
+mod quotes;
 mod selection;
 mod skipped;
 mod table;
@@ -35,6 +39,7 @@ mod uniq;
 
 use crate::args::{ColumnArgs, FileFormat, ImportArgs};
 use crate::input::byte_order_mark::{BYTE_ORDER_MARK, describe_key};
+use crate::input::cells::ONLY_TABLES;
 use crate::input::columns::begins_with_total;
 use crate::input::decode::{CONVERT, Decoded, Decompressed};
 use crate::input::sink::{InputPosition, Sink, Stopped};
@@ -55,6 +60,9 @@ const RECORD_BYTES_MAX: usize = LINE_BYTES_MAX + (64 << 10);
 /// Size of the sample from which the format is detected. A request of a named session is larger, so this does not delay
 /// an import from a pipe that pauses.
 const SAMPLE_BYTES: u64 = 16 << 10;
+
+/// Follows advice that leads to another file. That has another session, so nothing would refuse it.
+const UNDO_FIRST: &str = "before you import a new file, undo any import of this one (docs/reference/files.md)";
 
 /// Why reading stopped early.
 pub(crate) enum ReadError {
@@ -84,6 +92,8 @@ pub(crate) struct ReadOptions<'a> {
     pub(crate) columns: &'a ColumnArgs,
     /// Backslashes in keys are plain characters, even if they look like escapes.
     pub(crate) plain: bool,
+    /// Decode the backslash escapes of databases. Like `trim`, this is no part of the session's name.
+    pub(crate) unescape: bool,
     /// Spaces around keys are left out. This is no part of the session's name, so a file does not count again with it.
     pub(crate) trim: bool,
     /// Read as the first release (0.0.1, format level 0) did, to continue an import that it began.
@@ -97,6 +107,7 @@ impl ReadOptions<'_> {
             is_format_given: args.format.is_some(),
             columns: &args.columns,
             plain: args.plain,
+            unescape: args.unescape,
             trim: args.trim,
             ..ReadOptions::new(args.format())
         }
@@ -109,6 +120,7 @@ impl ReadOptions<'_> {
             is_format_given: false,
             columns: ColumnArgs::NONE,
             plain: false,
+            unescape: false,
             trim: false,
             legacy: false,
         }
@@ -164,7 +176,7 @@ enum Note {
     Header,
     Comment,
     Tab,
-    LineBreak,
+    Signs,
     Separator,
     Quotes,
     OtherReading,
@@ -199,14 +211,19 @@ pub(crate) fn read(source: impl Read, reading: ReadOptions<'_>, sink: &mut impl 
     let start = Sample { bytes: &sample, is_whole };
     let source = Cursor::new(&sample).chain(source);
     let source = io::BufReader::with_capacity(RECORD_BYTES_MAX, source);
+    let is_uniq = reading.format == FileFormat::Text && reading.columns == ColumnArgs::NONE && uniq::fits(start);
+    let is_json = reading.format == FileFormat::Json || (reading.format == FileFormat::Text && json::fits(start));
+    if reading.unescape && (is_json || is_uniq || extended_log::fits(start)) {
+        return Err(anyhow!(ONLY_TABLES).into());
+    }
     match reading.format {
         FileFormat::Json => json::read(source, reading.columns, start, &mut rows)?,
-        FileFormat::Text if json::fits(start) => {
+        FileFormat::Text if is_json => {
             rows.note_legacy(LegacyResult::Refused);
             json::read(source, reading.columns, start, &mut rows)?;
         }
         _ if extended_log::fits(start) => extended_log::read(source, reading, &mut rows)?,
-        FileFormat::Text if reading.columns == ColumnArgs::NONE && uniq::fits(start) => uniq::read(source, &mut rows)?,
+        FileFormat::Text if is_uniq => uniq::read(source, &mut rows)?,
         FileFormat::Text | FileFormat::Csv => table::read(source, reading, start, &mut rows)?,
     }
     rows.finish()
@@ -244,6 +261,8 @@ struct Rows<'a, S> {
     trim: bool,
     /// Whether the user has chosen the key column. Then complete rows without a key are skipped.
     skips_keyless: bool,
+    /// Whether the file is a table with a header, which `dkc` does not write.
+    has_header: bool,
     /// What is numbered, for messages: lines or objects.
     record: &'static str,
     findings: Findings,
@@ -273,6 +292,7 @@ impl<'a, S: Sink> Rows<'a, S> {
             plain: reading.plain,
             trim: reading.trim,
             skips_keyless: !reading.columns.key_column.is_empty(),
+            has_header: false,
             record: "line",
             findings: Findings::default(),
             number: 0,
@@ -314,30 +334,37 @@ impl<'a, S: Sink> Rows<'a, S> {
         if memchr(b'\\', field).is_none() {
             return self.add_raw(line, field, count);
         }
-        let legacy = unescape(field);
-        let is_escaped = !self.plain && is_escaped(field);
-        self.note_legacy(match &legacy {
-            Ok(key) if is_escaped || key == field => LegacyResult::Same,
+        self.compare_escapes_with_legacy(field);
+        let Some(key) = (!self.plain && is_escaped(field)).then(|| unescape(field).ok()).flatten() else {
+            return self.add_raw(line, field, count);
+        };
+
+        // Only `dkc` writes `\xNN`, and it writes no header. Elsewhere, that may be a path such as `lib\x86`.
+        let has_hex = has_hex_escapes(field);
+        if !has_hex || self.has_header {
+            self.note(Note::Backslashes, || {
+                // The note is about backslashes, so they are shown as they are.
+                let [field, key] = [field, &key].map(|text| escape(text).replace(r"\\", r"\"));
+                let reading = match has_hex {
+                    true => r"with each \xNN as one byte, as dkc writes binary keys".to_owned(),
+                    false => format!("as the key {key}, as dkc and the TSV of databases write it"),
+                };
+                format!(
+                    "line {line}: {field} is read {reading}; if backslashes are plain characters in this file, \
+                     use --plain"
+                )
+            });
+        }
+        self.add(line, &key, count)
+    }
+
+    /// Records how the first release read a text with backslashes. It took each of them for an escape of `dkc`.
+    fn compare_escapes_with_legacy(&mut self, text: &[u8]) {
+        self.note_legacy(match unescape(text) {
+            Ok(key) if key == text || (!self.plain && is_escaped(text)) => LegacyResult::Same,
             Ok(_) => LegacyResult::Different,
             Err(_) => LegacyResult::Refused,
         });
-        match legacy {
-            Ok(key) if is_escaped => {
-                // Only `dkc` writes other escapes.
-                if !has_hex_escapes(field) {
-                    self.note(Note::Backslashes, || {
-                        // The note is about backslashes, so they are shown as they are.
-                        let [field, key] = [field, &key].map(|text| escape(text).replace(r"\\", r"\"));
-                        format!(
-                            "line {line}: {field} is read as the key {key}, as dkc writes it; if another program \
-                             wrote the file, use --plain"
-                        )
-                    });
-                }
-                self.add(line, &key, count)
-            }
-            _ => self.add_raw(line, field, count),
-        }
     }
 
     /// Adds a key as it is in the file. Notes what may not be intended.
@@ -356,7 +383,8 @@ impl<'a, S: Sink> Rows<'a, S> {
             let record = self.record;
             self.note(Note::Spaces, || {
                 format!(
-                    "{record} {line}: {} has spaces at its ends, which are part of the key; --trim leaves them out",
+                    "{record} {line}: {} has spaces at its ends, which are part of the key; if they are \
+                     padding, use --trim",
                     excerpt(key)
                 )
             });

@@ -4,6 +4,7 @@
 //! keys depend only on the bytes, because under a named session each run has to find the same keys.
 
 mod access_log;
+mod escaped_lines;
 pub(super) mod extended_log;
 mod field_layout;
 mod field_table;
@@ -17,6 +18,7 @@ mod words;
 
 pub(crate) use field_layout::FieldOptions;
 
+use escaped_lines::EscapedLines;
 use fields::Fields;
 use lines::Lines;
 use words::Words;
@@ -53,7 +55,7 @@ pub(crate) enum SplitEvent<'a> {
         /// The line that it is in, from 1.
         line: u64,
     },
-    /// A byte order mark inside the input has caused a wrong key, as `effect` describes. Reported for each such line.
+    /// A byte order mark inside the input has caused a wrong key, as `effect` describes. Reported for the first one.
     ByteOrderMark { line: u64, effect: &'a str },
     /// A line was skipped because it lacks the field that is counted.
     NoField { line: u64, reason: &'a str },
@@ -69,6 +71,7 @@ pub(crate) enum SplitEvent<'a> {
 /// the maximum length of a key. Of anything longer, only the line number is kept.
 pub(crate) enum Splitter {
     Lines(Lines),
+    EscapedLines(Box<EscapedLines>),
     Words(Words),
     Fields(Box<Fields>),
 }
@@ -82,6 +85,11 @@ impl Splitter {
         }
     }
 
+    /// Decodes the backslash escapes of each line after the first `skip` lines.
+    pub(crate) fn of_escaped_lines(skip: u64) -> Splitter {
+        Splitter::EscapedLines(Box::new(EscapedLines::new(skip)))
+    }
+
     /// Finds one field in each line after the first `skip` lines.
     pub(crate) fn of_field(options: FieldOptions, skip: u64) -> Splitter {
         Splitter::Fields(Box::new(Fields::new(options, skip)))
@@ -91,6 +99,7 @@ impl Splitter {
     pub(crate) fn lines(&self) -> u64 {
         match self {
             Splitter::Lines(lines) => lines.ended(),
+            Splitter::EscapedLines(lines) => lines.ended(),
             Splitter::Words(words) => words.ended(),
             Splitter::Fields(fields) => fields.ended(),
         }
@@ -104,6 +113,7 @@ impl Splitter {
     ) -> Result<(), E> {
         match self {
             Splitter::Lines(lines) => lines.feed(chunk, sink),
+            Splitter::EscapedLines(lines) => lines.feed(chunk, sink),
             Splitter::Words(words) => words.feed(chunk, sink),
             Splitter::Fields(fields) => fields.feed(chunk, &mut sink),
         }
@@ -113,6 +123,7 @@ impl Splitter {
     pub(crate) fn finish<E>(&mut self, mut sink: impl FnMut(SplitEvent<'_>) -> Result<(), E>) -> Result<(), E> {
         match self {
             Splitter::Lines(lines) => lines.finish(sink),
+            Splitter::EscapedLines(lines) => lines.finish(sink),
             Splitter::Words(words) => words.finish(sink),
             Splitter::Fields(fields) => fields.finish(&mut sink),
         }
@@ -245,7 +256,7 @@ mod tests {
             let held = match splitter {
                 Splitter::Lines(lines) => lines.held(),
                 Splitter::Words(words) => words.held(),
-                Splitter::Fields(_) => unreachable!("no field is counted"),
+                _ => unreachable!("plain lines or words are counted"),
             };
             assert!(held <= 8 * KEY_BYTES_MAX, "{held}");
         }

@@ -6,15 +6,15 @@ use crate::args::{Args, Command};
 use clap::Parser;
 
 /// Reads a text as `dkc import ARGUMENTS` does. The arguments end with the name of the file.
-fn import(arguments: &str, text: &str) -> Result<(Counts, Findings), String> {
+pub(super) fn import(arguments: &str, text: &(impl AsRef<[u8]> + ?Sized)) -> Result<(Counts, Findings), String> {
     let args = Args::parse_from(["dkc", "import"].into_iter().chain(arguments.split(' ')));
     let Some(Command::Import(args)) = args.command else { unreachable!("the command is import") };
-    read_as(ReadOptions::of(&args), text.as_bytes())
+    read_as(ReadOptions::of(&args), text.as_ref())
 }
 
 /// Checks the rows with each line ending, and that there is one note for each of `notes`.
 #[track_caller]
-fn assert_read(arguments: &str, text: &str, expected: &[(&str, i64)], notes: &[&str]) {
+pub(super) fn assert_read(arguments: &str, text: &str, expected: &[(&str, i64)], notes: &[&str]) {
     for end in ["\n", "\r\n"] {
         let text = text.replace('\n', end);
         let (found, findings) = import(arguments, &text).unwrap_or_else(|error| panic!("{text:?}: {error}"));
@@ -26,7 +26,7 @@ fn assert_read(arguments: &str, text: &str, expected: &[(&str, i64)], notes: &[&
 }
 
 #[track_caller]
-fn assert_refused(arguments: &str, text: &str, expected: &[&str]) {
+pub(super) fn assert_refused(arguments: &str, text: &str, expected: &[&str]) {
     match import(arguments, text) {
         Ok((found, _)) => panic!("{arguments}: {text:?} was read: {found:?}"),
         Err(error) => assert!(expected.iter().all(|words| error.contains(words)), "{text:?}: {error}"),
@@ -253,7 +253,7 @@ fn two_unambiguous_columns_need_no_options() {
 #[test]
 fn a_row_that_does_not_fit_is_refused_with_its_own_line() {
     assert_refused("t.csv", "tea,count\n,3\nassam,6\n", &["line 2: the key is empty"]);
-    assert_refused("t.csv", "# Teas\n\ntea,count(*)\nsencha,14\nassam,NULL\n", &["line 5: a count is"]);
+    assert_refused("t.csv", "# Teas\n\ntea,count(*)\nsencha,14\nassam,NULL\n", &["line 5", "with --count-column"]);
     assert_refused("t.tsv", "sencha\t14\nassam\t6\t80\nmate\t1\n", &["line 2: a key and a count"]);
     let options = "--key-column tea --count-column cups t.csv";
     let table = |row: &str| format!("tea,cups,remark\nsencha,14,\n{row}\nassam,6,\nmate,2,\n");

@@ -38,9 +38,15 @@ pub(super) fn parse(cell: &[u8]) -> anyhow::Result<i64> {
     Err(anyhow!("{COUNT}; {why}"))
 }
 
-/// Whether a cell says that there is no count: it is empty, or `-` as in logs.
+/// Whether a cell says that there is no count: it is empty, `-` as in logs, or null.
 pub(super) fn is_missing(cell: &[u8]) -> bool {
-    matches!(trim(cell), b"" | b"-")
+    let cell = trim(cell);
+    matches!(cell, b"" | b"-") || is_null(cell)
+}
+
+/// Whether a cell is a null, as databases write it.
+pub(super) fn is_null(cell: &[u8]) -> bool {
+    cell == br"\N" || cell.eq_ignore_ascii_case(b"null")
 }
 
 /// The format that `dkc` writes, and the only one that the first release accepts.
@@ -48,10 +54,11 @@ pub(super) fn strict(cell: &[u8]) -> Option<i64> {
     str::from_utf8(cell).ok()?.parse().ok()
 }
 
-/// `12.0` and `12,00` without the decimals. Three zeros may mean thousands, so they are kept.
+/// `12.0` and `12,0000` without the decimals. Exactly three zeros may mean thousands, so they are kept.
 fn without_zeros(cell: &[u8]) -> Option<&[u8]> {
     let mark = cell.iter().position(|byte| b".,".contains(byte))?;
-    matches!(&cell[mark + 1..], b"0" | b"00").then_some(&cell[..mark])
+    let places = &cell[mark + 1..];
+    (!matches!(places.len(), 0 | 3) && places.iter().all(|digit| *digit == b'0')).then_some(&cell[..mark])
 }
 
 /// Whether a number has a decimal mark that cannot be a separator of thousands.
@@ -80,6 +87,8 @@ mod tests {
             ("\"5\"", 5),
             ("12.0", 12),
             ("-12,00", -12),
+            ("5.0000", 5),
+            ("5.00000000000000000000", 5),
         ] {
             assert_eq!(parse(cell.as_bytes()).ok(), Some(count), "{cell}");
         }
@@ -99,6 +108,9 @@ mod tests {
             ("-0,0125", "has decimal places"),
             ("1,200,000", "a separator"),
             ("1.000", "a separator"),
+            ("1,000,000", "a separator"),
+            ("1,000.0000", "a separator"),
+            ("5.0001", "has decimal places"),
             ("1.2E3", "\"1.2E3\" may have been rounded"),
             ("1.23457e+06", "may have been rounded"),
             ("9223372036854775808", "\"9223372036854775808\" is too large"),

@@ -8,6 +8,7 @@ use crate::input::byte_order_mark::{BYTE_ORDER_MARK, MarkFinder, has_mark};
 use crate::input::columns::{OBJECT_BYTES_MAX, column_name, json_field, json_key, list_fields, may_be_rounded};
 use crate::input::decode::CONVERT;
 use crate::input::sink::Sink;
+use crate::input::surrogates::{Masker, Parsed};
 use crate::output::DEADLINE_FIELD;
 use crate::output::keys::excerpt;
 use anyhow::{Context, anyhow, bail};
@@ -56,9 +57,9 @@ pub(super) fn read(
             break;
         }
         if !line.trim_ascii().is_empty() {
-            let value = serde_json::from_slice(&line)
+            let json = Parsed::from_line(&line)
                 .map_err(|error| anyhow!("line {number}: {} is not JSON: {error}{}", excerpt(&line), hint(&line)))?;
-            add(rows, &fields, number, &value, || has_mark(&line)).with_context(|| format!("line {number}"))??;
+            add(rows, &fields, number, &json, || has_mark(&line)).with_context(|| format!("line {number}"))??;
         }
     }
     Ok(())
@@ -75,17 +76,19 @@ fn read_values(source: impl BufRead, fields: &Fields<'_>, rows: &mut Rows<'_, im
     rows.record = "object";
     let left = Cell::new(OBJECT_BYTES_MAX);
     let has_raw_mark = Cell::new(false);
-    let source = MarkFinder::new(source, &has_raw_mark);
+    let is_masked = Cell::new(false);
+    let source = MarkFinder::new(Masker::new(source, &is_masked), &has_raw_mark);
     let source = RecordLimiter { source, left: &left, what: "an object", bytes_max: OBJECT_BYTES_MAX };
     let mut json = serde_json::Deserializer::from_reader(source);
     let mut trouble = None;
     let mut number = 0;
     while json.end().is_err() {
-        let mut take = |value: &Value| {
+        let mut take = |value: Value| {
             number += 1;
             left.set(OBJECT_BYTES_MAX);
             let has_raw_mark = has_raw_mark.take();
-            let result = add(rows, fields, number, value, || has_raw_mark).with_context(|| format!("object {number}"));
+            let json = Parsed { value, is_masked: is_masked.take() };
+            let result = add(rows, fields, number, &json, || has_raw_mark).with_context(|| format!("object {number}"));
             result.map_err(ReadError::from).flatten()
         };
         let each = ObjectVisitor { take: &mut take, trouble: &mut trouble };
@@ -127,19 +130,23 @@ impl Fields<'_> {
         }
     }
 
-    fn key(&self, value: &Value, trim: bool) -> anyhow::Result<Vec<u8>> {
-        let bytes = |text: &str| Vec::from(if trim { text.trim_ascii() } else { text });
+    fn key(&self, json: &Parsed, trim: bool) -> anyhow::Result<Vec<u8>> {
+        let value = &json.value;
+        let bytes = |name: &str, text: &str| {
+            json.check(text).map_err(|what| anyhow!("field {} is {what}", excerpt(name.as_bytes())))?;
+            Ok(Vec::from(if trim { text.trim_ascii() } else { text }))
+        };
         if self.keys.is_empty() {
             return match (value["key"].as_str(), value["key_base64"].as_str()) {
-                (Some(key), None) => Ok(bytes(key)),
+                (Some(key), None) => bytes("key", key),
                 (None, Some(key)) => STANDARD.decode(key).context("key_base64"),
                 _ => Err(with_fields(value, r#"one of "key" and "key_base64" is expected, with a string"#)),
             };
         }
-        let part = |field| {
-            json_key(required(value, field)?)
-                .map(|text| bytes(&text))
-                .map_err(|what| with_fields(value, &format!("{} is {what}", column_name(field))))
+        let part = |field: &Column| {
+            let text = json_key(required(value, field)?)
+                .map_err(|what| with_fields(value, &format!("{} is {what}", column_name(field))))?;
+            bytes(&field.0, &text)
         };
         Ok(self.keys.iter().map(part).collect::<anyhow::Result<Vec<_>>>()?.join(&b'\t'))
     }
@@ -160,9 +167,11 @@ fn add(
     rows: &mut Rows<'_, impl Sink>,
     fields: &Fields<'_>,
     number: u64,
-    value: &Value,
+    json: &Parsed,
     has_raw_mark: impl FnOnce() -> bool,
 ) -> anyhow::Result<Result<(), ReadError>> {
+    let value = &json.value;
+
     // `dkc get` prints this for a key that does not exist. Adding 0 would create the key.
     if rows.findings.columns.is_none() && value["found"] == Value::Bool(false) {
         return Ok(Ok(()));
@@ -177,13 +186,14 @@ fn add(
         return Ok(Ok(()));
     }
 
-    let key = fields.key(value, rows.trim)?;
+    let key = fields.key(json, rows.trim)?;
     if key.starts_with(BYTE_ORDER_MARK) && has_raw_mark() {
         rows.note_mark(number, &key);
     }
     let count = match required(value, &fields.count)? {
         Value::String(count) => {
             rows.note_legacy(LegacyResult::Refused);
+            json.check(count).map_err(|what| anyhow!("field {} is {what}", column_name(&fields.count)))?;
             count::parse(count.as_bytes())?
         }
         count if may_be_rounded(count) => bail!("{}; {count} is too large, or may have been rounded", count::COUNT),
@@ -208,7 +218,7 @@ struct ObjectVisitor<'a, F> {
     trouble: &'a mut Option<ReadError>,
 }
 
-impl<'de, F: FnMut(&Value) -> Result<(), ReadError>> DeserializeSeed<'de> for ObjectVisitor<'_, F> {
+impl<'de, F: FnMut(Value) -> Result<(), ReadError>> DeserializeSeed<'de> for ObjectVisitor<'_, F> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -216,7 +226,7 @@ impl<'de, F: FnMut(&Value) -> Result<(), ReadError>> DeserializeSeed<'de> for Ob
     }
 }
 
-impl<'de, F: FnMut(&Value) -> Result<(), ReadError>> Visitor<'de> for ObjectVisitor<'_, F> {
+impl<'de, F: FnMut(Value) -> Result<(), ReadError>> Visitor<'de> for ObjectVisitor<'_, F> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -236,7 +246,7 @@ impl<'de, F: FnMut(&Value) -> Result<(), ReadError>> Visitor<'de> for ObjectVisi
         while let Some((name, value)) = fields.next_entry()? {
             object.insert(name, value);
         }
-        (self.take)(&Value::Object(object)).map_err(|trouble| {
+        (self.take)(Value::Object(object)).map_err(|trouble| {
             *self.trouble = Some(trouble);
             A::Error::custom("stopped")
         })

@@ -7,9 +7,10 @@
 //! A log may fit both with and without quotes, and have its count in another column each way. Only the option
 //! `--format csv` decides for the quotes. A note shows both readings.
 
-use super::dialect::{Dialect, Row};
+use super::count;
+use super::dialect::{Dialect, Row, WrittenRow};
 use super::selection::{Pair, Selection};
-use super::{Note, ReadOptions, SAMPLE_BYTES, Sample};
+use super::{Note, ReadOptions, SAMPLE_BYTES, Sample, UNDO_FIRST};
 use crate::args::{Column, ColumnArgs, FileFormat, Separator};
 use crate::input::columns::{
     column_name, is_comment, is_name, is_year, list_cells, looks_like_number, named, separator_hint, separator_name,
@@ -44,6 +45,8 @@ pub(super) struct Layout {
     pub(super) first_line: u64,
     /// Number of cells in most rows, including empty ones.
     pub(super) row_width: usize,
+    /// Number of cells in the header, including empty ones.
+    pub(super) header_width: Option<usize>,
     /// See [`Selection::identity`]. `None` if these columns need no options.
     pub(super) identity: Option<String>,
     /// Lists the columns and the options, if the sample does not confirm the layout.
@@ -64,7 +67,7 @@ impl Layout {
         let hint = separator_hint(start.first_line());
         let first_line = if hint.is_some() { 2 } else { 1 };
         let usual = if reading.format == FileFormat::Csv { CSV } else { TEXT };
-        let tables = read_tables(dialects(usual, args, hint, start), args, start, first_line);
+        let tables = read_tables(dialects(usual, reading, hint, start), reading, start, first_line);
         let fits: Vec<Fit<'_>> = tables.iter().filter_map(|table| table.best_fit(args)).collect();
         let Some(fit) = fits.iter().find(|fit| fit.is_complete()) else {
             return closest(&tables, &fits, args);
@@ -133,15 +136,22 @@ impl Layout {
 }
 
 /// Reads the sample in each dialect.
-fn read_tables(dialects: Vec<Dialect>, args: &ColumnArgs, start: Sample<'_>, first_line: u64) -> Vec<Table> {
-    let mut tables: Vec<Table> = dialects.into_iter().map(|dialect| Table::read(dialect, start, first_line)).collect();
+fn read_tables(dialects: Vec<Dialect>, reading: ReadOptions<'_>, start: Sample<'_>, first_line: u64) -> Vec<Table> {
+    let args = reading.columns;
+    let read = |dialect| Table::read(dialect, reading.unescape, start, first_line);
+    let mut tables: Vec<Table> = dialects.into_iter().map(read).collect();
+    let fit_nothing =
+        |tables: &[Table]| !tables.iter().filter_map(|table| table.best_fit(args)).any(|fit| fit.is_complete());
 
     // A reading in which every row has a key has priority. Versions before 0.10.0 knew no other, and a file that they
     // have imported must keep its keys and its session.
-    if !args.key_column.is_empty()
-        && !tables.iter().filter_map(|table| table.best_fit(args)).any(|fit| fit.is_complete())
-    {
+    if !args.key_column.is_empty() && fit_nothing(&tables) {
         tables.iter_mut().for_each(|table| table.skips_keyless = true);
+    }
+
+    // The same holds for a reading without null counts, which versions up to 0.10.2 refused.
+    if args.count_column.is_some() && fit_nothing(&tables) {
+        tables.iter_mut().for_each(|table| table.skips_nulls = true);
     }
     tables
 }
@@ -219,7 +229,7 @@ impl QuoteDifference {
                     trim(with.count) != trim(without.count) || (with.key != without.key && !without.key.contains(&b'"'))
                 }
                 (Some(_), None) => true,
-                (None, Some(_)) => quoted.selection.lacks_count(row),
+                (None, Some(_)) => quoted.table.lacks_count(&quoted.selection, row),
                 (None, None) => false,
             };
             differs.then(|| QuoteDifference { line: row.line, quoted: shown(with), unquoted: shown(without) })
@@ -243,7 +253,8 @@ fn has_quoted_key(fit: &Fit<'_>) -> bool {
 }
 
 /// The dialects to try, in the order of their priority.
-fn dialects(usual: [Dialect; 3], args: &ColumnArgs, hint: Option<Separator>, start: Sample<'_>) -> Vec<Dialect> {
+fn dialects(usual: [Dialect; 3], reading: ReadOptions<'_>, hint: Option<Separator>, start: Sample<'_>) -> Vec<Dialect> {
+    let args = reading.columns;
     if let (None, Some(separator)) = (args.separator, hint) {
         return vec![Dialect::quoted(separator)];
     }
@@ -260,6 +271,10 @@ fn dialects(usual: [Dialect; 3], args: &ColumnArgs, hint: Option<Separator>, sta
         if all.is_empty() {
             all.push(Dialect { has_quotes: separator != Separator::Byte(b'"'), ..Dialect::quoted(separator) });
         }
+    }
+    // A database that escapes its separator needs no quotes, so it leaves those in a key as they are.
+    if reading.unescape && reading.is_format_given && reading.format == FileFormat::Text {
+        all.iter_mut().for_each(|dialect| dialect.has_quotes = false);
     }
     all
 }
@@ -326,20 +341,26 @@ struct Table {
     rows: Vec<Row<Vec<u8>>>,
     /// Whether a layout may have rows without a key.
     skips_keyless: bool,
+    /// Whether a layout may have rows whose count is `NULL` or `\N`.
+    skips_nulls: bool,
 }
 
 impl Table {
-    fn read(dialect: Dialect, start: Sample<'_>, first_line: u64) -> Table {
+    fn read(dialect: Dialect, unescape: bool, start: Sample<'_>, first_line: u64) -> Table {
         let left = Cell::new(0);
-        let mut reader = dialect.rows(start.whole_lines(), &left);
+        let mut reader = dialect.rows(start.whole_lines(), &left, unescape);
         let mut rows = Vec::new();
         // A quote that is not closed is an error only if the rest of the file does not close it.
-        while let Ok(Some(row)) = reader.next_row() {
+        while let Ok(Some(WrittenRow { row, .. })) = reader.next_row() {
             if row.line >= first_line && !row.cells.is_empty() {
                 rows.push(row.copied());
             }
         }
-        Table { dialect, first_line, rows, skips_keyless: false }
+        Table { dialect, first_line, rows, skips_keyless: false, skips_nulls: false }
+    }
+
+    fn lacks_count(&self, selection: &Selection, row: &Row<Vec<u8>>) -> bool {
+        selection.lacks_count(row) && (self.skips_nulls || !selection.has_null_count(row))
     }
 
     /// Number of columns: the cells in most rows, without columns at the end that are always empty.
@@ -474,7 +495,7 @@ impl<'a> Fit<'a> {
             !selection.is_comment(row, dialect) || (*index == 0 && header.is_none())
         };
         let is_skipped = |row: &&Row<Vec<u8>>| {
-            let lacks_count = args.count_column.is_some() && selection.lacks_count(row);
+            let lacks_count = args.count_column.is_some() && table.lacks_count(&selection, row);
             let lacks_key =
                 table.skips_keyless && selection.count_without_key(row, dialect).is_some_and(looks_like_number);
             (lacks_count || lacks_key) && !selection.is_comment(row, dialect)
@@ -546,6 +567,7 @@ impl<'a> Fit<'a> {
             dialect,
             first_line: last_skipped.map_or(self.table.first_line, |row| row.line + 1),
             row_width: usual_width(&self.table.rows),
+            header_width: self.header.map(|header| header.width),
             identity: (!is_detected).then(|| selection.identity(dialect)),
             selection,
             advice,
@@ -563,7 +585,15 @@ impl<'a> Fit<'a> {
                 true => format!("line {} is", first.line),
                 false => format!("lines {} to {} are", first.line, last.line),
             };
-            notes.push((Note::Title, format!("{lines} skipped as a comment or title: {}", shown(first))));
+            let mut text = format!("{lines} skipped as a comment or title: {}", shown(first));
+            if let Some(header) = self.header.filter(|header| self.may_have_row_names(last, header)) {
+                text += &format!(
+                    ", and line {} as the header; if that line is data, as after the short header of R's write.table, \
+                     delete line {} and omit --header; {UNDO_FIRST}",
+                    header.line, last.line
+                );
+            }
+            notes.push((Note::Title, text));
         }
 
         if let Some(header) = self.header {
@@ -589,6 +619,14 @@ impl<'a> Fit<'a> {
             notes.push((Note::Header, text));
         }
         notes
+    }
+
+    /// Whether `title` may be the real header, which lacks a name for the first column, and `header` the first row.
+    fn may_have_row_names(&self, title: &Row<Vec<u8>>, header: &Row<Vec<u8>>) -> bool {
+        let is_count = |cell: &Vec<u8>| count::parse(cell).is_ok() && (title.cells.len() > 1 || !is_year(cell));
+        title.cells.len() + 1 == header.cells.len()
+            && !is_comment(&title.cells[0])
+            && header.cells.get(self.selection.count).is_some_and(is_count)
     }
 
     /// Whether the first row may be a header although it has a count: that is a year, or the row has a name above a

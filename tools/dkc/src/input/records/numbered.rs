@@ -1,14 +1,16 @@
-//! Finds the lines in which the rows of a file begin.
+//! Finds the lines in which the rows of a file begin, and keeps the text of the current row.
 //!
 //! The CSV reader counts only LFs, and for it a row with CRLF ends before the LF.
 
 use memchr::memchr2_iter;
 use std::io::{self, Read};
+use std::ops::Range;
 
 /// Passes on a file to the CSV reader, and counts its lines. A line ends with LF, CRLF or CR, as in most editors.
 pub(super) struct Numbered<R> {
     source: R,
-    /// What was read last. The CSV reader only reads when it has used everything before.
+    /// What was read last, after the beginning of the current row. The CSV reader only reads when it has used
+    /// everything before.
     chunk: Vec<u8>,
     /// Number of bytes before the chunk.
     offset: u64,
@@ -20,6 +22,10 @@ pub(super) struct Numbered<R> {
     after_cr: bool,
     /// The line in which the current row begins; `None` if only empty lines have come since the last row.
     row: Option<u64>,
+    /// Where that row begins in the chunk.
+    row_start: usize,
+    /// Where the last complete row is in the chunk, until more is read.
+    last_row: Range<usize>,
     has_ended: bool,
 }
 
@@ -33,6 +39,8 @@ impl<R> Numbered<R> {
             ended: 0,
             after_cr: false,
             row: None,
+            row_start: 0,
+            last_row: 0..0,
             has_ended: false,
         }
     }
@@ -40,8 +48,19 @@ impl<R> Numbered<R> {
     /// Tells that the last row has ended after this number of bytes.
     pub(super) fn end_row(&mut self, bytes: u64) {
         self.count((bytes - self.offset) as usize);
+        self.last_row = self.row_start..self.counted;
         self.row = None;
         self.find_row();
+    }
+
+    /// The last complete row as it was written, with the byte that ends it.
+    pub(super) fn last_row(&self) -> &[u8] {
+        self.chunk.get(self.last_row.clone()).unwrap_or_default()
+    }
+
+    /// What was read of the current row.
+    pub(super) fn current_row(&self) -> &[u8] {
+        &self.chunk[self.row_start..]
     }
 
     /// The line in which the current row begins.
@@ -59,6 +78,7 @@ impl<R> Numbered<R> {
             let start = self.chunk[self.counted..].iter().position(|byte| !matches!(byte, b'\r' | b'\n'));
             self.count(start.map_or(self.chunk.len(), |start| self.counted + start));
             self.row = start.map(|_| self.ended + 1);
+            self.row_start = self.counted;
         }
     }
 
@@ -79,10 +99,11 @@ impl<R: Read> Read for Numbered<R> {
         let count = self.source.read(buffer)?;
         self.has_ended = count == 0;
         self.count(self.chunk.len());
-        self.offset += self.chunk.len() as u64;
-        self.chunk.clear();
+        self.offset += self.row_start as u64;
+        self.chunk.drain(..self.row_start);
+        self.row_start = 0;
+        self.counted = self.chunk.len();
         self.chunk.extend_from_slice(&buffer[..count]);
-        self.counted = 0;
         self.find_row();
         Ok(count)
     }

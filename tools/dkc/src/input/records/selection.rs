@@ -105,6 +105,16 @@ impl Selection {
         self.has_all_columns(row) && row.cells.get(self.count).is_none_or(|cell| count::is_missing(cell.as_ref()))
     }
 
+    /// Whether the count of a row is `NULL` or `\N`.
+    pub(super) fn has_null_count(&self, row: &Row<Vec<u8>>) -> bool {
+        row.cells.get(self.count).is_some_and(|cell| count::is_null(trim(cell)))
+    }
+
+    /// Whether a column has the count or a part of the key.
+    pub(super) fn contains(&self, index: usize) -> bool {
+        index == self.count || self.keys.contains(&index)
+    }
+
     /// The count of a row that has all columns, but no key.
     pub(super) fn count_without_key<'a>(&self, row: &'a Row<impl AsRef<[u8]>>, dialect: Dialect) -> Option<&'a [u8]> {
         // Empty cells at the end of the row are left out.

@@ -4,11 +4,12 @@
 //! header. For a number, the line must show its separator beyond doubt.
 
 use super::access_log::{Entry, Part};
-use crate::args::{Column, FieldArgs, FieldFormat, Separator, inner_extension};
+use crate::args::{Column, CountArgs, FieldFormat, Separator, inner_extension};
 use crate::input::cells::Cells;
 use crate::input::columns::{
     column_name, is_name, list_cells, list_fields, named, separator_name, split_at_spaces, unquote,
 };
+use crate::input::surrogates::Parsed;
 use serde_json::Value;
 use std::path::Path;
 
@@ -22,6 +23,7 @@ const CHOOSE: &str = "choose the field with --field, by name or number, and the 
 pub(crate) struct FieldOptions {
     /// Whether spaces around the field are left out later.
     pub(super) trim: bool,
+    pub(super) unescape: bool,
     pub(super) field: Column,
     pub(super) separator: Option<Separator>,
     pub(super) format: Option<FieldFormat>,
@@ -38,11 +40,13 @@ pub(super) enum Layout {
 
 impl FieldOptions {
     /// `None` if no field is counted.
-    pub(crate) fn new(args: &FieldArgs, trim: bool, path: &Path) -> Option<FieldOptions> {
+    pub(crate) fn new(count: &CountArgs, path: &Path) -> Option<FieldOptions> {
+        let args = &count.fields;
         let extension = inner_extension(path);
         let is = |name| extension.as_deref() == Some(name);
         Some(FieldOptions {
-            trim,
+            trim: count.trim,
+            unescape: count.unescape,
             field: args.field.clone()?,
             separator: args.separator.or((is("tsv") || is("tab")).then_some(Separator::TAB)),
             format: args.format.or(is("csv").then_some(FieldFormat::Csv)),
@@ -61,7 +65,7 @@ impl FieldOptions {
     /// The input has several possible readings, or cannot have the field. The text says what to do.
     pub(super) fn detect(&self, line: &[u8]) -> Result<Option<Layout>, String> {
         let may_be_json = self.format.is_none() && self.separator.is_none();
-        let json = if may_be_json { parse_json(line) } else { None };
+        let json = if may_be_json { self.parse_json(line) } else { None };
         match (&json, self.format) {
             _ if matches!(line.trim_ascii(), b"{" | b"[" | b"[{") => return Err(ONE_PER_LINE.to_owned()),
             (Some(Value::Array(_)), _) if self.is_named() => return Err(ONE_PER_LINE.to_owned()),
@@ -138,6 +142,9 @@ impl FieldOptions {
 
         match readings.as_slice() {
             [(separator, _)] => Ok(*separator),
+            [] if self.unescape && line.ends_with(b"\\") => {
+                Err("it ends within its first field, so it does not show the separator; use --separator".to_owned())
+            }
             [] if !is_csv => Ok(Separator::Spaces),
             [] => {
                 Err("it has only one column; if it is a title, use --skip-lines; otherwise use --separator".to_owned())
@@ -172,16 +179,18 @@ impl FieldOptions {
                 if self.is_named() { quoted.any(|is_quoted| is_quoted) } else { quoted.all(|is_quoted| is_quoted) }
             }
         };
-        Cells::new(separator, has_quotes)
+        if self.unescape { Cells::unescaping(separator, has_quotes) } else { Cells::new(separator, has_quotes) }
+    }
+
+    /// Parses a line that is a JSON object or array.
+    fn parse_json(&self, line: &[u8]) -> Option<Value> {
+        // With a numbered field, a line with a lone surrogate has always been counted as text, and must keep its keys.
+        let Parsed { value, .. } = Parsed::from_line(line).ok().filter(|json| !json.is_masked || self.is_named())?;
+        (value.is_object() || value.is_array()).then_some(value)
     }
 }
 
 const ONE_PER_LINE: &str = "JSON must have one object per line; `jq -c '.[]'` converts an array, `jq -c .` other JSON";
-
-/// Parses a line that is a JSON object or array.
-fn parse_json(line: &[u8]) -> Option<Value> {
-    serde_json::from_slice(line).ok().filter(|value: &Value| value.is_object() || value.is_array())
-}
 
 /// Says that a JSON value lacks the field.
 pub(super) fn missing_in_json(field: &Column, value: &Value) -> String {

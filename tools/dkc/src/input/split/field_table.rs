@@ -3,10 +3,11 @@
 use super::field_layout::FieldOptions;
 use crate::args::Separator;
 use crate::input::byte_order_mark::BYTE_ORDER_MARK;
-use crate::input::cells::{BROKEN_QUOTE, Cells};
+use crate::input::cells::{BROKEN_QUOTE, Cells, ENDS_IN_ESCAPE};
 use crate::input::columns::{
     column_name, is_name, is_total, is_year, list_cells, looks_like_number, named, trim, unquote,
 };
+use crate::input::signs::{Rules, SignNote, Signs, escape_advice, may_have_signs};
 
 /// What a row has.
 pub(super) enum Found<'a> {
@@ -28,6 +29,10 @@ pub(super) struct Table {
     first_data: FirstData,
     /// The line of the last row, if it looks like a total.
     total: Option<u64>,
+    /// The lines of the current row as they were written, if it has several.
+    text: Vec<u8>,
+    /// `None` if escapes are decoded, or the file has got its note.
+    signs: Option<Signs>,
 }
 
 /// The first row of data. The next row may show that it is a title or a header.
@@ -57,14 +62,58 @@ struct FirstRow {
 impl Table {
     pub(super) fn new(cells: Cells, has_header: bool, options: &FieldOptions) -> Table {
         let first_data = if options.has_header == Some(false) { FirstData::Settled } else { FirstData::Awaited };
-        Table { cells, first: None, has_header, first_data, total: None }
+        let rules = Rules { separator: cells.separator, has_quotes: cells.is_csv(), halves_backslashes: false };
+        let signs = (!options.unescape).then(|| Signs::new(rules));
+        Table { cells, first: None, has_header, first_data, total: None, text: Vec::new(), signs }
+    }
+
+    /// Adds a line to the current row, or begins the next row with it.
+    pub(super) fn push_line(&mut self, line: &[u8]) {
+        let continues = self.cells.is_open();
+        self.cells.push_line(line);
+        if continues {
+            self.text.push(b'\n');
+        } else {
+            self.text.clear();
+        }
+        if continues || self.cells.is_open() {
+            self.text.extend_from_slice(line);
+        }
+    }
+
+    /// Looks for signs of other escapes or quotes in the complete row, which ends with the line `last`. Returns a note,
+    /// once per file.
+    pub(super) fn inspect(&mut self, line: u64, last: &[u8], options: &FieldOptions) -> Option<SignNote> {
+        let signs = self.signs.as_mut()?;
+        let text = if self.text.is_empty() { last } else { &self.text };
+        let is_ragged = self.first.as_ref().is_some_and(|first| first.cells.len() != self.cells.len());
+        if is_ragged {
+            signs.note_ragged_row();
+        } else if !may_have_signs(text) {
+            return None;
+        }
+        let field = self.first.as_ref().map_or(options.field.index(), |first| Some(first.index));
+        signs.inspect(line, text, |index| Some(index) == field);
+        signs.note("").inspect(|_| self.signs = None)
+    }
+
+    /// Why the input is refused if the current row stays open.
+    pub(super) fn open_reason(&self, options: &FieldOptions) -> String {
+        if self.cells.ends_in_escape() {
+            return ENDS_IN_ESCAPE.to_owned();
+        }
+        let reason = "a quote is not closed; if quotes are plain characters, use --format text";
+        match escape_advice(&self.text).filter(|_| !options.unescape) {
+            Some(advice) => format!("{reason}; {advice}"),
+            None => reason.to_owned(),
+        }
     }
 
     /// Finds the field in the complete row that `cells` has. Also returns a note about an earlier row, with its line.
     pub(super) fn find(&mut self, line: u64, options: &FieldOptions) -> (Found<'_>, Option<(u64, String)>) {
-        if self.cells.is_broken() {
+        let error = self.cells.error().map(|error| error.to_string());
+        if let Some(reason) = error.or_else(|| self.cells.is_broken().then(|| BROKEN_QUOTE.to_owned())) {
             let is_header = self.has_header && self.first.is_none();
-            let reason = BROKEN_QUOTE.to_owned();
             return (if is_header { Found::Refused(reason) } else { Found::Bad(reason) }, None);
         }
         let Some(label) = self.cells.iter().find(|cell| !cell.trim_ascii().is_empty()) else {

@@ -15,7 +15,7 @@ shop.example:443 2001:db8::1 - ann lee [03/Mar/2026:09:15:03 +0100] "POST /big c
 fn splitter(arguments: &str) -> Splitter {
     let args = Args::parse_from(["dkc", "count"].into_iter().chain(arguments.split(' ')));
     let Some(Command::Count(args)) = args.command else { unreachable!("the command is count") };
-    Splitter::of_field(FieldOptions::new(&args.fields, args.trim, &args.files[0]).expect("a field"), args.skip_lines)
+    Splitter::of_field(FieldOptions::new(&args, &args.files[0]).expect("a field"), args.skip_lines)
 }
 
 /// The keys, and the other events as `<...>`.
@@ -203,8 +203,7 @@ fn a_column_is_found_by_its_name_in_any_table() {
     ] {
         let args = Args::parse_from(["dkc", "count", "--field", "tea name"]);
         let Some(Command::Count(args)) = args.command else { unreachable!("the command is count") };
-        let mut splitter =
-            Splitter::of_field(FieldOptions::new(&args.fields, false, "-".as_ref()).expect("a field"), 0);
+        let mut splitter = Splitter::of_field(FieldOptions::new(&args, "-".as_ref()).expect("a field"), 0);
         let mut keys = Vec::new();
         let mut sink = |event: SplitEvent<'_>| match event {
             SplitEvent::Key { key, .. } => {
@@ -277,6 +276,62 @@ fn memory_is_bounded_by_a_row() {
     let line = format!("{}\n", "x".repeat(1 << 16));
     assert_eq!(splitter.feed(b"a,1\nb,\"", |_| Ok::<(), ()>(())), Ok(()));
     assert!((0..17).any(|_| splitter.feed(line.as_bytes(), |_| Err(())).is_err()));
+}
+
+#[test]
+fn escapes_are_decoded_on_request() {
+    let found = |arguments: &str, text: &str| events(&format!("--unescape {arguments}"), &[text.as_bytes()]);
+    let text = "item\tn\ntwo\\\nlines\t1\n\\N\t2\nSALES\\kim\t3\na\rb\\\tc\t4\n";
+    let unknown =
+        r"<skipped 5: \k is not an escape that databases write; if backslashes are plain characters, omit --unescape>";
+    assert_eq!(found("--field item t.tsv", text), ["two\nlines", "<EmptyField>", unknown, "a\rb\tc"]);
+    assert_eq!(found("--field item --skip-lines 5 t.tsv", text), ["a\rb\tc"]);
+    assert_eq!(found("--field b -", "a,b\r\n1,\"5\\\" nail\"\r\n2,nut\r\n"), ["5\" nail", "nut"]);
+
+    assert_refused("--unescape --field 1 t.tsv", "a\\\n", "ends with a backslash");
+    assert_refused("--unescape --field 1 -", "two\\\nlines\t1\n", "use --separator");
+    assert_refused("--unescape --field a -", "{\"a\":1}\n", "omit the option");
+}
+
+#[test]
+fn signs_of_escapes_get_one_note() {
+    let notes = |arguments: &str, text: &str| {
+        let mut events = events(arguments, &[text.as_bytes()]);
+        events.retain(|event| event.starts_with("<note"));
+        events
+    };
+    for (file, text) in [
+        ("t.tsv", "SALES\\\\kim\t4\nD\\'Arcy\t1\n"),
+        ("t.tsv", "bolt\t4\n\\N\t9\n"),
+        ("t.tsv", "bolt\t4\ntwo\\\nlines\t9\n"),
+        ("t.tsv", "blue\\\tsmall\t4\nbolt\t9\n"),
+        ("t.csv", "\"bolt\",4\n\"pipe 3/4\\\"\",9\n\"nut\",1\n"),
+    ] {
+        let notes = notes(&format!("--field 1 {file}"), text);
+        assert!(matches!(&notes[..], [note] if note.contains("use --unescape")), "{text:?}: {notes:?}");
+    }
+    for (file, text) in [("t.tsv", "C:\\new\\table\t4\nSALES\\kim\t1\n"), ("t.csv", "\"C:\\temp\\\",4\nnut,1\n")] {
+        assert_eq!(notes(&format!("--field 1 {file}"), text), [""; 0]);
+    }
+}
+
+#[test]
+fn a_lone_surrogate_matters_only_in_the_field() {
+    let text = "{\"a\":\"x\",\"b\":\"hi \\ud83d\"}\n{\"a\":\"y\",\"b\":\"z\"}\n";
+    assert_found("--field a -", text, &["x", "y"]);
+    assert_found("--field b -", text, &["<skipped 1: field \"b\" is not valid text: it has a lone surrogate", "z"]);
+}
+
+#[test]
+fn only_the_first_byte_order_mark_is_described() {
+    let text = "\u{feff}a\n\u{feff}b\n";
+    assert_found("--field 1 -", text, &["<ByteOrderMark", "\u{feff}a", "\u{feff}b"]);
+    let mut marks = 0;
+    let result = Splitter::new(Unit::Lines, 0).feed(text.as_bytes(), |event| {
+        marks += usize::from(matches!(event, SplitEvent::ByteOrderMark { .. }));
+        Ok::<(), ()>(())
+    });
+    assert_eq!((result, marks), (Ok(()), 1));
 }
 
 proptest! {

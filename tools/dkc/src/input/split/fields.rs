@@ -8,13 +8,16 @@ use super::access_log::{Entry, Part};
 use super::extended_log::{ExtendedLog, is_w3c_directive};
 use super::field_layout::{FieldOptions, Layout, missing_in_json};
 use super::field_table::{Found, Table};
-use crate::args::{FieldFormat, Separator};
+use crate::args::{Column, FieldFormat, Separator};
 use crate::input::byte_order_mark::{BYTE_ORDER_MARK, describe_key, has_mark};
+use crate::input::cells::ONLY_TABLES;
 use crate::input::columns::{OBJECT_BYTES_MAX, column_name, is_comment, json_field, json_key, separator_hint, unquote};
+use crate::input::signs::SignNote;
+use crate::input::surrogates::Parsed;
 use crate::output::keys::excerpt;
 use dkc::types::limits::KEY_BYTES_MAX;
 use memchr::memchr2;
-use serde_json::Value;
+use std::borrow::Cow;
 
 /// Lines above a header, at most. With `--skip-lines` there may be more.
 const TITLE_LINES_MAX: usize = 20;
@@ -61,7 +64,9 @@ impl Fields {
     }
 
     fn split<E>(&mut self, mut chunk: &[u8], sink: Sink<'_, E>) -> Result<(), E> {
-        while let Some(end) = memchr2(b'\n', b'\r', chunk) {
+        // MySQL does not escape a CR, so with `--unescape` it ends no line.
+        let other_end = if self.rows.options.unescape { b'\n' } else { b'\r' };
+        while let Some(end) = memchr2(b'\n', other_end, chunk) {
             let is_rest_of_crlf = self.after_cr && end == 0 && chunk[0] == b'\n';
             self.after_cr = chunk[end] == b'\r';
             if !is_rest_of_crlf {
@@ -125,15 +130,18 @@ struct Seen {
     first_bad: Option<(u64, String)>,
     not_utf8: bool,
     odd_key: bool,
+    mark: bool,
     /// Whether spaces around keys are left out, and need no note.
     trim: bool,
+    /// Whether escapes are decoded, so that a line break in a key needs no note.
+    unescape: bool,
 }
 
 impl Rows {
     fn new(options: FieldOptions, skip: u64) -> Rows {
         let awaits_header = options.has_header == Some(true);
         let state = State::Undecided(Vec::new());
-        let seen = Seen { trim: options.trim, ..Seen::default() };
+        let seen = Seen { trim: options.trim, unescape: options.unescape, ..Seen::default() };
         Rows { options, skip, line: 0, open_since: None, state, awaits_header, seen }
     }
 
@@ -147,7 +155,7 @@ impl Rows {
                 return Ok(());
             }
             let is_wanted = match self.state {
-                State::Undecided(_) => self.decide(text, sink)?,
+                State::Undecided(_) => self.decide(text.strip_suffix(b"\r").unwrap_or(text), sink)?,
                 // A skipped directive names the fields of later lines.
                 State::ExtendedLog(_) => true,
                 _ => self.line > self.skip,
@@ -164,14 +172,10 @@ impl Rows {
         let found = match &mut self.state {
             State::Undecided(_) => Found::Nothing,
             State::Json => {
-                value = serde_json::from_slice::<Value>(text);
+                value = Parsed::from_line(text);
                 key = match &value {
                     Err(_) => Err(format!("{} is not JSON in UTF-8", excerpt(text))),
-                    Ok(value) => {
-                        json_field(value, field).ok_or_else(|| missing_in_json(field, value)).and_then(|inner| {
-                            json_key(inner).map_err(|what| format!("field {} is {what}", column_name(field)))
-                        })
-                    }
+                    Ok(json) => key_in_json(json, field),
                 };
                 key.as_ref().map_or_else(|reason| Found::Bad(reason.clone()), |key| Found::Field(key.as_bytes()))
             }
@@ -187,15 +191,23 @@ impl Rows {
                 Found::Bad(format!("{} is a directive of a log that began without one", excerpt(text)))
             }
             State::Table(table) => {
-                table.cells.push_line(text);
+                table.push_line(text);
                 self.open_since = table.cells.is_open().then_some(line);
                 match self.open_since {
-                    Some(_) if table.cells.size() > OBJECT_BYTES_MAX => Found::Refused(open_quote()),
+                    Some(_) if table.cells.size() > OBJECT_BYTES_MAX => {
+                        Found::Refused(table.open_reason(&self.options))
+                    }
                     Some(_) => Found::Nothing,
                     None => {
-                        if line > self.skip && table.repeats_header_after_mark() {
+                        if line > self.skip && !self.seen.mark && table.repeats_header_after_mark() {
+                            self.seen.mark = true;
                             let effect = "the header is repeated after a byte order mark, so it is counted as a row";
                             sink(SplitEvent::ByteOrderMark { line, effect })?;
+                        }
+                        if let Some(SignNote { line, text, .. }) = table.inspect(line, text, &self.options) {
+                            // It explains a line break or quotes in the key, which need no note of their own then.
+                            self.seen.odd_key = true;
+                            sink(SplitEvent::Note { line, text: &text })?;
                         }
                         let (found, note) = table.find(line, &self.options);
                         note.map_or(Ok(()), |(line, text)| sink(SplitEvent::Note { line, text: &text }))?;
@@ -209,8 +221,10 @@ impl Rows {
         if let Found::Field(key) = found
             && key.starts_with(BYTE_ORDER_MARK)
             && line > self.skip
+            && !self.seen.mark
             && (!is_json || has_mark(text))
         {
+            self.seen.mark = true;
             sink(SplitEvent::ByteOrderMark { line, effect: &describe_key(key) })?;
         }
         self.seen.pass_on(found, line, self.skip, sink)
@@ -266,6 +280,9 @@ impl Rows {
 
     /// Settles how the field is found, and reports the lines before.
     fn enter<E>(&mut self, state: State, sink: Sink<'_, E>) -> Result<(), E> {
+        if self.options.unescape && !matches!(state, State::Table(_)) {
+            return sink(SplitEvent::Refused { line: self.line, reason: ONLY_TABLES });
+        }
         let State::Undecided(titles) = std::mem::replace(&mut self.state, state) else { return Ok(()) };
         for (line, text) in titles {
             let text = excerpt(&text);
@@ -298,9 +315,9 @@ impl Rows {
 
     fn take_long_line<E>(&mut self, sink: Sink<'_, E>) -> Result<(), E> {
         self.line += 1;
-        let found = match self.open_since {
-            Some(_) => Found::Refused(open_quote()),
-            None => Found::Bad(format!("it has over {OBJECT_BYTES_MAX} bytes")),
+        let found = match (self.open_since, &self.state) {
+            (Some(_), State::Table(table)) => Found::Refused(table.open_reason(&self.options)),
+            _ => Found::Bad(format!("it has over {OBJECT_BYTES_MAX} bytes")),
         };
         self.seen.pass_on(found, self.open_since.unwrap_or(self.line), self.skip, sink)
     }
@@ -312,9 +329,11 @@ impl Rows {
         {
             sink(SplitEvent::Note { line, text: "the last row looks like a total, but is read as data" })?;
         }
-        match (self.open_since, &self.seen.first_bad) {
-            (Some(line), _) => sink(SplitEvent::Refused { line, reason: &open_quote() }),
-            (None, Some((line, reason))) if !self.seen.has_field => {
+        match (self.open_since, &self.state, &self.seen.first_bad) {
+            (Some(line), State::Table(table), _) => {
+                sink(SplitEvent::Refused { line, reason: &table.open_reason(&self.options) })
+            }
+            (None, _, Some((line, reason))) if !self.seen.has_field => {
                 let reason = format!("{reason}; no other line has the field either; use --field and --separator");
                 sink(SplitEvent::Refused { line: *line, reason: &reason })
             }
@@ -323,8 +342,11 @@ impl Rows {
     }
 }
 
-fn open_quote() -> String {
-    "a quote is not closed; if quotes are plain characters, use --format text".to_owned()
+/// The key in a field of a JSON value, or why there is none.
+fn key_in_json<'a>(json: &'a Parsed, field: &Column) -> Result<Cow<'a, str>, String> {
+    let inner = json_field(&json.value, field).ok_or_else(|| missing_in_json(field, &json.value))?;
+    let key = json_key(inner).and_then(|key| json.check(&key).map(|()| key));
+    key.map_err(|what| format!("field {} is {what}", column_name(field)))
 }
 
 impl Seen {
@@ -358,9 +380,13 @@ impl Seen {
         }
         let advice = match key {
             _ if self.odd_key => return Ok(()),
-            _ if key.contains(&b'\n') => "has a line break; is a quote missing?",
-            _ if unquote(key.trim_ascii()).is_some() => "has quotes, which are part of the key; see --format csv",
-            [b' ', ..] if !self.trim => "begins with a space; --trim leaves it out",
+            _ if key.contains(&b'\n') && !self.unescape => {
+                "has a line break (is a quote missing?); if quotes are plain characters, use --format text"
+            }
+            _ if unquote(key.trim_ascii()).is_some() => {
+                "has quotes, which are part of the key; if the fields are quoted, use --format csv"
+            }
+            [b' ', ..] if !self.trim => "begins with a space; if that is padding, use --trim",
             _ => return Ok(()),
         };
         self.odd_key = true;

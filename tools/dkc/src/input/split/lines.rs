@@ -24,6 +24,7 @@ pub(crate) struct Lines {
     is_reported: bool,
     /// Whether a CR has ended a line.
     is_difference_reported: bool,
+    is_mark_reported: bool,
 }
 
 /// A line that is longer than [`LINE_BYTES_MAX`] so far.
@@ -201,7 +202,8 @@ impl Lines {
             self.is_reported = true;
             sink(SplitEvent::NotUtf8 { line })?;
         }
-        if !is_ascii && key.starts_with(BYTE_ORDER_MARK) && key.len() <= KEY_BYTES_MAX {
+        if !is_ascii && !self.is_mark_reported && key.starts_with(BYTE_ORDER_MARK) && key.len() <= KEY_BYTES_MAX {
+            self.is_mark_reported = true;
             sink(SplitEvent::ByteOrderMark { line, effect: &describe_key(key) })?;
         }
         match key.len() {
