@@ -10,13 +10,13 @@ use xxhash_rust::xxh3::xxh3_128;
 const TABLE: &str = "tea,cups,mugs,grams\nsencha,14,14,250\nassam,6,6,80\n";
 
 /// A server, and the working directory of `dkc`.
-struct Site {
-    server: Server,
-    folder: TempDir,
+pub(crate) struct Site {
+    pub(crate) server: Server,
+    pub(crate) folder: TempDir,
 }
 
 impl Site {
-    fn with_files(files: &[(&str, &[u8])]) -> Site {
+    pub(crate) fn with_files(files: &[(&str, &[u8])]) -> Site {
         let site = Site { server: Server::start(), folder: tempfile::tempdir().expect("a directory") };
         files.iter().for_each(|(name, content)| fs::write(site.folder.path().join(name), content).expect("written"));
         site
@@ -24,7 +24,7 @@ impl Site {
 
     /// Runs a command line, which must end with `code`. Returns standard output and standard error, in one text.
     #[track_caller]
-    fn pipe(&self, input: &str, code: i32, line: &str) -> String {
+    pub(crate) fn pipe(&self, input: &str, code: i32, line: &str) -> String {
         let mut command = Command::new(env!("CARGO_BIN_EXE_dkc"));
         command.args(line.split(' ')).env("DKC_ENDPOINTS", self.server.endpoint()).current_dir(&self.folder);
         let mut child =
@@ -37,19 +37,19 @@ impl Site {
     }
 
     #[track_caller]
-    fn assert_says(&self, code: i32, line: &str, expected: &str) {
+    pub(crate) fn assert_says(&self, code: i32, line: &str, expected: &str) {
         let said = self.pipe("", code, line);
         assert!(said.contains(expected), "{line}: {said}");
     }
 
     #[track_caller]
-    fn assert_counts(&self, expected: &str) {
+    pub(crate) fn assert_counts(&self, expected: &str) {
         assert_eq!(self.pipe("", 0, "top -o csv"), expected);
     }
 
     /// Undoes the `earlier` import, with the commands that a refusal has printed.
     #[track_caller]
-    fn undo(&self, earlier: &str, said: &str) {
+    pub(crate) fn undo(&self, earlier: &str, said: &str) {
         let step = |start: &str| said.lines().find_map(|line| line.split_once(start)).expect(start).1;
         self.assert_says(0, earlier, "has counted all of this");
         let commands = [

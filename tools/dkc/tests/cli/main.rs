@@ -4,6 +4,7 @@
 
 mod backups;
 mod commands;
+mod databases;
 #[path = "../../../../tests/environment.rs"]
 mod environment;
 mod files;

@@ -110,6 +110,8 @@ fn of_test(executable: &Executable, test: &str, sizes: Sizes) -> Vec<Case> {
         RELEASES.map(|commit| case(&format!("{test}::{}", short(commit)), &[Need::OlderServer(commit)])).into()
     } else if test.starts_with("clients::outsiders::") {
         vec![case(test, &[Need::Outsiders])]
+    } else if test.starts_with("databases::real::") {
+        vec![case(test, &[Need::Databases])]
     } else {
         vec![case(test, &[])]
     }

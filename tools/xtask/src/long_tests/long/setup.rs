@@ -21,10 +21,20 @@ const DEBIAN: [(&str, &str); 10] = [
     ("valgrind", "valgrind"),
 ];
 
+/// The same for the databases that counts are imported from.
+const DATABASES: [(&str, &str); 4] = [
+    ("/usr/share/doc/postgresql", "postgresql"),
+    ("/usr/sbin/mariadbd", "mariadb-server"),
+    ("/usr/bin/mysql", "default-mysql-client"),
+    ("/usr/bin/sqlite3", "sqlite3"),
+];
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
     /// The packages in [`DEBIAN`].
     Packages,
+    /// The packages in [`DATABASES`].
+    Databases,
     /// The optimized programs of this version.
     Programs,
     /// An optimized libdkc, and the Rust benchmark of the clients.
@@ -69,6 +79,7 @@ fn prepare(need: Need, flags: &Flags) -> Result<Option<Variable>> {
     };
     Ok(Some(match need {
         Need::Packages => return install_packages(&DEBIAN).map(|()| None),
+        Need::Databases => return install_packages(&DATABASES).map(|()| None),
         Need::Benchmark(name) => return executables::benchmark(name).map(|_| None),
         Need::Clients => return executables::clients().map(|_| None),
         Need::Programs => ("DKC_PROGRAMS", absolute(&flags.programs.clone().map_or_else(executables::programs, Ok)?)?),
