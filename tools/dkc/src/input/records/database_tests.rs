@@ -310,4 +310,14 @@ proptest! {
         let lines: Vec<u8> = rows.iter().flat_map(|(key, _)| [cell(writer, key), b"\n".to_vec()].concat()).collect();
         prop_assert_eq!(count("--unescape", &lines, chunk_bytes), keys);
     }
+
+    /// The fuzzer has only the decoder. This adds the detection of the layout, the notes and the errors.
+    #[test]
+    fn any_text_is_read_or_refused_with_a_printable_message(
+        text in "(a|N|x4|7|\\\\|\\\\|\"|,|\\||\t| |#|\r|\n|\n|\u{1b}|,1\n|\t2\n){0,30}",
+        arguments in "(--unescape )?(--key-column 1 )?(--count-column 2 )?(--separator space )?t\\.(txt|csv)",
+    ) {
+        let messages = import(&arguments, &text).map_or_else(|error| vec![error], |(_, findings)| findings.notes);
+        prop_assert!(messages.iter().all(|message| !message.contains(char::is_control)), "{messages:?}");
+    }
 }

@@ -338,7 +338,7 @@ proptest! {
     #[test]
     fn any_chunking_finds_the_same_fields(
         text in "(a|b|1|#Fields: a b|\\\\|,|;|\"| |\t|#|\n|\n|\r|\r\n|\\{\"a\":1\\}|\u{feff}){0,30}",
-        arguments in "--field (1 --no-header|2 --header|a) (-|t\\.csv|--separator space t\\.csv)",
+        arguments in "(--unescape )?--field (1 --no-header|2 --header|a) (-|t\\.csv|--separator space t\\.csv)",
         chunk_bytes in 1_usize..9,
     ) {
         let whole = events(&arguments, &[text.as_bytes()]);
