@@ -3,6 +3,9 @@
 //! Other nodes send writes here until they know the new leaders. If the process ended with one on the way, its outcome
 //! would be `Unknown`.
 
+#[cfg(test)]
+mod cluster_tests;
+
 use std::collections::BTreeSet;
 
 use crate::raft::Timing;

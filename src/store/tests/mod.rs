@@ -20,6 +20,5 @@ mod scrub;
 mod session;
 mod sick_nodes;
 mod split;
-mod stopping;
 mod store;
 mod top;
