@@ -70,6 +70,12 @@ impl Elections {
         has_met_stall && now < stall.end.plus(RECOVERY_MICROS) && round_micros < FAST_ROUND_MICROS_MAX
     }
 
+    /// For each transfer, whether its first election has had a winner.
+    #[cfg(test)]
+    pub(super) fn transfers_won(&self) -> impl Iterator<Item = bool> {
+        self.transfers.values().map(|transfer| transfer.won_at.is_some())
+    }
+
     pub(super) fn complaint(&self) -> Option<String> {
         let (shard, term) = self.deposing.first()?;
         Some(format!("leaders are deposed: {} elections, as of shard {shard} in term {term}", self.deposing.len()))

@@ -168,12 +168,7 @@ impl World {
         let before = self.prng.below(RECOVERY_MICROS / 2);
         self.serve_for(before)?;
         if self.prng.chance(1, 3) {
-            let until = self.now.plus(DISK_STALL_MICROS_MAX);
-            self.nodes.iter_mut().for_each(|node| node.disk_queue.stall(until));
-            self.traffic.iter_mut().for_each(|traffic| traffic.elections.note_stall(self.now..until));
-            self.report.disk_stalls += 1;
-            self.note(&format!("all disks stall until {until}"));
-            return self.serve_for(DISK_STALL_MICROS_MAX + RECOVERY_MICROS);
+            return self.stall_all_disks();
         }
         for node in 0..self.nodes.len() {
             if self.prng.chance(1, 2) {
@@ -181,6 +176,15 @@ impl World {
             }
         }
         self.serve_for(PAUSE_MICROS_MAX + RECOVERY_MICROS)
+    }
+
+    fn stall_all_disks(&mut self) -> Result<(), String> {
+        let until = self.now.plus(DISK_STALL_MICROS_MAX);
+        self.nodes.iter_mut().for_each(|node| node.disk_queue.stall(until));
+        self.traffic.iter_mut().for_each(|traffic| traffic.elections.note_stall(self.now..until));
+        self.report.disk_stalls += 1;
+        self.note(&format!("all disks stall until {until}"));
+        self.serve_for(DISK_STALL_MICROS_MAX + RECOVERY_MICROS)
     }
 
     /// The keys are long and random, so that few of them make a large snapshot.
@@ -271,5 +275,42 @@ impl World {
         let submitted = batches as usize * BATCH_KEYS * KEY_BYTES_MAX;
         (batches > 0 && 2 * logged > 3 * submitted)
             .then(|| format!("batches are sent again: {logged} bytes are logged for {submitted}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::sabotage::Sabotage;
+    use crate::types::ids::NodeNumber;
+
+    /// A node is drained, and all disks stall as soon as the vote requests of its first transfer are sent.
+    fn stall_during_a_transfer(world: &mut World) -> Result<Vec<String>, String> {
+        world.start_slow_cluster(false)?;
+        world.serve_for(5 * RECOVERY_MICROS)?;
+        world.traffic = Some(Traffic::default());
+        world.ask_for(ClusterChange::Drain { node: NodeNumber(1), micros: PHASE_MICROS_MAX });
+        let deadline = world.now.plus(PHASE_MICROS_MAX);
+        while !world.traffic.iter().any(|traffic| traffic.elections.transfers_won().next().is_some()) {
+            assert!(world.now < deadline, "seed {}: no leadership is transferred", world.seed);
+            if world.prng.chance(STEP_MICROS, OPERATOR_INTERVAL_MICROS) {
+                world.operate_sometimes();
+            }
+            world.slow_step()?;
+        }
+        world.stall_all_disks()?;
+        let traffic = world.traffic.as_ref().expect("it was just set");
+        assert!(traffic.elections.transfers_won().all(|won| won), "seed {}: a transfer has failed", world.seed);
+        Ok(traffic.complaints().collect())
+    }
+
+    /// Random worlds rarely get there. It fails unless voters extend the election of a transfer.
+    #[test]
+    fn voters_with_slow_disks_wait_for_a_stall_during_a_transfer() {
+        let has_slow_disks = |world: &World| world.nodes.iter().all(|node| node.disk_queue.sync_micros() >= 50_000);
+        let seeds = (0..).map(slow_seed).filter(|seed| !is_sick(*seed));
+        for mut world in seeds.map(|seed| World::new(seed, Sabotage::None, None)).filter(has_slow_disks).take(4) {
+            assert_eq!(stall_during_a_transfer(&mut world), Ok(Vec::new()), "seed {}", world.seed);
+        }
     }
 }
