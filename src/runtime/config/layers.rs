@@ -408,8 +408,9 @@ mod tests {
         let printed = first.printed();
         let again = configured(&printed, &[], &[]).config();
         let mut first = configured("", &[], &flags[1..]).config();
-        // Only the source of `shards` differs.
+        // Only the sources of the settings differ.
         first.shape.sources[1] = crate::runtime::config::SettingSource::File;
+        first.unsaved = vec![FILE_VARIABLE.to_owned()];
         assert_eq!(again, first);
         // To change a value that was chosen, a user removes the `# ` before it.
         let uncommented = printed.lines().skip(1).map(|line| line.strip_prefix("# ").unwrap_or(line));
