@@ -35,11 +35,15 @@ pub(crate) enum RowError {
 impl fmt::Display for RowError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            RowError::UnknownEscape(byte) => write!(
-                f,
-                "\\{} is not an escape that databases write; if backslashes are plain characters, omit --unescape",
-                byte.escape_ascii()
-            ),
+            RowError::UnknownEscape(byte) => {
+                match byte.is_ascii() {
+                    true => write!(f, "\\{}", byte.escape_ascii())?,
+                    false => f.write_str("a backslash before a non-ASCII character")?,
+                }
+                f.write_str(
+                    " is not an escape that databases write; if backslashes are plain characters, omit --unescape",
+                )
+            }
             RowError::TextAfterQuote => {
                 f.write_str("text follows a closing quote; if quotes are plain characters, use --format text")
             }

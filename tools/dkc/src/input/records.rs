@@ -176,6 +176,7 @@ enum Note {
     Header,
     Comment,
     Tab,
+    WideRow,
     Signs,
     Separator,
     Quotes,

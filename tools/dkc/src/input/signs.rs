@@ -14,7 +14,7 @@ pub(super) const IF_ESCAPED: &str =
 /// Advice for programs whose text no option can read exactly.
 pub(super) const IF_UNESCAPED: &str =
     "if the program that wrote the file escapes nothing, like psql -At and sqlite3, export the data as JSON instead";
-const IF_FROM_R: &str = "if R wrote it, export the data as JSON instead";
+const IF_FROM_R: &str = "if only its quotes are escaped, as by R, export the data as JSON instead";
 const IF_FROM_CLICKHOUSE: &str = "if it is ClickHouse's CSV, export the data as JSON instead";
 
 /// The rules that a table is read with.
@@ -148,7 +148,7 @@ impl Signs {
         let mut is_escaped = cell == br"\N";
         self.null = self.null.or((is_escaped && is_selected).then_some(line));
 
-        let mut rest = if is_escaped || is_drive_path(cell) { &[] } else { cell };
+        let mut rest = if is_escaped || is_windows_path(cell) { &[] } else { cell };
         while let Some(at) = memchr(b'\\', rest) {
             match rest[at + 1..] {
                 [] => drop(self.dangling.get_or_insert_with(example)),
@@ -195,12 +195,14 @@ pub(super) fn as_written(text: &[u8]) -> String {
     excerpt(text).replace(r"\\", r"\")
 }
 
-/// Whether a cell begins like `C:\new`. A database would have doubled that backslash.
-fn is_drive_path(cell: &[u8]) -> bool {
-    match cell.strip_prefix(b"\"").unwrap_or(cell) {
-        [drive, b':', b'\\', rest @ ..] => drive.is_ascii_alphabetic() && !rest.starts_with(b"\\"),
-        _ => false,
-    }
+/// Whether a cell begins like `C:\new` or `\\nas\team`. A database would have doubled that last backslash.
+fn is_windows_path(cell: &[u8]) -> bool {
+    let after_root = match cell.strip_prefix(b"\"").unwrap_or(cell) {
+        [drive, b':', rest @ ..] if drive.is_ascii_alphabetic() => rest,
+        [b'\\', b'\\', host, rest @ ..] if host.is_ascii_alphanumeric() => &rest[memchr(b'\\', rest).unwrap_or(0)..],
+        _ => return false,
+    };
+    after_root.starts_with(b"\\") && !after_root.starts_with(br"\\")
 }
 
 /// A cell as it was written, with its quotes.

@@ -71,7 +71,7 @@ fn what_no_database_writes_is_refused_with_the_option() {
     for (file, text, error) in [
         ("t.tsv", "SALES\\kim\t4\n", r"line 1: \k is not an escape"),
         ("t.tsv", "a\\\nb\t1\nc\\N\t4\n", r"line 3: \N is not an escape"),
-        ("t.tsv", "a\\\u{e9}\t4\n", r"\\xc3 is not an escape"),
+        ("t.tsv", "a\\\u{e9}\t4\n", "a non-ASCII character is not an escape"),
         ("t.tsv", "a\t1\nb\\\n", "line 2: the last line ends with a backslash"),
         ("t.csv", "\"Low\" remastered,4\n", "text follows a closing quote; if quotes are plain"),
         ("t.csv", "a,1\n\"b,4\n", "line 2: a quote is not closed before the end of the file; if quotes are plain"),
@@ -117,7 +117,7 @@ fn signs_of_escapes_get_a_note_that_names_the_option() {
 fn errors_that_a_database_would_explain_have_advice() {
     for (file, text, advice) in [
         ("t.tsv", "a\t1\ntwo\\\nlines\t3\n", "use --unescape"),
-        ("t.csv", "\"a\",1\n\"pipe 3/4\\\"\",9\n", "use --unescape; if R wrote it"),
+        ("t.csv", "\"a\",1\n\"pipe 3/4\\\"\",9\n", "use --unescape; if only its quotes are escaped"),
         ("t", "a|1\nb\\|c|2\nd|3\n", "use --unescape"),
         ("--key-column 1 t.tsv", "a\t1\nb\rc\t2\nd\t3\n", "use --unescape"),
         ("t", "a|1\nb|c|2\nd|3\n", "as JSON"),
@@ -136,7 +136,7 @@ fn errors_that_a_database_would_explain_have_advice() {
 
 #[test]
 fn plain_backslashes_and_correct_quotes_get_no_note() {
-    for key in [r"C:\new\table", r"C:\temp\", r"SALES\kim", r"photos\01.jpg", r"temp\", "NULL"] {
+    for key in [r"C:\new\table", r"C:\temp\", r"\\nas\team", r"SALES\kim", r"photos\01.jpg", r"temp\", "NULL"] {
         for (file, text) in
             [("t.csv", format!("{key},4\n")), ("t.csv", format!("\"{key}\",4\n")), ("t.tsv", format!("{key}\t4\n"))]
         {
@@ -154,12 +154,14 @@ fn plain_backslashes_and_correct_quotes_get_no_note() {
     assert_exact(&format!("{BY_NUMBER} t.csv"), "bolt,4,\"Low\" remastered\n", &[("bolt", 4)]);
     assert_read("--header t.csv", "Sales\ntea,2026\nmate,4\n", &[("mate", 4)], &["title"]);
     assert!(!notes("--header t.csv", "Sales\ntea,2026\nmate,4\n")[0].contains("write.table"));
+    let report = "Visits,exported\npage,2025,2026\nhome,4,5\nabout,6,7\n";
+    assert!(!notes("--header --key-column page --count-column 3 t.csv", report)[0].contains("write.table"));
 }
 
 #[test]
 fn exports_get_no_note_about_databases() {
     let keys: [&[u8]; 10] =
-        [br"\N", b"NULL", b"lib\x86", b"a\tb", br"a\tb", b"a\\\nb", br"a\0", br#""5\" nail"#, b"a;=b", b"a,1\nb"];
+        [br"\N", b"NULL", b"lib\x86", b"a\tb", br"a\tb", b"a\\\nb", br"a\0", br#""5\" nail"#, b"a;=b", b"a,1\nb,2\nc"];
     for (format, written) in [(FileFormat::Csv, Format::Csv), (FileFormat::Text, Format::Text)] {
         for keys in keys.chunks(1).chain([keys.as_slice()]) {
             let mut text = Vec::new();
@@ -178,7 +180,10 @@ fn exports_get_no_note_about_databases() {
 fn a_row_may_end_with_as_many_empty_cells_as_the_header() {
     let options = "--key-column team --count-column goals t.csv";
     let table = |row: &str| format!("day,team,goals,,\n{row}\nMon,blue,1\nTue,blue,2\nWed,blue,3\n");
-    assert_read(options, &table("Sun,red,7,,"), &[("red", 7), ("blue", 1), ("blue", 2), ("blue", 3)], &[]);
+    let blue = [("blue", 1), ("blue", 2), ("blue", 3)];
+    assert_read(options, &table("Sat,red,6,,\nSun,red,7,,"), &[&[("red", 6), ("red", 7)][..], &blue].concat(), &[]);
+    let note = "line 2: \"Sun,red,7,,\" is the only row with additional empty cells";
+    assert_read(options, &table("Sun,red,7,,"), &[&[("red", 7)][..], &blue].concat(), &[note]);
     for row in ["Sun,red,1,200,", "Sun,red,7,,x", "Sun,red,7,,,"] {
         assert_refused(options, &table(row), &["line 2: the table has 3 columns", &format!("\"{row}\"")]);
     }

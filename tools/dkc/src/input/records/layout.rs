@@ -586,10 +586,12 @@ impl<'a> Fit<'a> {
                 false => format!("lines {} to {} are", first.line, last.line),
             };
             let mut text = format!("{lines} skipped as a comment or title: {}", shown(first));
-            if let Some(header) = self.header.filter(|header| self.may_have_row_names(last, header)) {
+            // A column that was found by its name proves that the header is one.
+            let has_names = args.key_column.iter().chain(&args.count_column).any(|column| column.index().is_none());
+            if let Some(header) = self.header.filter(|header| !has_names && self.may_have_row_names(last, header)) {
                 text += &format!(
-                    ", and line {} as the header; if that line is data, as after the short header of R's write.table, \
-                     delete line {} and omit --header; {UNDO_FIRST}",
+                    ", and line {0} as the header; if line {0} is data, as after the short header of R's write.table, \
+                     delete line {1} and omit --header; {UNDO_FIRST}",
                     header.line, last.line
                 );
             }

@@ -43,7 +43,7 @@ pub(super) fn read(
 
     let dialect = layout.dialect;
     let rules = Rules { separator: dialect.separator, has_quotes: dialect.has_quotes, halves_backslashes: true };
-    let mut table = Table { layout, reading, signs: Signs::new(rules) };
+    let mut table = Table { layout, reading, signs: Signs::new(rules), wide_rows: 0, first_wide: None };
     let left = Cell::new(0);
     let mut reader = dialect.rows(source, &left, reading.unescape);
     let unreadable = |Unreadable { error, text }| advise(error, &text, reading, start);
@@ -72,6 +72,7 @@ pub(super) fn read(
             (error, _) => error,
         })?;
     }
+    table.note_lone_wide_row(rows);
     table.note_signs(rows);
     Ok(())
 }
@@ -129,6 +130,10 @@ struct Table<'a> {
     layout: Layout,
     reading: ReadOptions<'a>,
     signs: Signs,
+    /// How many rows were wider than most, and as wide as the header.
+    wide_rows: u64,
+    /// The line and the text of the first of them.
+    first_wide: Option<(u64, String)>,
 }
 
 impl Table<'_> {
@@ -139,7 +144,9 @@ impl Table<'_> {
         let args = self.reading.columns;
         let line = row.line;
         let dialect = layout.dialect;
-        let is_shifted = self.is_shifted(row);
+        // The header may end with empty names, and a row with as many empty cells.
+        let is_wide = self.is_wide(row);
+        let is_shifted = is_wide && Some(row.width) != layout.header_width;
         let is_comment = layout.selection.is_comment(row, dialect);
         let lacks_count = !is_shifted && layout.selection.lacks_count(row);
 
@@ -185,6 +192,10 @@ impl Table<'_> {
             rows.note_legacy(LegacyResult::Refused);
         }
 
+        if is_wide {
+            self.wide_rows += 1;
+            self.first_wide.get_or_insert_with(|| (line, excerpt(without_line_end(text))));
+        }
         if has_tab {
             self.signs.note_ragged_row();
             rows.note(Note::Tab, || {
@@ -214,13 +225,10 @@ impl Table<'_> {
     }
 
     /// Whether an unquoted separator in a cell may have moved the later cells. That can be so even if the last one is
-    /// empty, unless the header ends with as many empty cells.
-    fn is_shifted(&self, row: &Row<&[u8]>) -> bool {
-        let Layout { selection, row_width, header_width, .. } = &self.layout;
-        selection.width > 2
-            && row.width > selection.width.max(*row_width)
-            && Some(row.width) != *header_width
-            && self.reading.columns != ColumnArgs::NONE
+    /// empty.
+    fn is_wide(&self, row: &Row<&[u8]>) -> bool {
+        let Layout { selection, row_width, .. } = &self.layout;
+        selection.width > 2 && row.width > selection.width.max(*row_width) && self.reading.columns != ColumnArgs::NONE
     }
 
     /// Whether a quoted cell seems to contain other rows.
@@ -246,7 +254,10 @@ impl Table<'_> {
             });
         }
 
-        let hides_rows = joins_rows(text, &self.layout) || (selection.width > 2 && self.hides_rows(row, text));
+        // An export of `dkc` has commas and no header, and its keys may contain any lines.
+        let may_be_export = dialect.separator == Separator::COMMA && !rows.has_header && !self.reading.unescape;
+        let hides_rows =
+            (!may_be_export && joins_rows(text, &self.layout)) || (selection.width > 2 && self.hides_rows(row, text));
         if self.reading.unescape {
             if hides_rows {
                 rows.note(Note::Signs, || format!("line {line}: {HIDDEN_ROWS}; {IF_UNQUOTED}"));
@@ -261,6 +272,18 @@ impl Table<'_> {
             self.signs.note_stray_quote(line, text);
         }
         self.signs.inspect(line, text, |index| selection.contains(index));
+    }
+
+    /// Spreadsheets pad whole blocks of rows to the width of the header. A single such row may have shifted instead.
+    fn note_lone_wide_row(&self, rows: &mut Rows<'_, impl Sink>) {
+        let Some((line, shown)) = self.first_wide.as_ref().filter(|_| self.wide_rows == 1) else { return };
+        let separator = separator_name(self.layout.dialect.separator);
+        rows.note(Note::WideRow, || {
+            format!(
+                "line {line}: {shown} is the only row with additional empty cells; if one of its cells contains \
+                 {separator}, the later cells have shifted, so correct the row; {UNDO_FIRST}"
+            )
+        });
     }
 
     /// Adds the note for signs of other escapes or quotes, at the end of the file.

@@ -68,6 +68,11 @@ fn numbered_fields_of_text_are_those_of_awk() {
 }
 
 #[test]
+fn a_line_break_in_json_is_not_taken_for_a_missing_quote() {
+    assert_found("--field key -", "{\"key\":\"two\\nlines\"}\n", &["two\nlines"]);
+}
+
+#[test]
 fn the_parts_of_an_access_log_have_names() {
     let empty = "<EmptyField";
     for (name, expected) in [

@@ -133,15 +133,15 @@ struct Seen {
     mark: bool,
     /// Whether spaces around keys are left out, and need no note.
     trim: bool,
-    /// Whether escapes are decoded, so that a line break in a key needs no note.
-    unescape: bool,
+    /// Whether a line break in a key may have been escaped, as in JSON, and so needs no note.
+    has_escapes: bool,
 }
 
 impl Rows {
     fn new(options: FieldOptions, skip: u64) -> Rows {
         let awaits_header = options.has_header == Some(true);
         let state = State::Undecided(Vec::new());
-        let seen = Seen { trim: options.trim, unescape: options.unescape, ..Seen::default() };
+        let seen = Seen { trim: options.trim, has_escapes: options.unescape, ..Seen::default() };
         Rows { options, skip, line: 0, open_since: None, state, awaits_header, seen }
     }
 
@@ -283,6 +283,7 @@ impl Rows {
         if self.options.unescape && !matches!(state, State::Table(_)) {
             return sink(SplitEvent::Refused { line: self.line, reason: ONLY_TABLES });
         }
+        self.seen.has_escapes |= matches!(state, State::Json);
         let State::Undecided(titles) = std::mem::replace(&mut self.state, state) else { return Ok(()) };
         for (line, text) in titles {
             let text = excerpt(&text);
@@ -380,7 +381,7 @@ impl Seen {
         }
         let advice = match key {
             _ if self.odd_key => return Ok(()),
-            _ if key.contains(&b'\n') && !self.unescape => {
+            _ if key.contains(&b'\n') && !self.has_escapes => {
                 "has a line break (is a quote missing?); if quotes are plain characters, use --format text"
             }
             _ if unquote(key.trim_ascii()).is_some() => {

@@ -63,7 +63,9 @@ fn the_advice_of_a_note_gives_the_correct_counts() {
 #[test]
 fn text_that_no_option_can_read_gets_the_advice_to_export_json() {
     let site = Site::with_files(&[]);
-    for text in ["\"Til dawn|4\nbolt|2\npipe 3\"|9\n", "\"Til dawn,4\nbolt,2\npipe 3\",9\n", "\"Low\" remastered|4\n"] {
+    for text in
+        ["\"Til dawn|4\nbolt|2\npipe 3\"|9\n", "item,n\n\"Til dawn,4\nbolt,2\npipe 3\",9\n", "\"Low\" remastered|4\n"]
+    {
         let said = site.pipe(text, 0, "import --dry-run -");
         assert_eq!(said.matches("like psql -At and sqlite3, export the data as JSON").count(), 1, "{said}");
         assert!(said.contains("undo any import of this one") && !said.contains("--unescape"), "{said}");
