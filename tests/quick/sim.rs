@@ -20,7 +20,7 @@ fn more_smoke_seeds_pass_and_are_deterministic() {
 /// In these slow worlds, leadership transfers and moves meet fsyncs of 300 ms and stalls of all disks.
 #[test]
 fn transfers_on_slow_disks_depose_no_leader_and_fail_no_request() {
-    run_seeds([1_598, 1_798, 1_870, 3_166, 16_702, 19_006]);
+    run_seeds([1_598, 1_798, 1_870, 3_166, 8_462, 14_166, 16_702, 19_006]);
 }
 
 /// The voter has a fast disk, so it does not wait for the stall to end. Every request succeeds.
