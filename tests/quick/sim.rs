@@ -29,7 +29,7 @@ fn a_transfer_that_meets_a_stall_of_all_disks_may_take_a_second_election() {
     run_seeds([1_815_337_638]);
 }
 
-/// The machine's monotonic clock has stood still, so it cannot measure the pause.
+/// The machine's monotonic clock stops too, so it cannot measure the pause.
 #[test]
 fn the_age_of_a_local_read_may_omit_a_pause_of_its_machine() {
     run_seeds([2_390_793_525]);

@@ -49,7 +49,7 @@ pub(crate) fn open_node(config: &Config, wanted: &JoinSettings) -> Result<Opened
         Err(error) => return Err(error.into()),
     };
 
-    // The next start may have another command line. A restart with `join` shows that its user repeats this one.
+    // The next startup may have another command line. A user who restarts the node with `join` needs no warning.
     if (opened.is_new || wanted.format_only) && !config.unsaved.is_empty() {
         tracing::warn!(
             "the data directory does not keep these settings, so the node needs them at every startup: {}",

@@ -80,7 +80,7 @@ pub(super) struct ProcessClocks {
     origin: i64,
     /// Until this time of the world, both clocks stand still at what they will show then.
     stopped_until: Micros,
-    /// The times of the world in which they stood still, in order.
+    /// When the machine was paused, in the time of the world and in order.
     pauses: Vec<Range<Micros>>,
     /// How far the wall clock is ahead of the true time.
     error_micros: i64,
