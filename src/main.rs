@@ -1,5 +1,6 @@
 //! The program `dkc-server`. All its code is in the library's module `runtime`.
 
+use std::fmt::Display;
 use std::process::ExitCode;
 
 use dkc::runtime::commands::{credentials, doctor, format, invite, local, rebuild, salvage, secret, verify};
@@ -14,7 +15,8 @@ fn main() -> ExitCode {
     local::die_with_parent();
 
     let done = match Config::from_process() {
-        Invocation::Serve(config) => server::run(&config),
+        // The stores and the admin port may outlive this call.
+        Invocation::Serve(config) => return server::exit_without_destructors(report(server::run(&config))),
         Invocation::Verify(config) => verify::run(&config),
         Invocation::Doctor(config) => doctor::run(&config),
         Invocation::ChangeStores { config, stores, timeout_micros } => {
@@ -40,11 +42,12 @@ fn main() -> ExitCode {
         }
     };
 
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            journal::print(Priority::Error, &format!("dkc-server: {error}"));
-            ExitCode::FAILURE
-        }
-    }
+    ExitCode::from(report(done))
+}
+
+/// Prints the error, if there is one. Returns the exit code.
+fn report(done: Result<(), impl Display>) -> u8 {
+    let Err(error) = done else { return 0 };
+    journal::print(Priority::Error, &format!("dkc-server: {error}"));
+    1
 }

@@ -83,7 +83,7 @@ use own_address::own_addresses;
 use ports::{Ports, advertised_addresses, bind_admin, bound_addresses, first_address};
 use save_attempts::{SAVE_RETRY_MICROS, SaveAttempts};
 use serve_error::ServeError;
-pub use serve_error::end_after_panic;
+pub use serve_error::{end_after_panic, exit_without_destructors};
 use small_files::SmallFiles;
 use startup_message::{ListenAddresses, print_startup_message, print_to_stdout, show_stores};
 use store_setup::StoreSetup;

@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::panic::PanicHookInfo;
 use std::path::PathBuf;
+use std::process::ExitCode;
 
 use thiserror::Error;
 
@@ -97,4 +98,16 @@ pub fn end_after_panic(panic: &PanicHookInfo<'_>) {
     }
     journal::print(Priority::Error, &format!("dkc-server: internal error, stopping: {panic}"));
     std::process::abort();
+}
+
+/// Exits without the destructors of C libraries. After the one of AWS-LC has run, a thread that begins its first TLS
+/// handshake aborts the process.
+///
+/// It returns only in an instrumented build, which writes its profile during a normal exit.
+#[must_use]
+pub fn exit_without_destructors(code: u8) -> ExitCode {
+    if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
+        return ExitCode::from(code);
+    }
+    signal_hook::low_level::exit(code.into())
 }

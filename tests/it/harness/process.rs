@@ -79,7 +79,7 @@ impl Process {
             is_end_expected: AtomicBool::new(false),
             is_checked: false,
             killed_nodes: Vec::new(),
-            has_faketime: command.get_envs().any(|(name, _)| name == "FAKETIME"),
+            has_faketime: command.get_envs().any(|(name, _)| name.as_encoded_bytes().starts_with(b"FAKETIME")),
         };
         (process, lines)
     }

@@ -146,7 +146,4 @@ fn busy_namespaces_pass_a_full_hour_checkpoints_and_a_split_without_an_election_
     assert_eq!(timeout_elections(&cluster), elections_before);
     assert_eq!(terms(&cluster)[&ShardId::META], terms_before[&ShardId::META]);
     cluster.await_agreement();
-
-    // libfaketime removes its shared memory only if its process is not killed.
-    (0..cluster.len()).for_each(|node| cluster.terminate(node));
 }

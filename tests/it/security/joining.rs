@@ -10,6 +10,7 @@ use dkc::sessions::secrets::Secrets;
 
 use crate::harness::cluster::Cluster;
 use crate::harness::operator::{SECURE, failure, files, killed_at_rename};
+use crate::harness::process::Process;
 use crate::harness::server::{Server, faketime, shift_clock, stdout};
 
 /// The user `nobody`.
@@ -83,7 +84,12 @@ fn the_error_for_an_expired_or_a_long_invitation_names_the_clocks() {
         shift_clock(&mut command, library, f64::from(days * 86_400));
         command
     };
-    let refusal = |mut command: Command| failure(&command.output().unwrap());
+    // `Process` removes the shared memory that libfaketime leaves behind.
+    let refusal = |mut command: Command| {
+        let (mut process, _) = Process::spawn(&mut command);
+        assert_eq!(process.wait().code(), Some(1), "{}", process.log());
+        process.log()
+    };
     let mut cluster = Cluster::with_admin(1, SECURE);
     let old = cluster.save("old.toml", &days_ahead(-2, cluster.subcommand(0, &["invite"])).output().unwrap());
     let new = cluster.save("new.toml", &cluster.run(0, &["invite"]));
