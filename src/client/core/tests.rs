@@ -718,7 +718,8 @@ fn a_server_that_opens_no_session_is_not_called_unreachable() {
     script.connect(&welcome(1));
     script.wait(100_000);
     let error = script.done.pop().expect("ended").1.unwrap_err();
-    assert!(matches!(&error, ClientError::Unreachable { reason } if reason.contains("no leader")), "{error}");
+    let expected = "no reply arrived in time, although a server was reached; check the cluster with `dkc status`";
+    assert_eq!(error, ClientError::Unreachable { reason: expected.to_owned() });
 }
 
 /// If the first name server is down, a resolver asks the second one only after 5 s.
