@@ -6,6 +6,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use dkc::node_file::Node;
+
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::server::await_that;
 use crate::harness::writers::Writers;
@@ -45,10 +47,12 @@ pub(crate) fn remembered_start(cluster: &Cluster, by: usize, of: usize) -> i64 {
     remembered(cluster, by, of, "number").into_iter().max().unwrap_or(0)
 }
 
-/// Whether all other nodes soon remember a start of this node after the one with this number.
-fn all_remember_start_after(cluster: &Cluster, node: usize, start: i64) -> bool {
+/// Whether all other nodes soon remember a later start than `start`, for this many `stores` of the node.
+fn all_remember_start_after(cluster: &Cluster, node: usize, stores: usize, start: i64) -> bool {
+    let remembers =
+        |other| remembered(cluster, other, node, "number").iter().filter(|it| **it > start).count() >= stores;
     let since = Instant::now();
-    while cluster.present().into_iter().any(|other| other != node && remembered_start(cluster, other, node) <= start) {
+    while cluster.present().into_iter().any(|other| other != node && !remembers(other)) {
         if since.elapsed() > SAVE_TIMEOUT {
             return false;
         }
@@ -79,7 +83,7 @@ pub(crate) fn start_empty(cluster: &mut Cluster, node: usize) {
 
 /// Starts a node from a disk that was wiped and formatted again. Returns false if the fault was left out.
 pub(crate) fn start_formatted_again(cluster: &mut Cluster, node: usize) -> bool {
-    if !all_remember_start_after(cluster, node, 0) {
+    if !all_remember_start_after(cluster, node, 1, 0) {
         return false;
     }
     let disk = tempfile::tempdir().expect("a temporary directory");
@@ -99,7 +103,9 @@ pub(crate) fn start_from_old_image(cluster: &mut Cluster, node: usize, age: Dura
     cluster.start_node(node);
     let starts = array(&image.join("store-000/starts.toml"), "starts");
     let last = starts.last().and_then(|start| start["number"].as_integer()).expect("it has run before");
-    if !all_remember_start_after(cluster, node, last) {
+    // Starts are remembered per store. If one store of the image rejoined, the newer directory would be refused too.
+    let stores = Node::read_identity(&image).expect("it is formatted").shape.stores;
+    if !all_remember_start_after(cluster, node, stores.into(), last) {
         return false;
     }
     std::thread::sleep(age);
