@@ -61,8 +61,8 @@ const RECORD_BYTES_MAX: usize = LINE_BYTES_MAX + (64 << 10);
 /// an import from a pipe that pauses.
 const SAMPLE_BYTES: u64 = 16 << 10;
 
-/// Follows advice that leads to another file. That has another session, so nothing would refuse it.
-const UNDO_FIRST: &str = "before you import a new file, undo any import of this one (docs/reference/files.md)";
+/// Follows advice to correct or export a file again. The new file gets a new session, so its rows would count twice.
+const UNDO_FIRST: &str = "if you already imported this file, undo that import first (docs/reference/files.md)";
 
 /// Why reading stopped early.
 pub(crate) enum ReadError {

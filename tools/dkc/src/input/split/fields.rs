@@ -343,7 +343,7 @@ impl Rows {
     }
 }
 
-/// The key in a field of a JSON value, or why there is none.
+/// Reads the key from a JSON field. The error says why the field is missing or is not a valid key.
 fn key_in_json<'a>(json: &'a Parsed, field: &Column) -> Result<Cow<'a, str>, String> {
     let inner = json_field(&json.value, field).ok_or_else(|| missing_in_json(field, &json.value))?;
     let key = json_key(inner).and_then(|key| json.check(&key).map(|()| key));

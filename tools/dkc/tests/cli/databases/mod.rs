@@ -68,7 +68,7 @@ fn text_that_no_option_can_read_gets_the_advice_to_export_json() {
     {
         let said = site.pipe(text, 0, "import --dry-run -");
         assert_eq!(said.matches("like psql -At and sqlite3, export the data as JSON").count(), 1, "{said}");
-        assert!(said.contains("undo any import of this one") && !said.contains("--unescape"), "{said}");
+        assert!(said.contains("undo that import first") && !said.contains("--unescape"), "{said}");
     }
 }
 
