@@ -218,7 +218,7 @@ impl FormatLevel {
     /// The log reuses segment files without zero-filling them.
     pub const LOG_REUSE: FormatLevel = FormatLevel(11);
     /// The highest level that this version knows.
-    pub const NEWEST: FormatLevel = FormatLevel(11);
+    pub const NEWEST: FormatLevel = FormatLevel(12);
 }
 
 impl NamespaceId {

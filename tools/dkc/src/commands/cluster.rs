@@ -171,6 +171,7 @@ fn first_release_with(level: FormatLevel) -> Option<&'static str> {
         9 => "0.4.0",
         10 => "0.5.0",
         11 => "0.9.0",
+        12 => "0.11.0",
         _ => return None,
     })
 }
