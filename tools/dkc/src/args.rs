@@ -453,7 +453,7 @@ pub enum Command {
     ///
     /// Each node samples the keys that its clients increment or read, including those in Redis commands and those whose
     /// increments were refused by a bound. Requires the admin permission. The exit code is 1 if nodes are left out
-    /// because they do not respond or are older than 0.7.0. --namespace has no effect. CSV output: namespace, key,
+    /// because they do not respond. --namespace has no effect. CSV output: namespace, key,
     /// shard, requests per second.
     Hot(HotArgs),
     /// List, drain or remove the nodes of the cluster

@@ -57,8 +57,6 @@ fn explain(error: anyhow::Error, args: &BackupArgs) -> anyhow::Error {
     if error.is::<io::Error>() {
         // Without the type of the error, so that a closed pipe is a failure like any other.
         anyhow!("{}: {error:#}", shown(&args.file))
-    } else if error.downcast_ref().and_then(ClientError::code) == Some(ErrorCode::Unsupported) {
-        error.context("upgrade the cluster first; until then, use `dkc export --all`")
     } else {
         error
     }
@@ -101,7 +99,7 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
     if users.is_none() {
         warn("the backup has no users: that needs the login of an admin");
     }
-    let quotas = quotas::list(client)?.unwrap_or_default();
+    let quotas = quotas::list(client)?;
     let catalog = Catalog {
         freshness,
         settings,
@@ -119,13 +117,7 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
 
 /// Reads the catalog with all session names. Its time and its last session are from before the first name was read.
 fn read_catalog(client: &mut Client) -> anyhow::Result<(CatalogReply, Calendars)> {
-    let mut has_calendars = false;
-    let mut read = |after: &[u8]| match client.control(ReadFullCatalog(ReadCatalog { after: after.to_vec() })) {
-        Err(error) if error.code() == Some(ErrorCode::Unsupported) => {
-            client.call(ReadCatalog { after: after.to_vec() })
-        }
-        result => result.inspect(|_| has_calendars = true),
-    };
+    let mut read = |after: &[u8]| client.control(ReadFullCatalog(ReadCatalog { after: after.to_vec() }));
     let mut all = read(&[])?;
     while !all.is_last {
         let after = all.names.last().map(|last| last.name.clone()).unwrap_or_default();
@@ -135,7 +127,7 @@ fn read_catalog(client: &mut Client) -> anyhow::Result<(CatalogReply, Calendars)
         all.names.append(&mut next.names);
         all = CatalogReply { time: all.time, last_session: all.last_session, names: all.names, ..next };
     }
-    let calendars = if has_calendars { read_calendars(client, &mut all.namespaces)? } else { Calendars::new() };
+    let calendars = read_calendars(client, &mut all.namespaces)?;
     Ok((all, calendars))
 }
 

@@ -33,7 +33,7 @@ pub(crate) fn export_all(client: &mut Client, args: &ExportArgs) -> anyhow::Resu
     let folder = args.file.as_deref().filter(|path| *path != Path::new("-"));
     let folder = folder.context("--all needs a directory to write to")?;
     note_unused_scope(client);
-    // Scripts and older releases rely on the names and formats of the files.
+    // Scripts rely on the names and formats of the files.
     if args.output.is_some() {
         warn("--all writes CSV, or JSON lines if keys expire; --output has no effect");
     }

@@ -31,7 +31,6 @@ mod target;
 
 use crate::args::RestoreArgs;
 use crate::commands::change::failed_after;
-use crate::commands::expiry::check_level_of_deadlines;
 use crate::input::backups as input;
 use crate::interrupt::{self, Interrupt};
 use crate::output::backups;
@@ -151,12 +150,9 @@ impl Restore<'_> {
 
     /// Checks the cluster, and creates the namespaces. Returns `None` if the restore has finished before.
     fn prepare(&self, client: &mut Client) -> anyhow::Result<Option<Prepared>> {
-        // It changes nothing, but needs the right and the format level that later requests need.
+        // It changes nothing, but needs the permission that later requests need.
         client.call(RestoreNames { session: SessionId::NONE, names: Vec::new() })?;
-        if self.mode == Mode::Missing || self.sources.summaries.iter().any(|summary| !summary.deadlines.is_empty()) {
-            check_level_of_deadlines(client)?;
-        }
-        let ids = if self.sources.has_ids(&self.part) { IdSender::new(client, self.args.partial)? } else { None };
+        let ids = self.sources.has_ids(&self.part).then(|| IdSender::new(client)).transpose()?;
 
         // Find the name of the session, and make sure that no earlier restore conflicts with the new restore.
         let earlier = Earlier::list(client)?;

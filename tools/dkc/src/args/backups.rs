@@ -57,8 +57,8 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "SOURCE", value_parser = preference())]
     pub prefer: Option<Prefer>,
     /// Skip anything that cannot be restored, instead of refusing the restore. This applies to hash ranges that no file
-    /// covers, future periods, periods that are too old because retention was lowered, users (unless you are logged in
-    /// as an admin), and event ids (if the cluster needs an upgrade)
+    /// covers, future periods, periods that are too old because retention was lowered, and users (unless you are logged
+    /// in as an admin)
     #[arg(long)]
     pub partial: bool,
     #[command(flatten)]

@@ -125,28 +125,18 @@ pub(crate) fn increment(
         return Err(UsageError(text).into());
     }
 
-    let result = match client.increment_with(key, delta, options) {
-        // The shard cannot fill in the bound, as below format level 7. Nothing was applied.
-        Err(ClientError::Refused { code: ErrorCode::Unsupported, .. }) if filled_in != options => {
-            client.increment_with(key, delta, filled_in)
-        }
-        result => result,
-    };
-    let Incremented { count, time_left, limit, .. } = result.map_err(not_applied)?;
-
-    Ok(match (count, limit) {
-        (BoundedCount::Applied(count), _) => Ok(TimeToLive { count, time_left }),
-        (BoundedCount::OutOfBounds(count), Some(limit)) => Err(AtLimit::new(count, delta, limit, time_left)),
-        // Only namespaces of format level 4 name the limit.
-        (BoundedCount::OutOfBounds(count), None) => {
-            let limit = Limit { bounds: namespace_bounds(client).map_err(not_applied)?, resets_at: None };
-            Err(AtLimit::new(count, delta, limit, time_left))
+    let Incremented { count, time_left, limit, .. } =
+        client.increment_with(key, delta, options).map_err(not_applied)?;
+    Ok(match count {
+        BoundedCount::Applied(count) => Ok(TimeToLive { count, time_left }),
+        BoundedCount::OutOfBounds(count) => {
+            Err(AtLimit::new(count, delta, limit.context("the refusal does not name its bounds")?, time_left))
         }
     })
 }
 
 /// Sets a count, and with `ttl` also the TTL. Without, it reads the count and adds the difference, until the count has
-/// not changed in between. That keeps the TTL, and works below format level 6.
+/// not changed in between. That keeps the TTL.
 ///
 /// # Errors
 /// Those of the cluster; also if the count is not within the bounds, or changes all the time.

@@ -34,7 +34,7 @@ pub(crate) fn run(client: &mut Client, out: &mut impl Write, format: Format, com
     Ok(0)
 }
 
-/// The ids of the nodes with these names. The list of `dkc status` is used, because format level 0 has no other.
+/// The ids of the nodes with these names.
 fn find_lost(client: &Client, names: &[String]) -> anyhow::Result<Vec<NodeId>> {
     if names.is_empty() {
         return Ok(Vec::new());
@@ -125,14 +125,7 @@ fn request_finalize(
     for store in &connection.welcome().stores {
         addresses.entry(store.node).or_insert_with(|| store.address.clone());
     }
-    match connection.finalize_without(lost) {
-        Ok(reply) => Ok((reply, addresses)),
-        Err(ClientError::Refused { code: ErrorCode::Unsupported, .. }) => {
-            let text = format!("{} runs an older version; upgrade it first", connection.endpoint());
-            Err(ClientError::Refused { code: ErrorCode::Unsupported, text })
-        }
-        Err(error) => Err(error),
-    }
+    Ok((connection.finalize_without(lost)?, addresses))
 }
 
 fn write(
@@ -165,11 +158,6 @@ fn write(
 /// The first release that supports a format level, if this program knows it.
 fn first_release_with(level: FormatLevel) -> Option<&'static str> {
     Some(match level.0 {
-        4..=6 => "0.1.0",
-        7 => "0.2.0",
-        8 => "0.3.0",
-        9 => "0.4.0",
-        10 => "0.5.0",
         11 => "0.9.0",
         12 => "0.11.0",
         _ => return None,
@@ -220,7 +208,7 @@ mod tests {
 
     #[test]
     fn finalize_names_the_versions_that_its_level_excludes() {
-        for (level, excluded) in [(10, "before 0.5.0"), (11, "before 0.9.0"), (99, "that do not support this level")] {
+        for (level, excluded) in [(11, "before 0.9.0"), (12, "before 0.11.0"), (99, "that do not support this level")] {
             let reply = FinalizeReply { level: FormatLevel(level), is_raised: true, nodes: Vec::new() };
             let mut out = Vec::new();
             write(&mut out, Format::Text, &reply, &BTreeMap::new()).expect("memory");

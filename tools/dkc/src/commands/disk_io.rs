@@ -4,7 +4,7 @@ use dkc::types::disk_io::DiskIo;
 use dkc::types::ids::NodeNumber;
 use std::collections::BTreeMap;
 
-/// Describes the back ends of the reachable nodes. `None` if no node tells its back end, as before version 0.2.0.
+/// Describes the back ends of the reachable nodes. `None` if no node tells its back end.
 pub(super) fn describe(nodes: impl Iterator<Item = (NodeNumber, Option<DiskIo>)>) -> Option<String> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for (number, disk_io) in nodes {

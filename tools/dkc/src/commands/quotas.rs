@@ -6,10 +6,10 @@ use crate::output::nodes::name_of;
 use crate::output::quotas::describe_use;
 use crate::requests::quotas;
 use crate::warn;
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use dkc::client::blocking::health::QUOTA_REMEDY;
 use dkc::client::blocking::{Client, QuotaReport};
-use dkc::client::{ClientError, Quota, QuotaChange};
+use dkc::client::{Quota, QuotaChange};
 use dkc::types::cluster::{ClusterStatus, NodeState, NodeStatus};
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::QUOTAS_MAX;
@@ -25,15 +25,12 @@ pub(super) fn set(client: &mut Client, changes: &[QuotaChange], status: &Cluster
         // The operator's key changes the other settings also for a user who may not list quotas.
         return match quotas::list(client) {
             Err(error) if error.code() == Some(ErrorCode::Forbidden) => Ok(Vec::new()),
-            result => Ok(result?.unwrap_or_default()),
+            result => Ok(result?),
         };
     }
 
     check(changes)?;
-    let Some(before) = quotas::list(client)? else {
-        let text = "memory quotas need a newer format level; upgrade all nodes, and run `dkc cluster finalize`";
-        bail!(ClientError::Refused { code: ErrorCode::Unsupported, text: text.to_owned() });
-    };
+    let before = quotas::list(client)?;
     let namespaces = client.namespaces()?;
     let after = quotas::change(client, changes).map_err(super::operator::explain_doubt)?;
 
@@ -62,7 +59,7 @@ pub(super) fn set(client: &mut Client, changes: &[QuotaChange], status: &Cluster
 /// Warns that moves change the use of the quotas, if there are any, and shows the fullest.
 pub(super) fn warn_of_moves(client: &mut Client) {
     // A survey waits for silent nodes, so a cluster without quotas gets none.
-    if quotas::list(client).is_ok_and(|quotas| quotas.unwrap_or_default().is_empty()) {
+    if quotas::list(client).is_ok_and(|quotas| quotas.is_empty()) {
         return;
     }
     let fuller =

@@ -14,8 +14,6 @@ use std::{io, thread};
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// A node that takes longer has no rate, and counts as unreachable.
 pub(crate) const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The version of the releases that report no totals.
-const VERSION_WITHOUT_TOTALS: &str = "0.0.1";
 
 /// The keys that the clients of a node increment and read per second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,13 +34,13 @@ struct Totals {
 }
 
 impl Totals {
-    fn of(status: &Status) -> Option<Totals> {
+    fn of(status: &Status) -> Totals {
         let stores = || status.stores.iter();
-        (status.server_version != VERSION_WITHOUT_TOTALS).then(|| Totals {
+        Totals {
             uptime_micros: status.uptime_micros,
             increments: stores().map(|store| store.keys_incremented).fold(0, u64::saturating_add),
             reads: stores().map(|store| store.keys_read).fold(0, u64::saturating_add),
-        })
+        }
     }
 
     /// By the node's own clock, so that a late reply does not distort it. `None` after a restart.
@@ -54,7 +52,7 @@ impl Totals {
 }
 
 fn totals_of(survey: &Survey) -> BTreeMap<NodeId, Totals> {
-    survey.nodes.iter().filter_map(|node| Some((node.node, Totals::of(node.status.as_ref().ok()?)?))).collect()
+    survey.nodes.iter().filter_map(|node| Some((node.node, Totals::of(node.status.as_ref().ok()?)))).collect()
 }
 
 /// Measures the rates on a thread of its own, so that an unreachable node does not delay the output.

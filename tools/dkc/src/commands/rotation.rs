@@ -13,7 +13,6 @@ pub(super) struct Rotation<'a> {
 }
 
 impl<'a> Rotation<'a> {
-    /// Nodes of older versions report no fingerprints, and are left out.
     pub(super) fn of(reports: &'a [NodeReport]) -> Rotation<'a> {
         let mut nodes: BTreeMap<&[String], Vec<String>> = BTreeMap::new();
         for report in reports {

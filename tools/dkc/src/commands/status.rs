@@ -200,11 +200,10 @@ fn write_warnings(
     Ok(())
 }
 
-/// Prints how many sessions are open. The leader of the meta shard knows. Nodes of the first release do not report the
-/// maximum.
+/// Prints how many sessions are open. The leader of the meta shard knows.
 fn write_sessions(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
     let meta = cluster.shard_leaders().remove(&ShardId::META).flatten();
-    let Some((_, meta)) = meta.filter(|(_, meta)| meta.sessions_max > 0) else { return Ok(()) };
+    let Some((_, meta)) = meta else { return Ok(()) };
     let open = HumanCount(meta.sessions);
     let most = HumanCount(meta.sessions_max);
     if !meta.lacks_sessions_soon() {
@@ -226,7 +225,6 @@ fn write_node(out: &mut impl Write, report: &NodeReport, is_reached_by_cluster: 
     match status {
         Ok(status) => {
             let uptime = HumanDuration(Duration::from_micros(status.uptime_micros));
-            // Two releases have the version 0.0.1. Only the format levels that they know differ.
             let version = printable(&status.server_version);
             let level = status.level_newest;
             writeln!(out, ", version {version} (format level {level}), up for {uptime}, id {node}")
@@ -512,7 +510,6 @@ mod tests {
         };
         assert!(status(6_999, 8_000).contains("6,999 open, room for 8,000"));
         assert!(status(7_000, 8_000).contains("SESSIONS ALMOST USED UP: 7,000 of 8,000"));
-        assert!(!status(0, 0).to_lowercase().contains("sessions   "), "an older node does not say");
     }
 
     #[test]
@@ -578,7 +575,7 @@ mod tests {
         assert!(printed(Format::Text, &cluster).contains("200 shards with 0 keys, all with a leader"));
         cluster.nodes[41].status = Err(ClientError::Unreachable { reason: "refused".into() });
         let text = printed(Format::Text, &cluster);
-        assert!(text.lines().count() <= 16, "{text}");
+        assert!(text.lines().count() <= 17, "{text}");
         for expected in [
             "99 of 100 reachable",
             "node 42    at db42:7400 UNREACHABLE",

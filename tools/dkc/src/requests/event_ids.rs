@@ -4,7 +4,6 @@ use super::{call_all, ranges};
 use anyhow::ensure;
 use dkc::backup::{BadReply, Piece, ReadAhead, Walk, Wanted};
 use dkc::client::blocking::Client;
-use dkc::types::error::ErrorCode;
 use dkc::types::event::EventVerdict;
 use dkc::types::ids::Index;
 use dkc::types::limits::ROUND_REQUESTS_MAX;
@@ -16,11 +15,6 @@ const ALL_ENTRIES: Index = Index(1 << 39);
 
 /// Whether any table of a walk has event ids. Only the tables count that `is_wanted` accepts.
 pub(crate) fn exist(client: &mut Client, walk: Walk, is_wanted: impl Fn(TableKey) -> bool) -> anyhow::Result<bool> {
-    match client.control(ReadEventIds::default()) {
-        // Such a cluster cannot have ids.
-        Err(error) if error.code() == Some(ErrorCode::Unsupported) => return Ok(false),
-        reply => reply?,
-    };
     let mut walk = ReadAhead::new(walk, Wanted::AnyId);
     while let Some(piece) = ranges::next(client, &mut walk)? {
         if let Piece::KeysWithIds(step) = piece

@@ -10,7 +10,6 @@ use dkc::types::error::ErrorCode;
 use dkc::types::ids::{NamespaceId, UnixSeconds};
 use dkc::wire::client::GetReply;
 use jiff::Timestamp;
-use std::time::SystemTime;
 
 /// The key that is read to learn the present period. It need not exist.
 const PROBE_KEY: &str = "period";
@@ -83,7 +82,7 @@ pub(crate) fn time_of(
     calendar: Option<&Calendar>,
     at: At,
 ) -> anyhow::Result<u64> {
-    let mut now = || cluster_time(&probe(client, id)?, periods).map(UnixSeconds);
+    let mut now = || cluster_time(&probe(client, id)?);
     let days = |seconds: u64| (seconds / DAY_SECONDS) as i64;
     let time = match (at, calendar.map(|calendar| &calendar.offsets)) {
         (At::Month(first, last), _) => {
@@ -105,16 +104,8 @@ pub(crate) fn time_of(
     Ok(calendar.map_or(time, |calendar| calendar.start(time, 0)).0)
 }
 
-/// The cluster's time, in seconds since 1970.
-fn cluster_time(reply: &GetReply, periods: Periods) -> Result<u64, ClientError> {
-    if let Some(time) = reply.time {
-        return Ok(time.0);
-    }
-    // Release 2b067a5 names only the present period. The local clock can only say how much of it has passed, which does
-    // not matter for a whole number of periods.
-    let start = named_period(reply)?.0;
-    let local = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
-    Ok(local.clamp(start, start.saturating_add(periods.seconds.saturating_sub(1).into())))
+fn cluster_time(reply: &GetReply) -> Result<UnixSeconds, ClientError> {
+    reply.time.ok_or_else(|| ClientError::Protocol { reason: "the reply does not have the cluster's time".to_owned() })
 }
 
 /// Runs `call` with a scope selected, and then selects the previous one again.

@@ -10,15 +10,12 @@ const ATTEMPTS_MAX: u32 = 6;
 /// The pause after the first attempt. It doubles after each further one.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 
-/// The quotas. `None` if the cluster's format level is too low for any.
+/// The quotas.
 ///
 /// # Errors
 /// Those of the cluster.
-pub(crate) fn list(client: &mut Client) -> Result<Option<Vec<Quota>>, ClientError> {
-    match client.control(ListQuotas) {
-        Err(error) if error.code() == Some(ErrorCode::Unsupported) => Ok(None),
-        result => result.map(|list| Some(list.quotas)),
-    }
+pub(crate) fn list(client: &mut Client) -> Result<Vec<Quota>, ClientError> {
+    Ok(client.control(ListQuotas)?.quotas)
 }
 
 /// Makes all changes, or none. Returns the quotas afterwards.

@@ -5,8 +5,6 @@ use super::call_all;
 use dkc::backup::{Piece, Read, ReadAhead, Reply};
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
-use dkc::client::core::{AnyOp, Operation};
-use dkc::types::error::ErrorCode;
 use dkc::wire::calls::event_ids::{ReadEventIds, ReadKeys};
 
 /// The next result of a walk. `None` at the end. No request is in flight between two calls.
@@ -26,19 +24,14 @@ pub(crate) fn next(client: &mut Client, walk: &mut ReadAhead) -> anyhow::Result<
     }
 }
 
-/// Runs a round of reads. Each round tries the newer call first, because an upgrade may be finalized during a walk.
+/// Runs a round of reads.
 fn read_all(client: &mut Client, reads: &[Read]) -> Result<Vec<Reply>, ClientError> {
     let scope = client.scope();
-    let request = |read: &Read, is_older: bool| match read {
-        // Both calls have the same reply, so ids are noticed also through a node that is behind.
-        Read::Keys(read) if is_older => (scope, AnyOp::from(read.clone().into_op())),
+    let request = |read: &Read| match read {
         Read::Keys(read) => (scope, ReadKeys(read.clone()).into()),
         Read::Ids(read) => (scope, (*read).into()),
     };
-    let mut results = call_all(client, reads.iter().map(|read| request(read, false)));
-    if results.iter().any(|result| result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::Unsupported))) {
-        results = call_all(client, reads.iter().map(|read| request(read, true)));
-    }
+    let results = call_all(client, reads.iter().map(request));
 
     let replies = reads.iter().zip(results).map(|(read, result)| match read {
         Read::Keys(_) => result?.into_reply::<ReadKeys>().map(Reply::Keys),

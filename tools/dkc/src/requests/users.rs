@@ -22,7 +22,7 @@ pub(crate) fn list_if_admin(client: &mut Client, request: ListUsers) -> Result<O
     }
 }
 
-/// False if no node tells in time, or the node is too old to tell.
+/// False if no node tells in time.
 fn is_known_to_lack_admin(client: &Client) -> bool {
     let options = client.options().clone().timeout(client.timeout().min(SURVEY_TIMEOUT));
     Connection::open(&options).is_ok_and(|mut node| node.status().is_ok() && node.lacks_permission(Right::Admin))

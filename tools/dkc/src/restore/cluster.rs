@@ -56,14 +56,8 @@ pub(super) fn restore_quotas(client: &mut Client, saved: &[Quota]) -> anyhow::Re
     // With `=`, a pattern that begins with a dash is not read as an option.
     let options: Vec<_> = saved.iter().map(|quota| format!("--memory-quota={}", argument(quota))).collect();
     let options = options.join(" ");
-    let Some(present) = quotas::list(client)? else {
-        warn(&format!(
-            "the backup has memory quotas; finalize the cluster's upgrade, then run: dkc cluster set {options}"
-        ));
-        return Ok(());
-    };
     let changes: Vec<_> = saved.iter().map(change_of).collect();
-    let present: Vec<_> = present.iter().map(change_of).collect();
+    let present: Vec<_> = quotas::list(client)?.iter().map(change_of).collect();
     if changes.iter().all(|change| present.contains(change)) {
         return Ok(());
     }

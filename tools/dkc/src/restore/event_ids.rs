@@ -7,12 +7,11 @@
 use crate::requests::call_all;
 use crate::requests::event_ids::count_known;
 use crate::warn;
-use anyhow::{Context, bail};
+use anyhow::Context;
 use dkc::backup::{IdBlock, IdQueue};
+use dkc::client::Namespace;
 use dkc::client::blocking::Client;
 use dkc::client::core::Answer;
-use dkc::client::{ClientError, Namespace};
-use dkc::types::error::ErrorCode;
 use dkc::types::event::EventVerdict;
 use dkc::types::ids::{KeyHash, UnixSeconds};
 use dkc::types::keys::PackedKeys;
@@ -20,7 +19,7 @@ use dkc::types::limits::ROUND_REQUESTS_MAX;
 use dkc::types::namespace::TableKey;
 use dkc::types::plural::counted;
 use dkc::wire::calls::backups::ReadFullCatalog;
-use dkc::wire::calls::event_ids::{IdPosition, ReadEventIds, RestoreEventIds};
+use dkc::wire::calls::event_ids::{IdPosition, RestoreEventIds};
 use indicatif::HumanCount;
 use std::collections::BTreeSet;
 
@@ -39,26 +38,12 @@ pub(super) struct IdSender {
 }
 
 impl IdSender {
-    /// Fails if the cluster cannot take event ids. With `is_partial`, returns `None` instead.
-    pub(super) fn new(client: &mut Client, is_partial: bool) -> anyhow::Result<Option<IdSender>> {
-        match client.control(ReadEventIds::default()) {
-            Ok(_) => {}
-            Err(error) if error.code() != Some(ErrorCode::Unsupported) => return Err(error.into()),
-            Err(_) if is_partial => {
-                warn("event ids left out: the cluster needs an upgrade for them");
-                return Ok(None);
-            }
-            Err(_) => {
-                let text =
-                    "the backup has event ids: upgrade the cluster and finalize that, or leave them out with --partial";
-                bail!(ClientError::Refused { code: ErrorCode::Unsupported, text: text.to_owned() });
-            }
-        }
+    pub(super) fn new(client: &mut Client) -> anyhow::Result<IdSender> {
         let catalog = client.control(ReadFullCatalog::default())?;
         let queue = IdQueue::new(catalog.routing_seed);
         let start = catalog.time.unwrap_or_default();
         let routing_seed = catalog.routing_seed;
-        Ok(Some(IdSender { queue, summed: Vec::new(), routing_seed, start, restored: 0, expired: 0, known: 0 }))
+        Ok(IdSender { queue, summed: Vec::new(), routing_seed, start, restored: 0, expired: 0, known: 0 })
     }
 
     /// Queues the ids that a block has for the `restored` keys. The `existing` keys had a count before.

@@ -642,8 +642,6 @@ fn an_upgrade_is_finalized_although_an_election_is_under_way() {
     let server = Server::start();
     server.refuse_next(2, ErrorCode::Unavailable);
     assert!(printed(&server.endpoint(), &["cluster", "finalize"]).contains("format level"));
-    server.refuse_next(1, ErrorCode::Unsupported);
-    assert_fails(&dkc(&server.endpoint(), &["--timeout", "24h", "cluster", "finalize"]), 4, "an older version");
 }
 
 #[test]

@@ -35,15 +35,9 @@ impl Site {
 
     /// Backs up `shop`, drops it, and restores it. The client writes after all checks, and before the first block.
     /// Returns the exit code and the messages.
-    fn restore_around(
-        &self,
-        client: &mut Client,
-        has_deadlines: bool,
-        write: impl FnOnce(&mut Client),
-    ) -> (Option<i32>, String) {
+    fn restore_around(&self, client: &mut Client, write: impl FnOnce(&mut Client)) -> (Option<i32>, String) {
         self.run_all(&["backup b", "namespace drop shop"]);
-        // The check that the cluster takes deadlines has a session of its own.
-        self.server.hold_answers_after(FrameKind::OpenSession, has_deadlines.into());
+        self.server.hold_answers_after(FrameKind::OpenSession, 0);
         let restore = self.restore_until("restore b -n shop", || self.printed("session list").contains("dkc-restore-"));
         select_shop(client);
         write(client);
@@ -69,7 +63,7 @@ fn deliver(client: &mut Client) {
 fn events_that_are_delivered_again_during_a_restore_are_reported() {
     let (site, mut client) = Site::with_shop();
     deliver(&mut client);
-    let (code, said) = site.restore_around(&mut client, false, deliver);
+    let (code, said) = site.restore_around(&mut client, deliver);
     assert!(code == Some(0) && said.contains("at least 1,000 keys") && said.contains("counted twice"), "{said}");
     assert_eq!(site.printed("-n shop get k7"), "10\n");
 
@@ -87,7 +81,7 @@ fn only_keys_of_the_backup_are_reported_with_and_without_deadlines() {
         let (site, mut client) = Site::with_shop();
         fs::write(site.path("scores.csv"), "ann,1000\nben,-3\ncem,0\ndan,1000\n").unwrap();
         site.run_all(&["-n shop import scores.csv", &format!("-n shop set eve 1000{ttl}")]);
-        let (code, said) = site.restore_around(&mut client, !ttl.is_empty(), |client| {
+        let (code, said) = site.restore_around(&mut client, |client| {
             client.increment_many(&[("ann", 900), ("ben", 3), ("cem", 1), ("eve", 900), ("new", 900)]).unwrap();
         });
         assert!(code == Some(0) && said.contains("at least 4 keys") && said.contains("best scores"), "{said}");
@@ -102,7 +96,7 @@ fn only_keys_of_the_backup_are_reported_with_and_without_deadlines() {
 fn a_restore_that_fails_reports_its_sums() {
     let (site, mut client) = Site::with_shop();
     deliver(&mut client);
-    let (code, said) = site.restore_around(&mut client, false, |client| {
+    let (code, said) = site.restore_around(&mut client, |client| {
         deliver(client);
         site.server.refuse_next(1, ErrorCode::Refused);
     });
