@@ -12,6 +12,7 @@ mod mode;
 use std::time::Instant;
 
 use dkc::cluster::FoundingMap;
+use dkc::mutant;
 use dkc::sim::host::{ClusterHost, location};
 use dkc::store::StoreConfig;
 use dkc::store::command::{begin_part, push_increment};
@@ -26,18 +27,18 @@ use mode::is_measuring;
 const NODES: usize = 3;
 const SECOND_MICROS: u64 = 1_000_000;
 const STEP_MICROS: u64 = 1_000;
-/// Each load: its name, its format level, and its dead store. Below [`FormatLevel::SPLITS`] groups never slow down.
-const IDLE_LOADS: [(&str, FormatLevel, Option<usize>); 4] = [
-    ("full-rate", FormatLevel::CALLS, None),
-    ("slowed", FormatLevel::SPLITS, None),
-    ("full-rate-one-dead", FormatLevel::CALLS, Some(2)),
-    ("slowed-one-dead", FormatLevel::SPLITS, Some(2)),
+/// Each load: its name, whether its groups slow down, and its dead store.
+const IDLE_LOADS: [(&str, bool, Option<usize>); 4] = [
+    ("full-rate", false, None),
+    ("slowed", true, None),
+    ("full-rate-one-dead", false, Some(2)),
+    ("slowed-one-dead", true, Some(2)),
 ];
 /// Idle groups that slow down must send fewer bytes by this factor.
 const BYTES_FACTOR_MIN: u64 = 8;
 
 /// Three stores with leaders. `groups` is the number of shards without the meta shard.
-fn start(groups: u32, level: FormatLevel) -> ClusterHost {
+fn start(groups: u32) -> ClusterHost {
     let nodes: Vec<_> = (0..NODES).map(|site| (location(site).node, 1)).collect();
     let mut cluster = ClusterHost::empty(FoundingMap::formatted(0, &nodes, groups, 3), 1);
     cluster.now = Micros(1);
@@ -45,7 +46,7 @@ fn start(groups: u32, level: FormatLevel) -> ClusterHost {
     cluster.scheduler = ClusterHost::run_due;
     for _ in 0..NODES {
         let wal = WalConfig::with_segments_of(WAL_SEGMENT_BYTES_DEFAULT);
-        let core = cluster.add_store(level, |config| StoreConfig { wal, ..config });
+        let core = cluster.add_store(FormatLevel::NEWEST, |config| StoreConfig { wal, ..config });
         core.discards_log = true;
         core.store.set_wall_clock(WallClock::showing(Micros(1), 1_800_000_000_000_000));
     }
@@ -96,8 +97,12 @@ fn increment_each(cluster: &mut ClusterHost, parts: &[PartBody]) {
 }
 
 /// The bytes that groups without work send in some seconds.
-fn idle_bytes(groups: u32, (_, level, dead): (&str, FormatLevel, Option<usize>), seconds: u64) -> u64 {
-    let mut cluster = start(groups, level);
+fn idle_bytes(groups: u32, (name, slows_down, dead): (&str, bool, Option<usize>), seconds: u64) -> u64 {
+    if !slows_down {
+        let full_rate = mutant::all().find(|mutant| mutant.name == "groups-never-idle").expect("it is listed");
+        return mutant::with(full_rate, || idle_bytes(groups, (name, true, dead), seconds));
+    }
+    let mut cluster = start(groups);
     if let Some(site) = dead {
         cluster.down.insert(site);
         // Time for elections, and to become idle again.
@@ -130,7 +135,7 @@ fn main() {
     let (seconds, increments) = if is_measuring() { (20, 300_000) } else { (1, 1_000) };
     println!("3 stores with a replica of every group each; the figures are totals");
     for groups in [1, 100, 1_000] {
-        let mut cluster = start(groups, FormatLevel::NEWEST);
+        let mut cluster = start(groups);
         let began = Instant::now();
         let (messages, bytes) = traffic(&mut cluster, |cluster| cluster.advance(seconds * SECOND_MICROS));
         let core = began.elapsed().as_secs_f64() / seconds as f64 * 100.0;

@@ -105,24 +105,3 @@ mod environment;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/rust.md")]
 struct Usage;
-
-/// Module paths of an earlier release, for programs that still use them.
-#[doc(hidden)]
-pub mod engine {
-    pub mod cluster {
-        pub use crate::types::location::{ShardRange, StoreAddress};
-    }
-    pub mod part {
-        pub use crate::types::consistency::ReadConsistency as Reading;
-        pub use crate::types::keys::PackedKeys;
-    }
-    pub mod raft {
-        pub mod configuration {
-            pub use crate::types::location::StoreLocation as Place;
-        }
-    }
-    pub mod sessions {
-        pub use crate::types::session::{Credentials, Opened};
-    }
-    pub use crate::types::status;
-}

@@ -61,10 +61,6 @@ pub const NODE: &[Mutant] = &[
         name: "refusals-decided-again",
         what: "a retry of an increment that left its bounds is answered as if it had been applied",
     },
-    Mutant {
-        name: "images-below-their-level",
-        what: "a checkpoint has page images although an older program may start",
-    },
     Mutant { name: "images-take-the-newest-symbols", what: "the codes of a page image get another symbol table" },
     Mutant { name: "values-not-kept", what: "the new counts of a request are not saved for its retries" },
     Mutant { name: "content-not-compared", what: "another request with a used number is taken for a retry" },
@@ -154,6 +150,8 @@ pub const NODE: &[Mutant] = &[
 
 /// Bugs that the simulator must find with a cluster.
 pub const CLUSTER: &[Mutant] = &[
+    Mutant { name: "old-data-not-migrated", what: "the meta shard's leader does not raise an old format level" },
+    Mutant { name: "migrated-to-the-newest-level", what: "a migration ends the rollback that only finalize may end" },
     Mutant { name: "names-outlive-a-clear", what: "a job stays finished after a clear has deleted its counts" },
     Mutant {
         name: "unapplied-deadlines-overlooked",
@@ -370,6 +368,7 @@ pub const CORE_CAUGHT_BY_TESTS: &[Mutant] = &[
 
 /// Bugs that need more than the simulated world has. Each is named in the test that finds it.
 pub const CAUGHT_BY_TESTS: &[Mutant] = &[
+    Mutant { name: "older-programs-join-the-migration", what: "a peer that cannot read migrated data is admitted" },
     Mutant { name: "deposed-leaders-give-up", what: "a deposed leader answers all its proposals with Unknown at once" },
     Mutant {
         name: "links-closed-before-their-replies",
@@ -388,6 +387,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "heartbeats-slow-down-unannounced",
         what: "one lost heartbeat deposes the leader of a group that becomes idle",
     },
+    Mutant { name: "groups-never-idle", what: "groups without work send heartbeats at the full rate" },
     Mutant { name: "silent-members-keep-groups-active", what: "the groups of a dead node never become idle" },
     Mutant { name: "lagging-members-wake-no-group", what: "a member catches up at the pace of an idle group" },
     Mutant { name: "idle-followers-taken-for-late", what: "the leader of an idle group finds no successor" },
@@ -399,7 +399,6 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "sums-include-later-entries",
         what: "a replica sums a checked range after it has applied later entries",
     },
-    Mutant { name: "checks-below-their-level", what: "check entries are written before every node can read them" },
     Mutant {
         name: "unfinished-states-are-summed",
         what: "a replica sends checksums during the replay over a snapshot",
@@ -729,11 +728,6 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "old-files-deleted-at-once",
         what: "a rebuild deletes the old files while shards still count on the old node",
     },
-    Mutant {
-        name: "old-invitations-accepted",
-        what: "an invitation of an older release, which never expires, still admits a node",
-    },
-    Mutant { name: "any-invitation", what: "a node can join with an invitation that nobody has made" },
     Mutant {
         name: "voters-replaced-all-at-once",
         what: "a group depends on its new voters before the change is complete (M3)",

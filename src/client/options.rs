@@ -104,8 +104,7 @@ impl Options {
     }
 
     /// Sets whether the reply to a TopK lists the index at which each shard was read, as it does by default. The list
-    /// grows with the cluster: with 384 shards it makes a top ten 15 times as large. Servers before 0.3.0 always send
-    /// it.
+    /// grows with the cluster: with 384 shards it makes a top ten 15 times as large.
     #[must_use]
     pub fn top_parts(mut self, wants_parts: bool) -> Options {
         self.top_parts = wants_parts;

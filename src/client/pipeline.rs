@@ -43,7 +43,6 @@ pub(super) enum Expected {
     ClusterStatus,
     ClusterChange,
     ClusterPlan,
-    Joining,
     Namespaces,
     Call,
 }
@@ -65,8 +64,7 @@ impl Expected {
             | (Expected::ClusterChange, Reply::ChangeCluster(_))
             | (Expected::ClusterPlan, Reply::PlanCluster(_))
             | (Expected::Call, Reply::Call(_))
-            | (Expected::Namespaces, Reply::Namespaces(_))
-            | (Expected::Joining, Reply::JoinCluster { .. }) => true,
+            | (Expected::Namespaces, Reply::Namespaces(_)) => true,
             (Expected::Increments { count, values }, Reply::Increment(reply)) => {
                 reply.len() == count && reply.values.len() == if values { count } else { 0 }
             }
@@ -284,10 +282,10 @@ impl Pipeline {
         }
     }
 
-    /// The reason why the connection has ended, with advice if that was during the TLS handshake.
+    /// The reason why the connection has ended, and whether that was during the TLS handshake.
     pub(super) fn explain_end(&self, reason: &str) -> String {
         if self.transport.is_handshaking() {
-            return format!("{reason} (during the TLS handshake; servers of version 0.0.1 have no TLS)");
+            return format!("{reason} (during the TLS handshake)");
         }
         reason.to_owned()
     }

@@ -41,13 +41,13 @@ use super::report::NamespacesReport;
 use super::request_id::RequestId;
 use super::resolved::Resolved;
 use super::{BoundedCount, ClientError, Decision, IncrementOptions, Incremented, Options, SaturatedCount};
-use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
+use crate::types::cluster::{ClusterChange, ClusterStatus};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{KeyHash, NodeNumber, ShardId};
 use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operation::{self, Case};
-use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
+use crate::types::operator::{ClusterPlan, OperatorKey, PlannedNode};
 use crate::types::throttle::Throttle;
 use crate::types::update::{Bounds, Update};
 use crate::wire::calls::Control;
@@ -455,7 +455,7 @@ impl Client {
     }
 
     /// Changes the nodes or the settings of the cluster, and returns the number of the node that the change is about;
-    /// 0: none. For a new node see [`Client::join_cluster`].
+    /// 0: none.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: the change is not possible, or the key is wrong. [`ClientError::InDoubt`]: it may have
@@ -475,19 +475,6 @@ impl Client {
     ) -> Result<ClusterPlan, ClientError> {
         let plan = ClusterOp::Plan { leaving: leaving.to_vec(), joining: joining.to_vec() };
         self.call(Op::Cluster(Box::new(plan))).await?.into_plan()
-    }
-
-    /// Joins the cluster as a new node. Returns its number, and the cluster state as it is encoded in the log. This is
-    /// for servers.
-    ///
-    /// # Errors
-    /// As for [`Client::change_cluster`].
-    pub async fn join_cluster(
-        &self,
-        invitation: Invitation,
-        description: NodeDescription,
-    ) -> Result<(NodeNumber, Vec<u8>), ClientError> {
-        self.call(Op::Cluster(Box::new(ClusterOp::Join { invitation, description }))).await?.into_joined()
     }
 
     /// Finds out what happened to a request whose outcome is unknown, and cancels it: if it was not applied yet, it
@@ -517,21 +504,21 @@ impl Client {
         self.call(Op::Close).await.map(|_| ())
     }
 
-    /// Runs an [`Op`] or a [`Call`](crate::wire::calls::Call), and returns its result. Waits while too many are in
+    /// Runs an [`Op`] or a [`Control`], and returns its result. Waits while too many are in
     /// flight. Calls can run concurrently, from one task or several.
     ///
     /// # Errors
     /// See [`ClientError`].
     pub async fn call<O: super::core::Operation>(&self, op: O) -> Result<O::Output, ClientError> {
-        self.run(op.into_op().into(), None).await.and_then(O::output)
+        self.run(op.into(), None).await.and_then(O::output)
     }
 
-    /// Runs a call of any kind, and returns its reply.
+    /// Runs a control request, and returns its reply.
     ///
     /// # Errors
     /// See [`ClientError`].
     pub async fn control<C: Control>(&self, call: C) -> Result<C::Reply, ClientError> {
-        self.run(AnyOp::from(call), None).await?.into_reply::<C>()
+        self.call(call).await
     }
 
     async fn run(&self, op: AnyOp, shards: Option<ShardsSender>) -> Result<Answer, ClientError> {

@@ -677,6 +677,17 @@ fn check_description(description: &NodeDescription) -> Result<(), String> {
     Ok(())
 }
 
+#[cfg(test)]
+impl ClusterState {
+    /// The state of a new cluster of node 1.
+    pub(crate) fn of_one_node() -> std::sync::Arc<ClusterState> {
+        let node = NodeDescription { node: NodeId(1), stores: 1, ..NodeDescription::default() };
+        let mut state = ClusterState::default();
+        state.apply(&ClusterCommand::Found(vec![node], 1)).expect("the first node");
+        std::sync::Arc::new(state)
+    }
+}
+
 impl Encode for ClusterState {
     fn put(&self, out: &mut Vec<u8>) {
         self.revision.put(out);

@@ -11,7 +11,7 @@ use super::neighbours::GatewayMessage;
 use super::output::Admission;
 use super::requests::RequestState;
 use super::requests::finalize::LOST_AFTER_MICROS;
-use super::requests::refusals::LEVEL_TOO_LOW;
+use super::requests::refusals::{LEVEL_TOO_LOW, MIGRATING};
 use super::top::passed::{PassedRound, RoundResult};
 use super::top::round::{Asker, Member};
 use super::{ConnectionId, Gateway};
@@ -247,12 +247,11 @@ impl Gateway {
         let (code, text) =
             if credentials(request).is_some_and(|credentials| !self.view.config.session_secret.verifies(credentials)) {
                 (ErrorCode::BadSession, ErrorCode::BadSession.advice())
-            // The cluster state does not show level 1, so the meta shard checks level 1.
-            } else if spec.level > FormatLevel::CLUSTERS
-                && self.level() < spec.level
-                && !mutant!("updates-below-their-level")
-            {
-                (ErrorCode::Unsupported, LEVEL_TOO_LOW)
+            } else if self.level() < spec.level && !mutant!("updates-below-their-level") {
+                match self.level() < FormatLevel::OLDEST {
+                    true => (ErrorCode::Unavailable, MIGRATING),
+                    false => (ErrorCode::Unsupported, LEVEL_TOO_LOW),
+                }
             } else if !self.in_flight.has_room(bytes) {
                 (ErrorCode::Overloaded, OVERLOADED)
             } else if matches!(request, Request::OpenSession { .. })

@@ -125,8 +125,6 @@ pub struct GatewayConfig {
     pub top_margin: usize,
     /// The format level that the cluster was founded with.
     pub level: FormatLevel,
-    /// The format level that the node had saved when it started.
-    pub adopted_level: FormatLevel,
     /// Generation of the first tickets, drawn at random when the process starts: other nodes may still answer requests
     /// of the process before.
     pub first_generation: u64,
@@ -322,7 +320,7 @@ impl Gateway {
         }
         routes.all_stores = state.stores();
         self.router.neighbours.learn_stores(&routes.all_stores);
-        routes.has_lookups = self.view.level() >= FormatLevel::SPLITS && !mutant!("moved-shards-searched");
+        routes.has_lookups = !mutant!("moved-shards-searched");
         routes.changes += u64::from(self.view.update_addresses());
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::cluster::namespaces::Namespaces;
 use crate::mutant::mutant;
-use crate::types::calendar::{Calendar, SLOT_SECONDS};
+use crate::types::calendar::Calendar;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::namespace::{Namespace, PartScope, Periods, Scope};
@@ -73,10 +73,6 @@ impl KnownNamespaces {
         let may_be_retry = match request {
             Request::Increment(increment) => increment.stamp.is_some(),
             Request::Operate(operate) => operate.options.stamp.is_some(),
-            Request::TopK { k: 1, scope, .. } if self.is_last_expired_slot(*scope, &time) => {
-                let text = "this calendar period is no longer kept; for `export --all`, upgrade the client";
-                return Err((ErrorCode::Unsupported, text));
-            }
             _ => false,
         };
         let (scope, bounds) =
@@ -122,16 +118,6 @@ impl KnownNamespaces {
             return Err((ErrorCode::Unsupported, text));
         }
         Ok((scope, bounds))
-    }
-
-    /// Whether a scope names exactly the start of the slot before the oldest calendar period.
-    ///
-    /// The `export --all` of release 2b067a5 reads the top key of each slot, and skips a slot after `NoPeriod`. In a
-    /// period's first slot, all its scans can be valid, and it would save the namespace without the calendar. Another
-    /// code stops it.
-    fn is_last_expired_slot(&self, scope: Scope, time: impl FnOnce() -> UnixSeconds) -> bool {
-        let (Some(at), Some(calendar)) = (scope.at, self.calendar(scope.namespace)) else { return false };
-        at.0.saturating_add(SLOT_SECONDS.into()) == calendar.oldest(time()).0
     }
 
     /// The counters of a scope in each shard, and the bounds of their counts.

@@ -90,7 +90,6 @@ impl Subject {
             addresses: vec![address(0), address(1)],
             operator_secrets: vec![SECRET],
             requires_login: false,
-            adopted_level: FormatLevel::FIRST,
             session_secret: SECRET,
             session_age_micros: 1_000,
             top_margin,
@@ -764,27 +763,22 @@ fn resolving_asks_the_shards_of_the_keys_or_all() {
     }
 }
 
-fn bounds_need_a_program_on_every_node_that_knows_them() {
+fn counts_only_after_the_migration() {
     let mut subject = Subject::greeted(1);
     let mut keys = PackedKeys::default();
     keys.push(b"stock");
-    let mut ask = |level, update| {
-        subject.gateway.view.config.level = level;
-        subject.send(|encoder, out| match update {
-            Update::Add => encoder.increment(out, 1, &keys, &[0], true, None),
-            update => encoder.update(out, 1, (&keys, &[0]), update, None),
-        });
-        let (replies, parts) = subject.output();
-        let is_refused = matches!(&replies[..], [(1, Reply::Error { code: ErrorCode::Unsupported, text })] if text.contains("finalize"));
-        assert_eq!(is_refused, parts.is_empty());
-        parts.first().map(|part| part.body.level())
-    };
-    let before = FormatLevel::CLUSTERS;
-    for update in [Update::AddWithin((0..=5).into()), Update::Saturate((0..=5).into()), Update::Delete] {
-        assert_eq!(ask(before, update), None, "an older program would ignore the bounds");
-        assert_eq!(ask(FormatLevel::UPDATES, update), Some(FormatLevel::UPDATES));
-    }
-    assert_eq!(ask(before, Update::Add), Some(FormatLevel::FIRST));
+    subject.gateway.view.config.level = FormatLevel(FormatLevel::OLDEST.0 - 1);
+    subject.send(|encoder, out| encoder.increment(out, 1, &keys, &[1], true, None));
+    let (replies, parts) = subject.output();
+    let [(1, Reply::Error { code: ErrorCode::Unavailable, text })] = &replies[..] else { panic!("{replies:?}") };
+    assert!(text.contains("migrating") && parts.is_empty(), "{text}");
+
+    subject.send(|encoder, out| encoder.status(out, 2));
+    assert!(!subject.output().1.is_empty(), "operators still see the node");
+
+    subject.gateway.view.config.level = FormatLevel::OLDEST;
+    subject.send(|encoder, out| encoder.increment(out, 3, &keys, &[1], true, None));
+    assert_eq!(subject.output().1.len(), 1);
 }
 
 #[test]
@@ -798,9 +792,6 @@ fn a_window_begins_with_a_whole_minute_hour_or_day() {
             _ => Err(replies.len()),
         }
     };
-    subject.gateway.view.config.level = FormatLevel::UPDATES;
-    assert_eq!(ask(&mut subject, 60), Err(1), "older programs keep no windows");
-    subject.gateway.view.config.level = FormatLevel::TIMES;
     let now = 1_700_000_000_000_000;
     subject.gateway.set_clock(Some(WallClock::showing(subject.gateway.now, now)));
     let begin = |seconds: u64, unit| (1_700_000_000 - seconds) / unit * unit;
@@ -810,9 +801,9 @@ fn a_window_begins_with_a_whole_minute_hour_or_day() {
 }
 
 #[test]
-fn no_bound_is_ignored_by_an_older_node() {
-    bounds_need_a_program_on_every_node_that_knows_them();
-    mutant::assert_caught("updates-below-their-level", bounds_need_a_program_on_every_node_that_knows_them);
+fn a_cluster_that_is_not_migrated_yet_is_unavailable() {
+    counts_only_after_the_migration();
+    mutant::assert_caught("updates-below-their-level", counts_only_after_the_migration);
 }
 
 #[test]
@@ -824,7 +815,7 @@ fn the_gateway_learns_the_format_level_from_the_cluster_state() {
     nodes.apply(&ClusterCommand::Found(vec![description], 1)).expect("founded");
     let told = ClusterState::decode(&nodes.encode()).expect("the same");
     assert_eq!(told.level(), FormatLevel::FIRST);
-    nodes.raise_level(FormatLevel::UPDATES);
+    nodes.raise_level(FormatLevel::OLDEST);
     let told = ClusterState::decode(&nodes.encode()).expect("the same");
     assert!(told == nodes && told.nodes_revision() > Revision(1));
     subject.gateway.cluster_changed(&Arc::new(told));

@@ -16,7 +16,7 @@ use crate::types::user::{LoginError, Token};
 /// Configuration, nodes, users, namespaces and time.
 pub(crate) struct GatewayView {
     pub(crate) config: GatewayConfig,
-    /// Empty below format level 1.
+    /// Empty until the node has learned it.
     pub(crate) state: Arc<ClusterState>,
     pub(crate) namespaces: KnownNamespaces,
     /// The cluster's clock, if the store knows it. The clock of this node alone never chooses a period.
@@ -58,10 +58,10 @@ impl GatewayView {
     }
 
     pub(crate) fn authenticate(&self, token: Token) -> Result<Identity, LoginError> {
-        authenticate(&self.config.operator_secrets, &self.state, self.config.adopted_level, token)
+        authenticate(&self.config.operator_secrets, &self.state, token)
     }
 
-    /// All nodes that were not removed, by number. Below format level 1 these are the configured ones.
+    /// All nodes that were not removed, by number. Without a cluster state, these are the configured ones.
     pub(crate) fn present_nodes(&self) -> Vec<NodeId> {
         if !self.state.is_empty() {
             return present(&self.state).map(|node| node.description.node).collect();

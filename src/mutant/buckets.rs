@@ -13,7 +13,6 @@ pub const BUCKETS: &[Mutant] = &[
 /// Each takes a throttle for an operation without cases. It is named in the test that finds it.
 pub const BUCKETS_CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "throttles-need-only-the-right-to-read", what: "a user who may only read takes tokens" },
-    Mutant { name: "throttles-below-their-level", what: "a throttle is logged although an older program may start" },
     Mutant { name: "throttles-without-a-time", what: "a leader without the cluster's time logs a throttle" },
     Mutant { name: "buckets-need-no-memory", what: "a throttle creates its key although memory is full" },
     Mutant {

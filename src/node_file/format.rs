@@ -141,7 +141,6 @@ impl Node {
     pub fn to_text(&self) -> String {
         let secrets = self.secrets.as_ref();
         let rotated = secrets.filter(|secrets| secrets.signing() != secrets.session());
-        let added = if self.level >= FormatLevel::NEW_SECRET { secrets.and_then(Secrets::added) } else { None };
 
         let content = Content {
             format: FORMAT + self.level.0,
@@ -152,7 +151,7 @@ impl Node {
             session_secret: secret_number(secrets.map(Secrets::session)),
             signing_secret: secret_number(rotated.map(Secrets::signing)),
             other_secret: secret_number(secrets.and_then(Secrets::other)),
-            new_secret: secret_number(added),
+            new_secret: secret_number(secrets.and_then(Secrets::added)),
             stores: self.shape.stores,
             shards: self.shape.shards,
             wal_segment_bytes: self.shape.segment_bytes,
@@ -259,7 +258,6 @@ mod tests {
         secrets.add(&SessionSecret([2; 16])).expect("the first rotation");
         let node = Node { secrets: Some(secrets), level: FormatLevel::NEW_SECRET, ..single_server() };
         assert_eq!(Node::parse(&node.to_text()).as_ref(), Ok(&node));
-        assert!(!Node { level: FormatLevel::SPLITS, ..node }.to_text().contains("new_secret"));
     }
 
     #[test]

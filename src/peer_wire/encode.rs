@@ -393,10 +393,6 @@ impl Encoder {
             PartBody::AdoptLevel(level) => fb::PartBodyArgs { level: level.0, ..kind(fb::PartKind::AdoptLevel) },
             PartBody::RaiseLevel(level) => fb::PartBodyArgs { level: level.0, ..kind(fb::PartKind::RaiseLevel) },
             PartBody::DescribeCluster => kind(fb::PartKind::DescribeCluster),
-            PartBody::PlanCluster { without, with } => {
-                let bytes = self.bytes(&(without.clone(), with.clone()).encode());
-                fb::PartBodyArgs { bytes, ..kind(fb::PartKind::PlanCluster) }
-            }
             PartBody::ChangeCluster(change) => {
                 fb::PartBodyArgs { bytes: self.bytes(&change.encode()), ..kind(fb::PartKind::ChangeCluster) }
             }
@@ -540,10 +536,6 @@ impl Encoder {
             PartResult::Namespaces(namespaces) => self.content(fb::AnswerKind::Namespaces, &namespaces.encode()),
             PartResult::NamespacesLearned => kind(fb::AnswerKind::NamespacesLearned),
             PartResult::Cluster(status) => self.content(fb::AnswerKind::Cluster, &status.encode()),
-            PartResult::ClusterPlan { replicas, bytes, busiest_bytes, problems } => {
-                let plan = ((*replicas, *bytes), (*busiest_bytes, problems.clone()));
-                self.content(fb::AnswerKind::ClusterPlan, &plan.encode())
-            }
             PartResult::ClusterChanged { node, state } => {
                 fb::PartReplyArgs { node: node.0, ..self.content(fb::AnswerKind::ClusterChanged, state) }
             }

@@ -496,11 +496,11 @@ impl NoteKind {
   pub const Belongs: Self = Self(1);
   /// The reply to Belongs if the replica is no longer a member.
   pub const Removed: Self = Self(2);
-  /// The sessions in the ranges `ended_firsts` to `ended_lasts` have ended. Requires format level 1.
+  /// The sessions in the ranges `ended_firsts` to `ended_lasts` have ended.
   pub const SessionsEnded: Self = Self(3);
-  /// A message from or to the cluster's controller, in `content`. Requires format level 1.
+  /// A message from or to the cluster's controller, in `content`.
   pub const Control: Self = Self(4);
-  /// The sender leads `shard` in `term`. Sent to nodes without a replica of the shard. Requires format level 4.
+  /// The sender leads `shard` in `term`. Sent to nodes without a replica of the shard.
   pub const Leads: Self = Self(5);
   /// Reports the `checksum` that `replica` computed for the replica check at `index` in the log of `shard`. Requires
   /// format level 5.
@@ -630,25 +630,24 @@ impl PartKind {
   /// Persists `level` on this node, so that versions that do not support the level cannot start there. Requires format
   /// level 1.
   pub const AdoptLevel: Self = Self(10);
-  /// Raises the cluster's format level. Requires format level 1.
+  /// Raises the cluster's format level.
   pub const RaiseLevel: Self = Self(11);
-  /// Asks which level the node has persisted. Sent only to versions that support `level`. Requires format level 1.
+  /// Asks which level the node has persisted. Sent only to versions that support `level`.
   pub const AskLevel: Self = Self(12);
-  /// Reads the cluster's status. Requires format level 1.
+  /// Reads the cluster's status.
   pub const DescribeCluster: Self = Self(13);
-  /// Asks what would move if some nodes left and others joined. `bytes` holds the numbers of the leaving nodes and the
-  /// descriptions of the joining nodes, encoded as in src/cluster/codec.rs. Requires format level 1.
+  /// Reserved.
   pub const PlanCluster: Self = Self(14);
-  /// Changes the cluster. `bytes` holds the change, encoded as in src/cluster/codec.rs. Requires format level 1.
+  /// Changes the cluster. `bytes` holds the change, encoded as in src/cluster/codec.rs.
   pub const ChangeCluster: Self = Self(15);
-  /// Reads the `count` keys whose counts have grown most since `from_second`. Requires format level 3.
+  /// Reads the `count` keys whose counts have grown most since `from_second`.
   pub const TopRecent: Self = Self(16);
-  /// Reads the namespaces from the meta shard. Requires format level 3.
+  /// Reads the namespaces from the meta shard.
   pub const ListNamespaces: Self = Self(17);
   /// Tells a shard which namespaces exist. `bytes` holds the list, encoded as in src/cluster/codec.rs. Requires format
   /// level 3.
   pub const LearnNamespaces: Self = Self(18);
-  /// A call. `bytes` holds the CallRequest from client.fbs. Requires format level 5.
+  /// A call. `bytes` holds the CallRequest from client.fbs.
   pub const Call: Self = Self(19);
 
   pub const ENUM_MIN: u8 = 0;
@@ -893,7 +892,7 @@ impl AnswerKind {
   pub const Level: Self = Self(10);
   /// The state of the cluster. `content` is encoded as in src/cluster/codec.rs.
   pub const Cluster: Self = Self(11);
-  /// `content` holds a plan's figures and problems, encoded as in src/cluster/codec.rs.
+  /// Reserved.
   pub const ClusterPlan: Self = Self(12);
   /// The cluster was changed. `content` holds the encoded cluster state after a join, and the encoded namespaces after
   /// a namespace change. Otherwise `content` is empty.
@@ -3143,7 +3142,7 @@ impl ::core::fmt::Debug for PeerWelcome<'_> {
 pub enum PeerRefusalOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Refuses a connection, which then closes. Kind 255. Older versions read it as the ErrorReply of client.fbs.
+/// Refuses a connection, which then closes. Kind 255.
 pub struct PeerRefusal<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -4632,8 +4631,8 @@ impl<'a> PartBody<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PartBody::VT_PERIOD, Some(0)).unwrap()}
   }
-  /// TopK, at format level 8 and above: wait for an expired key to be deleted only if its count is at least this value,
-  /// and omit other expired keys from the reply. Older versions wait for all expired keys to be deleted.
+  /// TopK: wait for an expired key to be deleted only if its count is at least this value,
+  /// and omit other expired keys from the reply.
   #[inline]
   pub fn floor(&self) -> Option<i64> {
     // Safety:
@@ -5470,7 +5469,7 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(PartReply::VT_WAS_KNOWN, Some(false)).unwrap()}
   }
-  /// For Sessions, see AnswerKind. For Incremented, at format level 4 and above: the limit that caused increments to be
+  /// For Sessions, see AnswerKind. For Incremented: the limit that caused increments to be
   /// refused, as three values (minimum, maximum, end of the period).
   #[inline]
   pub fn numbers(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
@@ -5540,7 +5539,7 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PartReply::VT_SINCE, Some(0)).unwrap()}
   }
-  /// Counts and Scanned, at format level 6 and above: as in GetReply.
+  /// Counts and Scanned: as in GetReply.
   #[inline]
   pub fn deadlines(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:

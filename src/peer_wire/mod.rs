@@ -60,9 +60,6 @@ use flatbuffers::Vector;
 pub use crate::store::peer::handshake::{PEER_VERSION, PeerHello, PeerWelcome};
 pub use encode::Encoder;
 
-/// How versions without `PeerRefusal.kind` end the text of [`RefusalKind::Duplicate`].
-const RELEASED_DUPLICATE_ENDING: &str = "stop the copy";
-
 /// A frame between stores.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerFrame {
@@ -207,7 +204,6 @@ fn refusal(table: fb::PeerRefusal<'_>) -> Result<PeerFrame, PayloadError> {
         (fb::RefusalKind::TlsRequired, _) => RefusalKind::TlsRequired,
         (_, Some(ErrorCode::Unsupported)) => RefusalKind::Permanent,
         (_, Some(ErrorCode::NodeRemoved)) => RefusalKind::Removed,
-        (fb::RefusalKind::Unstated, _) if text.ends_with(RELEASED_DUPLICATE_ENDING) => RefusalKind::Duplicate,
         _ => RefusalKind::Temporary,
     };
     Ok(PeerFrame::Refused(kind, text.replace(char::is_control, " ")))
@@ -493,10 +489,6 @@ fn question(shard: ShardId, table: fb::PartBody<'_>) -> Result<PartBody, Payload
         fb::PartKind::AdoptLevel => PartBody::AdoptLevel(FormatLevel(table.level())),
         fb::PartKind::RaiseLevel => PartBody::RaiseLevel(FormatLevel(table.level())),
         fb::PartKind::DescribeCluster => PartBody::DescribeCluster,
-        fb::PartKind::PlanCluster => {
-            let (without, with) = encoded(bytes())?;
-            PartBody::PlanCluster { without, with }
-        }
         fb::PartKind::ChangeCluster => PartBody::ChangeCluster(encoded(bytes())?),
         fb::PartKind::ListNamespaces => PartBody::ListNamespaces,
         fb::PartKind::LearnNamespaces => PartBody::LearnNamespaces(encoded(bytes())?),
@@ -658,10 +650,6 @@ fn about_cluster(table: &fb::PartReply<'_>) -> Result<PartResult, PayloadError> 
     Ok(match table.kind() {
         fb::AnswerKind::Cluster => PartResult::Cluster(Box::new(encoded(content)?)),
         fb::AnswerKind::Namespaces => PartResult::Namespaces(Box::new(encoded(content)?)),
-        fb::AnswerKind::ClusterPlan => {
-            let ((replicas, bytes), (busiest_bytes, problems)) = encoded(content)?;
-            PartResult::ClusterPlan { replicas, bytes, busiest_bytes, problems }
-        }
         fb::AnswerKind::ClusterChanged if content.len() <= CLUSTER_STATE_BYTES_MAX => {
             PartResult::ClusterChanged { node: NodeNumber(table.node()), state: content.to_vec() }
         }

@@ -113,10 +113,8 @@ fn description() -> NodeDescription {
 fn cluster_answers() -> Vec<PartResult> {
     let node = NodeStatus { number: NodeNumber(1), description: description(), replicas: 7, ..NodeStatus::default() };
     let status = ClusterStatus { nodes: vec![node], problems: vec!["no room".into()], ..ClusterStatus::default() };
-    let (bytes, busiest_bytes, problems) = (1 << 40, 1 << 39, vec!["no room".into(), String::new()]);
     vec![
         PartResult::Cluster(Box::new(status)),
-        PartResult::ClusterPlan { replicas: 12, bytes, busiest_bytes, problems },
         PartResult::ClusterChanged { node: NodeNumber(4), state: vec![1, 2, 3] },
         PartResult::ClusterChanged { node: NodeNumber(0), state: Vec::new() },
         PartResult::Called(vec![1, 2, 3]),
@@ -159,7 +157,6 @@ fn bodies() -> Vec<PartBody> {
         PartBody::RaiseLevel(FormatLevel(4)),
         PartBody::DescribeCluster,
         PartBody::Call(Arc::new(crate::wire::calls::PlanCluster::default().into())),
-        PartBody::PlanCluster { without: vec![NodeNumber(2), NodeNumber(300)], with: vec![description()] },
         PartBody::ChangeCluster(ClusterChange::Join {
             invitation: u64::MAX,
             replaces: Some(NodeNumber(2)),
@@ -366,24 +363,12 @@ fn invalid_increment_parts_are_refused() {
 }
 
 #[test]
-fn refusals_are_understood_between_this_version_and_released_ones() {
-    use crate::store::peer::handshake::Refusal;
-    use crate::wire::client::{self, Reply, decode_reply};
-    let payload = |bytes: &[u8]| bytes[crate::types::limits::FRAME_HEADER_BYTES..].to_vec();
-    let (error, duplicate) = (FrameKind::Error as u8, Refusal::Duplicate(HERE).to_string());
-    for (kind, code, text) in [
-        (RefusalKind::Permanent, ErrorCode::Unsupported, "another cluster"),
-        (RefusalKind::Temporary, ErrorCode::Unavailable, "not known yet"),
-        (RefusalKind::Removed, ErrorCode::NodeRemoved, "removed"),
-        (RefusalKind::Duplicate, ErrorCode::Unavailable, &duplicate),
-        (RefusalKind::TlsRequired, ErrorCode::Unsupported, "only TLS"),
-    ] {
-        let (mut new, mut released) = (Vec::new(), Vec::new());
-        Encoder::default().refusal(&mut new, kind, text);
-        client::Encoder::new().error(&mut released, 0, code, text);
-        let refused = Ok(PeerFrame::Refused(kind, text.to_owned()));
-        assert_eq!(decode(error, &payload(&new), HERE), refused);
-        assert!(kind == RefusalKind::TlsRequired || decode(error, &payload(&released), HERE) == refused);
-        assert_eq!(decode_reply(error, &payload(&new)), Ok(Reply::Error { code, text: text.to_owned() }));
+fn a_refusal_keeps_its_kind() {
+    use RefusalKind::{Duplicate, Permanent, Removed, Temporary, TlsRequired};
+    for kind in [Permanent, Temporary, Removed, Duplicate, TlsRequired] {
+        let mut frame = Vec::new();
+        Encoder::default().refusal(&mut frame, kind, "why");
+        let payload = &frame[crate::types::limits::FRAME_HEADER_BYTES..];
+        assert_eq!(decode(FrameKind::Error as u8, payload, HERE), Ok(PeerFrame::Refused(kind, "why".to_owned())));
     }
 }

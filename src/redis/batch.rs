@@ -31,7 +31,7 @@ use super::unsupported::CommandName;
 use super::words::is_valid_key;
 use super::work::Work;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Micros, UnixMillis};
+use crate::types::ids::{Micros, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, REDIS_REPLY_MICROS_MAX, REQUEST_BYTES_MAX};
 use crate::types::load::Load;
@@ -359,7 +359,7 @@ impl Batch {
 
     /// Lets each command of the round make its call.
     fn begin_round(&mut self, node: &impl Node, out: &mut Vec<u8>) {
-        let context = Context { node, has_looked_up: self.has_looked_up || node.level() < FormatLevel::TIMES };
+        let context = Context { node, has_looked_up: self.has_looked_up };
         let mut shared: BTreeMap<Call, usize> = BTreeMap::new();
         for position in self.round() {
             let mut has_keys = false;

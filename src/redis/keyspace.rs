@@ -14,7 +14,7 @@ use super::node::Context;
 use super::reply::{self, Effect, Failure, KeyResult, Outcome};
 use super::request::{Arguments, Call};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, NamespaceId};
+use crate::types::ids::NamespaceId;
 use crate::types::limits::NAMESPACE_NAME_BYTES_MAX;
 use crate::types::load::Load;
 use crate::types::namespace::Namespace;
@@ -247,11 +247,6 @@ fn refusal(set: &Namespace, context: &Context<'_>) -> Option<Failure> {
         Some(Failure::Refused(format!(
             "this is a sorted set with periods or limits, which DEL does not delete: '{name}'; use ZREM, \
              `dkc namespace clear` or `dkc namespace drop`"
-        )))
-    } else if context.node.level() < FormatLevel::NAMESPACE_SETTINGS {
-        Some(Failure::Refused(format!(
-            "this is a sorted set, which DEL deletes only once the upgrade is finished: '{name}'; run `dkc cluster \
-             finalize`"
         )))
     } else {
         None

@@ -350,9 +350,6 @@ impl Session {
             let command = match (command, &mut self.connection.transaction) {
                 (Command::Unprepared(entry, rest), _) => preparer.command(entry, rest).unwrap_or_else(Command::Refused),
                 (Command::Queued(words), Some(open)) => preparer.queue(open, words).unwrap_or_else(Command::Refused),
-                (Command::Task { work, .. }, _) if let Err(refusal) = preparer.check_level_of(&work) => {
-                    Command::Refused(refusal)
-                }
                 (command, _) => command,
             };
 

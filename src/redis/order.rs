@@ -165,7 +165,6 @@ impl<'a> Waves<'a> {
             // Commands on keys. Their locks are added below.
             Work::Read(..) => (Mode::IntentRead, Mode::Read),
             Work::Add(_)
-            | Work::Bounded { .. }
             | Work::Remove
             | Work::Numbered { .. }
             | Work::Event(_)

@@ -8,19 +8,16 @@ use std::sync::Arc;
 use super::command::Command;
 use super::command_table::{self, CommandEntry};
 use super::counter::cache::OperationCache;
-use super::counter::command::{KeyCommand, Renewal, Returned};
+use super::counter::command::Returned;
 use super::counter::plan::KeyedPlan;
-use super::counter::syntax::{self, ONE_KEY, Rejection};
+use super::counter::syntax::{ONE_KEY, Rejection};
 use super::node::Node;
 use super::reply::{Effect, Failure};
 use super::request::Size;
 use super::script::{HeldScripts, NO_SCRIPT, STEPS_MAX, ScriptCall, Scripts};
 use super::unsupported;
 use super::words::{Refusal, readable, wrong_arity};
-use super::work::Work;
-use crate::types::ids::FormatLevel;
 use crate::types::limits::REQUEST_BYTES_MAX;
-use crate::types::update::Update;
 use crate::types::user::Right;
 use crate::wire::resp::WordsOf;
 
@@ -34,8 +31,6 @@ const SMALL_TRANSACTION_BYTES_MAX: usize = 32 << 10;
 pub(super) const LARGE_TRANSACTIONS_MAX: usize = 32;
 
 const USE_A_PIPELINE: &str = "send a pipeline without MULTI (redis-py: pipeline(transaction=False))";
-const LEVEL_TOO_LOW: &str = "UNSUPPORTED expiry, SET, MULTI and scripts need a newer format level; upgrade all nodes, \
-                             and run `dkc cluster finalize`";
 
 /// Counts the large transactions of a store. Each holds a clone until it ends, or until its connection does.
 #[derive(Clone, Debug, Default)]
@@ -146,18 +141,7 @@ pub(super) struct Preparer<'a> {
 impl Preparer<'_> {
     /// What a command outside a transaction does. `rest` are the words behind its name.
     pub(super) fn command<'w>(&mut self, entry: &CommandEntry, rest: WordsOf<'w>) -> Result<Command<'w>, Refusal> {
-        let keys = Some(rest.first_only());
         let words: Vec<_> = rest.collect();
-
-        // Below the level that has operations, an `INCREX` that keeps the deadline is an update with bounds.
-        if self.node.level() < FormatLevel::DEADLINES && entry.name == "increx" {
-            let (_, command) = syntax::parse(entry.name, &words).map_err(Rejection::into_text)?;
-            if let KeyCommand::AddWithin { delta, bounds, saturates, renewal: Renewal::Keep } = command {
-                let update = if saturates { Update::Saturate(bounds) } else { Update::AddWithin(bounds) };
-                return Ok(Command::Task { set: None, keys, work: Work::Bounded { delta, update } });
-            }
-        }
-        self.check_level()?;
 
         if entry.name == "script" {
             let flushes = words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"FLUSH"));
@@ -189,7 +173,6 @@ impl Preparer<'_> {
         if !entry.takes(words.len()) {
             return Err(wrong_arity(name));
         }
-        self.check_level()?;
 
         let plan = match (entry.name, rest) {
             ("ping", []) => Ok(KeyedPlan::constant(Returned::Status("PONG".into()))),
@@ -219,26 +202,6 @@ impl Preparer<'_> {
         self.check_right(Right::Read, self.node.login_namespace()).map_err(Rejection::Unsupported)?;
         let call = ScriptCall::parse(entry.name == "evalsha", words, &self.shared.scripts)?;
         self.shared.operations.script(&call, self.steps).map_err(Rejection::Unsupported)
-    }
-
-    /// Refuses work that the format level lacks. Otherwise it would share a request with other commands, and fail them
-    /// too.
-    #[inline]
-    pub(super) fn check_level_of(&self, work: &Work) -> Result<(), Refusal> {
-        let (name, level) = match work {
-            Work::Throttle(_) => ("CL.THROTTLE", FormatLevel::THROTTLES),
-            Work::SetScores(_) => ("ZADD", FormatLevel::DEADLINES),
-            _ => return Ok(()),
-        };
-        if self.node.level() >= level {
-            return Ok(());
-        }
-        Err(format!("UNSUPPORTED {name} needs a newer format level; upgrade all nodes, and run `dkc cluster finalize`")
-            .into())
-    }
-
-    fn check_level(&self) -> Result<(), Refusal> {
-        if self.node.level() < FormatLevel::DEADLINES { Err(LEVEL_TOO_LOW.into()) } else { Ok(()) }
     }
 
     /// The gateway checks the rights of requests. This is for the script cache, which is changed without one.

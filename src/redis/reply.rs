@@ -7,7 +7,6 @@ use crate::types::ids::UnixMillis;
 use crate::types::load::{Load, RefusalReason};
 use crate::types::namespace::Limit;
 use crate::types::operation::KeyState;
-use crate::types::update::Update;
 use crate::types::user::Right;
 use crate::wire::client::{GetReply, IncrementReply, Reply, Resolution, ResolveReply, TopKReply};
 use crate::wire::resp::{Replies, RespVersion};
@@ -291,20 +290,6 @@ pub(super) fn read(kind: ReadKind, results: &[KeyResult], replies: &mut Replies<
             _ => replies.nil(),
         }
     }
-}
-
-/// The new count, and what was added.
-pub(super) fn bounded(delta: i64, update: Update, KeyResult { code, value, .. }: KeyResult, replies: &mut Replies<'_>) {
-    let (count, added) = match (code, update) {
-        (ErrorCode::Ok, _) => (value, delta),
-        (ErrorCode::OutOfBounds, Update::Saturate(bounds)) => (bounds.reached(delta, value), value),
-        (ErrorCode::OutOfBounds, _) => (value, 0),
-        (ErrorCode::Overflow, Update::Saturate(_)) => return replies.error("ERR applied increment would overflow"),
-        (code, _) => return Failure::Code(code).write(Effect::Counts, replies),
-    };
-    replies.array(2);
-    replies.integer(count);
-    replies.integer(added);
 }
 
 /// Keys and counts in one list. It is not a map, because some languages have maps without an order.

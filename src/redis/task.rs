@@ -146,7 +146,6 @@ impl Task {
                 if plan.writes { Call::Operate(namespace) } else { Call::Read(namespace, None) }
             }
             Work::Throttle(_) | Work::SetScores(_) => Call::Operate(namespace),
-            Work::Bounded { update, .. } => Call::Write(namespace, *update),
             Work::Remove => Call::Write(namespace, Update::Delete),
             Work::Numbered { number, credentials, .. } => Call::Numbered(namespace, **credentials, *number),
             Work::Event(event) => return event.call(context.node, set).inspect_err(|text| replies.refusal(text)).ok(),
@@ -299,9 +298,6 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
                 ErrorCode::OutOfBounds => replies.error(&reply::refused_count(value, Some(*delta), limit)),
                 code => Failure::Code(code).write(work.effect(), replies),
             }
-        }
-        (Work::Bounded { delta, update }, Outcome::Keys(&[result], _)) => {
-            reply::bounded(*delta, *update, result, replies);
         }
         (Work::Plan(plan), Outcome::Keys(results, limit)) => plan.reply(results, limit, replies),
         (Work::Throttle(throttle), Outcome::Keys(&[result], _)) => throttle::reply(*throttle, result, replies),

@@ -23,11 +23,6 @@ pub(super) enum Work {
     Add(i64),
     /// Conditional operations on one counter.
     Plan(Plan),
-    /// `INCREX` below the format level that has operations.
-    Bounded {
-        delta: i64,
-        update: Update,
-    },
     /// Adds to a count, exactly once however often it is sent.
     Numbered {
         delta: i64,
@@ -84,7 +79,7 @@ pub(super) enum SharedWrite {
 impl Work {
     pub(super) fn delta(&self) -> i64 {
         match self {
-            Work::Add(delta) | Work::Bounded { delta, .. } | Work::Numbered { delta, .. } => *delta,
+            Work::Add(delta) | Work::Numbered { delta, .. } => *delta,
             Work::Event(event) => event.delta,
             _ => 0,
         }
@@ -112,7 +107,7 @@ impl Work {
     /// Whether it can create a key.
     pub(super) fn creates(&self) -> bool {
         match self {
-            Work::Add(_) | Work::Bounded { .. } | Work::Numbered { .. } | Work::Event(_) => true,
+            Work::Add(_) | Work::Numbered { .. } | Work::Event(_) => true,
             Work::Plan(plan) => plan.operations().flatten().any(Case::creates),
             Work::Throttle(throttle) => throttle.creates() && !mutant!("throttles-sent-again-without-room"),
             Work::SetScores(scores) => scores.creates,
@@ -141,7 +136,6 @@ impl Work {
     pub(super) fn shared_write(&self) -> Option<SharedWrite> {
         match self {
             Work::Add(_) => Some(SharedWrite::Update(Update::Add)),
-            Work::Bounded { update, .. } => Some(SharedWrite::Update(*update)),
             Work::Event(event) => Some(SharedWrite::Events(event.update, event.ttl_seconds)),
             Work::Remove => Some(SharedWrite::Update(Update::Delete)),
             Work::Plan(plan) if plan.writes => Some(SharedWrite::Operation),
@@ -202,7 +196,7 @@ impl Work {
 
     pub(super) fn effect(&self) -> Effect {
         match self {
-            Work::Add(_) | Work::Bounded { .. } | Work::Event(_) => Effect::Counts,
+            Work::Add(_) | Work::Event(_) => Effect::Counts,
             Work::Plan(plan) => plan.effect(),
             Work::Numbered { .. } => Effect::CountsOnce,
             Work::Throttle(_) | Work::SetScores(_) => Effect::Writes,

@@ -19,6 +19,7 @@ mod dropped_zone;
 pub(crate) mod first_start;
 mod join;
 mod join_request;
+mod migration;
 mod network_wait;
 mod own_address;
 mod ports;
@@ -138,6 +139,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     // Held until the process ends: threads of stores may still write after this function has returned.
     std::mem::forget(DirectoryLock::acquire_notifying(&config.data_dir, || manager.extend_timeout())?);
     permissions::check_writable(&config.data_dir)?;
+    migration::refuse_beside_older_nodes(&config.data_dir)?;
     check_node_file(&config.data_dir);
     if !rebuild::resume(&config.data_dir, &mut |time| pause_until_signal(&event_receiver, &manager, time))? {
         return Ok(());
@@ -155,8 +157,18 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     }
 
     let Some(prepared) = Prepared::new(config, node, &event_receiver, &manager)? else { return Ok(()) };
-    let Prepared { node, nodes, back_ends, client_share, ports, admin_listener, bound, told, description, security } =
-        prepared;
+    let Prepared {
+        mut node,
+        nodes,
+        back_ends,
+        client_share,
+        ports,
+        admin_listener,
+        bound,
+        told,
+        description,
+        security,
+    } = prepared;
 
     let admin = admin_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let has_peer_port = ports.peers.iter().any(Option::is_some);
@@ -165,7 +177,8 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     let mailboxes = mailboxes.map_err(|error| ServeError::Process("open an eventfd", error))?;
     let phase = if node.opened { Phase::Starting } else { Phase::CreatingLogs };
     let adopted = Arc::new(AdoptedLevel::new(node.level));
-    let logins = Arc::new(Logins::new(node.secrets()?.accepted().cloned().collect(), adopted.clone(), nodes.clone()));
+    migration::begin(&mut node, &config.data_dir, &adopted)?;
+    let logins = Arc::new(Logins::new(node.secrets()?.accepted().cloned().collect(), nodes.clone()));
     let mut server = Server {
         executors: if back_ends.fallback.is_some() { IoMode::Threads } else { config.io },
         back_ends,
@@ -417,7 +430,6 @@ impl Server {
             logins: self.logins.clone(),
             disk: self.disk_watch.clone(),
             disk_io: self.back_ends.disk_io,
-            has_old_metric_names: config.monitoring.old_metric_names,
             stores: self.mailboxes.clone(),
         };
         let scrubber = (config.scrub_every_micros > 0).then(|| Scrubber {

@@ -18,8 +18,6 @@ use crate::types::session::Credentials;
 
 /// What the operator's key is made of.
 const OPERATOR: &[u8] = b"the right to change the cluster";
-/// What the code of an invitation is made of, besides its content.
-const INVITATION: &[u8] = b"the right to join the cluster";
 /// The same from format level 5 on.
 const ADMISSION: &[u8] = b"the right to be admitted to the cluster";
 
@@ -74,26 +72,7 @@ impl SessionSecret {
         (self.operator_key_at(revision).0 ^ key.0) == 0 || mutant!("any-operator-key")
     }
 
-    /// The message authentication code of an invitation below format level 5.
-    #[must_use]
-    pub fn invitation_mac(&self, number: u64, replaces: Option<NodeNumber>) -> u128 {
-        let mut hasher = SipHasher24::new_with_key(&self.0);
-        hasher.write(INVITATION);
-        hasher.write(&number.to_le_bytes());
-        // No node has the number 0.
-        hasher.write(&replaces.unwrap_or_default().0.to_le_bytes());
-        hasher.finish128().as_u128()
-    }
-
-    /// Whether a node of this cluster has made the invitation. 0 is no number of an invitation.
-    #[must_use]
-    pub fn has_made(&self, invitation: &Invitation) -> bool {
-        let Invitation { number, replaces, mac } = *invitation;
-        // In constant time, as above.
-        (number != 0 && (self.invitation_mac(number, replaces) ^ mac) == 0) || mutant!("any-invitation")
-    }
-
-    /// The message authentication code of an invitation from format level 5 on. It also covers the purpose.
+    /// The message authentication code of an invitation. It also covers the purpose.
     #[must_use]
     pub fn admission_code(&self, number: u64, replaces: Option<NodeNumber>, purpose: InvitationPurpose) -> u128 {
         let mut hasher = SipHasher24::new_with_key(&self.0);
@@ -141,29 +120,11 @@ mod tests {
             assert!(is_operator(secret.operator_key()));
             assert!(!is_operator(other.operator_key()));
             assert!(!is_operator(OperatorKey(secret.operator_key().0 ^ 1)));
-            assert!(!is_operator(OperatorKey(secret.invitation_mac(0, None))));
+            assert!(!is_operator(OperatorKey(secret.admission_code(0, None, InvitationPurpose::Rebuild))));
             assert!(!secret.is_operator(secret.operator_key(), Revision(1)));
         };
         check();
         assert_caught("any-operator-key", check);
-    }
-
-    #[test]
-    fn an_invitation_cannot_be_changed() {
-        let check = || {
-            let (secret, other) = (SessionSecret([7; 16]), SessionSecret([8; 16]));
-            for replaces in [None, Some(NodeNumber(3))] {
-                let invitation = Invitation { number: 5, replaces, mac: secret.invitation_mac(5, replaces) };
-                assert!(secret.has_made(&invitation));
-                assert!(!other.has_made(&invitation));
-                assert!(!secret.has_made(&Invitation { number: 6, ..invitation }));
-                assert!(!secret.has_made(&Invitation { number: 0, replaces, mac: secret.invitation_mac(0, replaces) }));
-                assert!(!secret.has_made(&Invitation { replaces: Some(NodeNumber(4)), ..invitation }));
-                assert!(!secret.has_made(&Invitation { mac: invitation.mac ^ 1, ..invitation }));
-            }
-        };
-        check();
-        assert_caught("any-invitation", check);
     }
 
     #[test]

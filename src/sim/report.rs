@@ -185,6 +185,7 @@ report! {
     images_refused: "starts from old images refused",
     duplicates_refused: "copies of running stores refused",
     unknown_nodes_refused: "nodes refused until they are known",
+    nodes_migrated: "nodes that began a migration",
     nodes_upgraded: "nodes restarted with a newer program",
     nodes_downgraded: "nodes restarted with an older program",
     finalized_too_early: "requests to finalize refused because of an older program",

@@ -8,7 +8,7 @@ use crate::client::batch::{Batch, BatchBuffers};
 use crate::client::core::{Answer, Delivery, Op};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, NamespaceId};
+use crate::types::ids::NamespaceId;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::KEY_BYTES_MAX;
 use crate::types::namespace::{Scope, TableKey};
@@ -227,8 +227,6 @@ pub struct Workload {
     /// The difference between one delta and the next.
     step: i64,
     batch_max: u64,
-    /// The cluster's format level, which says what it can do.
-    level: FormatLevel,
     has_deadlines: bool,
     has_buckets: bool,
     broker: Option<Broker>,
@@ -237,7 +235,7 @@ pub struct Workload {
 impl Workload {
     /// Chooses the number of keys and the size of the largest batch.
     #[must_use]
-    pub fn new(prng: &mut Prng, level: FormatLevel) -> Workload {
+    pub fn new(prng: &mut Prng) -> Workload {
         let count = 1 + prng.below(24);
         let long = prng.chance(1, 8);
         let key = |number: u64, prng: &mut Prng| {
@@ -253,7 +251,6 @@ impl Workload {
             next_delta: 1,
             step: 1,
             batch_max: 1 + prng.below(12),
-            level,
             has_deadlines: false,
             has_buckets: false,
             broker: None,
@@ -261,7 +258,7 @@ impl Workload {
     }
 
     /// For one of several clients that send requests at the same time: all use the same few keys, and no two use the
-    /// same delta. It has the requests of all format levels, except for conditional operations.
+    /// same delta. It has no conditional operations.
     #[must_use]
     pub fn shared(who: u64, of: u64) -> Workload {
         let keys = (0..24).map(|number| format!("k{number}").into_bytes()).collect();
@@ -270,7 +267,6 @@ impl Workload {
             next_delta: 1 + who as i64,
             step: of as i64,
             batch_max: 8,
-            level: FormatLevel::NEWEST,
             has_deadlines: false,
             has_buckets: false,
             broker: Some(Broker::default()),
@@ -329,12 +325,8 @@ impl Workload {
             0..=6 if self.has_deadlines => self.operate(prng),
             0..=12 => {
                 let count = 1 + prng.below(self.batch_max);
-                let inherits = self.level >= FormatLevel::INHERITED_BOUNDS && count.is_multiple_of(2);
-                let update = if self.level >= FormatLevel::UPDATES && prng.chance(1, 4) {
-                    update(prng, inherits)
-                } else {
-                    Update::Add
-                };
+                let inherits = count.is_multiple_of(2);
+                let update = if prng.chance(1, 4) { update(prng, inherits) } else { Update::Add };
                 let mut item = || (self.key(prng), if update == Update::Delete { 0 } else { self.delta(prng) });
                 let items = (0..count).map(|_| item()).collect();
                 ClientRequest::Increment { items, update, want_values: update != Update::Add || prng.chance(1, 2) }
@@ -343,7 +335,7 @@ impl Workload {
                 let keys = (0..1 + prng.below(4)).map(|_| self.key(prng)).collect();
                 ClientRequest::Get { keys, local: prng.chance(1, 6) }
             }
-            17 if self.level >= FormatLevel::TIMES => top_recent(prng),
+            17 => top_recent(prng),
             17..=18 => ClientRequest::TopK { k: 1 + prng.below(30) as u32, local: prng.chance(1, 6) },
             _ => ClientRequest::Status,
         }

@@ -196,7 +196,7 @@ impl Store {
         if !replica.checks.applied.is_empty() {
             self.handle_applied_checks(position);
         }
-        self.write_map(position);
+        self.write_level_and_map(position);
 
         // A new configuration allows the next step of a move. The controller learns it, and a new leader, at once.
         // Otherwise it would take the shard for one without a leader until its next poll.

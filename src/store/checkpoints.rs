@@ -310,7 +310,7 @@ impl Store {
         if let Some(position) = scheduler.shard_to_write().and_then(|shard| position_of(&self.replicas, shard)) {
             let replica = &mut self.replicas[position];
             let at = replica.group.applied_entry_id();
-            self.budget.charge(Job::Checkpoints, scheduler.grow(&mut replica.machine, at, self.cluster.level()));
+            self.budget.charge(Job::Checkpoints, scheduler.grow(&mut replica.machine, at));
             self.memory.update(replica);
         }
     }

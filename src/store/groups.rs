@@ -28,7 +28,7 @@ use crate::store::output::{Broadcast, ReplicaEvent};
 use crate::store::peer::PeerMessage;
 use crate::store::peer::outbox::Shortages;
 use crate::store::replica::Replica;
-use crate::types::ids::{FormatLevel, Micros, NodeId, ReplicaId, ShardId};
+use crate::types::ids::{Micros, NodeId, ReplicaId, ShardId};
 use crate::types::limits::{APPEND_BYTES_TARGET, APPEND_ENTRIES_MAX, MAINTENANCE_MICROS};
 use crate::types::location::StoreLocation;
 use crate::types::prng::mix;
@@ -267,15 +267,14 @@ impl Store {
 
         let log_stalled = self.disk_health.log_stalls(self.now);
         let disk_full = self.disk_health.was_full_lately(self.now);
-        let knows_idle_groups = self.cluster.level() >= FormatLevel::SPLITS;
 
         while let Some(shard) = self.schedule.next_due(self.now) {
             let Some(position) = self.position_of(shard) else { continue };
 
             // The group knows nothing of the store around it, so it is told the conditions.
             let campaigns_full = self.schedule.campaigns_besides(shard) >= STORE_CAMPAIGNS_MAX;
-            let may_idle =
-                knows_idle_groups && !(shard == ShardId::META && self.cluster.must_replace_controller_fast());
+            let must_stay_active = shard == ShardId::META && self.cluster.must_replace_controller_fast();
+            let may_idle = !must_stay_active && !mutant!("groups-never-idle");
             let is_sick = self.health.marks.of(self.now, self.cluster.here.node).is_some();
             let replica = &mut self.replicas[position];
             let leads_last = disk_full || is_sick || replica.checks.is_quarantined;

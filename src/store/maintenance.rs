@@ -9,7 +9,7 @@ use crate::store::health::followers::Followers;
 use crate::store::replica::Replica;
 use crate::store::shutdown::Shutdown;
 use crate::types::cluster::Placement;
-use crate::types::ids::{FormatLevel, Micros, ShardId};
+use crate::types::ids::{Micros, ShardId};
 use crate::types::limits::ENTRY_BYTES_TARGET;
 
 /// A sweep visits this many keys in one unit of work: it reads only their deadlines.
@@ -221,11 +221,10 @@ impl Store {
         let now = self.now;
         let pass_micros = self.config.scrub_every_micros;
         let is_disk_full = self.is_disk_full();
-        let has_level = self.cluster.level() >= FormatLevel::CALLS || mutant!("checks-below-their-level");
         let replica = &mut self.replicas[position];
         let effects = &mut self.effects;
         let events = &mut self.output.events;
-        let is_on = pass_micros > 0 && has_level && replica.group.has_applied_own_term();
+        let is_on = pass_micros > 0 && replica.group.has_applied_own_term();
         if !is_on {
             return;
         }

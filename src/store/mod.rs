@@ -215,6 +215,15 @@ impl StoreConfig {
         WalIdentity { cluster: self.cluster, node: self.node, store: self.store }
     }
 
+    /// The format level that the cluster gets without `finalize`. A server adopts [`FormatLevel::OLDEST`] before it opens
+    /// its stores, so that no program that is too old for the raised level can start there again.
+    fn starting_level(&self) -> FormatLevel {
+        if mutant!("migrated-to-the-newest-level") && self.adopted_level >= FormatLevel::OLDEST {
+            return FormatLevel::NEWEST;
+        }
+        self.level.max(self.adopted_level.min(FormatLevel::OLDEST))
+    }
+
     /// The location of the store.
     #[must_use]
     pub fn location(&self) -> StoreLocation {
@@ -347,7 +356,7 @@ impl Store {
 
         // The log needs only the entries after the kept checkpoints.
         kept.iter().for_each(|one| wal.release(one.shard, one.usable.released()));
-        wal.merge_segments(dir.log(), config.adopted_level > FormatLevel::FIRST)?;
+        wal.merge_segments(dir.log())?;
         for KeptCheckpoints { shard, usable, unreadable } in kept {
             let begins = usable.newest.map_or(Index(0), |newest| newest.from.index);
             let newest_at = wal.total_disk_bytes_before(shard, begins);
@@ -634,8 +643,8 @@ impl Store {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let ready = |replica: &Replica| {
-            let lacks_state =
-                replica.machine.lacks_map() || (replica.shard == ShardId::META && self.cluster.awaits_users());
+            let awaits_entries = replica.machine.level() < self.config.starting_level() || self.cluster.awaits_users();
+            let lacks_state = replica.machine.lacks_map() || (replica.shard == ShardId::META && awaits_entries);
             replica.has_peers() || (replica.group.leads_alone() && !lacks_state)
         };
         self.wal.poisoned().is_none() && self.replicas.iter().all(ready)

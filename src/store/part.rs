@@ -14,7 +14,7 @@ use crate::cluster::namespaces::Namespaces;
 use crate::sessions::registry::Registered;
 use crate::sessions::window::{Attachment, RequestOutcome};
 use crate::store::command::level_of_part;
-use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
+use crate::types::cluster::{ClusterChange, ClusterStatus};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
@@ -101,11 +101,11 @@ pub enum RequestClass {
     },
 }
 
-/// Nodes before version 0.4.0 send no class. They take a write above this size for bulk.
+/// Without a class, a write above this size is bulk.
 const UNCLASSIFIED_BYTES_MAX: usize = 1 << 10;
 
 impl PartRequest {
-    /// A part whose class no gateway has stated. It gets the class that nodes before version 0.4.0 would give it.
+    /// A part whose class no gateway has stated. Long reads and large writes are bulk.
     #[inline]
     #[must_use]
     pub fn new(ticket: Ticket, shard: ShardId, body: PartBody) -> PartRequest {
@@ -229,15 +229,8 @@ pub enum PartBody {
     AdoptLevel(FormatLevel),
     /// Raise the cluster's format level. Asked of the meta shard, once all nodes have adopted that level.
     RaiseLevel(FormatLevel),
-    /// Describe the cluster. Asked of the meta shard's leader, like the next two.
+    /// Describe the cluster. Asked of the meta shard's leader, like the next one.
     DescribeCluster,
-    /// Say what would move if some nodes left and others joined. Changes nothing.
-    PlanCluster {
-        /// The nodes that would leave.
-        without: Vec<NodeNumber>,
-        /// The nodes that would join.
-        with: Vec<NodeDescription>,
-    },
     /// Change the cluster.
     ChangeCluster(ClusterChange),
     /// A control request, as the client has sent it (`store/calls.rs`).
@@ -313,31 +306,26 @@ impl PartBody {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub fn spec(&self) -> PartSpec {
         use Target::{Controller, Counting, Meta, Store};
-        let read = |target, level| PartSpec { target, level, is_read: true };
+        let read = |target| PartSpec { target, level: FormatLevel::OLDEST, is_read: true };
         let write = |target, level| PartSpec { target, level, is_read: false };
-        // Fields that a part has gained are optional: an older program ignores them.
-        let first = FormatLevel::FIRST;
-        let clusters = FormatLevel::CLUSTERS;
-        let times = FormatLevel::TIMES;
+        let oldest = FormatLevel::OLDEST;
         match self {
             PartBody::Increment { encoded, .. } => write(Counting, level_of_part(encoded)),
-            PartBody::Attach { .. } | PartBody::Resolve(_) => write(Counting, first),
-            PartBody::LearnNamespaces(list) if list.settings.is_some() => {
-                write(Counting, FormatLevel::NAMESPACE_SETTINGS)
+            PartBody::Attach { .. } | PartBody::Resolve(_) | PartBody::LearnNamespaces(_) => write(Counting, oldest),
+            PartBody::Get { .. }
+            | PartBody::TopK { .. }
+            | PartBody::TopRecent { .. }
+            | PartBody::Scan(_)
+            | PartBody::Scoped(..) => read(Counting),
+            PartBody::OpenSession { .. } | PartBody::CloseSession { .. } | PartBody::ForgetSession { .. } => {
+                write(Meta, oldest)
             }
-            PartBody::LearnNamespaces(_) => write(Counting, times),
-            PartBody::TopK { floor: Some(_), .. } => read(Counting, FormatLevel::TOP_FLOORS),
-            PartBody::Get { .. } | PartBody::TopK { .. } | PartBody::Scan(_) => read(Counting, first),
-            PartBody::TopRecent { .. } | PartBody::Scoped(..) => read(Counting, times),
-            PartBody::OpenSession { .. } | PartBody::CloseSession { .. } => write(Meta, first),
-            PartBody::ForgetSession { .. } => write(Meta, clusters),
-            PartBody::RaiseLevel(level) => write(Meta, clusters.max(*level)),
+            PartBody::RaiseLevel(level) => write(Meta, *level),
             PartBody::ChangeCluster(change) => write(Meta, change.level()),
-            PartBody::ListSessions { .. } => read(Meta, clusters),
-            PartBody::ListNamespaces => read(Meta, times),
-            PartBody::DescribeCluster | PartBody::PlanCluster { .. } => read(Controller, clusters),
-            PartBody::Status(_) => read(Store, first),
-            PartBody::AskLevel(level) | PartBody::AdoptLevel(level) => write(Store, clusters.max(*level)),
+            PartBody::ListSessions { .. } | PartBody::ListNamespaces => read(Meta),
+            PartBody::DescribeCluster => read(Controller),
+            PartBody::Status(_) => read(Store),
+            PartBody::AskLevel(level) | PartBody::AdoptLevel(level) => write(Store, *level),
             PartBody::Call(call) => PartSpec::of_call(call),
         }
     }
@@ -474,17 +462,6 @@ pub enum PartResult {
     NamespacesLearned,
     /// The state of the cluster.
     Cluster(Box<ClusterStatus>),
-    /// What a change of the nodes would move.
-    ClusterPlan {
-        /// Number of replicas that would move.
-        replicas: u32,
-        /// Their bytes.
-        bytes: u64,
-        /// The bytes that the busiest store would receive.
-        busiest_bytes: u64,
-        /// What would not be possible, and why: one line for people each.
-        problems: Vec<String>,
-    },
     /// The cluster was changed, by this copy of the part or by an earlier one.
     ClusterChanged {
         /// The node that the change is about; 0: none.

@@ -12,7 +12,7 @@ use crate::store::part::{PartBody, PartResult, RequestClass, Ticket};
 use crate::store::replica::{ENTRY_OVERHEAD_BYTES, EntryTime, WaitingPart};
 use crate::store::{Store, command};
 use crate::types::error::ErrorCode;
-use crate::types::ids::ShardId;
+use crate::types::ids::{FormatLevel, ShardId};
 use crate::types::limits::ENTRY_BYTES_TARGET;
 use crate::wal::record::RECORD_HEADER_BYTES;
 
@@ -50,6 +50,11 @@ impl Store {
         // pipelines that clients have begun.
         if self.shutdown.is_some() && is_remote {
             return refused(ErrorCode::ShuttingDown);
+        }
+
+        // The meta shard's first format level lacks most entries. Its leader is about to raise the level.
+        if replica.shard == ShardId::META && replica.machine.level() == FormatLevel::FIRST {
+            return Intake::Answered(replica.postpone(body));
         }
 
         // This part names a period that never begins, so that it can only repeat an answer. An entry without a time
@@ -100,7 +105,7 @@ impl Store {
             _ => true,
         };
         let is_bulk = class != RequestClass::Light;
-        let Ok(part) = WaitingPart::new(ticket, body, replica.machine.level()) else {
+        let Ok(part) = WaitingPart::new(ticket, body) else {
             return refused(ErrorCode::Unsupported);
         };
         if RECORD_HEADER_BYTES + part.encoded.len() + ENTRY_OVERHEAD_BYTES > self.wal.record_bytes_max() {
@@ -186,7 +191,7 @@ impl Store {
             if time.millis.is_none() {
                 let replica = &mut self.replicas[position];
                 if untimed.insert(shard) {
-                    replica.postpone_timed_parts(routing_seed, self.cluster.level(), &mut self.output.replies);
+                    replica.postpone_timed_parts(routing_seed, &mut self.output.replies);
                 }
                 if replica.has_waiting() && replica.may_get_deadlines(self.clock.at(self.now, &self.cluster)) {
                     blocked.push(shard);
@@ -259,20 +264,29 @@ impl Store {
         self.proposing.extend(blocked);
     }
 
-    /// The first leader of the meta shard logs the format level and the cluster map that the cluster was created with.
-    pub(super) fn write_map(&mut self, position: usize) {
+    /// The leader of the meta shard logs what a cluster needs before it can serve: the format level that it was created
+    /// with or is migrated to, and the cluster map.
+    pub(super) fn write_level_and_map(&mut self, position: usize) {
+        let level = self.config.starting_level();
         let replica = &mut self.replicas[position];
+        let lacks_level = replica.shard == ShardId::META && replica.machine.level() < level;
         let group = &mut replica.group;
-        if replica.machine.lacks_map() && group.has_applied_own_term() && group.applied() == group.last() {
-            if replica.machine.level() < self.config.level {
-                let mut level = Vec::new();
-                command::begin_meta(&mut level, 0);
-                level.extend(command::level_part(self.config.level));
-                let _ = group.propose(level, &mut self.effects);
-            }
-            let map = command::map(&self.config.founding_map.encode());
-            // Refused only if this replica no longer leads. Then the next leader writes it.
-            let _ = group.propose(map, &mut self.effects);
+        if !(lacks_level || replica.machine.lacks_map())
+            || !group.has_applied_own_term()
+            || group.applied() < group.last()
+        {
+            return;
+        }
+
+        // These are refused only if this replica no longer leads. Then the next leader writes them.
+        if lacks_level && !mutant!("old-data-not-migrated") {
+            let mut entry = Vec::new();
+            command::begin_meta(&mut entry, 0);
+            entry.extend(command::level_part(level));
+            let _ = group.propose(entry, &mut self.effects);
+        }
+        if replica.machine.lacks_map() {
+            let _ = group.propose(command::map(&self.config.founding_map.encode()), &mut self.effects);
         }
     }
 }

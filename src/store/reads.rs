@@ -253,7 +253,6 @@ impl Store {
             | PartBody::AdoptLevel(_)
             | PartBody::RaiseLevel(_)
             | PartBody::DescribeCluster
-            | PartBody::PlanCluster { .. }
             | PartBody::ChangeCluster(_) => {
                 let body = PartResult::Refused { code: ErrorCode::Unsupported };
                 return self.output.replies.push(PartReply { ticket, shard, body });

@@ -41,7 +41,7 @@ use crate::store::meta::cluster_view::{ClusterView, MetaLeader, Outgoing};
 use crate::store::output::ReplicaEvent;
 use crate::store::part::PartResult;
 use crate::store::replica::{Replica, position_of};
-use crate::types::ids::{EntryId, FormatLevel, Index, Micros, ReplicaId, ShardId};
+use crate::types::ids::{EntryId, Index, Micros, ReplicaId, ShardId};
 use crate::types::limits::MAINTENANCE_MICROS;
 use crate::types::location::StoreLocation;
 use crate::wal::{GroupState, Record, Wal};
@@ -184,8 +184,8 @@ impl Store {
     }
 
     fn may_split(&self, replica: &Replica) -> bool {
-        let is_allowed = self.cluster.level() >= FormatLevel::SPLITS
-            && (self.config.founding_map.children_of(replica.shard).is_some() || mutant!("splits-at-any-width"));
+        let is_allowed =
+            self.config.founding_map.children_of(replica.shard).is_some() || mutant!("splits-at-any-width");
 
         // The children's checkpoints need disk space before the parent's are freed.
         let is_ready = |peer: PeerView| {

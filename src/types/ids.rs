@@ -217,6 +217,9 @@ impl FormatLevel {
     pub const QUOTAS: FormatLevel = FormatLevel(10);
     /// The log reuses segment files without zero-filling them.
     pub const LOG_REUSE: FormatLevel = FormatLevel(11);
+    /// The lowest level at which a cluster serves. Older data is migrated to it when it is opened, so only decoders and
+    /// the replay of old entries need the levels below.
+    pub const OLDEST: FormatLevel = FormatLevel(11);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(12);
 }

@@ -22,7 +22,7 @@ pub struct StoreStatus {
     /// Bytes of the log that are durable.
     pub log_durable_bytes: u64,
     /// How long log writes have been stalled: no progress although something waits for them. 0 if nothing waits.
-    #[cfg_attr(feature = "serde", serde(flatten, serialize_with = "json::log_waits"))]
+    #[cfg_attr(feature = "serde", serde(rename = "log_stalled_micros"))]
     pub log_waits_micros: u64,
     /// Segment files on disk, including those prepared for later use.
     pub segments: u32,
@@ -125,14 +125,14 @@ pub struct PeerStatus {
     /// Which replica.
     pub replica: ReplicaId,
     /// Its location.
-    #[cfg_attr(feature = "serde", serde(flatten, serialize_with = "json::place"))]
+    #[cfg_attr(feature = "serde", serde(rename = "location"))]
     pub place: StoreLocation,
     /// Whether it is a voter.
     pub is_voter: bool,
     /// The last index up to which its durable log matches the leader's.
     pub matched_index: Index,
     /// How long ago it last replied.
-    #[cfg_attr(feature = "serde", serde(flatten, serialize_with = "json::silent"))]
+    #[cfg_attr(feature = "serde", serde(rename = "contact_age_micros"))]
     pub silent_micros: u64,
     /// It has lost log entries that it had acknowledged. The leader sends it nothing more: its node has to be replaced.
     pub is_lost: bool,
@@ -157,7 +157,7 @@ pub struct ShardStatus {
     /// Location of the leader, if this replica knows it.
     pub leader: Option<StoreLocation>,
     /// How long ago this replica last had contact with its leader; if it leads, with a quorum.
-    #[cfg_attr(feature = "serde", serde(flatten, serialize_with = "json::word"))]
+    #[cfg_attr(feature = "serde", serde(rename = "leader_contact_age_micros"))]
     pub word_micros: u64,
     /// If it leads: the state of the other replicas.
     pub peers: Vec<PeerStatus>,
@@ -169,7 +169,7 @@ pub struct ShardStatus {
     pub commit_index: Index,
     /// Whether it has caught up: within the last [`CAUGHT_UP_MICROS_MAX`](crate::types::limits::CAUGHT_UP_MICROS_MAX)
     /// it had everything that was committed.
-    #[cfg_attr(feature = "serde", serde(flatten, serialize_with = "json::in_step"))]
+    #[cfg_attr(feature = "serde", serde(rename = "caught_up"))]
     pub in_step: bool,
     /// Index of the last entry applied to the counters.
     pub applied_index: Index,
@@ -211,15 +211,12 @@ impl ShardStatus {
     }
 }
 
-/// Fields that JSON has under two names.
-///
-/// - Hashes need all 64 bits, but most JSON parsers keep only 53 bits of a number (RFC 8259, section 6). So each hash
-///   is written as text, too.
-/// - Some names of the first release are not the usual ones. Programs may read them, so both are written.
+/// Hashes need all 64 bits, but most JSON parsers keep only 53 bits of a number (RFC 8259, section 6). So each hash is
+/// written as text, too.
 #[cfg(feature = "serde")]
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde hands over references")]
 mod json {
-    use super::{KeyHash, StoreLocation};
+    use super::KeyHash;
     use serde::ser::SerializeMap;
     use serde::{Serialize, Serializer};
 
@@ -229,26 +226,6 @@ mod json {
 
     pub(super) fn range_end<S: Serializer>(hash: &KeyHash, serializer: S) -> Result<S::Ok, S::Error> {
         both(("range_end", &hash.0), ("range_end_hex", &format!("{:016x}", hash.0)), serializer)
-    }
-
-    pub(super) fn log_waits<S: Serializer>(micros: &u64, serializer: S) -> Result<S::Ok, S::Error> {
-        both(("log_waits_micros", micros), ("log_stalled_micros", micros), serializer)
-    }
-
-    pub(super) fn word<S: Serializer>(micros: &u64, serializer: S) -> Result<S::Ok, S::Error> {
-        both(("word_micros", micros), ("leader_contact_age_micros", micros), serializer)
-    }
-
-    pub(super) fn silent<S: Serializer>(micros: &u64, serializer: S) -> Result<S::Ok, S::Error> {
-        both(("silent_micros", micros), ("contact_age_micros", micros), serializer)
-    }
-
-    pub(super) fn in_step<S: Serializer>(in_step: &bool, serializer: S) -> Result<S::Ok, S::Error> {
-        both(("in_step", in_step), ("caught_up", in_step), serializer)
-    }
-
-    pub(super) fn place<S: Serializer>(place: &StoreLocation, serializer: S) -> Result<S::Ok, S::Error> {
-        both(("place", place), ("location", place), serializer)
     }
 
     fn both<S: Serializer>(
@@ -264,25 +241,8 @@ mod json {
 
     #[cfg(test)]
     mod tests {
-        use super::super::{PeerStatus, ShardStatus, StoreStatus};
+        use super::super::ShardStatus;
         use super::KeyHash;
-
-        #[test]
-        fn fields_of_the_first_release_also_have_their_usual_names() {
-            let shard = ShardStatus { in_step: true, word_micros: 1, ..ShardStatus::default() };
-            let peer = PeerStatus { silent_micros: 2, ..PeerStatus::default() };
-            let store = StoreStatus { log_waits_micros: 3, ..StoreStatus::default() };
-            let text = serde_json::to_string(&(shard, peer, store)).expect("JSON");
-            for expected in [
-                r#""in_step":true,"caught_up":true"#,
-                r#""word_micros":1,"leader_contact_age_micros":1"#,
-                r#""place":{"node":0,"store":0},"location":{"node":0,"store":0}"#,
-                r#""silent_micros":2,"contact_age_micros":2"#,
-                r#""log_waits_micros":3,"log_stalled_micros":3"#,
-            ] {
-                assert!(text.contains(expected), "{expected} is missing in {text}");
-            }
-        }
 
         #[test]
         fn hash_ranges_are_exact_for_every_json_parser() {

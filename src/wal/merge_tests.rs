@@ -13,15 +13,11 @@ const SHARD: ShardId = ShardId(1);
 
 /// A start as a store does it. Entries up to `released` are not needed.
 fn start(dir: &mut MemoryDir, released: u64) -> (Wal, Vec<Record>) {
-    start_with(dir, released, true)
-}
-
-fn start_with(dir: &mut MemoryDir, released: u64, may_leave_gap: bool) -> (Wal, Vec<Record>) {
     let opened_before = dir.files.keys().any(|name| name.ends_with(".wal"));
     let (recovered, records) = dir.recover(opened_before).expect("the log can be trusted");
     let mut wal = Wal::new(IDENTITY, CONFIG, &recovered);
     wal.release(SHARD, Index(released));
-    wal.merge_segments(dir, may_leave_gap).expect("the directory answers");
+    wal.merge_segments(dir).expect("the directory answers");
     (wal, records)
 }
 
@@ -110,30 +106,6 @@ fn recovery_skips_and_removes_leftover_merged_segments() {
 }
 
 /// A node may go back to the first release until its cluster's formats are finalized.
-#[test]
-fn a_log_that_the_first_release_may_have_to_read_has_no_gap() {
-    let (mut dir, mut shard) = (MemoryDir::default(), shard());
-    lives(&mut dir, &mut shard, &[20], 2_000);
-    for _ in 0..3 {
-        let (mut wal, _) = dir.open();
-        wal.append(shard.entry(1, 10));
-        dir.drive(&mut wal, NOW);
-    }
-    dir.recover(true).expect("it removes what was only prepared");
-    let before = dir.files.clone();
-    start_with(&mut dir, 0, false);
-    assert!(dir.files == before);
-    let (mut dir, mut shard) = (MemoryDir::default(), self::shard());
-    lives(&mut dir, &mut shard, &[1], 10);
-    for _ in 0..9 {
-        let (mut wal, _) = start_with(&mut dir, 0, false);
-        wal.append(shard.entry(1, 10));
-        dir.drive(&mut wal, NOW);
-    }
-    start_with(&mut dir, 0, false);
-    assert_eq!(epochs(&dir).len(), 1, "with nothing before them they are merged all the same");
-}
-
 #[test]
 fn released_segments_are_removed_at_startup_before_a_new_one_is_allocated() {
     let (mut dir, mut shard) = (MemoryDir::default(), shard());

@@ -169,7 +169,7 @@ fn keep_log_retains_every_entry_across_restarts() {
         let (recovered, _) = dir.recover(true).unwrap();
         let mut wal = Wal::new(IDENTITY, config, &recovered);
         wal.release(shard.shard, Index(shard.last));
-        wal.merge_segments(&mut dir, true).unwrap();
+        wal.merge_segments(&mut dir).unwrap();
         wal.append(shard.hard_state(1));
         for _ in 0..100 {
             wal.append(shard.entry(1, 3_000));

@@ -35,7 +35,7 @@ pub use reply::{
 };
 
 use crate::mutant::mutant;
-use crate::types::cluster::{ClusterChange, NodeDescription};
+use crate::types::cluster::ClusterChange;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
@@ -47,7 +47,7 @@ use crate::types::limits::{
     SESSIONS_LISTED_MAX, TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX,
 };
 use crate::types::namespace::{Namespace, NamespaceChange, Scope};
-use crate::types::operator::{Invitation, OperatorKey, PlannedNode};
+use crate::types::operator::{OperatorKey, PlannedNode};
 use crate::types::prng::mix;
 use crate::types::update::{Bounds, OwnBound, Update};
 use crate::types::user::{LoginError, Token};
@@ -178,13 +178,6 @@ pub enum Request<'a> {
         leaving: Vec<NodeNumber>,
         /// The nodes that would join.
         joining: Vec<PlannedNode>,
-    },
-    /// Join the cluster as a new node.
-    JoinCluster {
-        /// The invitation.
-        invitation: Invitation,
-        /// The node.
-        description: NodeDescription,
     },
 }
 
@@ -452,7 +445,6 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
         Some(FrameKind::PlanCluster) => PlanCluster::decode(payload)
             .map(|PlanCluster { leaving, joining }| Request::PlanCluster { leaving, joining }),
         Some(FrameKind::Call) => AnyControl::decode(payload).map(Request::Call),
-        Some(FrameKind::JoinCluster) => cluster::decode_join(root(payload, 1)?),
 
         // Sessions.
         Some(FrameKind::OpenSession) => decode_open(root(payload, 1)?),

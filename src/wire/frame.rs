@@ -61,8 +61,6 @@ pub enum FrameKind {
     ChangeCluster = 16,
     /// Ask what would move if nodes left and joined.
     PlanCluster = 17,
-    /// Join the cluster as a new node.
-    JoinCluster = 18,
     /// Add deltas within bounds, or delete keys.
     Update = 19,
     /// Read the TopK of a time window.
@@ -124,8 +122,6 @@ pub enum FrameKind {
     ChangeClusterReply = 144,
     /// The reply to `PlanCluster`.
     PlanClusterReply = 145,
-    /// The reply to `JoinCluster`.
-    JoinClusterReply = 146,
     /// The reply to `Namespaces`.
     NamespacesReply = 149,
     /// The reply to `Call`.
@@ -141,7 +137,7 @@ pub enum FrameKind {
 }
 
 impl FrameKind {
-    const ALL: [FrameKind; 54] = [
+    const ALL: [FrameKind; 52] = [
         FrameKind::Hello,
         FrameKind::Increment,
         FrameKind::Get,
@@ -158,7 +154,6 @@ impl FrameKind {
         FrameKind::ClusterStatus,
         FrameKind::ChangeCluster,
         FrameKind::PlanCluster,
-        FrameKind::JoinCluster,
         FrameKind::Update,
         FrameKind::TopRecent,
         FrameKind::Namespaces,
@@ -188,7 +183,6 @@ impl FrameKind {
         FrameKind::ClusterStatusReply,
         FrameKind::ChangeClusterReply,
         FrameKind::PlanClusterReply,
-        FrameKind::JoinClusterReply,
         FrameKind::NamespacesReply,
         FrameKind::CallReply,
         FrameKind::PeerWelcome,

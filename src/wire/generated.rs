@@ -270,9 +270,9 @@ impl UpdateKind {
   /// Delete the key. The delta must be 0.
   pub const Delete: Self = Self(2);
   /// Like AddWithin, but the request supplies only the bound selected by `own_bound`. The shard takes any other bound
-  /// from the namespace. Requires format level 7.
+  /// from the namespace.
   pub const AddInheriting: Self = Self(3);
-  /// Like Saturate, but inherits bounds as AddInheriting does. Requires format level 7. If the minimum would exceed the
+  /// Like Saturate, but inherits bounds as AddInheriting does. If the minimum would exceed the
   /// maximum, the namespace's bound takes precedence. The reply reports the bounds of only one shard, and shards can
   /// disagree while the namespace's settings are changing, so send a single key if you need to know the value at which
   /// its count was capped.
@@ -470,8 +470,8 @@ impl Guard {
   pub const TimeLeft: Self = Self(4);
   /// The key's deadline, in milliseconds since 1970, is between `millis_minimum` and `millis_maximum`.
   pub const Deadline: Self = Self(5);
-  /// Treats the key as a token bucket instead of testing a condition. The case must be the only one in its operation,
-  /// and requires format level 9. `count_minimum` holds the rate, `millis` the rate's period, `count_maximum` the
+  /// Treats the key as a token bucket instead of testing a condition. The case must be the only one in its operation.
+  /// `count_minimum` holds the rate, `millis` the rate's period, `count_maximum` the
   /// burst, and `count` the cost.
   pub const Throttle: Self = Self(6);
 
@@ -1058,9 +1058,9 @@ impl NamespacesVerb {
   pub const Clear: Self = Self(2);
   /// Permanently remove `namespace` with all its keys.
   pub const Drop: Self = Self(3);
-  /// Like Drop, but fails with Refused if `namespace` has periods or bounds. Requires format level 4.
+  /// Like Drop, but fails with Refused if `namespace` has periods or bounds.
   pub const DropPlain: Self = Self(4);
-  /// Change the bounds or the retention of `namespace`, and keep its counts. Requires format level 4.
+  /// Change the bounds or the retention of `namespace`, and keep its counts.
   pub const Set: Self = Self(5);
 
   pub const ENUM_MIN: u8 = 0;
@@ -1443,7 +1443,7 @@ impl ClusterChangeKind {
   pub const Recommission: Self = Self(2);
   /// Replace all settings with `settings`.
   pub const Configure: Self = Self(3);
-  /// Split all shards until there are at least `min_shards`. 0 removes the setting. Requires format level 6.
+  /// Split all shards until there are at least `min_shards`. 0 removes the setting.
   pub const SetMinShards: Self = Self(4);
 
   pub const ENUM_MIN: u8 = 0;
@@ -5741,14 +5741,14 @@ impl ::core::fmt::Debug for IncrementRequest<'_> {
 pub enum UpdateRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Increments keys within bounds, or deletes keys. Kind 19. Requires format level 2. The reply is an IncrementReply
+/// Increments keys within bounds, or deletes keys. Kind 19. The reply is an IncrementReply
 /// (kind 130) with `values`. A server that does not recognize this kind replies with Unsupported, so a bound is never
 /// ignored.
 ///
 /// If a count would go out of bounds, the outcome is OutOfBounds. With AddWithin, the key's entry in `values` is then
 /// the unchanged count; a missing key is treated as 0 and is not created. With Saturate, the entry is the amount
-/// actually added. The new count is `maximum` if that amount is less than the delta, and `minimum` if it is greater. At
-/// format level 4 and above, if the amount does not fit in 64 bits, the outcome is Overflow and the count is unchanged.
+/// actually added. The new count is `maximum` if that amount is less than the delta, and `minimum` if it is greater. If
+/// the amount does not fit in 64 bits, the outcome is Overflow and the count is unchanged.
 ///
 /// For a delete, the entry in `values` is the deleted key's count. If the key did not exist, the outcome is NoKey.
 pub struct UpdateRequest<'a> {
@@ -6009,7 +6009,7 @@ impl ::core::fmt::Debug for UpdateRequest<'_> {
 pub enum EventsRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Applies events, which are increments with ids. Kind 24. Requires format level 7. The reply is an IncrementReply
+/// Applies events, which are increments with ids. Kind 24. The reply is an IncrementReply
 /// (kind 130) whose `values` are the current counts. An event whose id is already known changes nothing. Its outcome is
 /// Duplicate, RefusedBefore or OtherDelta, or Overflow if the original event overflowed.
 pub struct EventsRequest<'a> {
@@ -6290,7 +6290,7 @@ impl ::core::fmt::Debug for EventsRequest<'_> {
 pub enum OperateRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Applies conditional operations, each to a single key. Kind 23. Requires format level 6. The reply is an
+/// Applies conditional operations, each to a single key. Kind 23. The reply is an
 /// IncrementReply (kind 130) with `operations`. Each operation applies the first of its cases whose guard holds, if
 /// any. All operations on the same key are applied in order, in one log entry. In a namespace with periods, cases that
 /// set a deadline are refused with Unsupported.
@@ -6614,7 +6614,7 @@ impl<'a> IncrementReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i64>>>(IncrementReply::VT_VALUES, None)}
   }
-  /// The bounds that were in effect. Set at format level 4 and above, if an increment in a namespace has the outcome
+  /// The bounds that were in effect. Set if an increment in a namespace has the outcome
   /// OutOfBounds.
   #[inline]
   pub fn minimum(&self) -> i64 {
@@ -7258,7 +7258,7 @@ impl<'a> TopKRequest<'a> {
     unsafe { self._tab.get::<u64>(TopKRequest::VT_AT, Some(0)).unwrap()}
   }
   /// Requests only `totals` and `expiring`. While many keys are expiring, both may include expired keys that have not
-  /// been deleted yet. `k` must still be valid, because older servers ignore this field.
+  /// been deleted yet. `k` must still be valid.
   #[inline]
   pub fn size_only(&self) -> bool {
     // Safety:
@@ -7267,8 +7267,7 @@ impl<'a> TopKRequest<'a> {
     unsafe { self._tab.get::<bool>(TopKRequest::VT_SIZE_ONLY, Some(false)).unwrap()}
   }
   /// If true, the read waits for an expired key to be deleted only if its count is at least the lowest count in the
-  /// reply. The keys and counts are exact, but `totals` and `expiring` may include other expired keys. Older servers,
-  /// and servers below format level 8, wait for all expired keys to be deleted.
+  /// reply. The keys and counts are exact, but `totals` and `expiring` may include other expired keys.
   #[inline]
   pub fn keys_only(&self) -> bool {
     // Safety:
@@ -7276,7 +7275,7 @@ impl<'a> TopKRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(TopKRequest::VT_KEYS_ONLY, Some(false)).unwrap()}
   }
-  /// Leaves `parts` empty, so that the reply does not grow with the number of shards. Older servers ignore this field.
+  /// Leaves `parts` empty, so that the reply does not grow with the number of shards.
   #[inline]
   pub fn without_parts(&self) -> bool {
     // Safety:
@@ -7677,7 +7676,7 @@ pub enum TopRecentRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
 /// Reads the trending keys: those whose counts grew most in a recent window of minutes, hours or days. Kind 20.
-/// Requires format level 3. An increase is measured from the key's lowest count in the window.
+/// An increase is measured from the key's lowest count in the window.
 ///
 /// The reply is a TopKReply (kind 132) whose `counts` are lower bounds on the increases. The reply lists only keys that
 /// are known to have grown, so there may be fewer than `k`. Even if the list is empty, an unlisted key may have grown
@@ -8095,8 +8094,7 @@ impl<'a> OpenSessionReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(OpenSessionReply::VT_RESUMED, Some(false)).unwrap()}
   }
-  /// Whether the session tracks its input. False if the session name predates input tracking, or if the cluster is at
-  /// format level 0.
+  /// Whether the session tracks its input. False if the session name predates input tracking.
   #[inline]
   pub fn tracks_input(&self) -> bool {
     // Safety:
@@ -8579,7 +8577,7 @@ pub enum CloseSessionRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
 /// Closes a session. Kind 8. The client declares that all requests up to `progress` have finished, and that it has sent
-/// no later ones. At format level 1 and above, the session ends and its slot is freed. A session name keeps its
+/// no later ones. The session ends and its slot is freed. A session name keeps its
 /// progress indefinitely, and reopening the name starts a new session from that point.
 pub struct CloseSessionRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
@@ -9205,7 +9203,7 @@ impl ::core::fmt::Debug for ListSessionsReply<'_> {
 pub enum ForgetSessionRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Removes a session name and ends its session. Kind 13. Requires format level 1. If the same input is resent later, it
+/// Removes a session name and ends its session. Kind 13. If the same input is resent later, it
 /// is applied again.
 ///
 /// Removing a name takes two requests, so that a delayed attempt of either cannot end a later run of the job. The first
@@ -9756,8 +9754,7 @@ impl<'a> ScanRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(ScanRequest::VT_CURSOR, Some(0)).unwrap()}
   }
-  /// Return only keys with this prefix. Repeat the prefix in the request for each piece. Older servers return all keys,
-  /// so the client must also filter them.
+  /// Return only keys with this prefix. Repeat the prefix in the request for each piece.
   #[inline]
   pub fn prefix(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:
@@ -10132,7 +10129,7 @@ impl ::core::fmt::Debug for ScanReply<'_> {
 pub enum NamespacesRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Lists or changes namespaces. Kind 21. Requires format level 3. Each namespace has its own counters, TopK and totals.
+/// Lists or changes namespaces. Kind 21. Each namespace has its own counters, TopK and totals.
 /// Counter requests identify a namespace by its number, which is never reused. The default namespace has number 0 and
 /// is not listed.
 pub struct NamespacesRequest<'a> {
@@ -12101,7 +12098,7 @@ impl<'a> StatusReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(StatusReply::VT_LEVEL_NEWEST, Some(0)).unwrap()}
   }
-  /// The node's disk back end: 1 for io_uring, 2 for threads. Servers before 0.2.0 send 0.
+  /// The node's disk back end: 1 for io_uring, 2 for threads.
   #[inline]
   pub fn disk_io(&self) -> u8 {
     // Safety:
@@ -12110,8 +12107,7 @@ impl<'a> StatusReply<'a> {
     unsafe { self._tab.get::<u8>(StatusReply::VT_DISK_IO, Some(0)).unwrap()}
   }
   /// A bit mask of the permissions that the connection's user is known to lack in every namespace. Bit n corresponds to
-  /// the Right with value n. Clients use the mask to skip optional requests whose refusal would be audited. Servers
-  /// before 0.10.0 send 0.
+  /// the Right with value n. Clients use the mask to skip optional requests whose refusal would be audited.
   #[inline]
   pub fn missing_rights(&self) -> u8 {
     // Safety:
@@ -12480,8 +12476,7 @@ impl ::core::fmt::Debug for FinalizeReply<'_> {
 pub enum ClusterStatusRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Reads the cluster's nodes, settings and problems. Kind 15. Requires format level 1, as do the cluster requests
-/// below.
+/// Reads the cluster's nodes, settings and problems. Kind 15.
 pub struct ClusterStatusRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -13893,8 +13888,7 @@ impl ::core::fmt::Debug for PlanClusterReply<'_> {
 pub enum JoinClusterRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Adds a new node to the cluster. Kind 18. Sent only by servers, and only below format level 5; see AdmitRequest. The
-/// request may be retried with the same invitation.
+/// The invitation and the description of a new node, in an AdmitRequest. Frame kinds 18 and 146 are reserved.
 pub struct JoinClusterRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -14164,124 +14158,6 @@ impl ::core::fmt::Debug for JoinClusterRequest<'_> {
       ds.finish()
   }
 }
-pub enum JoinClusterReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
-
-/// Kind 146.
-pub struct JoinClusterReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
-}
-
-impl<'a> ::flatbuffers::Follow<'a> for JoinClusterReply<'a> {
-  type Inner = JoinClusterReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
-}
-
-impl<'a> JoinClusterReply<'a> {
-  pub const VT_NUMBER: ::flatbuffers::VOffsetT = 4;
-  pub const VT_STATE: ::flatbuffers::VOffsetT = 6;
-
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    JoinClusterReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args JoinClusterReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<JoinClusterReply<'bldr>> {
-    let mut builder = JoinClusterReplyBuilder::new(_fbb);
-    if let Some(x) = args.state { builder.add_state(x); }
-    builder.add_number(args.number);
-    builder.finish()
-  }
-
-
-  /// The number of the new node.
-  #[inline]
-  pub fn number(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(JoinClusterReply::VT_NUMBER, Some(0)).unwrap()}
-  }
-  /// The cluster state, in the same encoding as in the log.
-  #[inline]
-  pub fn state(&self) -> ::flatbuffers::Vector<'a, u8> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(JoinClusterReply::VT_STATE, None).unwrap()}
-  }
-}
-
-impl ::flatbuffers::Verifiable for JoinClusterReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
-    v.visit_table(pos)?
-     .verify_field::<u32>("number", Self::VT_NUMBER, false)?
-     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("state", Self::VT_STATE, true)?
-     .finish();
-    Ok(())
-  }
-}
-pub struct JoinClusterReplyArgs<'a> {
-    pub number: u32,
-    pub state: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
-}
-impl<'a> Default for JoinClusterReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    JoinClusterReplyArgs {
-      number: 0,
-      state: None, // required field
-    }
-  }
-}
-
-pub struct JoinClusterReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
-}
-impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> JoinClusterReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_number(&mut self, number: u32) {
-    self.fbb_.push_slot::<u32>(JoinClusterReply::VT_NUMBER, number, 0);
-  }
-  #[inline]
-  pub fn add_state(&mut self, state: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(JoinClusterReply::VT_STATE, state);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> JoinClusterReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    JoinClusterReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
-    }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<JoinClusterReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    self.fbb_.required(o, JoinClusterReply::VT_STATE,"state");
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
-}
-
-impl ::core::fmt::Debug for JoinClusterReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("JoinClusterReply");
-      ds.field("number", &self.number());
-      ds.field("state", &self.state());
-      ds.finish()
-  }
-}
 pub enum ErrorReplyOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
@@ -14401,7 +14277,7 @@ impl ::core::fmt::Debug for ErrorReply<'_> {
 pub enum CallRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// A control request, or call. Kind 22. Requires format level 5, except for calls 70 and above. The reply is a frame of
+/// A control request, or call. Kind 22. The reply is a frame of
 /// kind 150 whose payload is the call's reply table, with no wrapper. README.md lists the calls.
 pub struct CallRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
@@ -15546,8 +15422,7 @@ impl ::core::fmt::Debug for ConfirmUsers<'_> {
 pub enum ShardLocationsOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// The reply to call 31, which gateways send to locate shards that have moved. The call has an empty body and requires
-/// format level 6.
+/// The reply to call 31, which gateways send to locate shards that have moved. The call has an empty body.
 pub struct ShardLocations<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -15838,7 +15713,7 @@ impl<'a> AdmitReply<'a> {
   }
 
 
-  /// As in JoinClusterReply.
+  /// The number of the new node.
   #[inline]
   pub fn number(&self) -> u32 {
     // Safety:
@@ -15846,6 +15721,7 @@ impl<'a> AdmitReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(AdmitReply::VT_NUMBER, Some(0)).unwrap()}
   }
+  /// The cluster state, in the same encoding as in the log.
   #[inline]
   pub fn state(&self) -> ::flatbuffers::Vector<'a, u8> {
     // Safety:

@@ -13,10 +13,9 @@ use crate::types::limits::{
 };
 use crate::types::namespace::Scope;
 use crate::types::operation::{Operation, Operations};
-use crate::types::operator::{Invitation, OperatorKey};
-use crate::types::update::Update;
+use crate::types::operator::OperatorKey;
 use crate::types::user::Right::{self, Admin, Count, Manage, Monitor, Read};
-use crate::wire::calls::CallRef;
+use crate::wire::calls::AnyControl;
 use crate::wire::calls::admission::Admit;
 use crate::wire::calls::backups::{CatalogReply, RangeReply};
 use crate::wire::calls::calendars;
@@ -38,7 +37,7 @@ const SHARD_STATUS_BYTES: usize = 320;
 /// Bytes of a shard's part in the reply about a session.
 const SESSION_PART_BYTES: usize = 64;
 
-/// Who may send a request. On an open port, a client without a login passes all but the last four.
+/// Who may send a request. On an open port, a client without a login passes all but the last three.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access<'a> {
     /// Any client, also before a login.
@@ -59,9 +58,7 @@ pub enum Access<'a> {
     Operator,
     /// The same, or a client that sends the operator's key with the request.
     OperatorKey(OperatorKey),
-    /// Any client with a valid invitation, also before a login.
-    Invitation(&'a Invitation),
-    /// The same from format level 5 on, over TLS.
+    /// Any client with a valid invitation, also before a login, over TLS.
     Join(&'a Admit),
 }
 
@@ -112,12 +109,23 @@ pub struct Spec<'a> {
 }
 
 impl<'a> Spec<'a> {
-    fn read(access: Access<'a>, route: Route, level: FormatLevel) -> Spec<'a> {
+    fn read(access: Access<'a>, route: Route) -> Spec<'a> {
+        let level = FormatLevel::OLDEST;
         Spec { access, route, level, is_read: true, is_long: false, reply_bytes: 0, shard_bytes: 0 }
     }
 
-    fn write(access: Access<'a>, route: Route, level: FormatLevel) -> Spec<'a> {
-        Spec { is_read: false, ..Spec::read(access, route, level) }
+    fn write(access: Access<'a>, route: Route) -> Spec<'a> {
+        Spec { is_read: false, ..Spec::read(access, route) }
+    }
+
+    /// The request is refused until the cluster has this format level.
+    fn needs(self, level: FormatLevel) -> Spec<'a> {
+        Spec { level: self.level.max(level), ..self }
+    }
+
+    /// The node can answer it before its cluster has been migrated.
+    fn during_migration(self) -> Spec<'a> {
+        Spec { level: FormatLevel::FIRST, ..self }
     }
 
     fn long(self) -> Spec<'a> {
@@ -133,76 +141,72 @@ impl<'a> Spec<'a> {
     }
 }
 
-impl<'a> CallRef<'a> {
+impl AnyControl {
     /// The row of this call: who may send it, where it goes, which format level it needs, and how large its reply gets.
-    pub(super) fn spec(self) -> Spec<'a> {
+    #[must_use]
+    pub fn spec(&self) -> Spec<'_> {
         match self {
-            CallRef::PlanCluster(_) => Spec::read(Access::Cluster(Monitor), Route::Controller, FormatLevel::CALLS)
+            AnyControl::PlanCluster(_) => Spec::read(Access::Cluster(Monitor), Route::Controller)
                 .reply_bytes(CLUSTER_PROBLEMS_MAX * ERROR_TEXT_BYTES_MAX),
-            CallRef::LocateShards(_) => Spec::read(Access::Cluster(Monitor), Route::Controller, FormatLevel::SPLITS)
+            AnyControl::LocateShards(_) => Spec::read(Access::Cluster(Monitor), Route::Controller)
                 .shard_bytes(super::calls::ShardLocations::SHARD_BYTES_MAX),
 
             // Users.
-            CallRef::ListUsers(_) => {
-                Spec::read(Access::Operator, Route::Meta, FormatLevel::CALLS).reply_bytes(USERS_BYTES_MAX)
-            }
-            CallRef::CreateUser(_) | CallRef::DropUser(_) | CallRef::RestoreUsers(_) => {
-                Spec::write(Access::Operator, Route::MetaThenAllStores, FormatLevel::CALLS).reply_bytes(USERS_BYTES_MAX)
+            AnyControl::ListUsers(_) => Spec::read(Access::Operator, Route::Meta).reply_bytes(USERS_BYTES_MAX),
+            AnyControl::CreateUser(_) | AnyControl::DropUser(_) | AnyControl::RestoreUsers(_) => {
+                Spec::write(Access::Operator, Route::MetaThenAllStores).reply_bytes(USERS_BYTES_MAX)
             }
 
             // Backup and restore.
-            CallRef::ReadRange(call) => backup(call.from.hash, FormatLevel::CALLS, RangeReply::BYTES_MAX),
-            CallRef::ReadKeys(ReadKeys(call)) => backup(call.from.hash, FormatLevel::EVENT_IDS, RangeReply::BYTES_MAX),
-            CallRef::ReadEventIds(call) => backup(call.from.0, FormatLevel::EVENT_IDS, EventIdsReply::BYTES_MAX),
-            CallRef::RestoreEventIds(call) => {
-                Spec::write(Access::Cluster(Admin), Route::Owner(call.first_hash()), FormatLevel::EVENT_IDS)
+            AnyControl::ReadRange(call) => backup(call.from.hash, RangeReply::BYTES_MAX),
+            AnyControl::ReadKeys(ReadKeys(call)) => backup(call.from.hash, RangeReply::BYTES_MAX),
+            AnyControl::ReadEventIds(call) => backup(call.from.0, EventIdsReply::BYTES_MAX),
+            AnyControl::RestoreEventIds(call) => Spec::write(Access::Cluster(Admin), Route::Owner(call.first_hash())),
+            AnyControl::ReadCatalog(_) => {
+                Spec::read(Access::AllNamespaces(Read), Route::Meta).reply_bytes(CatalogReply::BYTES_MAX)
             }
-            CallRef::ReadCatalog(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta, FormatLevel::CALLS)
-                .reply_bytes(CatalogReply::BYTES_MAX),
-            CallRef::RestoreNames(_) => Spec::write(Access::Cluster(Admin), Route::Meta, FormatLevel::CALLS),
-            CallRef::ResetWindows(_) => Spec::write(Access::Cluster(Admin), Route::AllShards, FormatLevel::CALLS),
+            AnyControl::RestoreNames(_) => Spec::write(Access::Cluster(Admin), Route::Meta),
+            AnyControl::ResetWindows(_) => Spec::write(Access::Cluster(Admin), Route::AllShards),
 
-            CallRef::Admit(call) => {
-                Spec::write(Access::Join(call), Route::Gateway, FormatLevel::CALLS).reply_bytes(CLUSTER_STATE_BYTES_MAX)
+            AnyControl::Admit(call) => {
+                Spec::write(Access::Join(call), Route::Gateway).reply_bytes(CLUSTER_STATE_BYTES_MAX)
             }
-            CallRef::ConfirmUsers(_) => Spec::read(Access::Operator, Route::Store, FormatLevel::CALLS),
+            AnyControl::ConfirmUsers(_) => Spec::read(Access::Operator, Route::Store),
 
             // Namespaces with calendars.
-            CallRef::CreateCalendar(call) => {
-                Spec::write(Access::NamespaceNamed(Manage, &call.name), Route::Meta, FormatLevel::CALENDARS)
-                    .reply_bytes(calendars::REPLY_BYTES_MAX)
+            AnyControl::CreateCalendar(call) => Spec::write(Access::NamespaceNamed(Manage, &call.name), Route::Meta)
+                .reply_bytes(calendars::REPLY_BYTES_MAX),
+            AnyControl::SetZone(call) => {
+                Spec::write(Access::Namespace(Manage, call.id), Route::Meta).reply_bytes(calendars::REPLY_BYTES_MAX)
             }
-            CallRef::SetZone(call) => {
-                Spec::write(Access::Namespace(Manage, call.id), Route::Meta, FormatLevel::CALENDARS)
-                    .reply_bytes(calendars::REPLY_BYTES_MAX)
+            AnyControl::DescribeNamespace(call) => {
+                Spec::read(Access::Namespace(Read, call.0), Route::Meta).reply_bytes(calendars::REPLY_BYTES_MAX)
             }
-            CallRef::DescribeNamespace(call) => {
-                Spec::read(Access::Namespace(Read, call.0), Route::Meta, FormatLevel::CALENDARS)
-                    .reply_bytes(calendars::REPLY_BYTES_MAX)
+            AnyControl::ReadFullCatalog(_) => {
+                Spec::read(Access::AllNamespaces(Read), Route::Meta).reply_bytes(CatalogReply::BYTES_MAX)
             }
-            CallRef::ReadFullCatalog(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta, FormatLevel::CALENDARS)
-                .reply_bytes(CatalogReply::BYTES_MAX),
 
             // Memory quotas.
-            CallRef::ListQuotas(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta, FormatLevel::QUOTAS)
-                .reply_bytes(quotas::REPLY_BYTES_MAX),
-            CallRef::SetQuotas(_) => {
-                Spec::write(Access::Operator, Route::Meta, FormatLevel::QUOTAS).reply_bytes(quotas::REPLY_BYTES_MAX)
+            AnyControl::ListQuotas(_) => {
+                Spec::read(Access::AllNamespaces(Read), Route::Meta).reply_bytes(quotas::REPLY_BYTES_MAX)
             }
+            AnyControl::SetQuotas(_) => Spec::write(Access::Operator, Route::Meta).reply_bytes(quotas::REPLY_BYTES_MAX),
             // The reply has only the quotas that the user may see.
-            CallRef::ReadQuotaUse(_) => {
-                Spec::read(Access::AnyUser, Route::OwnStores, FormatLevel::QUOTAS).reply_bytes(quotas::REPLY_BYTES_MAX)
+            AnyControl::ReadQuotaUse(_) => {
+                Spec::read(Access::AnyUser, Route::OwnStores).during_migration().reply_bytes(quotas::REPLY_BYTES_MAX)
             }
 
             // What the node knows by itself. The reply has only a namespace that the user may read.
-            CallRef::ReadLocalState(_) => {
-                Spec::read(Access::AnyUser, Route::Gateway, FormatLevel::FIRST).reply_bytes(LocalState::BYTES_MAX)
+            AnyControl::ReadLocalState(_) => {
+                Spec::read(Access::AnyUser, Route::Gateway).during_migration().reply_bytes(LocalState::BYTES_MAX)
             }
-            CallRef::ReadUserLoad(_) => Spec::read(Access::Cluster(Monitor), Route::Gateway, FormatLevel::FIRST)
+            AnyControl::ReadUserLoad(_) => Spec::read(Access::Cluster(Monitor), Route::Gateway)
+                .during_migration()
                 .reply_bytes(UserLoadList::BYTES_MAX),
             // The reply has keys of all namespaces.
-            CallRef::SampleKeys(_) => Spec::read(Access::Cluster(Admin), Route::Gateway, FormatLevel::FIRST)
-                .reply_bytes(HotKeyList::BYTES_MAX),
+            AnyControl::SampleKeys(_) => {
+                Spec::read(Access::Cluster(Admin), Route::Gateway).during_migration().reply_bytes(HotKeyList::BYTES_MAX)
+            }
         }
     }
 }
@@ -213,41 +217,34 @@ impl Request<'_> {
     #[inline]
     #[must_use]
     pub fn spec(&self) -> Spec<'_> {
-        let first = FormatLevel::FIRST;
-        let clusters = FormatLevel::CLUSTERS;
-        let read = |scope: Scope, route| Spec::read(Access::Namespace(Read, scope.namespace), route, level_of(scope));
-        let session = |route| Spec::write(Access::Cluster(Count), route, first);
+        let read = |scope: Scope, route| Spec::read(Access::Namespace(Read, scope.namespace), route);
+        let session = |route| Spec::write(Access::Cluster(Count), route);
 
         match self {
             // Writes and reads of counters.
             Request::Increment(request) => {
-                let level = match request.update {
-                    _ if request.events.is_some() => FormatLevel::EVENT_IDS,
-                    Update::Add => first,
-                    Update::AddWithin(_) | Update::Saturate(_) | Update::Delete => FormatLevel::UPDATES,
-                    Update::AddInheriting(_) | Update::SaturateInheriting(_) => FormatLevel::INHERITED_BOUNDS,
-                };
                 let access = Access::Namespace(Count, request.scope.namespace);
-                Spec::write(access, Route::Keys, level.max(level_of(request.scope)))
+                Spec::write(access, Route::Keys)
                     .reply_bytes(request.keys.len() * if request.want_values { 12 } else { 4 })
             }
             Request::Operate(request) => {
-                let (right, level) = needs_of(&request.operations);
-                Spec::write(Access::Namespace(right, request.scope.namespace), Route::Keys, level)
+                let right = right_for(&request.operations);
+                Spec::write(Access::Namespace(right, request.scope.namespace), Route::Keys)
                     .reply_bytes(request.keys.len() * OPERATION_REPLY_BYTES)
             }
             Request::Get(request) => read(request.scope, Route::Keys).reply_bytes(request.keys.len() * GET_REPLY_BYTES),
             Request::TopK { k, scope, .. } => top(read(*scope, Route::AllShards), *k, 12),
             Request::TopRecent { k, namespace, .. } => {
-                top(Spec::read(Access::Namespace(Read, *namespace), Route::AllShards, FormatLevel::TIMES), *k, 20)
+                top(Spec::read(Access::Namespace(Read, *namespace), Route::AllShards), *k, 20)
             }
             Request::Scan { request, scope, .. } => {
                 read(*scope, Route::Shard(request.shard)).long().reply_bytes(SCAN_REPLY_BYTES_MAX)
             }
 
-            Request::Hello(_) | Request::Login(..) => Spec::read(Access::Anyone, Route::Gateway, first),
+            Request::Hello(_) | Request::Login(..) => Spec::read(Access::Anyone, Route::Gateway).during_migration(),
             // Redis libraries send `INFO` when they connect, which needs it.
-            Request::Status => Spec::read(Access::AnyUser, Route::OwnStores, first)
+            Request::Status => Spec::read(Access::AnyUser, Route::OwnStores)
+                .during_migration()
                 .reply_bytes(SHARD_STATUS_BYTES)
                 .shard_bytes(SHARD_STATUS_BYTES),
             Request::Namespaces(request) => {
@@ -256,29 +253,24 @@ impl Request<'_> {
 
             // Sessions.
             Request::OpenSession { named: None, .. } | Request::CloseSession { .. } => session(Route::Meta),
-            Request::OpenSession { named: Some((name, _)), .. } => {
-                Spec::write(Access::SessionName(name), Route::Meta, first)
-            }
+            Request::OpenSession { named: Some((name, _)), .. } => Spec::write(Access::SessionName(name), Route::Meta),
             Request::AttachSession(_) | Request::Resolve { .. } => {
                 session(Route::AllShards).shard_bytes(SESSION_PART_BYTES)
             }
-            Request::ListSessions { limit, .. } => Spec::read(Access::Cluster(Read), Route::Meta, clusters)
+            Request::ListSessions { limit, .. } => Spec::read(Access::Cluster(Read), Route::Meta)
                 .reply_bytes(*limit as usize * (SESSION_NAME_BYTES_MAX + 32)),
-            Request::ForgetSession { name, .. } => Spec::write(Access::SessionName(name), Route::Meta, clusters),
+            Request::ForgetSession { name, .. } => Spec::write(Access::SessionName(name), Route::Meta),
 
             // The cluster.
-            Request::Finalize { .. } => Spec::write(Access::Cluster(Admin), Route::AllNodes, first)
+            Request::Finalize { .. } => Spec::write(Access::Cluster(Admin), Route::AllNodes)
                 .reply_bytes(CLUSTER_STORES_MAX * size_of::<NodeReadiness>()),
             Request::ClusterStatus => {
-                Spec::read(Access::Cluster(Monitor), Route::Controller, clusters).reply_bytes(CLUSTER_STATE_BYTES_MAX)
+                Spec::read(Access::Cluster(Monitor), Route::Controller).reply_bytes(CLUSTER_STATE_BYTES_MAX)
             }
-            Request::PlanCluster { .. } => Spec::read(Access::Cluster(Monitor), Route::Controller, clusters)
+            Request::PlanCluster { .. } => Spec::read(Access::Cluster(Monitor), Route::Controller)
                 .reply_bytes(CLUSTER_PROBLEMS_MAX * ERROR_TEXT_BYTES_MAX),
             Request::ChangeCluster { key, change } => {
-                Spec::write(Access::OperatorKey(*key), Route::Meta, change.level())
-            }
-            Request::JoinCluster { invitation, .. } => {
-                Spec::write(Access::Invitation(invitation), Route::Meta, clusters).reply_bytes(CLUSTER_STATE_BYTES_MAX)
+                Spec::write(Access::OperatorKey(*key), Route::Meta).needs(change.level())
             }
             Request::Call(call) => call.spec(),
         }
@@ -287,39 +279,33 @@ impl Request<'_> {
 
 impl NamespacesRequest {
     fn spec(&self) -> Spec<'_> {
-        let manage = |id: &NamespaceId, level| Spec::write(Access::Namespace(Manage, *id), Route::Meta, level);
+        let manage = |id: &NamespaceId| Spec::write(Access::Namespace(Manage, *id), Route::Meta);
         match self {
             // The reply lists only the namespaces that the user may read.
-            NamespacesRequest::List => Spec::read(Access::AnyUser, Route::Meta, FormatLevel::TIMES),
+            NamespacesRequest::List => Spec::read(Access::AnyUser, Route::Meta),
             NamespacesRequest::Create(namespace) => {
-                Spec::write(Access::NamespaceNamed(Manage, &namespace.name), Route::Meta, FormatLevel::TIMES)
+                Spec::write(Access::NamespaceNamed(Manage, &namespace.name), Route::Meta)
             }
-            NamespacesRequest::Clear { id, .. } | NamespacesRequest::Drop(id) => manage(id, FormatLevel::TIMES),
-            NamespacesRequest::DropPlain(id) | NamespacesRequest::Set { id, .. } => {
-                manage(id, FormatLevel::NAMESPACE_SETTINGS)
-            }
+            NamespacesRequest::Clear { id, .. }
+            | NamespacesRequest::Drop(id)
+            | NamespacesRequest::DropPlain(id)
+            | NamespacesRequest::Set { id, .. } => manage(id),
         }
     }
 }
 
-fn level_of(scope: Scope) -> FormatLevel {
-    if scope == Scope::default() { FormatLevel::FIRST } else { FormatLevel::TIMES }
-}
-
-/// The right and the format level that operations need.
-fn needs_of(operations: &Operations) -> (Right, FormatLevel) {
+/// The permission that conditional operations need.
+fn right_for(operations: &Operations) -> Right {
     let only_reads = operations.all().all(|(_, operation)| match operation {
         Operation::Throttle(_) if mutant!("throttles-need-only-the-right-to-read") => true,
         Operation::Cases(_) | Operation::Throttle(_) => operation.is_read(),
     });
-    let has_throttles = operations.first_throttle().is_some() && !mutant!("throttles-below-their-level");
-    let right = if only_reads { Read } else { Count };
-    (right, if has_throttles { FormatLevel::THROTTLES } else { FormatLevel::DEADLINES })
+    if only_reads { Read } else { Count }
 }
 
 /// The row of a backup's read that begins at this hash.
-fn backup(from: KeyHash, level: FormatLevel, reply_bytes: usize) -> Spec<'static> {
-    Spec::read(Access::AllNamespaces(Read), Route::Owner(from), level).long().reply_bytes(reply_bytes)
+fn backup(from: KeyHash, reply_bytes: usize) -> Spec<'static> {
+    Spec::read(Access::AllNamespaces(Read), Route::Owner(from)).long().reply_bytes(reply_bytes)
 }
 
 /// The row of a TopK whose reply has `number_bytes` beside each key.

@@ -41,7 +41,7 @@ fn row(flag: &Arg) -> Option<String> {
 }
 
 fn page() -> String {
-    let rows: String = config::command().get_arguments().filter_map(row).collect();
+    let rows: String = config::command().get_arguments().filter(|flag| !flag.is_hide_set()).filter_map(row).collect();
     format!("{HEAD}{rows}")
 }
 

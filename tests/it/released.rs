@@ -37,7 +37,7 @@ pub(crate) fn unpack(archive: &str) -> tempfile::TempDir {
     folder
 }
 
-fn sorted_lines(text: &str) -> Vec<String> {
+pub(crate) fn sorted_lines(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     lines.sort();
     lines
@@ -103,7 +103,7 @@ pub(crate) fn assert_counts_of_second_release(server: &Server) {
     assert_eq!(names, ["plain", "stock", "yearly", "hourly", "cleared"]);
 }
 
-fn start_nodes(folder: &Path) -> [Server; 3] {
+pub(crate) fn start_nodes(folder: &Path) -> [Server; 3] {
     let start = |node: &str| {
         let mut command = bare_command();
         Server::await_ready(command.arg("--data-dir").arg(folder.join(node)).args(["--admin-listen", "127.0.0.1:0"]))
@@ -131,7 +131,7 @@ pub(crate) fn repeat_sessions(server: &Server) {
 }
 
 /// Makes another run of a test on the same machine wait. Servers use TCP, so their port stays free.
-fn reserve(address: &str) -> UdpSocket {
+pub(crate) fn reserve(address: &str) -> UdpSocket {
     let mut reservation = None;
     await_that("the addresses of the cluster are free", || {
         reservation = UdpSocket::bind(address).ok();
@@ -193,7 +193,6 @@ fn a_cluster_of_the_third_release_opens_with_its_splits_deadlines_and_user() {
     let status = Client::with_options(&options).cluster_status().expect("a status");
     assert_eq!((status.shards, status.splits), (9, 6));
     let event = ["incr", "event", "5", "--id", "1"];
-    assert!(String::from_utf8_lossy(&run_dkc(&nodes[0], &event).stderr).contains("dkc cluster finalize"));
     drop(nodes);
     nodes = start_nodes(folder.path());
     nodes[0].kill();

@@ -2,11 +2,10 @@
 //! finalize` the older version must refuse to start, if the format level has risen. Then a fourth node joins, and gets
 //! its share.
 //!
-//! If the older version has namespaces, the load also counts in them. `cargo xtask upgrade` builds each release and runs
+//! The load also counts in namespaces. `cargo xtask upgrade` builds each release and runs
 //! this test with it (the variable `DKC_OLDER_PROGRAMS` names the folder with its `dkc-server`).
 
 mod growth;
-mod hot_keys;
 mod many_stores;
 mod mixed;
 mod secure;
@@ -17,19 +16,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use dkc::client::batch::Batch;
 use dkc::client::blocking::Client;
-use dkc::client::{ClientError, EventBatch, EventOptions, Namespace, Periods, Scope, Throttle};
+use dkc::client::{EventBatch, EventOptions, Namespace, Periods, Scope, Throttle};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::FormatLevel;
 use dkc::types::update::Bounds;
-use dkc::wire::client::Reply;
 
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::server::{TEST_TIMEOUT, await_that, dkc, stdout};
 use crate::resizing::grow::is_settled;
 
-const CLIENTS: usize = 4;
 const KEY_PREFIX: &str = "key-";
 
 /// Clients that increment one key each, and check the new count every time.
@@ -38,7 +34,7 @@ struct Load {
     /// Each client returns its last count.
     clients: Vec<(Scope, JoinHandle<i64>)>,
     /// A client whose periods expire during the upgrade.
-    expiring: Option<JoinHandle<()>>,
+    expiring: JoinHandle<()>,
 }
 
 impl Load {
@@ -49,29 +45,22 @@ impl Load {
             client.select(scope);
             (client, Arc::clone(&stop))
         };
-        let namespaces = create_namespaces(&mut cluster.client(TEST_TIMEOUT));
-        let mut scopes = [Scope::default(); CLIENTS];
-        if let Some([bounded, yearly, _]) = namespaces {
-            scopes[..2].copy_from_slice(&[bounded, yearly]);
-        }
+        let [bounded, yearly, short] = create_namespaces(&mut cluster.client(TEST_TIMEOUT));
+        let scopes = [bounded, yearly, Scope::default(), Scope::default()];
         let count = |(number, scope): (usize, Scope)| {
             let (client, stop) = connect(scope);
             (scope, std::thread::spawn(move || count_until(client, &format!("{KEY_PREFIX}{number}"), &stop)))
         };
         let clients = scopes.into_iter().enumerate().map(count).collect();
-        let expiring = namespaces.map(|[_, _, short]| {
-            let (client, stop) = connect(short);
-            std::thread::spawn(move || count_in_short_periods(client, &stop))
-        });
+        let (client, stopped) = connect(short);
+        let expiring = std::thread::spawn(move || count_in_short_periods(client, &stopped));
         Load { stop, clients, expiring }
     }
 
     /// Stops the clients, and checks that the cluster has their last counts. Returns the sum of the counts.
     fn finish(self, cluster: &Cluster) -> i64 {
         self.stop.store(true, Ordering::SeqCst);
-        if let Some(expiring) = self.expiring {
-            expiring.join().expect("every reply was right");
-        }
+        self.expiring.join().expect("every reply was right");
         let mut reader = cluster.client(TEST_TIMEOUT);
         let check = |(number, (scope, client)): (usize, (Scope, JoinHandle<i64>))| {
             let count = client.join().expect("every reply was right");
@@ -83,23 +72,18 @@ impl Load {
     }
 }
 
-/// Creates a namespace with bounds, one with long periods, and one with short periods. Returns their scopes, or `None`
-/// if the older version has no namespaces.
-fn create_namespaces(client: &mut Client) -> Option<[Scope; 3]> {
+/// Creates a namespace with bounds, one with long periods, and one with short periods. Returns their scopes.
+fn create_namespaces(client: &mut Client) -> [Scope; 3] {
     let mut create = |name: &str, periods, bounds| {
         client.create_namespace(Namespace { name: name.into(), periods, bounds, ..Namespace::default() })
     };
-    let bounded = match create("bounded", None, Bounds { minimum: 0, maximum: 1 << 40 }) {
-        Err(ClientError::Refused { code: ErrorCode::Unsupported, .. }) => return None,
-        created => created.expect("created"),
-    };
+    let bounded = create("bounded", None, Bounds { minimum: 0, maximum: 1 << 40 }).expect("created");
     let yearly = create("yearly", Some(Periods { seconds: 366 * 86_400, kept: 1 }), Bounds::NONE).expect("created");
     let short = create("short", Some(Periods { seconds: 2, kept: 1 }), Bounds::NONE).expect("created");
     // The client stays in this period, even if it ends during the test.
     client.select(yearly.scope());
     let period = client.top_k(1).expect("read").period.expect("the reply names its period");
-    println!("the load also counts in three namespaces");
-    Some([bounded.scope(), yearly.at(period.0), short.scope()])
+    [bounded.scope(), yearly.at(period.0), short.scope()]
 }
 
 fn count_until(mut client: Client, key: &str, stop: &AtomicBool) -> i64 {
@@ -111,7 +95,7 @@ fn count_until(mut client: Client, key: &str, stop: &AtomicBool) -> i64 {
     count
 }
 
-/// Expiry needs a new kind of log entry, which must not reach a node of the older version.
+/// Nodes of both versions delete the expired periods.
 fn count_in_short_periods(mut client: Client, stop: &AtomicBool) {
     let mut highest = 0;
     while !stop.load(Ordering::SeqCst) {
@@ -134,46 +118,11 @@ fn finalize(cluster: &Cluster, timeout: &str) -> Output {
         .expect("dkc runs")
 }
 
-/// No node may count an event without its id, whichever program it runs.
-fn assert_events_are_unsupported(cluster: &Cluster) {
-    let mut events = EventBatch::new(EventOptions::default()).expect("valid");
-    events.push(b"event", 1, b"id").expect("it fits");
-    for mut connection in (0..cluster.len()).map(|node| cluster.connect(node)) {
-        connection.send_increment(&events.clone().into(), true).expect("queued");
-        assert!(matches!(connection.receive(), Ok((_, Reply::Error { code: ErrorCode::Unsupported, .. }))));
-    }
-    assert_eq!(cluster.client(TEST_TIMEOUT).get(&["event"]), Ok(vec![None]));
-}
-
-/// Old nodes and new nodes refuse a throttle.
-fn assert_throttles_are_unsupported(cluster: &Cluster) {
-    let mut batch = Batch::new();
-    batch.push_throttle(b"bucket", daily_bucket()).expect("it fits");
-    for mut connection in (0..cluster.len()).map(|node| cluster.connect(node)) {
-        connection.send_increment(&batch, true).expect("queued");
-        let reply = connection.receive();
-        assert!(matches!(reply, Ok((_, Reply::Error { code: ErrorCode::Unsupported, .. }))), "{reply:?}");
-    }
-}
-
 /// Runs `dkc` as an admin, with one node as its endpoint.
 fn operate(cluster: &Cluster, node: usize, command: &str) -> Output {
     let mut dkc = Command::new(dkc());
     dkc.env("DKC_OPERATOR_KEY", cluster.operator_key().to_string()).env("DKC_ENDPOINTS", &cluster.endpoints()[node]);
     dkc.args(command.split(' ')).output().expect("dkc runs")
-}
-
-/// Before `finalize`, the command names the remedy, and changes no other setting either.
-fn assert_quotas_are_unsupported(cluster: &Cluster, node: usize) {
-    let settings = || cluster.client(TEST_TIMEOUT).cluster_status().map(|status| status.settings).ok();
-    let before = settings();
-    let refused = operate(cluster, node, "cluster set --dead-after 77m --memory-quota full=1B");
-    let text = String::from_utf8_lossy(&refused.stderr);
-    assert!(refused.status.code() == Some(4) && text.contains("dkc cluster finalize"), "{refused:?}");
-    assert_eq!(settings(), before);
-
-    let status = String::from_utf8_lossy(&operate(cluster, node, "status").stdout).into_owned();
-    assert!(status.contains("3 of 3 nodes are reachable") && !status.contains("quota"), "{status}");
 }
 
 /// A quota stops the new keys of its namespace. The load is in other namespaces.
@@ -227,35 +176,18 @@ fn grow(cluster: &mut Cluster) {
 #[ignore = "it needs the programs of an older version: cargo xtask upgrade"]
 fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
     let mut cluster = Cluster::start(Setup { shards: 12, checkpoints: true, older: true, ..Setup::default() });
-    let level = format_level(&cluster);
-    let level_rises = level < FormatLevel::NEWEST;
-    let has_events = level >= FormatLevel::EVENT_IDS;
-    if has_events {
-        assert_event_counts_once(&cluster);
-    }
+    assert_eq!(format_level(&cluster), FormatLevel::OLDEST);
+    assert_event_counts_once(&cluster);
 
     let load = Load::start(&cluster);
     cluster.await_progress();
     cluster.change_program(0, false);
     cluster.await_progress();
-    if has_events {
-        assert_event_counts_once(&cluster);
-    } else {
-        assert_events_are_unsupported(&cluster);
-    }
-    if level < FormatLevel::THROTTLES {
-        assert_throttles_are_unsupported(&cluster);
-    }
-    // A server from before calls knows no logins, so only newer ones are asked.
-    if (FormatLevel::CALLS..FormatLevel::QUOTAS).contains(&level) {
-        (0..2).for_each(|node| assert_quotas_are_unsupported(&cluster, node));
-    }
-    if level_rises {
-        let refused = finalize(&cluster, "5");
-        let text = String::from_utf8_lossy(&refused.stderr).into_owned();
-        assert!(!refused.status.success() && text.contains("older version"), "{text}");
-        println!("one of three is upgraded; finalize says: {}", text.trim());
-    }
+    assert_event_counts_once(&cluster);
+    let refused = finalize(&cluster, "5");
+    let text = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert!(!refused.status.success() && text.contains("older version"), "{text}");
+    println!("one of three is upgraded; finalize says: {}", text.trim());
     cluster.change_program(1, false);
     cluster.await_progress();
     cluster.change_program(0, true);
@@ -265,22 +197,13 @@ fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
     cluster.await_progress();
     cluster.change_program(2, false);
     cluster.await_progress();
-    if level < FormatLevel::QUOTAS {
-        assert_quotas_are_unsupported(&cluster, 2);
-    }
     println!("all are upgraded; finalize says: {}", stdout(&finalize(&cluster, "60")).trim());
     stdout(&finalize(&cluster, "60"));
     cluster.terminate(1);
     cluster.set_program(1, true);
-    if level_rises {
-        let text = cluster.refusal(1);
-        assert!(text.contains("node.toml has format"), "{text}");
-        println!("the older version says: {}", text.trim());
-    } else {
-        cluster.start_node(1);
-        cluster.await_progress();
-        println!("the format level is the same, so the older version still serves");
-    }
+    let text = cluster.refusal(1);
+    assert!(text.contains("node.toml has format"), "{text}");
+    println!("the older version says: {}", text.trim());
     cluster.change_program(1, false);
     cluster.await_progress();
     grow(&mut cluster);

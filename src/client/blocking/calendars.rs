@@ -1,7 +1,7 @@
 //! The blocking client's methods for [calendar periods](crate::types::calendar).
 
 use super::Client;
-use crate::client::report::{LocalNamespaceReport, NamespacesReport, described};
+use crate::client::report::{LocalNamespaceReport, NamespacesReport};
 use crate::client::{ClientError, CreateCalendar, DescribeNamespace, Namespace, NamespaceInfo, SetZone};
 use crate::types::error::ErrorCode;
 
@@ -38,7 +38,7 @@ impl Client {
         if !namespace.may_have_calendar() {
             return Ok(namespace.clone().into());
         }
-        described(namespace, self.control(DescribeNamespace(namespace.id)))
+        self.control(DescribeNamespace(namespace.id))
     }
 
     /// Finds a namespace and its calendar for local reads. It needs no majority if the node knows the name. Do not use

@@ -16,16 +16,15 @@ use crate::client::process::Process;
 use crate::client::{
     ClientError, Options, TIMEOUT_MAX, TOO_LATE, Transport, batch_of, check_top_k, pack, unexpected_reply,
 };
-use crate::types::cluster::{ClusterStatus, NodeDescription};
+use crate::types::cluster::ClusterStatus;
 use crate::types::consistency::ReadConsistency;
 use crate::types::disk_io::DiskIo;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{NodeId, NodeNumber};
+use crate::types::ids::NodeId;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::CONNECTION_REQUESTS_MAX;
 #[cfg(doc)]
 use crate::types::limits::TOP_KEYS_MAX;
-use crate::types::operator::Invitation;
 use crate::types::user::Right;
 use crate::wire::calls::admission::{Admit, Admitted};
 use crate::wire::calls::quotas::{QuotaUseList, ReadQuotaUse};
@@ -213,14 +212,14 @@ impl Connection {
         }
     }
 
-    /// The server's disk back end, once [`status`](Self::status) has succeeded. Servers before 0.2.0 do not tell.
+    /// The server's disk back end, once [`status`](Self::status) has succeeded.
     #[must_use]
     pub fn disk_io(&self) -> Option<DiskIo> {
         self.pipeline.status_extras.disk_io
     }
 
     /// Whether the last [`status`](Self::status) reported that the user does not have this permission. Use it to omit
-    /// an optional request, whose refusal would appear in the audit log. Servers before 0.10.0 report nothing.
+    /// an optional request, whose refusal would appear in the audit log.
     #[must_use]
     pub fn lacks_permission(&self, permission: Right) -> bool {
         self.pipeline.status_extras.lacks(permission)
@@ -285,28 +284,7 @@ impl Connection {
         }
     }
 
-    /// Joins the cluster as a new node. Returns its number, and the cluster state as it is encoded in the log. This is
-    /// for servers. Idempotent.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub fn join_cluster(
-        &mut self,
-        invitation: &Invitation,
-        description: &NodeDescription,
-    ) -> Result<(NodeNumber, Vec<u8>), ClientError> {
-        self.ready_to_send()?;
-        let request_id = self
-            .pipeline
-            .request(Expected::Joining, |encoder, out, id| encoder.join_cluster(out, id, invitation, description));
-        match self.receive_until(Some(request_id), self.deadline()).map_err(|error| in_doubt(&error))?.1 {
-            Reply::JoinCluster { number, state } => Ok((number, state)),
-            Reply::Error { code, text } => Err(change_error(code, text)),
-            _ => Err(unexpected_reply()),
-        }
-    }
-
-    /// Like [`join_cluster`](Self::join_cluster), from format level 5 on. The connection must use TLS.
+    /// Joins the cluster as a new node. This is for servers, and idempotent. The connection must use TLS.
     ///
     /// # Errors
     /// See [`ClientError`].

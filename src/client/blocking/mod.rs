@@ -76,12 +76,12 @@ use super::{
     deleted_counts, deletion_of, find_namespace, pack, plain_count, saturated_count, single, whole_seconds,
 };
 use crate::client::batch::Batch;
-use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
+use crate::types::cluster::{ClusterChange, ClusterStatus};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NodeNumber, Sequence};
 use crate::types::namespace::{Namespace, NamespaceChange, Scope};
-use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
+use crate::types::operator::{ClusterPlan, OperatorKey, PlannedNode};
 use crate::types::update::{Bounds, Update};
 use crate::wire::calls::Control;
 use crate::wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
@@ -446,7 +446,7 @@ impl Client {
     }
 
     /// Changes the nodes or the settings of the cluster, and returns the number of the node that the change is about;
-    /// 0: none. For a new node see [`Client::join_cluster`].
+    /// 0: none.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: the change is not possible, or the key is wrong. [`ClientError::InDoubt`]: it may have
@@ -466,19 +466,6 @@ impl Client {
     ) -> Result<ClusterPlan, ClientError> {
         let plan = ClusterOp::Plan { leaving: leaving.to_vec(), joining: joining.to_vec() };
         self.call(Op::Cluster(Box::new(plan)))?.into_plan()
-    }
-
-    /// Joins the cluster as a new node. Returns its number, and the cluster state as it is encoded in the log. This is
-    /// for servers.
-    ///
-    /// # Errors
-    /// As for [`Client::change_cluster`].
-    pub fn join_cluster(
-        &mut self,
-        invitation: Invitation,
-        description: NodeDescription,
-    ) -> Result<(NodeNumber, Vec<u8>), ClientError> {
-        self.call(Op::Cluster(Box::new(ClusterOp::Join { invitation, description })))?.into_joined()
     }
 
     /// Finds out what happened to a request whose outcome is unknown, and cancels it: if it was not applied yet, it
@@ -524,20 +511,20 @@ impl Client {
         self.call(Op::Close).map(|_| ())
     }
 
-    /// Runs an [`Op`] or a [`Call`](crate::wire::calls::Call), and returns its result.
+    /// Runs an [`Op`] or a [`Control`], and returns its result.
     ///
     /// # Errors
     /// See [`ClientError`].
     pub fn call<O: super::core::Operation>(&mut self, op: O) -> Result<O::Output, ClientError> {
-        self.run(op.into_op().into()).and_then(O::output)
+        self.run(op.into()).and_then(O::output)
     }
 
-    /// Runs a call of any kind, and returns its reply.
+    /// Runs a control request, and returns its reply.
     ///
     /// # Errors
     /// See [`ClientError`].
     pub fn control<C: Control>(&mut self, call: C) -> Result<C::Reply, ClientError> {
-        self.run(AnyOp::from(call))?.into_reply::<C>()
+        self.call(call)
     }
 
     fn run(&mut self, op: AnyOp) -> Result<Answer, ClientError> {

@@ -4,7 +4,7 @@ use super::Connection;
 use crate::client::{ClientError, Options};
 use crate::types::cluster::ClusterStatus;
 use crate::types::disk_io::DiskIo;
-use crate::types::ids::{ClusterId, FormatLevel, NodeId, NodeNumber, ShardId};
+use crate::types::ids::{ClusterId, NodeId, NodeNumber, ShardId};
 use crate::types::quota::QuotaUse;
 use crate::types::user::Right;
 use crate::types::warning::WarningKind;
@@ -17,9 +17,6 @@ use crate::wire::client::{STATUS_CLIENT_NAME, Status, Welcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread::Builder;
 use std::time::Duration;
-
-/// The only release that knows [`ReadQuotaUse`], but not [`ReadUserLoad`].
-const VERSION_WITHOUT_USER_LOAD: &str = "0.5.0";
 
 /// A node and its status.
 #[derive(Debug)]
@@ -39,7 +36,7 @@ impl NodeReport {
     ///
     /// # Errors
     /// The node has not replied in the survey, or does not now. [`ClientError::Refused`] without the `admin`
-    /// permission, and from a server before 0.7.0.
+    /// permission.
     pub fn sample_keys(&self, options: &Options, call: SampleKeys) -> Result<HotKeyList, ClientError> {
         let cluster = self.status.as_ref().map_err(Clone::clone)?.cluster_id;
         connect(options, cluster, self.node, self.address.clone())?.read_call(call)
@@ -133,7 +130,7 @@ impl Surveyor {
         Surveyor { reads_user_load: true, ..self }
     }
 
-    /// The busiest users of each node that has replied in the last survey, except servers before 0.6.0.
+    /// The busiest users of each node that has replied in the last survey.
     #[must_use]
     pub fn user_load(&self) -> &BTreeMap<NodeId, UserLoadList> {
         &self.user_load
@@ -221,7 +218,7 @@ impl Surveyor {
         }
 
         // Without the controller's view, the numbers come from the first node's copy of the cluster state. If that node
-        // has none or is too old, a number is the position in the welcome, as in a cluster that has never lost a node.
+        // has none, a number is the position in the welcome, as in a cluster that has never lost a node.
         let numbered = status.as_ref().map_or(&[][..], |status| &status.nodes);
         let reported = |node| numbered.iter().find(|known| known.description.node == node).map(|known| known.number);
         let lacks_numbers = nodes.iter().any(|(node, _)| reported(*node).is_none());
@@ -249,19 +246,9 @@ impl Surveyor {
 /// Reads the status of a node, its use of the memory quotas, and its busiest users.
 fn read_node(connection: &mut Connection, reads_user_load: bool) -> Result<NodeReply, ClientError> {
     let status = connection.status()?;
-    let mut reply = NodeReply { status, quota_use: QuotaUseList::default(), user_load: None };
-    if reply.status.level_newest < FormatLevel::QUOTAS {
-        return Ok(reply);
-    }
-
-    // A cluster below the format level of quotas has none.
-    reply.quota_use = unless_refused(connection.quota_use())?;
-
-    // After an unknown call, that release closes a connection that is over its connection limit.
-    if reads_user_load && reply.status.server_version != VERSION_WITHOUT_USER_LOAD {
-        reply.user_load = Some(unless_refused(connection.read_call(ReadUserLoad))?);
-    }
-    Ok(reply)
+    let quota_use = unless_refused(connection.quota_use())?;
+    let user_load = reads_user_load.then(|| unless_refused(connection.read_call(ReadUserLoad))).transpose()?;
+    Ok(NodeReply { status, quota_use, user_load })
 }
 
 /// The reply to a call, or an empty one if the node has refused it.

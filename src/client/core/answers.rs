@@ -307,7 +307,6 @@ impl Client {
             (Reply::ClusterStatus(status), _) => Answer::Cluster(ClusterAnswer::Status(status)),
             (Reply::ChangeCluster(node), _) => Answer::Cluster(ClusterAnswer::Changed(node)),
             (Reply::PlanCluster(plan), _) => Answer::Cluster(ClusterAnswer::Planned(plan)),
-            (Reply::JoinCluster { number, state }, _) => Answer::Cluster(ClusterAnswer::Joined { number, state }),
 
             // A name is forgotten in two steps: the first request learns its version, and the second sends that back.
             (Reply::ForgetSession { version, .. }, Request::ForgetSession { name, version: NameVersion(0) })

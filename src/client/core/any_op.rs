@@ -1,12 +1,10 @@
 //! What a client can run: an [`Op`], or a typed control request.
-//!
-//! Programs may match [`Op`] and [`SubmitError`] exhaustively, so they get no new variant.
 
 use super::operation::{OPERATION_BYTES, Pending, Request};
 use super::{Answer, Client, NO_ROOM, Op, OpId, SubmitError};
 use crate::client::{ClientError, unexpected_reply};
 use crate::types::ids::Micros;
-use crate::wire::calls::{AnyControl, Call, Control, Payload};
+use crate::wire::calls::{AnyControl, Control, Payload};
 
 /// Anything that a client can submit.
 #[derive(Clone, Debug)]
@@ -30,16 +28,13 @@ impl<C: Control> From<C> for AnyOp {
     }
 }
 
-/// Something that a client can run: any [`Op`], whose result is an [`Answer`], and any [`Call`], whose result is its
-/// reply.
-pub trait Operation {
+/// Something that a client can run: any [`Op`], whose result is an [`Answer`], and any [`Control`], whose result is
+/// its reply.
+pub trait Operation: Into<AnyOp> {
     /// The result.
     type Output;
 
-    /// The operation to submit.
-    fn into_op(self) -> Op;
-
-    /// Extracts the result from that operation's [`Answer`].
+    /// Extracts the result from its [`Answer`].
     ///
     /// # Errors
     /// The server's reply does not match the request.
@@ -49,24 +44,16 @@ pub trait Operation {
 impl Operation for Op {
     type Output = Answer;
 
-    fn into_op(self) -> Op {
-        self
-    }
-
     fn output(answer: Answer) -> Result<Answer, ClientError> {
         Ok(answer)
     }
 }
 
-impl<C: Call> Operation for C {
+impl<C: Control> Operation for C {
     type Output = C::Reply;
 
-    fn into_op(self) -> Op {
-        Op::Call(self.into())
-    }
-
     fn output(answer: Answer) -> Result<C::Reply, ClientError> {
-        answer.decode()
+        answer.into_reply::<C>()
     }
 }
 
@@ -86,12 +73,8 @@ impl Answer {
     /// # Errors
     /// The server's reply does not match the request.
     pub fn into_reply<C: Control>(self) -> Result<C::Reply, ClientError> {
-        self.decode()
-    }
-
-    fn decode<P: Payload>(self) -> Result<P, ClientError> {
         let Answer::Called(reply) = self else { return Err(unexpected_reply()) };
-        P::decode(&reply).map_err(|_| unexpected_reply())
+        C::Reply::decode(&reply).map_err(|_| unexpected_reply())
     }
 }
 

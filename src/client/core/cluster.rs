@@ -6,11 +6,11 @@
 use super::{Answer, SubmitError, refused};
 use crate::client::pipeline::{Expected, Pipeline};
 use crate::client::{ClientError, unexpected_reply};
-use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
+use crate::types::cluster::{ClusterChange, ClusterStatus};
 use crate::types::error::ErrorCode;
 use crate::types::ids::NodeNumber;
 use crate::types::limits::PLANNED_NODES_MAX;
-use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
+use crate::types::operator::{ClusterPlan, OperatorKey, PlannedNode};
 
 /// A cluster-wide operation.
 #[derive(Clone, Debug)]
@@ -31,13 +31,6 @@ pub enum ClusterOp {
         /// The nodes that would join, at most [`PLANNED_NODES_MAX`].
         joining: Vec<PlannedNode>,
     },
-    /// Join the cluster as a new node. Returns [`ClusterAnswer::Joined`].
-    Join {
-        /// The invitation.
-        invitation: Invitation,
-        /// The node.
-        description: NodeDescription,
-    },
 }
 
 /// The result of a cluster-wide operation.
@@ -49,19 +42,12 @@ pub enum ClusterAnswer {
     Changed(NodeNumber),
     /// What would move.
     Planned(ClusterPlan),
-    /// The node is a member of the cluster.
-    Joined {
-        /// Its number.
-        number: NodeNumber,
-        /// The cluster state, encoded as in the log.
-        state: Vec<u8>,
-    },
 }
 
 impl ClusterOp {
     /// Whether it may change the cluster.
     pub(super) fn is_change(&self) -> bool {
-        matches!(self, ClusterOp::Change { .. } | ClusterOp::Join { .. })
+        matches!(self, ClusterOp::Change { .. })
     }
 
     /// Checks the rules that need no server.
@@ -94,9 +80,6 @@ impl ClusterOp {
             ClusterOp::Plan { leaving, joining } => pipeline.request(Expected::ClusterPlan, |encoder, out, id| {
                 encoder.plan_cluster(out, id, leaving, joining);
             }),
-            ClusterOp::Join { invitation, description } => pipeline.request(Expected::Joining, |encoder, out, id| {
-                encoder.join_cluster(out, id, invitation, description);
-            }),
         }
     }
 }
@@ -120,13 +103,6 @@ impl Answer {
     pub(in crate::client) fn into_plan(self) -> Result<ClusterPlan, ClientError> {
         match self {
             Answer::Cluster(ClusterAnswer::Planned(plan)) => Ok(plan),
-            _ => Err(unexpected_reply()),
-        }
-    }
-
-    pub(in crate::client) fn into_joined(self) -> Result<(NodeNumber, Vec<u8>), ClientError> {
-        match self {
-            Answer::Cluster(ClusterAnswer::Joined { number, state }) => Ok((number, state)),
             _ => Err(unexpected_reply()),
         }
     }

@@ -13,7 +13,6 @@ use crate::types::keys::PackedKeys;
 use crate::types::limits::{SESSION_NAME_BYTES_MAX, SESSIONS_LISTED_MAX, TOP_RECENT_SECONDS_MAX};
 use crate::types::session::InputProgress;
 use crate::types::update::{Bounds, Update};
-use crate::wire::calls::AnyCall;
 use crate::wire::client::{NamespacesRequest, ScanRequest};
 
 /// The delivery guarantee of increments.
@@ -86,7 +85,7 @@ pub enum Op {
     },
     /// Read a piece of a scan, which is a consistent snapshot of a shard. Returns [`Answer::Scanned`].
     Scan(ScanRequest),
-    /// Like [`Op::Scan`], for the keys that begin with these bytes. An older server returns all keys, so check them.
+    /// Like [`Op::Scan`], for the keys that begin with these bytes.
     ScanPrefix {
         /// Which piece.
         scan: ScanRequest,
@@ -139,8 +138,6 @@ pub enum Op {
     Namespaces(NamespacesRequest),
     /// Ask about the cluster as a whole, or change it. Returns [`Answer::Cluster`].
     Cluster(Box<ClusterOp>),
-    /// A control request. Returns [`Answer::Called`]. It is retried until it has a definite result.
-    Call(AnyCall),
     /// Wait until the client is connected to a server. Returns [`Answer::Connected`].
     Connect,
 }

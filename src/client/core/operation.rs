@@ -334,11 +334,7 @@ impl Pending {
 
     /// Records a temporary refusal. One that leaves the outcome in doubt is not replaced.
     pub(super) fn note_refusal(&mut self, code: ErrorCode, text: String) {
-        // The meta shard decides these, and then all shards are told. A server of version 0.0.1 passes on one
-        // shard's refusal of the second step as a refusal of the request.
-        let has_two_steps =
-            matches!(self.request, Request::Namespaces(NamespacesRequest::Clear { .. } | NamespacesRequest::Drop(_)));
-        self.was_in_doubt |= !code.is_definite() || has_two_steps;
+        self.was_in_doubt |= !code.is_definite();
         if !self.was_given_up() {
             self.refusal = Some((code, text));
         }
@@ -529,7 +525,6 @@ impl Request {
             Op::ListSessions { after, limit } => Request::ListSessions { after, limit },
             Op::ForgetSession { name } => Request::ForgetSession { name, version: NameVersion::default() },
 
-            Op::Call(call) => Request::of_call(call.into(), opening),
             Op::Cluster(op) => Request::Cluster(op),
             Op::Namespaces(NamespacesRequest::Set { id, change, nonce: 0 }) => {
                 Request::Namespaces(NamespacesRequest::Set { id, change, nonce: opening.0 })

@@ -28,9 +28,9 @@ mod tests;
 pub(super) use items::Listing;
 #[doc(hidden)]
 pub use items::{Cursor, Page, PageReport};
+pub(super) use namespaces::LocalNamespaceReport;
 #[doc(hidden)]
 pub use namespaces::found_locally;
-pub(super) use namespaces::{LocalNamespaceReport, described};
 pub use rank::Rank;
 pub use series::{PeriodCount, Series};
 pub use top::TopOfPeriods;

@@ -57,7 +57,7 @@ impl Report for NamespacesReport {
             listed.retain(|namespace| self.name.as_ref().is_none_or(|name| *name == namespace.name));
             return Ok(NamespacesReport::of(listed).map(|report| *self = report).err());
         };
-        match described(&self.namespaces[at].namespace, result.and_then(Answer::into_reply::<DescribeNamespace>)) {
+        match result.and_then(Answer::into_reply::<DescribeNamespace>) {
             Err(error) if error.code() == Some(ErrorCode::NoNamespace) => _ = self.namespaces.remove(at),
             info => self.namespaces[at] = info?,
         }
@@ -101,21 +101,10 @@ impl Report for LocalNamespaceReport {
 }
 
 /// Interprets the result of [`ReadLocalState::Namespace`]. `None` if the meta shard has to be asked: the node may not
-/// have learned of the namespace yet, or may not know the call.
+/// have learned of the namespace yet.
 pub fn found_locally(result: Result<Answer, ClientError>) -> Result<Option<NamespaceInfo>, ClientError> {
     match result.and_then(Answer::into_reply::<ReadLocalState>) {
-        Err(ClientError::Refused { code: ErrorCode::Unsupported | ErrorCode::TooLarge, .. }) => Ok(None),
+        Err(ClientError::Refused { code: ErrorCode::TooLarge, .. }) => Ok(None),
         result => Ok(result?.namespace),
-    }
-}
-
-/// Interprets the result of [`DescribeNamespace`]. A cluster that does not support the call has no calendars.
-pub(in crate::client) fn described(
-    namespace: &Namespace,
-    result: Result<NamespaceInfo, ClientError>,
-) -> Result<NamespaceInfo, ClientError> {
-    match result {
-        Err(error) if error.code() == Some(ErrorCode::Unsupported) => Ok(namespace.clone().into()),
-        result => result,
     }
 }

@@ -148,7 +148,7 @@ pub(crate) fn is_audited(spec: &Spec<'_>) -> bool {
         | Access::NamespaceNamed(right, _)
         | Access::AllNamespaces(right) => right >= Right::Manage,
         Access::AnyUser | Access::SessionName(_) => false,
-        Access::Anyone | Access::Operator | Access::OperatorKey(_) | Access::Invitation(_) | Access::Join(_) => true,
+        Access::Anyone | Access::Operator | Access::OperatorKey(_) | Access::Join(_) => true,
     };
     is_privileged && !spec.is_read
 }
@@ -185,7 +185,6 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
         Request::Status | Request::ClusterStatus | Request::PlanCluster { .. } => "read the status".into(),
         Request::Finalize { .. } => "finalize the upgrade".into(),
         Request::ChangeCluster { change, .. } => format!("change the cluster: {}", describe_change(namespaces, change)),
-        Request::JoinCluster { description, .. } => format!("join as {:?}", description.clients),
 
         Request::Call(AnyControl::CreateUser(call)) => {
             format!("create user {} with {}", call.user.name, describe_rights(&call.user.rights))

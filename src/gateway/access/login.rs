@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::sessions::token::SessionSecret;
-use crate::types::ids::{FormatLevel, Revision};
+use crate::types::ids::Revision;
 pub use crate::types::user::{LoginError, NO_MAJORITY};
 use crate::types::user::{OPERATOR, Right, Rights, Token};
 
@@ -50,19 +50,13 @@ pub fn operator_token(secret: &SessionSecret, state: &ClusterState) -> Token {
     Token { revision, secret: secret.operator_key_at(revision).0 }
 }
 
-/// Finds the user of a token in a node's copy of the cluster state. `adopted_level` is the format level that the node
-/// has saved: it shows whether a node without a copy may have lost users.
+/// Finds the user of a token in a node's copy of the cluster state.
 ///
 /// # Errors
 /// The token is wrong, or the node cannot tell yet.
-pub fn authenticate(
-    secrets: &[SessionSecret],
-    state: &ClusterState,
-    adopted_level: FormatLevel,
-    token: Token,
-) -> Result<Identity, LoginError> {
+pub fn authenticate(secrets: &[SessionSecret], state: &ClusterState, token: Token) -> Result<Identity, LoginError> {
     let users = state.users();
-    let lacks_state = state.is_empty() && adopted_level >= FormatLevel::CALLS && !mutant!("lost-state-has-no-users");
+    let lacks_state = state.is_empty() && !mutant!("lost-state-has-no-users");
 
     let revision = users.list().operator_revision;
     if secrets.iter().any(|secret| secret.is_operator(token.operator_key(), revision)) {

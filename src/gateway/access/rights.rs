@@ -9,8 +9,8 @@ use crate::gateway::ConnectionId;
 use crate::gateway::view::GatewayView;
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Micros, NamespaceId};
-use crate::types::operator::{Invitation, OperatorKey};
+use crate::types::ids::{Micros, NamespaceId};
+use crate::types::operator::OperatorKey;
 use crate::types::session::namespace_of_session;
 use crate::types::user::{LoginError, Right, Rights};
 use crate::types::viewer::Viewer;
@@ -135,7 +135,6 @@ impl Caller<'_> {
                 "this needs a login as an admin; on a node of this cluster, `dkc-server credentials` prints one",
             )),
             Access::OperatorKey(key) => self.check_operator_key(key),
-            Access::Invitation(invitation) => self.check_invitation(invitation),
             Access::Join(call) => self.check_join(call),
         }
     }
@@ -143,7 +142,6 @@ impl Caller<'_> {
     fn authorize_before_login(&self, access: Access<'_>) -> Result<(), Denial> {
         match access {
             Access::Anyone => Ok(()),
-            Access::Invitation(invitation) => self.check_invitation(invitation),
             Access::Join(call) => self.check_join(call),
             Access::AnyUser
             | Access::Cluster(_)
@@ -193,7 +191,6 @@ impl Caller<'_> {
             // Requests of operators and of new nodes. An admin needs no operator's key.
             Access::OperatorKey(key) if self.check_operator_key(key).is_ok() => Ok(()),
             Access::Operator | Access::OperatorKey(_) => require(rights.has(Right::Admin), Right::Admin, ""),
-            Access::Invitation(invitation) => self.check_invitation(invitation),
             Access::Join(call) => self.check_join(call),
         }
     }
@@ -224,22 +221,6 @@ impl Caller<'_> {
                 "the operator's key is wrong; on a node of this cluster, `dkc-server operator-key` prints it",
             )),
         }
-    }
-
-    fn check_invitation(&self, invitation: &Invitation) -> Result<(), Denial> {
-        // Such a code never expires, and it has crossed the network in clear.
-        // A node that has lost its cluster state still knows the level that it has adopted.
-        if self.view.level().max(self.view.config.adopted_level) >= FormatLevel::CALLS
-            && !mutant!("old-invitations-accepted")
-        {
-            let text = "this invitation is from before the upgrade; create a new one with `dkc-server invite`";
-            return Err(Denial::new(ErrorCode::Refused, text));
-        }
-        if self.view.config.operator_secrets.iter().any(|secret| secret.has_made(invitation)) {
-            return Ok(());
-        }
-        let text = "no node of this cluster created this invitation; create one with `dkc-server invite`";
-        Err(Denial::new(ErrorCode::Refused, text))
     }
 
     #[cold]

@@ -9,7 +9,7 @@ use crate::gateway::routing::PartSender;
 use crate::store::part::{PartBody, PartResult};
 use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::error::ErrorCode;
-use crate::types::operator::{ClusterPlan, Invitation, InvitationPurpose, limit_problems};
+use crate::types::operator::{Invitation, InvitationPurpose, limit_problems};
 use crate::wire::calls::Payload;
 use crate::wire::calls::admission::Admitted;
 
@@ -17,9 +17,7 @@ use crate::wire::calls::admission::Admitted;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClusterRequest {
     Describe,
-    Plan,
     Change,
-    Join,
     Admit(InvitationPurpose),
 }
 
@@ -28,21 +26,10 @@ impl ClusterRequest {
     fn fits(self, answer: &PartResult) -> bool {
         match self {
             ClusterRequest::Describe => matches!(answer, PartResult::Cluster(_)),
-            ClusterRequest::Plan => matches!(answer, PartResult::ClusterPlan { .. } | PartResult::ChangeRefused(_)),
-            ClusterRequest::Change | ClusterRequest::Join | ClusterRequest::Admit(_) => {
+            ClusterRequest::Change | ClusterRequest::Admit(_) => {
                 matches!(answer, PartResult::ClusterChanged { .. } | PartResult::ChangeRefused(_))
             }
         }
-    }
-}
-
-/// Explains why a request about the cluster was refused.
-fn refusal_text(code: ErrorCode) -> &'static str {
-    match code {
-        ErrorCode::Unsupported => {
-            "the cluster's format level is too low for this; finish the upgrade first: `dkc cluster finalize`"
-        }
-        _ => code.advice(),
     }
 }
 
@@ -67,22 +54,16 @@ impl PendingCluster {
                 limit_problems(&mut status.problems);
                 to.send(|encoder, out, id| encoder.cluster_status_reply(out, id, &status));
             }
-            PartResult::ClusterPlan { replicas, bytes, busiest_bytes, mut problems } => {
-                limit_problems(&mut problems);
-                let plan = ClusterPlan { replicas, bytes, busiest_bytes, problems, splits: 0 };
-                to.send(|encoder, out, id| encoder.plan_cluster_reply(out, id, &plan));
-            }
             PartResult::ClusterChanged { node, state } => match self.kind {
                 ClusterRequest::Admit(purpose) => {
                     let secrets = join::grant(&config.session_secret, &config.operator_secrets, purpose);
                     let reply = Admitted { number: node, state, secrets }.encode();
                     to.send(|encoder, out, id| encoder.call_reply(out, id, &reply));
                 }
-                ClusterRequest::Join => to.send(|encoder, out, id| encoder.join_cluster_reply(out, id, node, &state)),
                 _ => to.send(|encoder, out, id| encoder.change_cluster_reply(out, id, node)),
             },
             PartResult::ChangeRefused(why) => to.error(ErrorCode::Refused, &why),
-            other => to.error(error_of(&other), refusal_text(error_of(&other))),
+            other => to.error(error_of(&other), error_of(&other).advice()),
         }
     }
 }

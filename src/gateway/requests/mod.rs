@@ -35,9 +35,8 @@ use super::top::round::TopRound;
 use super::view::GatewayView;
 use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, ShardId};
+use crate::types::ids::ShardId;
 use crate::types::namespace::PartScope;
-use crate::types::operator::PlannedNode;
 use crate::types::session::Credentials;
 use crate::types::update::Bounds;
 use crate::types::viewer::Viewer;
@@ -108,8 +107,7 @@ impl RequestState {
             Request::Get(request) => Self::Get(PendingGet::start(sender, view, &request, scope)),
             Request::TopK { k, reading, keys_only, wants_parts, .. } => {
                 let kind = RoundKind::new(scope, None, reading, k);
-                let has_floor = keys_only && view.level() >= FormatLevel::TOP_FLOORS;
-                Self::AwaitsRound { kind: if has_floor { kind.with_floor() } else { kind }, k, wants_parts }
+                Self::AwaitsRound { kind: if keys_only { kind.with_floor() } else { kind }, k, wants_parts }
             }
             Request::TopRecent { k, last_seconds, reading, wants_parts, .. } => {
                 let from = window_start(view.unix_time(sender.now), last_seconds);
@@ -157,21 +155,14 @@ impl RequestState {
             }
             Request::Call(call) => Self::Call(PendingCall::start(sender, view, call, FrameKind::CallReply)),
 
-            // Requests about the cluster. A plan is a call from the format level on that has calls.
-            Request::PlanCluster { leaving, joining } if view.level() >= FormatLevel::CALLS => {
+            // Requests about the cluster.
+            Request::PlanCluster { leaving, joining } => {
                 let call = PlanCluster { leaving, joining }.into();
                 Self::Call(PendingCall::start(sender, view, call, FrameKind::PlanClusterReply))
-            }
-            Request::PlanCluster { leaving, joining } => {
-                let body = PartBody::PlanCluster { without: leaving, with: PlannedNode::describe_all(&joining) };
-                cluster(sender, ClusterRequest::Plan, body)
             }
             Request::ClusterStatus => cluster(sender, ClusterRequest::Describe, PartBody::DescribeCluster),
             Request::ChangeCluster { change, .. } => {
                 cluster(sender, ClusterRequest::Change, PartBody::ChangeCluster(change))
-            }
-            Request::JoinCluster { invitation, description } => {
-                cluster(sender, ClusterRequest::Join, join_part(&invitation, description))
             }
 
             Request::Hello(_) | Request::Login(..) => unreachable!("Hello is answered before a request gets here"),

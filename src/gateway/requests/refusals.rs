@@ -7,6 +7,10 @@ use crate::types::error::ErrorCode;
 pub(crate) const LEVEL_TOO_LOW: &str =
     "the cluster's format level is too low for this; finish the upgrade with `dkc cluster finalize`";
 
+/// The advice while the cluster is below the oldest format level that it may serve at.
+pub(crate) const MIGRATING: &str =
+    "the cluster is migrating its data from an older version, which needs a majority of its nodes to run this version";
+
 /// Counts the parts that were refused as a whole, and keeps one error code for the request. What the code says has to
 /// be true of each part, so the one that promises least wins: if one part may have been applied, the request is
 /// unknown; if one part may be retried, the request may be retried; only if every part was fenced is the request

@@ -3,7 +3,7 @@
 
 use std::cmp::Ordering;
 
-use super::refusals::{LEVEL_TOO_LOW, Refusals, error_of};
+use super::refusals::{Refusals, error_of};
 use crate::gateway::GatewayConfig;
 use crate::gateway::access::rights::Caller;
 use crate::gateway::connections::Responder;
@@ -93,7 +93,6 @@ fn registry_refusal_text(registered: Option<Registered>, code: ErrorCode) -> &'s
             "no room for another session: too many clients have opened one in the last minutes and not closed it, or \
              too many names are remembered; `dkc session list` shows the names, `dkc session forget` frees them"
         }
-        (_, ErrorCode::Unsupported) => LEVEL_TOO_LOW,
         _ => code.advice(),
     }
 }

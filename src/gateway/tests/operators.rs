@@ -7,16 +7,21 @@ use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::ids::{NodeNumber, UnixSeconds};
 use crate::types::limits::CLUSTER_PROBLEMS_MAX;
 use crate::types::operator::{ClusterPlan, Invitation, InvitationPurpose, JoinProof, OperatorKey, PlannedNode};
-use crate::wire::calls::Payload;
 use crate::wire::calls::admission::{Admit, Admitted, GrantedSecrets};
+use crate::wire::calls::{Payload, PlanCluster};
 
 const LEAVE: ClusterChange = ClusterChange::Decommission(NodeNumber(2));
 
+/// A gateway that knows the cluster state, without which it cannot check the operator's key.
+fn greeted(shards: u32) -> Subject {
+    let mut subject = Subject::greeted(shards);
+    subject.gateway.view.state = ClusterState::of_one_node();
+    subject
+}
+
 /// Sends a request, which becomes one part for the meta shard, and answers that. Returns the part and the reply.
 fn ask(request: impl FnOnce(&mut Encoder, &mut Vec<u8>), answer: PartResult) -> (PartBody, Reply) {
-    let mut subject = Subject::greeted(2);
-    // From the next level on, a plan is a call.
-    subject.gateway.view.config.level = FormatLevel::RETENTION;
+    let mut subject = greeted(2);
     subject.send(request);
     let (replies, mut parts) = subject.output();
     assert_eq!((replies.len(), parts.len(), parts[0].shard), (0, 1, ShardId::META), "{replies:?}");
@@ -28,7 +33,7 @@ fn ask(request: impl FnOnce(&mut Encoder, &mut Vec<u8>), answer: PartResult) -> 
 
 /// The refusal of a request for which no shard is asked.
 fn refusal(request: impl FnOnce(&mut Encoder, &mut Vec<u8>)) -> (ErrorCode, String) {
-    let mut subject = Subject::greeted(2);
+    let mut subject = greeted(2);
     subject.send(request);
     let (mut replies, parts) = subject.output();
     assert_eq!(parts, []);
@@ -38,12 +43,6 @@ fn refusal(request: impl FnOnce(&mut Encoder, &mut Vec<u8>)) -> (ErrorCode, Stri
 
 fn change(encoder: &mut Encoder, out: &mut Vec<u8>) {
     encoder.change_cluster(out, 1, SECRET.operator_key(), &LEAVE);
-}
-
-fn refused_with(code: ErrorCode) -> (ErrorCode, String) {
-    let (_, reply) = ask(change, PartResult::Refused { code });
-    let Reply::Error { code, text } = reply else { panic!("{reply:?}") };
-    (code, text)
 }
 
 #[test]
@@ -68,48 +67,6 @@ fn only_operators_may_change_the_cluster() {
     assert_eq!(reply, Reply::Error { code: ErrorCode::Refused, text: "too few nodes would be left".into() });
 }
 
-#[test]
-fn only_invited_nodes_may_join() {
-    let description = NodeDescription { node: NodeId(9), stores: 2, ..NodeDescription::default() };
-    let replaces = Some(NodeNumber(3));
-    let invitation = Invitation { number: 5, replaces, mac: SECRET.invitation_mac(5, replaces) };
-    let join = |invitation: Invitation| {
-        let description = description.clone();
-        move |encoder: &mut Encoder, out: &mut Vec<u8>| encoder.join_cluster(out, 1, &invitation, &description)
-    };
-    let mut subject = Subject::greeted(2);
-    subject.gateway.view.config.level = FormatLevel::RETENTION;
-    subject.send(join(Invitation { replaces: None, ..invitation }));
-    assert!(matches!(subject.output().0[..], [(1, Reply::Error { code: ErrorCode::Refused, .. })]));
-    let answer = PartResult::ClusterChanged { node: NodeNumber(4), state: vec![1, 2] };
-    let (asked, reply) = ask(join(invitation), answer);
-    assert_eq!(asked, PartBody::ChangeCluster(ClusterChange::Join { invitation: 5, replaces, description }));
-    assert_eq!(reply, Reply::JoinCluster { number: NodeNumber(4), state: vec![1, 2] });
-}
-
-#[test]
-fn an_invitation_from_before_the_upgrade_is_refused() {
-    let check = || {
-        let invitation = Invitation { number: 5, replaces: None, mac: SECRET.invitation_mac(5, None) };
-        let (code, text) = refusal(|encoder, out| encoder.join_cluster(out, 1, &invitation, &Default::default()));
-        assert!(code == ErrorCode::Refused && text.contains("dkc-server invite"), "{text}");
-    };
-    check();
-    mutant::assert_caught("old-invitations-accepted", check);
-}
-
-#[test]
-fn a_node_that_has_lost_its_cluster_state_refuses_old_invitations_too() {
-    let invitation = Invitation { number: 5, replaces: None, mac: SECRET.invitation_mac(5, None) };
-    let mut subject = Subject::greeted(2);
-    (subject.gateway.view.config.level, subject.gateway.view.config.adopted_level) =
-        (FormatLevel::FIRST, FormatLevel::CALLS);
-    subject.send(|encoder, out| encoder.join_cluster(out, 1, &invitation, &Default::default()));
-    let (replies, parts) = subject.output();
-    assert!(matches!(&replies[..], [(1, Reply::Error { text, .. })] if text.contains("before the upgrade")));
-    assert!(parts.is_empty());
-}
-
 /// A valid request for admission.
 pub(super) fn admit(purpose: InvitationPurpose) -> Admit {
     let (proof, (node, incarnation)) = (JoinProof(1), identity_of(JoinProof(1)));
@@ -119,7 +76,7 @@ pub(super) fn admit(purpose: InvitationPurpose) -> Admit {
 
 #[test]
 fn only_a_reply_over_tls_that_the_meta_shard_has_confirmed_has_the_secret() {
-    let mut subject = Subject::greeted(2);
+    let mut subject = greeted(2);
     subject.gateway.view.config.requires_login = true;
     subject.gateway.set_clock(Some(WallClock::showing(Micros(0), 1_000_000_000)));
     let request = |subject: &mut Subject, expires, answer: PartResult| {
@@ -148,30 +105,18 @@ fn only_a_reply_over_tls_that_the_meta_shard_has_confirmed_has_the_secret() {
 }
 
 #[test]
-fn planned_nodes_have_different_ids() {
-    let planned =
-        [PlannedNode { stores: 4, memory_bytes_max: 1 << 33 }, PlannedNode { stores: 2, memory_bytes_max: 0 }];
-    let problems = vec!["no room".to_owned()];
-    let answer = PartResult::ClusterPlan { replicas: 1, bytes: 2, busiest_bytes: 3, problems: problems.clone() };
-    let (asked, reply) = ask(|encoder, out| encoder.plan_cluster(out, 1, &[NodeNumber(2)], &planned), answer);
-    let PartBody::PlanCluster { without, with } = asked else { panic!("{asked:?}") };
-    assert_eq!(without, [NodeNumber(2)]);
-    let nodes: Vec<_> = with.iter().map(|node| (node.stores, node.memory_bytes_max)).collect();
-    assert_eq!(nodes, [(4, 1 << 33), (2, 0)]);
-    assert_ne!(with[0].node, with[1].node);
-    assert_eq!(reply, Reply::PlanCluster(ClusterPlan { replicas: 1, bytes: 2, busiest_bytes: 3, problems, splits: 0 }));
-}
-
-#[test]
-fn a_cluster_whose_upgrade_is_not_finished_says_so() {
-    let (code, text) = refused_with(ErrorCode::Unsupported);
-    assert!(code == ErrorCode::Unsupported && text.contains("dkc cluster finalize"), "{text}");
-    assert_eq!(refused_with(ErrorCode::Unavailable).0, ErrorCode::Unavailable);
+fn a_plan_request_becomes_the_call() {
+    let (leaving, joining) = (vec![NodeNumber(2)], vec![PlannedNode { stores: 4, memory_bytes_max: 1 << 33 }]);
+    let plan = ClusterPlan { replicas: 1, bytes: 2, busiest_bytes: 3, problems: vec!["no room".into()], splits: 4 };
+    let (asked, reply) =
+        ask(|encoder, out| encoder.plan_cluster(out, 1, &leaving, &joining), PartResult::Called(plan.encode()));
+    assert_eq!(asked, PartBody::Call(Arc::new(PlanCluster { leaving, joining }.into())));
+    assert_eq!(reply, Reply::PlanCluster(plan));
 }
 
 #[test]
 fn a_change_without_an_answer_may_have_been_made() {
-    let mut subject = Subject::greeted(1);
+    let mut subject = greeted(1);
     subject.send(change);
     subject.send(|encoder, out| encoder.cluster_status(out, 2));
     subject.gateway.tick(Micros(REQUEST_WAIT_MICROS_MAX));
@@ -188,7 +133,7 @@ fn a_change_without_an_answer_may_have_been_made() {
 
 #[test]
 fn a_clear_that_one_shard_refuses_is_not_called_refused() {
-    let mut subject = Subject::greeted(2);
+    let mut subject = greeted(2);
     let clear = crate::wire::client::NamespacesRequest::Clear { id: NamespaceId(1), after: Revision(0) };
     subject.send(|encoder, out| encoder.namespaces(out, 1, &clear));
     let state = crate::cluster::namespaces::Namespaces::default().encode();

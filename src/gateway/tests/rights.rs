@@ -6,7 +6,7 @@ use crate::types::calendar::CalendarUnit;
 use crate::types::ids::{NameVersion, NodeNumber, Revision};
 use crate::types::namespace::NamespaceChange;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
-use crate::types::operator::{Invitation, InvitationPurpose, OperatorKey};
+use crate::types::operator::{InvitationPurpose, OperatorKey};
 use crate::types::quota::{QuotaSize, QuotaUse};
 use crate::types::throttle::Throttle;
 use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
@@ -49,8 +49,7 @@ pub(super) fn cluster(rights: Rights) -> ClusterState {
 /// The gateway of a node with this cluster state, and no connection yet.
 pub(super) fn gateway(state: &ClusterState, is_secure: bool) -> Subject {
     let mut subject = Subject::new(2);
-    (subject.gateway.view.config.requires_login, subject.gateway.view.config.adopted_level) =
-        (is_secure, FormatLevel::NEWEST);
+    subject.gateway.view.config.requires_login = is_secure;
     subject.gateway.set_clock(Some(WallClock::showing(Micros(0), 1 << 50)));
     subject.gateway.cluster_changed(&Arc::new(state.clone()));
     subject.gateway.connect(CLIENT, ClientOrigin { is_encrypted: true, ..ClientOrigin::default() });
@@ -76,8 +75,6 @@ pub(super) fn limited(right: Right) -> Rights {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Needs {
     Nothing,
-    /// Nobody may send it at this format level.
-    OlderLevel,
     Login,
     Anywhere(Right),
     Everywhere(Right),
@@ -91,7 +88,7 @@ enum Needs {
 
 /// One request of each kind about a namespace, as frames.
 fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
-    use Needs::{AdminLogin, Anywhere, ByName, InNamespace, Login, OlderLevel, SessionName};
+    use Needs::{AdminLogin, Anywhere, ByName, InNamespace, Login, SessionName};
     use Right::{Admin, Count, Manage, Monitor, Read};
     let mut all = Vec::new();
     let mut add = |needs, write: &dyn Fn(&mut Encoder, &mut Vec<u8>)| {
@@ -106,7 +103,6 @@ fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
     let stamp = SessionStamp { credentials, sequence: Sequence(1), acked_up_to: Sequence(0) };
     let scan = ScanRequest { shard: ShardId(1), scan: 1, piece: 0, cursor: 0 };
     let job = if id == NamespaceId::DEFAULT { "job".to_owned() } else { format!("job in namespace {id}") };
-    let invitation = Invitation { number: 5, replaces: None, mac: SECRET.invitation_mac(5, None) };
     add(InNamespace(Count), &|e, out| e.increment(out, 1, &keys, &[1], true, None));
     add(InNamespace(Count), &|e, out| e.update(out, 1, (&keys, &[0]), Update::Delete, None));
     add(InNamespace(Count), &|e, out| e.events(out, 1, (&keys, &[1]), (&keys, 60), Update::Add, None));
@@ -135,7 +131,6 @@ fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
     add(Anywhere(Monitor), &|e, out| e.cluster_status(out, 1));
     add(Anywhere(Monitor), &|e, out| e.plan_cluster(out, 1, &[], &[]));
     add(AdminLogin, &|e, out| e.change_cluster(out, 1, OperatorKey(0), &ClusterChange::Decommission(NodeNumber(2))));
-    add(OlderLevel, &|e, out| e.join_cluster(out, 1, &invitation, &NodeDescription::default()));
     let name = if matches!(id, FOREIGN | NamespaceId::DEFAULT) { "foreign" } else { "own" };
     for (needs, request) in [
         (Login, NamespacesRequest::List),
@@ -208,7 +203,6 @@ fn expected(held: Right, needs: Needs, id: NamespaceId, frame: &[u8]) -> Option<
     let forbidden_unless = |is_allowed: bool| (!is_allowed).then_some(ErrorCode::Forbidden);
     match needs {
         Needs::Nothing | Needs::Login => None,
-        Needs::OlderLevel => Some(ErrorCode::Refused),
         Needs::Anywhere(right) => forbidden_unless(has(right)),
         Needs::AdminLogin | Needs::Everywhere(_) => forbidden_unless(held == Right::Admin),
         Needs::ByName(right) => forbidden_unless(has(right) && !is_foreign),
@@ -221,10 +215,6 @@ fn expected(held: Right, needs: Needs, id: NamespaceId, frame: &[u8]) -> Option<
         Needs::SessionName if has(Right::Count) && id == UNKNOWN => Some(ErrorCode::Unavailable),
         Needs::SessionName => forbidden_unless(has(Right::Count) && id == OWN),
     }
-}
-
-fn is_current((needs, _): &(Needs, Vec<u8>)) -> bool {
-    *needs != Needs::OlderLevel
 }
 
 fn decoded(frame: &[u8]) -> Request<'_> {
@@ -270,7 +260,7 @@ fn each_request_needs_its_right_in_its_namespace() {
 fn a_user_without_limits_has_its_right_in_every_namespace() {
     let mut subject = gateway(&cluster(Rights::of(Right::Read)), true);
     log_in(&mut subject, Some(TOKEN));
-    for (needs, frame) in [NamespaceId::DEFAULT, FOREIGN].into_iter().flat_map(requests).filter(is_current) {
+    for (needs, frame) in [NamespaceId::DEFAULT, FOREIGN].into_iter().flat_map(requests) {
         let only_reads =
             [Needs::Anywhere, Needs::Everywhere, Needs::InNamespace].map(|needs| needs(Right::Read)).contains(&needs);
         let is_allowed = only_reads || matches!(needs, Needs::Nothing | Needs::Login);
@@ -289,7 +279,7 @@ fn without_a_login_a_secure_port_only_admits_nodes_and_an_open_one_keeps_its_rig
     let (mut secure, mut open) = (gateway(&state, true), gateway(&state, false));
     assert!(matches!(log_in(&mut secure, None), Reply::Welcome(map) if map.shards.is_empty() && map.stores.is_empty()));
     log_in(&mut open, None);
-    for (needs, frame) in requests(FOREIGN).into_iter().filter(is_current) {
+    for (needs, frame) in requests(FOREIGN) {
         let request = decoded(&frame);
         assert_eq!(
             refusal(&mut secure, &frame),

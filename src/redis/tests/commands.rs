@@ -2,7 +2,6 @@
 
 use super::{Subject, Table, array, named, talk};
 use crate::redis::{command_table, unsupported};
-use crate::types::ids::FormatLevel;
 use crate::types::limits::{CLIENT_NAME_BYTES_MAX, KEY_BYTES_MAX, TOP_KEYS_MAX};
 use crate::types::namespace::{Namespace, Periods};
 use crate::types::update::Bounds;
@@ -329,11 +328,8 @@ fn del_and_exists_see_sets() {
 fn del_refuses_a_set_with_settings_before_it_deletes_anything() {
     let limited = Namespace { bounds: Bounds::from(..=5), ..named("kept") };
     let daily = Namespace { periods: Some(Periods { seconds: 86_400, kept: 1 }), ..named("kept") };
-    for (namespace, level) in
-        [(limited, FormatLevel::NEWEST), (daily, FormatLevel::NEWEST), (named("kept"), FormatLevel::TIMES)]
-    {
+    for namespace in [limited, daily] {
         let mut subject = Subject::new();
-        subject.view.level = level;
         subject.ask("incr c\n");
         subject.create(namespace);
         for command in ["del c kept\n", "del kept c\n", "del kept\n"] {

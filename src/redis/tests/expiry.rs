@@ -4,7 +4,6 @@ use super::{START, Subject, array, named, talk};
 use crate::redis::Session;
 use crate::redis::prepare::{LARGE_TRANSACTIONS_MAX, TRANSACTION_COMMANDS_MAX};
 use crate::types::error::ErrorCode;
-use crate::types::ids::FormatLevel;
 use crate::types::limits::KEY_BYTES_MAX;
 
 /// Each line is a command and its reply. They run on one connection.
@@ -248,17 +247,4 @@ fn a_store_has_few_large_transactions_open() {
     for _ in 0..2 {
         assert_eq!(subject.say(large.clone() + "DISCARD\n"), "+OK +QUEUED +OK ");
     }
-}
-
-#[test]
-fn before_the_upgrade_is_finished_only_bounds_work() {
-    let mut subject = Subject::new();
-    subject.view.level = FormatLevel::CALLS;
-    for command in ["EXPIRE k 1", "TTL k", "SET k 1", "INCREX k EX 1", "EVAL 'return 1' 0", "MULTI\nINCR k\nEXEC"] {
-        let replies = subject.ask(format!("{command}\n"));
-        assert!(replies.contains("-UNSUPPORTED") && replies.lines().last().unwrap().contains("dkc cluster finalize"));
-    }
-    assert_eq!(subject.writes, 0);
-    let bounded = "INCREX k BYINT 3 UBOUND 5\nINCREX k BYINT 3 UBOUND 5\nINCREX k BYINT 3 UBOUND 5 SATURATE\n";
-    assert_eq!(subject.say(bounded), "*2 :3 :3 *2 :3 :0 *2 :5 :2 ");
 }

@@ -53,9 +53,6 @@ fn a_wrong_zadd_gets_a_clear_error_and_sends_nothing() {
         let said = subject.say(format!("zadd {words}\n"));
         assert!(said.starts_with("-ERR ") && said.contains(error), "{error}: {said}");
     }
-    subject.view.level = FormatLevel::CALLS;
-    assert!(subject.say("zadd s 1 a\n").ends_with("`dkc cluster finalize` "));
-    subject.view.level = FormatLevel::DEADLINES;
     subject.view.has_rights = false;
     assert!(subject.say("zadd s 1 a\n").starts_with("-NOPERM"));
     assert_eq!(subject.writes, 0);

@@ -102,15 +102,6 @@ fn a_counter_is_no_bucket() {
     assert_eq!(said[2..], ["$1 7 ", ":-1 ", "*5 :0 :5 :4 :-1 :1 "]);
 }
 
-#[test]
-fn before_finalize_only_the_throttle_of_a_pipeline_is_refused() {
-    let mut subject = Subject::new();
-    subject.view.level = FormatLevel(8);
-    let said = subject.say("set a 1\ncl.throttle k 4 10 1\nincr a\n");
-    assert!(said.starts_with("+OK -UNSUPPORTED CL.THROTTLE") && said.ends_with("`dkc cluster finalize` :2 "), "{said}");
-    assert_eq!(subject.batches, [2]);
-}
-
 fn a_pipeline_meets_full_memory() {
     let mut subject = Subject::new();
     subject.ask("incr a\n");

@@ -21,11 +21,10 @@ use crate::cluster::state::ClusterState;
 use crate::gateway::audit::{AuditEvent, AuditKind, AuditTrail};
 use crate::gateway::login::{Identity, LoginError, NO_MAJORITY, authenticate, operator_token};
 use crate::runtime::config::audit;
-use crate::runtime::data_dir::node::AdoptedLevel;
 use crate::runtime::net::Security;
 use crate::sessions::token::SessionSecret;
 use crate::store::peer::handshake::PortSecurity;
-use crate::types::ids::{FormatLevel, Micros};
+use crate::types::ids::Micros;
 use crate::types::user::{Right, Token};
 
 /// An admin port is secure if the client port is, and other machines can reach it.
@@ -38,15 +37,14 @@ pub fn port_security(client_port: PortSecurity, address: SocketAddr) -> PortSecu
 #[derive(Debug)]
 pub struct Logins {
     operator_secrets: Vec<SessionSecret>,
-    adopted: Arc<AdoptedLevel>,
     cluster: Mutex<Arc<ClusterState>>,
 }
 
 impl Logins {
     /// The users of this cluster state, and the built-in user of these secrets.
     #[must_use]
-    pub fn new(operator_secrets: Vec<SessionSecret>, adopted: Arc<AdoptedLevel>, cluster: Arc<ClusterState>) -> Logins {
-        Logins { operator_secrets, adopted, cluster: Mutex::new(cluster) }
+    pub fn new(operator_secrets: Vec<SessionSecret>, cluster: Arc<ClusterState>) -> Logins {
+        Logins { operator_secrets, cluster: Mutex::new(cluster) }
     }
 
     /// Takes a newer state. Call it before the state is saved: `dkc user drop` returns once all nodes have saved it.
@@ -59,18 +57,13 @@ impl Logins {
         Arc::clone(&self.cluster.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The format level that the node has adopted.
-    pub(super) fn level(&self) -> FormatLevel {
-        self.adopted.level()
-    }
-
     /// The present token of the built-in user. The first secret signs, so all nodes accept it also during a rotation.
     pub(super) fn operator_token(&self) -> Option<Token> {
         Some(operator_token(self.operator_secrets.first()?, &self.cluster()))
     }
 
     fn authenticate(&self, token: Token) -> Result<Identity, LoginError> {
-        authenticate(&self.operator_secrets, &self.cluster(), self.level(), token)
+        authenticate(&self.operator_secrets, &self.cluster(), token)
     }
 }
 
@@ -248,13 +241,12 @@ impl Refusal {
 mod tests {
     use crate::runtime::admin::access::*;
     use crate::runtime::admin::http::parse;
-    use crate::types::ids::FormatLevel;
 
     const SECRET: SessionSecret = SessionSecret([7; 16]);
 
     /// What a request may see, or the status code of its refusal; and whether it was counted as anonymous.
     fn check(port: PortSecurity, is_encrypted: bool, path: &str, token: &str) -> (Result<Grant, u16>, bool) {
-        let logins = Logins::new(vec![SECRET], Arc::new(AdoptedLevel::new(FormatLevel::FIRST)), Arc::default());
+        let logins = Logins::new(vec![SECRET], ClusterState::of_one_node());
         let security = Security::for_tests(port);
         let access = AccessControl::new(port, Arc::new(logins), Arc::clone(&security));
         let header = if token.is_empty() { String::new() } else { format!("Authorization: Bearer {token}\r\n") };

@@ -276,27 +276,6 @@ const PEERS: &[Number<(u64, PeerStatus)>] = &[
     ),
 ];
 
-/// Names of earlier releases, each with the one that replaced it. Dashboards may use them, so by default such a metric
-/// has both.
-const OLD_NAMES: &[(&str, &str)] = &[
-    ("dkc_busy_seconds_total", "dkc_event_loop_busy_seconds_total"),
-    ("dkc_checkpoint_installs_total", "dkc_snapshot_transfers_received_total"),
-    ("dkc_info", "dkc_build_info"),
-    ("dkc_keys_total", "dkc_request_keys_total"),
-    ("dkc_leaderships_total", "dkc_elections_won_total"),
-    ("dkc_log_files_bytes", "dkc_log_size_bytes"),
-    ("dkc_log_waiting_bytes", "dkc_log_pending_bytes"),
-    ("dkc_log_waits_seconds", "dkc_log_stalled_seconds"),
-    ("dkc_shard_in_step", "dkc_shard_caught_up"),
-    ("dkc_shard_leads", "dkc_shard_is_leader"),
-    ("dkc_shard_peer_behind_entries", "dkc_shard_replica_lag_entries"),
-    ("dkc_shard_peer_lost", "dkc_shard_replica_data_lost"),
-    ("dkc_shard_peer_silent_seconds", "dkc_shard_replica_contact_age_seconds"),
-    ("dkc_shard_word_seconds", "dkc_shard_leader_contact_age_seconds"),
-    ("dkc_stores_silent", "dkc_stores_unresponsive"),
-    ("dkc_turns_total", "dkc_event_loop_iterations_total"),
-];
-
 /// What the metrics say about the node as a whole.
 pub(super) struct NodeMetrics {
     pub(super) node: NodeId,
@@ -471,13 +450,10 @@ impl Exposition {
         self.sample(format_args!("_count{{{labels}}} {count}"));
     }
 
-    fn text(&self, has_old_names: bool) -> String {
+    fn text(&self) -> String {
         let mut text = String::new();
         for Metric { name, help, samples } in &self.0 {
             write_metric(&mut text, name, help, samples);
-            for (old, _) in OLD_NAMES.iter().filter(|(_, new)| has_old_names && new == name) {
-                write_metric(&mut text, old, &format!("Deprecated: the same as {name}, which replaces it."), samples);
-            }
         }
         text
     }
@@ -497,7 +473,7 @@ fn write_metric(text: &mut String, name: &str, help: &str, samples: &[String]) {
 }
 
 /// All metrics of a node, with the reports of the stores that have answered.
-pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport], has_old_names: bool) -> String {
+pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport]) -> String {
     let NodeMetrics { node, cluster, uptime, stores, disk, uses_uring, process, users } = node;
     let mut metrics = Exposition(Vec::new());
     metrics.metric("dkc_build_info", "Version, cluster id and node id; the value is always 1.");
@@ -567,7 +543,7 @@ pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport], has_old_names: 
     metrics.sample(format_args!(" {}", shards().filter(|shard| shard.is_under_replicated()).count()));
     metrics.peers(reports);
     metrics.round_trips(reports);
-    metrics.text(has_old_names)
+    metrics.text()
 }
 
 #[cfg(test)]
@@ -611,7 +587,7 @@ mod tests {
             process: Some(ProcessUsage::default()),
             users: vec![UserLoad { user: "web".into(), load: Load::of_counts([1, 2, 3, 0, 0, 0, 0, 0]) }],
         };
-        let (text, without_old) = (write(&node, &reports, true), write(&node, &reports, false));
+        let text = write(&node, &reports);
         let (mut metric, mut metrics, mut samples) = (String::new(), BTreeSet::new(), BTreeSet::new());
         for line in text.lines() {
             if let Some(name) = line.strip_prefix("# HELP ") {
@@ -623,12 +599,7 @@ mod tests {
                 assert!(samples.insert(sample.to_owned()), "{sample} comes twice");
             }
         }
-        assert!(write(&node, &reports[1..], false).contains("\ndkc_redis_refusals_total 0\n"));
-        for (old, new) in OLD_NAMES {
-            assert!(metrics.contains(*old) && metrics.contains(*new), "{old} and {new}");
-            let has = |name| without_old.contains(&format!("# TYPE {name} "));
-            assert!(has(new) && !has(old), "{new} without {old}");
-        }
+        assert!(write(&node, &reports[1..]).contains("\ndkc_redis_refusals_total 0\n"));
         for line in [
             "dkc_uptime_seconds 1.5",
             "dkc_disk_free_bytes 7",
@@ -637,19 +608,16 @@ mod tests {
             r#"dkc_user_refusals_total{user="web",reason="bound"} 3"#,
             r#"dkc_user_refusals_total{user="web",reason="overload"} 0"#,
             "dkc_stores_unresponsive 1",
-            "dkc_stores_silent 1",
             "dkc_shards_under_replicated 1",
             "dkc_redis_refusals_total 51",
             "dkc_warning{kind=\"zones\"} 1",
             "dkc_warning{kind=\"memory_full\"} 0",
             "dkc_log_write_duration_seconds_bucket{store=\"0\",le=\"0.000064\"} 0",
             "dkc_log_write_duration_seconds_bucket{store=\"0\",le=\"0.000128\"} 1",
-            "# HELP dkc_shard_peer_behind_entries Deprecated: the same as dkc_shard_replica_lag_entries, which replaces it.",
             "dkc_namespace_keys{store=\"1\",namespace=\"a \\\"b\\\"\"} 3",
             r#"dkc_quota_used_bytes{store="1",quota="a\"\\*"} 40"#,
             r#"dkc_quota_max_bytes{store="1",quota="a\"\\*"} 45"#,
             "dkc_shard_replica_lag_entries{shard=\"0\",peer=\"0\",peer_number=\"2\"} 4",
-            "dkc_shard_peer_behind_entries{shard=\"0\",peer=\"0\",peer_number=\"2\"} 4",
         ] {
             assert!(text.lines().any(|there| there == line), "{line} is missing in\n{text}");
         }

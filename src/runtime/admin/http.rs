@@ -2,6 +2,8 @@
 //!
 //! httparse does the parsing. A few read-only routes do not justify the dependencies of a web framework.
 
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimePrinter;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::types::user::Token;
@@ -133,46 +135,8 @@ impl Response {
 
 /// A time in the format of HTTP (RFC 9110, section 5.6.7), from seconds since 1970.
 fn date(seconds: u64) -> String {
-    const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-    const MONTHS: [(&str, u64); 12] = [
-        ("Jan", 31),
-        ("Feb", 28),
-        ("Mar", 31),
-        ("Apr", 30),
-        ("May", 31),
-        ("Jun", 30),
-        ("Jul", 31),
-        ("Aug", 31),
-        ("Sep", 30),
-        ("Oct", 31),
-        ("Nov", 30),
-        ("Dec", 31),
-    ];
-    let is_leap = |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-
-    // Take whole years, then whole months, off the days. What remains is the day of the month, from 0.
-    let (days, second) = (seconds / 86_400, seconds % 86_400);
-    let mut year = 1970;
-    let mut day = days;
-    while day >= 365 + u64::from(is_leap(year)) {
-        day -= 365 + u64::from(is_leap(year));
-        year += 1;
-    }
-    let mut month = "";
-    for (name, length) in MONTHS {
-        let length = length + u64::from(name == "Feb" && is_leap(year));
-        month = name;
-        if day < length {
-            break;
-        }
-        day -= length;
-    }
-
-    // 1 January 1970 was a Thursday, so `DAYS` begins there.
-    let weekday = DAYS[(days % 7) as usize];
-    let day = day + 1;
-    let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
-    format!("{weekday}, {day:02} {month} {year} {hour:02}:{minute:02}:{second:02} GMT")
+    let time = Timestamp::from_second(seconds.cast_signed()).unwrap_or_default();
+    DateTimePrinter::new().timestamp_to_rfc9110_string(&time).unwrap_or_default()
 }
 
 /// Decodes percent-encoding in a path (RFC 3986, section 2.1). Invalid escapes stay as they are.

@@ -64,8 +64,6 @@ pub struct Admin {
     pub disk: DiskWatch,
     /// The back end of the disks.
     pub disk_io: DiskIo,
-    /// Whether renamed metrics also have their old names.
-    pub has_old_metric_names: bool,
     /// How to ask each store.
     pub stores: Vec<Arc<Mailbox>>,
 }
@@ -166,7 +164,7 @@ impl Admin {
             process: ProcessUsage::read(),
             users: self.user_load.totals(),
         };
-        exposition::write(&node, &reports, self.has_old_metric_names)
+        exposition::write(&node, &reports)
     }
 
     fn status(&self, reports: Vec<Option<StoreReport>>) -> String {

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use super::connections::{READ_BYTES, RECEIVED_BYTES_MAX, Timeouts};
 use super::http::{ADMIN_HEADERS_MAX, REQUEST_BYTES_MAX};
 use super::*;
+use crate::cluster::state::ClusterState;
 use crate::mutant::assert_caught;
-use crate::runtime::data_dir::node::AdoptedLevel;
 use crate::runtime::tests::remote::{
     BUFFER_BYTES, Ending, FOREIGN_GREETINGS, Remote, invalid_client_hello, listener_with_small_buffers,
 };
@@ -133,18 +133,16 @@ impl<'a> World<'a> {
         let port = if is_secure { PortSecurity::Secure } else { PortSecurity::Open };
         let listener = listener_with_small_buffers();
         let address = listener.local_addr().expect("bound");
-        let level = Arc::new(AdoptedLevel::new(FormatLevel::FIRST));
         let admin = Admin {
             cluster: ClusterId(1),
             node: NodeId(1),
             clock: Clock::start(),
             lifecycle: Arc::new(Lifecycle::new(Phase::Starting, Vec::new())),
             security: Security::for_tests(port),
-            logins: Arc::new(Logins::new(vec![SessionSecret([7; 16])], level, Arc::default())),
+            logins: Arc::new(Logins::new(vec![SessionSecret([7; 16])], ClusterState::of_one_node())),
             user_load: Arc::default(),
             disk,
             disk_io: DiskIo::Threads,
-            has_old_metric_names: false,
             stores: Vec::new(),
         };
         let ca = Authority::derive(admin.cluster, &[0; 16]).certificate_pem();

@@ -11,7 +11,6 @@ use crate::runtime::commands::output::{print, print_secret, warn};
 use crate::runtime::data_dir::node::{Node, NodeError};
 use crate::runtime::data_dir::nodes_file;
 use crate::runtime::server::serve_error::ServeError;
-use crate::types::ids::FormatLevel;
 use crate::types::user::OPERATOR;
 
 /// Prints the credentials of the built-in user. It works at every format level, because `finalize` needs them.
@@ -20,7 +19,7 @@ use crate::types::user::OPERATOR;
 /// If the node does not have the cluster's secret, or its files are damaged.
 pub fn print_credentials(data_dir: &Path) -> Result<(), ServeError> {
     let node = Node::read_identity(data_dir)?;
-    let state = read_state(data_dir, &node)?;
+    let state = read_state(data_dir)?;
     let token = operator_token(node.secrets()?.signing(), &state);
     let endpoints = nodes_file::contacts(&node, &state);
     if endpoints.is_empty() {
@@ -43,15 +42,12 @@ pub fn print_ca(data_dir: &Path) -> Result<(), ServeError> {
 /// If the directory is not that of a node that is in a cluster.
 pub fn print_operator_key(data_dir: &Path) -> Result<(), ServeError> {
     let node = open_member(data_dir)?;
-    let token = operator_token(node.secrets()?.signing(), &read_state(data_dir, &node)?);
+    let token = operator_token(node.secrets()?.signing(), &read_state(data_dir)?);
     print_secret(&format!("{}\n", token.operator_key()))
 }
 
-/// The cluster state tells how often the operator's token was replaced. Below format level 5 it never was.
-fn read_state(data_dir: &Path, node: &Node) -> Result<ClusterState, NodeError> {
-    match nodes_file::read(data_dir) {
-        Ok(state) => Ok(state),
-        Err(_) if node.level < FormatLevel::CALLS => Ok(ClusterState::default()),
-        Err(why) => Err(NodeError::Impossible(format!("{why}; restart this node, or use another node"))),
-    }
+/// The cluster state tells how often the operator's token was replaced.
+fn read_state(data_dir: &Path) -> Result<ClusterState, NodeError> {
+    nodes_file::read(data_dir)
+        .map_err(|why| NodeError::Impossible(format!("{why}; restart this node, or use another node")))
 }

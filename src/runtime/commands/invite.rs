@@ -13,7 +13,7 @@ use crate::runtime::data_dir::node::{Node, NodeError};
 use crate::runtime::data_dir::{nodes_file, secret_file};
 use crate::runtime::server::serve_error::ServeError;
 use crate::types::cluster::NodeState;
-use crate::types::ids::{FormatLevel, NodeNumber};
+use crate::types::ids::NodeNumber;
 
 /// Prints an invitation.
 ///
@@ -75,11 +75,7 @@ pub(super) fn open_member(data_dir: &Path) -> Result<Node, NodeError> {
     if node.awaits_admission() {
         return Err(NodeError::Impossible("this node was not admitted to the cluster yet; use another node".into()));
     }
-    if node.level == FormatLevel::FIRST {
-        let what = "the cluster still uses the formats of an older version, in which its nodes cannot change. When all \
-            nodes run this version, run `dkc cluster finalize`; name a lost node with `--without NODE`";
-        return Err(NodeError::Impossible(what.into()));
-    }
+    node.check_migrated()?;
     Ok(node)
 }
 
@@ -108,6 +104,7 @@ mod tests {
     use crate::runtime::commands::invite::*;
     use crate::runtime::data_dir::cluster_file::ClusterFile;
     use crate::types::cluster::{ClusterChange, NodeDescription};
+    use crate::types::ids::FormatLevel;
     use crate::types::ids::NodeId;
 
     fn formatted(change: impl FnOnce(&mut Node)) -> tempfile::TempDir {
@@ -131,7 +128,7 @@ mod tests {
         assert!(refusal(|node| node.removed = true).contains("was permanently removed"));
         assert!(
             refusal(|node| (node.level, node.founding_level) = (FormatLevel::FIRST, FormatLevel::FIRST))
-                .contains("dkc cluster finalize")
+                .contains("start it with this version")
         );
     }
 

@@ -15,7 +15,6 @@ use crate::runtime::server::serve_error::ServeError;
 use crate::sessions::secrets::{RotationError, Secrets};
 use crate::sessions::token::SessionSecret;
 use crate::tls::Authority;
-use crate::types::ids::FormatLevel;
 
 /// Runs one step.
 ///
@@ -47,10 +46,7 @@ fn change(data_dir: &Path, step: impl FnOnce(&mut Secrets) -> Result<(), Rotatio
     Node::read_identity(data_dir)?;
     let _lock = DirectoryLock::acquire(data_dir)?;
     let node = Node::read_identity(data_dir)?;
-    if node.level < FormatLevel::CALLS {
-        let what = "the secret can be rotated only after the upgrade is finished; run `dkc cluster finalize` first";
-        return Err(NodeError::Impossible(what.into()).into());
-    }
+    node.check_migrated()?;
     let mut secrets = node.secrets()?.clone();
     step(&mut secrets).map_err(|error| NodeError::Impossible(error.to_string()))?;
     let fingerprint = |secret: &SessionSecret| Authority::derive(node.cluster, &secret.0).fingerprint();
@@ -67,6 +63,7 @@ fn change(data_dir: &Path, step: impl FnOnce(&mut Secrets) -> Result<(), Rotatio
 mod tests {
     use crate::runtime::commands::secret::*;
     use crate::runtime::config::RequestedShape;
+    use crate::types::ids::FormatLevel;
 
     const NEW: SessionSecret = SessionSecret([9; 16]);
 
@@ -80,9 +77,11 @@ mod tests {
         let server = DirectoryLock::acquire(folder.path()).expect("locked");
         assert!(add(folder.path()).expect_err("it runs").contains("in use"));
         drop(server);
-        let level = FormatLevel::RETENTION;
+        let level = FormatLevel(10);
         Node { level, founding_level: level, ..node.clone() }.save(folder.path()).expect("saved");
-        assert!(add(folder.path()).expect_err("an older release could not read it").contains("finalize"));
+        assert!(
+            add(folder.path()).expect_err("an older release could not read it").contains("start it with this version")
+        );
         node.save(folder.path()).expect("saved");
         assert!(add(folder.path()).expect("added").contains("also accepts"));
         let saved = Node::read_identity(folder.path()).expect("intact");

@@ -19,9 +19,9 @@ pub struct MonitoringSettings {
     #[arg(long, value_name = "TIME", default_value = "250ms", value_parser = parse_slow_request)]
     pub slow_request: u64,
 
-    /// Also export renamed metrics under their old names. Turn it off to reduce the number of series per shard
+    /// Has no effect
     #[arg(
-        long, value_name = "BOOL", default_value = "true", default_missing_value = "true", num_args = 0..=1,
+        long, value_name = "BOOL", default_value = "false", hide = true, default_missing_value = "true", num_args = 0..=1,
         require_equals = true, action = clap::ArgAction::Set
     )]
     pub old_metric_names: bool,

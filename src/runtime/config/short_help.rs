@@ -77,7 +77,7 @@ mod tests {
     fn the_long_help_and_that_of_commands_keep_everything() {
         let text = help("dkc-server --help");
         assert_eq!(text, command().render_long_help().to_string());
-        for name in command().get_arguments().filter_map(|flag| flag.get_long()) {
+        for name in command().get_arguments().filter(|flag| !flag.is_hide_set()).filter_map(|flag| flag.get_long()) {
             assert!(text.contains(&format!("  --{name}")), "{name}");
         }
         assert!(help("dkc-server salvage -h").contains("majority"));

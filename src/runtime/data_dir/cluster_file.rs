@@ -67,13 +67,13 @@ fn is_zero(number: &u128) -> bool {
 }
 
 impl ClusterContent {
-    /// The cluster of a node, as it was created.
-    pub(super) fn of_node(node: &Node, secret: Option<&SessionSecret>) -> ClusterContent {
+    /// The cluster of a node, as it was created, without its secret.
+    pub(super) fn of_node(node: &Node) -> ClusterContent {
         ClusterContent {
             format: FORMAT + node.founding_level.0,
             cluster: node.cluster.0,
             routing_seed: node.routing_seed,
-            session_secret: secret.map_or(0, |secret| u128::from_be_bytes(secret.0)),
+            session_secret: 0,
             shards: node.shape.shards,
             copies: node.copies,
             nodes: node.founding_members(),

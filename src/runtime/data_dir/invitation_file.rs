@@ -5,9 +5,8 @@
 //! admits one node with each invitation. It recognizes an invitation by its code, and stores nothing about it until it
 //! is used.
 //!
-//! From format level 5 (`CALLS`) on the file has the certificate of the cluster's CA, and the admission brings the
-//! secret. Below that level the file has the secret itself. During a rotation it has the secrets in encrypted form, and
-//! no code.
+//! The file has the certificate of the cluster's CA, and the admission brings the secret. During a rotation it has the
+//! secrets in encrypted form, and no code.
 
 use std::fs;
 use std::path::Path;
@@ -53,12 +52,10 @@ pub(crate) struct InvitationFile {
     expires_unix_seconds: u64,
     /// Addresses of the cluster for clients.
     contacts: Vec<String>,
-    /// The number of stores of the inviting node. Programs below its format level refuse the field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    stores: Option<u16>,
-    /// The certificate of the cluster's CA, if `cluster` has no secret.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    ca: Option<String>,
+    /// The number of stores of the inviting node.
+    stores: u16,
+    /// The certificate of the cluster's CA.
+    ca: String,
     /// The secrets of the inviting node, during a rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sealed: Option<SealedSecrets>,
@@ -90,14 +87,8 @@ impl InvitationFile {
         let number = random_id()?;
         let expires = UnixSeconds(unix_seconds().0 + INVITATION_SECONDS);
 
-        let (mac, ca, cluster) = if node.level < FormatLevel::CALLS {
-            (secret.invitation_mac(number, replaces), None, ClusterContent::of_node(node, Some(secret)))
-        } else if new.is_some() {
-            (0, Some(node.ca_pem()?), ClusterContent::of_node(node, None))
-        } else {
-            let code = secret.admission_code(number, replaces, InvitationPurpose::Join { expires });
-            (code, Some(node.ca_pem()?), ClusterContent::of_node(node, None))
-        };
+        let purpose = InvitationPurpose::Join { expires };
+        let mac = if new.is_some() { 0 } else { secret.admission_code(number, replaces, purpose) };
 
         contacts.truncate(CONTACTS_MAX);
         Ok(InvitationFile {
@@ -107,10 +98,10 @@ impl InvitationFile {
             mac,
             expires_unix_seconds: expires.0,
             contacts,
-            stores: (node.level >= FormatLevel::INVITER_STORES).then_some(node.shape.stores),
-            ca,
+            stores: node.shape.stores,
+            ca: node.ca_pem()?,
             sealed: new.map(|new| SealedSecrets::seal(secrets, new, number)),
-            cluster,
+            cluster: ClusterContent::of_node(node),
         })
     }
 
@@ -132,15 +123,14 @@ impl InvitationFile {
         let text = &strip_checksum_of_copy(bytes)?;
         let invalid = |error: toml::de::Error| error.message().to_owned();
         let AnyContent { format } = toml::from_str(text).map_err(invalid)?;
-        if !(FORMAT..=FORMAT + FormatLevel::NEWEST.0).contains(&format) {
+        if format > FORMAT + FormatLevel::NEWEST.0 {
             return Err("the cluster runs a newer version; install that here, too".into());
+        }
+        if format < FORMAT + FormatLevel::OLDEST.0 {
+            return Err(format!("its cluster was below format level {}; upgrade it first", FormatLevel::OLDEST));
         }
         let file: InvitationFile = toml::from_str(text).map_err(invalid)?;
         file.cluster.check()?;
-        let has_secret = file.level() < FormatLevel::CALLS;
-        if file.cluster.secret().is_some() != has_secret || file.ca.is_some() == has_secret {
-            return Err("it needs either a secret or a certificate, depending on its format".into());
-        }
         if file.level() < file.cluster.level() {
             return Err("its format is older than its cluster".into());
         }
@@ -152,9 +142,9 @@ impl InvitationFile {
         ClusterId(self.cluster.cluster)
     }
 
-    /// The number of stores of the inviting node. If the file does not have it, that of the largest founding node.
+    /// The number of stores of the inviting node.
     pub(crate) fn stores(&self) -> u16 {
-        self.stores.or_else(|| self.cluster.nodes.iter().map(|node| node.stores).max()).unwrap_or(1).max(1)
+        self.stores.max(1)
     }
 
     /// Its random number.
@@ -174,7 +164,7 @@ impl InvitationFile {
 
     /// The secrets that the new node has before its admission.
     fn secrets(&self, new: Option<&SessionSecret>) -> Result<Option<Secrets>, NodeError> {
-        let Some(sealed) = &self.sealed else { return Ok(self.cluster.secret().map(Secrets::new)) };
+        let Some(sealed) = &self.sealed else { return Ok(None) };
         let what = "this invitation was made during a rotation of the secret; join with `--secret FILE`, and give it \
                     the same file that `dkc-server invite --secret` got";
         new.and_then(|new| sealed.open(new, self.invitation))
@@ -206,7 +196,7 @@ impl InvitationFile {
             contacts: self.contacts.clone(),
             // The admission assigns the number.
             number: 0,
-            pending: self.ca.clone().map(|ca| PendingAdmission { expires_unix_seconds, proof: proof.0, ca }),
+            pending: Some(PendingAdmission { expires_unix_seconds, proof: proof.0, ca: self.ca.clone() }),
         };
 
         Ok(Node {
@@ -259,7 +249,8 @@ mod tests {
     fn founder(hosts: &[&str], level: FormatLevel) -> Node {
         let addresses: Vec<_> = hosts.iter().map(|host| (format!("{host}:7400"), format!("{host}:8400"))).collect();
         let file = ClusterFile::new(&addresses, 2, 8, hosts.len() as u8).expect("possible");
-        ClusterFile { level, ..file }.node(1, 64 << 20).expect("there")
+        let node = ClusterFile { level, ..file }.node(1, 64 << 20).expect("there");
+        Node { level: level.max(FormatLevel::OLDEST), ..node }
     }
 
     fn invited(file: &InvitationFile) -> Node {
@@ -269,18 +260,16 @@ mod tests {
     }
 
     #[test]
-    fn an_invitation_names_the_stores_of_its_node_unless_older_programs_may_read_it() {
-        for (level, stores) in [(FormatLevel::INVITER_STORES, 7), (FormatLevel::NEW_SECRET, 2)] {
-            let mut inviting = founder(&["db1"], level);
-            inviting.shape.stores = 7;
-            let file = InvitationFile::new(&inviting, Vec::new(), None, None).expect("random numbers");
-            assert_eq!(InvitationFile::parse(file.to_text().as_bytes()).expect("whole").stores(), stores);
-        }
+    fn an_invitation_names_the_stores_of_its_node() {
+        let mut inviting = founder(&["db1"], FormatLevel::NEWEST);
+        inviting.shape.stores = 7;
+        let file = InvitationFile::new(&inviting, Vec::new(), None, None).expect("random numbers");
+        assert_eq!(InvitationFile::parse(file.to_text().as_bytes()).expect("whole").stores(), 7);
     }
 
     #[test]
     fn a_node_that_is_invited_computes_the_same_map() {
-        for level in [FormatLevel::RETENTION, FormatLevel::CALLS] {
+        for level in [FormatLevel::FIRST, FormatLevel::NEWEST] {
             let mut alone = founder(&["db1"], level);
             alone.own = alone.nodes.pop();
             for inviting in [founder(&["db1", "db2", "db3"], level), alone] {
@@ -303,16 +292,12 @@ mod tests {
     }
 
     #[test]
-    fn only_an_invitation_for_older_releases_has_the_secret() {
-        for (level, has_secret) in [(FormatLevel::RETENTION, true), (FormatLevel::CALLS, false)] {
-            let inviting = founder(&["db1"], level);
-            let digits = format!("{:032x}", u128::from_be_bytes(inviting.secrets().expect("a founder").signing().0));
-            let file = InvitationFile::new(&inviting, Vec::new(), None, None).expect("random numbers");
-            let (text, node) = (file.to_text(), invited(&file));
-            assert_eq!([text.contains(&digits), node.to_text().contains(&digits)], [has_secret; 2]);
-            // The older releases refuse fields that they do not know.
-            assert_eq!([text.contains("\nca = "), node.to_text().contains("pending")], [!has_secret; 2]);
-        }
+    fn an_invitation_does_not_have_the_secret() {
+        let inviting = founder(&["db1"], FormatLevel::FIRST);
+        let digits = format!("{:032x}", u128::from_be_bytes(inviting.secrets().expect("a founder").signing().0));
+        let file = InvitationFile::new(&inviting, Vec::new(), None, None).expect("random numbers");
+        assert!(inviting.to_text().contains(&digits));
+        assert!(!file.to_text().contains(&digits) && !invited(&file).to_text().contains(&digits));
     }
 
     #[test]
@@ -321,7 +306,7 @@ mod tests {
         for (signing, other) in [(&old, Some(&new)), (&new, Some(&old)), (&new, None)] {
             let secrets =
                 Some(Secrets::of(first.clone(), signing.clone(), other.cloned()).with_added(Some(new.clone())));
-            let inviting = Node { secrets, ..founder(&["db1"], FormatLevel::CALLS) };
+            let inviting = Node { secrets, ..founder(&["db1"], FormatLevel::NEWEST) };
             let invite = |secret| InvitationFile::new(&inviting, Vec::new(), None, secret);
             assert_eq!([None, Some(&wrong), Some(&old)].map(|secret| invite(secret).is_err()), [other.is_some(); 3]);
             let text = invite(Some(&new)).expect("the new secret").to_text();
@@ -335,11 +320,12 @@ mod tests {
 
     #[test]
     fn an_invitation_that_was_edited_or_is_too_old_is_noticed() {
-        let inviting = founder(&["db1"], FormatLevel::CALLS);
+        let inviting = founder(&["db1"], FormatLevel::NEWEST);
         let file = InvitationFile::new(&inviting, Vec::new(), None, None).expect("random numbers");
         let refusal = |text: String| InvitationFile::parse(text.as_bytes()).err().unwrap_or_default();
         assert!(refusal(file.to_text().replace("replaces = 0", "replaces = 1")).contains("checksum"));
-        assert!(refusal(InvitationFile { ca: None, ..file.clone() }.to_text()).contains("certificate"));
+        let older = InvitationFile { format: FORMAT + FormatLevel::OLDEST.0 - 1, ..file.clone() };
+        assert!(refusal(older.to_text()).contains("upgrade it first"));
         let newer = InvitationFile { format: FORMAT + FormatLevel::NEWEST.0 + 1, ..file.clone() };
         assert!(refusal(newer.to_text()).contains("newer version"));
         assert!(InvitationFile { expires_unix_seconds: unix_seconds().0, ..file }.is_expired());

@@ -105,6 +105,8 @@ pub enum NodeError {
         "this node does not have the cluster's secret: it was not admitted yet, or it was removed; use another node"
     )]
     NoSecret,
+    #[error("this node still has format level {0}; start it with this version first; see docs/operating/upgrade.md")]
+    NotMigrated(FormatLevel),
     #[error("{directory} has the log of a store ({entry}) but no {FILE}; restore {FILE}, or choose another --data-dir",
         directory = .directory.display())]
     StoresWithoutNodeFile { directory: PathBuf, entry: String },
@@ -186,6 +188,11 @@ impl Node {
     pub(crate) fn refuse_if_removed(&self, directory: &Path, state: &ClusterState) -> Result<(), NodeError> {
         let is_removed = state.find(self.node).is_some_and(|(_, record)| record.state == NodeState::Removed);
         if self.removed || is_removed { Err(NodeError::Removed { directory: directory.into() }) } else { Ok(()) }
+    }
+
+    /// Refuses a node that has not yet been started at a format level that this version serves.
+    pub(crate) fn check_migrated(&self) -> Result<(), NodeError> {
+        if self.level < FormatLevel::OLDEST { Err(NodeError::NotMigrated(self.level)) } else { Ok(()) }
     }
 
     /// The cluster's secrets.
@@ -534,7 +541,7 @@ mod tests {
             text.lines().find_map(|line| line.strip_prefix("format = ")).expect("there is one").to_owned()
         };
         let newest = FormatLevel::NEWEST;
-        assert_eq!((format(&directory), node.level, node.founding_level), ("15".into(), newest, newest));
+        assert_eq!((format(&directory), node.level, node.founding_level), ("16".into(), newest, newest));
         // The file of an upgraded node keeps its format until the cluster's level rises, and the cluster
         // did not start with that level.
         (node.level, node.founding_level) = (FormatLevel::FIRST, FormatLevel::FIRST);

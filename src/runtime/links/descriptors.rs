@@ -28,8 +28,6 @@ pub struct LinkShape {
     pub zones: usize,
     /// The stores in this node's zone, its own among them.
     pub zone_stores: u64,
-    /// Whether no node can run a version without forwarders.
-    pub all_nodes_forward: bool,
 }
 
 impl LinkShape {
@@ -38,7 +36,7 @@ impl LinkShape {
     pub fn uniform(nodes: usize, stores: u16, shards: u32, copies: u8) -> LinkShape {
         let others = vec![stores; nodes.saturating_sub(1)];
         let zone_stores = nodes as u64 * u64::from(stores);
-        LinkShape { stores, others, shards, copies, zones: 1, zone_stores, all_nodes_forward: true }
+        LinkShape { stores, others, shards, copies, zones: 1, zone_stores }
     }
 
     /// The descriptors for the links of the node.
@@ -53,7 +51,7 @@ impl LinkShape {
         let with_node = |&theirs: &u16| {
             let theirs = u64::from(theirs);
             let outgoing = if forwards(own) { theirs } else { own * theirs };
-            let incoming = if forwards(theirs) && self.all_nodes_forward { own } else { own * theirs };
+            let incoming = if forwards(theirs) { own } else { own * theirs };
             outgoing + incoming
         };
         let parts = PART_CONNECTIONS * self.others.iter().map(with_node).sum::<u64>();
@@ -100,13 +98,6 @@ mod tests {
         assert_eq!(uniform(3, 1, 12).descriptors(), 12);
         let (small, large) = (uniform(10, 16, 320).descriptors(), uniform(10, 64, 1_280).descriptors());
         assert!(large <= 4 * small, "{small} and {large}");
-    }
-
-    #[test]
-    fn a_node_of_an_older_version_may_connect_every_pair() {
-        let upgraded = uniform(10, 64, 1_280);
-        let upgrading = LinkShape { all_nodes_forward: false, ..upgraded.clone() };
-        assert!((upgraded.descriptors()..upgrading.descriptors()).contains(&(PART_CONNECTIONS * 64 * 9 * 64)));
     }
 
     #[test]

@@ -22,7 +22,7 @@ use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::reactor::source::{Purpose, Route, Source};
 use crate::store::peer::handshake::{PeerWelcome, PortSecurity, RefusalKind, TlsChoice};
-use crate::store::peer::relay_paths::{Path, RELAY_LEVEL};
+use crate::store::peer::relay_paths::Path;
 use crate::store::peer::starts::Start;
 use crate::tls::TlsError;
 use crate::types::ids::{FormatLevel, Micros, Revision};
@@ -122,13 +122,8 @@ impl Default for State {
 impl Outgoing {
     /// The queue for messages of a format level. `None` if the message is dropped.
     pub(super) fn queue_for_messages(&mut self, level: FormatLevel, cluster: FormatLevel) -> Option<&mut Vec<u8>> {
-        // Before the welcome, only the cluster's level says what the other program knows. Lower levels have messages
-        // with the time of day, which must not wait in a queue.
-        let known = match self.is_open() {
-            true => self.level,
-            false if cluster >= RELAY_LEVEL => cluster,
-            false => FormatLevel::FIRST,
-        };
+        // Before the welcome, only the cluster's level says what the other program knows.
+        let known = if self.is_open() { self.level } else { cluster.max(FormatLevel::OLDEST) };
         if level > known {
             return None;
         }
@@ -193,14 +188,9 @@ impl Outgoing {
         std::mem::replace(&mut self.has_data_until, now.plus(CONTROL_CONNECTION_MICROS)) <= now
     }
 
-    /// Whether heartbeats should avoid this connection. Programs without relays accept only two connections from a
-    /// store. Programs up to the level of splits accept three, and a relay path needs the third to try the direct path.
+    /// Whether heartbeats should avoid this connection.
     pub(super) fn needs_control_connection(&self, now: Micros) -> bool {
-        let has_room = match self.path() {
-            Path::Direct => self.level >= RELAY_LEVEL,
-            Path::Via(_) => self.level > FormatLevel::SPLITS,
-        };
-        now < self.has_data_until && self.is_open() && has_room
+        now < self.has_data_until && self.is_open()
     }
 
     /// Pings the other store if a measurement of the round trip is due.
@@ -210,10 +200,9 @@ impl Outgoing {
         }
     }
 
-    /// Pings the other store, unless a ping is in flight. Programs without relays know no pings.
+    /// Pings the other store, unless a ping is in flight.
     pub(super) fn ping(&mut self, now: Micros, encoder: &mut Encoder) {
         if let State::Open(stream) = &mut self.state
-            && self.level >= RELAY_LEVEL
             && self.pings.unanswered() == 0
         {
             self.pings.note_ping(now);

@@ -207,7 +207,7 @@ fn a_node_learns_the_new_address_of_another_one_from_its_connection() {
 
 #[test]
 fn links_with_an_older_program_are_closed_when_the_level_rises() {
-    for (level, links_left) in [(FormatLevel::TIMES, 0), (FormatLevel::NEWEST, 1)] {
+    for (level, links_left) in [(FormatLevel::OLDEST, 0), (FormatLevel::NEWEST, 1)] {
         let (first, second) = (listener(), listener());
         let mut nodes = ClusterState::default();
         let founders = vec![describe(1, &first), describe(2, &second)];
@@ -229,7 +229,7 @@ fn links_with_an_older_program_are_closed_when_the_level_rises() {
 #[test]
 fn an_older_program_is_reported_only_while_it_responds() {
     let [mut new, mut old, _] = witness_original_and_copy();
-    old.links.greeter.handshake.here.level = FormatLevel::TIMES;
+    old.links.greeter.handshake.here.level = FormatLevel::OLDEST;
     let ticket = Ticket { origin: new.at, slot: 0, generation: 0, part: 0 };
     let part = PartRequest::new(ticket, ShardId::META, PartBody::AskLevel(FormatLevel::NEWEST));
     let refused = |code| Err(PartResult::Refused { code });

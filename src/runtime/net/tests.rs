@@ -87,7 +87,14 @@ fn open_port_with(inbox: &Rc<Inbox>, limits: ClientLimits, places: Arc<ClientPla
 }
 
 pub(super) fn gateway(now: Micros) -> Gateway {
-    Gateway::new(gateway_config(), now)
+    start_gateway(gateway_config(), now)
+}
+
+/// A gateway that knows its cluster state, so that it can check logins.
+fn start_gateway(config: GatewayConfig, now: Micros) -> Gateway {
+    let mut gateway = Gateway::new(config, now);
+    gateway.cluster_changed(&crate::cluster::state::ClusterState::of_one_node());
+    gateway
 }
 
 fn gateway_config() -> GatewayConfig {
@@ -99,7 +106,6 @@ fn gateway_config() -> GatewayConfig {
         addresses: Vec::new(),
         operator_secrets: vec![SessionSecret([0; 16])],
         requires_login: false,
-        adopted_level: FormatLevel::FIRST,
         session_secret: SessionSecret([0; 16]),
         session_age_micros: 1,
         top_margin: 0,

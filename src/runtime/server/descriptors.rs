@@ -24,7 +24,7 @@ use crate::runtime::config::Config;
 use crate::runtime::links::LinkShape;
 use crate::runtime::reactor::places::ClientPlaces;
 use crate::types::cluster::NodeState;
-use crate::types::ids::{FormatLevel, NodeId};
+use crate::types::ids::NodeId;
 
 /// The highest limit that Linux allows by default (`fs.nr_open`). The systemd unit sets it.
 pub(crate) const DESCRIPTORS_MAX: u64 = 1 << 20;
@@ -86,7 +86,6 @@ impl ClusterShape {
             copies: if state.is_empty() { node.copies } else { state.settings().copies },
             zones: nodes.iter().map(|one| one.zone).collect::<BTreeSet<_>>().len(),
             zone_stores: in_own_zone.map(|one| u64::from(one.stores)).sum(),
-            all_nodes_forward: node.founding_level.max(state.level()) >= FormatLevel::FORWARDERS,
         };
         ClusterShape { stores: links.stores, links: links.descriptors() }
     }

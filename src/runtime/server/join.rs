@@ -12,7 +12,7 @@ use std::path::Path;
 
 use super::descriptors::ClusterShape;
 use super::first_start;
-use super::join_request::{Applicant, JoinReply, Pause, Request};
+use super::join_request::{Applicant, JoinReply, Pause};
 use super::startup_message::show_stores;
 use crate::cluster::state::ClusterState;
 use crate::node_file::members::{ClusterMember, JoinRecord, is_loopback, peers_above};
@@ -24,7 +24,8 @@ use crate::runtime::server::serve_error::ServeError;
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{NodeId, UnixSeconds};
 use crate::types::limits::PEER_PORTS_ABOVE;
-use crate::types::operator::{Invitation, InvitationPurpose, JoinProof};
+use crate::types::operator::{InvitationPurpose, JoinProof};
+use crate::wire::calls::admission::Admit;
 
 /// Opens the data directory of a node that joins, or has joined. Formats it if it is new.
 pub(crate) fn open_node(config: &Config, wanted: &JoinSettings) -> Result<OpenedNode, ServeError> {
@@ -73,7 +74,7 @@ fn peer_address(wanted: &JoinSettings, listen: Option<&Listen>) -> Option<String
 
 /// Refuses an invitation that has expired by this machine's clock.
 ///
-/// The cluster cannot check the expiry of an invitation that has the secret. For other invitations, this check gives
+/// The cluster cannot check the expiry of an invitation that was made during a rotation. For others, this check gives
 /// the error before the directory is formatted, and also if no contact replies.
 fn check_expiry(file: &InvitationFile, path: &Path) -> Result<(), NodeError> {
     if !file.is_expired() {
@@ -182,12 +183,7 @@ fn update(node: &Node, data_dir: &Path, wanted: &JoinSettings, peers: String) ->
     // The first request may have been applied, so the node keeps its identity if it can prove it.
     let proof = record.pending.as_ref().map_or_else(random_proof, |pending| Ok(JoinProof(pending.proof)))?;
     let new = wanted.secret.as_deref().map(secret_file::read).transpose()?;
-    let mut invited = file.node(proof, own.clone(), node.shape.segment_bytes, new.as_ref())?;
-    // An invitation below format level 5 needs no proof.
-    if invited.join.as_ref().is_some_and(|join| join.pending.is_none()) {
-        invited = Node { node: node.node, incarnation: node.incarnation, own: Some(own), ..invited };
-    }
-
+    let invited = file.node(proof, own, node.shape.segment_bytes, new.as_ref())?;
     invited.save(data_dir)?;
     Ok(invited)
 }
@@ -208,23 +204,24 @@ pub(super) fn await_admission(
         tracing::warn!("{warning}");
     }
 
-    let invitation = record.invitation();
-    let (ca, requests) = match (&record.pending, &node.secrets) {
+    let Some(pending) = &record.pending else {
+        let why = "its invitation is from a version before 0.1.0; make another one with `dkc-server invite`, and run \
+                   `dkc-server join` with it";
+        return Err(ServeError::NotAdmitted(why.into()));
+    };
+    let mut invitation = record.invitation();
+    let (ca, purpose) = match &node.secrets {
         // It was invited during a rotation. As in a rebuild, it proves that it has a secret, and gets none.
-        (Some(pending), Some(secrets)) => {
+        Some(secrets) => {
             let purpose = InvitationPurpose::Rebuild;
-            let mac = secrets.signing().admission_code(invitation.number, invitation.replaces, purpose);
-            let invitation = Invitation { mac, ..invitation };
-            (node.ca_pem()?, vec![Request::Admit { invitation, purpose, proof: JoinProof(pending.proof) }])
+            invitation.mac = secrets.signing().admission_code(invitation.number, invitation.replaces, purpose);
+            (node.ca_pem()?, purpose)
         }
-        (Some(pending), None) => {
-            let purpose = InvitationPurpose::Join { expires: UnixSeconds(pending.expires_unix_seconds) };
-            (pending.ca.clone(), vec![Request::Admit { invitation, purpose, proof: JoinProof(pending.proof) }])
-        }
-        (None, _) => (node.ca_pem()?, Request::legacy(invitation)),
+        None => (pending.ca.clone(), InvitationPurpose::Join { expires: UnixSeconds(pending.expires_unix_seconds) }),
     };
 
-    let applicant = Applicant { cluster: node.cluster, contacts: &record.contacts, ca, description, requests };
+    let request = Admit { invitation, purpose, proof: JoinProof(pending.proof), description: description.clone() };
+    let applicant = Applicant { cluster: node.cluster, contacts: &record.contacts, ca, request };
     let admission = applicant.await_admission(None, pause).map_err(|why| ServeError::NotAdmitted(why.to_string()))?;
     let Some(JoinReply { number, state, secrets, .. }) = admission else { return Ok(None) };
 
@@ -258,6 +255,7 @@ fn loopback_warning(own: &NodeDescription, contacts: &[String]) -> Option<&'stat
 mod tests {
     use std::io::{self, Read, Write};
     use std::net::TcpListener;
+    use std::sync::LazyLock;
 
     use crate::cluster::codec::Encode;
     use crate::cluster::state::ClusterCommand;
@@ -265,47 +263,69 @@ mod tests {
     use crate::runtime::config::Invocation;
     use crate::runtime::data_dir::cluster_file::ClusterFile;
     use crate::runtime::server::join::*;
+    use crate::tls::NodeTls;
     use crate::types::cluster::ClusterChange;
     use crate::types::error::ErrorCode;
-    use crate::types::ids::{FormatLevel, NodeNumber};
+    use crate::types::ids::NodeNumber;
     use crate::types::limits::REQUEST_BYTES_MAX;
+    use crate::types::operator::Invitation;
+    use crate::wire::calls::admission::{Admitted, GrantedSecrets};
+    use crate::wire::calls::{AnyControl, Payload};
     use crate::wire::client::{Encoder, PROTOCOL_VERSION, Request as Received, Welcome, decode_request};
     use crate::wire::frame::Decoder;
 
     /// What a server answers: the change that admits the node, or an error.
     type Answer = Result<(), (ErrorCode, &'static str)>;
 
+    /// The node that invites. Each test process has one cluster.
+    static FOUNDER: LazyLock<Node> = LazyLock::new(founder);
+
+    fn founder() -> Node {
+        let addresses = [("db1:7400".to_owned(), "db1:8400".to_owned())];
+        ClusterFile::new(&addresses, 1, 4, 1).expect("possible").node(1, 64 << 20).expect("there")
+    }
+
     /// A server that answers one request to join. Returns its address.
     fn serve(answer: Answer) -> String {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
         let address = listener.local_addr().expect("bound").to_string();
+        let secret = FOUNDER.secrets().expect("a founder").signing().0;
+        let tls = NodeTls::new(FOUNDER.cluster, &secret, &[], &[]).expect("a certificate");
         std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().expect("the node connects");
-            let (mut decoder, mut encoder, mut out) = (Decoder::new(REQUEST_BYTES_MAX), Encoder::new(), Vec::new());
-            while out.is_empty() {
-                let count = stream.read(decoder.space(4096)).expect("the node asks");
-                decoder.filled(count);
+            let mut tunnel = tls.client_acceptor().accept().expect("it accepts");
+            let (mut decoder, mut encoder, mut wire) = (Decoder::new(REQUEST_BYTES_MAX), Encoder::new(), [0; 4096]);
+            while let Ok(count @ 1..) = stream.read(&mut wire) {
+                let (mut plaintext, mut out, mut sealed) = Default::default();
+                tunnel.open(&wire[..count], &mut plaintext, &mut sealed).expect("TLS");
+                decoder.space(plaintext.len())[..plaintext.len()].copy_from_slice(&plaintext);
+                decoder.filled(plaintext.len());
                 while let Some(frame) = decoder.next_frame().expect("frames") {
-                    let request = decode_request(frame.kind, frame.payload).expect("valid");
-                    let Received::JoinCluster { invitation, description } = request else {
-                        let welcome = Welcome { protocol: PROTOCOL_VERSION, ..Welcome::default() };
-                        encoder.welcome(&mut out, frame.request_id, &welcome);
-                        stream.write_all(&std::mem::take(&mut out)).expect("the node waits");
-                        continue;
-                    };
-                    encoder.map_changed(&mut out);
-                    let join = ClusterChange::Join { invitation: invitation.number, replaces: None, description };
-                    match answer {
-                        Ok(()) => {
+                    let id = frame.request_id;
+                    match (decode_request(frame.kind, frame.payload).expect("valid"), answer) {
+                        (Received::Call(AnyControl::Admit(call)), Ok(())) => {
+                            let (invitation, description) = (call.invitation.number, call.description);
+                            let join = ClusterChange::Join { invitation, replaces: None, description };
                             let mut state = founded();
                             let number = state.apply(&ClusterCommand::Change(join)).expect("possible");
-                            encoder.join_cluster_reply(&mut out, frame.request_id, number, &state.encode());
+                            let secrets = Some(GrantedSecrets { session: secret, signing: secret });
+                            let reply = Admitted { number, state: state.encode(), secrets };
+                            encoder.map_changed(&mut out);
+                            encoder.call_reply(&mut out, id, &Payload::encode(&reply));
                         }
-                        Err((code, text)) => encoder.error(&mut out, frame.request_id, code, text),
+                        (Received::Call(_), Err((code, text))) => encoder.error(&mut out, id, code, text),
+                        _ => {
+                            let cluster_id = FOUNDER.cluster;
+                            let welcome = Welcome { protocol: PROTOCOL_VERSION, cluster_id, ..Welcome::default() };
+                            encoder.welcome(&mut out, id, &welcome);
+                        }
                     }
                 }
+                if !out.is_empty() {
+                    tunnel.seal(&out, &mut sealed).expect("TLS");
+                }
+                stream.write_all(&sealed).expect("the node waits");
             }
-            stream.write_all(&out).expect("the node waits");
         });
         address
     }
@@ -317,12 +337,9 @@ mod tests {
         state
     }
 
-    /// Writes an invitation that names these addresses, as below format level 5.
+    /// Writes an invitation that names these addresses.
     fn invite(path: &Path, contacts: Vec<String>) {
-        let addresses = [("db1:7400".to_owned(), "db1:8400".to_owned())];
-        let node = ClusterFile::new(&addresses, 1, 4, 1).expect("possible").node(1, 64 << 20).expect("there");
-        let node = Node { level: FormatLevel::RETENTION, founding_level: FormatLevel::RETENTION, ..node };
-        let file = InvitationFile::new(&node, contacts, None, None).expect("random numbers");
+        let file = InvitationFile::new(&FOUNDER, contacts, None, None).expect("random numbers");
         std::fs::write(path, file.to_text()).expect("written");
     }
 
@@ -390,29 +407,30 @@ mod tests {
 
     #[test]
     fn a_node_keeps_its_identity_when_it_gets_another_invitation() {
-        let addresses = [("db1:7400".to_owned(), "db1:8400".to_owned())];
-        for level in [FormatLevel::RETENTION, FormatLevel::CALLS] {
-            let folder = tempfile::tempdir().expect("a temporary directory");
-            let cluster = ClusterFile { level, ..ClusterFile::new(&addresses, 1, 4, 1).expect("possible") };
-            let [first, second] = [(); 2].map(|()| {
-                let file = InvitationFile::new(&cluster.node(1, 64 << 20).expect("there"), Vec::new(), None, None);
-                std::fs::write(folder.path().join("db4.toml"), file.expect("random numbers").to_text())
-                    .expect("written");
-                open(folder.path(), "db4:7400").expect("opened").node
-            });
-            assert_ne!(first.join, second.join);
-            assert_eq!(Node { join: first.join.clone(), ..second }, first);
-        }
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let [first, second] = [(); 2].map(|()| {
+            invite(&folder.path().join("db4.toml"), Vec::new());
+            open(folder.path(), "db4:7400").expect("opened").node
+        });
+        assert_ne!(first.join, second.join);
+        assert_eq!(Node { join: first.join.clone(), ..second }, first);
     }
 
     #[test]
-    fn an_expired_invitation_with_the_secret_is_refused_by_the_node_itself() {
+    fn a_join_that_the_first_releases_began_needs_a_new_invitation() {
         let folder = tempfile::tempdir().expect("a temporary directory");
-        let addresses = [("db1:7400".to_owned(), "db1:8400".to_owned())];
-        let level = FormatLevel::RETENTION;
-        let cluster = ClusterFile { level, ..ClusterFile::new(&addresses, 1, 4, 1).expect("possible") };
+        invite(&folder.path().join("db4.toml"), vec![serve(Ok(()))]);
+        let mut node = open(folder.path(), "db4:7400").expect("formatted").node;
+        node.join.as_mut().expect("it joins").pending = None;
+        let error = admit(&mut node, folder.path()).expect_err("it has no proof").to_string();
+        assert!(error.contains("dkc-server invite"), "{error}");
+    }
+
+    #[test]
+    fn an_expired_invitation_is_refused_by_the_node_itself() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let open_with_expiry = |unix_seconds: i64| {
-            let file = InvitationFile::new(&cluster.node(1, 64 << 20).expect("there"), Vec::new(), None, None);
+            let file = InvitationFile::new(&FOUNDER, Vec::new(), None, None);
             let text = file.expect("random numbers").to_text();
             let mut fields: toml::Table = strip_checksum(text.as_bytes()).expect("intact").parse().expect("TOML");
             fields["expires_unix_seconds"] = unix_seconds.into();
@@ -496,7 +514,8 @@ mod tests {
         let mut node = open(folder, "db4:7400").expect("formatted").node;
         let error = admit(&mut node, folder).expect_err("refused").to_string();
         assert!(error.contains("does not admit this node: the invitation was used already"), "{error}");
-        invite(&file, Vec::new());
+        let foreign = InvitationFile::new(&founder(), Vec::new(), None, None).expect("random numbers");
+        std::fs::write(&file, foreign.to_text()).expect("written");
         let error = open(folder, "db4:7400").expect_err("of another cluster").to_string();
         assert!(error.contains("another cluster"), "{error}");
         // Nobody answers, until the operator gives up.

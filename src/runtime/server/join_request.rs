@@ -13,11 +13,8 @@ use crate::runtime::os::sd_notify::ServiceManager;
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::sessions::secrets::Secrets;
 use crate::sessions::token::SessionSecret;
-use crate::types::cluster::NodeDescription;
-use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, Micros, NodeNumber};
 use crate::types::limits::{CLIENT_SILENCE_MICROS_MAX, STORES_MAX};
-use crate::types::operator::{Invitation, InvitationPurpose, JoinProof};
 use crate::wire::calls::admission::{Admit, Admitted};
 
 /// The pause before the request is sent again. It doubles each time, from the first value to the second.
@@ -35,22 +32,6 @@ pub(super) fn pause_until_signal(events: &Receiver<ServerEvent>, manager: &Servi
     false
 }
 
-/// A form of the request.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Request {
-    /// Below format level 5, where the new node has the secret already. The older releases have no TLS.
-    Legacy { invitation: Invitation, is_encrypted: bool },
-    /// From format level 5 on. Always over TLS.
-    Admit { invitation: Invitation, purpose: InvitationPurpose, proof: JoinProof },
-}
-
-impl Request {
-    /// The forms below format level 5: for an open port, and for a secure one.
-    pub(super) fn legacy(invitation: Invitation) -> Vec<Request> {
-        [false, true].map(|is_encrypted| Request::Legacy { invitation, is_encrypted }).into()
-    }
-}
-
 /// A node that wants to be admitted.
 pub(super) struct Applicant<'a> {
     pub(super) cluster: ClusterId,
@@ -58,9 +39,7 @@ pub(super) struct Applicant<'a> {
     pub(super) contacts: &'a [String],
     /// The certificates of the cluster's CA, as PEM.
     pub(super) ca: String,
-    pub(super) description: &'a NodeDescription,
-    /// Each contact gets these in turn.
-    pub(super) requests: Vec<Request>,
+    pub(super) request: Admit,
 }
 
 /// The cluster's reply.
@@ -100,9 +79,9 @@ impl Applicant<'_> {
         let deadline = Micros(timeout_micros.unwrap_or(u64::MAX));
         let mut pause_micros = RETRY_MICROS_MIN;
         let mut logged = String::new();
-        let send = |contact: &str, request| {
+        let send = |contact: &str| {
             let left = deadline.0.saturating_sub(clock.now().0);
-            self.send(contact, request, left.clamp(RETRY_MICROS_MIN, CLIENT_SILENCE_MICROS_MAX))
+            self.send(contact, left.clamp(RETRY_MICROS_MIN, CLIENT_SILENCE_MICROS_MAX))
         };
 
         loop {
@@ -127,37 +106,27 @@ impl Applicant<'_> {
     /// Sends the request to one contact after another, until one admits the node. During a rotation, only some nodes
     /// accept an invitation. So only a refusal of the first contact, usually the inviting node, counts at once. Any
     /// other counts if no contact admits the node or is undecided.
-    fn request_from_all(
-        &self,
-        send: impl Fn(&str, Request) -> Result<JoinReply, Failure>,
-    ) -> Result<JoinReply, Failure> {
+    fn request_from_all(&self, send: impl Fn(&str) -> Result<JoinReply, Failure>) -> Result<JoinReply, Failure> {
         let mut problems = Vec::new();
         let mut is_undecided = false;
         let mut is_refused = false;
         // The node may have the address of the one that it replaces. Nobody replies there yet.
-        let contacts = self.contacts.iter().filter(|contact| !is_same_address(contact, &self.description.clients));
+        let contacts =
+            self.contacts.iter().filter(|contact| !is_same_address(contact, &self.request.description.clients));
         for (position, contact) in contacts.enumerate() {
-            let mut refusal = None;
-            for request in &self.requests {
-                match send(contact, *request) {
-                    Ok(admission) => return Ok(admission),
-                    // The last form is the newest one, so its reason is the most telling.
-                    Err(Failure::Refused(why)) => refusal = Some(why),
-                    Err(Failure::NoReply(why)) if problems.contains(&why) => {}
-                    Err(Failure::NoReply(why)) => problems.push(why),
-                    Err(Failure::Undecided(why)) => {
-                        is_undecided = true;
-                        problems.push(why);
-                    }
+            match send(contact) {
+                Ok(admission) => return Ok(admission),
+                Err(Failure::Refused(why)) if position == 0 => return Err(Failure::Refused(why)),
+                Err(Failure::Refused(why)) => {
+                    is_refused = true;
+                    problems.push(format!("{contact}: {why}"));
+                }
+                Err(Failure::NoReply(why)) => problems.push(why),
+                Err(Failure::Undecided(why)) => {
+                    is_undecided = true;
+                    problems.push(why);
                 }
             }
-
-            let Some(why) = refusal else { continue };
-            if position == 0 && !is_undecided {
-                return Err(Failure::Refused(why));
-            }
-            problems.push(format!("{contact}: {why}"));
-            is_refused = true;
         }
 
         let problems = problems.join("; ");
@@ -165,40 +134,27 @@ impl Applicant<'_> {
     }
 
     /// Sends the request to the member at `contact`, once. The failure tells a final refusal from one that may pass.
-    fn send(&self, contact: &str, request: Request, timeout_micros: u64) -> Result<JoinReply, Failure> {
+    fn send(&self, contact: &str, timeout_micros: u64) -> Result<JoinReply, Failure> {
         let no_reply = |why: &dyn std::fmt::Display| Failure::NoReply(format!("{contact}: {why}"));
-        let mut options = Options::new(&[contact.to_owned()])
+        let options = Options::new(&[contact.to_owned()])
             .timeout(Duration::from_micros(timeout_micros))
             .client_name("dkc-server join")
-            .cluster(self.cluster);
-        if !matches!(request, Request::Legacy { is_encrypted: false, .. }) {
-            options = options.credentials(&Credentials::new(self.ca.clone())).map_err(|error| no_reply(&error))?;
-        }
+            .cluster(self.cluster)
+            .credentials(&Credentials::new(self.ca.clone()))
+            .map_err(|error| no_reply(&error))?;
         // A refusal of the connection is not final: the address may belong to another cluster by now.
         let mut connection = Connection::open(&options).map_err(|error| Failure::NoReply(error.to_string()))?;
 
-        let reply = match request {
-            Request::Legacy { invitation, .. } => connection
-                .join_cluster(&invitation, self.description)
-                .map(|(number, state)| Admitted { number, state, secrets: None }),
-            Request::Admit { invitation, purpose, proof } => {
-                connection.admit(Admit { invitation, purpose, proof, description: self.description.clone() })
-            }
-        };
+        let reply = connection.admit(self.request.clone());
         let Admitted { number, state, secrets } = reply.map_err(|error| match error {
-            // `Unsupported`: this server has not learned the cluster's format level yet.
-            ClientError::Refused { code, text } if !code.is_transient() && code != ErrorCode::Unsupported => {
-                Failure::Refused(text)
-            }
-            ClientError::Refused { code, .. } if code.is_transient() => {
-                Failure::Undecided(format!("{contact}: {error}"))
-            }
+            ClientError::Refused { code, text } if !code.is_transient() => Failure::Refused(text),
+            ClientError::Refused { .. } => Failure::Undecided(format!("{contact}: {error}")),
             ClientError::InDoubt { reason, .. } => Failure::Undecided(reason),
             error => no_reply(&error),
         })?;
 
         let state = ClusterState::decode(&state).unwrap_or_default();
-        let stores = state.find(self.description.node).map(|(_, record)| record.description.stores);
+        let stores = state.find(self.request.description.node).map(|(_, record)| record.description.stores);
         let stores = stores.filter(|stores| (1..=STORES_MAX).contains(&usize::from(*stores)));
         let stores = stores.ok_or_else(|| no_reply(&"its reply does not name this node"))?;
         let secrets =
@@ -221,20 +177,17 @@ fn is_same_address(one: &str, other: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::cluster::NodeDescription;
+    use crate::types::operator::{Invitation, InvitationPurpose, JoinProof};
 
     /// The result of one round. The name of each contact says how it replies.
     fn round(contacts: &str) -> Result<(), Failure> {
         let contacts: Vec<_> = contacts.split(' ').map(str::to_owned).collect();
         let description = NodeDescription { clients: "new:7400".to_owned(), ..NodeDescription::default() };
-        let requests = Request::legacy(Invitation { number: 1, replaces: None, mac: 0 });
-        let applicant = Applicant {
-            cluster: ClusterId(1),
-            contacts: &contacts,
-            ca: String::new(),
-            description: &description,
-            requests,
-        };
-        let send = |contact: &str, _| match contact {
+        let invitation = Invitation { number: 1, replaces: None, mac: 0 };
+        let request = Admit { invitation, purpose: InvitationPurpose::Rebuild, proof: JoinProof(1), description };
+        let applicant = Applicant { cluster: ClusterId(1), contacts: &contacts, ca: String::new(), request };
+        let send = |contact: &str| match contact {
             "admits" => {
                 Ok(JoinReply { number: NodeNumber(4), stores: 1, state: ClusterState::default(), secrets: None })
             }

@@ -16,7 +16,6 @@ use crate::cluster::state::ClusterState;
 use crate::node_file::members::{ClusterMember, is_loopback};
 use crate::runtime::config::{Config, resolve};
 use crate::runtime::data_dir::node::{Node, NodeError};
-use crate::types::ids::FormatLevel;
 
 /// The value of [`Node::own`] for this start. `clients` is the address that clients are told.
 pub(super) fn own_addresses(
@@ -39,8 +38,8 @@ pub(super) fn own_addresses(
     let in_cluster = if node.nodes.is_empty() { None } else { node.member() };
     let (clients, peers) = match in_cluster {
         None => (clients, port.of_single_server(config, node)?),
-        // `join` has flags of its own for the addresses, and format level 0 cannot record new ones.
-        Some(_) if config.join.is_some() || node.level < FormatLevel::CLUSTERS => return Ok(node.own.clone()),
+        // `join` has flags of its own for the addresses.
+        Some(_) if config.join.is_some() => return Ok(node.own.clone()),
         Some(saved) => {
             let is_new = is_advertise_new(nodes, saved, &clients);
             let moved = port.after_move(&saved.peers, is_new, |address| leads_to(address, first));

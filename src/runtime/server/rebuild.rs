@@ -11,7 +11,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use super::join_request::{Applicant, Pause, Request};
+use super::join_request::{Applicant, Pause};
 use super::serve_error::ServeError;
 use crate::cluster::rebuild::Step;
 use crate::cluster::state::ClusterState;
@@ -24,8 +24,9 @@ use crate::runtime::os::clock::unix_seconds;
 use crate::runtime::os::owner::as_original_user;
 use crate::sessions::join::identity_of;
 use crate::types::cluster::NodeDescription;
-use crate::types::ids::{FormatLevel, NodeNumber, UnixSeconds};
+use crate::types::ids::{NodeNumber, UnixSeconds};
 use crate::types::operator::{Invitation, InvitationPurpose};
+use crate::wire::calls::admission::Admit;
 
 /// How long a start waits for the admission. It is also the default of `rebuild --timeout`.
 const ADMISSION_MICROS_MAX: u64 = 60_000_000;
@@ -165,12 +166,6 @@ pub(super) fn check_rebuildable(data_dir: &Path, node: &Node, state: &ClusterSta
             "this server knows no other node to get its data from. `dkc-server salvage` saves what is left of it, and \
              `dkc restore` loads that into a new server",
         )
-    } else if node.level == FormatLevel::FIRST {
-        impossible(
-            "the cluster still uses the formats of an older version, in which its nodes cannot change. Run \
-             `dkc cluster finalize --without NODE` with this node's number, and replace it: \
-             `dkc-server invite --replaces NODE`",
-        )
     } else {
         Ok(())
     }
@@ -231,21 +226,15 @@ fn request_admission(
     let number = file.invitation;
     let replaces = Some(number_of(old));
 
-    let mut requests = Vec::new();
-    // The upgrade may have been finalized without this node, so the newer form is always tried.
-    if old.level < FormatLevel::CALLS {
-        requests = Request::legacy(Invitation { number, replaces, mac: secret.invitation_mac(number, replaces) });
-    }
     let purpose = InvitationPurpose::Rebuild;
     let invitation = Invitation { number, replaces, mac: secret.admission_code(number, replaces, purpose) };
-    requests.push(Request::Admit { invitation, purpose, proof: file.proof });
+    let description = successor_description(old, file, &state);
 
     let applicant = Applicant {
         cluster: old.cluster,
         contacts: &nodes_file::contacts(old, &state),
         ca: old.ca_pem()?,
-        description: &successor_description(old, file, &state),
-        requests,
+        request: Admit { invitation, purpose, proof: file.proof, description },
     };
     let admission = applicant.await_admission(Some(timeout_micros), pause);
     let Some(admission) = admission.map_err(|failure| ServeError::NotRebuilt(failure.to_string()))? else {

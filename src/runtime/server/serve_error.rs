@@ -15,12 +15,21 @@ use crate::runtime::net::ListenError;
 use crate::runtime::os::helper_thread::RAISE_THREAD_LIMIT;
 use crate::runtime::os::journal::{self, Priority};
 use crate::runtime::server::checks::CheckError;
-use crate::types::ids::StoreId;
+use crate::types::ids::{FormatLevel, StoreId};
 
 /// Why a server did not start or could not go on.
 #[derive(Debug, Error)]
 #[allow(missing_docs)] // The messages say it.
 pub enum ServeError {
+    /// A node of a cluster that has to be migrated was upgraded alone.
+    #[error(
+        "the cluster has format level {level}, and {address} still runs version {version}; this version needs level \
+         {oldest} for a rolling upgrade, and has changed nothing. Either run 0.10.3 on every node and `dkc cluster \
+         finalize` first, or stop all nodes and start them together with this version; see docs/operating/upgrade.md",
+        oldest = FormatLevel::OLDEST
+    )]
+    #[allow(missing_docs)] // The message says it.
+    OlderNodes { level: FormatLevel, address: String, version: String },
     #[error(transparent)]
     Lock(#[from] LockError),
     #[error(transparent)]

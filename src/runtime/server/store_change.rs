@@ -27,7 +27,7 @@ use crate::runtime::os::clock::{Clock, unix_seconds};
 use crate::runtime::os::disk_space::free_bytes_for;
 use crate::runtime::os::memory;
 use crate::types::cluster::ClusterStatus;
-use crate::types::ids::{FormatLevel, Micros, NodeId};
+use crate::types::ids::{Micros, NodeId};
 use crate::types::user::OPERATOR;
 use capacity::{Replies, Shards, Stores};
 
@@ -82,9 +82,7 @@ impl StoreChange<'_> {
             ));
         }
         check_rebuildable(&self.config.data_dir, &self.old, &self.state)?;
-        if self.old.level < FormatLevel::CALLS {
-            return Err(refused("the cluster's format level is too low; run `dkc cluster finalize` first".into()));
-        }
+        self.old.check_migrated()?;
 
         // If the reply to an earlier attempt was lost, a refusal would come too late.
         let (status, shards) = self.ask_cluster(timeout_micros)?;

@@ -88,7 +88,6 @@ impl StoreSetup {
             addresses: self.addresses,
             operator_secrets: self.secrets.accepted().cloned().collect(),
             requires_login: self.security.client_port == PortSecurity::Secure,
-            adopted_level: self.store.adopted_level,
             session_secret: self.secrets.session().clone(),
             session_age_micros: self.store.session_age_micros,
             top_margin: TOP_FIRST_MARGIN,

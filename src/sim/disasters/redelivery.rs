@@ -20,7 +20,7 @@ use crate::types::prng::Prng;
 use crate::types::update::Update;
 use crate::wal::WalConfig;
 use crate::wire::calls::backups::RangeReply;
-use crate::wire::calls::event_ids::{CALL_IDS_MAX, ReadEventIds, ReadKeys, RestoreEventIds};
+use crate::wire::calls::event_ids::{CALL_IDS_MAX, ReadKeys, RestoreEventIds};
 use crate::wire::calls::{Control, Payload};
 use crate::wire::client::{Encoder, NamespacesRequest, Reply};
 
@@ -272,15 +272,6 @@ fn at_full_memory_only_known_ids_are_restored() {
         std::iter::repeat_with(|| reader.next_item().unwrap()).find(|item| matches!(item, Item::Ids(_)))
     };
     assert_eq!(ids(&site.back_up(|_| ())), ids(&before), "a known id keeps its deadline");
-}
-
-#[test]
-fn the_calls_are_unsupported_before_their_format_level() {
-    let mut site = Site::at_level(1, FormatLevel(FormatLevel::EVENT_IDS.0 - 1));
-    let restore = site.restoring(&(b"a".to_vec(), 1));
-    let codes =
-        [site.call(ReadKeys::default()).err(), site.call(ReadEventIds::default()).err(), site.call(restore).err()];
-    assert_eq!(codes, [Some(ErrorCode::Unsupported); 3]);
 }
 
 #[test]

@@ -41,7 +41,6 @@ pub fn gateway_config(config: &StoreConfig) -> GatewayConfig {
         session_age_micros: config.session_age_micros,
         top_margin: TOP_FIRST_MARGIN,
         level: config.level,
-        adopted_level: config.adopted_level,
         first_generation: 0,
     }
 }

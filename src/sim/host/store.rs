@@ -45,8 +45,8 @@ pub fn store_config(map: Arc<FoundingMap>, location: StoreLocation) -> StoreConf
         secret: HashSecret::default(),
         session_age_micros: SESSION_AGE_MICROS_DEFAULT,
         session_limits: SessionLimits::default(),
-        level: FormatLevel::FIRST,
-        adopted_level: FormatLevel::FIRST,
+        level: FormatLevel::OLDEST,
+        adopted_level: FormatLevel::OLDEST,
     }
 }
 

@@ -143,10 +143,8 @@ impl World {
             }
             (Some(_), Some(_)) if self.prng.chance(2, 3) => self.ask_numbered(position),
             _ => {
-                let asks_namespaces = self.has_namespaces() && {
-                    let odds = if self.namespaces.is_empty() || self.is_about_namespaces { 3 } else { 16 };
-                    self.prng.chance(1, odds)
-                };
+                let odds = if self.namespaces.is_empty() || self.is_about_namespaces { 3 } else { 16 };
+                let asks_namespaces = self.prng.chance(1, odds);
                 if asks_namespaces && let Some(op) = self.choose_calendar_call() {
                     return self.submit_call(position, op);
                 }

@@ -8,8 +8,8 @@ use super::World;
 use crate::gateway::ConnectionId;
 use crate::raft::Group;
 use crate::sim::workload::{ClientRequest, CountersAsked};
-use crate::store::peer::relay_paths::RELAY_LEVEL;
 use crate::types::cluster::{ClusterChange, ClusterSettings, NodeState};
+use crate::types::ids::FormatLevel;
 use crate::types::ids::{NodeId, ShardId};
 use crate::types::update::Update;
 use crate::wire::client::Reply;
@@ -24,7 +24,7 @@ const KEYS: usize = 16;
 impl World {
     /// Runs these phases in some worlds.
     pub(super) fn break_links(&mut self) -> Result<(), String> {
-        if self.seed % 8 != 3 || self.levels.present < RELAY_LEVEL {
+        if self.seed % 8 != 3 || self.levels.present < FormatLevel::OLDEST {
             return Ok(());
         }
         self.come_to_rest()?;

@@ -3,9 +3,13 @@
 //! Some worlds begin at a lower level, with older programs. During the faults an operator restarts node after node with
 //! the new program, sometimes goes back, and asks gateways to finalize, also too early.
 //!
-//! An older program is this engine with links that know only its level. As on a server, they carry no newer message or
-//! part. The law: no node gets or applies an entry, or learns a cluster state, above the level of the oldest program that
-//! may still start there.
+//! An older program is this engine with links that know only [`FormatLevel::OLDEST`]. As on a server, they carry no newer
+//! message or part. The law: no node gets or applies an entry, or learns a cluster state, above the level of the oldest
+//! program that may still start there.
+//!
+//! A world that begins below that level is migrated. The older program serves it at any level, and the new one adopts
+//! the oldest level when it starts. The operator ignores the advice to restart all nodes together, so crashes, new
+//! leaders and older programs meet each step of the migration.
 
 use super::World;
 use super::node::{Event, OwnedFrame};
@@ -17,12 +21,12 @@ use crate::raft::{Entry, Message};
 use crate::store::command::{self, Command, CommandError, CommandPart, MetaPart};
 use crate::store::peer::PeerMessage;
 use crate::types::ids::FormatLevel;
-use crate::types::namespace::NamespaceList;
-use crate::types::operation::Operation;
 use crate::types::prng::Prng;
-use crate::types::update::Update;
 use crate::wire::calls::{self, AnyControl};
 use crate::wire::client::{FinalizeReply, Readiness};
+
+/// Below this level, the engine cannot stand in for the older programs, because the meta shard refuses its entries.
+const FOUNDING_LEVEL_MIN: FormatLevel = FormatLevel::CLEAR_ENDS_NAMES;
 
 /// The levels of a world.
 #[derive(Clone, Copy, Debug)]
@@ -36,14 +40,14 @@ pub(super) struct Levels {
 }
 
 impl Levels {
-    /// Of eight worlds, five begin at the newest level, two are upgraded to it, and one stays below it.
+    /// Of eight worlds, five begin at the newest level, one is upgraded to it, one is migrated first, and one stays at
+    /// the oldest level.
     pub(super) fn new(prng: &mut Prng) -> Levels {
-        // The first level differs most, and most upgrades begin at the previous level. Both are more likely than the others.
-        let previous = FormatLevel::NEWEST.0 - 1;
-        let lower = FormatLevel((prng.below(u64::from(previous) + 4).saturating_sub(1) as u32).min(previous));
+        let below = FOUNDING_LEVEL_MIN.0 + prng.below((FormatLevel::OLDEST.0 - FOUNDING_LEVEL_MIN.0).into()) as u32;
         let (present, last) = match prng.below(8) {
-            0 => (lower, lower),
-            1..=2 => (lower, FormatLevel::NEWEST),
+            0 => (FormatLevel::OLDEST, FormatLevel::OLDEST),
+            1 => (FormatLevel::OLDEST, FormatLevel::NEWEST),
+            2 => (FormatLevel(below), FormatLevel::NEWEST),
             _ => (FormatLevel::NEWEST, FormatLevel::NEWEST),
         };
         Levels { present, last, has_begun: false }
@@ -67,7 +71,7 @@ pub(super) struct NodeLevels {
 
 impl NodeLevels {
     pub(super) fn new(level: FormatLevel) -> NodeLevels {
-        NodeLevels { program: level, adopted: level, adopting: level }
+        NodeLevels { program: level.max(FormatLevel::OLDEST), adopted: level, adopting: level }
     }
 }
 
@@ -78,8 +82,13 @@ impl World {
         if !self.levels.has_begun || adopted == self.levels.last {
             return;
         }
-        let program = if self.is_healed || self.prng.chance(3, 4) { self.levels.last } else { adopted };
-        self.nodes[node].levels = NodeLevels { program, ..NodeLevels::new(adopted) };
+        let is_new = self.is_healed || self.prng.chance(3, 4);
+        self.nodes[node].levels = match is_new {
+            true => NodeLevels { program: self.levels.last, ..NodeLevels::new(adopted.max(FormatLevel::OLDEST)) },
+            false => NodeLevels::new(adopted),
+        };
+        let program = self.nodes[node].levels.program;
+        self.report.nodes_migrated += u64::from(is_new && adopted < FormatLevel::OLDEST);
         self.report.nodes_upgraded += u64::from(program > before);
         self.report.nodes_downgraded += u64::from(program < before);
         self.note(&format!("node {node} starts a program of level {program}"));
@@ -130,11 +139,17 @@ impl World {
         }
     }
 
+    /// The level with which the gateways of a node start. The older program has no lowest level.
+    pub(super) fn gateway_level(&self, node: usize) -> FormatLevel {
+        let is_old = self.nodes[node].levels.program < FormatLevel::NEWEST;
+        if is_old { self.config.level.max(FormatLevel::OLDEST) } else { self.config.level }
+    }
+
     /// A node meets something of this level. Every program that may start there must know it. An upgrade does not wait
     /// for nodes that were removed.
     pub(super) fn check_level(&self, node: usize, level: FormatLevel, what: &str) -> Result<(), String> {
         let NodeLevels { program, adopted, .. } = self.nodes[node].levels;
-        if level <= adopted || self.was_removed(node) {
+        if level <= adopted.max(FormatLevel::OLDEST) || self.was_removed(node) {
             return Ok(());
         }
         Err(format!(
@@ -160,55 +175,28 @@ impl World {
 
 /// The level of the oldest program that can apply an entry.
 fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
-    let mut level = FormatLevel::FIRST;
+    let mut level = FormatLevel::OLDEST;
+    let of_call = |call| calls::Payload::decode(call).map_or(FormatLevel::OLDEST, |call: AnyControl| call.spec().level);
     match command::decode(payload)? {
-        // Only the simulator changes configurations at the first level.
-        Command::NoOp | Command::Map(_) | Command::Expire(_) | Command::Configuration => {}
-        Command::Ended(_) => level = FormatLevel::CLUSTERS,
-        Command::Periods(_) => level = FormatLevel::RETENTION,
-        Command::IdSweep(_) => level = FormatLevel::EVENT_IDS,
-        Command::Check(command::CheckEntry::Range(range)) if range.ids.is_some() => level = FormatLevel::EVENT_IDS,
-        Command::Check(_) => level = FormatLevel::CALLS,
-        Command::Split => level = FormatLevel::SPLITS,
+        Command::NoOp
+        | Command::Map(_)
+        | Command::Expire(_)
+        | Command::Configuration
+        | Command::Ended(_)
+        | Command::Periods(_)
+        | Command::IdSweep(_)
+        | Command::Check(_)
+        | Command::Split => {}
         Command::Batch(mut batch) => {
-            level = batch.time.map_or(level, |_| FormatLevel::TIMES);
-            level = batch.millis.map_or(level, |_| FormatLevel::DEADLINES);
-            if batch.applies_operations && batch.millis.is_none() {
-                level = FormatLevel::UNTIMED_OPERATIONS;
-            }
             while let Some(part) = batch.next_part()? {
                 level = level.max(match part {
-                    CommandPart::Namespaces(list)
-                        if NamespaceList::decode(list).is_ok_and(|list| list.settings.is_some()) =>
-                    {
-                        FormatLevel::NAMESPACE_SETTINGS
-                    }
-                    CommandPart::Increments { events: Some(_), .. } => FormatLevel::EVENT_IDS,
-                    CommandPart::Increments { cases: Some(_), .. } => FormatLevel::DEADLINES,
-                    CommandPart::Increments { update, .. } if update.own_bound().is_some() => {
-                        FormatLevel::INHERITED_BOUNDS
-                    }
-                    CommandPart::Increments { bounds_from, .. } if bounds_from != command::BoundsFrom::Gateway => {
-                        FormatLevel::RECORDED_BOUNDS
-                    }
-                    CommandPart::Call(call) => {
-                        calls::Payload::decode(call).map_or(FormatLevel::CALLS, |call: AnyControl| call.spec().level)
-                    }
-                    CommandPart::Namespaces(_) => FormatLevel::TIMES,
-                    CommandPart::Increments { scope, .. } if !scope.is_default() => FormatLevel::TIMES,
-                    CommandPart::Increments { update, .. } if update != Update::Add => FormatLevel::UPDATES,
-                    CommandPart::Increments { .. } | CommandPart::Attach { .. } | CommandPart::Resolve(_) => {
-                        FormatLevel::FIRST
-                    }
+                    CommandPart::Call(call) => of_call(call),
+                    CommandPart::Increments { .. }
+                    | CommandPart::Namespaces(_)
+                    | CommandPart::Attach { .. }
+                    | CommandPart::Resolve(_) => FormatLevel::OLDEST,
                 });
-                if let CommandPart::Increments { count, cases: Some(lists), .. } = part {
-                    let mut lists = lists.reader();
-                    for _ in 0..count {
-                        if let Operation::Throttle(_) = lists.read(batch.next_increment(0)?.delta)? {
-                            level = level.max(FormatLevel::THROTTLES);
-                        }
-                    }
-                } else if let CommandPart::Increments { count, .. } = part {
+                if let CommandPart::Increments { count, .. } = part {
                     batch.skip_increments(count)?;
                 }
             }
@@ -216,22 +204,20 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
         Command::Meta(mut batch) => {
             while let Some(part) = batch.next_part()? {
                 level = level.max(match part {
-                    MetaPart::Open { tracks_input: false, .. } | MetaPart::Close { .. } | MetaPart::Expire(_) => {
-                        FormatLevel::FIRST
-                    }
                     MetaPart::Level(raised) => raised,
-                    MetaPart::Call(call) => <AnyControl as calls::Payload>::decode(call)
-                        .map_or(FormatLevel::CALLS, |call| call.spec().level),
+                    MetaPart::Call(call) => of_call(call),
                     MetaPart::Cluster(bytes)
                         if let Ok(ClusterCommand::Change(change)) = ClusterCommand::decode(bytes) =>
                     {
-                        change.namespaces_level().unwrap_or(FormatLevel::CLUSTERS)
+                        change.level()
                     }
                     MetaPart::Open { .. }
+                    | MetaPart::Close { .. }
+                    | MetaPart::Expire(_)
                     | MetaPart::Leave { .. }
                     | MetaPart::Evict(_)
                     | MetaPart::Forget { .. }
-                    | MetaPart::Cluster(_) => FormatLevel::CLUSTERS,
+                    | MetaPart::Cluster(_) => FormatLevel::OLDEST,
                 });
             }
         }

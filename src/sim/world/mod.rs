@@ -263,14 +263,14 @@ impl World {
         let mut config = store_config(&mut prng, Arc::clone(&map), (copies + spare, stores), levels.present);
         fit_timing(seed, copies + spare, &mut config);
         let founders = copies;
-        let mut workload = Workload::new(&mut prng, levels.last);
-        if levels.last >= FormatLevel::DEADLINES && mix(seed ^ 0x771).is_multiple_of(2) {
+        let mut workload = Workload::new(&mut prng);
+        if mix(seed ^ 0x771).is_multiple_of(2) {
             workload.use_deadlines();
-            if levels.last >= FormatLevel::THROTTLES && mix(seed ^ 0xb0c).is_multiple_of(2) {
+            if mix(seed ^ 0xb0c).is_multiple_of(2) {
                 workload.use_buckets();
             }
         }
-        if levels.last >= FormatLevel::EVENT_IDS && mix(seed ^ 0xe7e).is_multiple_of(3) {
+        if mix(seed ^ 0xe7e).is_multiple_of(3) {
             workload.use_events();
         }
         let (raw, real) = (prng.below(4), if is_slow(seed) { 2 } else { 1 + prng.below(4) });
@@ -284,11 +284,11 @@ impl World {
             nodes,
             stores,
             peers: Peers::new(&mut Prng::new(mix(seed ^ 0xfeed))),
-            splits: Splits::new(seed, Arc::clone(&map), levels.last, (copies + spare, stores)),
+            splits: Splits::new(seed, Arc::clone(&map), (copies + spare, stores)),
             traffic: None,
             raw_clients: Vec::new(),
-            admins: Admins::new(Prng::new(mix(seed ^ 0xad31)), levels.last >= FormatLevel::CALLS),
-            quota_admin: QuotaAdmin::new(Prng::new(mix(seed ^ 0x9074)), levels.last >= FormatLevel::QUOTAS),
+            admins: Admins::new(Prng::new(mix(seed ^ 0xad31))),
+            quota_admin: QuotaAdmin::new(Prng::new(mix(seed ^ 0x9074))),
             applications: Vec::new(),
             openings: BTreeMap::new(),
             network: Network::default(),
@@ -322,9 +322,7 @@ impl World {
             report: Report::default(),
             trace_to,
         };
-        if levels.last > FormatLevel::FIRST {
-            world.config.founders = (0..founders).map(|node| world.description(node)).collect();
-        }
+        world.config.founders = (0..founders).map(|node| world.description(node)).collect();
         world.clocks = Clocks::new(&mut world.prng, copies, copies + spare, levels.last);
         world.mistakes_disks = copies > 1 && world.prng.chance(1, 4);
         world.applications_first = world.prng.chance(1, 2);

@@ -4,7 +4,7 @@ use super::World;
 use crate::client::core::{Answer, AnyOp, Op};
 use crate::client::{CalendarUnit, CreateCalendar, SetZone, UtcOffsets};
 use crate::sim::workload::{ClientRequest, CountersAsked};
-use crate::types::ids::{FormatLevel, NamespaceId, ShardId, UnixSeconds};
+use crate::types::ids::{NamespaceId, ShardId, UnixSeconds};
 use crate::types::namespace::{Namespace, NamespaceChange, Periods, Scope};
 use crate::types::session::SESSION_NAMESPACE_MARK;
 use crate::wire::client::{NamespacesRequest, Reply};
@@ -45,14 +45,9 @@ fn day_start(UnixSeconds(time): UnixSeconds) -> UnixSeconds {
 }
 
 impl World {
-    /// Whether the cluster can have namespaces, at least after an upgrade.
-    pub(super) fn has_namespaces(&self) -> bool {
-        self.levels.last >= FormatLevel::TIMES
-    }
-
     /// A third of the worlds that can have calendars have one.
     fn has_calendar(&self) -> bool {
-        self.levels.last >= FormatLevel::CALENDARS && self.seed.is_multiple_of(3)
+        self.seed.is_multiple_of(3)
     }
 
     /// Sometimes creates the calendar namespace, also before an upgrade, or sets its zone again.
@@ -64,8 +59,8 @@ impl World {
 
     /// In most worlds there are namespaces before the first fault.
     pub(super) fn begin_with_namespaces(&mut self) -> Result<(), String> {
-        self.is_about_namespaces = self.has_namespaces() && self.prng.chance(1, 4);
-        if self.levels.present < FormatLevel::TIMES || self.prng.chance(1, 4) {
+        self.is_about_namespaces = self.prng.chance(1, 4);
+        if self.prng.chance(1, 4) {
             return Ok(());
         }
         self.is_healed = true;
@@ -90,8 +85,7 @@ impl World {
         let plain = self.namespaces.iter().find(|namespace| namespace.periods.is_none()).cloned();
         let Some(Namespace { id, cleared, .. }) = plain.filter(|_| self.is_about_namespaces) else { return Ok(()) };
         let name = format!("{CLEARED_JOB}{SESSION_NAMESPACE_MARK}{id}").into_bytes();
-        let has_job = self.levels.present >= FormatLevel::CLEAR_ENDS_NAMES
-            && self.call_in_order(vec![Op::Open { name: name.clone() }, Op::Close])?.is_some();
+        let has_job = self.call_in_order(vec![Op::Open { name: name.clone() }, Op::Close])?.is_some();
         let last_clear = |world: &World| world.cluster_state()?.namespaces().list().cleared(id);
         let is_current = last_clear(self) == Some(cleared);
         let leader = |shard| self.leader_of(shard).map(|(store, _)| store.location().node);

@@ -371,7 +371,11 @@ impl World {
             self.report.recycled +=
                 u64::from(matches!(op.action, DiskAction::Zero { recycle: Some(_), .. } | DiskAction::Remove { .. }));
             if matches!(&op.action, DiskAction::Zero { recycle: Some(old), .. } if !old.keep.is_empty()) {
-                self.check_level(node, FormatLevel::LOG_REUSE, "a reused segment")?;
+                if self.nodes[node].levels.adopted < FormatLevel::LOG_REUSE {
+                    return Err(format!(
+                        "node {node} reuses a segment, which a program that may start there cannot read"
+                    ));
+                }
                 self.report.reused += 1;
             }
             let due = self.nodes[node].disk_queue.submit(self.now, &op.action);
@@ -385,9 +389,6 @@ impl World {
         for notice in output.notices {
             match &notice {
                 &CheckpointNotice::Completed { images, .. } => {
-                    if images > 0 {
-                        self.check_level(node, FormatLevel::PAGE_IMAGES, "a page image")?;
-                    }
                     self.report.page_images += images;
                     self.report.checkpoints += 1;
                     if self.core(site).is_some_and(|core| core.store.retained_parents().next().is_some()) {
@@ -741,7 +742,9 @@ impl World {
             let (case, count) = (recovered.case, recovered.records);
             self.note(&format!("store {place} of node {node} opens: {case:?}, {count} records"));
             self.nodes[node].starts.own[place].begin(self.prng.bits(), recovered.lsn);
-            let mut gateway = Gateway::new(gateway_config(&config, addresses.clone(), self.prng.bits()), now);
+            let level = self.gateway_level(node);
+            let gateway = GatewayConfig { level, ..gateway_config(&config, addresses.clone(), self.prng.bits()) };
+            let mut gateway = Gateway::new(gateway, now);
             gateway.cluster_changed(&saved_cluster);
             gateway.set_sharing(self.sharing(node));
             store.keep_applied_entries();
@@ -802,7 +805,6 @@ fn gateway_config(config: &StoreConfig, addresses: Vec<StoreAddress>, first_gene
         addresses,
         operator_secrets: vec![SECRET],
         requires_login: false,
-        adopted_level: config.adopted_level,
         session_secret: SECRET,
         session_age_micros: config.session_age_micros,
         top_margin: 0,

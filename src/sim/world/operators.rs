@@ -12,7 +12,7 @@ use crate::cluster::state::ClusterState;
 use crate::store::input::Input;
 use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
 use crate::types::cluster::{ClusterChange, ClusterSettings, NodeDescription, NodeState, Placement};
-use crate::types::ids::{FormatLevel, NodeId, NodeNumber, ShardId};
+use crate::types::ids::{NodeId, NodeNumber, ShardId};
 
 /// The slot in the tickets of operators. No gateway has this many.
 pub(super) const OPERATOR_SLOT: u32 = Ticket::SLOTS - 3;
@@ -20,7 +20,7 @@ pub(super) const OPERATOR_SLOT: u32 = Ticket::SLOTS - 3;
 impl World {
     /// Whether the cluster has a controller, which moves replicas by itself.
     pub(super) fn has_controller(&self) -> bool {
-        self.is_cluster() && self.levels.last > FormatLevel::FIRST
+        self.is_cluster()
     }
 
     /// What a node says about itself.

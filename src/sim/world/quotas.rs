@@ -14,7 +14,7 @@ use crate::gateway::ConnectionId;
 use crate::store::command;
 use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, NamespaceId, ShardId};
+use crate::types::ids::{NamespaceId, ShardId};
 use crate::types::prng::Prng;
 use crate::types::quota::{Quota, QuotaChange, QuotaList, QuotaPattern, QuotaSize};
 use crate::wire::calls::quotas::SetQuotas;
@@ -45,8 +45,8 @@ pub(super) struct QuotaAdmin {
 
 impl QuotaAdmin {
     /// A quarter of the worlds have quotas, if they `may_have` any.
-    pub(super) fn new(mut prng: Prng, may_have: bool) -> QuotaAdmin {
-        let count = if may_have && prng.chance(1, 4) { 2 } else { 0 };
+    pub(super) fn new(mut prng: Prng) -> QuotaAdmin {
+        let count = if prng.chance(1, 4) { 2 } else { 0 };
         let choose = |_| PATTERNS[prng.below(PATTERNS.len() as u64) as usize].parse().expect("a pattern");
         QuotaAdmin {
             patterns: (0..count).map(choose).collect(),
@@ -100,7 +100,7 @@ impl World {
         let is_short = |bytes_max: u64| bytes_max < AMPLE_MEMORY_BYTES;
         admin.has_short_nodes |= self.nodes.iter().any(|node| node.memory_bytes_max.is_some_and(is_short));
 
-        let may_act = !self.is_healed && self.roster.level() >= FormatLevel::CALLS;
+        let may_act = !self.is_healed && !self.roster.is_empty();
         match admin.prng.below(256) {
             0 | 1 if may_act => {
                 let call = SetQuotas::new(admin.choose_changes(), self.roster.quotas().revision);

@@ -72,7 +72,7 @@ impl World {
                 let (scan, counters) = self.piece_of_a_scan(client);
                 (counters, ClientRequest::Scan(scan))
             }
-            kind @ 3..=8 if self.has_namespaces() && (kind <= 4 || self.is_about_namespaces) => {
+            kind @ 3..=8 if kind <= 4 || self.is_about_namespaces => {
                 (CountersAsked::default(), ClientRequest::Namespaces(self.choose_namespaces_request()))
             }
             _ => (self.choose_counters(false), self.workload.next(&mut self.prng)),

@@ -12,7 +12,7 @@ use super::{CLUSTER, World};
 use crate::gateway::ConnectionId;
 use crate::sessions::token::SessionSecret;
 use crate::types::cluster::NodeState;
-use crate::types::ids::{FormatLevel, NodeId, NodeNumber, Revision};
+use crate::types::ids::{NodeId, NodeNumber, Revision};
 use crate::types::prng::Prng;
 use crate::types::user::{LoginError, Right, Rights, Token, User};
 use crate::wire::calls::users::{CreateUser, DropUser, UsersChanged};
@@ -61,8 +61,8 @@ struct Created {
 
 impl Admins {
     /// A third of the worlds have users, if they `may_have` any.
-    pub(super) fn new(mut prng: Prng, may_have: bool) -> Admins {
-        let is_active = may_have && prng.chance(1, 3);
+    pub(super) fn new(mut prng: Prng) -> Admins {
+        let is_active = prng.chance(1, 3);
         let (sent, waiting, created, doomed) = Default::default();
         Admins { prng, is_active, last_connection: FIRST_CONNECTION, sent, waiting, created, doomed }
     }
@@ -72,7 +72,7 @@ impl World {
     /// Sometimes an admin or a user acts at this site.
     pub(super) fn users_event(&mut self, site: usize) -> Result<(), String> {
         // A node that starts from an old image has old users. The others refuse it, but its clients cannot know that.
-        if !self.admins.is_active || self.mistakes_disks || self.roster.level() < FormatLevel::CALLS {
+        if !self.admins.is_active || self.mistakes_disks || self.roster.is_empty() {
             return Ok(());
         }
         match self.admins.prng.below(128) {

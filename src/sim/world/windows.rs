@@ -4,7 +4,6 @@ use super::World;
 use crate::sim::trending::{ShardWindow, WindowAsked};
 use crate::sim::workload::{CountersAsked, top_recent};
 use crate::store::part::{PartBody, PartReply, PartRequest, PartResult};
-use crate::types::ids::FormatLevel;
 use crate::types::namespace::TableKey;
 use crate::wire::client::{Part, TopKReply};
 
@@ -55,9 +54,6 @@ impl World {
     /// too few to fill a sketch. Some single nodes, which are cheap, get enough for slices of hours and days, and restart
     /// meanwhile.
     pub(super) fn fill_windows(&mut self) -> Result<(), String> {
-        if self.levels.last < FormatLevel::TIMES {
-            return Ok(());
-        }
         let is_long = !self.is_cluster() && self.prng.chance(1, 8);
         let steps = if self.workload.has_deadlines() { 12 } else { 5 };
         let (steps, jump_odds) = if is_long { (160, 80) } else { (steps, 4) };

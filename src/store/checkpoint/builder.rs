@@ -217,7 +217,6 @@ impl CheckpointBuilder {
         &mut self,
         machine: &mut StateMachine,
         at: EntryId,
-        level: FormatLevel,
         mut spend: impl FnMut(usize) -> bool,
     ) -> usize {
         // Pages may split faster than this is called, and the walk has to make progress all the same.
@@ -236,17 +235,16 @@ impl CheckpointBuilder {
                 work += machine.counting().map_or(0, |shard| shard.tables.table_count());
             }
             let keys_before = self.keys;
-            let bytes = self.step(machine, at, level);
+            let bytes = self.step(machine, at);
             work += STEP_WORK + ((self.keys - keys_before) as usize / KEYS_PER_UNIT).max(bytes / BYTES_PER_UNIT);
             pieces_left = if spend(bytes) { pieces_left - 1 } else { 0 };
         }
         work
     }
 
-    /// Encodes the next piece. The shard's state is as of entry `at`, and the cluster has format `level`. Returns the
-    /// number of bytes added to the file.
+    /// Encodes the next piece. The shard's state is as of entry `at`. Returns the number of bytes added to the file.
     #[inline(never)] // So that profiles show it.
-    pub(crate) fn step(&mut self, machine: &StateMachine, at: EntryId, level: FormatLevel) -> usize {
+    pub(crate) fn step(&mut self, machine: &StateMachine, at: EntryId) -> usize {
         let before = self.file.len();
         let counting = || machine.counting().expect("only a counting shard gets to the stages of tables");
 
@@ -265,7 +263,7 @@ impl CheckpointBuilder {
             },
 
             // The tables, one after another: the pages of counters, and then the event ids.
-            Stage::Pages(cursor) => self.stage = self.next_page(counting(), cursor, at.index, level),
+            Stage::Pages(cursor) => self.stage = self.next_page(counting(), cursor, at.index),
             Stage::Ids(from) => self.stage = self.next_ids(counting(), from),
             Stage::Table => self.stage = self.next_table(counting(), at),
 
@@ -288,12 +286,12 @@ impl CheckpointBuilder {
     }
 
     /// Copies a page of the current table. Returns the next stage.
-    fn next_page(&mut self, shard: &CountingShard, cursor: PageCursor, applied: Index, level: FormatLevel) -> Stage {
+    fn next_page(&mut self, shard: &CountingShard, cursor: PageCursor, applied: Index) -> Stage {
         let Some((key, piece)) = self.tables.last() else { return Stage::Table };
         match same_table(shard, *key, piece) {
             Some(table @ Table { counters, ids, .. }) => {
                 let after = if ids.is_empty() { Stage::Table } else { Stage::Ids(IdKey::FIRST) };
-                self.take_page(counters, page_count(table), cursor, applied, level).map_or(after, Stage::Pages)
+                self.take_page(counters, page_count(table), cursor, applied).map_or(after, Stage::Pages)
             }
             // It has gone since its last page. There may be another one of the same namespace by now.
             None => {
@@ -355,14 +353,12 @@ impl CheckpointBuilder {
         pages: usize,
         cursor: PageCursor,
         applied: Index,
-        level: FormatLevel,
     ) -> Option<PageCursor> {
         let view = counters.page(cursor);
         let applied = if mutant!("page-taken-as-of-the-start") { self.from.index } else { applied };
 
         // An image has the page's blocks as they are in memory. Otherwise keys and counts are saved as plain columns.
-        let has_level = level >= FormatLevel::PAGE_IMAGES || mutant!("images-below-their-level");
-        if has_level && view.save_image(applied, &mut self.image) {
+        if view.save_image(applied, &mut self.image) {
             self.position.seal(EnvelopeKind::PageImage, &self.image, &mut self.file);
             self.images += 1;
         } else {

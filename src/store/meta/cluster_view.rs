@@ -140,7 +140,7 @@ impl ClusterView {
 
     /// Whether logins have to wait for the cluster state, which a new cluster gets with the controller's first entry.
     pub(crate) fn awaits_users(&self) -> bool {
-        self.adopted_level >= FormatLevel::CALLS && self.has_founders && self.state.is_empty()
+        self.has_founders && self.state.is_empty()
     }
 
     /// Notes a newer cluster state, and returns whether it is newer.

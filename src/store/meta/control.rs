@@ -13,9 +13,9 @@ use crate::store::part::{PartBody, PartResult};
 use crate::store::replica::Replica;
 use crate::types::cluster::{LoadReport, NodeState};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Micros, Revision, ShardId, StoreId};
+use crate::types::ids::{Micros, Revision, ShardId, StoreId};
 use crate::types::location::StoreLocation;
-use crate::types::operator::{ClusterPlan, PlannedNode};
+use crate::types::operator::PlannedNode;
 use crate::wire::calls::PlanCluster;
 
 /// The position of the meta shard's replica in a store that has one. That shard has the lowest id.
@@ -162,17 +162,11 @@ impl Store {
 
     /// The controller's reply to a request of an operator. `None`: it has to be proposed.
     pub(crate) fn ask_controller(&mut self, position: usize, body: &PartBody) -> Option<PartResult> {
-        if !matches!(body, PartBody::DescribeCluster | PartBody::PlanCluster { .. } | PartBody::ChangeCluster(_)) {
+        if !matches!(body, PartBody::DescribeCluster | PartBody::ChangeCluster(_)) {
             return None;
         }
 
-        let machine = &self.replicas[position].machine;
-        let state = machine.cluster()?;
-        if machine.level() == FormatLevel::FIRST {
-            // A new cluster writes its level into the log together with its map.
-            let code = if machine.lacks_map() { ErrorCode::Unavailable } else { ErrorCode::Unsupported };
-            return Some(PartResult::Refused { code });
-        }
+        let state = self.replicas[position].machine.cluster()?;
         if !self.is_controller() || state.is_empty() {
             return Some(PartResult::Refused { code: ErrorCode::Unavailable });
         }
@@ -182,11 +176,6 @@ impl Store {
         let is_changing = self.is_cluster_changing();
         match body {
             PartBody::DescribeCluster => Some(PartResult::Cluster(Box::new(self.controller.status(now, state, map)))),
-            PartBody::PlanCluster { without, with } => {
-                let ClusterPlan { replicas, bytes, busiest_bytes, problems, .. } =
-                    self.controller.plan_cluster(now, state, map, without, with);
-                Some(PartResult::ClusterPlan { replicas, bytes, busiest_bytes, problems })
-            }
             PartBody::ChangeCluster(change) => self.controller.refusal(now, state, map, change, is_changing),
             _ => None,
         }

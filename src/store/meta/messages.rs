@@ -13,7 +13,7 @@ use crate::store::meta::cluster_view::{MetaLeader, Outgoing};
 use crate::store::output::Broadcast;
 use crate::store::peer::PeerMessage;
 use crate::types::cluster::LoadReport;
-use crate::types::ids::{FormatLevel, ShardId, StoreId, Term};
+use crate::types::ids::{ShardId, StoreId, Term};
 use crate::types::location::StoreLocation;
 
 impl Store {
@@ -80,7 +80,7 @@ impl Store {
         }
 
         let is_new = self.cluster.controller.replace((term, from)) != Some((term, from));
-        if is_new && self.cluster.level() >= FormatLevel::SPLITS {
+        if is_new {
             // After a restart, the gateways know only where the meta shard was created.
             if self.cluster.here.store == StoreId(0) && self.position_of(ShardId::META).is_none() {
                 self.output.events.extend(self.announcements.receive(&self.cluster, from, ShardId::META, term));
@@ -156,7 +156,7 @@ impl Store {
     /// Reports to the controller, if one has asked.
     pub(crate) fn report_load(&mut self) {
         let Some((_, controller)) = self.cluster.controller else { return };
-        if self.lacks_disk_for_replicas() && self.cluster.level() >= ControlMessage::DiskFull.level() {
+        if self.lacks_disk_for_replicas() {
             self.send_control(controller, ControlMessage::DiskFull);
         }
         self.send_all(self.splits.report(&self.cluster));
@@ -189,8 +189,7 @@ impl Store {
 
         // The node has lost its copy of the state. Old entries would bring dropped users back, so it waits for another
         // node's copy, unless it leads.
-        let may_have_lost_users = self.cluster.state.is_empty() && self.config.adopted_level >= FormatLevel::CALLS;
-        if may_have_lost_users
+        if self.cluster.state.is_empty()
             && !self.replicas[position].group.has_applied_own_term()
             && !mutant!("users-learned-from-replay")
         {

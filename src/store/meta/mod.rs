@@ -23,6 +23,8 @@ pub(super) mod cluster_view;
 mod control;
 pub(super) mod controller;
 mod messages;
+#[cfg(test)]
+mod migration_tests;
 pub(super) mod quotas;
 pub(super) mod sessions;
 pub(super) mod users;

@@ -17,7 +17,7 @@ use crate::store::meta::cluster_view::ClusterView;
 use crate::store::output::{Broadcast, Output};
 use crate::store::peer::PeerMessage;
 use crate::store::replica::Replica;
-use crate::types::ids::{FormatLevel, Micros, SessionId, ShardId};
+use crate::types::ids::{Micros, SessionId, ShardId};
 use crate::types::limits::{SESSION_EXPIRY_MICROS, SESSIONS_MAX};
 use crate::types::location::StoreLocation;
 
@@ -118,7 +118,7 @@ impl Store {
 
         let shards: Vec<_> = self.replicas.iter_mut().filter_map(|replica| replica.sample_windows(self.now)).collect();
         let idle = self.idle_sessions.search(&shards, budget);
-        if !idle.is_empty() && self.cluster.level() >= FormatLevel::IDLE_SESSIONS {
+        if !idle.is_empty() {
             self.send_control(controller, ControlMessage::IdleSessions(idle));
         }
     }

@@ -19,7 +19,7 @@ use crate::mutant::mutant;
 use crate::store::meta::cluster_view::{ClusterView, Outgoing};
 use crate::store::output::ReplicaEvent;
 use crate::store::replica::Replica;
-use crate::types::ids::{FormatLevel, Micros, NodeId, ShardId, Term};
+use crate::types::ids::{Micros, NodeId, ShardId, Term};
 use crate::types::location::StoreLocation;
 
 /// How long a new leader repeats its announcement, because a message may be lost.
@@ -58,14 +58,14 @@ impl Announcements {
         let shard = replica.shard;
         let term = replica.group.term();
         let is_new = self.until.get(&shard).is_some_and(|until| now < *until);
-        if !is_new || cluster.level() < FormatLevel::LEADER_ANNOUNCEMENTS || mutant!("leaders-not-announced") {
+        if !is_new || mutant!("leaders-not-announced") {
             return None;
         }
 
         let nodes: Vec<NodeId> =
             replica.members().iter().map(|member| member.node).chain([cluster.here.node]).collect();
         let uninformed: Vec<_> = cluster.first_stores().filter(|store| !nodes.contains(&store.node)).collect();
-        if cluster.level() < FormatLevel::SPLITS || shard == ShardId::META {
+        if shard == ShardId::META {
             peers.extend(uninformed.into_iter().map(|to| (to, PeerMessage::Leads { shard, term })));
             return None;
         }

@@ -133,10 +133,10 @@ impl PeerMessage {
             | PeerMessage::Heartbeats { .. }
             | PeerMessage::SessionsExpired(_)
             | PeerMessage::MembershipQuery { .. }
-            | PeerMessage::Removed { .. } => FormatLevel::FIRST,
-            PeerMessage::SessionsEnded(_) => FormatLevel::CLUSTERS,
-            PeerMessage::Leads { .. } => FormatLevel::LEADER_ANNOUNCEMENTS,
-            PeerMessage::Checksum { .. } => FormatLevel::CALLS,
+            | PeerMessage::Removed { .. }
+            | PeerMessage::SessionsEnded(_)
+            | PeerMessage::Leads { .. }
+            | PeerMessage::Checksum { .. } => FormatLevel::OLDEST,
             PeerMessage::Control(message) => message.level(),
         }
     }

@@ -18,12 +18,10 @@ use std::collections::BTreeMap;
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::types::cluster::NodeState;
-use crate::types::ids::{FormatLevel, Micros, NodeId, StoreId};
+use crate::types::ids::{Micros, NodeId, StoreId};
 use crate::types::location::StoreLocation;
 use crate::types::prng::mix;
 
-/// The format level from which on all nodes can relay.
-pub const RELAY_LEVEL: FormatLevel = FormatLevel::RELAYS;
 /// How long a node is not used as a relay after a direct connection to it has failed.
 const RELAY_AVOID_MICROS: u64 = 3_000_000;
 
@@ -91,7 +89,7 @@ impl RelayPaths {
 
     /// Tries the other nodes in turn. Each pair of stores has its own order, which spreads the load over the relays.
     fn next_relay(&self, now: Micros, to: StoreLocation, nodes: &ClusterState) -> Option<StoreLocation> {
-        if nodes.level() < RELAY_LEVEL || mutant!("no-relays") {
+        if mutant!("no-relays") {
             return None;
         }
         let stores = u64::from(self.here.store.0) << 16 | u64::from(to.store.0);
@@ -127,11 +125,10 @@ mod tests {
         StoreLocation { node: NodeId(node), store: StoreId(0) }
     }
 
-    fn cluster(nodes: u64, level: FormatLevel) -> ClusterState {
+    fn cluster(nodes: u64) -> ClusterState {
         let describe = |node| NodeDescription { node: NodeId(node), stores: 1, ..NodeDescription::default() };
         let mut state = ClusterState::default();
         state.apply(&ClusterCommand::Found((1..=nodes).map(describe).collect(), 1)).expect("the first nodes");
-        state.raise_level(level);
         state
     }
 
@@ -143,7 +140,7 @@ mod tests {
 
     #[test]
     fn every_other_node_is_tried_in_turn_with_a_direct_attempt_between() {
-        let (mut relay_paths, nodes) = (RelayPaths::new(at(1)), cluster(5, RELAY_LEVEL));
+        let (mut relay_paths, nodes) = (RelayPaths::new(at(1)), cluster(5));
         for _ in 0..2 {
             let mut relays = BTreeSet::new();
             for _ in 0..3 {
@@ -157,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_relay_path_lasts_until_a_direct_connection_opens() {
-        let (mut relay_paths, nodes) = (RelayPaths::new(at(1)), cluster(4, RELAY_LEVEL));
+        let (mut relay_paths, nodes) = (RelayPaths::new(at(1)), cluster(4));
         let relayed = fail(&mut relay_paths, NOW, &nodes);
         relay_paths.note_failure(NOW, at(2), Path::Direct, &nodes);
         assert_eq!(relay_paths.path(at(2)), relayed);
@@ -168,14 +165,9 @@ mod tests {
 
     #[test]
     fn an_unreachable_node_is_no_relay_for_a_while() {
-        let (mut relay_paths, nodes) = (RelayPaths::new(at(1)), cluster(3, RELAY_LEVEL));
+        let (mut relay_paths, nodes) = (RelayPaths::new(at(1)), cluster(3));
         relay_paths.note_failure(NOW, at(3), Path::Direct, &nodes);
         assert_eq!(fail(&mut relay_paths, NOW, &nodes), Path::Direct);
         assert_eq!(fail(&mut relay_paths, NOW.plus(RELAY_AVOID_MICROS), &nodes), Path::Via(at(3)));
-    }
-
-    #[test]
-    fn there_are_no_relay_paths_before_the_upgrade_is_finalized() {
-        assert_eq!(fail(&mut RelayPaths::new(at(1)), NOW, &cluster(3, FormatLevel::TIMES)), Path::Direct);
     }
 }

@@ -40,9 +40,7 @@ use crate::store::split::{PendingSplit, SplitAttempts};
 use crate::store::{calls, command};
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{
-    EntryId, FormatLevel, HashRange, Index, Micros, ReplicaId, SessionId, ShardId, UnixMillis, UnixSeconds,
-};
+use crate::types::ids::{EntryId, HashRange, Index, Micros, ReplicaId, SessionId, ShardId, UnixMillis, UnixSeconds};
 use crate::types::limits::{
     CAUGHT_UP_MICROS_MAX, ENTRY_KEYS_TARGET, ENTRY_TABLES_MAX, GROUP_MEMBERS_MAX, SHARD_UNCOMMITTED_BYTES_MAX,
     TRANSFER_PIN_MICROS_MAX,
@@ -72,7 +70,7 @@ pub(super) struct WaitingPart {
     pub(super) is_bulk: bool,
 }
 
-/// The cluster's time for a new entry. A field is `None` if the time is not known, or the format level is too low.
+/// The cluster's time for a new entry. A field is `None` if the time is not known.
 #[derive(Clone, Copy)]
 pub(super) struct EntryTime {
     /// For periods and windows.
@@ -102,34 +100,25 @@ impl AcceptedBytes {
 
 impl WaitingPart {
     /// Encodes a part that changes something. Returns the body of any other part.
-    pub(super) fn new(ticket: Ticket, mut body: PartBody, level: FormatLevel) -> Result<WaitingPart, PartBody> {
-        let is_first = level == FormatLevel::FIRST;
+    pub(super) fn new(ticket: Ticket, mut body: PartBody) -> Result<WaitingPart, PartBody> {
         let encoded = match &mut body {
             PartBody::Increment { encoded, .. } => std::mem::take(encoded),
             PartBody::Attach { session, epoch } => command::attach_part(*session, *epoch),
             PartBody::Resolve(stamp) => command::resolve_part(stamp),
 
-            PartBody::OpenSession { name, opening, tracks_input } => {
-                command::open_part(name, *opening, *tracks_input && !is_first)
-            }
-            PartBody::CloseSession { session, epoch, progress, .. } if is_first => {
-                command::close_part(*session, *epoch, *progress)
-            }
+            PartBody::OpenSession { name, opening, tracks_input } => command::open_part(name, *opening, *tracks_input),
             PartBody::CloseSession { session, epoch, progress, input } => {
                 command::leave_part(*session, *epoch, *progress, *input)
             }
-            PartBody::ForgetSession { name, version } if !is_first => command::forget_part(name, *version),
+            PartBody::ForgetSession { name, version } => command::forget_part(name, *version),
 
             PartBody::RaiseLevel(level) => command::level_part(*level),
-            PartBody::ChangeCluster(change) if !is_first => {
-                command::cluster_part(&ClusterCommand::Change(change.clone()).encode())
-            }
+            PartBody::ChangeCluster(change) => command::cluster_part(&ClusterCommand::Change(change.clone()).encode()),
             PartBody::LearnNamespaces(list) => command::namespaces_part(list),
             PartBody::Call(call) => command::call_part(&Payload::encode(&**call)),
 
-            // These get no entry: reads, parts for the store itself, and changes that the first format level lacks.
-            PartBody::ForgetSession { .. }
-            | PartBody::Scoped(..)
+            // These get no entry: reads, and parts for the store itself.
+            PartBody::Scoped(..)
             | PartBody::ListNamespaces
             | PartBody::ListSessions { .. }
             | PartBody::Get { .. }
@@ -139,8 +128,6 @@ impl WaitingPart {
             | PartBody::AskLevel(_)
             | PartBody::AdoptLevel(_)
             | PartBody::DescribeCluster
-            | PartBody::PlanCluster { .. }
-            | PartBody::ChangeCluster(_)
             | PartBody::Status(_) => return Err(body),
         };
         Ok(WaitingPart { ticket, body, encoded, is_bulk: false })
@@ -791,7 +778,7 @@ mod tests {
         let mut replica = Replica::new(shard, group, StateMachine::new(shard, None), range, SessionLimits::default());
         let body = PartBody::OpenSession { name: Vec::new(), opening: OpeningId(0), tracks_input: false };
         let ticket = Ticket { origin: StoreLocation::default(), slot: 0, generation: 0, part: 0 };
-        replica.queue(WaitingPart::new(ticket, body, FormatLevel::FIRST).expect("it changes something"));
+        replica.queue(WaitingPart::new(ticket, body).expect("it changes something"));
         let mut replies = Vec::new();
         let time = EntryTime { seconds: None, millis: None };
         replica.propose_waiting(Micros(700), time, 0, &mut Effects::default(), &mut replies);

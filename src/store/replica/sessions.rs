@@ -150,12 +150,12 @@ impl Replica {
     }
 
     /// Whether the meta shard has room for one more session, with this name if it is not empty. Sessions with a name
-    /// are never evicted for others, so from format level 1 on they may take half of the slots at most.
+    /// are never evicted for others, so they may take half of the slots at most.
     pub(crate) fn has_room_to_open(&self, name: &[u8]) -> bool {
         let Some(registry) = self.registry() else { return false };
         let under_way = self.waiting.len() + self.proposed.iter().map(|proposal| proposal.parts.len()).sum::<usize>();
         let open_max = self.session_limits.open_max;
-        let named_max = if registry.level() == FormatLevel::FIRST { open_max } else { open_max / 2 };
+        let named_max = open_max / 2;
         let has_name_left = registry.knows(name) || registry.names() + under_way < SESSION_NAMES_MAX;
         let is_admitted = name.is_empty() || (has_name_left && registry.named_open() + under_way < named_max);
         is_admitted && registry.len() + under_way < open_max

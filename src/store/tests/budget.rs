@@ -36,7 +36,7 @@ pub(super) fn start_shards(shards: u32, replicas: usize, tune: fn(StoreConfig) -
     let map = FoundingMap::formatted(9, &founders, shards, replicas);
     let wal = WalConfig::with_segments_of(16 << 20);
     let mut cluster =
-        ClusterHost::of_stores(map, replicas, FormatLevel::SPLITS, |config| tune(StoreConfig { wal, ..config }));
+        ClusterHost::of_stores(map, replicas, FormatLevel::OLDEST, |config| tune(StoreConfig { wal, ..config }));
     cluster.run_until(|cluster| cluster.leader(SHARD).is_some());
     let leader = cluster.leader(SHARD).expect("it was waited for");
     (cluster, leader)
@@ -168,7 +168,7 @@ fn a_short_turn_applies_less_and_can_answer_before_it_applies() {
     await_backlog(&mut cluster);
     let applied = group(&cluster, 0).applied();
     let now = cluster.now;
-    let mut outbox = Outbox::new(FormatLevel::SPLITS);
+    let mut outbox = Outbox::new(FormatLevel::OLDEST);
 
     note_light_client(&mut cluster, 0);
     cluster.hosts[0].begin_turn(now, None);

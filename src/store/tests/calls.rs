@@ -71,15 +71,11 @@ fn web() -> CreateUser {
 }
 
 #[test]
-fn the_plan_call_and_the_legacy_plan_request_give_the_same_result() {
+fn a_plan_names_the_replicas_that_would_move() {
     let (mut host, joining) = (start(MemoryDir::default()), vec![PlannedNode { stores: 1, memory_bytes_max: 1 << 30 }]);
     let leaving = vec![crate::types::ids::NodeNumber(1)];
-    let older = PartBody::PlanCluster { without: leaving.clone(), with: PlannedNode::describe_all(&joining) };
-    let older = answer(&mut host, ShardId::META, older);
-    let ClusterPlan { replicas, bytes, busiest_bytes, problems, .. } =
-        call(&mut host, PlanCluster { leaving, joining }).expect("planned");
+    let ClusterPlan { replicas, problems, .. } = call(&mut host, PlanCluster { leaving, joining }).expect("planned");
     assert!(replicas > 0, "{problems:?}");
-    assert_eq!(older, PartResult::ClusterPlan { replicas, bytes, busiest_bytes, problems });
 }
 
 #[test]

@@ -38,7 +38,7 @@ const SCOPES: [PartScope; 4] = [
 /// Three replicas with different page sizes, and keys in all [`SCOPES`].
 fn start(change: impl Fn(StoreConfig) -> StoreConfig) -> ClusterHost {
     let map = FoundingMap::formatted(9, &NODES.map(|node| (location(node).node, 1)), 1, 3);
-    let mut cluster = ClusterHost::of_stores(map, NODES.len(), FormatLevel::CALLS, |config| {
+    let mut cluster = ClusterHost::of_stores(map, NODES.len(), FormatLevel::OLDEST, |config| {
         change(StoreConfig { scrub_every_micros: PASS_MICROS, page_keys_max: 1 + 2 * config.node.0 as usize, ..config })
     });
     (cluster.step_micros, cluster.wait_micros_max) = (STEP_MICROS, WAIT_MICROS_MAX);
@@ -335,7 +335,7 @@ fn without_a_majority_the_leader_warns_and_all_serve() {
 }
 
 #[test]
-fn there_are_no_checks_below_level_5_or_when_they_are_off() {
+fn there_are_no_checks_when_they_are_off() {
     fn stays_idle(change: fn(StoreConfig) -> StoreConfig) {
         let mut cluster = start(change);
         let last = |cluster: &ClusterHost| {
@@ -346,7 +346,4 @@ fn there_are_no_checks_below_level_5_or_when_they_are_off() {
         assert_eq!(last(&cluster), before);
     }
     stays_idle(|config| StoreConfig { scrub_every_micros: 0, ..config });
-    let below = || stays_idle(|config| StoreConfig { level: FormatLevel::RETENTION, ..config });
-    below();
-    assert_caught("checks-below-their-level", below);
 }

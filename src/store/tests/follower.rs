@@ -22,16 +22,14 @@ use crate::store::output::Output;
 use crate::store::part::{PartReply, PartRequest, Ticket};
 use crate::store::peer::PeerMessage;
 use crate::store::{CONTROLLER_POLL_MICROS, OpenError, StoreConfig};
-use crate::types::clock::WallClock;
 use crate::types::cluster::{LoadReport, NodeDescription, Placement};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
     AppendNumber, EntryId, Index, Micros, NodeId, ReadNumber, ReplicaId, Revision, Round, SessionEpoch, SessionId,
-    ShardId, StoreId, Term, UnixSeconds,
+    ShardId, StoreId, Term,
 };
 use crate::types::limits::{SESSIONS_MAX, WAL_PREPARE_RETRY_MICROS};
 use crate::types::location::StoreLocation;
-use crate::types::namespace::Periods;
 use crate::types::session::RequestSeq;
 
 pub(super) const SHARD: ShardId = ShardId(1);
@@ -685,23 +683,4 @@ fn a_follower_with_a_full_disk_refuses_entries_but_still_logs_new_terms() {
     let before = last(&follower);
     follower.append(2, 10, before, 0, &[10]);
     assert_ne!(last(&follower), before);
-}
-
-#[test]
-fn before_level_4_a_store_uses_the_time_that_the_controller_announces() {
-    let mut follower = Follower::new(quiet());
-    let shows = |follower: &Follower| follower.store.clock().map(|clock| clock.unix_micros(follower.now));
-    let control = |from, message| Input::Peer(from, PeerMessage::Control(message));
-    let now = follower.now;
-    follower.store.set_wall_clock(WallClock::showing(now, 5_000_000));
-    assert_eq!(shows(&follower), Some(5_000_000), "it knows no other");
-    let other = StoreLocation { node: NodeId(3), store: StoreId(0) };
-    follower.step(control(LEADER, ControlMessage::Poll(Term(1))));
-    follower.step(control(other, ControlMessage::Time(9_000_000)));
-    assert_eq!(shows(&follower), Some(5_000_000), "only the controller knows the time");
-    follower.step(control(LEADER, ControlMessage::Time(7_000_000)));
-    follower.store.set_wall_clock(WallClock::showing(now, 0));
-    assert_eq!(shows(&follower), Some(7_000_000), "the own clock does not matter any more");
-    let periods = Periods { seconds: 60, kept: 1 };
-    assert_eq!(follower.store.retention_time(periods), Some(UnixSeconds(7)), "idle shards free expired periods");
 }

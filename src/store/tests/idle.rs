@@ -33,10 +33,10 @@ fn is_pre_vote(sent: &SentMessage) -> bool {
 
 impl ClusterHost {
     /// A cluster that has had no work for several seconds. Nodes beyond the third have no replicas, and never run.
-    fn at_rest(level: FormatLevel, all_nodes: usize) -> ClusterHost {
+    fn at_rest(all_nodes: usize) -> ClusterHost {
         let map = FoundingMap::formatted(0, &[0, 1, 2].map(|position| (location(position).node, 1)), 1, 3);
         let tune = |config| StoreConfig { stores: (0..all_nodes).map(location).collect(), ..config };
-        let mut cluster = ClusterHost::of_stores(map, 3, level, tune);
+        let mut cluster = ClusterHost::of_stores(map, 3, FormatLevel::OLDEST, tune);
         (cluster.step_micros, cluster.wait_micros_max) = (STEP_MICROS, 5 * SECOND);
         cluster.wall_clock = Some(WallClock::showing(Micros(0), 1_800_000_000 * SECOND));
         // Leaders move to their preferred stores.
@@ -48,7 +48,7 @@ impl ClusterHost {
     }
 
     fn idle() -> ClusterHost {
-        let cluster = ClusterHost::at_rest(FormatLevel::SPLITS, 3);
+        let cluster = ClusterHost::at_rest(3);
         assert!((0..3).all(|position| cluster.member(position).is_idle()));
         cluster
     }
@@ -139,15 +139,16 @@ impl ClusterHost {
 }
 
 #[test]
-fn an_idle_group_sends_a_tenth_of_the_heartbeats_from_its_format_level_on() {
-    assert_eq!(ClusterHost::at_rest(FormatLevel::CALLS, 3).heartbeats_in_a_second(), 40);
-    assert_eq!(ClusterHost::idle().heartbeats_in_a_second(), 4);
+fn an_idle_group_sends_a_tenth_of_the_heartbeats() {
+    let check = || assert_eq!(ClusterHost::idle().heartbeats_in_a_second(), 4);
+    check();
+    crate::mutant::assert_caught("groups-never-idle", check);
 }
 
 #[test]
 fn the_meta_shard_is_idle_only_if_no_node_needs_the_controller_to_learn_of_leaders() {
     let idle_groups = |all_nodes| {
-        let cluster = ClusterHost::at_rest(FormatLevel::SPLITS, all_nodes);
+        let cluster = ClusterHost::at_rest(all_nodes);
         [ShardId::META, SHARD].map(|shard| cluster.hosts[0].store.group(shard).is_some_and(Group::is_idle))
     };
     assert_eq!([3, 4].map(idle_groups), [[true, true], [false, true]]);

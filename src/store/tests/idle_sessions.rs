@@ -64,7 +64,7 @@ fn fill_memory(cluster: &mut ClusterHost) -> Session {
 
 #[test]
 fn only_large_idle_sessions_without_a_name_are_evicted_and_their_retries_are_refused() {
-    let cluster = &mut cluster(FormatLevel::IDLE_SESSIONS);
+    let cluster = &mut cluster(FormatLevel::OLDEST);
     let [small, named, active] = ["", "nightly", ""].map(|name| open(cluster, name));
     assert_eq!(add(cluster, small, 1, 1), Ok(1));
     assert_eq!(add(cluster, named, 1, LARGE), Ok(4_001));
@@ -85,12 +85,4 @@ fn only_large_idle_sessions_without_a_name_are_evicted_and_their_retries_are_ref
     let next = open(cluster, "");
     assert_eq!(add(cluster, next, 1, 1), Ok(count + 1));
     assert_eq!(cluster.hosts[2].store.warnings(), []);
-}
-
-#[test]
-fn no_session_is_evicted_for_its_memory_before_the_upgrade_is_finalized() {
-    let cluster = &mut cluster(FormatLevel::EVENT_IDS);
-    let job = fill_memory(cluster);
-    cluster.advance(2 * IDLE_MICROS);
-    assert_eq!(add(cluster, job, 1, LARGE), Ok(4_000));
 }

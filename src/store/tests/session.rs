@@ -235,22 +235,6 @@ fn full_memory_accepts_new_sessions_until_they_use_up_their_reserve() {
     crate::mutant::assert_caught("session-reserve-unlimited", full_memory_accepts_sessions_up_to_a_limit);
 }
 
-/// A node of the first release stops at an entry that it does not know.
-#[test]
-fn below_level_1_nothing_new_is_written() {
-    let first = StoreConfig { level: FormatLevel::FIRST, ..newest() };
-    let mut subject = Subject::open(MemoryDir::default(), first);
-    let session = subject.session(b"");
-    subject.stamped(stamp(session, 1, 0), &[("a", 1)]);
-    close(&mut subject, session, 1);
-    let tracking = PartBody::OpenSession { name: b"job".to_vec(), opening: OpeningId(0), tracks_input: true };
-    assert!(matches!(subject.meta(tracking), PartResult::Registered(Registered::Opened { input: None, .. })));
-    let forget = PartBody::ForgetSession { name: b"job".to_vec(), version: NameVersion(0) };
-    assert_eq!(subject.meta(forget), PartResult::Refused { code: ErrorCode::Unsupported });
-    wait_until_told(&mut subject);
-    assert_eq!(kept(&subject), (1, 2), "closed ones keep their places until they expire");
-}
-
 fn keys_can_be_deleted_when_memory_is_full() {
     let mut subject = Subject::open(MemoryDir::default(), newest());
     subject.increment(&[("a", 5), ("b", 6)]);

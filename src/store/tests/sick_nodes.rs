@@ -1,8 +1,5 @@
 //! Leaders whose heartbeats arrive and whose entries do not, and nodes that are marked as sick.
 
-use std::cell::Cell;
-use std::rc::Rc;
-
 use super::store::{SHARD, increments};
 use crate::cluster::health::{Mark, Sickness};
 use crate::sim::host::{ClusterHost, SentMessage, location};
@@ -20,7 +17,8 @@ use crate::types::warning::WarningKind;
 const SECOND: u64 = 1_000_000;
 
 /// Three nodes: the leader of the counting shard, and then its followers.
-fn start(level: FormatLevel) -> (ClusterHost, [usize; 3]) {
+fn start() -> (ClusterHost, [usize; 3]) {
+    let level = FormatLevel::OLDEST;
     let addresses = ["a:1", "b:1", "c:1"].map(String::from);
     let tune = |config| StoreConfig { level, adopted_level: level, ..config };
     let cluster = ClusterHost::found(&addresses, 1, WallClock::showing(Micros(0), 1 << 50), tune);
@@ -59,34 +57,25 @@ fn warning(cluster: &ClusterHost, kind: WarningKind) -> Option<String> {
 }
 
 #[test]
-fn a_leader_with_stalled_links_steps_down_and_sends_only_messages_of_the_format_level() {
-    for level in [FormatLevel(7), FormatLevel::SICK_NODES] {
-        let (mut cluster, [sick, followers @ ..]) = start(level);
-        let level_sent = Rc::new(Cell::new(FormatLevel::FIRST));
-        let highest = Rc::clone(&level_sent);
-        cluster.lose(move |sent| {
-            highest.set(highest.get().max(sent.message.level()));
-            sent.from == sick && is_data(sent)
-        });
+fn a_leader_with_stalled_links_steps_down() {
+    let (mut cluster, [sick, followers @ ..]) = start();
+    cluster.lose(move |sent| sent.from == sick && is_data(sent));
 
-        send_increment(&mut cluster);
-        time_out(&mut cluster, sick, &followers);
-        time_out(&mut cluster, sick, &followers);
-        assert_eq!(cluster.leader(SHARD), Some(sick), "the first timeout was no stall");
-        let micros = cluster.run_until(|cluster| cluster.leader(SHARD).is_some_and(|leader| leader != sick));
-        assert!(micros < 3 * SECOND, "{micros}");
+    send_increment(&mut cluster);
+    time_out(&mut cluster, sick, &followers);
+    time_out(&mut cluster, sick, &followers);
+    assert_eq!(cluster.leader(SHARD), Some(sick), "the first timeout was no stall");
+    let micros = cluster.run_until(|cluster| cluster.leader(SHARD).is_some_and(|leader| leader != sick));
+    assert!(micros < 3 * SECOND, "{micros}");
 
-        cluster.advance(2 * SECOND);
-        assert_eq!(count(&mut cluster), 1);
-        let has_marks = level >= FormatLevel::SICK_NODES;
-        assert_eq!(level_sent.get() >= FormatLevel::SICK_NODES, has_marks);
-        assert_eq!(warning(&cluster, WarningKind::SickNode).is_some(), has_marks);
-    }
+    cluster.advance(2 * SECOND);
+    assert_eq!(count(&mut cluster), 1);
+    assert!(warning(&cluster, WarningKind::SickNode).is_some());
 }
 
 #[test]
 fn a_leader_with_one_stalled_follower_stays() {
-    let (mut cluster, [leader, sick, _]) = start(FormatLevel::SICK_NODES);
+    let (mut cluster, [leader, sick, _]) = start();
     cluster.lose(move |sent| sent.to == sick && is_data(sent));
     for round in 1..=4 {
         time_out(&mut cluster, leader, &[sick]);
@@ -97,7 +86,7 @@ fn a_leader_with_one_stalled_follower_stays() {
 
 #[test]
 fn a_marked_node_leads_only_while_no_other_node_can() {
-    let (mut cluster, [sick, followers @ ..]) = start(FormatLevel::SICK_NODES);
+    let (mut cluster, [sick, followers @ ..]) = start();
     time_out(&mut cluster, sick, &followers);
     time_out(&mut cluster, sick, &followers);
     cluster.run_until(|cluster| cluster.leader(SHARD).is_some_and(|leader| leader != sick));
@@ -117,7 +106,7 @@ fn a_marked_node_leads_only_while_no_other_node_can() {
 
 /// How long a failover takes that only one node can win, because the third node has missed an entry.
 fn failover_micros(is_marked: bool, is_killed: bool) -> u64 {
-    let (mut cluster, [leader, winner, third]) = start(FormatLevel::SICK_NODES);
+    let (mut cluster, [leader, winner, third]) = start();
     cluster.lose(move |sent| sent.from == leader && sent.to == third && is_data(sent));
     assert_eq!(count(&mut cluster), 1);
     if is_marked {
@@ -144,7 +133,7 @@ fn a_mark_does_not_delay_a_failover_that_only_the_marked_node_can_win() {
 #[test]
 fn a_marked_node_leaves_a_failover_to_a_node_with_the_same_log() {
     for marked in 0..2 {
-        let (mut cluster, [leader, followers @ ..]) = start(FormatLevel::SICK_NODES);
+        let (mut cluster, [leader, followers @ ..]) = start();
         assert_eq!(count(&mut cluster), 1);
         let sick = followers[marked];
         let mark = Mark { node: location(sick).node, sickness: Sickness::Flapping, micros_left: 60 * SECOND };
@@ -178,7 +167,7 @@ fn a_marked_voter_of_five_campaigns_at_once_only_if_a_quorum_needs_it() {
 #[test]
 fn outages_are_flapping_unless_stalled_links_explain_them() {
     for has_stalls in [false, true] {
-        let (mut cluster, _) = start(FormatLevel::SICK_NODES);
+        let (mut cluster, _) = start();
         let controller = cluster.leader(ShardId::META).expect("a leader");
         let [sick, third] = [1, 2].map(|offset| (controller + offset) % 3);
         let peers: &[usize] = if has_stalls { &[controller, third] } else { &[] };
@@ -196,7 +185,7 @@ fn outages_are_flapping_unless_stalled_links_explain_them() {
 
 #[test]
 fn a_shard_warns_while_entries_wait_and_none_commits() {
-    let (mut cluster, _) = start(FormatLevel::SICK_NODES);
+    let (mut cluster, _) = start();
     let stalled = |cluster: &ClusterHost| warning(cluster, WarningKind::CommitsStalled);
     cluster.advance(6 * SECOND);
     assert_eq!(stalled(&cluster), None, "no entry waits");
@@ -250,7 +239,7 @@ fn a_move_leaves_a_target_with_stalled_links_but_not_one_that_is_only_slow() {
 
 #[test]
 fn a_gateway_skips_a_marked_node_until_the_mark_expires() {
-    let (mut cluster, [here, _, marked]) = start(FormatLevel::SICK_NODES);
+    let (mut cluster, [here, _, marked]) = start();
     let mark = Mark { node: location(marked).node, sickness: Sickness::StalledLinks, micros_left: SECOND };
     cluster.hosts[here].store.health.marks = Marks::new(cluster.now, vec![mark]);
 

@@ -360,9 +360,9 @@ fn another_cluster_map_is_refused() {
 fn the_meta_shard_writes_the_map_down_once() {
     let subject = Subject::open(MemoryDir::default(), config());
     let applied = |subject: &Subject| subject.store.status().shards[0].applied_index;
-    assert_eq!(applied(&subject), Index(2), "the no-op and the map");
+    assert_eq!(applied(&subject), Index(3), "the no-op, the format level and the map");
     let subject = Subject::open(subject.dir, config());
-    assert_eq!(applied(&subject), Index(3), "only another no-op");
+    assert_eq!(applied(&subject), Index(4), "only another no-op");
 }
 
 /// H1, H5: a request that is sent again, even after a crash, is answered with the original result and counts once.

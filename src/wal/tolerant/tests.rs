@@ -177,7 +177,7 @@ fn merged_segments_that_were_not_removed_are_read_once() {
         dir.drive(&mut wal, Micros(0));
         let (mut wal, _) = dir.open();
         let unmerged = dir.files.clone();
-        wal.merge_segments(&mut dir, true).unwrap();
+        wal.merge_segments(&mut dir).unwrap();
         assert_eq!((unmerged.len(), dir.files.len()), (2, 1));
         dir.files.extend(unmerged);
         assert_eq!(read(&mut dir), (without(&records, 0..0), LogDamage::default()));

@@ -32,20 +32,16 @@ const MERGED_DIVISOR: u64 = 4;
 
 impl Wal {
     /// Merges the segments that recovery found, and removes those that are no longer needed. Call it before anything is
-    /// appended, and after [`Wal::release`]. Programs of the first release refuse a log with a gap between the epochs
-    /// of its segments. So unless `may_leave_gap` is set, segments are only merged if none of the others stays.
+    /// appended, and after [`Wal::release`].
     ///
     /// # Errors
     /// The log cannot be read again, or a disk operation fails. A full disk is no error: then the log stays as it is.
-    pub fn merge_segments(&mut self, dir: &mut dyn SegmentDir, may_leave_gap: bool) -> Result<(), RecoveryError> {
+    pub fn merge_segments(&mut self, dir: &mut dyn SegmentDir) -> Result<(), RecoveryError> {
         // The log has three runs of segments: those that are no longer needed, those that are kept, and the small tail.
         let epoch = self.next_epoch;
         let unneeded = self.segments.iter().take_while(|segment| !self.is_needed(segment)).count();
         let mut reader = LogReader::new(dir, self.identity, self.config);
         let tail = self.small_tail(&mut reader, unneeded)?;
-        if unneeded + tail.len() < self.segments.len() && !may_leave_gap {
-            return Ok(());
-        }
         // A healthy log never reaches the highest epochs. A crafted one is left alone.
         if (unneeded == 0 && tail.len() < 2) || epoch.0 >= u64::MAX - 1 {
             return Ok(());

@@ -13,7 +13,6 @@ pub mod backups;
 pub mod calendars;
 pub mod event_ids;
 pub mod extension;
-mod frozen;
 pub mod hot_keys;
 pub mod local_state;
 mod locate;
@@ -24,7 +23,6 @@ mod tests;
 pub mod user_load;
 pub mod users;
 
-pub use frozen::{AnyCall, Call};
 pub use locate::{LocateShards, ShardLocations};
 pub use plan::PlanCluster;
 
@@ -35,7 +33,6 @@ use crate::wire::client::Encoder;
 use crate::wire::frame::{FrameKind, push_frame};
 use crate::wire::generated::dkc::wire as fb;
 use crate::wire::payload::{PayloadError, create_bytes, root};
-use crate::wire::spec::Spec;
 use admission::Admit;
 use backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use calendars::{CreateCalendar, DescribeNamespace, SetZone};
@@ -90,13 +87,6 @@ macro_rules! calls {
             $(#[doc = concat!("See [`", stringify!($call), "`].")] $call($call),)*
         }
 
-        /// A borrowed call, from an [`AnyControl`] or an [`AnyCall`].
-        #[derive(Clone, Copy)]
-        #[allow(dead_code, reason = "most rows of `spec` do not depend on the content")]
-        pub(super) enum CallRef<'a> {
-            $($call(&'a $call),)*
-        }
-
         $(impl From<$call> for AnyControl {
             fn from(call: $call) -> AnyControl {
                 AnyControl::$call(call)
@@ -112,14 +102,6 @@ macro_rules! calls {
             pub fn name(&self) -> &'static str {
                 match self {
                     $(AnyControl::$call(_) => stringify!($call),)*
-                }
-            }
-
-            /// The row of this call.
-            #[must_use]
-            pub fn spec(&self) -> Spec<'_> {
-                match self {
-                    $(AnyControl::$call(call) => CallRef::$call(call).spec(),)*
                 }
             }
 

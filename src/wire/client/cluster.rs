@@ -70,18 +70,6 @@ impl Encoder {
         push_frame(out, FrameKind::PlanCluster, request_id, &plan.encode());
     }
 
-    /// Joins the cluster as a new node.
-    pub fn join_cluster(
-        &mut self,
-        out: &mut Vec<u8>,
-        request_id: u64,
-        invitation: &Invitation,
-        description: &NodeDescription,
-    ) {
-        let root = create_join(&mut self.builder, invitation, description);
-        self.finish(out, FrameKind::JoinCluster, request_id, root);
-    }
-
     /// Encodes the reply to `ClusterStatus`. Leaves out the incarnations of the nodes.
     pub fn cluster_status_reply(&mut self, out: &mut Vec<u8>, request_id: u64, status: &ClusterStatus) {
         let nodes: Vec<_> = status.nodes.iter().map(|node| self.node(node)).collect();
@@ -110,13 +98,6 @@ impl Encoder {
     /// Encodes the reply to `PlanCluster`.
     pub fn plan_cluster_reply(&mut self, out: &mut Vec<u8>, request_id: u64, plan: &ClusterPlan) {
         push_frame(out, FrameKind::PlanClusterReply, request_id, &plan.encode());
-    }
-
-    /// Encodes the reply to `JoinCluster`.
-    pub fn join_cluster_reply(&mut self, out: &mut Vec<u8>, request_id: u64, number: NodeNumber, state: &[u8]) {
-        let args = fb::JoinClusterReplyArgs { number: number.0, state: Some(self.builder.create_vector(state)) };
-        let root = fb::JoinClusterReply::create(&mut self.builder, &args);
-        self.finish(out, FrameKind::JoinClusterReply, request_id, root);
     }
 
     fn node(&mut self, node: &NodeStatus) -> WIPOffset<fb::ClusterNode<'static>> {
@@ -190,10 +171,6 @@ pub(in crate::wire) fn create_join<'a>(
         memory_bytes_max: description.memory_bytes_max,
     };
     fb::JoinClusterRequest::create(builder, &args)
-}
-
-pub(super) fn decode_join(table: fb::JoinClusterRequest<'_>) -> Result<Request<'_>, PayloadError> {
-    join_of(table).map(|(invitation, description)| Request::JoinCluster { invitation, description })
 }
 
 pub(in crate::wire) fn join_of(
@@ -285,6 +262,9 @@ mod tests {
     use crate::types::limits::{
         CLUSTER_PROBLEMS_MAX, ERROR_TEXT_BYTES_MAX, PLANNED_NODES_MAX, REPLY_BYTES_MAX, STORES_MAX,
     };
+    use crate::types::operator::{InvitationPurpose, JoinProof};
+    use crate::wire::calls::AnyControl;
+    use crate::wire::calls::admission::Admit;
     use crate::wire::client::cluster::*;
     use crate::wire::client::{Reply, decode_reply, decode_request};
     use crate::wire::frame::Frame;
@@ -360,6 +340,10 @@ mod tests {
         }
     }
 
+    fn admit(invitation: Invitation, description: NodeDescription) -> AnyControl {
+        Admit { invitation, purpose: InvitationPurpose::Rebuild, proof: JoinProof(1), description }.into()
+    }
+
     #[test]
     fn requests_about_the_cluster_round_trip() {
         let (kind, payload) = frame_of(|encoder, out| encoder.cluster_status(out, 77));
@@ -375,16 +359,6 @@ mod tests {
         let (kind, payload) = frame_of(|encoder, out| encoder.plan_cluster(out, 77, &leaves, &joins));
         let Ok(Request::PlanCluster { leaving, joining }) = decode_request(kind, &payload) else { panic!("no plan") };
         assert_eq!((&leaving[..], &joining[..]), (&leaves[..], &joins[..]));
-        for replaces in [None, Some(NodeNumber(2))] {
-            let invited = Invitation { number: u64::MAX, replaces, mac: u128::MAX - 5 };
-            let (kind, payload) = frame_of(|encoder, out| encoder.join_cluster(out, 77, &invited, &description()));
-            match decode_request(kind, &payload) {
-                Ok(Request::JoinCluster { invitation, description: decoded }) => {
-                    assert_eq!((invitation, decoded), (invited, description()));
-                }
-                other => panic!("{other:?}"),
-            }
-        }
     }
 
     #[test]
@@ -403,7 +377,7 @@ mod tests {
             NodeDescription { clients: "a".repeat(ADDRESS_BYTES_MAX + 1), ..description() },
             NodeDescription { peers: "a".repeat(ADDRESS_BYTES_MAX + 1), ..description() },
         ] {
-            let code = refusal(|encoder, out| encoder.join_cluster(out, 77, &invitation, &long));
+            let code = refusal(|encoder, out| encoder.control(out, 77, &admit(invitation, long.clone())));
             assert_eq!(code, ErrorCode::TooLarge);
         }
     }
@@ -431,8 +405,6 @@ mod tests {
         assert_eq!(reply, Ok(Reply::ChangeCluster(NodeNumber(5))));
         let plan = ClusterPlan { replicas: 1, bytes: 2, busiest_bytes: 3, problems: vec!["no room".into()], splits: 4 };
         assert_eq!(reply_of(|encoder, out| encoder.plan_cluster_reply(out, 77, &plan)), Ok(Reply::PlanCluster(plan)));
-        let reply = reply_of(|encoder, out| encoder.join_cluster_reply(out, 77, NodeNumber(4), &[1, 2]));
-        assert_eq!(reply, Ok(Reply::JoinCluster { number: NodeNumber(4), state: vec![1, 2] }));
     }
 
     #[test]
@@ -455,9 +427,8 @@ mod tests {
         let invitation = Invitation { number: 1, replaces: None, mac: 2 };
         let mut frames = vec![
             frame_of(|encoder, out| encoder.plan_cluster(out, 77, &[NodeNumber(1)], &[PlannedNode::default()])),
-            frame_of(|encoder, out| encoder.join_cluster(out, 77, &invitation, &NodeDescription::default())),
+            frame_of(|encoder, out| encoder.control(out, 77, &admit(invitation, description()))),
             frame_of(|encoder, out| encoder.cluster_status_reply(out, 77, &status())),
-            frame_of(|encoder, out| encoder.join_cluster_reply(out, 77, NodeNumber(4), &[1, 2])),
         ];
         frames.extend(changes().map(|change| frame_of(|encoder, out| encoder.change_cluster(out, 77, KEY, &change))));
         for (kind, payload) in frames {

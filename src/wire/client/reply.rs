@@ -56,13 +56,6 @@ pub enum Reply {
     PlanCluster(ClusterPlan),
     /// The reply to a call, with its encoded [`Control::Reply`](crate::wire::calls::Control::Reply).
     Call(Vec<u8>),
-    /// The reply to `JoinCluster`.
-    JoinCluster {
-        /// The number of the new node.
-        number: NodeNumber,
-        /// The cluster state, encoded.
-        state: Vec<u8>,
-    },
     /// The reply to `OpenSession`.
     OpenSession(Opened),
     /// The reply to `AttachSession`.
@@ -446,10 +439,6 @@ pub fn decode_reply(kind: u8, payload: &[u8]) -> Result<Reply, PayloadError> {
         }
         Some(FrameKind::PlanClusterReply) => ClusterPlan::decode(payload).map(Reply::PlanCluster),
         Some(FrameKind::CallReply) => Ok(Reply::Call(payload.to_vec())),
-        Some(FrameKind::JoinClusterReply) => {
-            let table: fb::JoinClusterReply<'_> = root(payload, 1)?;
-            Ok(Reply::JoinCluster { number: NodeNumber(table.number()), state: table.state().bytes().to_vec() })
-        }
 
         // Sessions.
         Some(FrameKind::OpenSessionReply) => decode_opened(root(payload, 1)?),

@@ -14,6 +14,5 @@ pub(crate) mod namespaces;
 pub(crate) mod outsiders;
 pub(crate) mod quota_callers;
 pub(crate) mod redis;
-pub(crate) mod released_api;
 pub(crate) mod secure;
 pub(crate) mod tokio_callers;

@@ -8,7 +8,7 @@
 //! a minority of the nodes is restarted with clocks that are hours to years off. Counts in periods
 //! and keys with a TTL must not suffer from that (`periods`, `limits`).
 //!
-//! With the variable `DKC_OLDER_PROGRAMS`, the first release begins every third round. Nodes change their program between
+//! With the variable `DKC_OLDER_PROGRAMS`, an earlier release begins every third round. Nodes change their program between
 //! the faults, and halfway through the round the upgrade is finalized.
 //!
 //! Every answer is checked against the logs that the nodes leave, with the checks of the simulator. Short by default;
@@ -130,8 +130,6 @@ impl TimedAudit {
 #[derive(Default)]
 struct Load {
     stop: AtomicBool,
-    /// Whether the cluster has the newest format level.
-    is_finalized: AtomicBool,
     answered: AtomicU64,
     updates: AtomicU64,
     windows: AtomicU64,
@@ -146,7 +144,7 @@ fn ask(mut client: Client, seed: u64, watch: &Mutex<TimedAudit>, load: &Load) {
     let mut next_window = Instant::now();
     while !load.stop.load(Ordering::SeqCst) {
         let ask = workload.next(&mut prng);
-        let newer_kind = match &ask {
+        let counted_kind = match &ask {
             ClientRequest::Status => continue,
             ClientRequest::TopRecent { .. } if Instant::now() < next_window => continue,
             ClientRequest::TopRecent { .. } => {
@@ -157,17 +155,12 @@ fn ask(mut client: Client, seed: u64, watch: &Mutex<TimedAudit>, load: &Load) {
             ClientRequest::Events { .. } => Some(&load.updates),
             _ => None,
         };
-        // The first release reports too low an age for local reads.
-        let is_local = matches!(ask, ClientRequest::Get { local: true, .. } | ClientRequest::TopK { local: true, .. });
-        if (newer_kind.is_some() || is_local) && !load.is_finalized.load(Ordering::SeqCst) {
-            continue;
-        }
         let operation = ask.operation(Delivery::ExactlyOnce);
         let number = watch.lock().unwrap().ask(ask);
         let result = client.call(operation);
         let outcome = if result.is_ok() { &load.answered } else { &load.unknown };
         outcome.fetch_add(1, Ordering::SeqCst);
-        if let Some(kind) = newer_kind.filter(|_| result.is_ok()) {
+        if let Some(kind) = counted_kind.filter(|_| result.is_ok()) {
             kind.fetch_add(1, Ordering::SeqCst);
         }
         watch.lock().unwrap().answer(number, result);
@@ -546,7 +539,6 @@ fn round(nodes: usize, changes_nodes: bool, older: bool, lasts: Duration, seed: 
     if older {
         upgrade(&mut cluster, lasts, &mut prng, report);
     }
-    load.is_finalized.store(true, Ordering::SeqCst);
     let namespace = periods::create_namespace(&mut cluster.client(TEST_TIMEOUT));
     let in_periods = spawn_client(&cluster, namespace.clone(), (&watch, &load), periods::count);
     let limited = limits::create_namespace(&mut cluster.client(TEST_TIMEOUT));

@@ -116,7 +116,7 @@ fn given_program(name: &str) -> Option<PathBuf> {
     std::env::var_os("DKC_PROGRAMS").map(|folder| Path::new(&folder).join(name))
 }
 
-/// The server of the first release, if the variable `DKC_OLDER_PROGRAMS` names its folder.
+/// The server of an earlier release, if the variable `DKC_OLDER_PROGRAMS` names its folder.
 pub(crate) fn older_server() -> Option<PathBuf> {
     std::env::var_os("DKC_OLDER_PROGRAMS").map(|folder| Path::new(&folder).join("dkc-server"))
 }

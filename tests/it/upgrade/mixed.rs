@@ -1,11 +1,10 @@
-//! Nodes of an older version and of this one send each other snapshots under load. The older version must be able to
-//! split shards. The cluster stays at its format level.
+//! Nodes of an older version and of this one send each other snapshots under load. The cluster stays at its format
+//! level.
 
 use dkc::types::cluster::ClusterChange;
-use dkc::types::ids::FormatLevel;
 use dkc::types::prng::Prng;
 
-use super::{Load, format_level};
+use super::Load;
 use crate::admin::metric;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::server::{TEST_TIMEOUT, await_that};
@@ -46,9 +45,6 @@ fn upgrade(cluster: &mut Cluster) {
 #[ignore = "it needs the programs of an older version: cargo xtask upgrade"]
 fn snapshots_move_between_the_versions_in_both_directions() {
     let mut cluster = Cluster::start(Setup { shards: SHARDS / 2, checkpoints: true, older: true, ..Setup::default() });
-    if format_level(&cluster) < FormatLevel::SPLITS {
-        return println!("not applicable: the older version cannot split shards");
-    }
     let (mut client, mut prng) = (cluster.client(TEST_TIMEOUT), Prng::new(1));
     let mut key = || (0..512).map(|_| prng.below(256) as u8).collect();
     let stored: Vec<(Vec<u8>, i64)> = (1..=KEYS).map(|count| (key(), count)).collect();

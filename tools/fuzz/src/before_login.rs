@@ -62,7 +62,6 @@ fn as_frames(mut frames: &[u8], requires_login: bool) {
         operator_secrets: vec![secret.clone()],
         session_secret: secret,
         requires_login,
-        adopted_level: FormatLevel::FIRST,
         session_age_micros: 1,
         top_margin: 0,
         level: FormatLevel::NEWEST,

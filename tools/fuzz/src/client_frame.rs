@@ -177,7 +177,6 @@ fn encode_request(out: &mut Vec<u8>, request: &Request<'_>, fault: Fault) {
         Request::ClusterStatus => encoder.cluster_status(out, 1),
         Request::ChangeCluster { key, change } => encoder.change_cluster(out, 1, *key, change),
         Request::PlanCluster { leaving, joining } => encoder.plan_cluster(out, 1, leaving, joining),
-        Request::JoinCluster { invitation, description } => encoder.join_cluster(out, 1, invitation, description),
         Request::OpenSession { named: Some((name, opening)), tracks_input: true } => {
             encoder.open_tracked_session(out, 1, name, *opening);
         }
@@ -230,10 +229,6 @@ fn check_same(one: &Request<'_>, other: &Request<'_>) {
             assert_eq!((leaving, joining), (same, again));
         }
         (
-            Request::JoinCluster { invitation, description },
-            Request::JoinCluster { invitation: same, description: again },
-        ) => assert_eq!((invitation, description), (same, again)),
-        (
             Request::OpenSession { named: one, tracks_input },
             Request::OpenSession { named: other, tracks_input: again },
         ) => assert_eq!((one, tracks_input), (other, again)),
@@ -280,7 +275,6 @@ fn encode_reply(out: &mut Vec<u8>, reply: &Reply) {
         Reply::ChangeCluster(node) => encoder.change_cluster_reply(out, 1, *node),
         Reply::Call(reply) => encoder.call_reply(out, 1, reply),
         Reply::PlanCluster(plan) => encoder.plan_cluster_reply(out, 1, plan),
-        Reply::JoinCluster { number, state } => encoder.join_cluster_reply(out, 1, *number, state),
         Reply::OpenSession(opened) => encoder.open_session_reply(out, 1, opened),
         Reply::AttachSession(reply) => encoder.attach_session_reply(out, 1, reply),
         Reply::CloseSession => encoder.close_session_reply(out, 1),

@@ -15,6 +15,7 @@
 use std::sync::Arc;
 
 use dkc::cluster::FoundingMap;
+use dkc::cluster::state::{ClusterCommand, ClusterState};
 use dkc::counters::Pool;
 use dkc::gateway::{ConnectionId, Gateway, GatewayConfig};
 use dkc::peer_wire::{self, PeerFrame};
@@ -22,6 +23,7 @@ use dkc::sim::host::{MemoryDir, StoreHost, Turn, gateway_config, location, store
 use dkc::store::StoreConfig;
 use dkc::store::input::Input;
 use dkc::store::part::{PartBody, PartReply, PartRequest, PartResult};
+use dkc::types::cluster::NodeDescription;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{FormatLevel, Micros};
 use dkc::types::limits::{LEADER_WAIT_MICROS_MAX, REPLY_BYTES_MAX, REQUEST_WAIT_MICROS_MAX};
@@ -108,9 +110,13 @@ impl Node {
             ..store_config(Arc::new(FoundingMap::even(9, here.node, 1, SHARDS)), here)
         };
         let addresses = vec![StoreAddress { node: here.node, store: here.store, address: "a:1".into() }];
-        let gateway =
-            GatewayConfig { addresses, adopted_level: FormatLevel::FIRST, top_margin: 0, ..gateway_config(&config) };
-        let gateway = Gateway::new(gateway, now);
+        let gateway = GatewayConfig { addresses, top_margin: 0, ..gateway_config(&config) };
+        let mut gateway = Gateway::new(gateway, now);
+        // Without a cluster state, the gateway would accept no operator's key.
+        let (mut state, founder) =
+            (ClusterState::default(), NodeDescription { node: here.node, stores: 1, ..Default::default() });
+        state.apply(&ClusterCommand::Found(vec![founder], 1)).expect("the first node");
+        gateway.cluster_changed(&Arc::new(state));
         let host = StoreHost::start(Pool::borrowed(), config, MemoryDir::default(), now).expect("an empty log opens");
         let connections = [0, 1, 2].map(ConnectionId);
         let (parts, answers, asked) = (Vec::new(), Vec::new(), Vec::new());

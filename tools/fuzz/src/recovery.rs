@@ -152,7 +152,7 @@ impl LogWriter {
     fn restart_and_merge(&mut self) {
         self.restart();
         let writes = self.dir.writes.len();
-        self.wal.merge_segments(&mut self.dir, true).expect("nothing is wrong");
+        self.wal.merge_segments(&mut self.dir).expect("nothing is wrong");
         let Some(merged) = self.dir.writes.get(writes) else { return };
         for (_, written) in &mut self.log.records {
             if !self.dir.files.contains_key(&segment_file_name(written.epoch)) {

@@ -27,7 +27,7 @@ use dkc::types::limits::FRAME_HEADER_BYTES;
 use dkc::types::location::{ShardRange, StoreAddress, StoreLocation};
 use dkc::types::namespace::{NamespaceChange, NamespaceList, NamespaceSettings, PartScope, Periods, TableKey};
 use dkc::types::operation::{Operation, Operations};
-use dkc::types::operator::{ClusterPlan, Invitation, PlannedNode};
+use dkc::types::operator::{ClusterPlan, PlannedNode};
 use dkc::types::session::{Credentials, Opened};
 use dkc::types::status::{ShardStatus, StoreStatus};
 use dkc::types::throttle::Throttle;
@@ -256,10 +256,6 @@ fn requests() -> Vec<Message> {
             e.control(out, 40, &RestoreEventIds { ids, ..RestoreEventIds::default() }.into());
         }),
         message("read-event-ids", |e, out| e.control(out, 41, &ReadEventIds::default().into())),
-        message("join-cluster", |e, out| {
-            let mac = SessionSecret(SECRET).invitation_mac(5, None);
-            e.join_cluster(out, 18, &Invitation { number: 5, replaces: None, mac }, &description());
-        }),
     ]
 }
 

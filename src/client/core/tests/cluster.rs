@@ -4,10 +4,9 @@ use super::*;
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::ids::NodeNumber;
 use crate::types::limits::PLANNED_NODES_MAX;
-use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
+use crate::types::operator::{ClusterPlan, OperatorKey, PlannedNode};
 
 const NODE: NodeNumber = NodeNumber(3);
-const INVITATION: Invitation = Invitation { number: 5, replaces: None, mac: 6 };
 
 fn decommission() -> ClusterOp {
     ClusterOp::Change { key: OperatorKey(7), change: ClusterChange::Decommission(NODE) }
@@ -46,9 +45,6 @@ fn each_question_about_the_cluster_gets_its_answer() {
     let op = ClusterOp::Plan { leaving: vec![NODE], joining: Vec::new() };
     let result = answered(op, |encoder, out, id| encoder.plan_cluster_reply(out, id, &plan));
     assert_eq!(result.and_then(Answer::into_plan), Ok(plan));
-    let op = ClusterOp::Join { invitation: INVITATION, description: NodeDescription::default() };
-    let result = answered(op, |encoder, out, id| encoder.join_cluster_reply(out, id, NODE, &[1, 2]));
-    assert_eq!(result.and_then(Answer::into_joined), Ok((NODE, vec![1, 2])));
 }
 
 #[test]
@@ -121,7 +117,7 @@ fn a_refused_retry_does_not_hide_an_attempt_that_may_have_been_applied() {
     }
     for first in [Some(ErrorCode::Unavailable), Some(ErrorCode::Overloaded)] {
         assert!(!refused_after(cancel(), first).may_be_done(), "both attempts were refused");
-        assert!(refused_after(drop(), first).may_be_done(), "older servers say this of the second step");
+        assert!(!refused_after(drop(), first).may_be_done(), "a server answers `Unknown` once it is decided");
     }
 }
 

@@ -82,12 +82,10 @@ impl Joining {
         for invitation in [1, 2] {
             let own = join_request(invitation, 1);
             let later = InvitationPurpose::Join { expires: UnixSeconds(9) };
-            let old_code = Invitation { mac: OLD.invitation_mac(invitation, None), ..own.invitation };
             assert!(!self.clone().send(&own, false), "in plain text");
             for (what, call) in [
                 ("with the id and incarnation of another node", Admit { proof: JoinProof(3), ..own.clone() }),
                 ("with a later expiry", Admit { purpose: later, ..own.clone() }),
-                ("with the code of an older release", Admit { invitation: old_code, ..own.clone() }),
                 ("for a rebuild", request(&OLD, invitation, InvitationPurpose::Rebuild, JoinProof(1))),
             ] {
                 assert!(!self.clone().send(&call, true), "{what}");

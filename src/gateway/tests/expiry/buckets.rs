@@ -2,7 +2,6 @@
 
 use super::clocks::clock_ahead;
 use super::*;
-use crate::types::ids::FormatLevel;
 use crate::types::limits::{MEMORY_BYTES_MIN, PAGE_KEYS_MAX};
 use crate::types::operation::Operation;
 use crate::types::throttle::{DecisionMillis, Throttle};
@@ -119,22 +118,6 @@ fn a_retry_takes_its_tokens_once_also_across_a_split_and_an_idle_bucket_leaves_n
     assert_eq!((rig.get("a"), rig.stored_keys()), (Ok(Some(9)), 1));
     rig.pass(9 * SECOND);
     rig.pass_until_stored(0);
-}
-
-fn the_level_is_too_low() {
-    let level = FormatLevel(8);
-    let mut rig = Rig::with(1, 1, &|config| StoreConfig { level, adopted_level: level, ..config });
-    let operations = one_throttle("a", per_second(1, 1));
-    let last = rig.last_index(SHARD);
-    let reply = rig.ask(|encoder, out, id| encoder.operate(out, id, &operations, OperateOptions::default()));
-    let Reply::Error { code: ErrorCode::Unsupported, text } = reply else { panic!("{reply:?}") };
-    assert!(text.contains("dkc cluster finalize") && rig.last_index(SHARD) == last, "{text}");
-}
-
-#[test]
-fn before_finalize_a_throttle_is_refused_with_the_remedy() {
-    the_level_is_too_low();
-    assert_caught("throttles-below-their-level", the_level_is_too_low);
 }
 
 fn namespaces_have_settings() {

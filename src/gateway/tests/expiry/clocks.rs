@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::types::error::NO_CLUSTER_TIME;
-use crate::types::ids::FormatLevel;
 
 const FIVE_YEARS: u64 = 5 * 365 * 86_400 * SECOND;
 
@@ -108,16 +107,6 @@ fn without_the_clusters_time_other_keys_are_served_and_errors_name_the_clock() {
     }
     let expired = Case { until: Some(UnixMillis(1)), ..set[0] };
     assert_eq!(rig.apply("plain", &[expired]), Err(ErrorCode::Unavailable));
-}
-
-#[test]
-fn at_format_level_6_only_increments_go_on_without_the_time() {
-    let level = FormatLevel::DEADLINES;
-    let mut rig = Rig::with(3, 1, &|config| StoreConfig { level, adopted_level: level, ..config });
-    rig.set("quota", 100, HOUR_MILLIS);
-    rig.lose_the_time();
-    assert_eq!(rig.apply("plain", &always(CountEffect::Set(5), DeadlineEffect::Clear)), Err(ErrorCode::Unavailable));
-    assert_eq!((rig.increment("plain"), rig.get("plain")), (Ok(1), Ok(Some(1))));
 }
 
 fn the_time_is_lost_before_a_deadline_is_applied() {

@@ -4,7 +4,7 @@ use super::*;
 use crate::types::calendar::{Calendar, CalendarUnit, UtcOffsets};
 use crate::wire::calls::AnyControl;
 use crate::wire::calls::backups::{ReadCatalog, ReadFullCatalog};
-use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
+use crate::wire::calls::calendars::{CreateCalendar, SetZone};
 
 /// Months begin at UTC+1.
 const NOVEMBER: u64 = START - 14 * DAY - 3_600;
@@ -27,7 +27,7 @@ impl Server {
     }
 
     fn call(&mut self, call: impl Into<AnyControl>) -> ErrorCode {
-        self.gateways[OPERATOR].gateway.view.config.level = FormatLevel::CALENDARS;
+        self.gateways[OPERATOR].gateway.view.config.level = FormatLevel::OLDEST;
         code_of(&self.ask(OPERATOR, |encoder, out| encoder.control(out, 1, &call.into())))
     }
 
@@ -96,32 +96,6 @@ fn older_clients_cannot_save_slots() {
         server.at = Some(at);
         assert_eq!(code_of(&server.ask(OPERATOR, |encoder, out| encoder.scan(out, 1, &scan, &[]))), code);
     }
-}
-
-#[test]
-fn an_older_export_is_refused_in_the_first_slot_of_an_empty_month() {
-    let mut server = Server::with_months();
-    server.reboot(u64::MAX, DECEMBER);
-    for (at, k, code) in [
-        (NOVEMBER - 900, 1, ErrorCode::Unsupported),
-        (NOVEMBER - 900, 2, ErrorCode::NoPeriod),
-        (NOVEMBER - 1, 1, ErrorCode::NoPeriod),
-    ] {
-        server.at = Some(at);
-        let reply = server.ask(OPERATOR, |encoder, out| encoder.top_k(out, 1, k, ReadConsistency::Local));
-        assert_eq!(code_of(&reply), code, "top {k} at {at}");
-    }
-}
-
-#[test]
-fn the_calls_need_their_format_level() {
-    let mut server = Server::start();
-    server.gateways[STALE].gateway.view.config.level = FormatLevel::SPLITS;
-    let set_zone = SetZone { nonce: 1, ..SetZone::new(ID, "UTC") };
-    for call in [create().into(), set_zone.into(), DescribeNamespace(ID).into(), ReadFullCatalog::default().into()] {
-        assert_eq!(code_of(&server.ask(STALE, |encoder, out| encoder.control(out, 1, &call))), ErrorCode::Unsupported);
-    }
-    assert_eq!(server.list(OPERATOR), []);
 }
 
 #[test]

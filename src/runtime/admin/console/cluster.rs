@@ -13,7 +13,7 @@ use crate::client::blocking::{NodeReport, QuotaReport, Survey};
 use crate::cluster::state::ClusterState;
 use crate::types::cluster::{NodeState, NodeStatus};
 use crate::types::escape::escape;
-use crate::types::ids::{FormatLevel, NodeId, NodeNumber, ShardId, StoreId};
+use crate::types::ids::{NodeId, NodeNumber, ShardId, StoreId};
 use crate::types::latency::LatencyHistogram;
 use crate::types::status::{PeerStatus, StoreStatus};
 use crate::wire::calls::user_load::UserLoadList;
@@ -132,13 +132,9 @@ struct Load {
 }
 
 impl Load {
-    /// Adds a node. Returns `None` if it has restarted, or its version does not report its load.
+    /// Adds a node. Returns `None` if it has restarted.
     fn add(&mut self, earlier: &Status, later: &Status) -> Option<()> {
         let micros = later.uptime_micros.checked_sub(earlier.uptime_micros).filter(|micros| *micros > 0)?;
-        if later.level_newest < FormatLevel::CALLS {
-            return None;
-        }
-
         let seconds = micros as f64 / 1e6;
         for store in &later.stores {
             let Some(before) = earlier.stores.iter().find(|before| before.store == store.store) else { continue };

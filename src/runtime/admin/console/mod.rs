@@ -37,7 +37,7 @@ use crate::runtime::os::clock::Clock;
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase};
 use crate::store::peer::handshake::PortSecurity;
 use crate::types::escape::escape;
-use crate::types::ids::{FormatLevel, NamespaceId, NodeId};
+use crate::types::ids::{NamespaceId, NodeId};
 use crate::types::user::{OPERATOR, Right, Token};
 use feed::{Feeds, Update};
 
@@ -67,13 +67,6 @@ pub struct OwnCluster {
 }
 
 impl OwnCluster {
-    /// The login of the built-in user. `None` on an open port while the cluster may have nodes that know no TLS.
-    fn token(&self) -> Option<Token> {
-        let has_tls = self.security.client_port == PortSecurity::Secure || self.logins.level() >= FormatLevel::CALLS;
-        let token = self.logins.operator_token()?;
-        has_tls.then_some(token)
-    }
-
     fn options(&self, token: Option<Token>) -> Options {
         let options = Options::new(&[reachable(self.address).to_string()])
             .timeout(TIMEOUT)
@@ -94,7 +87,7 @@ impl OwnCluster {
         let own = self.clone();
         let mut kept = None;
         move || {
-            let token = own.token();
+            let token = own.logins.operator_token();
             kept.take_if(|(known, _)| *known != token);
             read(&mut kept.get_or_insert_with(|| (token, connect(own.options(token)))).1)
         }

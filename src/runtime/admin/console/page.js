@@ -14,7 +14,7 @@
  * @typedef {{pattern: string, size: string, node: number, store: number, memory: [used: number, limit: number],
  *     state: "" | "almost reached" | "reached"}} Quota
  * @typedef {{name: string, requests: number, keys: number, refusals: [reason: string, rate: number][]}} User
- * @typedef {{busiest: User[], omitted: number, older_nodes: number[], is_measuring: boolean}} Users
+ * @typedef {{busiest: User[], omitted: number, is_measuring: boolean}} Users
  * @typedef {{node: number, uptime_micros: number, cluster_id: string, summary: string, findings: Finding[],
  *     findings_omitted: number, load: ?Load, splits_pending: number, is_balancing: boolean,
  *     nodes: (ReachableNode | UnreachableNode)[], shards: Shard[], electing: number[], quotas: Quota[],
@@ -589,12 +589,10 @@ function userRow({ name, requests, keys, refusals }) {
 }
 
 /** @param {Cluster} view */
-function drawUsers({ users: { busiest, omitted, older_nodes, is_measuring } }) {
-    const older = older_nodes.length > 3 ? counted(older_nodes.length, "node") : `node ${older_nodes.join(", ")}`;
+function drawUsers({ users: { busiest, omitted, is_measuring } }) {
     const notes = [
         is_measuring ? "measuring" : "on all nodes",
         omitted > 0 && `at least ${WHOLE.format(omitted)} more`,
-        older_nodes.length > 0 && `without ${older}: versions before 0.6.0 do not count users`,
     ];
     const titles = ["User", ...USER_COLUMNS].map((title) => h("th", { scope: "col" }, title));
     const table = h("table", {}, h("thead", {}, h("tr", {}, ...titles)), h("tbody", {}, ...busiest.map(userRow)));

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::client::blocking::Survey;
 use crate::types::escape::escape;
-use crate::types::ids::{NodeId, NodeNumber};
+use crate::types::ids::NodeId;
 use crate::types::load::{Load, RefusalReason};
 use crate::wire::calls::user_load::UserLoadList;
 
@@ -25,8 +25,6 @@ pub(super) struct UsersView {
     busiest: Vec<UserView>,
     /// At least this many further users had any load.
     omitted: usize,
-    /// The nodes that reply, but do not report their users.
-    older_nodes: Vec<NodeNumber>,
     /// Whether some node has no rates yet.
     is_measuring: bool,
 }
@@ -49,7 +47,7 @@ impl UsersView {
         let mut users_of_one_node = 0;
         for node in survey.nodes.iter().filter(|node| node.status.is_ok()) {
             match lists.get(&node.node) {
-                None => view.older_nodes.push(node.number),
+                None => view.is_measuring = true,
                 Some(list) if !(1..=WINDOW_MICROS_MAX).contains(&list.window_micros) => view.is_measuring = true,
                 Some(list) => {
                     let rate = |count: u64| count.saturating_mul(THOUSANDTHS * 1_000_000) / list.window_micros;

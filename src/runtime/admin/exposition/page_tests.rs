@@ -2,7 +2,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "a test that reads and writes a page of the manual")]
 
-use super::OLD_NAMES;
 use super::query_tests::{all_samples, matchers, split_word};
 use crate::runtime::reactor::metrics::KINDS;
 use crate::types::load::RefusalReason;
@@ -18,15 +17,6 @@ The [table of refusals](redis.md#refusals) lists which Redis errors `dkc_redis_r
 
 | metric | type | labels | meaning |
 |---|---|---|---|
-";
-
-const OLD_NAMES_HEAD: &str = "
-## Old names
-
-Renamed metrics are also exported under their old names. `--old-metric-names=false` turns that off, which reduces the number of series per shard.
-
-| old name | name |
-|---|---|
 ";
 
 /// The names as code, sorted and without duplicates.
@@ -54,8 +44,6 @@ fn page() -> String {
     page += &format!("- `kind` of `dkc_warning`: {}.\n", list(WarningKind::known().map(WarningKind::name)));
     page += &format!("- `reason`: {}.\n", list(RefusalReason::ALL.iter().map(|reason| reason.name())));
     page += "- `user`: empty for clients without a login. See [Who makes the load](../operating/monitoring.md#who-makes-the-load).\n";
-    page += OLD_NAMES_HEAD;
-    page.extend(OLD_NAMES.iter().map(|(old, new)| format!("| `{old}` | `{new}` |\n")));
     page
 }
 

@@ -57,7 +57,7 @@ pub(super) fn all_samples() -> String {
         process,
         users: vec![UserLoad { user: "web".into(), load: Load::default() }],
     };
-    write(&node, &[report], false)
+    write(&node, &[report])
 }
 
 /// Each metric with its labels, and those with their values.

@@ -31,18 +31,6 @@ fn a_heartbeat_behind_data_is_noticed() {
 }
 
 #[test]
-fn an_older_program_gets_neither_a_further_connection_nor_pings() {
-    let (mut from, mut to) = pair(0);
-    to.links.greeter.handshake.here.level = FormatLevel::TIMES;
-    send_first_part(BEGIN, &mut from, &mut to);
-    from.links.send(BEGIN, to.at, &heartbeat());
-    assert_eq!(from.links.outgoing.len(), 1);
-    run_until(BEGIN, &mut from, &mut to, |_, to| matches!(to.arrived.back(), Some(LinkEvent::Message(..))));
-    from.turn(BEGIN);
-    assert_eq!(from.round_trips, []);
-}
-
-#[test]
 fn heartbeats_alone_need_one_connection_and_measure_the_round_trip() {
     let (mut from, mut to) = pair(0);
     from.links.send(BEGIN, to.at, &heartbeat());

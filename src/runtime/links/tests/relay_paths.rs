@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::store::part::{PartBody, PartResult};
-use crate::store::peer::relay_paths::RELAY_LEVEL;
 use crate::store::peer::starts::Start;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -28,7 +27,7 @@ impl Cluster {
         let founders = (1..).zip(&listeners).map(|(node, listener)| describe(node, listener)).collect();
         let mut state = ClusterState::default();
         state.apply(&ClusterCommand::Found(founders, 1)).expect("the first nodes");
-        state.raise_level(RELAY_LEVEL);
+        state.raise_level(FormatLevel::OLDEST);
         let state = Arc::new(state);
         let peers = (1..).zip(listeners).map(|(node, listener)| started(Peer::new(node, listener, &state), &[node]));
         let mut cluster = Cluster { peers: peers.collect(), hung: None, now: Micros(1) };
@@ -98,7 +97,7 @@ impl Cluster {
 }
 
 fn change() -> PartBody {
-    PartBody::RaiseLevel(RELAY_LEVEL)
+    PartBody::RaiseLevel(FormatLevel::OLDEST)
 }
 
 #[test]
@@ -166,18 +165,15 @@ fn an_old_data_directory_is_noticed_through_a_relay() {
 
 #[test]
 fn a_relay_path_with_a_snapshot_opens_no_more_connections_than_the_other_program_accepts() {
-    for (level, accepted) in [(FormatLevel::SPLITS, 3), (FormatLevel::NEWEST, LINKS_OF_STORE_MAX)] {
-        let (mut cluster, _black_hole) = Cluster::with_a_broken_link(3);
-        cluster.peers[1].links.greeter.handshake.here.level = level;
-        cluster.run_until(|cluster| cluster.path());
-        let (now, to) = (cluster.now, cluster.peers[1].at);
-        let links = &mut cluster.peers[0].links;
-        for lane in [Lane::Data, Lane::Control, Lane::Snapshots] {
-            let route = links.route(now, to, lane);
-            let path = links.relay_paths.path(to);
-            link_to(&mut links.outgoing, &links.addresses, &links.inbox, now, route, path);
-        }
-        links.check_relay_path(now, Route { to, purpose: Purpose::Messages });
-        assert_eq!(links.outgoing.keys().filter(|route| route.to == to).count(), accepted);
+    let (mut cluster, _black_hole) = Cluster::with_a_broken_link(3);
+    cluster.run_until(|cluster| cluster.path());
+    let (now, to) = (cluster.now, cluster.peers[1].at);
+    let links = &mut cluster.peers[0].links;
+    for lane in [Lane::Data, Lane::Control, Lane::Snapshots] {
+        let route = links.route(now, to, lane);
+        let path = links.relay_paths.path(to);
+        link_to(&mut links.outgoing, &links.addresses, &links.inbox, now, route, path);
     }
+    links.check_relay_path(now, Route { to, purpose: Purpose::Messages });
+    assert_eq!(links.outgoing.keys().filter(|route| route.to == to).count(), LINKS_OF_STORE_MAX);
 }

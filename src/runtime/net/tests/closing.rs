@@ -45,7 +45,7 @@ impl TestStore {
         let config = GatewayConfig { requires_login: port == PortSecurity::Secure, ..gateway_config() };
         TestStore {
             clients,
-            gateway: Gateway::new(config, Micros(0)),
+            gateway: start_gateway(config, Micros(0)),
             inbox,
             places,
             now: Micros(0),

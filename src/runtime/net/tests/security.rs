@@ -37,7 +37,7 @@ impl SecureStore {
                 Arc::new(RedisShared::new(1)),
                 security,
             ),
-            gateway: Gateway::new(GatewayConfig { requires_login: true, ..gateway_config() }, Micros(0)),
+            gateway: start_gateway(GatewayConfig { requires_login: true, ..gateway_config() }, Micros(0)),
             inbox,
             connector: Connector::new(&Authority::derive(ClusterId(1), &[0; 16]).certificate_pem()).expect("a CA"),
             now: Micros(0),

@@ -12,7 +12,7 @@ use crate::sim::deadlines::ClockMark;
 use crate::sim::lineage::of_relatives;
 use crate::sim::ranges::RangeAnswer;
 use crate::sim::world::World;
-use crate::types::ids::{FormatLevel, Index, NamespaceId, Sequence, SessionId, ShardId};
+use crate::types::ids::{Index, NamespaceId, Sequence, SessionId, ShardId};
 use crate::types::session::{ClosedSession, SavedName};
 use crate::wire::calls::Payload;
 use crate::wire::calls::backups::{ResetWindows, RestoreNames};
@@ -49,7 +49,7 @@ impl World {
         is_reading: bool,
     ) -> Option<(AnyOp, BackupCall)> {
         // During faults, named sessions are rarely open.
-        if self.levels.last < FormatLevel::CALLS || !self.prng.chance(1, if session.is_some() { 2 } else { 4 }) {
+        if !self.prng.chance(1, if session.is_some() { 2 } else { 4 }) {
             return None;
         }
         match (self.prng.below(12), session) {
@@ -79,12 +79,7 @@ impl World {
                 let walk = walk.filter(|walk| walk.request().is_some()).unwrap_or_else(Walk::everything);
                 let request = walk.request()?.clone();
                 self.backups.walks.insert(position, (walk, self.model.clocks.mark(), self.model.last_seen()));
-                let call = if self.levels.present < FormatLevel::EVENT_IDS {
-                    request.into()
-                } else {
-                    ReadKeys(request).into()
-                };
-                Some((call, BackupCall::Range))
+                Some((ReadKeys(request).into(), BackupCall::Range))
             }
         }
     }

@@ -15,7 +15,7 @@ use crate::sim::world::World;
 use crate::store::Store;
 use crate::store::output::ReplicaEvent;
 use crate::types::cluster::{ClusterChange, ClusterSettings};
-use crate::types::ids::{FormatLevel, ReplicaId, ShardId};
+use crate::types::ids::{ReplicaId, ShardId};
 use crate::types::location::StoreLocation;
 use crate::types::prng::{Prng, mix};
 use crate::types::warning::WarningKind;
@@ -72,7 +72,7 @@ impl World {
 
     /// Whether this world ends with a forgery.
     pub(in crate::sim::world) fn will_forge(&self) -> bool {
-        self.seed % 16 == 5 && self.levels.present >= FormatLevel::CALLS
+        self.seed % 16 == 5
     }
 
     /// Only a forged replica may cause a mismatch.

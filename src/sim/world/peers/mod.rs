@@ -19,7 +19,7 @@ use crate::sim::sabotage::Sabotage;
 use crate::store::input::Input;
 use crate::store::output::ReplicaEvent as StoreEvent;
 use crate::store::part::{PartReply, PartRequest};
-use crate::store::peer::relay_paths::{Path, RELAY_LEVEL, RelayPaths};
+use crate::store::peer::relay_paths::{Path, RelayPaths};
 use crate::store::peer::{Lane, PeerMessage, unknown_there, unsent};
 use crate::types::cluster::Placement;
 use crate::types::ids::{Index, Micros, NodeId, ReplicaId, Revision, ShardId, StoreId, Term};
@@ -196,12 +196,10 @@ impl World {
         }
     }
 
-    /// Programs without relays know no pings.
     fn ping_if_due(&mut self, from: StoreLocation, to: StoreLocation) {
-        let (now, level) = (self.now, self.nodes[self.site(to) / self.stores].levels.program);
+        let now = self.now;
         let Some(process) = self.process_of(self.site(from)) else { return };
-        if level >= RELAY_LEVEL
-            && process.connected.contains(&(from.store, to))
+        if process.connected.contains(&(from.store, to))
             && process.stores[usize::from(from.store.0)].pings.take_due(now, to)
         {
             self.send_packet(from, to, Content::Ping(now));

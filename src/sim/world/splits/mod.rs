@@ -18,7 +18,7 @@ use crate::store::Store;
 use crate::store::input::Input;
 use crate::store::peer::PeerMessage;
 use crate::types::cluster::ClusterChange;
-use crate::types::ids::{FormatLevel, ShardId};
+use crate::types::ids::ShardId;
 use crate::types::prng::{Prng, mix};
 
 /// Splits are requested only up to this number of shards. After one split the planner makes all shards equally wide.
@@ -47,9 +47,9 @@ pub(super) struct Splits {
 impl Splits {
     /// A world without a second node requests splits only if it has one store. Its checks need each shard in one log, and
     /// the planner would move children to another store.
-    pub(super) fn new(seed: u64, map: Arc<FoundingMap>, level: FormatLevel, (nodes, stores): (usize, usize)) -> Splits {
+    pub(super) fn new(seed: u64, map: Arc<FoundingMap>, (nodes, stores): (usize, usize)) -> Splits {
         let mut prng = Prng::new(mix(seed ^ 0x5b11));
-        let is_enabled = level >= FormatLevel::SPLITS && prng.chance(1, 3) && (nodes > 1 || stores == 1);
+        let is_enabled = prng.chance(1, 3) && (nodes > 1 || stores == 1);
         Splits { prng, is_enabled, present: ShardMap::new(map), are_faults_paused: false, aimed_fault: None }
     }
 

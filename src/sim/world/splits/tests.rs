@@ -2,6 +2,7 @@
 
 use crate::sim::workload::{ClientRequest, CountersAsked};
 use crate::sim::world::splits::*;
+use crate::types::ids::FormatLevel;
 use crate::types::limits::{SESSION_AGE_MICROS_DEFAULT, STORE_CACHE_BYTES_MAX, TURN_WORK_MAX};
 use crate::types::update::Update;
 use crate::wire::client::Reply;
@@ -107,7 +108,7 @@ fn shards_split_under_load_without_errors_snapshots_or_long_waits() {
         world.is_cluster()
             && world.nodes.iter().all(|node| node.link_speed.is_instant())
             && world.nodes.len() == world.config.founders.len()
-            && world.levels.present >= FormatLevel::SPLITS
+            && world.levels.present >= FormatLevel::OLDEST
             && world.splits.present.shards().len() > 1
     };
     for world in worlds.filter(is_fit).take(2) {

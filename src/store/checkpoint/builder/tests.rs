@@ -52,7 +52,7 @@ fn begin(machine: &StateMachine) -> CheckpointBuilder {
 }
 
 fn advance(builder: &mut CheckpointBuilder, machine: &mut StateMachine) -> usize {
-    builder.advance(machine, AT, FormatLevel::NEWEST, |_| true)
+    builder.advance(machine, AT, |_| true)
 }
 
 fn trends(machine: &mut StateMachine) -> Vec<SlicePiece> {

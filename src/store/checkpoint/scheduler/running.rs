@@ -7,7 +7,7 @@ use crate::store::checkpoint::builder::CheckpointBuilder;
 use crate::store::checkpoint::envelope::Preamble;
 use crate::store::checkpoint::rate_limit::Urgency;
 use crate::store::machine::StateMachine;
-use crate::types::ids::{EntryId, FormatLevel, HashRange, Index, Lsn, Micros, ShardId};
+use crate::types::ids::{EntryId, HashRange, Index, Lsn, Micros, ShardId};
 use crate::types::limits::{CHECKPOINT_RETRY_MICROS_MAX, CHECKPOINT_RETRY_MICROS_MIN};
 use crate::wal::{CheckpointFile, CheckpointPair};
 
@@ -80,9 +80,9 @@ impl CheckpointScheduler {
 
     /// Encodes the next piece of the running checkpoint, from its shard's state as of entry `at`. Encodes one more for
     /// each page that the table has gained since the last call, up to a bound. Returns the work.
-    pub(crate) fn grow(&mut self, machine: &mut StateMachine, at: EntryId, level: FormatLevel) -> usize {
+    pub(crate) fn grow(&mut self, machine: &mut StateMachine, at: EntryId) -> usize {
         let Some(running) = &mut self.running else { return 0 };
-        let work = running.builder.advance(machine, at, level, |bytes| {
+        let work = running.builder.advance(machine, at, |bytes| {
             self.rate_limit.spend(bytes);
             self.rate_limit.has_tokens()
         });

@@ -96,7 +96,7 @@ impl Shard {
         let machine = StateMachine::Counters(Box::new(self.state));
         let mut builder = CheckpointBuilder::begin(&preamble, &machine, range, (Index(0), &alone), at);
         while !builder.is_whole() {
-            builder.step(&machine, at, FormatLevel::NEWEST);
+            builder.step(&machine, at);
         }
         assert!(builder.is_in_proportion());
         let wanted = LoadOptions { range, setup: Some(self.config.clone()) };

@@ -249,7 +249,7 @@ fn a_fuzzy_checkpoint_and_its_log_restore_counts_and_ids() {
                 log.push(random_entry(&mut prng, live.last.index.0));
                 live.apply(log.last().unwrap());
             }
-            builder.step(&live.machine, live.last, FormatLevel::NEWEST);
+            builder.step(&live.machine, live.last);
         }
         let writes: Vec<_> = std::iter::from_fn(|| builder.take_write(&mut None)).collect();
         let (file, wanted) = (builder.reference(), LoadOptions { range: RANGE, setup: Some(config()) });

@@ -11,30 +11,20 @@ use crate::store::counting::CountingShard;
 use crate::store::meta::cluster_clock::ClusterTime;
 use crate::store::part::PartReply;
 use crate::store::replica::{Replica, WaitingPart};
-use crate::types::ids::FormatLevel;
 use crate::types::operation::Operation;
 
 impl Replica {
     /// Sends the waiting parts that need the time back to their gateways.
-    pub(in crate::store) fn postpone_timed_parts(
-        &mut self,
-        routing_seed: u64,
-        level: FormatLevel,
-        replies: &mut Vec<PartReply>,
-    ) {
+    pub(in crate::store) fn postpone_timed_parts(&mut self, routing_seed: u64, replies: &mut Vec<PartReply>) {
         let is_timed = |replica: &Replica, part: &WaitingPart| {
-            replica
-                .machine
-                .counting()
-                .is_some_and(|shard| needs_time(shard, routing_seed, level, &part.encoded) != Ok(false))
+            replica.machine.counting().is_some_and(|shard| needs_time(shard, routing_seed, &part.encoded) != Ok(false))
         };
         self.postpone_waiting(is_timed, replies);
     }
 
     /// As a leader without the time: whether entries that are not applied yet may set deadlines.
     pub(crate) fn may_get_deadlines(&self, time: ClusterTime<'_>) -> bool {
-        time.cluster.level().max(time.cluster.adopted_level) >= FormatLevel::DEADLINES
-            && time.own_clock().is_some()
+        time.own_clock().is_some()
             && !mutant!("unapplied-deadlines-overlooked")
             && self.machine.counting().is_some()
             && (!self.group.has_applied_own_term()
@@ -43,12 +33,7 @@ impl Replica {
 }
 
 /// Whether an encoded part may only be logged in an entry with a time.
-fn needs_time(
-    shard: &CountingShard,
-    routing_seed: u64,
-    level: FormatLevel,
-    encoded: &[u8],
-) -> Result<bool, CommandError> {
+fn needs_time(shard: &CountingShard, routing_seed: u64, encoded: &[u8]) -> Result<bool, CommandError> {
     let mut batch = Batch::of_part(encoded);
     let Some(CommandPart::Increments { scope, count, cases: lists, events, .. }) = batch.next_part()? else {
         return Ok(false);
@@ -62,7 +47,7 @@ fn needs_time(
         // The deadline of an id goes by the time of its entry.
         _ if events.is_some() => return Ok(true),
         None if expiring.is_none() => return Ok(false),
-        Some(_) if level < FormatLevel::UNTIMED_OPERATIONS || scope.periods.is_some() => return Ok(true),
+        Some(_) if scope.periods.is_some() => return Ok(true),
         _ => {}
     }
 

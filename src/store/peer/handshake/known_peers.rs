@@ -95,14 +95,22 @@ impl KnownPeers {
     /// handshake fails.
     #[must_use]
     pub fn keeps_link(&self, node: NodeId, level: FormatLevel) -> bool {
-        !self.is_removed(node) && level >= self.cluster.level()
+        !self.is_removed(node) && level >= self.level()
     }
 
     /// Checks the identity of a node, and that its program can read what the cluster writes.
     pub(super) fn check_node(&self, node: NodeId, incarnation: u64, known: FormatLevel) -> Result<(), Refusal> {
         self.check_identity(node, incarnation)?;
-        let level = self.cluster.level();
+        let level = self.level();
         if known < level { Err(Refusal::OldProgram { node, level }) } else { Ok(()) }
+    }
+
+    /// The format level that a peer's program must know. A cluster below the oldest level is about to be migrated.
+    fn level(&self) -> FormatLevel {
+        if mutant!("older-programs-join-the-migration") {
+            return self.cluster.level();
+        }
+        self.cluster.level().max(FormatLevel::OLDEST)
     }
 
     pub(super) fn check_identity(&self, node: NodeId, incarnation: u64) -> Result<(), Refusal> {

@@ -45,7 +45,6 @@ pub enum Refusal {
     Reformatted(NodeId),
     #[error("node {node} runs a version that does not know the cluster's format level {level}; upgrade it")]
     OldProgram { node: NodeId, level: FormatLevel },
-    /// Released versions recognize this refusal by its last three words.
     #[error("another process is running with the identity of store {} of node {}; stop the copy", .0.store, .0.node)]
     Duplicate(StoreLocation),
     #[error(

@@ -61,9 +61,21 @@ fn only_known_nodes_are_relayed_and_only_to_a_third_node() {
 }
 
 #[test]
+fn a_program_that_cannot_read_migrated_data_is_refused_before_the_level_has_risen() {
+    let check = || {
+        let (handshake, mut known) = second_node();
+        let old = PeerHello { level: FormatLevel(FormatLevel::OLDEST.0 - 1), ..hello() };
+        let refusal = Refusal::OldProgram { node: NodeId(1), level: FormatLevel::OLDEST };
+        assert_eq!(handshake.admit(NOW, &mut known, &old), Err(refusal));
+    };
+    check();
+    crate::mutant::assert_caught("older-programs-join-the-migration", check);
+}
+
+#[test]
 fn a_node_that_missed_the_upgrade_is_refused_until_it_has_the_new_program() {
     let (handshake, mut known) = second_node();
-    let old = PeerHello { level: FormatLevel::TIMES, ..hello() };
+    let old = PeerHello { level: FormatLevel::OLDEST, ..hello() };
     let welcome = PeerWelcome {
         incarnation: 10,
         level: old.level,

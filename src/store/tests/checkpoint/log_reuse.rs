@@ -45,7 +45,7 @@ fn has_stale_spare(cluster: &ClusterHost) -> bool {
 
 #[test]
 fn stale_sectors_are_kept_only_once_the_node_has_saved_the_level() {
-    let mut cluster = node(FormatLevel::QUOTAS);
+    let mut cluster = node(FormatLevel(FormatLevel::LOG_REUSE.0 - 1));
     write_until(&mut cluster, 0, 1, |cluster| {
         assert!(!has_stale_spare(cluster));
         cluster.hosts[0].store.wal.segment().0 == 25

@@ -31,7 +31,7 @@ fn filled(memory_bytes_max: u64) -> ClusterHost {
         page_keys_max: 16,
         ..config
     };
-    let mut cluster = ClusterHost::of_stores(map, 3, FormatLevel::SPLITS, tune);
+    let mut cluster = ClusterHost::of_stores(map, 3, FormatLevel::OLDEST, tune);
     cluster.run_until(|cluster| cluster.leader(SHARD) == Some(0));
     count(&mut cluster, 0..KEYS);
     cluster

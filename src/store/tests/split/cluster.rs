@@ -28,7 +28,7 @@ impl ClusterHost {
         let founders: Vec<_> = (0..replicas).map(|node| (location(node).node, 1)).collect();
         let map = FoundingMap::formatted(9, &founders, 1, replicas);
         let tune = |config| StoreConfig { page_keys_max: 4, ..config };
-        let mut cluster = ClusterHost::of_stores(map, replicas + 1, FormatLevel::SPLITS, tune);
+        let mut cluster = ClusterHost::of_stores(map, replicas + 1, FormatLevel::OLDEST, tune);
         cluster.step_micros = STEP_MICROS;
         // One turn of each store in a step, so that a test can interrupt a split anywhere.
         cluster.scheduler = |cluster| _ = cluster.round();

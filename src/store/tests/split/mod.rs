@@ -200,7 +200,7 @@ fn a_member_that_nobody_tells_learns_of_the_split_from_the_cluster_state() {
         let founder = |node| NodeDescription { node: location(node).node, stores: 1, ..NodeDescription::default() };
         let mut state = ClusterState::default();
         state.apply(&ClusterCommand::Found((0..3).map(founder).collect(), 3)).expect("it is empty");
-        state.raise_level(FormatLevel::SPLITS);
+        state.raise_level(FormatLevel::OLDEST);
         state.apply(&ClusterCommand::Split { parent: PARENT, entry, children: CHILDREN }).expect("the level allows it");
         cluster.input(late, Input::Cluster(Arc::new(state)));
         cluster.assert_counts(late, &CHILDREN, 1);
@@ -332,16 +332,13 @@ fn the_narrowest_shard_is_not_split_and_recovers_from_its_original_ancestor() {
 }
 
 #[test]
-fn nothing_is_split_below_the_format_level_or_on_a_full_disk() {
+fn nothing_is_split_on_a_full_disk() {
     let mut cluster = ClusterHost::with_parent(3);
     let [leader, follower, _] = cluster.roles();
     let begins = |cluster: &mut ClusterHost| {
         cluster.order(PARENT);
         cluster.group(leader, PARENT).is_some_and(Group::is_splitting)
     };
-    cluster.hosts[leader].store.cluster.founding_level = FormatLevel::CALLS;
-    assert!(!begins(&mut cluster));
-    cluster.hosts[leader].store.cluster.founding_level = FormatLevel::SPLITS;
     for is_full in [true, false] {
         cluster.hosts[leader].store.disk_health.note_full(location(follower), is_full);
         assert_eq!(begins(&mut cluster), !is_full);

@@ -23,7 +23,7 @@ pub(crate) struct Chaos {
     /// Random seed for the faults.
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
-    /// Start every third round on the first release, and upgrade the cluster while faults are being injected. Requires
+    /// Start every third round on the latest release, and upgrade the cluster while faults are being injected. Requires
     /// the full git history.
     #[arg(long)]
     mixed_versions: bool,
@@ -34,7 +34,7 @@ pub(crate) struct Chaos {
     /// Run secure clusters, with TLS and logins. In this mode, links between nodes are not cut or delayed.
     #[arg(long, conflicts_with_all = ["mixed_versions", "wrapped_logs", "round_trip", "mbit"])]
     tls: bool,
-    /// Take the first release's `dkc-server` from this directory instead of building it.
+    /// Take the latest release's `dkc-server` from this directory instead of building it.
     #[arg(long, value_name = "DIR", requires = "mixed_versions")]
     older_programs: Option<PathBuf>,
     /// Test the `dkc-server` in this directory instead of making a release build.

@@ -1,4 +1,4 @@
-//! `cargo xtask upgrade`: upgrades a cluster of each release under load, node by node.
+//! `cargo xtask upgrade`: upgrades a cluster of each release at the previous format level, under load.
 //!
 //! Releases are built from the git history, so the whole history must be here.
 
@@ -8,22 +8,13 @@ use clap::Args;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The released commits, oldest first.
-pub(super) const RELEASES: [&str; 14] = [
-    "0bcafbb7050f08406ae4dc93e3b1370c5dc17e77",
-    "2b067a515c4c2e9c7fa47fa41801c4a150e4530d",
-    "b014d5c02cf1e6261645588338b7d0abbdd8b475",
-    "5ab3e40f6b0a59b60da64e2a5630a7a10859a025",
-    "bd21012972f3cc7240a863d3fb69943362968cd2",
-    "80da000fa77e4587e23537f6626cda7f0545f8e8",
-    "ec311715c302ccb359ffd1473c55affce31ddc0d",
-    "f424eabfc9348fd2397a4de83c357c5745b439a5",
-    "c080092852e3bb9ab4c5a0c24343cf931b60771e",
-    "12c2b146cc2e39e24dcc40b6144541038574efb0",
+/// The released commits from which a rolling upgrade is supported, oldest first.
+pub(super) const RELEASES: [&str; 5] = [
     "db92dc24f286e15cd2321f2bf6873afa062bb00d",
     "53743efedd4715513772b45c59bc1ed6b37b0fd0",
     "223312cd56b2ea607f14f68481e20bd355661b7d",
     "a84c679c9475abdd2086480f7f74540ed6639e01",
+    "83dbbd4b82715e3668261a07eee90d8c86094319",
 ];
 
 /// It needs the `dkc` of every release, so only `cargo xtask long` runs it.
@@ -53,9 +44,9 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     RELEASES[first..].iter().try_for_each(|commit| test(&build(commit, "dkc-server")?))
 }
 
-/// The absolute path of the folder with the server of the first release. It is built unless a folder is given.
+/// The absolute path of the folder with the server of the latest release. It is built unless a folder is given.
 pub(crate) fn older_programs(given: Option<PathBuf>) -> Result<String> {
-    absolute(&given.map_or_else(|| build(RELEASES[0], "dkc-server"), Ok)?)
+    absolute(&given.map_or_else(|| build(RELEASES[RELEASES.len() - 1], "dkc-server"), Ok)?)
 }
 
 /// The name of a release.
@@ -86,7 +77,7 @@ pub(super) fn build(commit: &str, program: &str) -> Result<PathBuf> {
     let (archive, source) = (folder.join("source.tar"), source.to_string_lossy().into_owned());
     let archive = archive.to_string_lossy();
     run_program("git", &["archive", "--output", &archive, commit], &[])?;
-    // Two releases have the same version number. With the times of the commit, cargo would take one for the other.
+    // With the times of the commit, cargo could take the files of one release for those of another.
     run_program("tar", &["--touch", "-xf", &archive, "-C", &source], &[])?;
     let manifest = format!("{source}/Cargo.toml");
     let target = folder.join("target");

@@ -95,10 +95,9 @@ fn the_load_is_that_since_the_previous_survey() {
 
     let mut third = survey(3, 3, 63);
     third.nodes[1] = node(2, 3, 3, 1);
-    third.nodes[2].status.as_mut().expect("it replies").level_newest = FormatLevel::FIRST;
     let third = view(third);
-    assert_eq!(third["load"]["increments"], 100_000, "node 2 has restarted, and node 3 reports no load");
-    assert!(third["nodes"][1]["load"].is_null() && third["nodes"][2]["load"].is_null());
+    assert_eq!(third["load"]["increments"], 200_000, "node 2 has restarted");
+    assert!(third["nodes"][1]["load"].is_null() && !third["nodes"][2]["load"].is_null());
 }
 
 #[test]
@@ -168,7 +167,7 @@ fn the_rates_of_a_user_are_summed_over_the_nodes_that_report_a_recent_window() {
         {"name": "", "requests": 100.0, "keys": 0.0, "refusals": []},
         {"name": "web", "requests": 3.0, "keys": 30.0, "refusals": [["bound", 0.5], ["right", 2.0]]},
     ]);
-    assert_eq!(view["users"], json!({"busiest": busiest, "omitted": 10, "older_nodes": [4], "is_measuring": true}));
+    assert_eq!(view["users"], json!({"busiest": busiest, "omitted": 10, "is_measuring": true}));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::scripts::frame;
 use super::*;
 use crate::runtime::links::outgoing::{PING_MICROS, PINGS_UNANSWERED_MAX};
-use crate::store::peer::relay_paths::RELAY_LEVEL;
+use crate::types::ids::FormatLevel;
 use crate::wire::frame::FrameKind;
 
 /// The model of an open link through a relay.
@@ -32,7 +32,7 @@ impl World<'_> {
         let (_, record) = links.nodes.find(relay.node).expect("a founder");
         let mut candidates = ClusterState::default();
         candidates.apply(&ClusterCommand::Found(vec![record.description.clone()], 1)).expect("the first node");
-        candidates.raise_level(RELAY_LEVEL);
+        candidates.raise_level(FormatLevel::OLDEST);
         links.relay_paths.note_failure(self.now, to, Path::Direct, &candidates);
         self.ensure(self.peer.links.relay_paths.path(to) == Path::Via(relay), None, "it has no relay");
         to

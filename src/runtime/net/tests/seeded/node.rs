@@ -91,7 +91,10 @@ impl Node {
             Store {
                 address,
                 clients,
-                gateway: Gateway::new(GatewayConfig { requires_login: shape.is_secure, ..gateway_config() }, Micros(0)),
+                gateway: crate::runtime::net::tests::start_gateway(
+                    GatewayConfig { requires_login: shape.is_secure, ..gateway_config() },
+                    Micros(0),
+                ),
                 inbox,
                 mailbox: mailboxes[usize::from(id.0)].clone(),
                 mesh: Mesh::new(id, mailboxes.clone()),
