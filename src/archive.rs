@@ -233,6 +233,15 @@ pub struct EventIdsPiece {
     pub ids: Vec<u8>,
 }
 
+/// The times of a namespace's events, as of A. From format level 12 on.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct EventTimesPiece {
+    /// The namespace.
+    pub namespace: u32,
+    /// As [`EventTimes::to_numbers`](crate::types::event_time::EventTimes::to_numbers) returns them.
+    pub spans: Vec<u32>,
+}
+
 /// What the events of some entries between A and B have done. From format level 7 on.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct VerdictsPiece {
@@ -344,7 +353,7 @@ macro_rules! archived {
 archived! {
     CheckpointHeader DedupPiece PagePiece PageImage RegistryPiece EndedPiece InputsPiece ClusterPiece SlicePiece
     NamespacesPiece TablePiece ChecksPiece DeadlinePagePiece SplitPiece CheckpointFooter
-    EventIdsPiece VerdictsPiece
+    EventIdsPiece VerdictsPiece EventTimesPiece
 }
 
 const NOT_AN_ARCHIVE: &str = "an envelope's content does not match its type";

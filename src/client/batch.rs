@@ -1,6 +1,7 @@
 //! A batch: increments that are sent in one request.
 
 use crate::types::error::ErrorCode;
+use crate::types::event_time::TimePrecision;
 use crate::types::ids::UnixMillis;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
@@ -10,6 +11,7 @@ use crate::types::limits::{
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
 use crate::types::throttle::Throttle;
 use crate::types::update::{Bounds, Update};
+use crate::wire::client::EventIds;
 use thiserror::Error;
 
 /// Increments that fit in one request, or keys to delete. To avoid allocations, [`clear`](Batch::clear) a batch and
@@ -22,13 +24,14 @@ pub struct Batch {
     /// Once a conditional operation was added: all of the batch as operations.
     operations: Option<Box<Operations>>,
     /// Only in a batch from an [`EventBatch`](super::EventBatch).
-    events: Option<Box<EventIds>>,
+    events: Option<Box<Events>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct EventIds {
+struct Events {
     ids: PackedKeys,
     ttl_seconds: u32,
+    precision: TimePrecision,
 }
 
 /// The memory of a [`Batch`] without its contents, for a new batch of any kind.
@@ -37,7 +40,7 @@ struct EventIds {
 pub struct BatchBuffers {
     keys: PackedKeys,
     deltas: Vec<i64>,
-    events: Option<Box<EventIds>>,
+    events: Option<Box<Events>>,
 }
 
 impl From<Batch> for BatchBuffers {
@@ -59,9 +62,10 @@ impl BatchBuffers {
     }
 
     /// An empty batch for [`Batch::push_event`].
-    pub(crate) fn into_events(mut self, update: Update, ttl_seconds: u32) -> Batch {
+    pub(crate) fn into_events(mut self, update: Update, ttl_seconds: u32, precision: TimePrecision) -> Batch {
         let mut events = self.events.take().unwrap_or_default();
         events.ttl_seconds = ttl_seconds;
+        events.precision = precision;
         Batch { events: Some(events), ..self.into_batch(update) }
     }
 
@@ -230,12 +234,13 @@ impl Batch {
     /// The ids, if the increments are events.
     #[must_use]
     pub fn event_ids(&self) -> Option<&PackedKeys> {
-        self.events().map(|(ids, _)| ids)
+        self.events().map(|events| events.ids)
     }
 
-    /// The ids and their TTL in seconds.
-    pub(super) fn events(&self) -> Option<(&PackedKeys, u32)> {
-        self.events.as_ref().map(|events| (&events.ids, events.ttl_seconds))
+    /// The ids with their options.
+    pub(super) fn events(&self) -> Option<EventIds<'_>> {
+        let &Events { ref ids, ttl_seconds, precision } = self.events.as_deref()?;
+        Some(EventIds { ids, ttl_seconds, precision, times: &[] })
     }
 
     /// Number of increments.
@@ -338,7 +343,8 @@ mod tests {
     #[test]
     fn reused_buffers_have_nothing_of_their_last_batch() {
         let used = || {
-            let mut events = BatchBuffers::default().into_events(Update::AddWithin(Bounds::NONE), 60);
+            let mut events =
+                BatchBuffers::default().into_events(Update::AddWithin(Bounds::NONE), 60, TimePrecision::Day);
             events.push_event(b"key", 7, b"id").expect("it fits");
             let mut operations = Batch::new();
             operations.push_operation(b"key", &[addition(7)]).expect("it fits");
@@ -349,7 +355,8 @@ mod tests {
             assert_eq!(buffers.into_batch(Update::Delete), Batch::of(Update::Delete));
         }
         for buffers in used() {
-            assert_eq!(buffers.into_events(Update::Add, 5), BatchBuffers::default().into_events(Update::Add, 5));
+            let events = |buffers: BatchBuffers| buffers.into_events(Update::Add, 5, TimePrecision::Second);
+            assert_eq!(events(buffers), events(BatchBuffers::default()));
         }
     }
 

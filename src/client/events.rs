@@ -7,6 +7,7 @@ mod tests;
 use super::batch::{Batch, BatchBuffers, BatchError};
 use super::{BoundedCount, ClientError, IncrementOptions, Limit, unexpected_reply, whole_seconds};
 use crate::types::error::ErrorCode;
+use crate::types::event_time::TimePrecision;
 use crate::types::limits::{EVENT_ID_BYTES_MAX, EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX};
 use crate::wire::client::IncrementReply;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use thiserror::Error;
 pub struct EventOptions {
     bounds: IncrementOptions,
     id_ttl: Option<Duration>,
+    precision: TimePrecision,
 }
 
 /// The result of an event.
@@ -78,11 +80,18 @@ impl EventOptions {
         EventOptions { id_ttl: ttl.into(), ..self }
     }
 
+    /// Says how exact the selected time is. By default, the first second of a day or a period stands for all of it.
+    #[must_use]
+    pub fn precision(self, precision: TimePrecision) -> EventOptions {
+        EventOptions { precision, ..self }
+    }
+
     /// The result of the event at a position of a batch with these options.
     ///
     /// # Errors
-    /// [`ErrorCode::OtherContent`]: the id was already used with a different delta. Otherwise the count would overflow,
-    /// or the shard has refused its part of the batch.
+    /// [`ErrorCode::OtherContent`]: the id was already used with a different delta. [`ErrorCode::TooOld`]: the event is
+    /// older than its TTL, and may have been counted. Otherwise the count would overflow, or the shard has refused its
+    /// part of the batch.
     pub fn outcome(self, reply: &IncrementReply, position: usize) -> Result<EventOutcome, ClientError> {
         let count = *reply.values.get(position).ok_or_else(unexpected_reply)?;
         let (count, is_new, limit) = match reply.outcome(position) {
@@ -131,7 +140,7 @@ impl EventBatch {
             return Err(ClientError::Refused { code: ErrorCode::TooLarge, text });
         }
         let update = options.bounds.empty_batch(std::iter::empty())?.update();
-        Ok(EventBatch { options, batch: buffers.into_events(update, seconds) })
+        Ok(EventBatch { options, batch: buffers.into_events(update, seconds, options.precision) })
     }
 
     /// Adds an event. An id belongs to its key: one id on two keys counts in both.

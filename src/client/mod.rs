@@ -65,6 +65,7 @@ mod transport;
 mod socket_tests;
 
 pub use crate::types::calendar::{Calendar, CalendarUnit, NamespaceInfo, UtcOffsets};
+pub use crate::types::event_time::TimePrecision;
 pub use crate::types::load::{Load, RefusalReason, UserLoad};
 pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Scope};
 pub use crate::types::quota::{Quota, QuotaChange, QuotaList, QuotaPattern, QuotaSize, QuotaUse};

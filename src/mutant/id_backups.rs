@@ -1,9 +1,10 @@
-//! Bugs in backups of event ids.
+//! Bugs in backups and deadlines of event ids.
 
 use super::Mutant;
 
 /// Each is named in the test that finds it.
 pub const ID_BACKUPS: &[Mutant] = &[
+    Mutant { name: "ttls-begin-at-arrival", what: "an event that is dated ahead loses its id before it is too old" },
     Mutant { name: "ranges-end-within-a-hash", what: "two keys with the same hash are read at different log indexes" },
     Mutant { name: "ids-saved-for-one-key-of-a-hash", what: "only one of the keys with the same hash gets its ids" },
     Mutant { name: "id-reads-end-with-the-shard", what: "after a split, a backup lacks the ids of the upper child" },

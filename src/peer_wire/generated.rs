@@ -13,10 +13,10 @@ pub mod wire {
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ERROR_CODE: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_ERROR_CODE: u8 = 29;
+pub const ENUM_MAX_ERROR_CODE: u8 = 30;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 29] = [
+pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 30] = [
   ErrorCode::Ok,
   ErrorCode::Malformed,
   ErrorCode::TooLarge,
@@ -46,6 +46,7 @@ pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 29] = [
   ErrorCode::Duplicate,
   ErrorCode::RefusedBefore,
   ErrorCode::OtherDelta,
+  ErrorCode::TooOld,
 ];
 
 /// Why a request, or one of its increments, was refused. Code numbers are never reused.
@@ -124,9 +125,12 @@ impl ErrorCode {
   pub const RefusedBefore: Self = Self(28);
   /// An outcome of EventsRequest only: the id was already used with a different delta. Nothing was changed.
   pub const OtherDelta: Self = Self(29);
+  /// An outcome of EventsRequest only: the event is older than its TTL, and its id may have been forgotten. Nothing was
+  /// changed.
+  pub const TooOld: Self = Self(30);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 29;
+  pub const ENUM_MAX: u8 = 30;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Ok,
     Self::Malformed,
@@ -157,6 +161,7 @@ impl ErrorCode {
     Self::Duplicate,
     Self::RefusedBefore,
     Self::OtherDelta,
+    Self::TooOld,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -190,6 +195,7 @@ impl ErrorCode {
       Self::Duplicate => Some("Duplicate"),
       Self::RefusedBefore => Some("RefusedBefore"),
       Self::OtherDelta => Some("OtherDelta"),
+      Self::TooOld => Some("TooOld"),
       _ => None,
     }
   }

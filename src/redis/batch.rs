@@ -315,8 +315,9 @@ impl Batch {
                     Call::Operate(_) => work.push_operations(keys, &mut scratch.operations),
                     _ => keys.for_each(|key| scratch.push(key, work.delta())),
                 }
-                if let Some(id) = work.event_id() {
-                    scratch.ids.push(id);
+                if let Some(event) = work.event() {
+                    scratch.ids.push(&event.id);
+                    scratch.times.extend(event.at.map(|at| at.0));
                 }
             }
 

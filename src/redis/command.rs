@@ -3,6 +3,7 @@
 use super::command_table::CommandEntry;
 use super::counter::command::Returned;
 use super::counter::plan::KeyedPlan;
+use super::event::Event;
 use super::login::Login;
 use super::request::Size;
 use super::words::Refusal;
@@ -47,7 +48,7 @@ impl<'a> Command<'a> {
                 Some(Size::of_members(keys.clone().step_by(work.words_per_key())))
             }
             Command::Task { keys, work, .. } => {
-                let id = Size { keys: 0, bytes: work.event_id().map_or(0, |id| id.len() + size_of::<u32>()) };
+                let id = Size { keys: 0, bytes: work.event().map_or(0, Event::request_bytes) };
                 Some(Size::of_keys(keys.clone().into_iter().flatten()).plus(id))
             }
             Command::Plan(plan) => Some(plan.size()),

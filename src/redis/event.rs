@@ -1,7 +1,7 @@
 //! `DKC.INCR`: an increment with an id.
 //!
-//! Each event of a pipeline has its own time. A request has only the start of the period, so the events of one period
-//! share it, and are applied in order. The order between periods does not matter: they have separate counts.
+//! Each event of a pipeline has its own time, which travels in a column. So the events of one period share a request,
+//! and are applied in order. The order between periods does not matter: they have separate counts.
 //!
 //! An event may be sent again, but gets no `LOADING`: a library would also repeat the plain increments of its pipeline.
 //!
@@ -44,6 +44,11 @@ pub(super) struct Event {
 }
 
 impl Event {
+    /// The bytes that its id and its time take in a request.
+    pub(super) fn request_bytes(&self) -> usize {
+        self.id.len() + size_of::<u32>() + self.at.map_or(0, |_| size_of::<u64>())
+    }
+
     /// Its call. `namespace` is `None` for the default namespace.
     pub(super) fn call(&self, node: &dyn Node, namespace: Option<&Namespace>) -> Result<Call, Refusal> {
         let at = match (namespace.filter(|namespace| namespace.periods.is_some()), self.at) {
@@ -114,7 +119,7 @@ impl Event {
                 replies.error(&format!("ERR {out_of_bounds}: {}", limit.explain_increment(value, self.delta)));
             }
             ErrorCode::RefusedBefore => replies.error(&format!("ERR {out_of_bounds}: {}", code.advice())),
-            ErrorCode::OtherDelta => replies.error(&format!("ERR {}", code.advice())),
+            ErrorCode::OtherDelta | ErrorCode::TooOld => replies.error(&format!("ERR {}", code.advice())),
             code => Failure::Code(code).write(Effect::Counts, replies),
         }
     }

@@ -13,7 +13,7 @@ use crate::types::operation::Operations;
 use crate::types::session::Credentials;
 use crate::types::update::Update;
 use crate::wire::client::{
-    Encoder, Hello, IncrementRequest, NamespacesRequest, OperateOptions, PROTOCOL_VERSION, SessionStamp,
+    Encoder, EventIds, Hello, IncrementRequest, NamespacesRequest, OperateOptions, PROTOCOL_VERSION, SessionStamp,
 };
 use crate::wire::frame::Frame;
 use crate::wire::payload::PayloadError;
@@ -190,6 +190,8 @@ pub(super) struct RequestScratch {
     pub(super) operations: Operations,
     /// The ids of a [`Call::Events`].
     pub(super) ids: PackedKeys,
+    /// Their times, in a namespace with periods.
+    pub(super) times: Vec<u64>,
     frame: Vec<u8>,
 }
 
@@ -200,6 +202,7 @@ impl RequestScratch {
         self.deltas.clear();
         self.operations.clear();
         self.ids.clear();
+        self.times.clear();
         self.frame.clear();
     }
 
@@ -276,7 +279,8 @@ impl RequestScratch {
                 encoder.increment(frame, id, &self.keys, &deltas(), true, Some(&stamp));
             }
             Call::Events { update, ttl_seconds, .. } => {
-                encoder.events(frame, id, (&self.keys, &deltas()), (&self.ids, ttl_seconds), update, None);
+                let ids = EventIds { times: &self.times, ..(&self.ids, ttl_seconds).into() };
+                encoder.events(frame, id, (&self.keys, &deltas()), ids, update, None);
             }
             Call::Top { k, last_seconds, keys_only, .. } => {
                 // No Redis reply lists shards.

@@ -85,8 +85,8 @@ impl Work {
         }
     }
 
-    pub(super) fn event_id(&self) -> Option<&[u8]> {
-        if let Work::Event(event) = self { Some(&event.id) } else { None }
+    pub(super) fn event(&self) -> Option<&Event> {
+        if let Work::Event(event) = self { Some(event) } else { None }
     }
 
     /// The time of its option `AT`, if it reads a sorted set.

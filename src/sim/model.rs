@@ -20,7 +20,7 @@
 //! 12. a shard counts and reads only keys of its own range, and a TopK has each hash from exactly one shard;
 //! 13. the totals of a TopK are those of the log;
 //! 14. keys expire by the cluster's time (`deadlines`);
-//! 15. an event counts once until its id is swept (`events`).
+//! 15. an event counts once until its id is swept, and an old one also after that (`events`).
 //!
 //! The log of a child goes on from that of its parent (`lineage`), so these rules also hold across splits.
 
@@ -35,7 +35,7 @@ pub(super) use ages::PausedRead;
 use super::deadlines::{
     ClockLog, ClockMark, KeyOutcome, TimeSpan, check_column, check_get, check_none_due, is_keys_only,
 };
-use super::events::check_logged;
+use super::events::{ModelTimes, check_logged};
 use super::lineage::{check_cover, of_relatives, owns};
 use super::namespace_changes::NamespaceChanges;
 use super::ranges::RangeAnswer;
@@ -476,6 +476,7 @@ impl Model {
     ) -> Result<(), String> {
         let mut tables: BTreeMap<TableKey, ModelTable<'_>> = BTreeMap::new();
         let nothing = ModelTable::default();
+        let mut times = ModelTimes::default();
         let mut outcomes: BTreeMap<LogPosition, (&AppliedIncrement, KeyOutcome)> = BTreeMap::new();
         let mut reads: BTreeMap<Index, Vec<&ModelRequest>> = BTreeMap::new();
         for op in self.requests.iter().filter(|op| !op.checked) {
@@ -502,6 +503,7 @@ impl Model {
                         return Err(located(format!("{sweep:?} lacks the cluster's time")));
                     }
                     LoggedChange::IdsSwept(sweep) => {
+                        times.sweep(sweep);
                         tables.entry(sweep.table).and_modify(|table| table.ids.sweep(map, sweep));
                         continue;
                     }
@@ -512,7 +514,7 @@ impl Model {
                 };
                 let table = tables.entry(item.table).or_default();
                 table.begin_entry(time);
-                let outcome = table.apply(item, &self.clocks).map_err(located)?;
+                let outcome = table.apply(item, &mut times, &self.clocks).map_err(located)?;
                 outcomes.insert((*index, item.position), (item, outcome));
             }
             let windows = self.windows.get(&(shard, *index)).map_or(&[][..], |windows| windows);
@@ -772,9 +774,9 @@ pub(super) fn depends_on_count(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::Overflow | ErrorCode::OutOfBounds | ErrorCode::NoKey) || is_of_a_copy(code)
 }
 
-/// Whether an outcome says that the id of an event was known.
+/// Whether an outcome says that the id of an event was known, or may have been.
 fn is_of_a_copy(code: ErrorCode) -> bool {
-    matches!(code, ErrorCode::Duplicate | ErrorCode::RefusedBefore | ErrorCode::OtherDelta)
+    matches!(code, ErrorCode::Duplicate | ErrorCode::RefusedBefore | ErrorCode::OtherDelta | ErrorCode::TooOld)
 }
 
 /// Positions in the request of the keys that belong to a shard.

@@ -230,8 +230,13 @@ impl Replay {
                         items.extend(self.tables.enter(scope, batch.time).into_iter().map(LoggedChange::Emptied));
                     }
                     let number = stamped.map(|stamped| (stamped.stamp.session, stamped.stamp.sequence));
+                    let list = self.namespaces.values().next_back();
+                    let cleared = list.and_then(|list| list.cleared(scope.namespace)).unwrap_or_default();
                     let mut events = events.into_iter().flat_map(|events| {
-                        events.digests().map(move |digest| LoggedEvent { digest, ttl_seconds: events.ttl_seconds })
+                        let ttl_seconds = events.ttl_seconds;
+                        let event =
+                            move |(nth, digest)| LoggedEvent { digest, ttl_seconds, time: events.time(nth), cleared };
+                        events.digests().enumerate().map(event)
                     });
                     let mut lists = lists.map(command::CaseLists::reader);
                     for _ in 0..count {

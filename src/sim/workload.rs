@@ -8,6 +8,7 @@ use crate::client::batch::{Batch, BatchBuffers};
 use crate::client::core::{Answer, Delivery, Op};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
+use crate::types::event_time::TimePrecision;
 use crate::types::ids::NamespaceId;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::KEY_BYTES_MAX;
@@ -137,7 +138,7 @@ impl ClientRequest {
                 Op::Increment { batch, want_values: *want_values, delivery }
             }
             ClientRequest::Events { items, ids, update, ttl_seconds } => {
-                let mut batch = BatchBuffers::default().into_events(*update, *ttl_seconds);
+                let mut batch = BatchBuffers::default().into_events(*update, *ttl_seconds, TimePrecision::Inferred);
                 for ((key, delta), id) in items.iter().zip(ids) {
                     batch.push_event(key, *delta, id).expect("a small batch");
                 }

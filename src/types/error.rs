@@ -78,10 +78,12 @@ pub enum ErrorCode {
     RefusedBefore = 28,
     /// The event id was already used with a different delta.
     OtherDelta = 29,
+    /// The event is older than its TTL, and its id may have been forgotten. It is the outcome of one event.
+    TooOld = 30,
 }
 
 impl ErrorCode {
-    const ALL: [ErrorCode; 30] = [
+    const ALL: [ErrorCode; 31] = [
         ErrorCode::Ok,
         ErrorCode::Malformed,
         ErrorCode::TooLarge,
@@ -112,6 +114,7 @@ impl ErrorCode {
         ErrorCode::Duplicate,
         ErrorCode::RefusedBefore,
         ErrorCode::OtherDelta,
+        ErrorCode::TooOld,
     ];
 
     /// The code with this number, if this version knows it.
@@ -139,6 +142,7 @@ impl ErrorCode {
                 | ErrorCode::Duplicate
                 | ErrorCode::RefusedBefore
                 | ErrorCode::OtherDelta
+                | ErrorCode::TooOld
         )
     }
 
@@ -192,6 +196,7 @@ impl ErrorCode {
             ErrorCode::Duplicate => "the event was already counted",
             ErrorCode::RefusedBefore => "the event was already refused",
             ErrorCode::OtherDelta => "the event id was already used with a different delta",
+            ErrorCode::TooOld => "the event is older than the TTL of its id",
         }
     }
 
@@ -268,6 +273,11 @@ impl ErrorCode {
             ErrorCode::RefusedBefore => "the event was already refused, and stays refused; a new event needs a new id",
             ErrorCode::OtherDelta => {
                 "the event id was already used with a different delta; nothing was changed; give each event its own id"
+            }
+            ErrorCode::TooOld => {
+                "the event is older than the TTL of its id, and may already have been counted; nothing was changed; to \
+                 count it anyway, at the risk of counting it twice, send it with a TTL longer than its age, or without \
+                 an id"
             }
         }
     }

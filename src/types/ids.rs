@@ -220,6 +220,8 @@ impl FormatLevel {
     /// The lowest level at which a cluster serves. Older data is migrated to it when it is opened, so only decoders and
     /// the replay of old entries need the levels below.
     pub const OLDEST: FormatLevel = FormatLevel(11);
+    /// Events carry their times into the log, and shards refuse those whose ids they may have forgotten.
+    pub const EVENT_TIMES: FormatLevel = FormatLevel(12);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(12);
 }

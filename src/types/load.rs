@@ -13,7 +13,7 @@ pub enum RefusalReason {
     Bound,
     /// A token bucket had too few tokens.
     Bucket,
-    /// The namespace or the period does not exist.
+    /// The namespace or the period does not exist, or the event is too old.
     Namespace,
     /// The memory limit or a memory quota is reached.
     Memory,
@@ -56,7 +56,7 @@ impl RefusalReason {
     pub fn of(code: ErrorCode) -> Option<RefusalReason> {
         match code {
             ErrorCode::OutOfBounds | ErrorCode::Overflow => Some(RefusalReason::Bound),
-            ErrorCode::NoNamespace | ErrorCode::NoPeriod => Some(RefusalReason::Namespace),
+            ErrorCode::NoNamespace | ErrorCode::NoPeriod | ErrorCode::TooOld => Some(RefusalReason::Namespace),
             ErrorCode::MemoryFull => Some(RefusalReason::Memory),
             ErrorCode::Forbidden | ErrorCode::Unauthenticated => Some(RefusalReason::Right),
             ErrorCode::Overloaded => Some(RefusalReason::Overload),

@@ -26,7 +26,7 @@ pub use crate::types::location::{ShardRange, StoreAddress};
 pub use crate::types::session::{Credentials, InputProgress, NamedSession, NamedState, Opened};
 pub use crate::wire::payload::{Keys, PayloadError};
 pub use encode::Encoder;
-pub use events::EventColumn;
+pub use events::{EventColumn, EventIds};
 pub use operations::{OperateOptions, OperateRequest};
 pub(crate) use reply::StatusExtras;
 pub use reply::{

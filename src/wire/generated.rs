@@ -13,10 +13,10 @@ pub mod wire {
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ERROR_CODE: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_ERROR_CODE: u8 = 29;
+pub const ENUM_MAX_ERROR_CODE: u8 = 30;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 29] = [
+pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 30] = [
   ErrorCode::Ok,
   ErrorCode::Malformed,
   ErrorCode::TooLarge,
@@ -46,6 +46,7 @@ pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 29] = [
   ErrorCode::Duplicate,
   ErrorCode::RefusedBefore,
   ErrorCode::OtherDelta,
+  ErrorCode::TooOld,
 ];
 
 /// Why a request, or one of its increments, was refused. Code numbers are never reused.
@@ -124,9 +125,12 @@ impl ErrorCode {
   pub const RefusedBefore: Self = Self(28);
   /// An outcome of EventsRequest only: the id was already used with a different delta. Nothing was changed.
   pub const OtherDelta: Self = Self(29);
+  /// An outcome of EventsRequest only: the event is older than its TTL, and its id may have been forgotten. Nothing was
+  /// changed.
+  pub const TooOld: Self = Self(30);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 29;
+  pub const ENUM_MAX: u8 = 30;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Ok,
     Self::Malformed,
@@ -157,6 +161,7 @@ impl ErrorCode {
     Self::Duplicate,
     Self::RefusedBefore,
     Self::OtherDelta,
+    Self::TooOld,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -190,6 +195,7 @@ impl ErrorCode {
       Self::Duplicate => Some("Duplicate"),
       Self::RefusedBefore => Some("RefusedBefore"),
       Self::OtherDelta => Some("OtherDelta"),
+      Self::TooOld => Some("TooOld"),
       _ => None,
     }
   }
@@ -437,6 +443,102 @@ impl<'a> ::flatbuffers::Verifiable for OwnBound {
 }
 
 impl ::flatbuffers::SimpleToVerifyInSlice for OwnBound {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_TIME_PRECISION: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_TIME_PRECISION: u8 = 3;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_TIME_PRECISION: [TimePrecision; 4] = [
+  TimePrecision::Inferred,
+  TimePrecision::Second,
+  TimePrecision::Day,
+  TimePrecision::Period,
+];
+
+/// How exactly an EventsRequest gives the time of its events. An unknown value is read as Inferred.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct TimePrecision(pub u8);
+#[allow(non_upper_case_globals)]
+impl TimePrecision {
+  /// A time is exact, unless it is the first second of a day or a period. Then it may stand for all of that.
+  pub const Inferred: Self = Self(0);
+  pub const Second: Self = Self(1);
+  /// The day that contains the time: in the namespace's time zone, or else in UTC.
+  pub const Day: Self = Self(2);
+  /// The period that contains the time.
+  pub const Period: Self = Self(3);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 3;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Inferred,
+    Self::Second,
+    Self::Day,
+    Self::Period,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Inferred => Some("Inferred"),
+      Self::Second => Some("Second"),
+      Self::Day => Some("Day"),
+      Self::Period => Some("Period"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for TimePrecision {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for TimePrecision {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for TimePrecision {
+    type Output = TimePrecision;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for TimePrecision {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for TimePrecision {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for TimePrecision {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_GUARD: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
@@ -6036,6 +6138,9 @@ impl<'a> EventsRequest<'a> {
   pub const VT_STAMP: ::flatbuffers::VOffsetT = 20;
   pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 22;
   pub const VT_AT: ::flatbuffers::VOffsetT = 24;
+  pub const VT_PRECISION: ::flatbuffers::VOffsetT = 26;
+  pub const VT_TIMES: ::flatbuffers::VOffsetT = 28;
+  pub const VT_KNOWS_TOO_OLD: ::flatbuffers::VOffsetT = 30;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -6050,6 +6155,7 @@ impl<'a> EventsRequest<'a> {
     builder.add_at(args.at);
     if let Some(x) = args.maximum { builder.add_maximum(x); }
     if let Some(x) = args.minimum { builder.add_minimum(x); }
+    if let Some(x) = args.times { builder.add_times(x); }
     builder.add_namespace(args.namespace);
     if let Some(x) = args.stamp { builder.add_stamp(x); }
     builder.add_id_ttl_seconds(args.id_ttl_seconds);
@@ -6058,6 +6164,8 @@ impl<'a> EventsRequest<'a> {
     if let Some(x) = args.deltas { builder.add_deltas(x); }
     if let Some(x) = args.key_ends { builder.add_key_ends(x); }
     if let Some(x) = args.keys { builder.add_keys(x); }
+    builder.add_knows_too_old(args.knows_too_old);
+    builder.add_precision(args.precision);
     builder.finish()
   }
 
@@ -6145,6 +6253,29 @@ impl<'a> EventsRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(EventsRequest::VT_AT, Some(0)).unwrap()}
   }
+  #[inline]
+  pub fn precision(&self) -> TimePrecision {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<TimePrecision>(EventsRequest::VT_PRECISION, Some(TimePrecision::Inferred)).unwrap()}
+  }
+  /// The time of each event, if they differ. `at` still chooses the period, and other times are clamped to it.
+  #[inline]
+  pub fn times(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(EventsRequest::VT_TIMES, None)}
+  }
+  /// Whether the client knows the outcome TooOld. Otherwise such an event gets Refused.
+  #[inline]
+  pub fn knows_too_old(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(EventsRequest::VT_KNOWS_TOO_OLD, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for EventsRequest<'_> {
@@ -6165,6 +6296,9 @@ impl ::flatbuffers::Verifiable for EventsRequest<'_> {
      .verify_field::<SessionStamp>("stamp", Self::VT_STAMP, false)?
      .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .verify_field::<u64>("at", Self::VT_AT, false)?
+     .verify_field::<TimePrecision>("precision", Self::VT_PRECISION, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("times", Self::VT_TIMES, false)?
+     .verify_field::<bool>("knows_too_old", Self::VT_KNOWS_TOO_OLD, false)?
      .finish();
     Ok(())
   }
@@ -6181,6 +6315,9 @@ pub struct EventsRequestArgs<'a> {
     pub stamp: Option<&'a SessionStamp>,
     pub namespace: u32,
     pub at: u64,
+    pub precision: TimePrecision,
+    pub times: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub knows_too_old: bool,
 }
 impl<'a> Default for EventsRequestArgs<'a> {
   #[inline]
@@ -6197,6 +6334,9 @@ impl<'a> Default for EventsRequestArgs<'a> {
       stamp: None,
       namespace: 0,
       at: 0,
+      precision: TimePrecision::Inferred,
+      times: None,
+      knows_too_old: false,
     }
   }
 }
@@ -6251,6 +6391,18 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> EventsRequestBuilder<'a, 'b, 
     self.fbb_.push_slot::<u64>(EventsRequest::VT_AT, at, 0);
   }
   #[inline]
+  pub fn add_precision(&mut self, precision: TimePrecision) {
+    self.fbb_.push_slot::<TimePrecision>(EventsRequest::VT_PRECISION, precision, TimePrecision::Inferred);
+  }
+  #[inline]
+  pub fn add_times(&mut self, times: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(EventsRequest::VT_TIMES, times);
+  }
+  #[inline]
+  pub fn add_knows_too_old(&mut self, knows_too_old: bool) {
+    self.fbb_.push_slot::<bool>(EventsRequest::VT_KNOWS_TOO_OLD, knows_too_old, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> EventsRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     EventsRequestBuilder {
@@ -6284,6 +6436,9 @@ impl ::core::fmt::Debug for EventsRequest<'_> {
       ds.field("stamp", &self.stamp());
       ds.field("namespace", &self.namespace());
       ds.field("at", &self.at());
+      ds.field("precision", &self.precision());
+      ds.field("times", &self.times());
+      ds.field("knows_too_old", &self.knows_too_old());
       ds.finish()
   }
 }
@@ -19198,6 +19353,160 @@ impl ::core::fmt::Debug for IdsRestored<'_> {
   fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
     let mut ds = f.debug_struct("IdsRestored");
       ds.field("last_hash", &self.last_hash());
+      ds.finish()
+  }
+}
+pub enum NamespaceHistoryOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// What the shards have forgotten of a namespace with periods. Requires format level 12. Call 18 reads it, and uses
+/// only `namespace` of its request. Call 19 adds it to every shard, unless the namespace was cleared after `cleared`.
+pub struct NamespaceHistory<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for NamespaceHistory<'a> {
+  type Inner = NamespaceHistory<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> NamespaceHistory<'a> {
+  pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 4;
+  pub const VT_CLEARED: ::flatbuffers::VOffsetT = 6;
+  pub const VT_DELETED_BELOW: ::flatbuffers::VOffsetT = 8;
+  pub const VT_EVENT_TIMES: ::flatbuffers::VOffsetT = 10;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    NamespaceHistory { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args NamespaceHistoryArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<NamespaceHistory<'bldr>> {
+    let mut builder = NamespaceHistoryBuilder::new(_fbb);
+    builder.add_deleted_below(args.deleted_below);
+    builder.add_cleared(args.cleared);
+    if let Some(x) = args.event_times { builder.add_event_times(x); }
+    builder.add_namespace(args.namespace);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn namespace(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(NamespaceHistory::VT_NAMESPACE, Some(0)).unwrap()}
+  }
+  /// The last clear of the namespace.
+  #[inline]
+  pub fn cleared(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(NamespaceHistory::VT_CLEARED, Some(0)).unwrap()}
+  }
+  /// The number of the period after the newest one that was deleted.
+  #[inline]
+  pub fn deleted_below(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(NamespaceHistory::VT_DELETED_BELOW, Some(0)).unwrap()}
+  }
+  /// The times of events, as up to 512 spans of three numbers: a lower bound of the deadlines of their ids, the first
+  /// time, and the last time. The deadline 0 means that the ids may have been forgotten.
+  #[inline]
+  pub fn event_times(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(NamespaceHistory::VT_EVENT_TIMES, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for NamespaceHistory<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<u64>("cleared", Self::VT_CLEARED, false)?
+     .verify_field::<u64>("deleted_below", Self::VT_DELETED_BELOW, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("event_times", Self::VT_EVENT_TIMES, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct NamespaceHistoryArgs<'a> {
+    pub namespace: u32,
+    pub cleared: u64,
+    pub deleted_below: u64,
+    pub event_times: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+}
+impl<'a> Default for NamespaceHistoryArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    NamespaceHistoryArgs {
+      namespace: 0,
+      cleared: 0,
+      deleted_below: 0,
+      event_times: None,
+    }
+  }
+}
+
+pub struct NamespaceHistoryBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> NamespaceHistoryBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_namespace(&mut self, namespace: u32) {
+    self.fbb_.push_slot::<u32>(NamespaceHistory::VT_NAMESPACE, namespace, 0);
+  }
+  #[inline]
+  pub fn add_cleared(&mut self, cleared: u64) {
+    self.fbb_.push_slot::<u64>(NamespaceHistory::VT_CLEARED, cleared, 0);
+  }
+  #[inline]
+  pub fn add_deleted_below(&mut self, deleted_below: u64) {
+    self.fbb_.push_slot::<u64>(NamespaceHistory::VT_DELETED_BELOW, deleted_below, 0);
+  }
+  #[inline]
+  pub fn add_event_times(&mut self, event_times: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(NamespaceHistory::VT_EVENT_TIMES, event_times);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> NamespaceHistoryBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    NamespaceHistoryBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<NamespaceHistory<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for NamespaceHistory<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("NamespaceHistory");
+      ds.field("namespace", &self.namespace());
+      ds.field("cleared", &self.cleared());
+      ds.field("deleted_below", &self.deleted_below());
+      ds.field("event_times", &self.event_times());
       ds.finish()
   }
 }

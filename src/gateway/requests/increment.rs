@@ -15,7 +15,8 @@ use crate::store::command::{BoundsFrom, CaseListsWriter, Original};
 use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventOutcome};
-use crate::types::ids::{FormatLevel, Index, NamespaceId, ShardId};
+use crate::types::event_time::{EventTime, period_of};
+use crate::types::ids::{FormatLevel, Index, NamespaceId, ShardId, UnixSeconds};
 use crate::types::load::{Load, RefusalReason};
 use crate::types::namespace::PartScope;
 use crate::types::operation::{Case, CountEffect, DeadlineGuard, Guard, Outcome, Verdict};
@@ -36,6 +37,8 @@ pub(crate) struct PendingIncrement {
     throttles: Vec<(u32, Throttle)>,
     /// Whether its operations are increments with bounds and a TTL. Then a failed guard means a bound.
     guards_are_bounds: bool,
+    /// The outcome of an event that is too old. A client would resend it after a code that it does not know.
+    too_old: ErrorCode,
     values: Values,
     refused: Refusals,
 }
@@ -69,6 +72,7 @@ impl PendingIncrement {
         let digest = if stamp.is_some() { request.digest() } else { 0 };
 
         // Encode each part as the log stores it, so that the leader only has to copy the bytes.
+        let times = request.events.as_ref().map(|events| times_of(view, events, request.scope.at, scope));
         let mut rest = &order[..];
         for part in 0..parts {
             let SplitPart { keys: count, key_bytes, .. } = sender.split().parts[part];
@@ -77,8 +81,8 @@ impl PendingIncrement {
 
             let stamped = stamp.as_ref().map(|stamp| (stamp, Original { digest, want_values, positions }));
             let mut encoded = Vec::with_capacity(command::part_bytes_usual(count as usize, key_bytes as usize));
-            if let Some(events) = &request.events {
-                push_events(&mut encoded, &request.keys, events, positions);
+            if let (Some(events), Some(times)) = (&request.events, &times) {
+                push_events(&mut encoded, &request.keys, events, times, positions);
             }
             command::push_bounds_from(&mut encoded, bounds_from);
             command::push_scope(&mut encoded, scope);
@@ -107,6 +111,10 @@ impl PendingIncrement {
             deltas,
             throttles: Vec::new(),
             guards_are_bounds: false,
+            too_old: match &request.events {
+                Some(events) if !events.knows_too_old => ErrorCode::Refused,
+                _ => ErrorCode::TooOld,
+            },
             values,
             refused: Refusals::default(),
         }
@@ -165,6 +173,7 @@ impl PendingIncrement {
             deltas: Vec::new(),
             throttles: request.operations.into_throttles(),
             guards_are_bounds,
+            too_old: ErrorCode::TooOld,
             values: Values::Operations,
             refused: Refusals::default(),
         }
@@ -225,7 +234,7 @@ impl PendingIncrement {
         if self.values == Values::Events {
             reply.values.resize(positions.total, 0);
             for (offset, words) in words.as_chunks().0.iter().enumerate() {
-                note_event(reply, positions.position(offset), EventOutcome::of_words(*words));
+                note_event(reply, positions.position(offset), EventOutcome::of_words(*words), self.too_old);
             }
         } else {
             for (offset, words) in words.as_chunks().0.iter().enumerate() {
@@ -340,15 +349,51 @@ fn push_increments(encoded: &mut Vec<u8>, request: &IncrementRequest<'_>, positi
     }
 }
 
+/// The times of a request's events, as far as the log gets them.
+enum Times {
+    Shared(Option<EventTime>),
+    Each(Vec<EventTime>),
+}
+
+/// Only events in a namespace with periods have times.
+#[inline(never)]
+fn times_of(view: &GatewayView, events: &EventColumn<'_>, at: Option<UnixSeconds>, scope: PartScope) -> Times {
+    let Some((periods, at)) = scope.periods.zip(at).filter(|_| view.level() >= FormatLevel::EVENT_TIMES) else {
+        return Times::Shared(None);
+    };
+    let calendar = view.namespaces.calendar(scope.namespace);
+    let time_of = |time| EventTime::of(time, events.precision, periods, calendar);
+    let Some(first) = events.times().next() else { return Times::Shared(Some(time_of(at))) };
+
+    // A time after the period would keep its id for too long.
+    let period = period_of(at, periods, calendar);
+    let time_of = |time: UnixSeconds| time_of(UnixSeconds(time.0.min(period.end.saturating_sub(1)).max(period.start)));
+    match events.times().all(|time| time == first) {
+        true => Times::Shared(Some(time_of(first))),
+        false => Times::Each(events.times().map(time_of).collect()),
+    }
+}
+
 /// Encodes the ids at these positions of a request, or all.
 #[inline(never)]
-fn push_events(encoded: &mut Vec<u8>, keys: &Keys<'_>, events: &EventColumn<'_>, positions: Option<&[u32]>) {
-    let digest = |nth: usize| {
-        let position = positions.map_or(nth, |positions| positions[nth] as usize);
+fn push_events(
+    encoded: &mut Vec<u8>,
+    keys: &Keys<'_>,
+    events: &EventColumn<'_>,
+    times: &Times,
+    positions: Option<&[u32]>,
+) {
+    let count = positions.map_or(keys.len(), <[u32]>::len);
+    let positions = (0..count).map(|nth| positions.map_or(nth, |positions| positions[nth] as usize));
+    match times {
+        Times::Shared(time) => command::push_event_times(encoded, time.iter().copied()),
+        Times::Each(times) => command::push_event_times(encoded, positions.clone().map(|position| times[position])),
+    }
+    let digest = |position: usize| {
         let key = if mutant!("ids-without-their-key") { &[][..] } else { keys.key(position) };
         EventDigest::of(key, events.ids.key(position))
     };
-    command::push_events(encoded, events.ttl_seconds, (0..positions.map_or(keys.len(), <[u32]>::len)).map(digest));
+    command::push_events(encoded, events.ttl_seconds, positions.map(digest));
 }
 
 /// Whether cases are those of an increment with its own bounds and a TTL, as `client/expiry.rs` makes them. They add to
@@ -382,7 +427,7 @@ fn note_operation(reply: &mut IncrementReply, position: usize, outcome: Outcome)
 }
 
 /// Puts the outcome of the event at a position of the request into the reply.
-fn note_event(reply: &mut IncrementReply, position: usize, outcome: EventOutcome) {
+fn note_event(reply: &mut IncrementReply, position: usize, outcome: EventOutcome, too_old: ErrorCode) {
     reply.values[position] = outcome.count;
     let code = match (outcome.code, outcome.is_new) {
         (ErrorCode::Ok, true) => return,
@@ -390,6 +435,7 @@ fn note_event(reply: &mut IncrementReply, position: usize, outcome: EventOutcome
         (ErrorCode::OutOfBounds, false) => ErrorCode::RefusedBefore,
         // In a reply, `OtherContent` is a session's refusal of one attempt, and settles nothing.
         (ErrorCode::OtherContent, _) => ErrorCode::OtherDelta,
+        (ErrorCode::TooOld, _) => too_old,
         (code, _) => code,
     };
     reply.outcomes.resize(reply.values.len(), ErrorCode::Ok as u8);

@@ -29,6 +29,10 @@ fn the_events_of_one_period_share_a_request_in_their_order() {
     let events = [("w", 7_199), ("x", 7_200), ("y", 3_600), ("z", 9_000)];
     subject.send(events.map(|(id, at)| format!("dkc.incr a 1 at {at} id {id} in hourly\n")).concat());
     assert_eq!(sent(&subject), [(Some(3_600), "wy".into()), (Some(7_200), "xz".into())]);
+
+    let Frame { kind, payload, .. } = whole(&subject.requests[0]);
+    let Ok(Request::Increment(request)) = decode_request(kind, payload) else { panic!("no increments") };
+    assert_eq!(Vec::from_iter(request.events.unwrap().times().map(|time| time.0)), [7_199, 3_600]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use super::{Counts, SavedKey};
 use crate::cluster::FoundingMap;
 use crate::raft::configuration::SPLIT;
 use crate::sim::deadlines::ModelBuckets;
-use crate::sim::events::ModelIds;
+use crate::sim::events::{ModelIds, ModelTimes};
 use crate::sim::host::MemoryDir;
 use crate::sim::ledger::Ledger;
 use crate::sim::lineage::{is_split_entry, owns};
@@ -209,6 +209,7 @@ fn compare_counts(
 fn counts_of<'a>(map: &FoundingMap, replay: &'a Replay) -> BTreeMap<(TableKey, &'a [u8]), SavedKey> {
     let mut counts = BTreeMap::<(TableKey, &[u8]), KeyState>::new();
     let mut ids = BTreeMap::<TableKey, ModelIds<'_>>::new();
+    let mut times = ModelTimes::default();
     let mut buckets = BTreeMap::<TableKey, ModelBuckets<'_>>::new();
     for change in replay.entries.iter().flat_map(|(_, changes)| changes) {
         match change {
@@ -216,7 +217,10 @@ fn counts_of<'a>(map: &FoundingMap, replay: &'a Replay) -> BTreeMap<(TableKey, &
                 counts.retain(|(table, _), _| table != emptied);
                 ids.remove(emptied);
             }
-            LoggedChange::IdsSwept(sweep) => ids.entry(sweep.table).or_default().sweep(map, sweep),
+            LoggedChange::IdsSwept(sweep) => {
+                times.sweep(sweep);
+                ids.entry(sweep.table).or_default().sweep(map, sweep);
+            }
             LoggedChange::WindowsReset(_) => {}
             LoggedChange::Divided(child) => counts.retain(|(table, key), _| owns(map, *child, table.namespace, key)),
             LoggedChange::Applied(item) => {
@@ -228,7 +232,7 @@ fn counts_of<'a>(map: &FoundingMap, replay: &'a Replay) -> BTreeMap<(TableKey, &
                         let table_buckets = buckets.entry(item.table).or_default();
                         table_buckets.apply(&item.key, throttle, before, item.millis.unwrap_or_default())
                     }
-                    None => table_ids.apply(item, before),
+                    None => table_ids.apply(item, before, &mut times),
                 };
                 counts.extend(after.map(|state| (key, state)));
             }

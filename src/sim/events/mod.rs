@@ -4,7 +4,8 @@
 //! 1. an event is in the log with the digest of its own key and id, and with its TTL;
 //! 2. in a namespace with periods, no event without a time of its own is applied;
 //! 3. the time of a sweep is one that a store had for the cluster's time. `world::clocks` checks it when it is proposed;
-//! 4. backups and salvage have each id with its deadline, verdict and delta.
+//! 4. backups and salvage have each id with its deadline, verdict and delta;
+//! 5. an event that is older than its TTL is not applied after its id was swept, and a younger one is never too old.
 
 mod workload;
 
@@ -20,7 +21,8 @@ use crate::counters::event_ids::IdKey;
 use crate::store::command::IdSweep;
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventRecord, EventVerdict};
-use crate::types::ids::{KeyHash, UnixSeconds};
+use crate::types::event_time::{EventTime, EventTimes};
+use crate::types::ids::{KeyHash, NamespaceId, Revision, UnixSeconds};
 use crate::types::operation::KeyState;
 pub(super) use workload::Broker;
 
@@ -29,6 +31,21 @@ pub(super) use workload::Broker;
 pub(super) struct LoggedEvent {
     pub(super) digest: EventDigest,
     pub(super) ttl_seconds: u32,
+    pub(super) time: Option<EventTime>,
+    /// The last clear of its namespace.
+    pub(super) cleared: Revision,
+}
+
+/// The times of a shard's events, by namespace and last clear. Only the summary of the shard can tell which new events
+/// it takes for too old. The fifth law does not depend on it.
+#[derive(Default)]
+pub(super) struct ModelTimes(BTreeMap<(NamespaceId, Revision), EventTimes>);
+
+impl ModelTimes {
+    pub(super) fn sweep(&mut self, sweep: &IdSweep) {
+        let own = self.0.iter_mut().filter(|((namespace, _), _)| *namespace == sweep.table.namespace);
+        own.for_each(|(_, times)| times.sweep(sweep.time));
+    }
 }
 
 /// The first copy of an event.
@@ -38,11 +55,15 @@ struct FirstCopy {
     /// The outcome of later copies with that delta.
     repeated: ErrorCode,
     kept_until_seconds: u64,
+    time: Option<EventTime>,
 }
 
 /// The ids of one table. The child of a split also keeps the ids of its sibling, whose keys it never sees.
 #[derive(Default)]
-pub(super) struct ModelIds<'a>(BTreeMap<(&'a [u8], EventDigest), FirstCopy>);
+pub(super) struct ModelIds<'a> {
+    known: BTreeMap<(&'a [u8], EventDigest), FirstCopy>,
+    swept: Vec<(EventDigest, Option<EventTime>)>,
+}
 
 impl<'a> ModelIds<'a> {
     /// What an increment, with or without an id, makes of a key that is not due.
@@ -50,12 +71,19 @@ impl<'a> ModelIds<'a> {
         &mut self,
         item: &'a AppliedIncrement,
         before: Option<KeyState>,
+        times: &mut ModelTimes,
     ) -> (Option<KeyState>, KeyOutcome) {
         let (after, outcome) = item.apply(before);
-        let Some(LoggedEvent { digest, ttl_seconds }) = item.event else { return (after, outcome) };
+        let Some(LoggedEvent { digest, ttl_seconds, time, cleared }) = item.event else { return (after, outcome) };
         let reply = |state: Option<KeyState>, code| (state, KeyOutcome::Event(code, state.unwrap_or_default().count));
-        if let Some(first) = self.0.get(&(&item.key[..], digest)) {
+        if let Some(first) = self.known.get(&(&item.key[..], digest)) {
             return reply(before, if first.delta == item.delta { first.repeated } else { ErrorCode::OtherDelta });
+        }
+        let now = UnixSeconds(item.millis.unwrap_or_default().0 / 1_000);
+        let times = times.0.entry((item.table.namespace, cleared)).or_default();
+        let is_in_doubt = |time| self.swept.contains(&(digest, Some(time))) || times.may_have_forgotten(time);
+        if time.is_some_and(|time| time.is_older_than(ttl_seconds, now) && is_in_doubt(time)) {
+            return reply(before, ErrorCode::TooOld);
         }
         let (verdict, code, repeated) = match outcome {
             KeyOutcome::Increment(IncrementOutcome::Applied(_)) => {
@@ -66,14 +94,16 @@ impl<'a> ModelIds<'a> {
             }
             _ => (EventVerdict::OutOfBounds, ErrorCode::OutOfBounds, ErrorCode::RefusedBefore),
         };
-        let kept_until_seconds = item.millis.unwrap_or_default().0 / 1_000 + u64::from(ttl_seconds);
-        self.0.insert((&item.key, digest), FirstCopy { delta: item.delta, verdict, repeated, kept_until_seconds });
+        let kept_until_seconds = time.map_or(now.0 + u64::from(ttl_seconds), |time| time.deadline(ttl_seconds, now).0);
+        time.into_iter().for_each(|time| times.note(time, UnixSeconds(kept_until_seconds), now));
+        self.known
+            .insert((&item.key, digest), FirstCopy { delta: item.delta, verdict, repeated, kept_until_seconds, time });
         reply(after, code)
     }
 
     /// The ids of a key, as a backup must have them.
     pub(super) fn of_key<'k>(&'k self, key: &'k [u8]) -> BTreeMap<EventDigest, EventRecord> {
-        let ids = self.0.range((key, EventDigest::default())..).take_while(|((other, _), _)| *other == key);
+        let ids = self.known.range((key, EventDigest::default())..).take_while(|((other, _), _)| *other == key);
         let record = |digest, first: &FirstCopy| {
             EventRecord::new(digest, first.delta, first.verdict, UnixSeconds(first.kept_until_seconds))
         };
@@ -82,10 +112,11 @@ impl<'a> ModelIds<'a> {
 
     pub(super) fn sweep(&mut self, map: &FoundingMap, sweep: &IdSweep) {
         let seed = sweep.table.namespace.routing_seed(map.routing_seed);
-        self.0.retain(|&(key, digest), first| {
-            sweep.time.0.min(u32::MAX.into()) <= first.kept_until_seconds
-                || !sweep.range.contains(&IdKey { hash: KeyHash::of(seed, key), digest })
+        let swept = self.known.extract_if(.., |&(key, digest), first| {
+            first.kept_until_seconds < sweep.time.0.min(u32::MAX.into())
+                && sweep.range.contains(&IdKey { hash: KeyHash::of(seed, key), digest })
         });
+        self.swept.extend(swept.map(|((_, digest), first)| (digest, first.time)));
     }
 }
 
@@ -96,9 +127,13 @@ pub(super) fn check_logged(request: &ModelRequest, position: usize, logged: &App
             return Err(format!("an event counts in the period in which it arrives: {logged:?}"));
         }
         ClientRequest::Events { ids, ttl_seconds, .. } => {
-            Some(LoggedEvent { digest: EventDigest::of(&logged.key, &ids[position]), ttl_seconds: *ttl_seconds })
+            Some((EventDigest::of(&logged.key, &ids[position]), *ttl_seconds))
         }
         _ => None,
     };
-    if asked == logged.event { Ok(()) } else { Err(format!("{asked:?} was requested, the log has {logged:?}")) }
+    if asked == logged.event.map(|event| (event.digest, event.ttl_seconds)) {
+        Ok(())
+    } else {
+        Err(format!("{asked:?} was requested, the log has {logged:?}"))
+    }
 }

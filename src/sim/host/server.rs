@@ -165,6 +165,11 @@ impl Server {
         });
     }
 
+    /// Lets time pass, in steps so that background work runs.
+    pub fn pass(&self, seconds: u64) {
+        self.run(move |EventLoop { cluster, .. }| (0..seconds).for_each(|_| cluster.advance(1_000_000)));
+    }
+
     /// Lets so much time pass that all open sessions expire.
     pub fn expire_sessions(&self) {
         self.run(|server| server.cluster.advance(2 * SESSION_AGE_MICROS));

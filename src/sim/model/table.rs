@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::cluster::FoundingMap;
 use crate::sim::deadlines::{ClockLog, Deadlines, KeyOutcome, ModelBuckets};
-use crate::sim::events::ModelIds;
+use crate::sim::events::{ModelIds, ModelTimes};
 use crate::sim::lineage::owns;
 use crate::sim::replay::AppliedIncrement;
 use crate::sim::trending::History;
@@ -36,7 +36,12 @@ impl<'a> ModelTable<'a> {
     }
 
     /// Applies an increment or an operation, and checks the time of its entry.
-    pub(super) fn apply(&mut self, item: &'a AppliedIncrement, clocks: &ClockLog) -> Result<KeyOutcome, String> {
+    pub(super) fn apply(
+        &mut self,
+        item: &'a AppliedIncrement,
+        times: &mut ModelTimes,
+        clocks: &ClockLog,
+    ) -> Result<KeyOutcome, String> {
         let needs_time = self.deadlines.contains_key(&item.key[..]) || item.names_a_time() || item.event.is_some();
         if !item.millis.map_or(!needs_time, |time| clocks.admits(time)) {
             return Err(format!("an entry lacks the cluster's time: {item:?}"));
@@ -52,7 +57,7 @@ impl<'a> ModelTable<'a> {
         }
         let (after, outcome) = match item.throttle {
             Some(throttle) => self.buckets.apply(&item.key, throttle, before, item.millis.unwrap_or_default()),
-            None => self.ids.apply(item, before),
+            None => self.ids.apply(item, before, times),
         };
         self.set(&item.key, after);
         Ok(outcome)

@@ -28,6 +28,8 @@ pub(super) struct RawClient {
     pub(super) scan: Option<(ScanRequest, CountersAsked)>,
     /// Its last linearizable TopK: the id of the request, the counters, and `k`.
     last_top: Option<(u64, CountersAsked, u32)>,
+    /// Its first events that had a time.
+    first_events: Option<(CountersAsked, ClientRequest)>,
 }
 
 impl RawClient {
@@ -40,6 +42,7 @@ impl RawClient {
             waiting: Vec::new(),
             scan: None,
             last_top: None,
+            first_events: None,
         }
     }
 
@@ -67,7 +70,7 @@ impl World {
         if self.is_healed || self.raw_clients[client].waiting.len() >= WAITING_MAX {
             return;
         }
-        let (mut counters, ask) = match self.prng.below(24) {
+        let (mut counters, mut ask) = match self.prng.below(24) {
             0..=2 => {
                 let (scan, counters) = self.piece_of_a_scan(client);
                 (counters, ClientRequest::Scan(scan))
@@ -82,6 +85,19 @@ impl World {
             matches!(ask, ClientRequest::Events { .. }) && counters.scope.at.is_some() && self.prng.chance(1, 4);
         if lacks_time {
             (counters.period, counters.scope.at) = (None, None);
+        }
+        // The first events with a time have the shortest TTL. They come again and again, with any TTL.
+        if let ClientRequest::Events { ttl_seconds, .. } = ask
+            && counters.scope.at.is_some()
+        {
+            let RawClient { first_events, next_request, .. } = &mut self.raw_clients[client];
+            let ttl = if first_events.is_none() { 1 } else { ttl_seconds };
+            if first_events.is_none() || next_request.is_multiple_of(2) {
+                (counters, ask) = first_events.get_or_insert((counters, ask)).clone();
+                if let ClientRequest::Events { ttl_seconds, .. } = &mut ask {
+                    *ttl_seconds = ttl;
+                }
+            }
         }
         if let ClientRequest::TopK { k, local: false } = ask {
             let raw_client = &mut self.raw_clients[client];

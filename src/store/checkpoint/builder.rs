@@ -12,8 +12,8 @@ use std::iter;
 use super::envelope::{EnvelopeCursor, EnvelopeKind, Preamble};
 use crate::archive::{
     CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DeadlinePagePiece, DedupPiece, EndedPiece,
-    EnvelopeContent, EventIdsPiece, InputsPiece, NamespacesPiece, PageImage, RegistryPiece, SlicePiece, SplitPiece,
-    TablePiece, VerdictsPiece,
+    EnvelopeContent, EventIdsPiece, EventTimesPiece, InputsPiece, NamespacesPiece, PageImage, RegistryPiece,
+    SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
 };
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
@@ -100,6 +100,7 @@ enum SessionPiece {
     Checks(ChecksPiece),
     Split(SplitPiece),
     Verdicts(VerdictsPiece),
+    EventTimes(EventTimesPiece),
 }
 
 /// The cluster state. Nothing at format level 0.
@@ -175,7 +176,8 @@ impl CheckpointBuilder {
                 let inherited_up_to = shard.inherited_up_to.0;
                 let split = (inherited_up_to > 0).then_some(SessionPiece::Split(SplitPiece { inherited_up_to }));
                 let small = namespaces.map(SessionPiece::Namespaces).into_iter().chain(checks).chain(split);
-                Box::new(sessions(&shard.windows).chain(small))
+                let times = shard.tables.event_times.pieces().into_iter().map(SessionPiece::EventTimes);
+                Box::new(sessions(&shard.windows).chain(small).chain(times))
             }
             StateMachine::Meta(meta) => {
                 meta.registry.put_into(&mut head);
@@ -391,6 +393,7 @@ impl CheckpointBuilder {
             SessionPiece::Checks(piece) => self.seal(EnvelopeKind::Checks, piece),
             SessionPiece::Split(piece) => self.seal(EnvelopeKind::Split, piece),
             SessionPiece::Verdicts(piece) => self.seal(EnvelopeKind::Verdicts, piece),
+            SessionPiece::EventTimes(piece) => self.seal(EnvelopeKind::EventTimes, piece),
             SessionPiece::Slice(piece) => self.seal(EnvelopeKind::Slice, piece),
             SessionPiece::Namespaces(piece) => self.seal(EnvelopeKind::Namespaces, piece),
         }

@@ -78,6 +78,8 @@ pub enum EnvelopeKind {
     EventIds = 15,
     /// [`VerdictsPiece`](crate::archive::VerdictsPiece), after all tables. Only from format level 7 on.
     Verdicts = 16,
+    /// [`EventTimesPiece`](crate::archive::EventTimesPiece), before the pages. Only from format level 12 on.
+    EventTimes = 17,
     /// [`PageImage`](crate::archive::PageImage), in the place of a page. Only from format level 7 on.
     PageImage = 20,
 }
@@ -102,6 +104,7 @@ impl EnvelopeKind {
             EnvelopeKind::Split,
             EnvelopeKind::EventIds,
             EnvelopeKind::Verdicts,
+            EnvelopeKind::EventTimes,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == number)

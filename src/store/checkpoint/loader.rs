@@ -14,8 +14,8 @@ use super::envelope::{ENVELOPE_HEADER_BYTES, EnvelopeCursor, EnvelopeHeader, Env
 use super::files::{CheckpointDir, OpenProgress};
 use crate::archive::{
     self, ArchivedPagePiece, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece,
-    EnvelopeContent, EventIdsPiece, InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, SplitPiece, TablePiece,
-    VerdictsPiece,
+    EnvelopeContent, EventIdsPiece, EventTimesPiece, InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece,
+    SplitPiece, TablePiece, VerdictsPiece,
 };
 use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
@@ -26,7 +26,7 @@ use crate::raft::configuration::Configuration;
 use crate::sessions::registry::SessionRegistry;
 use crate::sessions::window::DedupTable;
 use crate::store::counting::checks::state::CheckState;
-use crate::store::counting::events::{IdMap, Verdicts};
+use crate::store::counting::events::{IdMap, ShardTimes, Verdicts};
 use crate::store::counting::tables::{NAMESPACE_TABLES_MAX, SavedList, Table, Tables};
 use crate::types::ids::{EntryId, HashRange, Index, NamespaceId, SessionId, ShardEpoch, Term};
 use crate::types::limits::{CHECKPOINT_READ_BYTES, WAL_BLOCK_BYTES};
@@ -183,6 +183,7 @@ pub(super) struct Assembly {
     /// The position of the table that got the last slice.
     sliced_table: Option<usize>,
     ids: BTreeMap<TableKey, IdMap>,
+    event_times: ShardTimes,
     verdicts: Verdicts,
     windows: DedupTable,
     windows_at_end: DedupTable,
@@ -210,6 +211,7 @@ impl Assembly {
             tables: Vec::new(),
             sliced_table: None,
             ids: BTreeMap::new(),
+            event_times: ShardTimes::default(),
             verdicts: Verdicts::default(),
             windows: DedupTable::default(),
             windows_at_end: DedupTable::default(),
@@ -280,6 +282,9 @@ impl Assembly {
             }
             (EnvelopeKind::Checks, Some(_)) if self.pages == 0 => {
                 self.checks = CheckState::of_piece(ChecksPiece::restore(archive)?);
+            }
+            (EnvelopeKind::EventTimes, Some(_)) if self.pages == 0 => {
+                self.event_times.load(&EventTimesPiece::restore(archive)?)?;
             }
             (EnvelopeKind::Split, Some(_)) if self.pages == 0 => {
                 self.inherited_up_to = Index(SplitPiece::restore(archive)?.inherited_up_to);
@@ -415,7 +420,8 @@ impl Assembly {
                     let ids = self.ids.remove(&key).unwrap_or_else(|| IdMap::new(&setup));
                     tables.insert(key, Table::new(counters, ids, periods, Index(piece.born), Some(applied)));
                 }
-                let tables = Tables::restored(setup, self.namespaces, tables);
+                let mut tables = Tables::restored(setup, self.namespaces, tables);
+                tables.event_times = self.event_times;
 
                 // The file has a second copy of the sessions only if B is after A.
                 let windows_at_end = match head.index == foot.index {

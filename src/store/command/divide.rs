@@ -1,7 +1,9 @@
 //! Divides an encoded part of increments, for the children of a shard that was split.
 
 use super::events::without_events;
-use super::{Batch, CommandPart, Original, PartEvents, Stamped, begin_part, push_events, push_increment};
+use super::{
+    Batch, CommandPart, Original, PartEvents, Stamped, begin_part, push_event_times, push_events, push_increment,
+};
 use crate::mutant::mutant;
 use crate::types::event::EventDigest;
 use crate::types::ids::NamespaceId;
@@ -57,7 +59,14 @@ impl<'a> IncrementPart<'a> {
         };
 
         let mut encoded = Vec::new();
-        if let Some(PartEvents { ttl_seconds, digests }) = self.events {
+        if let Some(events @ PartEvents { ttl_seconds, digests, .. }) = self.events {
+            match events.times().len() {
+                0 | 1 => push_event_times(&mut encoded, events.times()),
+                _ => {
+                    let times = offsets.iter().map(|&offset| events.time(offset as usize).unwrap_or_default());
+                    push_event_times(&mut encoded, times);
+                }
+            }
             push_events(&mut encoded, ttl_seconds, offsets.iter().map(|&offset| EventDigest(digests[offset as usize])));
         }
         encoded.extend_from_slice(self.prefix);

@@ -1,16 +1,21 @@
-//! Event ids in the log. They need format level 7.
+//! Event ids in the log. They need format level 7, and their times level 12.
 //!
 //! ```text
 //! events    varint TTL in seconds │ varint bytes │ a digest for each increment │ a part that adds, without saturating
+//! times     varint bytes │ one `EventTime` for all increments, or one for each │ events
 //! id sweep  an entry: varint seconds since 1970 │ varint namespace │ varint period │ first position │ last position
 //! position  varint hash │ digest
 //! ```
 
 use std::ops::RangeInclusive;
 
-use super::{Batch, COMMAND_FORMAT, CommandError, CommandPart, CommandReader, KIND_ID_SWEEP, PART_EVENTS, push_varint};
+use super::{
+    Batch, COMMAND_FORMAT, CommandError, CommandPart, CommandReader, KIND_ID_SWEEP, PART_EVENT_TIMES, PART_EVENTS,
+    push_varint,
+};
 use crate::counters::event_ids::IdKey;
 use crate::types::event::EventDigest;
+use crate::types::event_time::EventTime;
 use crate::types::ids::{KeyHash, NamespaceId, UnixSeconds};
 use crate::types::limits::EVENT_TTL_SECONDS_MAX;
 use crate::types::namespace::TableKey;
@@ -22,6 +27,8 @@ pub struct PartEvents<'a> {
     /// New ids are kept for at least this long.
     pub ttl_seconds: u32,
     pub(super) digests: &'a [[u8; EventDigest::BYTES]],
+    /// None, one for all increments, or one for each.
+    times: &'a [[u8; EventTime::BYTES]],
 }
 
 impl PartEvents<'_> {
@@ -29,6 +36,27 @@ impl PartEvents<'_> {
     #[must_use]
     pub fn digests(self) -> impl ExactSizeIterator<Item = EventDigest> + Clone {
         self.digests.iter().copied().map(EventDigest)
+    }
+
+    /// The time of the increment at an offset, if the events have times.
+    #[must_use]
+    pub fn time(self, offset: usize) -> Option<EventTime> {
+        self.times.get(offset).or(self.times.first()).copied().map(EventTime::of_bytes)
+    }
+
+    /// The times as they are encoded: none, one for all increments, or one for each.
+    #[must_use]
+    pub fn times(self) -> impl ExactSizeIterator<Item = EventTime> {
+        self.times.iter().copied().map(EventTime::of_bytes)
+    }
+}
+
+/// Says when the events of the part that follows occurred. Nothing if there are no times.
+pub fn push_event_times(part: &mut Vec<u8>, times: impl ExactSizeIterator<Item = EventTime>) {
+    if times.len() > 0 {
+        part.push(PART_EVENT_TIMES);
+        push_varint(part, (times.len() * EventTime::BYTES) as u64);
+        times.for_each(|time| part.extend_from_slice(&time.to_bytes()));
     }
 }
 
@@ -42,16 +70,16 @@ pub fn push_events(part: &mut Vec<u8>, ttl_seconds: u32, digests: impl ExactSize
 
 /// An encoded part without its ids, if it has any.
 pub(super) fn without_events(encoded: &[u8]) -> Option<&[u8]> {
-    let [PART_EVENTS, rest @ ..] = encoded else { return Some(encoded) };
+    let [kind @ (PART_EVENTS | PART_EVENT_TIMES), rest @ ..] = encoded else { return Some(encoded) };
     let mut rest = CommandReader(rest);
-    rest.events().ok().map(|_| rest.0)
+    rest.events(*kind).ok().map(|_| rest.0)
 }
 
 impl<'a> Batch<'a> {
     /// Reads a part with ids, after its first byte.
     #[inline(never)]
-    pub(super) fn events_part(&mut self) -> Result<Option<CommandPart<'a>>, CommandError> {
-        let found = self.rest.events()?;
+    pub(super) fn events_part(&mut self, kind: u8) -> Result<Option<CommandPart<'a>>, CommandError> {
+        let found = self.rest.events(kind)?;
         let mut part = self.next_part()?;
         match &mut part {
             Some(CommandPart::Increments {
@@ -101,11 +129,21 @@ impl IdSweep {
 }
 
 impl<'a> CommandReader<'a> {
-    fn events(&mut self) -> Result<PartEvents<'a>, CommandError> {
+    fn events(&mut self, kind: u8) -> Result<PartEvents<'a>, CommandError> {
+        let times = match kind {
+            PART_EVENTS => &[][..],
+            _ => match (self.sized()?.as_chunks(), self.byte()) {
+                ((times @ [_, ..], []), Some(PART_EVENTS)) => times,
+                _ => return Err(CommandError("the times of events are invalid")),
+            },
+        };
         match (self.count()?, self.sized()?.as_chunks()) {
             // Nested ids would make the decoder recurse without a bound.
-            (ttl_seconds @ 1..=EVENT_TTL_SECONDS_MAX, (digests, [])) if self.0.first() != Some(&PART_EVENTS) => {
-                Ok(PartEvents { ttl_seconds, digests })
+            (ttl_seconds @ 1..=EVENT_TTL_SECONDS_MAX, (digests, []))
+                if !matches!(self.0.first(), Some(&(PART_EVENTS | PART_EVENT_TIMES)))
+                    && (times.len() <= 1 || times.len() == digests.len()) =>
+            {
+                Ok(PartEvents { ttl_seconds, digests, times })
             }
             _ => Err(CommandError("event ids or their TTL are invalid")),
         }
@@ -149,6 +187,26 @@ mod tests {
             [PART_EVENTS, 1, 0].repeat(300_000),
         ] {
             assert!(!is_increment_part(&invalid, 1, None));
+        }
+    }
+
+    fn timed(times: &[u64], part: &[u8]) -> Vec<u8> {
+        let mut prefix = Vec::new();
+        push_event_times(&mut prefix, times.iter().map(|time| EventTime::exact(UnixSeconds(*time))));
+        [&prefix, part].concat()
+    }
+
+    #[test]
+    fn events_share_one_time_or_each_has_its_own_also_after_a_division() {
+        let [whole, divided] = [&b"abc"[..], b"ac"].map(|keys| part(9, keys, Update::Add, keys));
+        for (times, selected) in [(&[5][..], &[5][..]), (&[5, 6, 7], &[5, 7])] {
+            let whole = timed(times, &whole);
+            assert_eq!(level_of_part(&whole), FormatLevel::EVENT_TIMES);
+            assert_eq!(IncrementPart::decode(&whole).unwrap().select(&[0, 2]), timed(selected, &divided));
+        }
+        let nested = timed(&[5], &[PART_EVENTS, 1, 0]).repeat(100_000);
+        for invalid in [timed(&[5, 6], &whole), timed(&[5], &timed(&[5], &whole)), nested] {
+            assert!(!is_increment_part(&invalid, 3, None));
         }
     }
 

@@ -119,7 +119,7 @@ mod tests;
 
 pub use checks::{CheckEntry, CheckedRange};
 pub use divide::IncrementPart;
-pub use events::{IdSweep, PartEvents, push_events};
+pub use events::{IdSweep, PartEvents, push_event_times, push_events};
 pub use increments::{part_bytes_usual, push_increments};
 pub use meta::{
     MetaBatch, MetaPart, close_part, cluster_part, evict_part, expire_part, forget_part, leave_part, level_part,
@@ -206,6 +206,7 @@ const PART_NAMESPACE_BOUNDS: u8 = 8;
 const PART_CALL: u8 = 9;
 const PART_OPERATIONS: u8 = 10;
 const PART_EVENTS: u8 = 11;
+const PART_EVENT_TIMES: u8 = 12;
 
 const ADD_WITHIN: u8 = 1;
 const SATURATE: u8 = 2;
@@ -390,6 +391,7 @@ pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
         Some(&(PART_REQUEST_BOUNDS | PART_NAMESPACE_BOUNDS)) => FormatLevel::RECORDED_BOUNDS,
         Some(&PART_OPERATIONS) => operations::level_of_part(&encoded[1..]),
         Some(&PART_EVENTS) => FormatLevel::EVENT_IDS,
+        Some(&PART_EVENT_TIMES) => FormatLevel::EVENT_TIMES,
         _ => FormatLevel::FIRST,
     }
 }
@@ -408,7 +410,7 @@ fn is_update(encoded: &[u8]) -> bool {
 pub fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, BoundsFrom)> {
     // A leader asks this several times for each part, so only the prefixes up to the scope are read.
     let prefixes = match encoded {
-        [PART_EVENTS, ..] => events::without_events(encoded)?,
+        [PART_EVENTS | PART_EVENT_TIMES, ..] => events::without_events(encoded)?,
         [PART_OPERATIONS, rest @ ..] => {
             let mut rest = CommandReader(rest);
             rest.sized().ok()?;
@@ -671,7 +673,7 @@ impl<'a> Batch<'a> {
         // followed by the kind of what comes next.
         let (cases, kind) = match kind {
             PART_OPERATIONS => self.rest.case_lists()?,
-            PART_EVENTS => return self.events_part(),
+            PART_EVENTS | PART_EVENT_TIMES => return self.events_part(kind),
             kind => (None, kind),
         };
         let (bounds_from, kind) = match kind {

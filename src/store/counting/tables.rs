@@ -26,7 +26,7 @@ use crate::counters::checkpoint::AppliedUpTo;
 use crate::counters::{Counters, CountersConfig, HashSecret};
 use crate::mutant::mutant;
 use crate::store::command::{BoundsFrom, IdSweep};
-use crate::store::counting::events::{EarliestDeadline, IdMap};
+use crate::store::counting::events::{EarliestDeadline, IdMap, ShardTimes};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{HashRange, Index, NamespaceId, UnixMillis, UnixSeconds};
 use crate::types::limits::{NAMESPACE_PERIODS_MAX, NAMESPACES_MAX};
@@ -49,6 +49,8 @@ pub(crate) struct Tables {
     pub(crate) list: NamespaceList,
     /// For each namespace, the period after the newest one that was deleted. Empty below format level 4.
     deleted_below: BTreeMap<NamespaceId, u64>,
+    /// Shows which events may have lost their ids.
+    pub(crate) event_times: ShardTimes,
     /// Table 0. It is kept outside the map, so that most increments need no lookup.
     default: Table,
     others: BTreeMap<TableKey, Table>,
@@ -152,6 +154,7 @@ impl Tables {
             setup,
             list: saved.list,
             deleted_below: saved.deleted_below.into_iter().collect(),
+            event_times: ShardTimes::default(),
             division: None,
             others_sizes: Sizes::default(),
             marks: Marks::default(),
@@ -291,6 +294,7 @@ impl Tables {
 
     /// Forgets the event ids that an entry names. Their table may be gone by now.
     pub(crate) fn sweep_ids(&mut self, sweep: &IdSweep) {
+        self.event_times.change(sweep.table.namespace, |times| times.sweep(sweep.time));
         if let Some(table) = self.get_mut(sweep.table) {
             let work = table.ids.sweep(&sweep.range, sweep.time);
             self.charge(work);
@@ -380,12 +384,13 @@ impl Tables {
             self.note_earlier_deletions(&list, time);
         }
 
-        // Namespaces that were dropped or cleared since the last list lose their tables, and their marks of deleted
-        // periods.
+        // Namespaces that were dropped or cleared since the last list lose their tables, their marks of deleted
+        // periods, and the times of their events.
         let before = std::mem::replace(&mut self.list, list);
         let cleared = |list: &NamespaceList, id| list.cleared(id).unwrap_or_default();
         let is_emptied = |id| self.list.was_dropped(id) || cleared(&self.list, id) > cleared(&before, id);
         self.deleted_below.retain(|id, _| !is_emptied(*id));
+        self.event_times.retain(|id| !is_emptied(id));
         let emptied: Vec<TableKey> = self.others.keys().copied().filter(|key| is_emptied(key.namespace)).collect();
         emptied.into_iter().for_each(|key| self.remove(key));
     }
@@ -455,7 +460,11 @@ impl Tables {
     /// Bytes in use.
     pub(crate) fn memory_bytes(&self) -> u64 {
         let undivided_bytes = self.division.as_ref().map_or(0, |division| division.left.bytes);
-        self.default.memory_bytes() + self.others_sizes.bytes + undivided_bytes + self.dropped.memory_bytes()
+        self.default.memory_bytes()
+            + self.others_sizes.bytes
+            + undivided_bytes
+            + self.dropped.memory_bytes()
+            + self.event_times.memory_bytes()
     }
 
     /// Calls `visit` with the namespace and the bytes of each table. During a division some sizes are estimates.
@@ -527,6 +536,6 @@ impl Tables {
             mix(table.counters.digest() ^ table.ids.digest() ^ mix(period ^ mix(u64::from(namespace.0))))
         };
         let deleted = self.deleted_below.iter().map(|(namespace, period)| mix(!period ^ mix(namespace.0.into())));
-        self.iter().map(table).chain(deleted).fold(self.list.revision.0, u64::wrapping_add)
+        self.iter().map(table).chain(deleted).fold(self.list.revision.0 ^ self.event_times.digest(), u64::wrapping_add)
     }
 }

@@ -92,9 +92,10 @@ impl EventVerdict {
 pub struct EventOutcome {
     /// The count of the key afterwards; 0 if the key does not exist.
     pub count: i64,
-    /// Whether the id was unknown. Otherwise nothing has changed.
+    /// Whether the id was stored. Otherwise nothing has changed.
     pub is_new: bool,
-    /// The code of the [`EventVerdict`], or [`ErrorCode::OtherContent`] if the first copy had another delta.
+    /// The code of the [`EventVerdict`], [`ErrorCode::OtherContent`] if the first copy had another delta, or
+    /// [`ErrorCode::TooOld`].
     pub code: ErrorCode,
 }
 
@@ -111,7 +112,8 @@ impl EventOutcome {
     /// The opposite of [`EventOutcome::to_words`]. Any other code becomes [`ErrorCode::Unknown`].
     #[must_use]
     pub fn of_words([count, flags]: [i64; Self::WORDS]) -> EventOutcome {
-        let codes = [ErrorCode::Ok, ErrorCode::OutOfBounds, ErrorCode::Overflow, ErrorCode::OtherContent];
+        let codes =
+            [ErrorCode::Ok, ErrorCode::OutOfBounds, ErrorCode::Overflow, ErrorCode::OtherContent, ErrorCode::TooOld];
         let code = codes.into_iter().find(|code| *code as i64 == flags >> 1).unwrap_or(ErrorCode::Unknown);
         EventOutcome { count, is_new: flags & 1 == 1, code }
     }

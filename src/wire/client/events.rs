@@ -6,6 +6,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::encode::session_stamp;
 use super::{Encoder, IncrementRequest, PayloadError, Request, SessionStamp, fb, increments, request_keys, scope};
 use crate::types::error::ErrorCode;
+use crate::types::event_time::TimePrecision;
+use crate::types::ids::UnixSeconds;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{BATCH_KEYS_MAX, EVENT_ID_BYTES_MAX, EVENT_TTL_SECONDS_MAX};
 use crate::types::update::{OwnBound, Update};
@@ -19,10 +21,42 @@ pub struct EventColumn<'a> {
     pub ids: Keys<'a>,
     /// How long new ids are kept at least, from 1 to [`EVENT_TTL_SECONDS_MAX`].
     pub ttl_seconds: u32,
+    /// How exact the times of the events are.
+    pub precision: TimePrecision,
+    /// The time of each event. Empty if all have the time of the request.
+    times: &'a [[u8; 8]],
+    /// Whether the client knows [`ErrorCode::TooOld`].
+    pub knows_too_old: bool,
+}
+
+/// The ids of increments that are to be encoded. A pair of ids and their TTL converts into it.
+#[derive(Clone, Copy, Debug)]
+pub struct EventIds<'a> {
+    /// One id for each key.
+    pub ids: &'a PackedKeys,
+    /// How long new ids are kept at least.
+    pub ttl_seconds: u32,
+    /// How exact the times of the events are.
+    pub precision: TimePrecision,
+    /// The time of each event, in seconds since 1970. Empty if all have the time of the request.
+    pub times: &'a [u64],
+}
+
+impl<'a> From<(&'a PackedKeys, u32)> for EventIds<'a> {
+    fn from((ids, ttl_seconds): (&'a PackedKeys, u32)) -> EventIds<'a> {
+        EventIds { ids, ttl_seconds, precision: TimePrecision::Inferred, times: &[] }
+    }
 }
 
 impl EventColumn<'_> {
-    /// Continues the digest of the request's other columns.
+    /// The time of each event. There are none if all have the time of the request.
+    #[must_use]
+    pub fn times(&self) -> impl ExactSizeIterator<Item = UnixSeconds> {
+        self.times.iter().map(|time| UnixSeconds(u64::from_le_bytes(*time)))
+    }
+
+    /// Continues the digest of the request's other columns. It leaves out the precision and the times, because a retry
+    /// may reach a server of 0.10.3.
     pub(super) fn digest(&self, seed: u64) -> u64 {
         let columns = [self.ids.bytes(), self.ids.ends.as_flattened(), &self.ttl_seconds.to_le_bytes()];
         columns.iter().fold(seed, |seed, column| xxh3_64_with_seed(column, seed))
@@ -34,12 +68,12 @@ impl Encoder {
     ///
     /// # Panics
     /// If `update` caps counts or deletes keys.
-    pub fn events(
+    pub fn events<'a>(
         &mut self,
         out: &mut Vec<u8>,
         request_id: u64,
         (keys, deltas): (&PackedKeys, &[i64]),
-        (ids, id_ttl_seconds): (&PackedKeys, u32),
+        ids: impl Into<EventIds<'a>>,
         update: Update,
         stamp: Option<&SessionStamp>,
     ) {
@@ -52,8 +86,17 @@ impl Encoder {
             Update::Saturate(_) | Update::SaturateInheriting(_) | Update::Delete => panic!("an event only adds"),
         };
 
+        let EventIds { ids, ttl_seconds: id_ttl_seconds, precision, times } = ids.into();
+        let precision = match precision {
+            TimePrecision::Inferred => fb::TimePrecision::Inferred,
+            TimePrecision::Second => fb::TimePrecision::Second,
+            TimePrecision::Day => fb::TimePrecision::Day,
+            TimePrecision::Period => fb::TimePrecision::Period,
+        };
+
         let stamp = stamp.map(session_stamp);
         let args = fb::EventsRequestArgs {
+            times: (!times.is_empty()).then(|| self.builder.create_vector(times)),
             deltas: Some(self.builder.create_vector(deltas)),
             key_ends: Some(self.builder.create_vector(&keys.ends)),
             id_ends: Some(self.builder.create_vector(&ids.ends)),
@@ -65,6 +108,8 @@ impl Encoder {
             stamp: stamp.as_ref(),
             namespace: self.scope.namespace.0,
             at: self.scope_at(),
+            precision,
+            knows_too_old: true,
         };
         let root = fb::EventsRequest::create(&mut self.builder, &args);
         self.finish(out, FrameKind::Events, request_id, root);
@@ -88,8 +133,19 @@ pub(super) fn decode_request(table: fb::EventsRequest<'_>) -> Result<Request<'_>
         return Err(PayloadError::malformed("the lowest count is above the highest one"));
     }
 
+    let times = table.times().map(elements).unwrap_or_default();
+    if !times.is_empty() {
+        expect_length("times", times.len(), keys.len())?;
+    }
+    let precision = match table.precision() {
+        fb::TimePrecision::Second => TimePrecision::Second,
+        fb::TimePrecision::Day => TimePrecision::Day,
+        fb::TimePrecision::Period => TimePrecision::Period,
+        _ => TimePrecision::Inferred,
+    };
+
     let scope = scope(table.namespace(), table.at());
-    let events = Some(EventColumn { ids, ttl_seconds });
+    let events = Some(EventColumn { ids, ttl_seconds, precision, times, knows_too_old: table.knows_too_old() });
     Ok(Request::Increment(IncrementRequest { update, want_values: true, scope, events, ..request }))
 }
 
@@ -157,6 +213,29 @@ mod tests {
             assert_eq!(refusal(3, ends, 1), Some(ErrorCode::Malformed), "{ends:?}");
         }
         assert_eq!(decoded(b"xy", &[1, 2], 1, Update::adding(Some(1), Some(0))), Err(ErrorCode::Malformed));
+    }
+
+    #[test]
+    fn a_request_of_an_older_client_has_an_inferred_precision_and_does_not_know_too_old() {
+        let mut builder = flatbuffers::FlatBufferBuilder::new();
+        let (bytes, ends) = (Some(create_bytes(&mut builder, b"a")), Some(builder.create_vector(&[1u32])));
+        let deltas = Some(builder.create_vector(&[1i64]));
+        let args = fb::EventsRequestArgs {
+            keys: bytes,
+            key_ends: ends,
+            ids: bytes,
+            id_ends: ends,
+            deltas,
+            ..Default::default()
+        };
+        let root = fb::EventsRequest::create(&mut builder, &args);
+        builder.finish_minimal(root);
+
+        let request = super::super::decode_request(FrameKind::Events as u8, builder.finished_data());
+        let Ok(Request::Increment(IncrementRequest { events: Some(events), .. })) = request else {
+            panic!("no events")
+        };
+        assert_eq!((events.precision, events.times().len(), events.knows_too_old), (TimePrecision::Inferred, 0, false));
     }
 
     #[test]

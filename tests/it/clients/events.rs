@@ -5,7 +5,7 @@ use std::sync::Barrier;
 use std::thread;
 
 use dkc::client::blocking::Client;
-use dkc::client::{EventBatch, EventOptions};
+use dkc::client::{BoundedCount, EventBatch, EventOptions};
 use dkc::types::error::ErrorCode;
 use dkc::wire::client::Reply;
 
@@ -141,4 +141,30 @@ fn redis_clients_and_dkc_share_the_ids_and_the_quota_of_a_calendar_month() {
     }
     let time = jiff::Timestamp::from_second(late as i64).expect("a time");
     assert_eq!(stdout(&dkc(&format!("-n usage incr acme 2 --id b --at {time}"))), "11\n");
+}
+
+#[test]
+fn an_old_event_is_refused_after_its_id_is_swept_whichever_client_sends_it() {
+    let cluster = Cluster::start(Setup::default());
+    let server = cluster.servers()[0];
+    stdout(&run_dkc(server, &["namespace", "create", "usage", "--every", "366d", "--keep", "100"]));
+    let (mut redis, mut client) = (RedisClient::connect(&server.address), cluster.client(TEST_TIMEOUT));
+    let event = |id: &str, at: u64| format!("DKC.INCR acme 5 ID {id} IDTTL 1 IN usage AT {at}");
+
+    // The events of a pipeline have different times.
+    let [first, second] = [1_700_000_001, 1_700_000_999];
+    let pipeline = [event("a", first), event("b", second)].map(|line| array(line.split(' ')));
+    assert_eq!(redis.pipeline(&pipeline), ["*2 :5 :1", "*2 :10 :1"]);
+    for line in [event("a", first), event("b", second)] {
+        await_that("the id is swept", || redis.ask(&line).starts_with("-ERR the event is older than the TTL"));
+    }
+
+    let usage = client.namespace("usage").expect("it exists");
+    let mut send = |id, at| {
+        client.select(usage.at(at));
+        let outcome = client.increment_once("acme", 5, id, EventOptions::default());
+        outcome.map(|outcome| outcome.count).map_err(|error| error.code())
+    };
+    assert_eq!(send("b", second), Err(Some(ErrorCode::TooOld)));
+    assert_eq!(send("c", first + 1), Ok(BoundedCount::Applied(15)));
 }

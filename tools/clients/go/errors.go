@@ -67,6 +67,7 @@ const (
 	ErrNoPeriod        Code = codeNoPeriod        // The period is no longer retained, or has not begun.
 	ErrForbidden       Code = codeForbidden       // The user does not have the required permission.
 	ErrUnauthenticated Code = codeUnauthenticated // The token is missing or wrong.
+	ErrTooOld          Code = codeTooOld          // The event is older than its TTL, and may already have been counted.
 )
 
 // Error describes the code.

@@ -28,7 +28,8 @@ type EventResult struct {
 //
 // An event that was refused with [ErrOutOfBounds] stays refused. A duplicate with a different delta
 // fails with [ErrOtherContent]. In a namespace with periods, give the event's time with
-// [Counters.At].
+// [Counters.At]. An event that is older than its TTL, and may already have been counted, then fails
+// with [ErrTooOld].
 //
 // Options: [Min], [Max], [IDTTL], [Unshared]. A bound that is not given is inherited from the
 // namespace.

@@ -2,6 +2,7 @@ package dkc
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"strings"
@@ -34,6 +35,15 @@ func TestAnInvalidEventCountsNothing(t *testing.T) {
 	matches(t, failure(client.IncrementEvents(background, []Event{{key, 1, "x"}}, IDTTL(36*24*time.Hour))), ErrRefused, ErrTooLarge)
 	matches(t, failure(client.Increment(background, key, 1, IDTTL(time.Hour))), ErrInvalid)
 	equal(t, must(client.Get(background, key)), 0)
+}
+
+func TestAnOldEventIsRefusedOnceItsIDIsForgotten(t *testing.T) {
+	counters := newNamespace(t, open(t, plain(t)), ResetEvery(time.Hour, 3)).At(time.Now().Add(-2 * time.Hour))
+	eventually(t, "the id is swept", func() bool {
+		_, _, err := counters.IncrementOnce(background, "a", 5, "x", IDTTL(time.Second))
+		return errors.Is(err, ErrTooOld)
+	})
+	equal(t, must(counters.Get(background, "a")), 5)
 }
 
 func TestAnEventIsNewForOneOfManyCallers(t *testing.T) {

@@ -118,6 +118,7 @@ const (
 	codeNoPeriod        = C.DKC_CODE_NO_PERIOD
 	codeForbidden       = C.DKC_CODE_FORBIDDEN
 	codeUnauthenticated = C.DKC_CODE_UNAUTHENTICATED
+	codeTooOld          = C.DKC_CODE_TOO_OLD
 )
 
 // DKC_MORE and DKC_MORE_PER_CONNECTION, each with the first version that has it. Older headers lack the names.

@@ -229,6 +229,7 @@ fn check_batch(batch: Batch<'_>) {
         match said {
             DecodedPart::Increments(cases, events, scope, update, bounds_from, request, increments) => {
                 cases.iter().for_each(|cases| cases.push_to(&mut again));
+                events.iter().for_each(|events| command::push_event_times(&mut again, events.times()));
                 events.iter().for_each(|events| command::push_events(&mut again, events.ttl_seconds, events.digests()));
                 command::push_bounds_from(&mut again, *bounds_from);
                 command::push_scope(&mut again, *scope);

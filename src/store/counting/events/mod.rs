@@ -3,6 +3,7 @@
 //! | the id is | the increment | the reply |
 //! |---|---|---|
 //! | unknown | is applied or refused like any other; the id remembers which | the verdict |
+//! | unknown, but may have been forgotten (`types::event_time`) | changes nothing | `TooOld` |
 //! | known, also after its deadline | changes nothing | the first verdict, and the present count |
 //! | known with another delta | changes nothing | `OtherContent` |
 //!
@@ -13,10 +14,12 @@
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod times;
 mod verdicts;
 
 pub(crate) use crate::counters::event_ids::{IdKey, IdMap, StoredId};
 pub(crate) use sweep::{EarliestDeadline, IdSweeper};
+pub(crate) use times::ShardTimes;
 pub(crate) use verdicts::{Recording, Verdicts};
 
 use crate::counters::event_ids::PREFETCHED_IDS_MAX;
@@ -29,7 +32,8 @@ use crate::store::counting::tables::{Table, key_of};
 use crate::store::machine::PartOutcome;
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventOutcome, EventRecord, EventVerdict};
-use crate::types::ids::{Index, KeyHash, UnixSeconds};
+use crate::types::event_time::EventTime;
+use crate::types::ids::{Index, KeyHash, NamespaceId, UnixSeconds};
 use crate::types::limits::EVENT_TTL_SECONDS_MAX;
 use crate::types::namespace::{PartScope, TableKey};
 use crate::types::update::{Bounds, Update};
@@ -41,6 +45,10 @@ const EVENT_ID_WORK: usize = 3;
 /// Applies the events of one part to their table.
 struct EventWriter<'a> {
     table: &'a mut Table,
+    namespace: NamespaceId,
+    times: &'a mut ShardTimes,
+    /// The time of the last new event. Most events of a part share it, and it is noted only once.
+    noted: Option<EventTime>,
     verdicts: &'a mut Verdicts,
     index: Index,
     time: UnixSeconds,
@@ -84,11 +92,19 @@ impl EventWriter<'_> {
         parts as u32
     }
 
+    /// Whether an unknown id may be one that was forgotten.
+    fn is_too_old(&self, time: EventTime) -> bool {
+        (time.is_older_than(self.ttl_seconds, self.time) || mutant!("young-events-refused"))
+            && self.times.get(self.namespace).is_some_and(|times| times.may_have_forgotten(time))
+            && !mutant!("forgotten-events-count-again")
+    }
+
     /// Applies one event, as the table at the top of this file says.
     ///
     /// During the replay over a checkpoint the result may be wrong. It is never read, because the sessions are replaced
     /// afterwards.
-    fn apply(&mut self, increment: Increment<'_>, digest: EventDigest) -> EventOutcome {
+    fn apply(&mut self, increment: Increment<'_>, digest: EventDigest, time: Option<EventTime>) -> EventOutcome {
+        let is_too_old = time.is_some_and(|time| self.is_too_old(time));
         let Increment { hash, key, delta } = increment;
         let index = self.index;
         let Table { counters, ids, applied, .. } = &mut *self.table;
@@ -105,13 +121,14 @@ impl EventWriter<'_> {
         let is_in_page = applied.as_ref().is_some_and(|applied| counters.already_includes(applied, hash, key, index))
             && !mutant!("events-replayed-over-newer-pages");
 
-        // A duplicate gets the first verdict, and the present count.
-        if saved.map_or(known.is_some(), |effect| effect == Effect::Nothing) {
+        // A duplicate gets the first verdict, and the present count. An event that is too old may be a duplicate.
+        if saved.map_or(known.is_some() || is_too_old, |effect| effect == Effect::Nothing) {
             self.verdicts.record(index, Effect::Nothing);
             // Like every write, it deletes a due key. Hiding the key would not be linearizable.
             let state = if is_in_page { None } else { counters.operate(hash, key, |state| state) };
             let same = known.filter(|first| first.has_delta(delta) || mutant!("event-deltas-not-compared"));
-            let code = same.map_or(ErrorCode::OtherContent, |first| first.verdict.code());
+            let refusal = if known.is_some() { ErrorCode::OtherContent } else { ErrorCode::TooOld };
+            let code = same.map_or(refusal, |first| first.verdict.code());
             return EventOutcome { count: state.map_or(0, |state| state.count), is_new: false, code };
         }
 
@@ -138,7 +155,13 @@ impl EventWriter<'_> {
         };
         self.verdicts.record(index, Effect::New(verdict));
         if verdict == EventVerdict::Counted || !mutant!("refused-events-forgotten") {
-            let deadline = UnixSeconds(self.time.0.saturating_add(self.ttl_seconds.into()));
+            let start = time.filter(|_| !mutant!("ttls-begin-at-arrival")).unwrap_or_default();
+            let deadline = start.deadline(self.ttl_seconds, self.time);
+            if let Some(time) = time
+                && self.noted.replace(time) != Some(time)
+            {
+                self.times.change(self.namespace, |times| times.note(time, deadline, self.time));
+            }
             entry.set(
                 StoredId::new(id_hash, EventRecord::new(digest, delta, verdict, deadline), index),
                 self.ttl_seconds,
@@ -170,9 +193,14 @@ impl CountingShard {
         let time = batch.time.unwrap_or_default();
         self.tables.new_ids.note(UnixSeconds(time.0.saturating_add(events.ttl_seconds.into())));
 
+        // The writer borrows a table too, so the times are taken out meanwhile.
+        let mut times = std::mem::take(&mut self.tables.event_times);
         let mut writer = EventWriter {
             bounds: self.limit(head.scope, Update::Add, head.bounds_from).map_or(Bounds::NONE, |limit| limit.bounds),
             table: self.tables.enter(head.scope, index, batch.time),
+            namespace: head.scope.namespace,
+            times: &mut times,
+            noted: None,
             verdicts: &mut self.verdicts,
             index,
             time,
@@ -202,12 +230,13 @@ impl CountingShard {
                 writer.prefetch(group, digests.clone().map(|(_, digest)| digest));
             }
             for (increment, (nth, digest)) in group.iter().zip(&mut digests) {
-                let outcome = writer.apply(*increment, digest);
+                let outcome = writer.apply(*increment, digest, events.time(nth as usize));
                 values.extend(outcome.to_words());
                 refused.extend((outcome.code != ErrorCode::Ok).then_some(nth));
             }
         }
 
+        self.tables.event_times = times;
         self.tables.charge(head.count as usize * EVENT_ID_WORK);
         self.tables.account(key_of(head.scope));
         Ok(self.record_results(head, refused, values))

@@ -210,6 +210,50 @@ fn at_full_memory_only_duplicates_pass_even_if_their_key_is_gone() {
     assert_eq!([&[(0, 0, 1), (1, 0, 99)][..], &[(0, 1, 1)], &hot_key(2)].map(passes), [true, false, false]);
 }
 
+/// Gives the events of a part one exact time.
+fn at(seconds: u64, part: &[u8]) -> Vec<u8> {
+    let mut times = Vec::new();
+    command::push_event_times(&mut times, [EventTime::exact(UnixSeconds(seconds))].into_iter());
+    [&times, part].concat()
+}
+
+#[test]
+fn an_old_event_is_refused_only_if_its_id_may_have_been_forgotten() {
+    let (mut shard, event) = (Shard::new(), |time, id| at(time, &plain(QUOTA, &[(0, id, 1)])));
+    assert_eq!(shard.send(100, &event(50, 1)), (1, true, ErrorCode::Ok));
+    assert_eq!(shard.send(200, &event(50, 1)), (1, false, ErrorCode::Ok));
+    assert_eq!(shard.send(200, &event(50, 2)), (2, true, ErrorCode::Ok));
+    shard.apply(&sweep(200));
+    assert_eq!(shard.send(200, &event(50, 1)), (2, false, ErrorCode::TooOld));
+    assert_eq!(shard.send(200, &event(50, 2)), (2, false, ErrorCode::Ok));
+    assert_eq!([(49, 3), (51, 4)].map(|(time, id)| shard.send(200, &event(time, id)).0), [3, 4]);
+
+    // The clock is set back. The refusals leave no id.
+    assert_eq!(shard.send(61, &event(50, 5)), (4, false, ErrorCode::TooOld));
+    assert_eq!(shard.send(60, &event(50, 5)), (5, true, ErrorCode::Ok));
+}
+
+#[test]
+fn an_event_that_is_dated_ahead_keeps_its_id_until_it_is_too_old() {
+    let (mut shard, event) = (Shard::new(), at(500, &plain(QUOTA, &hot_key(1))));
+    shard.send(100, &event);
+    for (now, code) in [(111, ErrorCode::Ok), (510, ErrorCode::Ok), (511, ErrorCode::TooOld)] {
+        shard.apply(&sweep(now));
+        assert_eq!(shard.send(now, &event), (1, false, code));
+    }
+}
+
+#[test]
+fn a_clear_forgets_the_times_of_events() {
+    let (mut shard, event) = (Shard::new(), at(50, &part(OTHER, QUOTA, None, &hot_key(1))));
+    let sweep = IdSweep { time: UnixSeconds(200), table: key_of(OTHER), range: IdKey::FIRST..=IdKey::LAST };
+    shard.send(100, &event);
+    shard.apply(&sweep.entry());
+    assert_eq!(shard.send(200, &event).2, ErrorCode::TooOld);
+    shard.apply(&batch(Some(200), &clear(1)));
+    assert_eq!(shard.send(200, &event), (1, true, ErrorCode::Ok));
+}
+
 fn restore(scope: PartScope, (key, id, delta): Event, deadline: u64) -> Vec<u8> {
     let digest = EventDigest::of(&[key], &id.to_le_bytes());
     let record = EventRecord::new(digest, delta, EventVerdict::Counted, UnixSeconds(deadline));
@@ -229,6 +273,7 @@ fn random_entry(prng: &mut Prng, seconds: u64) -> Vec<u8> {
             0 => clear(seconds),
             4..10 => restore(scope, events[0], seconds + 20),
             1..4 => part(scope, Update::Delete, None, &events),
+            10..25 => at(prng.below(seconds + 5), &part(scope, QUOTA, None, &events)),
             _ => part(scope, QUOTA, prng.chance(1, 2).then(|| seconds + prng.below(2)), &events),
         }
     });
@@ -369,6 +414,9 @@ fn broken_rules_are_noticed() {
     assert_caught("replay-decides-events-again", a_fuzzy_checkpoint_and_its_log_restore_counts_and_ids);
     assert_caught("events-replayed-over-newer-pages", a_fuzzy_checkpoint_and_its_log_restore_counts_and_ids);
     assert_caught("refused-events-forgotten", a_duplicate_event_gets_the_original_outcome_and_the_current_count);
+    assert_caught("forgotten-events-count-again", an_old_event_is_refused_only_if_its_id_may_have_been_forgotten);
+    assert_caught("young-events-refused", an_old_event_is_refused_only_if_its_id_may_have_been_forgotten);
+    assert_caught("ttls-begin-at-arrival", an_event_that_is_dated_ahead_keeps_its_id_until_it_is_too_old);
     assert_caught("deletes-forget-ids", only_a_sweep_after_the_deadline_forgets_an_id);
     assert_caught("entry-times-expire-ids", only_a_sweep_after_the_deadline_forgets_an_id);
     for name in ["ids-swept-by-a-new-time", "ids-swept-a-second-early", "id-sweeps-ignore-ttls"] {

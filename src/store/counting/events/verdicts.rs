@@ -19,7 +19,7 @@ const PIECE_EVENTS: u32 = 1 << 16;
 /// What an event has done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Effect {
-    /// It was a duplicate, or its part was not applied.
+    /// It was a duplicate or too old, or its part was not applied.
     Nothing,
     /// Its id was new.
     New(EventVerdict),

@@ -106,7 +106,7 @@ impl Tables {
         let child = |side: usize, list, default| {
             let division = Division { parent: Rc::clone(&parent), side, left };
             let tables = Tables::restored(children[side].clone(), list, BTreeMap::from([(TableKey::DEFAULT, default)]));
-            Tables { division: has_others.then_some(division), ..tables }
+            Tables { division: has_others.then_some(division), event_times: self.event_times.clone(), ..tables }
         };
         let lower = Tables { dropped: self.dropped, work, ..child(0, lower_list, lower_default) };
         [lower, child(1, upper_list, upper_default)]

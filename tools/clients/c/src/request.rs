@@ -11,7 +11,7 @@ use dkc::client::core::{AnyOp, Delivery, Op};
 use dkc::client::expiry::{expire_case, set_case};
 use dkc::client::{
     CalendarUnit, CreateCalendar, EventBatch, EventError, EventOptions, IncrementOptions, Namespace, NamespaceChange,
-    Periods, Throttle,
+    Periods, Throttle, TimePrecision,
 };
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::ids::UnixSeconds;
@@ -148,6 +148,7 @@ impl<'a> Parameters<'a> {
         let options = EventOptions::default()
             .minimum(self.has(MINIMUM).then_some(minimum))
             .maximum(self.has(MAXIMUM).then_some(maximum))
+            .precision(if matches!(self.at, Some(At::Date(_))) { TimePrecision::Day } else { TimePrecision::Inferred })
             .id_ttl(id_ttl);
 
         let mut events = EventBatch::in_buffers(options, mem::take(&mut self.buffers))?;

@@ -5,7 +5,7 @@ from datetime import date, datetime, time, timedelta
 from zoneinfo import ZoneInfo
 
 import pytest
-from cluster import PLAIN, TLS
+from cluster import PLAIN, TLS, wait_until
 
 import dkc
 from dkc import Event
@@ -44,6 +44,21 @@ def test_an_impossible_ttl_counts_nothing(client: dkc.Client, key: str) -> None:
     with pytest.raises(ValueError, match="id_ttl"):
         client.increment_once(key, id="a", id_ttl=0)
     assert client.get(key) is None
+
+
+def test_an_old_event_is_refused_once_its_id_is_forgotten(client: dkc.Client, key: str) -> None:
+    day = client.create_namespace(key, every="month", keep=2).at(date.today() - timedelta(days=3))
+
+    def is_refused() -> bool:
+        try:
+            day.increment_once("a", 5, id="x", id_ttl=1)
+        except dkc.Refused as error:
+            return error.code is dkc.Code.TOO_OLD
+        return False
+
+    wait_until(is_refused)
+    assert day.get("a") == 5
+    assert day.increment_once("a", 5, id="x", id_ttl=timedelta(days=9)) == (10, True)
 
 
 def test_an_event_with_an_unknown_outcome_can_be_repeated(client: dkc.Client, key: str) -> None:

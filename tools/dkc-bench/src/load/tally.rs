@@ -129,6 +129,7 @@ fn name_of(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::Duplicate => "Duplicate",
         ErrorCode::RefusedBefore => "RefusedBefore",
         ErrorCode::OtherDelta => "OtherDelta",
+        ErrorCode::TooOld => "TooOld",
         _ => return None,
     })
 }

@@ -1,13 +1,15 @@
 //! `incr --id`: an increment that counts once, however often the command runs.
 
-use crate::args::{Format, UsageError};
+use crate::args::{At, Format, UsageError};
 use crate::commands::change::AtLimit;
-use crate::commands::namespace::is_at_relative;
+use crate::commands::namespace::{selected_at, selected_calendar};
 use crate::output::{Row, json_of, write_one};
+use crate::requests::periods::in_scope;
 use crate::{EXIT_REFUSED, not_applied, warn};
 use dkc::client::blocking::Client;
-use dkc::client::{BoundedCount, EventBatch, EventOptions, EventOutcome};
+use dkc::client::{BoundedCount, EventBatch, EventOptions, EventOutcome, Scope, TimePrecision};
 use dkc::types::error::ErrorCode;
+use dkc::types::ids::UnixSeconds;
 use serde_json::{Value, json};
 use std::io::{self, Write};
 
@@ -24,15 +26,23 @@ pub(crate) fn increment(
     id: &[u8],
     options: EventOptions,
 ) -> anyhow::Result<u8> {
-    // The same command would count again in a later period.
-    if is_at_relative() {
-        return Err(UsageError("with --id, --at must be a fixed time, such as 2026-12-24T18:30".to_owned()).into());
-    }
+    // The selected scope may have only the start of the period.
+    let scope = client.scope();
+    let (at, precision) = match selected_at() {
+        None | Some(At::Month(..)) => (scope.at, TimePrecision::Period),
+        Some(At::Time(time)) => (Some(time), TimePrecision::Second),
+        Some(At::Local(time)) => (Some(instant_of(time)), TimePrecision::Inferred),
+        // The same command would count again in a later period.
+        Some(At::Ago(_)) => {
+            return Err(UsageError("with --id, --at must be a fixed time, such as 2026-12-24T18:30".to_owned()).into());
+        }
+    };
+    let options = options.precision(precision);
 
     // The TTL was checked when it was parsed.
     let mut events = EventBatch::new(options).map_err(|_| UsageError("--min is above --max".to_owned()))?;
     events.push(key, delta, id).map_err(|error| UsageError(error.to_string()))?;
-    let result = client.increment_events(events).and_then(|mut outcomes| outcomes.remove(0));
+    let result = in_scope(client, Scope { at, ..scope }, |client| client.increment_events(events)?.remove(0));
     let EventOutcome { count, is_new, limit, .. } = result.map_err(not_applied)?;
 
     let count = match count {
@@ -60,6 +70,17 @@ pub(crate) fn increment(
     }
     out.flush()?;
     Ok(0)
+}
+
+/// When the clocks of the namespace's time zone show a time.
+fn instant_of(local: UnixSeconds) -> UnixSeconds {
+    let Some(calendar) = selected_calendar() else { return local };
+    let by_offset_at = |time| UnixSeconds(local.0.saturating_add_signed(-i64::from(calendar.offsets.seconds_at(time))));
+
+    // The offset may change during the day. A time that the clocks skip stays on its date.
+    let day = (local.0 / 86_400) as i64;
+    let [start, end] = [day, day + 1].map(|day| calendar.offsets.day_start(day));
+    by_offset_at(by_offset_at(start)).min(UnixSeconds(end.0.saturating_sub(1))).max(start)
 }
 
 fn write_json(out: &mut impl Write, mut object: Value, is_new: bool) -> io::Result<()> {

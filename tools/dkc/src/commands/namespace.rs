@@ -27,11 +27,16 @@ pub(crate) fn options() -> &'static str {
     OPTIONS.get().map_or("", String::as_str)
 }
 
-static IS_AT_RELATIVE: OnceLock<bool> = OnceLock::new();
+static AT: OnceLock<Option<At>> = OnceLock::new();
+
+/// The value of `--at`, once a namespace is selected.
+pub(crate) fn selected_at() -> Option<At> {
+    AT.get().copied().flatten()
+}
 
 /// Whether `--at` was a length of time before now, so that the same command means another period later.
 pub(crate) fn is_at_relative() -> bool {
-    IS_AT_RELATIVE.get() == Some(&true)
+    matches!(selected_at(), Some(At::Ago(_)))
 }
 
 static HAS_MAXIMUM: OnceLock<bool> = OnceLock::new();
@@ -75,7 +80,7 @@ pub(crate) fn select(client: &mut Client, args: &ScopeArgs, reading: ReadConsist
     // A printed command may be run much later, when `--at 1d` would mean another period.
     let at = scope.at.map_or_else(String::new, |time| format!(" {}", at_option(time)));
     let _ = OPTIONS.set(format!(" -n{}{}{at}", if name.starts_with('-') { '=' } else { ' ' }, shell::quote(name)));
-    let _ = IS_AT_RELATIVE.set(matches!(args.at, Some(At::Ago(_))));
+    let _ = AT.set(args.at);
     let _ = HAS_MAXIMUM.set(namespace.bounds.maximum != Bounds::NONE.maximum);
     *CALENDAR.lock().unwrap_or_else(PoisonError::into_inner) = calendar;
     client.select(scope);

@@ -95,7 +95,7 @@ fn render() -> Vec<String> {
         CODE_NO_PERIOD = Code::NoPeriod, CODE_FORBIDDEN = Code::Forbidden, CODE_UNAUTHENTICATED = Code::Unauthenticated,
         CODE_UNKNOWN = Code::Unknown, CODE_WRONG_SHARD = Code::WrongShard,
         CODE_SHUTTING_DOWN = Code::ShuttingDown, CODE_FORGOTTEN = Code::Forgotten,
-        CODE_SESSION_EXPIRED = Code::SessionExpired, CODE_OTHER_CONTENT = Code::OtherContent,
+        CODE_SESSION_EXPIRED = Code::SessionExpired, CODE_OTHER_CONTENT = Code::OtherContent, CODE_TOO_OLD = Code::TooOld,
         CODE_FENCED = Code::Fenced, CODE_SESSION_TAKEN = Code::SessionTaken,
         CODE_BAD_SESSION = Code::BadSession, CODE_SCAN_LOST = Code::ScanLost,
         CODE_REFUSED = Code::Refused, CODE_NODE_REMOVED = Code::NodeRemoved,

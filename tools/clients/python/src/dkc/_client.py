@@ -132,7 +132,8 @@ class Namespace:
             id: The event id: 1 to 256 bytes.
             minimum: The lowest allowed new count, instead of the namespace's.
             maximum: The highest allowed new count, instead of the namespace's.
-            id_ttl: A new id is kept for at least this long: 24 hours by default, and up to 35 days.
+            id_ttl: A new id is kept for at least this long: 24 hours by default, and up to 35 days. An older event
+                that may already have been counted raises `Refused` with `Code.TOO_OLD`.
             timeout: How long to retry.
 
         Raises:

@@ -34,6 +34,7 @@ class Code(IntEnum):
     NO_PERIOD = 24
     FORBIDDEN = 25
     UNAUTHENTICATED = 26
+    TOO_OLD = 30
 
 
 class Error(Exception):

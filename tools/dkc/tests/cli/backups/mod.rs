@@ -5,6 +5,7 @@ mod deadlines;
 mod event_ids;
 mod export_folder;
 mod mistakes;
+mod old_events;
 mod quotas;
 mod restore;
 mod splits;

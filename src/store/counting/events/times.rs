@@ -1,0 +1,61 @@
+//! The times of a shard's events, by namespace. They outlive the tables of periods, but not a clear or a drop.
+
+use std::collections::BTreeMap;
+
+use crate::archive::EventTimesPiece;
+use crate::types::event_time::EventTimes;
+use crate::types::ids::NamespaceId;
+use crate::types::prng::mix;
+
+/// Only events of format level 12 add to it.
+#[derive(Clone, Default)]
+pub(crate) struct ShardTimes {
+    namespaces: BTreeMap<NamespaceId, EventTimes>,
+    memory_bytes: u64,
+}
+
+impl ShardTimes {
+    pub(crate) fn get(&self, namespace: NamespaceId) -> Option<&EventTimes> {
+        self.namespaces.get(&namespace)
+    }
+
+    /// Changes the times of a namespace. One that has none gets no entry.
+    pub(crate) fn change(&mut self, namespace: NamespaceId, change: impl FnOnce(&mut EventTimes)) {
+        let times = self.namespaces.entry(namespace).or_default();
+        self.memory_bytes -= times.memory_bytes();
+        change(times);
+        self.memory_bytes += times.memory_bytes();
+        if times.is_empty() {
+            self.namespaces.remove(&namespace);
+        }
+    }
+
+    pub(crate) fn retain(&mut self, is_kept: impl Fn(NamespaceId) -> bool) {
+        self.namespaces.retain(|namespace, _| is_kept(*namespace));
+        self.memory_bytes = self.namespaces.values().map(EventTimes::memory_bytes).sum();
+    }
+
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
+    }
+
+    /// Its part of a checkpoint.
+    pub(crate) fn pieces(&self) -> Vec<EventTimesPiece> {
+        let piece =
+            |(id, times): (&NamespaceId, &EventTimes)| EventTimesPiece { namespace: id.0, spans: times.to_numbers() };
+        self.namespaces.iter().map(piece).collect()
+    }
+
+    /// Adds a piece of a checkpoint.
+    pub(crate) fn load(&mut self, piece: &EventTimesPiece) -> Result<(), &'static str> {
+        let loaded = EventTimes::of_numbers(&piece.spans).ok_or("the times of events are invalid")?;
+        self.change(NamespaceId(piece.namespace), |times| *times = loaded);
+        Ok(())
+    }
+
+    /// A hash for comparing replicas. It is 0 if there are no times.
+    pub(crate) fn digest(&self) -> u64 {
+        let numbers = self.pieces().into_iter().flat_map(|piece| piece.spans.into_iter().chain([piece.namespace]));
+        numbers.fold(0, |digest, number| mix(digest ^ u64::from(number)))
+    }
+}

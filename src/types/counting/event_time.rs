@@ -1,0 +1,355 @@
+//! The times of events. They show whether an unknown id is new, or may have been forgotten.
+//!
+//! An id does not store the time of its event. Instead, each shard keeps a summary for each namespace: [`EventTimes`].
+//! An unknown id is refused if its event is older than its TTL, and an id with such a time may have been forgotten.
+
+use std::ops::Range;
+
+use crate::types::calendar::{Calendar, SLOT_SECONDS};
+use crate::types::ids::UnixSeconds;
+use crate::types::namespace::Periods;
+
+const DAY_SECONDS: u64 = 86_400;
+
+/// How exactly a request gives the time of its events.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TimePrecision {
+    /// The time is exact, unless it is the first second of a day or a period. Then it may stand for all of that.
+    #[default]
+    Inferred,
+    /// The time is exact.
+    Second,
+    /// The events occurred on the day of that time: in the namespace's time zone, or else in UTC.
+    Day,
+    /// The events occurred in the period of that time.
+    Period,
+}
+
+/// When an event occurred.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EventTime {
+    /// The earliest possible second since 1970.
+    first: u32,
+    /// How much later it may have been.
+    slack_seconds: u32,
+    /// Whether the slack is inferred. The event may then be exact, and says nothing about the events of later seconds.
+    is_inferred: bool,
+}
+
+impl EventTime {
+    /// Its encoded size.
+    pub const BYTES: usize = 8;
+
+    /// An exact time.
+    #[must_use]
+    pub fn exact(time: UnixSeconds) -> EventTime {
+        EventTime { first: saturated(time.0), slack_seconds: 0, is_inferred: false }
+    }
+
+    /// What a time of this precision means in a namespace.
+    #[must_use]
+    pub fn of(time: UnixSeconds, precision: TimePrecision, periods: Periods, calendar: Option<&Calendar>) -> EventTime {
+        let utc_day = || time.0 - time.0 % DAY_SECONDS..(time.0 - time.0 % DAY_SECONDS).saturating_add(DAY_SECONDS);
+        let day = || match calendar {
+            Some(Calendar { offsets, .. }) => {
+                let day = offsets.day_of(time);
+                offsets.day_start(day).0..offsets.day_start(day + 1).0
+            }
+            None => utc_day(),
+        };
+        let period = || period_of(time, periods, calendar);
+
+        // Days and calendar periods begin with a slot.
+        let may_begin = || [SLOT_SECONDS, periods.seconds].iter().any(|unit| time.0.is_multiple_of((*unit).into()));
+        let Range { start, end } = match precision {
+            TimePrecision::Day => day(),
+            TimePrecision::Period => period(),
+            TimePrecision::Inferred if may_begin() => {
+                let begun = [utc_day(), day(), period()].into_iter().filter(|span| span.start == time.0);
+                time.0..begun.map(|span| span.end).max().unwrap_or(0)
+            }
+            TimePrecision::Inferred | TimePrecision::Second => return EventTime::exact(time),
+        };
+        let slack_seconds = saturated(end.saturating_sub(start).saturating_sub(1)).min(u32::MAX >> 1);
+        let is_inferred = precision == TimePrecision::Inferred && slack_seconds > 0;
+        EventTime { first: saturated(start), slack_seconds, is_inferred }
+    }
+
+    /// Whether the event is certainly older than a TTL.
+    #[must_use]
+    pub fn is_older_than(self, ttl_seconds: u32, now: UnixSeconds) -> bool {
+        u64::from(self.first) + u64::from(self.slack_seconds) + u64::from(ttl_seconds) < now.0
+    }
+
+    /// The deadline of an id that arrives now. It is kept until its event is certainly older than the TTL, unless the
+    /// time is so vague that this would take much more than twice the memory.
+    #[must_use]
+    pub fn deadline(self, ttl_seconds: u32, now: UnixSeconds) -> UnixSeconds {
+        // A TTL of 24 hours also covers a day of 25 hours.
+        let covers_slack = self.slack_seconds <= ttl_seconds.saturating_add(ttl_seconds / 16);
+        let start = u64::from(self.first) + if covers_slack { self.slack_seconds.into() } else { 0 };
+        UnixSeconds(start.max(now.0).saturating_add(ttl_seconds.into()))
+    }
+
+    /// The first and the last time that another copy of the event may carry.
+    fn of_copies(self) -> (u32, u32) {
+        (self.first, self.first.saturating_add(if self.is_inferred { 0 } else { self.slack_seconds }))
+    }
+
+    /// Its bytes in the log: the first second, then twice the slack, plus 1 if that is inferred. Both are little-endian.
+    #[must_use]
+    pub fn to_bytes(self) -> [u8; Self::BYTES] {
+        (u64::from(self.first) | u64::from(self.is_inferred) << 32 | u64::from(self.slack_seconds) << 33).to_le_bytes()
+    }
+
+    /// The opposite of [`EventTime::to_bytes`].
+    #[must_use]
+    pub fn of_bytes(bytes: [u8; Self::BYTES]) -> EventTime {
+        let word = u64::from_le_bytes(bytes);
+        EventTime { first: word as u32, slack_seconds: (word >> 33) as u32, is_inferred: word >> 32 & 1 == 1 }
+    }
+}
+
+/// The seconds of the period that contains a time.
+#[must_use]
+pub fn period_of(time: UnixSeconds, periods: Periods, calendar: Option<&Calendar>) -> Range<u64> {
+    let start = |later: u8| match calendar {
+        Some(calendar) => calendar.start(time, later.into()).0,
+        None => periods.start(periods.number(time).saturating_add(later.into())).0,
+    };
+    start(0)..start(1)
+}
+
+fn saturated(seconds: u64) -> u32 {
+    u32::try_from(seconds).unwrap_or(u32::MAX)
+}
+
+/// The times that the events of a namespace have carried, grouped by the deadlines of their ids.
+///
+/// Its size is bounded, so it errs, but only in one direction: it may have times that no event had, and deadlines may
+/// be early. A group keeps its widest gaps. So history can be imported while recent events are counted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EventTimes {
+    /// Ascending. The spans of one deadline neither overlap nor touch.
+    spans: Vec<Span>,
+}
+
+/// Consecutive times of events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Span {
+    /// None of their ids has an earlier deadline. [`FORGOTTEN`] once a sweep has passed it.
+    deadline: u32,
+    first: u32,
+    last: u32,
+}
+
+const FORGOTTEN: u32 = 0;
+/// Maximum number of spans with one deadline.
+const GROUP_SPANS_MAX: usize = 16;
+/// A deadline is rounded down by at most this fraction of the id's lifetime. So a steady load has about 8 groups.
+const ROUNDING_DIVISOR: u64 = 4;
+
+impl EventTimes {
+    /// Maximum number of spans.
+    pub const SPANS_MAX: usize = 512;
+    /// How many numbers encode a span.
+    pub const SPAN_NUMBERS: usize = 3;
+
+    /// Whether no event has had a time.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.spans.is_empty()
+    }
+
+    /// Bytes in use.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        size_of_val(&self.spans[..]) as u64
+    }
+
+    /// Notes an id that is stored now. Noting it again changes nothing.
+    pub fn note(&mut self, time: EventTime, deadline: UnixSeconds, now: UnixSeconds) {
+        let bits = (deadline.0.saturating_sub(now.0) / ROUNDING_DIVISOR).max(1).ilog2();
+        let (first, last) = time.of_copies();
+        self.insert(Span { deadline: saturated(deadline.0 >> bits << bits), first, last });
+    }
+
+    /// Notes that a sweep has forgotten ids whose deadline is before its time.
+    pub fn sweep(&mut self, time: UnixSeconds) {
+        let due = self.group(FORGOTTEN).end..self.spans.partition_point(|span| u64::from(span.deadline) < time.0);
+        if !due.is_empty() {
+            self.move_spans(due, FORGOTTEN);
+        }
+    }
+
+    /// Whether an id of an event with this time may have been forgotten.
+    #[must_use]
+    pub fn may_have_forgotten(&self, time: EventTime) -> bool {
+        let (first, last) = time.of_copies();
+        self.spans[self.group(FORGOTTEN)].iter().any(|span| span.first <= last && first <= span.last)
+    }
+
+    /// Adds the times of another shard.
+    pub fn merge(&mut self, other: &EventTimes) {
+        other.spans.iter().for_each(|span| self.insert(*span));
+    }
+
+    /// The deadline, the first time and the last time of each span. The deadline 0 means that ids may be forgotten.
+    #[must_use]
+    pub fn to_numbers(&self) -> Vec<u32> {
+        self.spans.iter().flat_map(|span| [span.deadline, span.first, span.last]).collect()
+    }
+
+    /// The opposite of [`EventTimes::to_numbers`]. `None` if the numbers are invalid.
+    #[must_use]
+    pub fn of_numbers(numbers: &[u32]) -> Option<EventTimes> {
+        let (spans, []) = numbers.as_chunks::<{ Self::SPAN_NUMBERS }>() else { return None };
+        let is_valid = spans.len() <= Self::SPANS_MAX && spans.iter().all(|[_, first, last]| first <= last);
+        is_valid.then(|| {
+            let mut times = EventTimes::default();
+            spans.iter().for_each(|&[deadline, first, last]| times.insert(Span { deadline, first, last }));
+            times
+        })
+    }
+
+    /// The positions of the spans with a deadline.
+    fn group(&self, deadline: u32) -> Range<usize> {
+        self.spans.partition_point(|span| span.deadline < deadline)
+            ..self.spans.partition_point(|span| span.deadline <= deadline)
+    }
+
+    fn insert(&mut self, new: Span) {
+        // The usual case: an earlier event has had this time.
+        let at = self.spans.partition_point(|span| (span.deadline, span.first) <= (new.deadline, new.first));
+        if self.spans[..at].last().is_some_and(|span| span.deadline == new.deadline && new.last <= span.last) {
+            return;
+        }
+        self.insert_into_group(new);
+
+        // The second group that is not forgotten joins the first.
+        while self.spans.len() > Self::SPANS_MAX {
+            let deadline = self.spans[self.group(FORGOTTEN).end].deadline;
+            self.move_spans(self.group(self.spans[self.group(deadline).end].deadline), deadline);
+        }
+    }
+
+    /// Gives spans an earlier deadline.
+    fn move_spans(&mut self, positions: Range<usize>, deadline: u32) {
+        let moved: Vec<Span> = self.spans.drain(positions).collect();
+        moved.into_iter().for_each(|span| self.insert_into_group(Span { deadline, ..span }));
+    }
+
+    fn insert_into_group(&mut self, new: Span) {
+        self.spans.insert(self.spans.partition_point(|span| *span < new), new);
+
+        // Close the narrowest gap, while spans touch or there are too many.
+        let mut group = self.group(new.deadline);
+        let gap = |spans: &[Span], at: usize| spans[at].first.saturating_sub(spans[at - 1].last);
+        while let Some(at) = (group.start + 1..group.end).min_by_key(|at| gap(&self.spans, *at))
+            && (gap(&self.spans, at) <= 1 || group.len() > GROUP_SPANS_MAX)
+        {
+            let Span { last, .. } = self.spans.remove(at);
+            self.spans[at - 1].last = self.spans[at - 1].last.max(last);
+            group.end -= 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::calendar::{CalendarUnit, UtcOffsets};
+    use crate::types::prng::Prng;
+
+    /// 2027-01-01T00:00:00Z.
+    const NEW_YEAR: u64 = 1_798_761_600;
+    const DAY: u64 = DAY_SECONDS;
+    const HOUR: u64 = 3_600;
+
+    fn exact(time: u64) -> EventTime {
+        EventTime::exact(UnixSeconds(time))
+    }
+
+    /// What a time means in months of UTC+1.
+    fn in_months(time: u64, precision: TimePrecision) -> EventTime {
+        let offsets = UtcOffsets::new([(0, 4)]).unwrap();
+        let calendar = Calendar { unit: CalendarUnit::Month, kept: 1, zone: String::new(), offsets };
+        EventTime::of(UnixSeconds(time), precision, calendar.slots(), Some(&calendar))
+    }
+
+    #[test]
+    fn the_start_of_a_day_or_period_stands_for_its_end_unless_it_is_exact() {
+        use TimePrecision::{Day, Inferred, Period, Second};
+        let month = NEW_YEAR - HOUR;
+        for (time, precision, first, seconds) in [
+            (month, Inferred, month, 31 * DAY),
+            (month + DAY, Inferred, month + DAY, DAY),
+            (NEW_YEAR, Inferred, NEW_YEAR, DAY),
+            (month + 900, Inferred, month + 900, 1),
+            (month + 1, Inferred, month + 1, 1),
+            (month, Second, month, 1),
+            (month + 7, Day, month, DAY),
+            (month + 9 * DAY, Period, month, 31 * DAY),
+        ] {
+            let found = in_months(time, precision);
+            assert_eq!([found.first, found.slack_seconds + 1].map(u64::from), [first, seconds], "{time} {precision:?}");
+            assert_eq!(EventTime::of_bytes(found.to_bytes()), found);
+        }
+        let minutes = Periods { seconds: 60, kept: 1 };
+        assert_eq!(EventTime::of(UnixSeconds(NEW_YEAR + 60), Inferred, minutes, None).slack_seconds, 59);
+        for precision in [Inferred, Second, Day, Period] {
+            assert_eq!(EventTime::of(UnixSeconds(u64::MAX), precision, minutes, None).first, u32::MAX);
+        }
+    }
+
+    #[test]
+    fn an_id_is_kept_until_its_event_is_older_than_the_ttl_unless_the_time_is_too_vague() {
+        let deadline = |time: EventTime, ttl: u64| time.deadline(ttl as u32, UnixSeconds(NEW_YEAR)).0 - NEW_YEAR;
+        assert_eq!([NEW_YEAR - 99, NEW_YEAR + 99].map(|time| deadline(exact(time), 6)), [6, 105]);
+        let [day, month] = [TimePrecision::Day, TimePrecision::Period].map(|precision| in_months(NEW_YEAR, precision));
+        assert_eq!([deadline(day, DAY), deadline(day, 6), deadline(month, DAY)], [2 * DAY - HOUR - 1, 6, DAY]);
+    }
+
+    #[test]
+    fn no_forgotten_time_is_missed_and_the_size_is_bounded() {
+        for seed in 0..4 {
+            let (mut prng, mut times, mut ids) = (Prng::new(seed), EventTimes::default(), Vec::new());
+            let mut now = UnixSeconds(NEW_YEAR);
+            for _ in 0..1_500 {
+                now.0 += prng.below(9);
+                let time = exact(now.0 + HOUR - prng.below(DAY));
+                let deadline = time.deadline(1 << prng.below(14), now);
+                times.note(time, deadline, now);
+                ids.push((time, deadline));
+                assert!(times.spans.len() <= EventTimes::SPANS_MAX && times.spans.is_sorted());
+
+                // Without sweeps, the limit is reached.
+                if prng.below(100) < seed {
+                    times.sweep(now);
+                    assert!(ids.iter().all(|(time, deadline)| now <= *deadline || times.may_have_forgotten(*time)));
+                }
+            }
+            assert_eq!(EventTimes::of_numbers(&times.to_numbers()).as_ref(), Some(&times));
+            times.sweep(UnixSeconds(u64::MAX));
+            assert!(ids.iter().all(|(time, _)| times.may_have_forgotten(*time)));
+        }
+        assert_eq!([&[0, 2, 1][..], &[0, 1]].map(EventTimes::of_numbers), [None, None]);
+    }
+
+    #[test]
+    fn a_backfill_of_two_days_passes_in_either_direction_alongside_recent_events() {
+        let history = (0..48 * 6).map(|step| NEW_YEAR - HOUR + step * HOUR);
+        for backfill in [Vec::from_iter(history.clone()), Vec::from_iter(history.rev())] {
+            let mut times = EventTimes::default();
+            for (time, now) in backfill.iter().zip((NEW_YEAR + 20 * DAY..).step_by(600).map(UnixSeconds)) {
+                times.sweep(now);
+                for time in [*time, now.0].map(|time| in_months(time, TimePrecision::Inferred)) {
+                    assert!(!times.may_have_forgotten(time), "{time:?} at {now}");
+                    times.note(time, time.deadline(DAY as u32, now), now);
+                }
+            }
+            assert!(times.may_have_forgotten(exact(backfill[1])));
+        }
+    }
+}
