@@ -32,11 +32,8 @@ pub(super) const TRUNCATED: &str = "a block is too short";
 
 /// Replaces `out` by the encoded block.
 pub(super) fn encode(block: &Block, out: &mut Vec<u8>) {
-    let Table { scope, cleared } = block.table;
-    let (seconds, kept) = Periods::numbers(scope.periods);
     out.clear();
-    out.extend([scope.namespace.0, seconds, kept].into_iter().flat_map(u32::to_le_bytes));
-    out.extend([scope.period, cleared.0].into_iter().flat_map(u64::to_le_bytes));
+    put_table(out, block.table);
     out.extend((block.keys.len() as u32).to_le_bytes());
 
     let mut rows: Vec<(&[u8], KeyState)> = block.rows().collect();
@@ -61,6 +58,23 @@ pub(super) fn encode(block: &Block, out: &mut Vec<u8>) {
     rows.iter().zip(shared).for_each(|((key, _), shared)| out.extend_from_slice(&key[shared..]));
 }
 
+pub(super) fn put_table(out: &mut Vec<u8>, Table { scope, cleared }: Table) {
+    let (seconds, kept) = Periods::numbers(scope.periods);
+    out.extend([scope.namespace.0, seconds, kept].into_iter().flat_map(u32::to_le_bytes));
+    out.extend([scope.period, cleared.0].into_iter().flat_map(u64::to_le_bytes));
+}
+
+pub(super) fn take_table(rest: &mut &[u8]) -> Result<Table, &'static str> {
+    let namespace = NamespaceId(u32::from_le_bytes(take(rest)?));
+    let periods = Periods::of_numbers(u32::from_le_bytes(take(rest)?), u32::from_le_bytes(take(rest)?));
+    let scope = PartScope { namespace, periods, period: u64::from_le_bytes(take(rest)?) };
+    let table = Table { scope, cleared: Revision(u64::from_le_bytes(take(rest)?)) };
+    if (scope.is_default() && table != Table::default()) || (periods.is_none() && scope.period != 0) {
+        return Err("a block names a table that cannot exist");
+    }
+    Ok(table)
+}
+
 fn put_planes(out: &mut Vec<u8>, planes: usize, numbers: &(impl Iterator<Item = u64> + Clone)) {
     for plane in 0..planes {
         out.extend(numbers.clone().map(|number| (number >> (8 * plane)) as u8));
@@ -69,14 +83,7 @@ fn put_planes(out: &mut Vec<u8>, planes: usize, numbers: &(impl Iterator<Item = 
 
 /// Decodes a block, in the order of the drawing at the top of this file.
 pub(super) fn decode(mut rest: &[u8], has_deadlines: bool) -> Result<Block, &'static str> {
-    let namespace = NamespaceId(u32::from_le_bytes(take(&mut rest)?));
-    let periods = Periods::of_numbers(u32::from_le_bytes(take(&mut rest)?), u32::from_le_bytes(take(&mut rest)?));
-    let scope = PartScope { namespace, periods, period: u64::from_le_bytes(take(&mut rest)?) };
-    let table = Table { scope, cleared: Revision(u64::from_le_bytes(take(&mut rest)?)) };
-    if (scope.is_default() && table != Table::default()) || (periods.is_none() && scope.period != 0) {
-        return Err("a block names a table that cannot exist");
-    }
-
+    let table = take_table(&mut rest)?;
     let keys = u32::from_le_bytes(take(&mut rest)?) as usize;
     if !(1..=BLOCK_KEYS_MAX).contains(&keys) {
         return Err("a block has too many keys, or none");
@@ -90,7 +97,7 @@ pub(super) fn decode(mut rest: &[u8], has_deadlines: bool) -> Result<Block, &'st
     let mut block = Block { table, counts, ..Block::default() };
     if has_deadlines {
         let deadlines = take_planes(&mut rest, DEADLINE_PLANES, keys)?;
-        if periods.is_some() {
+        if table.scope.periods.is_some() {
             return Err("a period has keys with deadlines");
         }
         block.deadlines = deadlines.into_iter().map(|millis| (millis > 0).then_some(UnixMillis(millis))).collect();

@@ -25,6 +25,8 @@ pub(super) const BLOCK_WITH_DEADLINES: u8 = 8;
 pub(super) const CALENDARS: u8 = 9;
 pub(super) const EVENT_IDS: u8 = 10;
 pub(super) const QUOTAS: u8 = 11;
+pub(super) const KEYLESS_IDS: u8 = 12;
+pub(super) const HISTORY: u8 = 13;
 
 /// Why a backup file cannot be read.
 #[derive(Debug, thiserror::Error)]

@@ -39,6 +39,8 @@
 //! 9 calendars  a `CalendarList` of schema/client.fbs; after the catalog, if a namespace has calendar periods
 //! 10 ids     event ids of keys of the last block, which they follow; see `ids`
 //! 11 quotas  a `QuotaList` of schema/client.fbs; after the catalog, if the cluster has memory quotas
+//! 12 keyless event ids of the present range whose keys do not exist; see `ids`
+//! 13 history a `NamespaceHistory` of schema/client.fbs; anywhere before the catalog, and perhaps one for each shard
 //!
 //! freshness  term │ index │ committed index │ entries lost │ whether more may be lost │ option: complete before
 //! ```
@@ -65,7 +67,7 @@ mod writer;
 pub use block::BLOCK_KEYS_MAX;
 pub use content::{Block, Catalog, Freshness, Header, Range, Table, Totals};
 pub use envelope::{EnvelopeWriter, ReadError};
-pub use ids::{HASH_KEYS_MAX, IdBlock, IdQueue, IdWalk, IdsLeftOut, Row};
+pub use ids::{HASH_KEYS_MAX, IdBlock, IdQueue, IdWalk, IdsLeftOut, KeylessIds, Row};
 pub use read_ahead::{Piece, Read, ReadAhead, Reply, Wanted};
 pub use reader::{Item, Reader};
 pub use selection::{MixedClusters, Prefer, Selection, SourceId, Span};

@@ -5,7 +5,7 @@ use std::io::Read;
 use super::block;
 use super::content::{Block, Catalog, Header, Range, Totals};
 use super::envelope::{self, EnvelopeReader, ReadError};
-use super::ids::IdBlock;
+use super::ids::{IdBlock, KeylessIds};
 use crate::cluster::codec::Encode;
 use crate::types::calendar::Calendars;
 use crate::types::ids::{HashRange, KeyHash};
@@ -15,6 +15,7 @@ use crate::types::namespace::Namespace;
 use crate::types::quota::QuotaList;
 use crate::types::session::SavedName;
 use crate::wire::calls::Payload;
+use crate::wire::calls::history::History;
 use crate::wire::calls::users::UserList;
 
 /// The next thing in a file.
@@ -26,6 +27,10 @@ pub enum Item {
     Block(Block),
     /// Event ids of keys of the last block.
     Ids(IdBlock),
+    /// Event ids of that range whose keys do not exist.
+    KeylessIds(KeylessIds),
+    /// What a namespace has forgotten, in some or all shards.
+    History(History),
     /// The file has ended, and is complete.
     End(Option<Box<Catalog>>, Totals),
 }
@@ -79,6 +84,10 @@ impl<R: Read> Reader<R> {
             envelope::BLOCK => self.block(false).map(Item::Block),
             envelope::BLOCK_WITH_DEADLINES => self.block(true).map(Item::Block),
             envelope::EVENT_IDS => self.ids().map(Item::Ids),
+            envelope::KEYLESS_IDS => self.keyless_ids().map(Item::KeylessIds),
+            envelope::HISTORY => Payload::decode(&self.envelopes.content)
+                .map(Item::History)
+                .map_err(|_| self.envelopes.damaged("the history of a namespace is invalid")),
             envelope::CATALOG => self.catalog_and_end(),
             envelope::END => self.end(None),
             kind => Err(self.unexpected(kind)),
@@ -111,6 +120,14 @@ impl<R: Read> Reader<R> {
             IdBlock::decode(&self.envelopes.content, &self.keys).map_err(|reason| self.envelopes.damaged(reason))?;
         self.totals.ids += ids.id_count();
         Ok(ids)
+    }
+
+    fn keyless_ids(&mut self) -> Result<KeylessIds, ReadError> {
+        let block = KeylessIds::decode(&self.envelopes.content).map_err(|reason| self.envelopes.damaged(reason))?;
+        let has_all = |hashes: HashRange| block.ids.iter().all(|(hash, _)| hashes.contains(*hash));
+        self.require(self.hashes.is_some_and(has_all), "an event id is outside its range")?;
+        self.totals.ids += block.ids.len() as u64;
+        Ok(block)
     }
 
     /// Decodes the catalog, whose envelope was just read, and reads the rest of the file.
@@ -183,7 +200,7 @@ impl<R: Read> Reader<R> {
 
     fn unexpected(&self, kind: u8) -> ReadError {
         match kind {
-            envelope::HEADER..=envelope::QUOTAS => self.envelopes.damaged("an envelope is out of order"),
+            envelope::HEADER..=envelope::HISTORY => self.envelopes.damaged("an envelope is out of order"),
             _ => ReadError::Newer,
         }
     }

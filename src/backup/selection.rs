@@ -15,6 +15,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::content::{Block, Catalog, Freshness, Range, Table};
+use super::ids::KeylessIds;
 use super::summary::Summary;
 use crate::mutant::mutant;
 use crate::types::calendar::{Calendar, Calendars};
@@ -23,6 +24,7 @@ use crate::types::limits::NAMESPACE_PERIODS_MAX;
 use crate::types::namespace::{Namespace, NamespaceList};
 use crate::types::session::{SavedName, namespace_of_session};
 use crate::types::update::Bounds;
+use crate::wire::calls::history::History;
 
 /// How many of the newest sources of a hash are compared. More can only come from a forged file.
 const CANDIDATES_MAX: usize = 64;
@@ -156,12 +158,31 @@ impl<'a> Selection<'a> {
         if !self.includes(source.file, block.table) {
             return block.retain(|_| false);
         }
-        let span_of = |hash: KeyHash| &self.spans[self.spans.partition_point(|span| span.last < hash)];
         let Range { first, last, .. } = *self.range(source);
-        if *span_of(first) != (Span { first, last, source: Some(source) }) {
+        if *self.span_of(first) != (Span { first, last, source: Some(source) }) {
             let seed = block.table.scope.namespace.routing_seed(self.files[source.file].header.routing_seed);
-            block.retain(|key| span_of(KeyHash::of(seed, key)).source == Some(source));
+            block.retain(|key| self.span_of(KeyHash::of(seed, key)).source == Some(source));
         }
+    }
+
+    /// The same for event ids without a key.
+    pub fn filter_keyless(&self, source: SourceId, block: &mut KeylessIds) {
+        let is_included = self.includes(source.file, block.table);
+        block.ids.retain(|(hash, _)| is_included && self.span_of(*hash).source == Some(source));
+    }
+
+    /// What a namespace has forgotten, according to the files that are the source of any hash.
+    #[must_use]
+    pub fn history(&self, namespace: &Namespace) -> History {
+        let files: BTreeSet<usize> = self.spans.iter().filter_map(|span| Some(span.source?.file)).collect();
+        let saved = files.into_iter().filter_map(|file| self.files[file].histories.get(&namespace.id));
+        let mut history = History { namespace: namespace.id, cleared: namespace.cleared, ..History::default() };
+        saved.filter(|saved| saved.cleared == namespace.cleared).for_each(|saved| history.merge(saved));
+        history
+    }
+
+    fn span_of(&self, hash: KeyHash) -> &Span {
+        &self.spans[self.spans.partition_point(|span| span.last < hash)]
     }
 }
 

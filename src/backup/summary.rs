@@ -6,7 +6,10 @@ use std::io::Read;
 use super::content::{Catalog, Header, Range, Table, Totals};
 use super::envelope::ReadError;
 use super::reader::{Item, Reader};
+use crate::types::ids::NamespaceId;
+use crate::types::limits::NAMESPACES_MAX;
 use crate::types::namespace::NamespaceList;
+use crate::wire::calls::history::History;
 
 /// Maximum number of ranges in a file. No cluster has as many shards.
 const RANGES_MAX: usize = 1 << 16;
@@ -28,6 +31,10 @@ pub struct Summary {
     pub deadlines: BTreeMap<Table, u64>,
     /// The number of event ids in each table that has any.
     pub ids: BTreeMap<Table, u64>,
+    /// How many of all event ids have no key.
+    pub keyless_ids: u64,
+    /// What each namespace has forgotten since its last clear.
+    pub histories: BTreeMap<NamespaceId, History>,
     /// What the meta shard stored.
     pub catalog: Option<Catalog>,
     /// Its size and digest.
@@ -74,13 +81,23 @@ impl Summary {
                         *summary.deadlines.entry(block.table).or_default() +=
                             block.deadlines.iter().flatten().count() as u64;
                     }
-                    reader.require(summary.tables.len() <= TABLES_MAX, "there are too many tables")?;
                 }
                 Item::Ids(ids) => *summary.ids.entry(last_table).or_default() += ids.id_count(),
+                Item::KeylessIds(block) => {
+                    summary.tables.entry(block.table).or_default();
+                    *summary.ids.entry(block.table).or_default() += block.ids.len() as u64;
+                    summary.keyless_ids += block.ids.len() as u64;
+                }
+                Item::History(history) => {
+                    summary.histories.entry(history.namespace).and_modify(|all| all.merge(&history)).or_insert(history);
+                    // A salvaged shard may still have namespaces that the others have dropped.
+                    reader.require(summary.histories.len() <= 4 * NAMESPACES_MAX, "there are too many namespaces")?;
+                }
                 Item::End(catalog, totals) => {
                     return Ok(Summary { catalog: catalog.map(|catalog| *catalog), totals, ..summary });
                 }
             }
+            reader.require(summary.tables.len() <= TABLES_MAX, "there are too many tables")?;
         }
     }
 }

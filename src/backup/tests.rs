@@ -91,7 +91,7 @@ fn restored(files: &[&[u8]]) -> Counts {
                         assert_eq!(counts.insert((block.table, key.to_vec()), count), None, "a key has two sources");
                     }
                 }
-                Item::Ids(_) => {}
+                Item::Ids(_) | Item::KeylessIds(_) | Item::History(_) => {}
                 Item::End(..) => break,
             }
         }
@@ -164,7 +164,7 @@ fn an_unknown_kind_of_envelope_is_refused() {
     let mut bytes = Vec::new();
     let mut envelopes = EnvelopeWriter::new(&mut bytes).unwrap();
     envelopes.write(envelope::HEADER, &HEADER.encode()).unwrap();
-    envelopes.write(envelope::QUOTAS + 1, b"news").unwrap();
+    envelopes.write(envelope::HISTORY + 1, b"news").unwrap();
     envelopes.write(envelope::END, &[0, 0]).unwrap();
     assert!(matches!(Summary::read(&bytes[..]), Err(ReadError::Newer)));
 }
@@ -390,7 +390,7 @@ fn event_ids_follow_their_key_however_many_it_has() {
     let (mut reader, mut namespace) = (Reader::new(&bytes[..]).unwrap(), 0);
     loop {
         match reader.next_item().unwrap() {
-            Item::Range(_) => {}
+            Item::Range(_) | Item::KeylessIds(_) | Item::History(_) => {}
             Item::Block(block) => namespace = block.table.scope.namespace.0,
             Item::Ids(block) => {
                 found.extend(block.rows().flat_map(|(key, ids)| ids.iter().map(move |id| (namespace, key[0], *id))));

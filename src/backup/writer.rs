@@ -5,12 +5,14 @@ use std::io::{self, Write};
 use super::block::{self, BLOCK_KEY_BYTES_MAX, BLOCK_KEYS_MAX};
 use super::content::{Block, Catalog, Header, Range, Table, Totals};
 use super::envelope::{self, EnvelopeWriter};
-use super::ids::{IdBlock, Row};
+use super::ids::{IdBlock, KeylessIds, Row};
 use crate::cluster::codec::Encode;
 use crate::types::event::EventRecord;
 use crate::types::operation::KeyState;
 use crate::types::quota::QuotaList;
 use crate::wire::calls::Payload;
+use crate::wire::calls::event_ids::{CALL_IDS_MAX, HashedId};
+use crate::wire::calls::history::History;
 use crate::wire::calls::users::UserList;
 
 /// Session names in one envelope.
@@ -26,6 +28,7 @@ pub struct Writer<W> {
     ids: IdBlock,
     /// The last key of the present range; empty if it has none.
     last_key: Vec<u8>,
+    keyless: KeylessIds,
     encoded: Vec<u8>,
     totals: Totals,
 }
@@ -41,6 +44,7 @@ impl<W: Write> Writer<W> {
             block: Block::default(),
             ids: IdBlock::default(),
             last_key: Vec::new(),
+            keyless: KeylessIds::default(),
             encoded: Vec::new(),
             totals: Totals::default(),
         })
@@ -49,6 +53,7 @@ impl<W: Write> Writer<W> {
     /// Begins a range of hashes. Ranges may come in any order, and may overlap.
     pub fn begin_range(&mut self, range: &Range) -> io::Result<()> {
         self.write_block()?;
+        self.write_keyless_ids()?;
         self.has_range = true;
         self.last_key.clear();
         self.envelopes.write(envelope::RANGE, &range.encode())
@@ -81,6 +86,25 @@ impl<W: Write> Writer<W> {
         if self.ids.is_full() { self.write_block() } else { Ok(()) }
     }
 
+    /// Adds an event id of the present range whose key does not exist.
+    ///
+    /// # Panics
+    /// If no range was begun.
+    pub fn add_keyless_id(&mut self, table: Table, id: HashedId) -> io::Result<()> {
+        assert!(self.has_range, "every id belongs to a range");
+        if self.keyless.ids.len() == CALL_IDS_MAX || table != self.keyless.table {
+            self.write_keyless_ids()?;
+            self.keyless.table = table;
+        }
+        self.keyless.ids.push(id);
+        Ok(())
+    }
+
+    /// Adds what a namespace has forgotten, if anything. It must not be older than the keys and ids of the namespace.
+    pub fn add_history(&mut self, history: &History) -> io::Result<()> {
+        if history.is_empty() { Ok(()) } else { self.envelopes.write(envelope::HISTORY, &Payload::encode(history)) }
+    }
+
     /// Adds what an [`IdWalk`](super::IdWalk) has returned for the keys of a range read.
     pub fn add_rows(&mut self, keys: &Block, rows: &[Row]) -> io::Result<()> {
         for row in rows {
@@ -90,6 +114,7 @@ impl<W: Write> Writer<W> {
                     self.add(keys.table, key, state)?;
                 }
                 Row::Id(id) => self.add_id(id)?,
+                Row::Keyless(hash, id) => self.add_keyless_id(keys.table, (hash, id))?,
             }
         }
         Ok(())
@@ -98,6 +123,7 @@ impl<W: Write> Writer<W> {
     /// Ends the file, and flushes the output. Only a node without a replica of the meta shard has no catalog.
     pub fn finish(mut self, catalog: Option<&Catalog>) -> io::Result<Totals> {
         self.write_block()?;
+        self.write_keyless_ids()?;
 
         if let Some(catalog) = catalog {
             self.envelopes.write(envelope::CATALOG, &catalog.encode())?;
@@ -131,6 +157,16 @@ impl<W: Write> Writer<W> {
         self.totals.ids += self.ids.id_count();
         std::mem::take(&mut self.ids).encode(&mut self.encoded);
         self.envelopes.write(envelope::EVENT_IDS, &self.encoded)
+    }
+
+    fn write_keyless_ids(&mut self) -> io::Result<()> {
+        if self.keyless.ids.is_empty() {
+            return Ok(());
+        }
+        self.totals.ids += self.keyless.ids.len() as u64;
+        self.keyless.encode(&mut self.encoded);
+        self.keyless.ids.clear();
+        self.envelopes.write(envelope::KEYLESS_IDS, &self.encoded)
     }
 
     fn write_keys(&mut self) -> io::Result<()> {

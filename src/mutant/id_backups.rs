@@ -11,5 +11,8 @@ pub const ID_BACKUPS: &[Mutant] = &[
     Mutant { name: "restored-ids-have-foreign-hashes", what: "restored ids have the hashes of another routing seed" },
     Mutant { name: "restored-ids-have-foreign-indexes", what: "restored ids have the indexes of a longer log" },
     Mutant { name: "ids-restored-after-a-clear", what: "a late request restores ids whose counts were cleared" },
+    Mutant { name: "keyless-ids-left-out", what: "a backup lacks the ids of deleted keys" },
+    Mutant { name: "keyless-ids-ignored", what: "after a restore, the event of a deleted key counts again" },
+    Mutant { name: "histories-not-restored", what: "after a restore, an event whose id was forgotten counts again" },
     Mutant { name: "ids-of-lost-pages-salvaged", what: "salvage writes ids whose counts were lost with their page" },
 ];

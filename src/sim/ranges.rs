@@ -1,6 +1,6 @@
 //! Checks the replies to range reads against the log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::deadlines::{TimeSpan, check_column};
 use super::events::ModelIds;
@@ -46,11 +46,26 @@ impl RangeAnswer {
                 other => *other == LoggedChange::Emptied(request.table.into()),
             })
         };
+
+        // The ids of keys that do not exist are saved under their hashes.
+        let hash_of = |key: &[u8]| KeyHash::of(request.table.0.routing_seed(map.routing_seed), key);
+        let is_keyless = |hash: &KeyHash| {
+            (request.from.hash..=reply.last_hash_read()).contains(hash)
+                && reply.keys.iter().all(|key| hash_of(key) != *hash)
+        };
+        let gone = BTreeSet::from_iter(ids.keys()).into_iter().filter(|key| is_keyless(&hash_of(key)));
+        let mut keyless: BTreeSet<_> =
+            gone.flat_map(|key| ids.of_key(key).into_values().map(move |id| (hash_of(key), id))).collect();
+        let is_saved = |row: &Row| matches!(row, Row::Keyless(hash, id) if keyless.remove(&(*hash, *id)));
+        let (_, rows): (Vec<Row>, Vec<Row>) = rows.iter().copied().partition(is_saved);
+        if !keyless.iter().all(|&(hash, id)| is_removed(IdKey { hash, digest: id.digest }, id.deadline.into())) {
+            return Err(format!("a backup lacks the ids {keyless:?}, which have no key: {self:?}"));
+        }
+
         let mut groups = rows.chunk_by(|_, next| matches!(next, Row::Id(_)));
         for (position, key) in reply.keys.iter().enumerate() {
             let saved = groups.next().and_then(|rows| rows.strip_prefix(&[Row::Key(position)]));
-            let (mut expected, hash) =
-                (ids.of_key(key), KeyHash::of(request.table.0.routing_seed(map.routing_seed), key));
+            let (mut expected, hash) = (ids.of_key(key), hash_of(key));
             let is_expected = |row: &Row| matches!(row, Row::Id(id) if expected.remove(&id.digest) == Some(*id));
             if !saved.is_some_and(|saved| saved.iter().all(is_expected))
                 || !expected.into_iter().all(|(digest, id)| is_removed(IdKey { hash, digest }, id.deadline.into()))

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use crate::store::Store;
 use crate::store::counting::CountingShard;
-use crate::store::counting::backups::reset_windows;
-use crate::store::counting::id_backups::{read_ids, read_keys, restore_ids};
+use crate::store::counting::backups::{read_history, reset_windows, restore_history};
+use crate::store::counting::id_backups::{read_ids, read_keys, restore_ids, restore_keyless_ids};
 use crate::store::machine::ApplyError;
 use crate::store::meta::backups::{read_catalog, read_catalog_without_calendars, restore_names};
 use crate::store::meta::{MetaShard, calendars, quotas, users};
@@ -56,6 +56,9 @@ fn handler(call: &AnyControl) -> Handler<'_> {
         AnyControl::ReadKeys(call) => store_read(call, |store, at, call| read_keys(&store.replicas[at], &call.0)),
         AnyControl::ReadEventIds(call) => store_read(call, |store, at, call| read_ids(&store.replicas[at], call)),
         AnyControl::RestoreEventIds(call) => shard_write(call, restore_ids),
+        AnyControl::RestoreKeylessIds(call) => shard_write(call, restore_keyless_ids),
+        AnyControl::ReadHistory(call) => store_read(call, |store, at, call| read_history(&store.replicas[at], *call)),
+        AnyControl::RestoreHistory(call) => shard_write(call, restore_history),
         AnyControl::RestoreNames(call) => meta_write(call, restore_names),
         AnyControl::ResetWindows(call) => shard_write(call, reset_windows),
 

@@ -234,6 +234,7 @@ impl Store {
                 command::scope_of_part(&part.encoded).map_or(NamespaceId::DEFAULT, |(scope, _)| scope.namespace)
             }
             PartBody::Call(call) if let AnyControl::RestoreEventIds(call) = &**call => call.table.0,
+            PartBody::Call(call) if let AnyControl::RestoreKeylessIds(call) = &**call => call.0.table.0,
             _ => return false,
         };
         let replica = &self.replicas[position];

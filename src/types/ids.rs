@@ -222,6 +222,8 @@ impl FormatLevel {
     pub const OLDEST: FormatLevel = FormatLevel(11);
     /// Events carry their times into the log, and shards refuse those whose ids they may have forgotten.
     pub const EVENT_TIMES: FormatLevel = FormatLevel(12);
+    /// Backups keep what a namespace has forgotten, and shards can have event ids without a key.
+    pub const HISTORIES: FormatLevel = FormatLevel(12);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(12);
 }

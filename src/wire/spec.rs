@@ -20,6 +20,7 @@ use crate::wire::calls::admission::Admit;
 use crate::wire::calls::backups::{CatalogReply, RangeReply};
 use crate::wire::calls::calendars;
 use crate::wire::calls::event_ids::{EventIdsReply, ReadKeys};
+use crate::wire::calls::history::History;
 use crate::wire::calls::hot_keys::HotKeyList;
 use crate::wire::calls::local_state::LocalState;
 use crate::wire::calls::quotas;
@@ -164,6 +165,12 @@ impl AnyControl {
             AnyControl::RestoreEventIds(call) => Spec::write(Access::Cluster(Admin), Route::Owner(call.first_hash())),
             AnyControl::ReadCatalog(_) => {
                 Spec::read(Access::AllNamespaces(Read), Route::Meta).reply_bytes(CatalogReply::BYTES_MAX)
+            }
+            AnyControl::ReadHistory(_) => Spec::read(Access::AllNamespaces(Read), Route::AllShards)
+                .needs(FormatLevel::HISTORIES)
+                .reply_bytes(History::BYTES_MAX),
+            AnyControl::RestoreKeylessIds(_) | AnyControl::RestoreHistory(_) => {
+                Spec::write(Access::Cluster(Admin), Route::AllShards).needs(FormatLevel::HISTORIES)
             }
             AnyControl::RestoreNames(_) => Spec::write(Access::Cluster(Admin), Route::Meta),
             AnyControl::ResetWindows(_) => Spec::write(Access::Cluster(Admin), Route::AllShards),

@@ -6,15 +6,18 @@
 //! | backup | after each range read, the ids of its hashes are read, up to the log index of that read | `walk` |
 //! | file | ids follow their key's block and name the key, because another cluster has other hashes | `block` |
 //! | restore | ids follow the restored counts. They get the hashes and log indexes of the new cluster | `queue` |
+//! | gone keys | their ids are saved without a key, and every shard of the restored table gets them | `keyless` |
 //!
-//! A shard knows only the hash of an id's key. So the ids of a key that does not exist are left out, and keys with the
-//! same hash all get the same ids. That does no harm, because the digest of an id includes its key.
+//! A shard knows only the hash of an id's key. So keys with the same hash all get the same ids. That does no harm,
+//! because the digest of an id includes its key.
 
 mod block;
+mod keyless;
 mod queue;
 mod walk;
 
 pub use block::IdBlock;
+pub use keyless::KeylessIds;
 pub use queue::IdQueue;
 pub use walk::{IdWalk, Row};
 
@@ -25,8 +28,6 @@ pub const HASH_KEYS_MAX: usize = 4;
 /// The event ids that a backup or a salvage could not save.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IdsLeftOut {
-    /// How many have no key.
-    pub without_key: u64,
     /// Whether any have a crowded hash.
     pub has_crowded: bool,
 }
@@ -34,20 +35,14 @@ pub struct IdsLeftOut {
 impl IdsLeftOut {
     /// Notes an id whose hash has this many keys. Returns whether it is left out.
     pub fn note(&mut self, keys: usize) -> bool {
-        self.without_key += u64::from(keys == 0);
         self.has_crowded |= keys > HASH_KEYS_MAX;
-        !(1..=HASH_KEYS_MAX).contains(&keys)
+        keys > HASH_KEYS_MAX
     }
 
     /// The lines of the report.
     pub fn lines(self) -> impl Iterator<Item = String> {
-        let without_key = match self.without_key {
-            0 => None,
-            1 => Some("1 event id left out: the key does not exist".to_owned()),
-            ids => Some(format!("{ids} event ids left out: the keys do not exist")),
-        };
         let crowded =
             format!("event ids left out: more than {HASH_KEYS_MAX} keys have one hash, which a client has forced");
-        without_key.into_iter().chain(self.has_crowded.then_some(crowded))
+        self.has_crowded.then_some(crowded).into_iter()
     }
 }

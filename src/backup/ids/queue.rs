@@ -11,7 +11,7 @@ use crate::types::event::EventRecord;
 use crate::types::ids::KeyHash;
 use crate::types::limits::SHARDS_MAX;
 use crate::types::namespace::Namespace;
-use crate::wire::calls::event_ids::{CALL_IDS_MAX, IdsRestored, RestoreEventIds};
+use crate::wire::calls::event_ids::{CALL_IDS_MAX, HashedId, IdsRestored, RestoreEventIds};
 
 /// The event ids that a restore has yet to send.
 #[derive(Clone, Debug)]
@@ -32,7 +32,11 @@ impl IdQueue {
     /// Adds ids, each with its key, for a namespace of that cluster.
     pub fn push<'a>(&mut self, to: &Namespace, period: u64, ids: impl Iterator<Item = (&'a [u8], EventRecord)>) {
         let seed = to.id.routing_seed(self.routing_seed) ^ u64::from(mutant!("restored-ids-have-foreign-hashes"));
-        let mut ids: Vec<_> = ids.map(|(key, id)| (KeyHash::of(seed, key), id)).collect();
+        self.push_hashed(to, period, ids.map(|(key, id)| (KeyHash::of(seed, key), id)).collect());
+    }
+
+    /// The same for ids under the hashes that their keys have in that namespace.
+    pub fn push_hashed(&mut self, to: &Namespace, period: u64, mut ids: Vec<HashedId>) {
         ids.sort_unstable();
         let call = |ids: &[_]| RestoreEventIds { table: (to.id, period), cleared: to.cleared, ids: ids.to_vec() };
         self.waiting.extend(ids.chunks(CALL_IDS_MAX).map(call));

@@ -18,6 +18,8 @@ pub enum Row {
     Key(usize),
     /// An id of the last key.
     Id(EventRecord),
+    /// An id under a hash that has no key.
+    Keyless(KeyHash, EventRecord),
 }
 
 /// A walk over the event ids of a range read.
@@ -76,8 +78,11 @@ impl IdWalk {
             while !self.run.is_empty() && self.hashes[self.run.start] <= hash {
                 rows.extend(self.run.next().map(Row::Key));
             }
-            if !left_out.note(self.keys_with(hash)) {
-                rows.push(Row::Id(id));
+            match self.keys_with(hash) {
+                0 if mutant!("keyless-ids-left-out") => {}
+                0 => rows.push(Row::Keyless(hash, id)),
+                keys if left_out.note(keys) => {}
+                _ => rows.push(Row::Id(id)),
             }
         }
 

@@ -10,6 +10,9 @@
 //!
 //! **Bounded work.** An insert rewrites at most five blocks. A sweep rebuilds the few pages of its range, which also
 //! merges what has become sparse. A shard split rebuilds one page, and moves the others whole.
+//!
+//! A restore cannot tell which shard owns an id whose key was gone. All shards keep such *keyless* ids, at the start of
+//! the map, until they expire. A split copies them.
 
 mod page;
 mod stored;
@@ -22,6 +25,7 @@ use std::ops::{Range, RangeInclusive};
 
 use super::work::VISITED_KEYS_PER_WORK;
 use super::{CountersConfig, Pool};
+use crate::types::event::EventDigest;
 use crate::types::ids::{HashRange, KeyHash, UnixSeconds};
 use page::{IdPage, LEAF_IDS_MAX, LeafSearch, Slot};
 use stored::{SortKey, deadline, is_due, sort_key};
@@ -141,6 +145,14 @@ impl IdMap {
         StoredId::of_bytes(found?)
     }
 
+    /// Looks up an id among the keyless ones.
+    #[must_use]
+    #[inline]
+    pub fn keyless(&self, digest: EventDigest) -> Option<StoredId> {
+        let has_any = self.pages.first().is_some_and(|page| page.first.0 == 0);
+        if has_any { self.get(IdKey { hash: KeyHash(0), digest }) } else { None }
+    }
+
     /// Looks up an id, in order to insert it.
     pub fn entry(&mut self, key: IdKey) -> IdEntry<'_> {
         let (page, slot, found) = self.find(key.sort_key());
@@ -193,7 +205,7 @@ impl IdMap {
         let mut last = self.pages.last().and_then(|page| page.ids().next_back()).map(sort_key);
         self.ttl_seconds_max = self.ttl_seconds_max.max(ttl_seconds_max);
         for id in ids {
-            let is_valid = StoredId::of_bytes(id).is_some_and(|id| hashes.contains(id.hash));
+            let is_valid = StoredId::of_bytes(id).is_some_and(|id| hashes.contains(id.hash) || id.is_keyless());
             if !is_valid || last.replace(sort_key(id)) >= Some(sort_key(id)) {
                 return Err("an event id is invalid, out of order, or of another shard");
             }
@@ -250,13 +262,16 @@ impl IdMap {
         visited.div_ceil(VISITED_KEYS_PER_WORK)
     }
 
-    /// The ids below a hash, and the others.
+    /// The ids below a hash, and the others. Both get the keyless ids.
     #[must_use]
     pub fn divide(mut self, upper_first: KeyHash) -> [IdMap; 2] {
         let cut = IdKey::first_of(upper_first).sort_key();
         let shared = self.page_of(cut)..(self.page_of(cut) + 1).min(self.pages.len());
         let lower = self.copy(shared.clone(), |id| sort_key(id) < cut);
-        let mut upper = self.copy(shared.clone(), |id| sort_key(id) >= cut);
+        let is_keyless = |id: &IdBytes| sort_key(id) < cut && StoredId::of_bytes(id).is_some_and(StoredId::is_keyless);
+        let mut upper = self.copy(0..self.pages.partition_point(|page| page.first.0 == 0), is_keyless);
+        let own = self.pages[shared.clone()].iter().flat_map(IdPage::ids);
+        own.filter(|id| sort_key(id) >= cut).for_each(|id| upper.push(id));
         for page in self.pages.drain(shared.end..) {
             self.len -= page.len as u64;
             self.page_bytes -= page.heap_bytes();

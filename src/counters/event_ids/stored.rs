@@ -76,6 +76,16 @@ impl StoredId {
         StoredId { hash, record, index_bits: index.0 & INDEX_MASK }
     }
 
+    /// An id from a backup that lacks its key. It has the hash 0 and the index 0, and every shard keeps it.
+    #[must_use]
+    pub fn keyless(record: EventRecord) -> StoredId {
+        StoredId::new(KeyHash(0), record, Index(0))
+    }
+
+    pub(super) fn is_keyless(self) -> bool {
+        self == StoredId::keyless(self.record)
+    }
+
     /// Its position in the map.
     #[must_use]
     pub fn key(self) -> IdKey {

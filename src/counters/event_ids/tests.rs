@@ -50,7 +50,10 @@ fn inserts_sweeps_and_splits_agree_with_an_ordered_map() {
                 sweep_all(&mut map, UnixSeconds(time));
                 model.retain(|_, id| u64::from(id.record.deadline) >= time);
             } else if round % 6 == 3 {
-                let ([lower, upper], above) = (map.divide(first.hash), model.split_off(&IdKey::first_of(first.hash)));
+                let ([lower, upper], mut above) =
+                    (map.divide(first.hash), model.split_off(&IdKey::first_of(first.hash)));
+                // The id with the number 0 is keyless.
+                above.extend(model.iter().filter(|(_, id)| id.is_keyless()));
                 (map, model) = if prng.chance(1, 2) { (lower, model) } else { (upper, above) };
             } else {
                 map.sweep(&(first..=last), UnixSeconds(time));

@@ -47,7 +47,7 @@ impl AuditKind {
     /// The kind of a request, unless it is refused.
     pub(super) fn of(request: &Request<'_>) -> AuditKind {
         match request {
-            Request::Call(AnyControl::RestoreEventIds(_)) => AuditKind::RestoredIds,
+            Request::Call(AnyControl::RestoreEventIds(_) | AnyControl::RestoreKeylessIds(_)) => AuditKind::RestoredIds,
             _ => AuditKind::Change,
         }
     }

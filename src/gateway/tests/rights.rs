@@ -12,7 +12,8 @@ use crate::types::throttle::Throttle;
 use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
 use crate::wire::calls::backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
-use crate::wire::calls::event_ids::{ReadEventIds, ReadKeys, RestoreEventIds};
+use crate::wire::calls::event_ids::{ReadEventIds, ReadKeys, RestoreEventIds, RestoreKeylessIds};
+use crate::wire::calls::history::{ReadHistory, RestoreHistory};
 use crate::wire::calls::hot_keys::SampleKeys;
 use crate::wire::calls::local_state::{LocalState, ReadLocalState};
 use crate::wire::calls::quotas::{ListQuotas, QuotaUseList, ReadQuotaUse, SetQuotas};
@@ -161,6 +162,9 @@ fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyControl)> {
         (Needs::Everywhere(Right::Read), ReadKeys::default().into()),
         (Needs::Everywhere(Right::Read), ReadEventIds::default().into()),
         (Needs::Anywhere(Right::Admin), RestoreEventIds::default().into()),
+        (Needs::Anywhere(Right::Admin), RestoreKeylessIds::default().into()),
+        (Needs::Everywhere(Right::Read), ReadHistory::default().into()),
+        (Needs::Anywhere(Right::Admin), RestoreHistory::default().into()),
         (Needs::Everywhere(Right::Read), ReadCatalog::default().into()),
         (Needs::Everywhere(Right::Read), ReadFullCatalog::default().into()),
         (Needs::ByName(Right::Manage), CreateCalendar::new(name, CalendarUnit::Day, "UTC").into()),

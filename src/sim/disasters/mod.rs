@@ -170,6 +170,7 @@ fn read_ranges(file: &[u8], filter: impl Fn(usize, &mut Block)) -> Result<Vec<Co
                     }
                 }
             }
+            Item::KeylessIds(_) | Item::History(_) => {}
             Item::End(..) => return Ok(ranges),
         }
     }

@@ -15,12 +15,13 @@ use crate::types::event::{EventDigest, EventRecord, EventVerdict};
 use crate::types::ids::{FormatLevel, KeyHash, Micros, UnixSeconds};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{EVENT_TTL_SECONDS_DEFAULT, KEY_BYTES_MAX};
-use crate::types::namespace::Namespace;
+use crate::types::namespace::{Namespace, Periods};
 use crate::types::prng::Prng;
 use crate::types::update::Update;
 use crate::wal::WalConfig;
 use crate::wire::calls::backups::RangeReply;
-use crate::wire::calls::event_ids::{CALL_IDS_MAX, ReadKeys, RestoreEventIds};
+use crate::wire::calls::event_ids::{CALL_IDS_MAX, ReadKeys, RestoreEventIds, RestoreKeylessIds};
+use crate::wire::calls::history::{History, ReadHistory, RestoreHistory};
 use crate::wire::calls::{Control, Payload};
 use crate::wire::client::{Encoder, NamespacesRequest, Reply};
 
@@ -132,7 +133,14 @@ impl Site {
         let (mut reader, mut queue) = (Reader::new(file).unwrap(), IdQueue::new(self.routing_seed()));
         loop {
             match reader.next_item().unwrap() {
-                Item::Range(_) => {}
+                Item::Range(_) | Item::History(_) => {}
+                Item::KeylessIds(block) => {
+                    let Namespace { id, cleared, .. } = self.namespace;
+                    let call = RestoreKeylessIds(RestoreEventIds { table: (id, 0), cleared, ids: block.ids });
+                    self.call(call.clone()).unwrap();
+                    self.disturb(prng);
+                    self.call(call).unwrap();
+                }
                 Item::Block(block) => {
                     self.ask(|encoder, out| encoder.increment(out, 1, &block.keys, &block.counts, false, None));
                 }
@@ -196,6 +204,68 @@ fn events_count_once_after_two_restores() {
         third.restore(&second.back_up(|site| site.disturb(&mut prng)), &mut prng);
         [second, third].iter_mut().for_each(|site| site.assert_each_counts_once(&events, seed));
     }
+}
+
+#[test]
+fn the_events_of_deleted_keys_stay_deleted_after_two_restores_and_splits() {
+    for seed in 0..SEEDS {
+        let (mut prng, mut events) = (Prng::new(seed), Vec::new());
+        let [mut first, mut second, mut third] = [0, 1, 2].map(|number| Site::start(1 + prng.below(3) as u32, number));
+        count(&mut first, &mut events, (0..30).map(|key| vec![key]));
+        let deleted = packed((0..30).map(|key| [key]));
+        first.ask(|encoder, out| encoder.update(out, 1, (&deleted, &[0; 30]), Update::Delete, None));
+        count(&mut first, &mut events, (0..5).map(|key| vec![key]));
+
+        second.restore(&first.back_up(|site| site.disturb(&mut prng)), &mut prng);
+        second.cluster.split_all();
+        second.restart();
+        count(&mut second, &mut events, (5..10).map(|key| vec![key]));
+        let file = second.back_up(|site| site.disturb(&mut prng));
+        assert_eq!(Summary::read(&file[..]).unwrap().keyless_ids, 25, "each id is saved once");
+        third.restore(&file, &mut prng);
+        for mut site in [second, third] {
+            site.deliver(&events);
+            let reply = site.ask(|encoder, out| encoder.get(out, 1, &deleted, ReadConsistency::Linearizable));
+            let Reply::Get(reply) = reply else { panic!("{reply:?}") };
+            assert_eq!(reply.to_vec(), Vec::from_iter((0..30).map(|key| (key < 10).then_some(1))), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn old_events_stay_refused_after_splits_a_restart_and_a_restore() {
+    let keys = packed((0..30).map(|key| [key]));
+    let deliver = |site: &mut Site| {
+        let scope = site.namespace.at(START - 1);
+        let reply = site
+            .ask(|encoder, out| encoder.within(scope).events(out, 1, (&keys, &[1; 30]), (&keys, 1), Update::Add, None));
+        let Reply::Increment(reply) = reply else { panic!("{reply:?}") };
+        Vec::from_iter((0..reply.len()).map(|position| reply.outcome(position)))
+    };
+    let [mut from, mut to] = [1, 3].map(|shards| {
+        let mut site = Site::start(shards, shards);
+        let periods = Some(Periods { seconds: 3_600, kept: 2 });
+        site.change(&NamespacesRequest::Create(Namespace { name: "usage".into(), periods, ..Namespace::default() }));
+        site
+    });
+    assert_eq!(deliver(&mut from), [ErrorCode::Ok; 30]);
+    (0..60).for_each(|_| from.cluster.advance(1_000_000));
+    from.cluster.split_all();
+    from.restart();
+
+    let history = from.call(ReadHistory(from.namespace.id)).unwrap();
+    let Namespace { id: namespace, cleared, .. } = to.namespace;
+    let restore = RestoreHistory(History { namespace, cleared, ..history });
+    to.call(restore.clone()).unwrap();
+    to.cluster.advance(2_000_000);
+    assert_eq!([&mut from, &mut to].map(deliver), [[ErrorCode::TooOld; 30]; 2]);
+
+    // A late copy of the request does not survive a clear.
+    to.cluster.ask_gateway(0, |encoder, out| {
+        encoder.namespaces(out, 1, &NamespacesRequest::Clear { id: namespace, after: cleared })
+    });
+    to.call(restore).unwrap();
+    assert_eq!(deliver(&mut to), [ErrorCode::Ok; 30]);
 }
 
 #[test]
@@ -287,5 +357,9 @@ fn broken_rules_are_noticed() {
     for mutant in ["ranges-end-within-a-hash", "ids-saved-for-one-key-of-a-hash"] {
         assert_caught(mutant, keys_with_one_hash_keep_their_ids_at_the_end_of_a_reply);
     }
+    for mutant in ["keyless-ids-left-out", "keyless-ids-ignored"] {
+        assert_caught(mutant, the_events_of_deleted_keys_stay_deleted_after_two_restores_and_splits);
+    }
+    assert_caught("histories-not-restored", old_events_stay_refused_after_splits_a_restart_and_a_restore);
     assert_caught("ids-restored-after-a-clear", a_late_request_restores_no_ids_after_a_clear);
 }

@@ -110,6 +110,11 @@ impl<'a> ModelIds<'a> {
         ids.map(|(&(_, digest), first)| (digest, record(digest, first))).collect()
     }
 
+    /// The keys that have ids, once for each id.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &'a [u8]> {
+        self.known.keys().map(|(key, _)| *key)
+    }
+
     pub(super) fn sweep(&mut self, map: &FoundingMap, sweep: &IdSweep) {
         let seed = sweep.table.namespace.routing_seed(map.routing_seed);
         let swept = self.known.extract_if(.., |&(key, digest), first| {

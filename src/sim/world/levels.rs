@@ -191,6 +191,9 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
             while let Some(part) = batch.next_part()? {
                 level = level.max(match part {
                     CommandPart::Call(call) => of_call(call),
+                    CommandPart::Increments { events: Some(events), .. } if events.time(0).is_some() => {
+                        FormatLevel::EVENT_TIMES
+                    }
                     CommandPart::Increments { .. }
                     | CommandPart::Namespaces(_)
                     | CommandPart::Attach { .. }

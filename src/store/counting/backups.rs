@@ -1,15 +1,17 @@
-//! The handlers of range reads, and of the call that ends a restore.
+//! The handlers of range reads, of the histories of namespaces, and of the call that ends a restore.
 
 use crate::counters::{Counters, RangeRead};
+use crate::mutant::mutant;
 use crate::store::calls::Handled;
 use crate::store::counting::CountingShard;
 use crate::store::counting::expiry::omit_if_none;
 use crate::store::counting::tables::Tables;
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Index, KeyHash, UnixSeconds};
+use crate::types::ids::{Index, KeyHash, NamespaceId, Revision, UnixSeconds};
 use crate::types::namespace::TableKey;
 use crate::wire::calls::backups::{RangePosition, RangeReply, ReadRange, ResetWindows};
+use crate::wire::calls::history::{ReadHistory, RestoreHistory};
 
 /// Reads a table as it is, also a period that has expired and is not deleted yet.
 pub(in crate::store) fn read_range(replica: &Replica, call: &ReadRange) -> Handled<ReadRange> {
@@ -53,6 +55,35 @@ pub(super) fn keys_in_range<'a>(counters: &'a Counters, call: &ReadRange) -> Ran
         read.counters.retain(|counter| counter.key.with(|key| key.starts_with(&call.prefix)));
     }
     read
+}
+
+pub(in crate::store) fn read_history(replica: &Replica, ReadHistory(namespace): ReadHistory) -> Handled<ReadHistory> {
+    Ok(replica.machine.counting().ok_or(ErrorCode::WrongShard)?.tables.history(namespace))
+}
+
+pub(in crate::store) fn restore_history(
+    shard: &mut CountingShard,
+    _: Index,
+    _: Option<UnixSeconds>,
+    RestoreHistory(history): &RestoreHistory,
+) -> Handled<RestoreHistory> {
+    if takes_restore(&shard.tables, history.namespace, history.cleared)? && !mutant!("histories-not-restored") {
+        shard.tables.add_history(history);
+    }
+    Ok(())
+}
+
+/// Whether a namespace still exists, and `cleared` is its last clear.
+///
+/// # Errors
+/// The shard has yet to learn of the namespace or of that clear. The next attempt finds it in the log.
+pub(super) fn takes_restore(tables: &Tables, namespace: NamespaceId, cleared: Revision) -> Result<bool, ErrorCode> {
+    match tables.list.cleared(namespace) {
+        _ if namespace == NamespaceId::DEFAULT => Ok(true),
+        _ if tables.list.was_dropped(namespace) => Ok(false),
+        Some(known) if known >= cleared && tables.list.settings.is_some() => Ok(known == cleared),
+        _ => Err(ErrorCode::Unavailable),
+    }
 }
 
 /// Tables of periods have no time windows, so only period 0 of each namespace is concerned.

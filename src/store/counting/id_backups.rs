@@ -2,18 +2,20 @@
 
 use crate::mutant::mutant;
 use crate::store::calls::Handled;
+use crate::store::command::BoundsFrom;
 use crate::store::counting::CountingShard;
-use crate::store::counting::backups::{read_range, tables_of_owner};
+use crate::store::counting::backups::{read_range, tables_of_owner, takes_restore};
 use crate::store::counting::events::{IdKey, StoredId};
 use crate::store::output::ReplicaEvent;
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventRecord, EventVerdict};
 use crate::types::ids::{Index, KeyHash, Micros, UnixSeconds};
-use crate::types::namespace::TableKey;
+use crate::types::namespace::{PartScope, TableKey};
 use crate::wire::calls::backups::ReadRange;
 use crate::wire::calls::event_ids::{
     CALL_IDS_MAX, EventIdsReply, HashedId, IdsRestored, KeysReply, ReadEventIds, ReadKeys, RestoreEventIds,
+    RestoreKeylessIds,
 };
 
 /// Shortest time between two warnings about backups without event ids.
@@ -69,6 +71,39 @@ pub(in crate::store) fn restore_ids(
     let own = if mutant!("restored-ids-have-foreign-indexes") { Index(index.0 + 1_000_000) } else { index };
     shard.restore_ids(index, table, ids.iter().map(|(hash, record)| StoredId::new(*hash, *record, own)));
     Ok(IdsRestored { last_hash })
+}
+
+pub(in crate::store) fn restore_keyless_ids(
+    shard: &mut CountingShard,
+    index: Index,
+    time: Option<UnixSeconds>,
+    RestoreKeylessIds(call): &RestoreKeylessIds,
+) -> Handled<RestoreKeylessIds> {
+    let key = TableKey::from(call.table);
+    let periods = shard.tables.list.settings_of(key.namespace).and_then(|settings| settings.periods);
+    let scope = PartScope { namespace: key.namespace, periods, period: key.period };
+    let takes_ids = takes_restore(&shard.tables, key.namespace, call.cleared).and_then(|is_current| {
+        match shard.tables.refusal(scope, BoundsFrom::Request, time) {
+            _ if !is_current => Ok(false),
+            _ if periods.is_none() && key.period != 0 => Err(ErrorCode::Malformed),
+            Some(ErrorCode::NoPeriod) => Ok(false),
+            refusal => refusal.map_or(Ok(true), Err),
+        }
+    });
+
+    // The ids keep their positions among the verdicts of the entry, even if they are refused.
+    let table = (takes_ids == Ok(true)).then_some(key);
+    if table.is_some() {
+        shard.tables.enter(scope, index, time);
+    }
+    shard.restore_ids(index, table, call.ids.iter().map(|(_, record)| StoredId::keyless(*record)));
+    Ok(takes_ids.map(drop)?)
+}
+
+/// As [`adds_no_ids`], for ids without a key.
+pub(super) fn adds_no_keyless_ids(shard: &CountingShard, RestoreKeylessIds(call): &RestoreKeylessIds) -> bool {
+    let table = shard.tables.get(call.table.into());
+    table.is_some_and(|table| call.ids.iter().all(|(_, record)| table.ids.keyless(record.digest).is_some()))
 }
 
 /// Whether a shard knows all the ids that it would take from a call. Then a repeated call passes at full memory.

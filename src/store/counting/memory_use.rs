@@ -11,7 +11,7 @@ use crate::mutant::mutant;
 use crate::store::command::{Batch, CommandPart};
 use crate::store::counting::CountingShard;
 use crate::store::counting::events::are_known;
-use crate::store::counting::id_backups::adds_no_ids;
+use crate::store::counting::id_backups::{adds_no_ids, adds_no_keyless_ids};
 use crate::store::counting::operations::may_create;
 use crate::store::counting::tables::{DroppedTables, key_of};
 use crate::store::machine::StateMachine;
@@ -297,6 +297,11 @@ impl CountingShard {
                 if let Ok(AnyControl::RestoreEventIds(call)) = AnyControl::decode(call) =>
             {
                 adds_no_ids(self, &call)
+            }
+            Ok(Some(CommandPart::Call(call)))
+                if let Ok(AnyControl::RestoreKeylessIds(call)) = AnyControl::decode(call) =>
+            {
+                adds_no_keyless_ids(self, &call)
             }
             // Neither adds keys.
             Ok(Some(CommandPart::Namespaces(_) | CommandPart::Call(_))) => true,

@@ -10,7 +10,7 @@
 //! | `expiry` | when due keys are deleted, and which reads wait for that |
 //! | `replay` | which increments a fuzzy checkpoint already has |
 //! | `reads`, `scans` | what reads return |
-//! | `backups` | what range reads return; the reset of time windows after a restore |
+//! | `backups` | what range reads return; the histories of namespaces; the reset of time windows after a restore |
 //! | `id_backups` | which event ids a backup gets, and which a restore adds |
 //! | `namespaces` | how shards learn of namespaces, and which requests wait for that |
 //! | `checks` | whether the replicas have the same counters |

@@ -25,6 +25,7 @@ use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, Micros, NamespaceId, Revision, ShardId, Term};
 use crate::types::namespace::{PartScope, Periods, TableKey};
+use crate::wire::calls::AnyControl;
 
 /// A leader's proposals about namespaces. Not part of the replicated state.
 #[derive(Default)]
@@ -151,6 +152,18 @@ impl NamespaceProposals {
             PartBody::LearnNamespaces(list) if list.settings.is_some() => {
                 self.received = list.revision.max(self.received);
                 Admission::now_if(clock.entry_time().is_some() || !shard.tables.needs_time_to_learn())
+            }
+            // A restore may be the first to use a namespace in this shard.
+            PartBody::Call(call) => {
+                let namespace = match &**call {
+                    AnyControl::RestoreKeylessIds(call) => call.0.table.0,
+                    AnyControl::RestoreHistory(call) => call.0.namespace,
+                    _ => return Admission::Now,
+                };
+                match (PartScope { namespace, ..PartScope::DEFAULT }) {
+                    PartScope::DEFAULT => Admission::Now,
+                    scope => self.admit_increments(clock, group, shard, scope, BoundsFrom::Request),
+                }
             }
             _ => Admission::Now,
         }

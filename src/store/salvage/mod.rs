@@ -159,6 +159,10 @@ impl<W: Write> Salvage<W> {
             let start = checkpoint.map_or(Index(0), |one| one.from.index);
             let keys = match machine {
                 StateMachine::Counters(state) => {
+                    let namespaces = state.tables.list.existing.iter();
+                    namespaces
+                        .map(|(id, _)| state.tables.history(*id))
+                        .try_for_each(|one| self.writer.add_history(&one))?;
                     let write =
                         |piece: &Piece| self.write_counters(shard, *piece, piece.freshness(freshness, start), &state);
                     pieces.iter().map(write).sum::<io::Result<u64>>()?
@@ -214,7 +218,7 @@ impl<W: Write> Salvage<W> {
                 |first, last| table.ids.iter_from(IdKey::first_of(first)).take_while(move |id| id.hash <= last);
 
             // An event id knows only the hash of its key. So count the keys of each hash that has ids. The ids are left
-            // out if it has no key, or too many.
+            // out if it has too many.
             let mut owners: BTreeMap<KeyHash, usize> = BTreeMap::new();
             owners.extend(ids_in(first, last).map(|id| (id.hash, 0)));
             if !owners.is_empty() {
@@ -223,7 +227,12 @@ impl<W: Write> Salvage<W> {
                     .counters_in(HashRange { first, last })
                     .for_each(|one| _ = owners.entry(one.hash).and_modify(|keys| *keys += 1));
             }
-            ids_in(first, last).for_each(|id| _ = self.ids_left_out.note(owners[&id.hash]));
+            for id in ids_in(first, last) {
+                match owners[&id.hash] {
+                    0 => self.writer.add_keyless_id(name, (id.hash, id.record))?,
+                    keys => _ = self.ids_left_out.note(keys),
+                }
+            }
 
             for counter in table.counters.counters_in(HashRange { first, last }) {
                 let state = KeyState { count: counter.count, deadline: counter.deadline };

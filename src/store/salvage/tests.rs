@@ -92,7 +92,7 @@ impl Log {
         let (mut reader, mut counts) = (Reader::new(&file[..]).unwrap(), BTreeMap::new());
         loop {
             match reader.next_item().unwrap() {
-                Item::Range(_) | Item::Ids(_) => {}
+                Item::Range(_) | Item::Ids(_) | Item::KeylessIds(_) | Item::History(_) => {}
                 Item::Block(block) => {
                     counts.extend(block.keys.iter().map(|key| String::from_utf8_lossy(key).into()).zip(block.counts));
                 }

@@ -77,6 +77,11 @@ impl RestoreEventIds {
     }
 }
 
+/// Adds event ids whose keys are unknown to a table, in all shards. Their hashes are ignored. It also creates the table,
+/// unless its namespace was cleared or its period is over.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RestoreKeylessIds(pub RestoreEventIds);
+
 /// The reply to [`RestoreEventIds`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IdsRestored {
@@ -94,6 +99,20 @@ impl Control for ReadEventIds {
 
 impl Control for RestoreEventIds {
     type Reply = IdsRestored;
+}
+
+impl Control for RestoreKeylessIds {
+    type Reply = ();
+}
+
+impl Payload for RestoreKeylessIds {
+    fn encode(&self) -> Vec<u8> {
+        self.0.encode()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<RestoreKeylessIds, PayloadError> {
+        RestoreEventIds::decode(bytes).map(RestoreKeylessIds)
+    }
 }
 
 impl Payload for ReadKeys {

@@ -13,6 +13,7 @@ pub mod backups;
 pub mod calendars;
 pub mod event_ids;
 pub mod extension;
+pub mod history;
 pub mod hot_keys;
 pub mod local_state;
 mod locate;
@@ -36,7 +37,8 @@ use crate::wire::payload::{PayloadError, create_bytes, root};
 use admission::Admit;
 use backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use calendars::{CreateCalendar, DescribeNamespace, SetZone};
-use event_ids::{ReadEventIds, ReadKeys, RestoreEventIds};
+use event_ids::{ReadEventIds, ReadKeys, RestoreEventIds, RestoreKeylessIds};
+use history::{ReadHistory, RestoreHistory};
 use hot_keys::SampleKeys;
 use local_state::ReadLocalState;
 use quotas::{ListQuotas, ReadQuotaUse, SetQuotas};
@@ -148,6 +150,9 @@ calls! {
     14 => ReadKeys,
     15 => ReadEventIds,
     16 => RestoreEventIds,
+    17 => RestoreKeylessIds,
+    18 => ReadHistory,
+    19 => RestoreHistory,
     20 => Admit,
     31 => LocateShards,
     50 => CreateCalendar,

@@ -115,7 +115,7 @@ fn counts_of(backup: impl Read) -> BTreeMap<Vec<u8>, i64> {
     let (mut reader, mut counts) = (Reader::new(backup).unwrap(), BTreeMap::new());
     loop {
         match reader.next_item().unwrap() {
-            Item::Range(_) | Item::Ids(_) => {}
+            Item::Range(_) | Item::Ids(_) | Item::KeylessIds(_) | Item::History(_) => {}
             Item::Block(block) => {
                 for (key, count) in block.keys.iter().zip(&block.counts) {
                     assert_eq!(counts.insert(key.to_vec(), *count), None);

@@ -117,12 +117,15 @@ fn events_count_once_after_a_backup_under_load_a_second_backup_and_a_salvage() {
     cluster.await_agreement();
     (0..3).for_each(|node| cluster.kill(node));
     let report = salvaged(&cluster.data_dir(2), &saved);
-    assert!(report.contains(&format!("salvaged {} event ids", batches * BATCH_EVENTS)), "{report}");
-    assert!(report.contains("1 event id left out"), "{report}");
+    assert!(report.contains(&format!("salvaged {} event ids", batches * BATCH_EVENTS + 1)), "{report}");
     for (name, file, new) in [("from second", second, missing), ("from saved", saved, 0)] {
         let server = start(folder.path(), name);
         run(&server, &format!("restore {}", file.display()));
         assert_eq!(Consumer::of(&server).redeliver(batches), new, "{name}");
+
+        // Only the salvaged file knows the event of the deleted key.
+        run(&server, "incr deleted --id 1");
+        assert_eq!(connect(&server).get(&["deleted"]).unwrap(), [(new > 0).then_some(1)], "{name}");
     }
 }
 

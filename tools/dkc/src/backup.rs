@@ -7,13 +7,14 @@ use crate::args::BackupArgs;
 use crate::input::source::shown;
 use crate::output::backups;
 use crate::requests::periods::{Retention, in_scope};
-use crate::requests::{quotas, ranges, users};
+use crate::requests::{call_all, quotas, ranges, users};
 use crate::warn;
 use anyhow::{Context, anyhow, bail, ensure};
 use dkc::backup::{
     Block, Catalog, Freshness, Header, Piece, ReadAhead, Totals, Walk, Wanted, Writer, mark_names_in_doubt,
 };
 use dkc::client::blocking::Client;
+use dkc::client::core::Answer;
 use dkc::client::{ClientError, DescribeNamespace, Namespace, Scope};
 use dkc::output_file::{Existing, OutputFile};
 use dkc::types::calendar::Calendars;
@@ -23,6 +24,7 @@ use dkc::types::limits::SESSION_NAMES_MAX;
 use dkc::types::namespace::{PartScope, TableKey};
 use dkc::types::plural::counted;
 use dkc::wire::calls::backups::{CatalogReply, ReadCatalog, ReadFullCatalog};
+use dkc::wire::calls::history::ReadHistory;
 use dkc::wire::calls::users::ListUsers;
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
 use std::collections::BTreeSet;
@@ -87,6 +89,7 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
     let (after, calendars) = read_catalog(client)?;
     let CatalogReply { cluster, applied, settings, last_namespace, namespaces, mut names, .. } = after;
     ensure!(cluster == header.cluster, "another cluster replied; check --endpoints");
+    write_histories(client, &mut writer, &namespaces)?;
     mark_names_in_doubt(&before.names, &mut names);
     let in_doubt = backups::warn_of_names_in_doubt(&names);
     if args.strict && in_doubt > 0 {
@@ -183,6 +186,18 @@ fn write_keys(
     }
     progress.suspend(|| walk.left_out().lines().for_each(|line| warn(&line)));
     Ok(periods)
+}
+
+/// Writes what the namespaces have forgotten. That follows the keys, because ids and periods may go during the backup.
+fn write_histories(client: &mut Client, writer: &mut Writer<&File>, namespaces: &[Namespace]) -> anyhow::Result<()> {
+    let periodic = namespaces.iter().filter(|namespace| namespace.periods.is_some());
+    for result in call_all(client, periodic.map(|namespace| (Scope::default(), ReadHistory(namespace.id).into()))) {
+        match result.and_then(Answer::into_reply::<ReadHistory>) {
+            Err(error) if error.code() == Some(ErrorCode::Unsupported) => break,
+            history => writer.add_history(&history?)?,
+        }
+    }
+    Ok(())
 }
 
 /// The periods that cannot be read any more. Shards may have deleted them during the backup.

@@ -15,12 +15,14 @@
 //! | `earlier` | finds earlier restores, and refuses to add their counts again |
 //! | `sender` | sends blocks as numbered increments |
 //! | `event_ids` | sends the event ids of the keys that were restored |
+//! | `history` | restores the event ids of keys that are gone, and what namespaces have forgotten |
 //! | `tally` | says what happens to each key, and counts the outcomes |
 //! | `cluster` | restores settings, memory quotas and users |
 
 mod cluster;
 mod earlier;
 mod event_ids;
+mod history;
 mod known_ids;
 mod names;
 mod part;
@@ -271,6 +273,7 @@ impl Restore<'_> {
             sender.send(client, content)
         });
         sender.finish(client, sent)?;
+        history::restore(client, &self.sources, &self.part, &sender.target, self.args.partial)?;
         sender.target.check_not_cleared(client)?;
         sender.tally.save_skipped()?;
         if self.part.has_whole_namespaces() && self.mode == Mode::Empty {

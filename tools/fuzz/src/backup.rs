@@ -90,7 +90,7 @@ fn check_selection(file: &[u8], summary: Summary) {
                     );
                 }
             }
-            Item::Ids(_) => {}
+            Item::Ids(_) | Item::KeylessIds(_) | Item::History(_) => {}
             Item::End(..) => return,
         }
     }
@@ -113,6 +113,7 @@ fn read(file: &[u8]) -> Result<Content, ReadError> {
                     ids.entry((ranges.len() - 1, table, key.to_vec())).or_default().extend_from_slice(records);
                 }
             }
+            Item::KeylessIds(_) | Item::History(_) => {}
             Item::End(catalog, _) => {
                 ranges.iter_mut().for_each(|(_, rows)| rows.sort());
                 return Ok(Content { header: reader.header(), ranges, ids, catalog });

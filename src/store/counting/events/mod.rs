@@ -109,8 +109,9 @@ impl EventWriter<'_> {
         let index = self.index;
         let Table { counters, ids, applied, .. } = &mut *self.table;
         let id_hash = if mutant!("ids-without-their-key") { KeyHash(0) } else { hash };
+        let keyless = ids.keyless(digest).filter(|_| !mutant!("keyless-ids-ignored"));
         let entry = ids.entry(IdKey { hash: id_hash, digest });
-        let known = entry.stored().map(|id| id.record).filter(|first| {
+        let known = entry.stored().or(keyless).map(|id| id.record).filter(|first| {
             !(mutant!("entry-times-expire-ids") && u64::from(first.deadline) < self.time.0
                 || mutant!("deletes-forget-ids") && is_deleted(counters, increment, *first))
         });
@@ -270,7 +271,10 @@ impl CountingShard {
 
 /// Whether all events that come next in a batch are duplicates. `seed` is the routing seed of their namespace.
 pub(super) fn are_known(ids: &IdMap, seed: u64, mut batch: Batch<'_>, events: PartEvents<'_>) -> bool {
-    let is_known =
-        |digest| batch.next_increment(seed).is_ok_and(|one| ids.get(IdKey { hash: one.hash, digest }).is_some());
+    let is_known = |digest| {
+        batch
+            .next_increment(seed)
+            .is_ok_and(|one| ids.get(IdKey { hash: one.hash, digest }).or_else(|| ids.keyless(digest)).is_some())
+    };
     events.digests().all(is_known)
 }

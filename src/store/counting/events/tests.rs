@@ -20,7 +20,7 @@ use crate::types::namespace::{NamespaceList, PartScope, TableKey};
 use crate::types::prng::Prng;
 use crate::types::session::RequestSeq;
 use crate::wal::{CheckpointFile, WalIdentity};
-use crate::wire::calls::event_ids::RestoreEventIds;
+use crate::wire::calls::event_ids::{RestoreEventIds, RestoreKeylessIds};
 use crate::wire::calls::{AnyControl, Payload};
 
 const SEED: u64 = 9;
@@ -259,7 +259,8 @@ fn restore(scope: PartScope, (key, id, delta): Event, deadline: u64) -> Vec<u8> 
     let record = EventRecord::new(digest, delta, EventVerdict::Counted, UnixSeconds(deadline));
     let ids = vec![(KeyHash::of(scope.namespace.routing_seed(SEED), &[key]), record)];
     let call = RestoreEventIds { table: key_of(scope).into(), cleared: Revision(20), ids };
-    command::call_part(&AnyControl::RestoreEventIds(call).encode())
+    let call: AnyControl = if id % 3 == 0 { RestoreKeylessIds(call).into() } else { call.into() };
+    command::call_part(&call.encode())
 }
 
 fn random_entry(prng: &mut Prng, seconds: u64) -> Vec<u8> {

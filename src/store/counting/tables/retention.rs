@@ -21,6 +21,7 @@ use crate::mutant::mutant;
 use crate::store::command::ExpiredPeriods;
 use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::namespace::{NamespaceList, PartScope, Periods, TableKey};
+use crate::wire::calls::history::History;
 
 /// Largest clock skew allowed between gateway and leader.
 pub(super) const CLOCK_SKEW_SECONDS: u64 = 60;
@@ -70,6 +71,25 @@ impl Tables {
         let mark = self.deleted_below.get(&scope.namespace).filter(|mark| **mark <= periods.number(time));
         let was_deleted = mark.is_some_and(|mark| scope.period < *mark) && self.get(key_of(scope)).is_none();
         was_deleted && !mutant!("deleted-periods-are-empty")
+    }
+
+    /// What the shard has forgotten of a namespace.
+    pub(in crate::store) fn history(&self, namespace: NamespaceId) -> History {
+        History {
+            namespace,
+            cleared: self.list.cleared(namespace).unwrap_or_default(),
+            deleted_below: self.deleted_below.get(&namespace).copied().unwrap_or(0),
+            event_times: self.event_times.get(namespace).cloned().unwrap_or_default(),
+        }
+    }
+
+    /// Adds a history from a backup.
+    pub(in crate::store) fn add_history(&mut self, history: &History) {
+        self.event_times.change(history.namespace, |times| times.merge(&history.event_times));
+        if history.deleted_below > 0 {
+            let mark = self.deleted_below.entry(history.namespace).or_default();
+            *mark = history.deleted_below.max(*mark);
+        }
     }
 
     /// The periods that a leader has to delete when the cluster's clock shows `time`. `trusted` gives the time by which

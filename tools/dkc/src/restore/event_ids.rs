@@ -76,18 +76,7 @@ impl IdSender {
         // Only now can the events that the cluster has counted by itself be told from the restored ones.
         self.known += count_known(client, std::mem::take(&mut self.summed)).context("cannot read event ids")?;
 
-        let scope = client.scope();
-        loop {
-            let calls: Vec<_> = std::iter::from_fn(|| self.queue.pop()).take(ROUND_REQUESTS_MAX).collect();
-            if calls.is_empty() {
-                return Ok(());
-            }
-            let results = call_all(client, calls.iter().map(|call| (scope, call.clone().into())));
-            for (call, result) in calls.into_iter().zip(results) {
-                let reply = result.and_then(Answer::into_reply::<RestoreEventIds>);
-                self.queue.replied(call, reply.context("cannot restore event ids")?)?;
-            }
-        }
+        send_queued(client, &mut self.queue)
     }
 
     pub(super) fn report(&self) {
@@ -105,6 +94,22 @@ impl IdSender {
                 "the TTL has passed for {}, so copies may be counted again",
                 counted(HumanCount(self.expired), "event id")
             ));
+        }
+    }
+}
+
+/// Restores all ids of a queue.
+pub(super) fn send_queued(client: &mut Client, queue: &mut IdQueue) -> anyhow::Result<()> {
+    let scope = client.scope();
+    loop {
+        let calls: Vec<_> = std::iter::from_fn(|| queue.pop()).take(ROUND_REQUESTS_MAX).collect();
+        if calls.is_empty() {
+            return Ok(());
+        }
+        let results = call_all(client, calls.iter().map(|call| (scope, call.clone().into())));
+        for (call, result) in calls.into_iter().zip(results) {
+            let reply = result.and_then(Answer::into_reply::<RestoreEventIds>);
+            queue.replied(call, reply.context("cannot restore event ids")?)?;
         }
     }
 }

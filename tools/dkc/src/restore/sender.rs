@@ -124,6 +124,7 @@ impl Sender {
         match content {
             Content::Keys(block) => self.add_keys(client, block),
             Content::Ids(ids) => self.add_ids(client, ids),
+            Content::KeylessIds(_) => Ok(()),
         }
     }
 

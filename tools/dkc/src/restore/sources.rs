@@ -8,7 +8,7 @@ use crate::output::backups;
 use crate::output::keys::escape;
 use crate::warn;
 use anyhow::{Context, bail, ensure};
-use dkc::backup::{Block, IdBlock, Item, Prefer, Reader, Selection, SourceId, Summary};
+use dkc::backup::{Block, IdBlock, Item, KeylessIds, Prefer, Reader, Selection, SourceId, Summary};
 use dkc::types::plural::counted;
 use indicatif::HumanCount;
 use std::io::{BufReader, Seek};
@@ -19,6 +19,8 @@ pub(super) enum Content {
     Keys(Block),
     /// Event ids of the last block, also of keys that are not selected.
     Ids(IdBlock),
+    /// Event ids without a key, also of tables that the options leave out.
+    KeylessIds(KeylessIds),
 }
 
 pub(super) struct Sources<'a> {
@@ -171,6 +173,11 @@ impl<'a> Sources<'a> {
                         each(Content::Keys(block))?;
                     }
                     Item::Ids(ids) => each(Content::Ids(ids))?,
+                    Item::KeylessIds(mut block) => {
+                        self.selection.filter_keyless(SourceId { file: position, range: ranges - 1 }, &mut block);
+                        each(Content::KeylessIds(block))?;
+                    }
+                    Item::History(_) => {}
                     Item::End(_, totals) => {
                         ensure!(totals == summary.totals, changed());
                         break;

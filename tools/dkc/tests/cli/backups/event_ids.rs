@@ -118,16 +118,31 @@ fn a_restore_of_missing_keys_warns_if_it_cannot_resume() {
 }
 
 #[test]
-fn ids_come_from_the_file_that_has_the_count_and_ids_without_a_key_are_reported() {
+fn ids_come_from_the_newest_file_also_if_their_key_was_deleted() {
     let ((from, restore), to) = (Site::with_events(), Site::for_events());
-    from.printed("delete a:1");
-    from.assert_says(0, "backup later.dkc", "1 event id left out: the key does not exist");
-    to.assert_says(0, &format!("{restore} {}", from.path("later.dkc")), "4 event ids restored");
-    assert_eq!(to.deliver(), [5; 5]);
+    from.run_all(&["delete a:1", "-n daily --at 1d delete d"]);
+    from.assert_says(0, "backup later.dkc", "5 event ids backed up");
+    to.assert_says(0, &format!("{restore} {}", from.path("later.dkc")), "2 event ids of deleted or expired keys");
+    assert_eq!(to.deliver(), [0, 5, 5, 0, 5]);
+    assert_eq!(to.printed("incr a:1 5 --id new"), "5\n");
 }
 
 #[test]
-fn a_refusal_is_restored_and_an_expired_key_gets_no_ids() {
+fn a_namespace_without_keys_gets_its_ids_back_in_any_cluster() {
+    let (from, to) = (Site::for_events(), Site::start());
+    let refused = "-n shop incr never 9 --id e --max 5";
+    from.run(4, refused);
+    from.run_all(&[EVENTS[2], "-n shop delete c", "backup night.dkc", "namespace clear shop"]);
+    for site in [&from, &to] {
+        site.printed(&format!("restore {} -n shop", from.path("night.dkc")));
+        site.assert_says(0, EVENTS[2], "already counted");
+        site.assert_says(4, &refused.replace("5", "99"), "already refused");
+        assert_eq!(site.printed("-n shop list"), "");
+    }
+}
+
+#[test]
+fn a_refusal_and_the_ids_of_an_expired_key_are_restored() {
     let (from, to) = (Site::start(), Site::start());
     let [brief, refused, expiring] = ["incr a --id 1 --id-ttl 1h", "incr a 9 --id 2 --max 5", "incr b --id 3"];
     from.run_all(&[brief, expiring, "expire b 1h"]);
@@ -137,7 +152,7 @@ fn a_refusal_is_restored_and_an_expired_key_gets_no_ids() {
     to.assert_says(0, &format!("restore {}", from.path("night.dkc")), "the TTL has passed for 1 event id");
     to.run_all(&["incr a -100", expiring]);
     to.run(refusal, refused);
-    assert_eq!(to.printed("list --sorted"), "a\t-99\nb\t1\n");
+    assert_eq!(to.printed("list --sorted"), "a\t-99\n");
 }
 
 #[test]
