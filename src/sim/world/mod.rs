@@ -397,7 +397,7 @@ impl World {
         self.write_without_time()?;
         self.fill_windows()?;
         self.repair_clocks();
-        self.await_sweeps()?;
+        self.redeliver_around(World::await_sweeps)?;
         if let Some(lost) = self.lost {
             self.replace_lost(lost)?;
             return self.check_at_end();

@@ -7,6 +7,7 @@ use crate::sim::workload::{ClientRequest, CountersAsked};
 use crate::types::ids::{NamespaceId, ShardId, UnixSeconds};
 use crate::types::namespace::{Namespace, NamespaceChange, Periods, Scope};
 use crate::types::session::SESSION_NAMESPACE_MARK;
+use crate::types::update::Update;
 use crate::wire::client::{NamespacesRequest, Reply};
 
 /// Names of namespaces.
@@ -162,6 +163,27 @@ impl World {
         let at = UnixSeconds(self.wall_seconds().saturating_sub(back).max(1));
         let start = if name == DAYS { day_start(at) } else { at };
         CountersAsked { period: Some(periods.number(start)), scope: Scope { namespace: id, at: Some(at) }, ..plain }
+    }
+
+    /// Sends an event with the shortest TTL before `sweep`. Afterwards it is sent again, with that TTL and with a long one.
+    pub(super) fn redeliver_around(&mut self, sweep: fn(&mut World) -> Result<(), String>) -> Result<(), String> {
+        let periodic =
+            self.namespaces.iter().filter(|one| one.name != DAYS).find_map(|one| Some((one.id, one.periods?)));
+        let Some((namespace, periods)) = periodic.filter(|_| self.workload.has_events()) else { return sweep(self) };
+        let at = UnixSeconds(self.wall_seconds().saturating_sub(1).max(1));
+        let counters =
+            CountersAsked { namespace, period: Some(periods.number(at)), scope: Scope { namespace, at: Some(at) } };
+        let deliver = |world: &mut World, ttl_seconds| {
+            let (items, ids) = (vec![(world.workload.keys()[0].clone(), 1)], vec![b"redelivered".to_vec()]);
+            world.ask(0, counters, ClientRequest::Events { items, ids, update: Update::Add, ttl_seconds });
+            world.fast_forward("an event is not answered", |world| world.raw_clients[0].waiting.is_empty())
+        };
+        deliver(self, 1)?;
+        let due = self.now.plus(2_000_000);
+        self.fast_forward("time does not pass", |world| world.now > due)?;
+        sweep(self)?;
+        deliver(self, 1)?;
+        deliver(self, 86_400)
     }
 
     /// A request was answered. Clients learn of namespaces from that.
