@@ -242,7 +242,7 @@ fn any_length(bytes: &[u8], start: usize, error: RespError) -> Result<Option<(i6
     }
 }
 
-/// An integer as Redis writes it: digits, perhaps behind a minus sign.
+/// An integer as Redis writes it: digits without leading zeros, and a minus sign only before a negative number.
 #[must_use]
 pub fn number(text: &[u8]) -> Option<i64> {
     let (digits, is_negative) = text.strip_prefix(b"-").map_or((text, false), |digits| (digits, true));
@@ -251,10 +251,12 @@ pub fn number(text: &[u8]) -> Option<i64> {
         let digit = Some(byte.wrapping_sub(b'0')).filter(|digit| *digit < 10)?;
         number.checked_mul(10)?.checked_sub(i64::from(digit))
     })?;
-    if digits.is_empty() {
-        return None;
+    match digits {
+        [] => None,
+        [b'0', ..] => (text.len() == 1).then_some(0),
+        _ if is_negative => Some(negative),
+        _ => negative.checked_neg(),
     }
-    if is_negative { Some(negative) } else { negative.checked_neg() }
 }
 
 /// Whether the first word of a line has a byte that no name of a command has. The line need not be whole.
@@ -519,6 +521,7 @@ mod tests {
         for text in ["", "-", "+1", "1 ", "1.5", "--1", "9223372036854775808", "-9223372036854775809", "\u{663}"] {
             assert_eq!(number(text.as_bytes()), None, "{text}");
         }
+        assert_eq!(["01", "00", "-0", "-01"].map(|text| number(text.as_bytes())), [None; 4]);
     }
 
     #[test]

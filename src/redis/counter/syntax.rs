@@ -94,14 +94,9 @@ pub(in crate::redis) fn parse<'a>(name: &str, words: &[&'a [u8]]) -> Result<(&'a
 
 pub(in crate::redis) const ONE_KEY: &str = "a transaction or a script can use only one key";
 
-/// A number that is written as Redis writes it: without leading zeros, and without a sign before 0.
-pub(in crate::redis) fn canonical(word: &[u8]) -> Option<i64> {
-    number(word).filter(|number| itoa::Buffer::new().format(*number).as_bytes() == word)
-}
-
 /// The value of `SET`. `GET` has to return the same bytes.
 fn count(word: &[u8]) -> Result<i64, Rejection> {
-    canonical(word).ok_or_else(|| unsupported("values are 64-bit integers, without leading zeros or spaces"))
+    number(word).ok_or_else(|| unsupported("values are 64-bit integers, without leading zeros or spaces"))
 }
 
 /// How a time is given.
@@ -124,7 +119,7 @@ impl Unit {
 
     /// A time that may be in the past.
     fn any(self, word: &[u8], command: &str) -> Result<Expiry, Rejection> {
-        let millis = canonical(word).ok_or(invalid(NOT_A_NUMBER))?.checked_mul(self.millis);
+        let millis = number(word).ok_or(invalid(NOT_A_NUMBER))?.checked_mul(self.millis);
         match millis.ok_or_else(|| invalid_time(command))? {
             millis if self.is_absolute && millis <= DEADLINE_MILLIS_MAX as i64 => Ok(Expiry::At(millis)),
             millis if !self.is_absolute && millis <= TTL_MILLIS_MAX => Ok(Expiry::In(millis)),

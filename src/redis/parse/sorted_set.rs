@@ -173,7 +173,8 @@ fn range(mut rest: WordsOf<'_>, mut is_reverse: bool) -> Result<RankRange, Refus
 fn score(words: &mut WordsOf<'_>) -> Result<i64, Refusal> {
     let word = words.next().unwrap_or_default();
     let float = || std::str::from_utf8(word).ok()?.parse::<f64>().ok().filter(|float| !float.is_nan());
-    match number(word) {
+    // Unlike other integers, a score may have leading zeros.
+    match number(word).or_else(|| std::str::from_utf8(word).ok()?.parse().ok()) {
         Some(whole) => Ok(whole),
         None => match float() {
             Some(float) if float.fract() == 0.0 && float.abs() < -(i64::MIN as f64) => Ok(float as i64),

@@ -32,9 +32,10 @@ use sha1::{Digest, Sha1};
 
 use super::counter::command::Returned;
 use super::counter::key::{Key, Stop};
-use super::counter::syntax::{Rejection, canonical};
+use super::counter::syntax::Rejection;
 use super::words::{NOT_A_NUMBER, Refusal, is, is_valid_key, readable};
 use crate::types::keys::PackedKeys;
+use crate::wire::resp;
 use cache::ScriptCache;
 pub(super) use limits::{ABORTED_AT, STEPS_MAX, refusal, too_long};
 use limits::{ARGUMENTS_MAX, LoadError, SOURCE_BYTES_MAX};
@@ -69,7 +70,7 @@ impl<'a, 'w> ScriptCall<'a, 'w> {
             return Err(no_script());
         }
 
-        let key_count = match usize::try_from(canonical(key_count).ok_or(invalid(NOT_A_NUMBER))?) {
+        let key_count = match usize::try_from(resp::number(key_count).ok_or(invalid(NOT_A_NUMBER))?) {
             Ok(count) if count <= arguments.len() => count,
             Ok(_) => return Err(invalid("ERR Number of keys can't be greater than number of args")),
             Err(_) => return Err(invalid("ERR Number of keys can't be negative")),

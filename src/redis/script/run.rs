@@ -14,6 +14,7 @@ use crate::redis::counter::command::Returned;
 use crate::redis::counter::key::{Key, Stop};
 use crate::redis::counter::syntax::{self, ONE_KEY, Rejection};
 use crate::types::keys::PackedKeys;
+use crate::wire::resp;
 
 /// A value of this many bytes counts as one more step, because it may be copied or searched.
 const BYTES_PER_STEP: usize = 64;
@@ -227,7 +228,7 @@ impl<'a> Run<'a, '_> {
             }
             (Value::Text(left), Value::Text(right)) => left == right,
             (Value::Digits(count), Value::Text(text)) | (Value::Text(text), Value::Digits(count)) => {
-                match syntax::canonical(text) {
+                match resp::number(text) {
                     Some(number) => self.key.classify(*count, |count| count.cmp(&number))?.is_eq(),
                     None => false,
                 }

@@ -235,9 +235,11 @@ fn refusals_say_why_and_are_counted_by_name() {
 }
 
 #[test]
-fn numbers_may_be_written_in_other_ways() {
-    let said = talk(&["incrby a 007", "incrby a -0", "zincrby s 1e17 m"]);
-    assert_eq!(said, [":7 ", ":7 ", "$18 100000000000000000 "]);
+fn only_scores_may_be_written_in_other_ways() {
+    let said = talk(&["incrby a 01", "incrby a 00", "incrby a -0"]);
+    assert_eq!(said, ["-ERR value is not an integer or out of range "; 3]);
+    let said = talk(&["incrby a 0", "zincrby s 1e17 m", "zincrby s 09007199254740993 n"]);
+    assert_eq!(said, [":0 ", "$18 100000000000000000 ", "$16 9007199254740993 "]);
 }
 
 #[test]
