@@ -107,7 +107,8 @@ impl Exported {
                 rest = matchers(after).1;
             }
         }
-        unknown.extend(used.into_iter().filter(|label| !known.contains(label)));
+        // Prometheus renames a label if the target has one of the same name.
+        unknown.extend(used.into_iter().filter(|label| !known.contains(label.trim_start_matches("exported_"))));
         unknown
     }
 }
@@ -180,4 +181,12 @@ fn the_dashboard_uses_what_is_exported() {
         let (query, label) = call.and_then(|call| call.rsplit_once(", ")).expect("label_values(QUERY, LABEL)");
         assert_eq!(exported.unknown_names(query, &[split_word(label).0]), [""; 0], "{query}");
     }
+}
+
+/// On Kubernetes, each target has a label `namespace` of its own.
+#[test]
+fn queries_group_by_both_names_of_the_namespace_label() {
+    let lists = [ALERTS, DASHBOARD].into_iter().flat_map(|text| text.split("by (").skip(1));
+    let lists = lists.filter_map(|rest| Some(rest.split_once(')')?.0)).filter(|list| list.contains("namespace"));
+    assert_eq!(lists.collect::<BTreeSet<_>>(), ["namespace, exported_namespace"].into());
 }
