@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
+use crate::output_file::sync_name;
+
 /// Permissions: the log contains all keys of clients, so only the server's user may read it.
 const DIRECTORY_MODE: u32 = 0o700;
 
@@ -26,16 +28,10 @@ pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
         }
         made => made,
     };
-    let existed = match made {
-        Ok(()) => false,
-        Err(e) if e.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => true,
-        Err(e) => return Err(e),
-    };
-    match File::open(parent) {
-        // An administrator created the directory below one that we may enter but not read. Its durability is up to
-        // them.
-        Err(e) if existed && e.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        opened => opened?.sync_all(),
+    match made {
+        Err(e) if e.kind() != io::ErrorKind::AlreadyExists || !path.is_dir() => Err(e),
+        // The parent may be one that we may enter but not read, or on a file system without fsync, such as squashfs.
+        _ => sync_name(path, &File::open(path)?),
     }
 }
 
@@ -55,5 +51,12 @@ mod tests {
                 assert_eq!(mode & 0o777, DIRECTORY_MODE, "{}", created.display());
             }
         }
+    }
+
+    /// Like squashfs, procfs cannot sync a directory.
+    #[test]
+    fn a_mount_point_may_be_in_a_directory_that_cannot_be_synced() {
+        assert!(File::open("/proc").expect("it is mounted").sync_all().is_err());
+        create_directory(Path::new("/proc/self")).expect("it exists");
     }
 }
