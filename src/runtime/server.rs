@@ -74,7 +74,7 @@ use crate::store::output::Broadcast;
 use crate::store::peer::handshake::PeerHello;
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{FormatLevel, Micros, NodeId, StoreId};
-use crate::types::limits::{SERVICE_START_MICROS_MAX, SHUTDOWN_MICROS_MAX};
+use crate::types::limits::SHUTDOWN_MICROS_MAX;
 use crate::types::location::{StoreAddress, StoreLocation};
 use checks::BackEnds;
 use descriptors::{ClientShare, ClusterShape};
@@ -137,11 +137,11 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
 
     refuse_foreign_directory(&config.data_dir)?;
     // Held until the process ends: threads of stores may still write after this function has returned.
-    std::mem::forget(DirectoryLock::acquire_notifying(&config.data_dir, || manager.extend_timeout())?);
+    std::mem::forget(DirectoryLock::acquire(&config.data_dir)?);
     permissions::check_writable(&config.data_dir)?;
     migration::refuse_beside_older_nodes(&config.data_dir)?;
     check_node_file(&config.data_dir);
-    if !rebuild::resume(&config.data_dir, &mut |time| pause_until_signal(&event_receiver, &manager, time))? {
+    if !rebuild::resume(&config.data_dir, &mut |time| pause_until_signal(&event_receiver, time))? {
         return Ok(());
     }
 
@@ -156,7 +156,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
         return Ok(());
     }
 
-    let Some(prepared) = Prepared::new(config, node, &event_receiver, &manager)? else { return Ok(()) };
+    let Some(prepared) = Prepared::new(config, node, &event_receiver)? else { return Ok(()) };
     let Prepared {
         mut node,
         nodes,
@@ -254,12 +254,7 @@ struct Prepared {
 
 impl Prepared {
     /// Makes the checks, binds the ports, and lets the cluster admit a new node. `None` if a signal came first.
-    fn new(
-        config: &Config,
-        mut node: Node,
-        events: &Receiver<ServerEvent>,
-        manager: &ServiceManager,
-    ) -> Result<Option<Prepared>, ServeError> {
+    fn new(config: &Config, mut node: Node, events: &Receiver<ServerEvent>) -> Result<Option<Prepared>, ServeError> {
         let data_dir = &config.data_dir;
         let mut nodes = nodes_file::read(data_dir).unwrap_or_else(|why| {
             tracing::warn!(why, "starting with the nodes that the cluster was created with");
@@ -288,7 +283,7 @@ impl Prepared {
             tracing::warn!("{warning}");
         }
 
-        let network = NetworkWait { micros_max: config.network_wait_micros, events, manager };
+        let network = NetworkWait { micros_max: config.network_wait_micros, events };
         let Some(ports) = network.retry(|| Ports::bind(config, &node))? else { return Ok(None) };
         ports.warn_of_loopback_names(config);
         let bound = bound_addresses(&ports.clients)?;
@@ -308,7 +303,7 @@ impl Prepared {
 
         if node.awaits_admission() {
             match join::await_admission(&mut node, data_dir, &description, &mut |time| {
-                pause_until_signal(events, manager, time)
+                pause_until_signal(events, time)
             })? {
                 Some(admitted) => nodes = admitted,
                 None => return Ok(None),
@@ -555,8 +550,7 @@ impl Server {
         let mut without_log = self.threads.len();
         let mut missing = self.threads.len();
         while missing > 0 {
-            match self.next_event(Some(self.clock.now().plus(SERVICE_START_MICROS_MAX / 3)))? {
-                None => self.manager.extend_timeout(),
+            match self.next_event(None)? {
                 Some(ServerEvent::LogCreated(_)) => {
                     without_log -= 1;
                     if without_log == 0 && !self.node.opened {

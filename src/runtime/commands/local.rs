@@ -151,6 +151,7 @@ pub fn run(wanted: &Local) -> Result<(), ServeError> {
     let tell = move |_| drop(signals.send(NodeEvent::Signal));
     handle_signals(tell).map_err(|error| ServeError::Process("listen for signals", error))?;
 
+    let mut manager = ServiceManager::from_process();
     let _lock = DirectoryLock::acquire(&wanted.data_dir)?;
     let (cluster, _reserved) = prepare(wanted)?;
 
@@ -177,7 +178,6 @@ pub fn run(wanted: &Local) -> Result<(), ServeError> {
     }
 
     print_to_stdout(&greeting(&cluster, &nodes));
-    let manager = ServiceManager::from_process();
     manager.notify_ready();
     nodes.supervise(&event_receiver);
 

@@ -20,8 +20,6 @@ pub(crate) const LOCK_FILE: &str = "LOCK";
 const EXIT_WAIT_MAX: Duration = Duration::from_secs(120);
 /// How often the lock is tried meanwhile.
 const EXIT_POLL: Duration = Duration::from_millis(10);
-/// How often the caller is told meanwhile that the wait goes on.
-const NOTIFY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Locks a data directory until it is dropped.
 #[derive(Debug)]
@@ -46,11 +44,6 @@ impl DirectoryLock {
     /// # Errors
     /// If another process holds it, or the file system refuses.
     pub fn acquire(directory: &Path) -> Result<DirectoryLock, LockError> {
-        DirectoryLock::acquire_notifying(directory, || {})
-    }
-
-    /// Like [`DirectoryLock::acquire`]. Calls `on_wait` every second while it waits for a killed server to end.
-    pub(crate) fn acquire_notifying(directory: &Path, on_wait: impl FnMut()) -> Result<DirectoryLock, LockError> {
         let path = directory.join(LOCK_FILE);
         let failed = |action, path: &Path| {
             let path = path.to_path_buf();
@@ -67,7 +60,7 @@ impl DirectoryLock {
             .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
             .open(&path)
             .map_err(failed("open", &path))?;
-        lock(&file, directory, &path, is_exiting, on_wait)?;
+        lock(&file, FlockOperation::NonBlockingLockExclusive, directory, &path, is_exiting)?;
         // Only for error messages. On a full disk there may be no room for it. Other content is another program's.
         if fs::read(&path).is_ok_and(|content| content.iter().all(|byte| b"0123456789\n\0".contains(byte))) {
             let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
@@ -84,7 +77,7 @@ impl DirectoryLock {
         let path = directory.join(LOCK_FILE);
         match File::open(&path) {
             Ok(file) => {
-                lock(&file, directory, &path, is_exiting, || {})?;
+                lock(&file, FlockOperation::NonBlockingLockExclusive, directory, &path, is_exiting)?;
                 Ok(Some(DirectoryLock { _file: file }))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -94,23 +87,22 @@ impl DirectoryLock {
 }
 
 /// Locks `file`, which is at `path` and has the process id of its holder. Waits only for a holder that is exiting, for
-/// at most [`EXIT_WAIT_MAX`], and calls `on_wait` regularly meanwhile.
+/// at most [`EXIT_WAIT_MAX`].
 fn lock(
     file: &File,
+    operation: FlockOperation,
     directory: &Path,
     path: &Path,
-    is_exiting: fn(u32) -> bool,
-    mut on_wait: impl FnMut(),
+    mut is_exiting: impl FnMut(u32) -> bool,
 ) -> Result<(), LockError> {
     let since = Instant::now();
     let mut is_logged = false;
-    let mut notify_after = Duration::ZERO;
     loop {
         // The holder is read before the attempt. If it ends in between, it has released the lock.
         let holder = fs::read_to_string(path).unwrap_or_default();
-        let will_be_free = holder.trim().parse().is_ok_and(is_exiting) && since.elapsed() < EXIT_WAIT_MAX;
+        let will_be_free = holder.trim().parse().is_ok_and(&mut is_exiting) && since.elapsed() < EXIT_WAIT_MAX;
 
-        match flock(file, FlockOperation::NonBlockingLockExclusive) {
+        match flock(file, operation) {
             Ok(()) => return Ok(()),
             Err(Errno::WOULDBLOCK) if will_be_free => {
                 if !std::mem::replace(&mut is_logged, true) {
@@ -118,10 +110,6 @@ fn lock(
                         process = holder.trim(),
                         "waiting for the killed server of this data directory to end"
                     );
-                }
-                if since.elapsed() >= notify_after {
-                    notify_after += NOTIFY_INTERVAL;
-                    on_wait();
                 }
                 std::thread::sleep(EXIT_POLL);
             }
@@ -181,13 +169,19 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_for_a_killed_server_is_announced() {
+    fn a_killed_server_is_awaited() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         // Without a real process: a child would share the locks and sockets of all other tests until it has started.
         let mut held = Some(DirectoryLock::acquire(directory.path()).expect("locked"));
         let path = directory.path().join(LOCK_FILE);
         let file = File::open(&path).expect("it is there");
-        lock(&file, directory.path(), &path, |_| true, || held = None).expect("released during the wait");
+        let mut attempts = 0;
+        let is_exiting = |_| {
+            attempts += 1;
+            held.take_if(|_| attempts == 3);
+            true
+        };
+        lock(&file, FlockOperation::NonBlockingLockExclusive, directory.path(), &path, is_exiting).expect("released");
     }
 
     #[test]

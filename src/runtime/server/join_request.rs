@@ -9,7 +9,6 @@ use crate::client::{ClientError, Credentials, Options};
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
 use crate::runtime::os::clock::Clock;
-use crate::runtime::os::sd_notify::ServiceManager;
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::sessions::secrets::Secrets;
 use crate::sessions::token::SessionSecret;
@@ -25,8 +24,7 @@ pub(super) const RETRY_MICROS_MAX: u64 = 2_000_000;
 pub(super) type Pause<'a> = &'a mut dyn FnMut(Duration) -> bool;
 
 /// A [`Pause`] of a starting server, which a signal ends.
-pub(super) fn pause_until_signal(events: &Receiver<ServerEvent>, manager: &ServiceManager, time: Duration) -> bool {
-    manager.extend_timeout();
+pub(super) fn pause_until_signal(events: &Receiver<ServerEvent>, time: Duration) -> bool {
     let Ok(ServerEvent::Signal(signal)) = events.recv_timeout(time) else { return true };
     tracing::info!(signal, "stopped before the cluster admitted this node; joining continues at the next startup");
     false

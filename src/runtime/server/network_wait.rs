@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use crate::runtime::net::ListenError;
 use crate::runtime::os::clock::Clock;
-use crate::runtime::os::sd_notify::ServiceManager;
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::server::serve_error::ServeError;
 use crate::types::ids::Micros;
@@ -21,7 +20,6 @@ pub(crate) struct NetworkWait<'a> {
     /// How long it takes at most (`--network-wait`).
     pub(crate) micros_max: u64,
     pub(crate) events: &'a Receiver<ServerEvent>,
-    pub(crate) manager: &'a ServiceManager,
 }
 
 impl NetworkWait<'_> {
@@ -42,7 +40,6 @@ impl NetworkWait<'_> {
                 let seconds_left = self.micros_max.saturating_sub(clock.now().0).div_ceil(1_000_000);
                 tracing::warn!(%error, seconds_left, "waiting for the network (--network-wait)");
             }
-            self.manager.extend_timeout();
             if let Ok(ServerEvent::Signal(signal)) = self.events.recv_timeout(RETRY_PAUSE) {
                 tracing::info!(signal, "stopped while waiting for the network");
                 return Ok(None);
@@ -58,7 +55,6 @@ fn may_be_late(error: &ServeError) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::net::UnixDatagram;
     use std::sync::mpsc::channel;
 
     use crate::runtime::server::network_wait::*;
@@ -68,26 +64,19 @@ mod tests {
     }
 
     #[test]
-    fn a_late_name_and_a_late_address_are_awaited_and_the_service_manager_is_told() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("notify");
-        let listening = UnixDatagram::bind(&path).expect("bound");
-        listening.set_nonblocking(true).expect("a socket");
-        let ((_signals, events), manager) = (channel(), ServiceManager::at(Some(path.into())));
+    fn a_late_name_and_a_late_address_are_awaited() {
+        let (_signals, events) = channel();
         let unassigned = ListenError::NotOurs { address: ([127, 0, 0, 1], 1).into(), setting: "--listen" };
         let mut results = [Err(unresolved()), Err(unassigned.into()), Ok(7)].into_iter();
-        let wait = NetworkWait { micros_max: u64::MAX, events: &events, manager: &manager };
+        let wait = NetworkWait { micros_max: u64::MAX, events: &events };
         assert_eq!(wait.retry(|| results.next().expect("no further attempt")).expect("bound"), Some(7));
-        let mut text = [0; 64];
-        listening.recv(&mut text).expect("it was told");
-        assert!(text.starts_with(b"EXTEND_TIMEOUT_USEC="));
     }
 
     #[test]
     fn the_wait_ends_with_its_time_with_another_error_or_with_a_signal() {
-        let ((signals, events), manager) = (channel(), ServiceManager::at(None));
+        let (signals, events) = channel();
         let retry = |micros_max, error: fn() -> ServeError| {
-            NetworkWait { micros_max, events: &events, manager: &manager }.retry(|| Err::<(), _>(error()))
+            NetworkWait { micros_max, events: &events }.retry(|| Err::<(), _>(error()))
         };
         assert!(matches!(retry(1, unresolved), Err(ServeError::Address(..))));
         assert!(matches!(retry(u64::MAX, || ServeError::Certificate(String::new())), Err(ServeError::Certificate(_))));
