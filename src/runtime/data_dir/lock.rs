@@ -68,8 +68,8 @@ impl DirectoryLock {
         Ok(DirectoryLock { _file: file })
     }
 
-    /// Locks a data directory and writes nothing, not even the process id. `None` if it has no lock file, because then
-    /// no server has ever used it.
+    /// Locks a data directory against writers, and writes nothing, not even the process id. `None` if it has no lock
+    /// file, because then no server has ever used it.
     ///
     /// # Errors
     /// If another process holds it, or the file system refuses.
@@ -77,7 +77,8 @@ impl DirectoryLock {
         let path = directory.join(LOCK_FILE);
         match File::open(&path) {
             Ok(file) => {
-                lock(&file, FlockOperation::NonBlockingLockExclusive, directory, &path, is_exiting)?;
+                // On NFS, an exclusive lock would need a descriptor that is open for writing.
+                lock(&file, FlockOperation::NonBlockingLockShared, directory, &path, is_exiting)?;
                 Ok(Some(DirectoryLock { _file: file }))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -192,9 +193,8 @@ mod tests {
         drop(DirectoryLock::acquire(parent.path()).expect("locked"));
         let before = fs::read(parent.path().join(LOCK_FILE)).expect("it is there");
         let look = DirectoryLock::acquire_read_only(parent.path()).expect("free").expect("there is a file");
-        assert!(
-            DirectoryLock::acquire(parent.path()).is_err() && DirectoryLock::acquire_read_only(parent.path()).is_err()
-        );
+        assert!(DirectoryLock::acquire(parent.path()).is_err());
+        DirectoryLock::acquire_read_only(parent.path()).expect("readers share the lock");
         assert_eq!(fs::read(parent.path().join(LOCK_FILE)).expect("it is there"), before);
         drop(look);
         let _server = DirectoryLock::acquire(parent.path()).expect("free again");
