@@ -8,7 +8,7 @@ use dkc::types::limits::ADMIN_CONNECTIONS_MAX;
 use crate::harness::server::{ReservedAddress, Server, await_that, bare_command_of, dkc};
 
 /// Sends a request and returns the status code and the body.
-fn ask(address: &str, request: &str) -> (u16, String) {
+pub(crate) fn ask(address: &str, request: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).expect("it listens");
     stream.write_all(request.as_bytes()).expect("it reads");
     let mut answer = String::new();

@@ -104,7 +104,8 @@ fn keys_need_the_right_read_in_their_namespace() {
     assert_eq!([&salaries, &missing, DEFAULT_KEYS].map(|path| code(path, reader)), [404; 3]);
     await_text(&server, "/console/namespaces", reader, "\r\n\r\n[{\"id\":1,\"name\":\"views\"}]");
     await_text(&server, &views, reader, "\"highest\"");
-    let cluster = await_text(&server, "/console/cluster", None, "All 2 shards have a leader");
+    assert_eq!([None, reader].map(|token| code("/console/cluster", token)), [401, 403]);
+    let cluster = await_text(&server, "/console/cluster", monitor, "All 2 shards have a leader");
     assert!(!cluster.contains("salaries"), "{cluster}");
     dkc("user drop web");
     assert_eq!(code(&views, reader), 401);

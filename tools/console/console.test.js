@@ -190,12 +190,12 @@ test("a secure node", async (t) => {
     };
     const has = async (/** @type {RegExp} */ text) => text.test((await page.locator("main").textContent()) ?? "");
 
-    await t.test("shows no keys without the read permission", async () => {
+    await t.test("shows no status without a login, and no keys without the read permission", async () => {
         await page.goto(url);
-        await shows(page, "#login", "Viewing keys requires the read permission");
-        await shows(page, ".banner.good", "the node is reachable");
+        await shows(page, "#login", "Viewing the status requires the monitor permission");
         await checkLayout(page, "sign-in");
         await signIn(monitor);
+        await shows(page, ".banner.good", "the node is reachable");
         await shows(page, "#login", "This user does not have the read permission");
         assert.ok(!(await has(/views|salaries/)));
     });
@@ -210,6 +210,8 @@ test("a secure node", async (t) => {
     });
 
     await t.test("shows each memory quota, and what to do when one is reached", async () => {
+        await signIn(monitor);
+        await shows(page, ".banner.good", "the node is reachable");
         assert.ok(await page.locator("#quotas").isHidden());
         const set = (/** @type {string[]} */ ...quotas) =>
             cluster.dkc("cluster", "set", ...quotas.map((quota) => `--memory-quota=${quota}`));

@@ -1,11 +1,13 @@
 //! Who may use the admin port.
 //!
-//! | request | open port | secure port |
-//! |---|---|---|
-//! | `/livez` or `/readyz` without `verbose` | answered | answered; without a login only `ok` or `failed` |
-//! | any other, without a token | answered, and counted as anonymous | refused |
-//! | with a token, in plain text | as over TLS, and counted as anonymous | refused |
-//! | with a token, over TLS | needs the right `monitor` | needs the right `monitor` |
+//! The port needs a token if the client port is secure. It also needs TLS if other machines can reach it.
+//!
+//! | request | open | needs a token | needs a token and TLS |
+//! |---|---|---|---|
+//! | `/livez` or `/readyz` without `verbose` | answered | without a login only `ok` or `failed` | the same |
+//! | any other, without a token | answered, and counted as anonymous | refused | refused |
+//! | with a token, in plain text | as over TLS, and counted as anonymous | as over TLS | refused |
+//! | with a token, over TLS | needs the right `monitor` | the same | the same |
 //!
 //! The routes of the [console](super::console) have policies of their own.
 //!
@@ -27,10 +29,10 @@ use crate::store::peer::handshake::PortSecurity;
 use crate::types::ids::Micros;
 use crate::types::user::{Right, Token};
 
-/// An admin port is secure if the client port is, and other machines can reach it.
+/// Whether an admin port at this address accepts tokens only over TLS.
 #[must_use]
-pub fn port_security(client_port: PortSecurity, address: SocketAddr) -> PortSecurity {
-    if address.ip().is_loopback() { PortSecurity::Open } else { client_port }
+pub fn needs_tls(client_port: PortSecurity, address: SocketAddr) -> bool {
+    client_port == PortSecurity::Secure && !address.ip().is_loopback()
 }
 
 /// What the admin port checks tokens against. The main thread keeps it up to date.
@@ -101,27 +103,32 @@ enum Refusal {
 /// Decides about the requests of the admin port.
 #[derive(Debug)]
 pub struct AccessControl {
-    is_secure: bool,
+    needs_tls: bool,
     logins: Arc<Logins>,
     audit_trail: RefCell<AuditTrail>,
     security: Arc<Security>,
 }
 
 impl AccessControl {
-    /// For a secure port, or an open one.
+    /// For a port that accepts tokens only over TLS, or also in plain text.
     #[must_use]
-    pub fn new(port: PortSecurity, logins: Arc<Logins>, security: Arc<Security>) -> AccessControl {
-        AccessControl { is_secure: port == PortSecurity::Secure, logins, audit_trail: RefCell::default(), security }
+    pub fn new(needs_tls: bool, logins: Arc<Logins>, security: Arc<Security>) -> AccessControl {
+        AccessControl { needs_tls, logins, audit_trail: RefCell::default(), security }
     }
 
     /// Whether the port accepts only TLS.
-    pub(super) fn is_secure(&self) -> bool {
-        self.is_secure
+    pub(super) fn needs_tls(&self) -> bool {
+        self.needs_tls
+    }
+
+    /// Whether the port shows names only after a login. Other users of the machine can reach loopback, too.
+    pub(super) fn needs_token(&self) -> bool {
+        self.security.client_port == PortSecurity::Secure
     }
 
     /// Checks a request for metrics, status or health. The error is its response.
     pub(super) fn check(&self, now: Micros, request: &HttpRequest, client: &Client) -> Result<Grant, Response> {
-        let policy = Policy { needs_token: self.is_secure, right: Some(Right::Monitor) };
+        let policy = Policy { needs_token: self.needs_token(), right: Some(Right::Monitor) };
         if !matches!(&request.path[..], "/livez" | "/readyz") || request.is_verbose {
             return self.authorize(now, request, client, policy).map(|_| Grant::Monitor);
         }
@@ -135,7 +142,7 @@ impl AccessControl {
         if !matches!(refusal, Refusal::PlainText(None) | Refusal::NoToken) {
             self.audit(now, &refusal, client);
         }
-        Ok(if self.is_secure { Grant::Probe } else { Grant::Monitor })
+        Ok(if self.needs_token() { Grant::Probe } else { Grant::Monitor })
     }
 
     /// Checks a request against a policy, and returns its user, if it has one. The error is its response.
@@ -148,10 +155,10 @@ impl AccessControl {
     ) -> Result<Option<Identity>, Response> {
         let user = self.check_login(request, client, policy).map_err(|refusal| {
             self.audit(now, &refusal, client);
-            refusal.response(policy.right.unwrap_or(Right::Monitor))
+            refusal.response(policy.right.unwrap_or(Right::Monitor), self.needs_tls)
         })?;
         self.audit_login(now, user.as_ref(), client);
-        if user.is_none() || !client.is_encrypted {
+        if !self.needs_token() && (user.is_none() || !client.is_encrypted) {
             self.security.count_anonymous();
         }
         Ok(user)
@@ -168,7 +175,7 @@ impl AccessControl {
             },
         };
         match login {
-            _ if self.is_secure && !client.is_encrypted => {
+            _ if self.needs_tls && !client.is_encrypted => {
                 Err(Refusal::PlainText(login.and_then(Result::ok).map(|user| user.name)))
             }
             None if policy.needs_token => Err(Refusal::NoToken),
@@ -195,11 +202,12 @@ impl AccessControl {
 
 impl Refusal {
     /// `right` is what the route needs.
-    fn response(&self, right: Right) -> Response {
+    fn response(&self, right: Right, needs_tls: bool) -> Response {
         let right = right.name();
+        let scheme = if needs_tls { "https:// and " } else { "" };
         let remedy = format!(
-            "use https:// and the header `Authorization: Bearer TOKEN`. `dkc user create NAME --may {right}` prints a \
-             token and the CA certificate. Only /livez and /readyz need neither"
+            "use {scheme}the header `Authorization: Bearer TOKEN`. `dkc user create NAME --may {right}` prints a token \
+             and the CA certificate. Only /livez and /readyz need no login"
         );
         let (code, text) = match self {
             Refusal::PlainText(_) => (403, format!("this port needs TLS and a login: {remedy}")),
@@ -246,9 +254,20 @@ mod tests {
 
     /// What a request may see, or the status code of its refusal; and whether it was counted as anonymous.
     fn check(port: PortSecurity, is_encrypted: bool, path: &str, token: &str) -> (Result<Grant, u16>, bool) {
+        check_at("0.0.0.0:9400", port, is_encrypted, path, token)
+    }
+
+    fn check_at(
+        address: &str,
+        port: PortSecurity,
+        is_encrypted: bool,
+        path: &str,
+        token: &str,
+    ) -> (Result<Grant, u16>, bool) {
+        let needs_tls = needs_tls(port, address.parse().expect("an address"));
         let logins = Logins::new(vec![SECRET], ClusterState::of_one_node());
         let security = Security::for_tests(port);
-        let access = AccessControl::new(port, Arc::new(logins), Arc::clone(&security));
+        let access = AccessControl::new(needs_tls, Arc::new(logins), Arc::clone(&security));
         let header = if token.is_empty() { String::new() } else { format!("Authorization: Bearer {token}\r\n") };
         let request =
             parse(format!("GET {path} HTTP/1.1\r\n{header}\r\n").as_bytes()).expect("valid").expect("complete");
@@ -287,6 +306,25 @@ mod tests {
                 assert_eq!(check(is_encrypted, path, token), Ok(Grant::Probe));
             }
             assert_eq!(check(true, path, &valid), Ok(Grant::Monitor));
+        }
+    }
+
+    #[test]
+    fn on_loopback_a_secure_server_needs_a_token_but_no_tls() {
+        let [valid, _, wrong, _] = tokens();
+        for (address, is_encrypted) in [("127.0.0.1:9400", false), ("127.0.0.1:9400", true), ("[::1]:9400", false)] {
+            let check = |path, token: &str| check_at(address, PortSecurity::Secure, is_encrypted, path, token);
+            for path in ["/", "/metrics", "/status", "/livez?verbose", "/readyz?verbose"] {
+                let results = [&valid[..], "", &wrong, "of-a-proxy"].map(|token| check(path, token));
+                assert_eq!(
+                    results,
+                    [Ok(Grant::Monitor), Err(401), Err(401), Err(401)].map(|one| (one, false)),
+                    "{path}"
+                );
+            }
+            for path in ["/livez", "/readyz", "/readyz?balancer"] {
+                assert_eq!([check(path, "").0, check(path, &valid).0], [Ok(Grant::Probe), Ok(Grant::Monitor)]);
+            }
         }
     }
 

@@ -32,7 +32,7 @@ use crate::types::disk_io::DiskIo;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId};
 use crate::types::limits::ADMIN_ANSWER_MICROS_MAX;
 use crate::wire::client::Status;
-use access::{AccessControl, Grant, Logins, port_security};
+use access::{AccessControl, Grant, Logins, needs_tls};
 use connections::{Client, TIMEOUTS};
 use console::{Console, OwnCluster};
 use health::HealthChecks;
@@ -76,8 +76,8 @@ impl Admin {
         if let Some(listener) = listener {
             let admin = Rc::clone(&admin);
             let client_port = admin.security.client_port;
-            let port = listener.local_addr().map_or(client_port, |address| port_security(client_port, address));
-            let access = AccessControl::new(port, Arc::clone(&admin.logins), Arc::clone(&admin.security));
+            let needs_tls = listener.local_addr().map_or(true, |address| needs_tls(client_port, address));
+            let access = AccessControl::new(needs_tls, Arc::clone(&admin.logins), Arc::clone(&admin.security));
             let acceptor = admin.security.tls.client_acceptor().clone();
             let is_on_loopback = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
             let console = Console::new(own, Arc::clone(&admin.lifecycle), admin.clock, is_on_loopback);

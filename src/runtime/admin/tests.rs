@@ -149,7 +149,7 @@ impl<'a> World<'a> {
         let connector = Connector::new(&ca).expect("valid");
         let token = admin.logins.operator_token().expect("there is a secret").to_string();
         let acceptor = admin.security.tls.client_acceptor().clone();
-        let access = AccessControl::new(port, admin.logins.clone(), admin.security.clone());
+        let access = AccessControl::new(is_secure, admin.logins.clone(), admin.security.clone());
         let own = OwnCluster {
             address,
             ca,

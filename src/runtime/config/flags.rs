@@ -83,9 +83,9 @@ pub(super) struct Flags {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
     peer_listen: Option<Listen>,
 
-    /// HTTP address for /metrics, /livez, /readyz and /status. If the client port requires TLS and this is not a
-    /// loopback address, every path except /livez and /readyz requires HTTPS and a token [default: loopback, 2000 ports
-    /// above the first client port]
+    /// HTTP address for /metrics, /livez, /readyz and /status. If the client port requires a login, every path except
+    /// /livez and /readyz requires a token, and also HTTPS unless this is a loopback address [default: loopback, 2000
+    /// ports above the first client port]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
     admin_listen: Option<Listen>,
 

@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use crate::cluster::state::ClusterState;
-use crate::runtime::admin::access::port_security;
+use crate::runtime::admin::access::needs_tls;
 use crate::runtime::admin::console::{self, reachable};
 use crate::runtime::config::Config;
 use crate::runtime::data_dir::node::Node;
@@ -52,8 +52,7 @@ pub(crate) fn print_startup_message(
     let admin = listening.admin.map_or_else(
         || "none".into(),
         |admin| {
-            let is_secure = port_security(config.security.of_port(first), admin) == PortSecurity::Secure;
-            let scheme = if is_secure { "https" } else { "http" };
+            let scheme = if needs_tls(config.security.of_port(first), admin) { "https" } else { "http" };
             format!("{scheme}://{admin}\n{CONSOLE_LABEL}{scheme}://{}{}", reachable(admin), console::PATH)
         },
     );

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use dkc::client::Credentials;
 
-use crate::admin::get;
+use crate::admin::{ask, get};
 use crate::harness::server::{Server, await_that, bare_command, dkc, run_dkc, stdout};
 use crate::harness::tls::{Keys, TlsStream, metrics, sum};
 
@@ -32,7 +32,12 @@ fn a_token_needs_the_right_monitor_and_ends_with_its_user() {
     let anonymous = || sum(&metrics(&server, &keys), "dkc_connections_anonymous_total");
 
     assert_eq!([status_code(monitor), status_code(reader)], ["200", "403"]);
-    assert_eq!((anonymous(), get(address, "/livez").0, get(address, "/metrics").0, anonymous()), (0.0, 200, 200, 1.0));
+    // Loopback needs a token, but no TLS.
+    let codes = ["/livez", "/readyz", "/metrics", "/status", "/readyz?verbose"].map(|path| get(address, path).0);
+    assert_eq!(codes, [200, 200, 401, 401, 401]);
+    let (code, text) = ask(address, &format!("GET /metrics HTTP/1.1\r\nAuthorization: Bearer {monitor}\r\n\r\n"));
+    assert!(code == 200 && text.contains("user=\"operator\""), "{text}");
+    assert_eq!(anonymous(), 0.0);
     user(&["drop", "monitor"]);
     assert_eq!(status_code(monitor), "401");
     await_that("the failed login is in the audit log", || server.log().contains("admin port: wrong token"));

@@ -2,8 +2,8 @@
 //!
 //! | route | reply | needs |
 //! |---|---|---|
-//! | `/console` | the page, without any data | nothing; on a secure port, TLS |
-//! | `/console/cluster` | health, load, nodes, shards, quotas and users (`cluster`) | on a secure port, the right `monitor` |
+//! | `/console` | the page, without any data | nothing; TLS if the port needs it |
+//! | `/console/cluster` | health, load, nodes, shards, quotas and users (`cluster`) | on a secure server, the right `monitor` |
 //! | `/console/namespaces` | the namespaces that the user may read | the right `read` |
 //! | `/console/keys?namespace=ID&last=SECONDS` | highest and trending keys (`keys`) | `read` in that namespace |
 //!
@@ -157,12 +157,12 @@ impl Console {
 
         match route {
             // The page asks for a token, which must not travel in plain text.
-            "" | "/" if access.is_secure() && !client.is_encrypted => {
+            "" | "/" if access.needs_tls() && !client.is_encrypted => {
                 Err(Response::text(403, "this port needs TLS: use https://\n".into()))
             }
             "" | "/" => Ok(page::response()),
             "/cluster" => {
-                let needs_token = access.is_secure();
+                let needs_token = access.needs_token();
                 authorize(Policy { needs_token, right: needs_token.then_some(Right::Monitor) })?;
                 Ok(self.cluster())
             }
