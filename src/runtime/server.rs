@@ -15,7 +15,6 @@
 
 pub mod checks;
 pub(crate) mod descriptors;
-mod dropped_zone;
 pub(crate) mod first_start;
 mod join;
 mod join_request;
@@ -52,7 +51,7 @@ use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::node::{
     AdoptedLevel, Node, NodeError, OpenedNode, check_node_file, refuse_foreign_directory,
 };
-use crate::runtime::data_dir::{nodes_file, permissions};
+use crate::runtime::data_dir::{nodes_file, permissions, zone_file};
 use crate::runtime::disk::fill_pace::NodeFillPace;
 use crate::runtime::disk::scrubber::Scrubber;
 use crate::runtime::driver::handover::NodeHandover;
@@ -146,6 +145,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     }
 
     let OpenedNode { node, is_new } = open_node(config)?;
+    let zone = zone_file::settle(&config.data_dir, node.node, config.zone.as_deref());
     if config.join.as_ref().is_some_and(|join| join.format_only) {
         node.refuse_if_removed(&config.data_dir, &nodes_file::read(&config.data_dir).unwrap_or_default())?;
         print_to_stdout(&format!(
@@ -156,7 +156,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
         return Ok(());
     }
 
-    let Some(prepared) = Prepared::new(config, node, &event_receiver)? else { return Ok(()) };
+    let Some(prepared) = Prepared::new(config, node, zone, &event_receiver)? else { return Ok(()) };
     let Prepared {
         mut node,
         nodes,
@@ -254,7 +254,12 @@ struct Prepared {
 
 impl Prepared {
     /// Makes the checks, binds the ports, and lets the cluster admit a new node. `None` if a signal came first.
-    fn new(config: &Config, mut node: Node, events: &Receiver<ServerEvent>) -> Result<Option<Prepared>, ServeError> {
+    fn new(
+        config: &Config,
+        mut node: Node,
+        zone: String,
+        events: &Receiver<ServerEvent>,
+    ) -> Result<Option<Prepared>, ServeError> {
         let data_dir = &config.data_dir;
         let mut nodes = nodes_file::read(data_dir).unwrap_or_else(|why| {
             tracing::warn!(why, "starting with the nodes that the cluster was created with");
@@ -279,9 +284,6 @@ impl Prepared {
         if let Some(warning) = unused_cores::warning(&node, &nodes, config.stores_of_single_server()) {
             tracing::warn!("{warning}");
         }
-        if let Some(warning) = dropped_zone::warning(&nodes, node.node, &config.zone) {
-            tracing::warn!("{warning}");
-        }
 
         let network = NetworkWait { micros_max: config.network_wait_micros, events };
         let Some(ports) = network.retry(|| Ports::bind(config, &node))? else { return Ok(None) };
@@ -296,7 +298,7 @@ impl Prepared {
                 tracing::warn!(%error, "cannot save the addresses of this node to node.toml");
             }
         }
-        let description = node.description(config, first_address(node.node, &told));
+        let description = node.description(config, zone, first_address(node.node, &told));
         if config.peer_listen.is_some() {
             tracing::info!(address = description.peers, "other nodes are told to connect to this address");
         }

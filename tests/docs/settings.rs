@@ -10,7 +10,7 @@ const HEAD: &str = r#"# Settings
 <!-- Generated from the code: UPDATE_GOLDENFILES=1 cargo test --workspace reference_page -->
 
 You can give each `dkc-server` setting as a flag (`--data-dir`), as an environment variable (`DKC_DATA_DIR`), or as a key in the TOML file
-passed to `--config` (`data_dir = "..."`), in that order of precedence. `--config`, `--print-config` and `--verify` are not settings.
+passed to `--config` (`data_dir = "..."`), in that order of precedence. `--config`, `--print-config`, `--verify` and `--no-zone` are not settings.
 If an environment variable overrides a different value in the file, the server warns at startup, and so does `doctor`.
 `dkc-server join`, `doctor` and `rebuild --stores` use the same settings; the other commands take only flags.
 

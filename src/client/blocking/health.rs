@@ -271,8 +271,7 @@ impl Survey {
                 name_nodes("Node", &numbers),
                 has(numbers.len())
             ),
-            remedy: "A node needs its `--zone` at every startup. Set it, and restart the nodes one at a time."
-                .to_owned(),
+            remedy: "Give each node a `--zone`, and restart the nodes one at a time.".to_owned(),
         })
     }
 

@@ -33,9 +33,9 @@ const SOURCES: &str = "\
 Without a command, `dkc-server` starts the server; `dkc-server start` does the same.
 
 Settings:
-  Every option except --config, --print-config, --verify, --help and --version is a setting. In order of precedence, \
-its value comes from the command line, the environment (DKC_DATA_DIR for --data-dir), the configuration file \
-(data_dir = \"...\"), or the default. The file is TOML without tables, and unknown settings in it are errors.";
+  Every option except --config, --print-config, --verify, --no-zone, --help and --version is a setting. In order of \
+precedence, its value comes from the command line, the environment (DKC_DATA_DIR for --data-dir), the configuration \
+file (data_dir = \"...\"), or the default. The file is TOML without tables, and unknown settings in it are errors.";
 
 /// The server of a distributed, durable, exact key counter.
 ///
@@ -101,9 +101,13 @@ pub(super) struct Flags {
     advertise: Option<Advertise>,
 
     /// Failure domain of this node, such as its rack or data center. The replicas of a shard are placed in different
-    /// zones if possible [default: none]
+    /// zones if possible. The data directory keeps it [default: the last one given]
     #[arg(long, value_name = "NAME", value_parser = parse_zone)]
     zone: Option<String>,
+
+    /// Remove the zone that the data directory keeps, and start without one
+    #[arg(long, conflicts_with = "zone")]
+    no_zone: bool,
 
     /// Number of stores, set when the data directory is formatted. The default is reduced if memory or disk space is
     /// short, and is at most 4 unless you give --data-dir or --config [default: one per physical core, but a single
@@ -273,7 +277,7 @@ impl From<Flags> for Config {
             member: flags.member,
             security: flags.security,
             advertise: flags.advertise,
-            zone: flags.zone.unwrap_or_default(),
+            zone: flags.no_zone.then(String::new).or(flags.zone),
             join: None,
             shape: RequestedShape {
                 stores: flags.stores,

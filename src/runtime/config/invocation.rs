@@ -213,7 +213,7 @@ impl Config {
             chosen("peer_listen", String::new(), "default: this node's address in cluster.toml, or the last one"),
             chosen("admin_listen", String::new(), "default: loopback, 2,000 ports above the first for clients"),
             chosen("advertise", String::new(), "default: the address listened on, or the one in cluster.toml"),
-            chosen("zone", String::new(), "default: none"),
+            chosen("zone", String::new(), "default: the last one given"),
             chosen("tls_name", String::new(), "default: none"),
             chosen("tls_certificate", String::new(), "default: none"),
             chosen("tls_key", String::new(), "default: none"),
@@ -312,10 +312,14 @@ mod tests {
             format_only: false,
             secret: None,
         };
-        assert_eq!(config.unsaved, ["DKC_ZONE", "--memory-max", "--insecure"]);
+        assert_eq!(config.unsaved, ["--memory-max", "--insecure"]);
         assert_eq!((config.join, config.shape.stores, config.security.insecure), (Some(join), Some(8), true));
-        assert_eq!((config.memory_bytes_max, &config.zone[..]), (Some(8 << 30), "set"));
-        assert!(matches!(joined(&["--zone=b"]), Ok(Invocation::Serve(config)) if config.zone == "b"));
+        assert_eq!((config.memory_bytes_max, config.zone.as_deref()), (Some(8 << 30), Some("set")));
+        assert!(matches!(joined(&["--zone=b"]), Ok(Invocation::Serve(config)) if config.zone.as_deref() == Some("b")));
+        assert!(
+            matches!(joined(&["--", "--no-zone"]), Ok(Invocation::Serve(config)) if config.zone.as_deref() == Some(""))
+        );
+        assert!(joined(&["--zone=b", "--", "--no-zone"]).is_err());
         assert!(matches!(joined(&["--", "--print-config"]), Ok(Invocation::Print(_))));
         assert!(joined(&["--", "local"]).is_err() && joined(&["--insecure"]).is_err());
     }
@@ -327,7 +331,7 @@ mod tests {
             let Ok(Invocation::Serve(config)) = Config::parse(arguments, |_| None) else { panic!("{flags}") };
             config.unsaved
         };
-        assert_eq!(unsaved("--zone=a -- --tls-name=lb --config=/dev/null"), ["--config", "--zone", "--tls-name"]);
+        assert_eq!(unsaved("--zone=a -- --tls-name=lb --config=/dev/null"), ["--config", "--tls-name"]);
         assert_eq!(unsaved("--stores=2 --data-dir=/a --peers=db4:8000 -- start --wal-segment=16MiB --member"), [""; 0]);
     }
 
@@ -408,7 +412,7 @@ mod tests {
         assert_eq!(config.peer_listen, "127.0.0.1:8400".parse().ok().map(Listen::Address));
         assert_eq!(config.admin_listen, "127.0.0.1:9400".parse().ok().map(Listen::Address));
         assert_eq!(config.advertise, Some(Advertise { host: "counts.example".into(), port: Some(9_000) }));
-        assert!(config.zone == "b" && config.join.is_none());
+        assert!(config.zone.as_deref() == Some("b") && config.join.is_none());
         let shape = Shape { stores: 3, shards: 7, segment_bytes: 128 << 20 };
         assert_eq!(config.new_shape(), shape);
         assert_eq!(config.memory_bytes_for(2), 8 << 30);

@@ -22,9 +22,9 @@ use super::settings::{Config, SettingSource};
 /// The environment variable that names the configuration file.
 pub(super) const FILE_VARIABLE: &str = "DKC_CONFIG";
 /// Flags that are no settings.
-const NOT_SETTINGS: [&str; 3] = ["config", "print_config", "verify"];
+const NOT_SETTINGS: [&str; 4] = ["config", "print_config", "verify", "no_zone"];
 /// Settings that a formatted node of a cluster does not need again.
-const SAVED_SETTINGS: [&str; 5] = ["data_dir", "member", "stores", "shards", "wal_segment"];
+const SAVED_SETTINGS: [&str; 6] = ["data_dir", "member", "zone", "stores", "shards", "wal_segment"];
 
 /// Where a value was set, if not on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]

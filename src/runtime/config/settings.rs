@@ -43,8 +43,9 @@ pub struct Config {
     pub security: SecuritySettings,
     /// What clients are told to connect to. `None`: the addresses listened on.
     pub advertise: Option<Advertise>,
-    /// Failure domain of the node: replicas of a shard are placed in different zones if possible. Empty: none.
-    pub zone: String,
+    /// Failure domain of the node: replicas of a shard are placed in different zones if possible. `None` keeps the
+    /// node's last zone, and an empty name removes it.
+    pub zone: Option<String>,
     /// How the node joins a cluster, if it was started with `join`.
     pub join: Option<JoinSettings>,
     /// The requested shape of the node. It must match that of a formatted data directory.

@@ -6,7 +6,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::node_file::checksum::with_checksum;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::node_file::checksum::{strip_checksum, with_checksum};
 use crate::output_file::rename_to_new;
 
 /// File permissions, because such a file may contain a secret.
@@ -27,6 +30,32 @@ pub(crate) fn replace(directory: &Path, name: &str, unfinished_name: &str, text:
     write_whole(&unfinished, text)?;
     fs::rename(&unfinished, &path).map_err(failed("rename a file to", &path))?;
     sync(directory)
+}
+
+/// Reads a TOML file that a node can do without. `None` if it is missing, or damaged, which is logged.
+pub(crate) fn read_optional<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    let parse = |bytes: &[u8]| -> Result<T, String> {
+        toml::from_str(strip_checksum(bytes)?).map_err(|error| error.message().to_owned())
+    };
+    let content = match fs::read(path) {
+        Ok(bytes) => parse(&bytes),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+        Err(error) => Err(error.to_string()),
+    };
+    content
+        .inspect_err(|error| tracing::warn!(path = %path.display(), error, "ignoring a file that cannot be read"))
+        .ok()
+}
+
+/// Replaces a TOML file that a node can do without. If that fails, as on a full disk, removes the outdated file.
+pub(crate) fn replace_optional(directory: &Path, name: &str, heading: &str, content: &impl Serialize) {
+    let text = toml::to_string(content).expect("numbers and text are always TOML");
+    let replaced = replace(directory, name, &format!("{name}.tmp"), &format!("{heading}{text}"));
+    if let Err(FileError { action, path, error }) = replaced {
+        tracing::warn!(path = %path.display(), %error, "cannot {action} a file; continuing without {name}");
+        // There may be none.
+        let _ = fs::remove_file(directory.join(name));
+    }
 }
 
 /// Creates a file, durably and whole. After an error there is none, or the one that was there before.

@@ -10,3 +10,4 @@ pub mod permissions;
 pub(crate) mod rebuild_file;
 mod sealed_secrets;
 pub(crate) mod secret_file;
+pub(crate) mod zone_file;

@@ -8,6 +8,7 @@
 //!   node.toml        the node file, and node.toml.copy; node.toml.tmp while one of them is being replaced
 //!   cluster-state.toml  the nodes of the cluster, as this one last heard (nodes_file.rs)
 //!   peers.toml       the last starts of other nodes' stores (starts_file.rs)
+//!   zone.toml        the zone of this node (zone_file.rs)
 //!   rebuild.toml     the last rebuild, and replaced/ its old files (rebuild_file.rs)
 //!   store-000/       store 0, and so on: wal/ its log, checkpoint/ its checkpoints, starts.toml its starts
 //! ```
@@ -266,13 +267,13 @@ impl Node {
     }
 
     /// What this node says about itself. `clients` is the address of its first store that clients are told.
-    pub(crate) fn description(&self, config: &Config, clients: String) -> NodeDescription {
+    pub(crate) fn description(&self, config: &Config, zone: String, clients: String) -> NodeDescription {
         let stores = self.shape.stores;
         NodeDescription {
             node: self.node,
             incarnation: self.incarnation,
             stores,
-            zone: config.zone.clone(),
+            zone,
             clients,
             peers: self.member().map_or_else(String::new, |member| member.peers.clone()),
             memory_bytes_max: config.memory_bytes_for(stores) / u64::from(stores),
