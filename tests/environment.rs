@@ -37,7 +37,7 @@ extern "C" fn prepare() {
 /// Whether tests run without this variable.
 pub(crate) fn is_removed(variable: &str) -> bool {
     let Some(setting) = variable.strip_prefix("DKC_").filter(|_| variable != KEPT_SETTING) else { return false };
-    let flag = setting.to_lowercase().replace('_', "-");
+    let flag = setting.trim_start_matches("DEFAULT_").to_lowercase().replace('_', "-");
     let mut flags = SERVER_SETTINGS.lines().filter_map(|row| row.strip_prefix("| `--")?.split([' ', '=', '`']).next());
     CLIENT_VARIABLES.contains(&variable) || flags.any(|known| known == flag)
 }

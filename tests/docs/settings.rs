@@ -12,7 +12,9 @@ const HEAD: &str = r#"# Settings
 You can give each `dkc-server` setting as a flag (`--data-dir`), as an environment variable (`DKC_DATA_DIR`), or as a key in the TOML file
 passed to `--config` (`data_dir = "..."`), in that order of precedence. `--config`, `--print-config`, `--verify` and `--no-zone` are not settings.
 If an environment variable overrides a different value in the file, the server warns at startup, and so does `doctor`.
-`dkc-server join`, `doctor` and `rebuild --stores` use the same settings; the other commands take only flags.
+Variables such as `DKC_DEFAULT_DATA_DIR` rank below the file: with them, the [container image](../operating/containers.md) replaces built-in defaults.
+`dkc-server join`, `doctor` and `rebuild --stores` use the same settings. The other commands use only `data_dir`, from the environment or the
+file named by `DKC_CONFIG`.
 
 Changing a setting requires a [restart](../operating/upgrade.md). The replication factor is a [cluster setting](../operating/deploy.md#cluster-settings).
 

@@ -1,12 +1,13 @@
 //! The commands and the script that set a cluster up can run twice.
 
 use std::fs;
+use std::path::Path;
 
 use dkc::runtime::data_dir::node::Node;
 
 use crate::harness::hosts::{HOSTS, Hosts};
 use crate::harness::operator::failure;
-use crate::harness::server::{STORES, Server, bare_command, stdout};
+use crate::harness::server::{ReservedAddress, STORES, Server, await_that, bare_command, bare_command_of, stdout};
 
 #[test]
 fn the_script_of_the_manual_runs_again_after_a_failure_and_after_its_end() {
@@ -67,5 +68,42 @@ fn format_says_whose_directory_it_has_found() {
     ] {
         let refusal = failure(&run(&format!("format --ignore-formatted {flags}")));
         assert!(refusal.contains(whose), "{refusal}");
+    }
+}
+
+/// Runs the image's scripts with its variables, without a container engine.
+#[test]
+fn the_configuration_file_overrides_the_defaults_of_the_image() {
+    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/package");
+    let image = fs::read_to_string(package.join("Containerfile")).unwrap();
+    let variables = image.lines().find_map(|line| line.strip_prefix("ENV ")).expect("the image has variables");
+    let programs = Path::new(bare_command().get_program()).parent().unwrap().to_owned();
+
+    for is_named_by_flag in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let [file, data, volume] = ["dkc.toml", "data", "volume"].map(|name| folder.path().join(name));
+        let [listen, admin] = [(); 2].map(|()| ReservedAddress::new());
+        let (listen, admin) = (listen.address, admin.address);
+        let settings =
+            format!("data_dir = {data:?}\nlisten = '{listen}'\nadmin_listen = '{admin}'\nwal_segment = '16MiB'");
+        fs::write(&file, settings).unwrap();
+        let variables = variables.replace("/var/lib/dkc", volume.to_str().unwrap());
+        let script = |name: &str| {
+            let mut command = bare_command_of(Path::new("bash"));
+            command.arg(package.join(name)).env("PATH", format!("{}:/usr/bin:/bin", programs.display()));
+            command.envs(variables.split(' ').filter_map(|variable| variable.split_once('=')));
+            command.envs((!is_named_by_flag).then_some(("DKC_CONFIG", &file)));
+            command
+        };
+
+        let flags = if is_named_by_flag { &["--config", file.to_str().unwrap()][..] } else { &[] };
+        let server = Server::await_ready(script("dkc-start").args(flags));
+        assert_eq!(server.address, listen.to_string());
+        assert!(Node::read_identity(&data).unwrap().shape.stores == 1 && !volume.exists());
+        let process = server.proc_directory().file_name().unwrap().to_owned();
+        await_that("the health check passes", || script("dkc-ready").arg(&process).output().unwrap().status.success());
+        if !is_named_by_flag {
+            assert!(stdout(&script("dkc-start").arg("credentials").output().unwrap()).contains("token"));
+        }
     }
 }

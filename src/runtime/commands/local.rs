@@ -57,7 +57,7 @@ const SMALL_CLUSTER_NODES_MAX: usize = 9;
 const PARENT_VARIABLE: &str = "DKC_PARENT";
 /// Settings that each node has for itself, or that were fixed when it was formatted. It inherits the others from this
 /// process's environment.
-const NODE_VARIABLES: [&str; 8] = [
+const NODE_VARIABLES: [&str; 11] = [
     "DKC_CONFIG",
     "DKC_LISTEN",
     "DKC_PEER_LISTEN",
@@ -66,6 +66,10 @@ const NODE_VARIABLES: [&str; 8] = [
     "DKC_STORES",
     "DKC_SHARDS",
     "DKC_WAL_SEGMENT",
+    // The container image sets these.
+    "DKC_DEFAULT_LISTEN",
+    "DKC_DEFAULT_ADMIN_LISTEN",
+    "DKC_DEFAULT_STORES",
 ];
 
 /// Memory for a node's counters. If it is not set, the nodes share the machine's memory.

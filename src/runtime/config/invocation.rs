@@ -10,7 +10,7 @@ use clap::{CommandFactory, FromArgMatches, Subcommand};
 use super::commands::{Join, Rebuild, SecretCommand, ServerCommand, WithSecret};
 use super::flags::Flags;
 use super::layers::{self, ChosenDefault, Layers};
-use super::settings::{Config, JoinSettings};
+use super::settings::{Config, JoinSettings, SettingSource};
 use super::short_help;
 use super::values::parse_segment_size;
 use crate::runtime::os::journal::{self, Priority};
@@ -139,9 +139,9 @@ impl Config {
             };
             if let Some(data_dir) = data_dir
                 && given.value_source("data_dir") == Some(ValueSource::DefaultValue)
-                && let Some(named) = environment("DKC_DATA_DIR")
+                && let Some(named) = Layers::data_dir(&definition, environment).map_err(refused)?
             {
-                *data_dir = named.into();
+                *data_dir = named;
             }
             return Ok(Invocation::Command(command));
         }
@@ -153,6 +153,9 @@ impl Config {
         let matches = layers.under(Flags::command()).try_get_matches_from(&arguments)?;
         let flags = Flags::from_arg_matches(&matches)?;
         flags.security.check().map_err(refused)?;
+        if !flags.print_config && layers.source_of(&matches, "data_dir") == SettingSource::File {
+            layers.check_data_dir().map_err(refused)?;
+        }
 
         let print = flags.print_config;
         let verify = flags.verify;

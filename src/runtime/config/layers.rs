@@ -1,5 +1,5 @@
 //! The sources of settings: flags override the environment, which overrides the configuration file, which overrides
-//! defaults.
+//! defaults. A container image replaces built-in defaults with variables such as `DKC_DEFAULT_DATA_DIR`.
 //!
 //! Each setting is defined once, as a flag. The environment variable of `--data-dir` is `DKC_DATA_DIR`, and its key in
 //! the file is `data_dir`. A value from the environment or the file becomes the *default* of the flag. So clap parses
@@ -18,6 +18,7 @@ use toml::{Spanned, Value};
 
 use super::flags::Flags;
 use super::settings::{Config, SettingSource};
+use crate::node_file;
 
 /// The environment variable that names the configuration file.
 pub(super) const FILE_VARIABLE: &str = "DKC_CONFIG";
@@ -31,12 +32,14 @@ const SAVED_SETTINGS: [&str; 6] = ["data_dir", "member", "zone", "stores", "shar
 enum Origin {
     Environment(String),
     File(PathBuf, usize),
+    /// A variable that only replaces the built-in default.
+    Default(String),
 }
 
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Origin::Environment(variable) => f.write_str(variable),
+            Origin::Environment(variable) | Origin::Default(variable) => f.write_str(variable),
             Origin::File(path, line) => write!(f, "{}:{line}", path.display()),
         }
     }
@@ -56,6 +59,8 @@ pub(super) struct Layers {
     configured: BTreeMap<String, (OsString, Origin)>,
     /// The settings to which the file gives another value than the environment, and their places in the file.
     overruled: Vec<(String, Origin)>,
+    /// The value of `DKC_DEFAULT_DATA_DIR`.
+    default_data_dir: Option<PathBuf>,
 }
 
 impl Layers {
@@ -78,11 +83,58 @@ impl Layers {
                 if let Some((in_file, place)) = configured.insert(setting.clone(), (value, origin))
                     && try_value(command, &setting, &in_file, &place)? != effect
                 {
-                    overruled.push((setting, place));
+                    overruled.push((setting.clone(), place));
                 }
             }
+            let variable = default_variable_of(&setting);
+            if let Some(value) = environment(&variable) {
+                let origin = Origin::Default(variable);
+                try_value(command, &setting, &value, &origin)?;
+                configured.entry(setting).or_insert((value, origin));
+            }
         }
-        Ok(Layers { configured, overruled })
+        let default_data_dir = environment(&default_variable_of("data_dir")).map(PathBuf::from);
+        Ok(Layers { configured, overruled, default_data_dir })
+    }
+
+    /// The data directory of a command that takes no other setting.
+    ///
+    /// # Errors
+    /// What is wrong in the configuration file, if the directory depends on it.
+    pub(super) fn data_dir(
+        command: &Command,
+        environment: impl Fn(&str) -> Option<OsString>,
+    ) -> Result<Option<PathBuf>, String> {
+        if let Some(named) = environment(&variable_of("data_dir")) {
+            return Ok(Some(named.into()));
+        }
+        // A pipe can be read only once, and belongs to the server.
+        let file = environment(FILE_VARIABLE).map(PathBuf::from).filter(|file| file.is_file());
+        let default = default_variable_of("data_dir");
+        let layers = Layers::read(command, file.as_deref(), |name| environment(name).filter(|_| name == default))?;
+        layers.check_data_dir()?;
+        Ok(layers.configured.get("data_dir").map(|(value, _)| value.into()))
+    }
+
+    /// Refuses a `data_dir` of the file that has no node, while the default directory has one. The server would format
+    /// it, and all counts would seem lost.
+    pub(super) fn check_data_dir(&self) -> Result<(), String> {
+        let has_node =
+            |path: &Path| [node_file::FILE, node_file::COPY_FILE].iter().any(|name| path.join(name).exists());
+        match (self.configured.get("data_dir"), &self.default_data_dir) {
+            (Some((named, place @ Origin::File(..))), Some(default))
+                if has_node(default) && !has_node(named.as_ref()) =>
+            {
+                Err(format!(
+                    "{place}: data_dir is {named}, which has no node, but the default directory {default} has one. To \
+                     keep using that node, remove data_dir from the file, or move its files to {named}. To start a \
+                     new one, set DKC_DATA_DIR={named}",
+                    named = named.display(),
+                    default = default.display()
+                ))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// A warning for each variable that overrules the file. Unlike a flag, a variable may come from an image or a shell
@@ -118,6 +170,7 @@ impl Layers {
             (Some(ValueSource::CommandLine), _) | (_, None) => SettingSource::Flag,
             (_, Some((_, Origin::Environment(_)))) => SettingSource::Environment,
             (_, Some((_, Origin::File(..)))) => SettingSource::File,
+            (_, Some((_, Origin::Default(_)))) => SettingSource::Default,
         }
     }
 
@@ -142,6 +195,7 @@ impl Layers {
                 (Some(ValueSource::CommandLine), _) => print(&line, &"flag"),
                 (_, Some((_, origin @ Origin::Environment(_)))) => print(&line, &format_args!("environment: {origin}")),
                 (_, Some((_, origin @ Origin::File(..)))) => print(&line, &format_args!("file: {origin}")),
+                (_, Some((_, origin @ Origin::Default(_)))) => print(&line, &format_args!("default: {origin}")),
                 (_, None) => print(&line, &"default"),
             }
         }
@@ -157,6 +211,10 @@ fn settings(command: &Command) -> Vec<String> {
 
 fn variable_of(setting: &str) -> String {
     format!("DKC_{}", setting.to_uppercase())
+}
+
+fn default_variable_of(setting: &str) -> String {
+    variable_of(&format!("default_{setting}"))
 }
 
 /// The flags and variables in use that apply only to this process, by the names that the user has given. The
@@ -233,6 +291,7 @@ fn toml_of(value: &str) -> String {
 mod tests {
     use super::super::Invocation;
     use crate::runtime::config::Listen;
+    use crate::runtime::config::commands::ServerCommand;
     use crate::runtime::config::layers::*;
 
     struct Said {
@@ -295,6 +354,53 @@ mod tests {
         assert_eq!(config.listen, Some(Listen::Address(([127, 0, 0, 1], 2).into())), "environment");
         assert_eq!((config.shape.stores, config.shape.segment_bytes), (Some(3), Some(32 << 20)), "file");
         assert_eq!(config.data_dir, PathBuf::from("dkc-data"), "default");
+    }
+
+    #[test]
+    fn the_defaults_of_an_image_give_way_to_all_other_sources() {
+        let image = [("DKC_DEFAULT_LISTEN", "0.0.0.0:7400"), ("DKC_DEFAULT_STORES", "1")];
+        let port = |file, variable, flags| {
+            let config = configured(file, &[&image[..], &[("DKC_LISTEN", variable)]].concat(), flags).config();
+            assert_eq!(config.shape.stores, Some(1));
+            (config.listen.and_then(|listen| listen.address()).map(|address| address.port()), config.warnings.len())
+        };
+        let file = "listen = '0.0.0.0:6390'";
+        assert_eq!(port("", "", &[]), (Some(7400), 0));
+        assert_eq!(port(file, "", &[]), (Some(6390), 0));
+        assert_eq!(port("", "0.0.0.0:1", &[]), (Some(1), 0));
+        assert_eq!(port(file, "", &["--listen=0.0.0.0:2"]), (Some(2), 0));
+        assert!(configured("", &image, &["--print-config"]).printed().contains(" # default: DKC_DEFAULT_STORES\n"));
+        assert!(configured("", &[("DKC_DEFAULT_STORES", "0")], &[]).refusal().contains("DKC_DEFAULT_STORES: invalid"));
+    }
+
+    #[test]
+    fn the_file_chooses_the_data_directory_unless_that_abandons_a_node() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let [default, named] = ["default", "named"].map(|name| folder.path().join(name));
+        let file = format!("data_dir = {named:?}");
+        let format = |path: &Path| {
+            std::fs::create_dir(path).and_then(|()| std::fs::write(path.join(node_file::FILE), "")).expect("written");
+        };
+        for command in [&[][..], &["credentials"], &["format", "--node=1"], &["join", "file", "--at=db4:7400"]] {
+            let data_dir = |file: &str, variable: &Path| {
+                let environment = [("DKC_DEFAULT_DATA_DIR", &*default), ("DKC_DATA_DIR", variable)];
+                let environment = environment.map(|(name, path)| (name, path.to_str().expect("text")));
+                configured(file, &environment, command).wanted().map(|invocation| match invocation {
+                    Invocation::Serve(config) => config.data_dir,
+                    Invocation::Command(ServerCommand::Credentials(node)) => node.data_dir,
+                    Invocation::Command(ServerCommand::Format(format)) => format.data_dir,
+                    other => panic!("{other:?}"),
+                })
+            };
+            let unset = Path::new("");
+            assert_eq!([data_dir("", unset), data_dir(&file, unset)], [Ok(default.clone()), Ok(named.clone())]);
+            format(&default);
+            assert!(data_dir(&file, unset).is_err_and(|text| text.contains("which has no node")), "{command:?}");
+            assert_eq!([data_dir("", unset), data_dir(&file, &named)], [Ok(default.clone()), Ok(named.clone())]);
+            format(&named);
+            assert_eq!(data_dir(&file, unset), Ok(named.clone()));
+            [&default, &named].into_iter().try_for_each(std::fs::remove_dir_all).expect("removed");
+        }
     }
 
     #[test]

@@ -226,6 +226,8 @@ pub enum SettingSource {
     Environment,
     /// The configuration file.
     File,
+    /// A variable that replaces the built-in default.
+    Default,
 }
 
 impl SettingSource {
@@ -235,6 +237,7 @@ impl SettingSource {
             SettingSource::Flag => format!("--{} {value}", setting.replace('_', "-")),
             SettingSource::Environment => format!("DKC_{}={value} in the environment", setting.to_uppercase()),
             SettingSource::File => format!("{setting} = {value} in the configuration file"),
+            SettingSource::Default => format!("the default DKC_DEFAULT_{}={value}", setting.to_uppercase()),
         }
     }
 }
