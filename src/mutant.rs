@@ -595,6 +595,12 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "an old copy of a store is accepted once its log has grown past the position that others remember",
     },
     Mutant {
+        name: "copies-accepted-by-one-peer",
+        what: "a file copy votes although a peer that is down would refuse it",
+    },
+    Mutant { name: "copies-vote-at-once", what: "a file copy votes before any peer has accepted it" },
+    Mutant { name: "waiting-copies-remembered", what: "a file copy that never voted gets the original refused" },
+    Mutant {
         name: "starts-remembered-at-once",
         what: "the first start of an old copy overwrites what others remember, so the second is accepted",
     },

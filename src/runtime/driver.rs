@@ -208,6 +208,7 @@ impl Driver {
         // this turn.
         self.take_disk_results(now, core);
         self.take_mail(now, core);
+        self.open_to_clients();
         self.take_link_events(now, core);
 
         // Links, mail and clients each have a `TurnBudget`. It bounds input; the store's budget bounds the work.
@@ -519,16 +520,21 @@ impl Driver {
             let listener = self.peer_listener.take().map(|port| Listener::new(port, &self.inbox, Source::PeerListener));
             self.state.peers = listener.transpose().unwrap_or_else(|error| self.fail_to_listen(&error));
         }
-        if phase >= Phase::Serving
-            && let Some(listener) = self.listener.take()
-        {
-            self.clients.listen(listener).unwrap_or_else(|error| self.fail_to_listen(&error));
-        }
 
         // A stopping store accepts nothing new, and finishes what it has accepted.
         if phase >= Phase::Draining {
+            self.listener = None;
             self.clients.stop(now);
             self.handover.schedule(now, core.store.has_other_nodes());
+        }
+    }
+
+    /// Begins to accept clients, once the node serves. A copy waits until its peers have accepted it, because it would
+    /// serve the shards that have no other replica.
+    fn open_to_clients(&mut self) {
+        let serves = self.state.phase == Some(Phase::Serving) && !self.links.awaits_acceptance();
+        if let Some(listener) = self.listener.take_if(|_| serves) {
+            self.clients.listen(listener).unwrap_or_else(|error| self.fail_to_listen(&error));
         }
     }
 

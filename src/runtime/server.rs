@@ -343,7 +343,9 @@ fn peer_identities(
     let (save_requests, save_request_receiver) = mpsc::sync_channel(1);
     let peer_identities = Arc::new(PeerIdentities::new(met, starts_file::read_peers(&config.data_dir), save_requests));
     peer_identities.learn_cluster(nodes);
-    let file = has_peer_port.then(|| PeersFile::keep(&config.data_dir, &peer_identities, save_request_receiver));
+    let file = has_peer_port.then(|| {
+        PeersFile::keep(&config.data_dir, node.node, node.shape.stores, &peer_identities, save_request_receiver)
+    });
     let file = file.transpose().map_err(|error| ServeError::Process("start a thread", error))?;
     Ok((peer_identities, file))
 }

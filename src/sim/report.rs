@@ -183,6 +183,7 @@ report! {
     rebuilds_given_up: "rebuilds given up for lack of a majority",
     wiped_disks_refused: "starts from wiped disks refused",
     images_refused: "starts from old images refused",
+    waiting_copies_welcomed: "handshakes of waiting file copies",
     duplicates_refused: "copies of running stores refused",
     unknown_nodes_refused: "nodes refused until they are known",
     nodes_migrated: "nodes that began a migration",

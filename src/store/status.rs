@@ -1,6 +1,6 @@
 //! What a store shows to operators: its status, its metrics, and its warnings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::namespaces::Namespaces;
 use crate::store::Store;
@@ -11,6 +11,7 @@ use crate::store::replica::Replica;
 use crate::store::scrub::ScrubStatus;
 use crate::types::ids::{NamespaceId, NodeId, NodeNumber};
 use crate::types::limits::{CALENDARS_MAX, NAMESPACES_MAX, NODES_MAX, SESSION_NAMES_MAX};
+use crate::types::location::StoreLocation;
 use crate::types::namespace::TableKey;
 use crate::types::status::{NamespaceSize, ShardStatus, StoreStatus};
 use crate::types::viewer::Viewer;
@@ -77,6 +78,13 @@ impl Store {
     #[must_use]
     pub fn node_numbers(&self) -> BTreeMap<NodeId, NodeNumber> {
         self.cluster.state.nodes().map(|(number, node)| (node.description.node, number)).collect()
+    }
+
+    /// The members of the Raft groups of all replicas here.
+    #[must_use]
+    pub fn group_members(&self) -> BTreeSet<StoreLocation> {
+        let members = self.replicas.iter().flat_map(|replica| replica.group.current_configuration().members());
+        members.map(|member| member.location).collect()
     }
 
     /// Whether the cluster has any node besides this store's.

@@ -224,6 +224,8 @@ impl FormatLevel {
     pub const EVENT_TIMES: FormatLevel = FormatLevel(12);
     /// Backups keep what a namespace has forgotten, and shards can have event ids without a key.
     pub const HISTORIES: FormatLevel = FormatLevel(12);
+    /// A node probes the address of a copy that waits to be accepted, so the copy may tell it its own address.
+    pub const COPY_CHECKS: FormatLevel = FormatLevel(12);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(12);
 }

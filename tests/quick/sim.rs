@@ -88,6 +88,8 @@ fn bugs_of_windows_upgrades_and_old_disks_are_caught() {
         "positions-compared-as-they-are",
         "positions-told-too-early",
         "starts-remembered-at-once",
+        "copies-vote-at-once",
+        "waiting-copies-remembered",
     ] {
         let mutant = mutant::all().find(|mutant| mutant.name == name).expect("the bug is listed");
         let Search { found, runs, .. } = search(mutant, 0, 6_000);

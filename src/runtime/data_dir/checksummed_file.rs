@@ -25,6 +25,16 @@ pub(crate) struct FileError {
 
 /// Replaces a file in a directory, durably. After an error the file is the old one or the new one.
 pub(crate) fn replace(directory: &Path, name: &str, unfinished_name: &str, text: &str) -> Result<(), FileError> {
+    replace_with(directory, name, unfinished_name, |_| Ok(text.to_owned()))
+}
+
+/// Like [`replace`], with a text that depends on the new file.
+fn replace_with(
+    directory: &Path,
+    name: &str,
+    unfinished_name: &str,
+    text: impl FnOnce(&File) -> io::Result<String>,
+) -> Result<(), FileError> {
     let path = directory.join(name);
     let unfinished = directory.join(unfinished_name);
     write_whole(&unfinished, text)?;
@@ -48,9 +58,17 @@ pub(crate) fn read_optional<T: DeserializeOwned>(path: &Path) -> Option<T> {
 }
 
 /// Replaces a TOML file that a node can do without. If that fails, as on a full disk, removes the outdated file.
-pub(crate) fn replace_optional(directory: &Path, name: &str, heading: &str, content: &impl Serialize) {
-    let text = toml::to_string(content).expect("numbers and text are always TOML");
-    let replaced = replace(directory, name, &format!("{name}.tmp"), &format!("{heading}{text}"));
+/// `content` gets the new, empty file.
+pub(crate) fn replace_optional<T: Serialize>(
+    directory: &Path,
+    name: &str,
+    heading: &str,
+    content: impl FnOnce(&File) -> io::Result<T>,
+) {
+    let replaced = replace_with(directory, name, &format!("{name}.tmp"), |file| {
+        let text = toml::to_string(&content(file)?).expect("numbers and text are always TOML");
+        Ok(format!("{heading}{text}"))
+    });
     if let Err(FileError { action, path, error }) = replaced {
         tracing::warn!(path = %path.display(), %error, "cannot {action} a file; continuing without {name}");
         // There may be none.
@@ -63,8 +81,8 @@ pub(crate) fn create(path: &Path, text: &str) -> Result<(), FileError> {
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(".tmp");
     let unfinished = Path::new(&unfinished);
-    let created =
-        write_whole(unfinished, text).and_then(|()| rename_to_new(unfinished, path).map_err(failed("create", path)));
+    let created = write_whole(unfinished, |_| Ok(text.to_owned()))
+        .and_then(|()| rename_to_new(unfinished, path).map_err(failed("create", path)));
     if created.is_err() {
         // It may contain a secret. If it cannot be removed, the next attempt writes over it.
         let _ = fs::remove_file(unfinished);
@@ -73,13 +91,13 @@ pub(crate) fn create(path: &Path, text: &str) -> Result<(), FileError> {
     sync(path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))
 }
 
-fn write_whole(path: &Path, text: &str) -> Result<(), FileError> {
+fn write_whole(path: &Path, text: impl FnOnce(&File) -> io::Result<String>) -> Result<(), FileError> {
     // What is left under this name may have other permissions, or be a link. If it stays, the next step reports that.
     let _ = fs::remove_file(path);
     let mut create = OpenOptions::new();
     create.write(true).create_new(true).mode(OWNER_ONLY);
     let mut file = create.open(path).map_err(failed("create", path))?;
-    file.write_all(with_checksum(text).as_bytes()).map_err(failed("write", path))?;
+    text(&file).and_then(|text| file.write_all(with_checksum(&text).as_bytes())).map_err(failed("write", path))?;
     file.sync_all().map_err(failed("sync", path))
 }
 

@@ -8,6 +8,7 @@
 //!   node.toml        the node file, and node.toml.copy; node.toml.tmp while one of them is being replaced
 //!   cluster-state.toml  the nodes of the cluster, as this one last heard (nodes_file.rs)
 //!   peers.toml       the last starts of other nodes' stores (starts_file.rs)
+//!   copy-marker.toml  shows whether the directory was copied (copy_marker.rs)
 //!   zone.toml        the zone of this node (zone_file.rs)
 //!   rebuild.toml     the last rebuild, and replaced/ its old files (rebuild_file.rs)
 //!   store-000/       store 0, and so on: wal/ its log, checkpoint/ its checkpoints, starts.toml its starts

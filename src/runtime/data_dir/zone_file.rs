@@ -25,7 +25,7 @@ pub(crate) fn settle(data_directory: &Path, node: NodeId, requested: Option<&str
     let last = saved.clone().or_else(listed).unwrap_or_default();
     let zone = requested.unwrap_or(&last).to_owned();
     if zone != last || (saved.is_none() && !zone.is_empty()) {
-        replace_optional(data_directory, FILE, HEADING, &Content { zone: zone.clone() });
+        replace_optional(data_directory, FILE, HEADING, |_| Ok(Content { zone: zone.clone() }));
     }
     zone
 }

@@ -37,7 +37,7 @@ impl Driver {
             clock_offset_micros: core.store.clock_offset_micros(),
             scrub: core.store.scrub_status(),
             map_epoch: core.gateway.map_epoch(),
-            reaches_leader: self.clients.reaches_leader(),
+            reaches_leader: self.clients.reaches_leader() && !self.links.awaits_acceptance(),
         };
 
         // The engine does no I/O, so it knows nothing of disks and sockets.

@@ -30,8 +30,8 @@
 //! - **Identity.** Both sides name their node's incarnation. A node that was formatted again after it lost its disk has
 //!   forgotten its votes and what it acknowledged, so it is refused for ever. Both also say what
 //!   they remember of the other's last start. An old copy of a data directory is detected by that, and its process
-//!   ends. A copy that runs beside the original is refused (`probes.rs`). The engine has these rules
-//!   (`store/peer/handshake/`).
+//!   ends. A copy that runs beside the original is refused (`probes.rs`), and a file copy waits for the verdict of
+//!   all its peers (`acceptance.rs`). The engine has these rules (`store/peer/handshake/`).
 //! - **TLS.** A secure peer port takes only mutual TLS, and its node dials only TLS. An open one takes both
 //!   (`store/peer/handshake/encryption.rs`).
 //! - **Nodes come, move and go.** The cluster state says who belongs to the cluster, and where. Every connection begins
@@ -41,6 +41,8 @@
 //!   state behind its hello. The links of a node that was removed are closed. When it connects again, it is told, and
 //!   its process ends.
 
+mod acceptance;
+mod copy_marker;
 mod descriptors;
 mod dialler;
 mod former_leaders;
@@ -86,7 +88,7 @@ use crate::store::peer::handshake::{RefusalKind, TlsChoice};
 use crate::store::peer::relay_paths::{Path, RelayPaths};
 use crate::store::peer::{Lane, PeerMessage, RemoteParts, deferred, unknown_there, unsent};
 use crate::types::cluster::NodeDescription;
-use crate::types::ids::{Lsn, Micros, NodeId, StoreId};
+use crate::types::ids::{FormatLevel, Lsn, Micros, NodeId, StoreId};
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 use crate::types::location::StoreLocation;
 use crate::wire::frame::Decoder;
@@ -135,6 +137,8 @@ impl<Id: Ord> DirtyLinks<Id> {
 pub struct Links {
     /// Whether this store may talk to others yet.
     is_started: bool,
+    /// Whether it may only shake hands (`acceptance.rs`).
+    awaits_acceptance: bool,
     greeter: Greeter,
     /// Up to where this store's log is durable.
     durable: Lsn,
@@ -190,6 +194,7 @@ impl Links {
         let hello = greeter.handshake.here;
         Links {
             is_started: false,
+            awaits_acceptance: greeter.identities.with(|known| known.awaits_acceptance()),
             durable: hello.start.position,
             timing: Timing::default(),
             description,
@@ -273,7 +278,7 @@ impl Links {
 
     /// Sends a message to another store, or drops it.
     pub fn send(&mut self, now: Micros, to: StoreLocation, message: &PeerMessage) {
-        if !self.is_started {
+        if !self.is_started || self.awaits_acceptance {
             return;
         }
         let lane = message.lane();
@@ -294,7 +299,7 @@ impl Links {
     pub fn request(&mut self, now: Micros, to: StoreLocation, part: PartRequest) -> Result<(), PartReply> {
         // A write that is lost at a hanging store is `Unknown`. If another store leads, the part goes back instead.
         let is_misdirected = self.leaders.is_misdirected(&part, to);
-        if !self.is_started || (is_misdirected && self.hangs(now, to)) {
+        if !self.is_started || self.awaits_acceptance || (is_misdirected && self.hangs(now, to)) {
             return Err(unsent(part));
         }
 
@@ -492,7 +497,9 @@ impl Links {
     fn introduce(&mut self, route: Route) {
         let nodes = self.greeter.identities.cluster();
         let Some(link) = self.outgoing.get_mut(&route) else { return };
-        let here = Some(&self.description).filter(|here| !here.peers.is_empty());
+        // Without a probe, a copy could take over the address of a node that still runs.
+        let is_probed = !self.awaits_acceptance || link.level() >= FormatLevel::COPY_CHECKS;
+        let here = Some(&self.description).filter(|here| is_probed && !here.peers.is_empty());
         let here = here.map(|here| ControlMessage::Describe(here.clone()));
         let is_newer = !nodes.is_empty() && nodes.nodes_revision() > link.revision();
         let others = is_newer.then_some(ControlMessage::Cluster(nodes));
@@ -565,6 +572,14 @@ impl Links {
 
     /// Handles a connection from another store that is ready.
     pub fn visit_incoming(&mut self, now: Micros, id: LinkId, allowance: &mut TurnBudget) {
+        let events_before = self.arrived.len();
+        self.read_incoming(now, id, allowance);
+        if self.awaits_acceptance {
+            self.withhold_arrivals(events_before);
+        }
+    }
+
+    fn read_incoming(&mut self, now: Micros, id: LinkId, allowance: &mut TurnBudget) {
         let Some(link) = self.incoming.get_mut(&id) else { return self.visit_relayed(now, id, allowance) };
         let events_before = self.arrived.len();
         let was_known = link.from().is_some();
@@ -701,6 +716,9 @@ impl Links {
 
     /// Sends what is queued.
     pub fn flush(&mut self, now: Micros) {
+        if self.awaits_acceptance && self.is_started {
+            self.seek_acceptance(now);
+        }
         if !self.probes.is_empty() {
             self.advance_probes(now);
         }

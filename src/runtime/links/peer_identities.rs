@@ -1,12 +1,14 @@
 //! What this node knows of other nodes, behind a lock, because all of its stores share it.
 
+use std::collections::BTreeSet;
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::cluster::state::ClusterState;
 use crate::store::peer::handshake::KnownPeers;
 use crate::store::peer::starts::KnownStarts;
-use crate::types::ids::NodeId;
+use crate::types::ids::{NodeId, StoreId};
+use crate::types::location::StoreLocation;
 
 /// The node's [`KnownPeers`]. The main thread saves incarnations; another thread saves starts (`starts_file.rs`).
 #[derive(Debug)]
@@ -55,6 +57,11 @@ impl PeerIdentities {
     /// As [`KnownPeers::learn_cluster`].
     pub fn learn_cluster(&self, cluster: &Arc<ClusterState>) {
         self.with(|known| known.learn_cluster(cluster));
+    }
+
+    /// As [`KnownPeers::note_members`].
+    pub fn note_members(&self, store: StoreId, members: BTreeSet<StoreLocation>) {
+        self.with(|known| known.note_members(store, members));
     }
 
     /// As [`KnownPeers::remember`].

@@ -12,6 +12,7 @@
 //! Two stores of one node can have a link, too: a replica without a leader asks all stores in turn whether it was
 //! removed. `peers.toml` then lists them like any others.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::node_file::checksum::{hex, strip_checksum};
 use crate::runtime::data_dir::checksummed_file::{FileError, replace};
 use crate::runtime::disk::advice::remedy;
-use crate::runtime::links::PeerIdentities;
+use crate::runtime::links::{PeerIdentities, copy_marker};
 use crate::store::peer::starts::{KnownStarts, Start, StartHistory};
 use crate::types::ids::{Lsn, NodeId, StoreId};
 use crate::types::location::StoreLocation;
@@ -172,35 +173,49 @@ pub(crate) fn read_peers(data_directory: &Path) -> KnownStarts {
     }
 }
 
-/// Keeps saved what is remembered of other nodes.
+/// Keeps saved what is remembered of other nodes, and keeps the copy marker up to date.
 pub(crate) struct PeersFile {
     data_directory: PathBuf,
     peer_identities: Arc<PeerIdentities>,
     /// What the file has; `None` after a failure. Locked while the file is written.
     saved: Mutex<Option<KnownStarts>>,
+    /// While the marker is that of a copy: the nodes that the log has last named. Locked while the marker is written.
+    awaited: Mutex<Option<BTreeSet<NodeId>>>,
 }
 
 impl PeersFile {
-    /// Starts a thread that saves the file: when another store has a new start, and at intervals.
+    /// Starts a thread that saves the file: when another store has a new start, and at intervals. If the data
+    /// directory is a copy, makes this `node` wait until all its `stores` are accepted.
     ///
     /// # Errors
     /// If the thread cannot be started.
     pub(crate) fn keep(
         data_directory: &Path,
+        node: NodeId,
+        stores: u16,
         peer_identities: &Arc<PeerIdentities>,
         save_requests: Receiver<()>,
     ) -> io::Result<Arc<PeersFile>> {
+        let is_copy = copy_marker::is_copy(data_directory);
+        if is_copy {
+            tracing::info!("this data directory was copied; checking with the other nodes that it is up to date");
+            peer_identities.with(|known| known.begin_copy_check(node, stores));
+        } else {
+            copy_marker::renew(data_directory);
+        }
         let file = Arc::new(PeersFile {
             data_directory: data_directory.to_path_buf(),
             peer_identities: Arc::clone(peer_identities),
             saved: Mutex::new(Some(peer_identities.memory())),
+            awaited: Mutex::new(is_copy.then(BTreeSet::new)),
         });
         let kept = Arc::clone(&file);
         let interval = Duration::from_secs(PEERS_SAVED_SECONDS);
         Builder::new().name("peers".into()).spawn(move || {
             // `peer_identities` holds the sending end, so the channel is never closed.
-            while save_requests.recv_timeout(interval) != Err(RecvTimeoutError::Disconnected) {
+            while let woken @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = save_requests.recv_timeout(interval) {
                 kept.save();
+                kept.follow_copy_check(woken.is_err());
             }
         })?;
         Ok(file)
@@ -208,8 +223,37 @@ impl PeersFile {
 
     /// Saves the file once more, on a thread of its own: a disk that hangs must not keep the server from stopping.
     pub(crate) fn save_at_shutdown(self: Arc<Self>) -> Option<JoinHandle<()>> {
-        let thread = Builder::new().name("peers".into()).spawn(move || self.save());
+        let thread = Builder::new().name("peers".into()).spawn(move || {
+            self.save();
+            let _writing = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+            if !self.peer_identities.with(|known| known.awaits_acceptance()) {
+                copy_marker::renew(&self.data_directory);
+            }
+        });
         thread.inspect_err(|error| tracing::warn!(%error, "cannot start a thread; state of other nodes not saved")).ok()
+    }
+
+    /// Replaces the marker of a copy once it is accepted. If the wait `is_stalled`, logs which nodes are missing.
+    fn follow_copy_check(&self, is_stalled: bool) {
+        let mut logged = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        let awaited = self.peer_identities.with(|known| known.awaited_nodes());
+        if *logged == awaited || (awaited.is_some() && !is_stalled) {
+            return;
+        }
+        if let Some(awaited) = &awaited {
+            let nodes: Vec<u32> = awaited.iter().filter_map(|node| self.peer_identities.number_of(*node)).collect();
+            tracing::warn!(
+                ?nodes,
+                "this data directory is a copy, so the node neither votes nor serves until these nodes confirm that it \
+                 is up to date; start them. If one is lost, and this node has not run since the copy was made, delete \
+                 {} and restart the node",
+                self.data_directory.join(copy_marker::FILE).display()
+            );
+        } else {
+            copy_marker::renew(&self.data_directory);
+            tracing::info!("the other nodes have accepted this copy of the data directory");
+        }
+        *logged = awaited;
     }
 
     /// Writes the file if something has changed. Of several failures in a row, the first one is logged.

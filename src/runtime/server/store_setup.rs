@@ -121,6 +121,7 @@ impl StoreSetup {
         if self.peer_listener.is_some() {
             // Must be durable before other nodes learn of this start.
             (starts, hello.start) = starts_file::begin(&self.data_dir, id, self.start_id, found.log.lsn)?;
+            self.peer_identities.note_members(id, store.group_members());
         }
 
         let disk_io = self.back_end.disk_io();

@@ -4,7 +4,7 @@
 //! - A node that knows of a removal does not admit the removed node.
 //! - A node with the wrong disks is refused by every node that has seen a later start or a longer log, however often it
 //!   tries. A node that has seen neither cannot refuse it, and counts could be lost. This is a known limit, so here the
-//!   two do not reach each other.
+//!   two do not reach each other, unless the node has noticed a file copy and waits for its other peers (`old_disks.rs`).
 //! - A copy of a running store is refused, if the original can be reached.
 
 use std::collections::BTreeMap;
@@ -111,10 +111,14 @@ impl World {
             return Ok(false);
         }
         let mut wrong_disk = None;
+        let has_waiting_copy = self.awaits_acceptance(dialer) || self.awaits_acceptance(acceptor);
         for (site, other) in [(dialer, acceptor), (acceptor, dialer)] {
             let Some(end) = self.end_of_old_disk(site) else { continue };
             let at = self.location(site);
-            let seen = self.memory(other).seen.get(&at).copied().unwrap_or_default();
+            let seen = self.seen_by(other, at);
+            if seen <= end && has_waiting_copy {
+                continue;
+            }
             if seen <= end {
                 return Ok(false);
             }
@@ -122,10 +126,21 @@ impl World {
         }
         match (self.exchange_greetings(&self.handshake_of(dialer), acceptor), wrong_disk) {
             (Ok(()), Some(what)) => Err(format!("{what}, and accepts it")),
+            (Ok(()), None) if has_waiting_copy => {
+                self.report.waiting_copies_welcomed += 1;
+                self.check_file_copy().map(|()| false)
+            }
             (Ok(()), None) => self.opened(dialer, acceptor).map(|()| true),
             (Err(Failure::Acceptor(refusal)), _) => self.refused(acceptor, dialer, refusal, true).map(|()| false),
             (Err(Failure::Dialer(refusal)), _) => self.refused(dialer, acceptor, refusal, false).map(|()| false),
         }
+    }
+
+    /// The highest start and position of another store that a store's node has seen, even if that node is down.
+    pub(super) fn seen_by(&self, site: usize, of: StoreLocation) -> (u64, Lsn) {
+        let node = &self.nodes[site / self.stores];
+        let seen = node.process.as_ref().map_or(&node.starts.peers.1, |process| &process.peers.seen);
+        seen.get(&of).copied().unwrap_or_default()
     }
 
     fn memory(&mut self, site: usize) -> &mut PeerMemory {

@@ -574,9 +574,11 @@ impl World {
                 self.nodes[node].disks[store].crash_after_calls(calls);
             }
             match self.try_open(node)? {
-                Some(process) => {
+                Some(mut process) => {
+                    self.notice_file_copy(node, &mut process);
                     self.nodes[node].disks.iter_mut().for_each(SimDisk::cancel_crash);
                     self.nodes[node].process = Some(process);
+                    self.check_file_copy()?;
                     self.connect_raw_clients();
                     return self.warm_up(node);
                 }

@@ -1,16 +1,22 @@
 //! Nodes that are started from the wrong disks: wiped ones, or an image that was made earlier.
 //!
 //! Other nodes have to refuse them (`handshakes.rs`). In the end the node gets its own disks back, or they are lost.
+//!
+//! Half of the images are file copies, which a node notices. Such a node must keep waiting as long as any node that
+//! shares a shard with it has seen a later state, even if that node is down.
 
+use std::collections::BTreeSet;
 use std::mem::swap;
 use std::sync::Arc;
 
 use super::World;
 use super::handshakes::StartFiles;
-use super::node::SimNode;
+use super::node::{Process, SimNode};
+use super::operators::is_removed;
 use crate::cluster::state::ClusterState;
 use crate::sim::disk::{Faults, SimDisk};
-use crate::types::ids::Lsn;
+use crate::types::ids::{FormatLevel, Lsn};
+use crate::types::location::StoreLocation;
 
 /// A data directory that is not in use.
 struct Directory {
@@ -37,6 +43,9 @@ pub(super) struct OldDisks {
     is_in_use: bool,
     /// How many starts of each store both directories list.
     common_starts: Vec<u64>,
+    is_file_copy: bool,
+    /// The members of each store's groups, if the running process has noticed the copy.
+    members: Vec<BTreeSet<StoreLocation>>,
 }
 
 impl World {
@@ -83,7 +92,45 @@ impl World {
         };
         let common_starts: Vec<u64> = aside.starts.own.iter().map(|starts| starts.current().number).collect();
         self.note(&format!("there are other disks for node {node}, with {common_starts:?} starts"));
-        self.old_disks = Some(OldDisks { node, aside, is_in_use: false, common_starts });
+        let is_file_copy = aside.opened && self.report.events.is_multiple_of(2);
+        self.old_disks =
+            Some(OldDisks { node, aside, is_in_use: false, common_starts, is_file_copy, members: Vec::new() });
+    }
+
+    /// A starting process looks at its copy marker.
+    pub(super) fn notice_file_copy(&mut self, node: usize, process: &mut Process) {
+        let Some(old) = self.old_disks.as_mut().filter(|old| old.is_in_use && old.node == node) else { return };
+        old.members.clear();
+        if old.is_file_copy && self.nodes[node].levels.program >= FormatLevel::COPY_CHECKS {
+            process.peers.known.begin_copy_check(self.nodes[node].id, self.stores as u16);
+            for core in &process.stores {
+                old.members.push(core.store.group_members());
+                process.peers.known.note_members(core.store.location().store, core.store.group_members());
+            }
+        }
+    }
+
+    /// Whether a store belongs to a file copy that waits to be accepted.
+    pub(super) fn awaits_acceptance(&self, site: usize) -> bool {
+        self.nodes[site / self.stores].process.as_ref().is_some_and(|process| process.peers.known.awaits_acceptance())
+    }
+
+    /// If a file copy has ended its wait, no node that shares a shard with it may know that it is old.
+    pub(super) fn check_file_copy(&self) -> Result<(), String> {
+        let Some(old) = self.old_disks.as_ref().filter(|old| old.is_in_use) else { return Ok(()) };
+        let Some(process) = self.nodes[old.node].process.as_ref() else { return Ok(()) };
+        let known = &process.peers.known;
+        for (site, members) in (old.node * self.stores..).zip(&old.members).filter(|_| !known.awaits_acceptance()) {
+            let at = self.location(site);
+            let mut peers =
+                members.iter().filter(|peer| peer.node != at.node && !is_removed(known.cluster(), peer.node));
+            if let Some(peer) =
+                peers.find(|peer| Some(self.seen_by(self.site(**peer), at)) > self.end_of_old_disk(site))
+            {
+                return Err(format!("store {site} is an old file copy, and would vote without having asked {peer:?}"));
+            }
+        }
+        Ok(())
     }
 
     /// If a node has the wrong disks, it is stopped and gets its own ones back.

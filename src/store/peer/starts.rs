@@ -93,6 +93,12 @@ impl StartHistory {
         self.listed.back().copied().unwrap_or_default()
     }
 
+    /// Whether [`StartHistory::check`] can judge by this remembered start, if there is one.
+    #[must_use]
+    pub fn reaches_back_to(&self, remembered: Start) -> bool {
+        remembered.number == 0 || self.listed.front().is_none_or(|first| first.number <= remembered.number)
+    }
+
     /// Compares the list with what another store remembers of this one.
     ///
     /// # Errors

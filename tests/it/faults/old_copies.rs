@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::admin::get;
 use crate::faults::wrong_disks::{copy, remembered, remembered_start};
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::server::{TEST_TIMEOUT, await_that, variable};
@@ -47,6 +48,85 @@ fn an_old_backup_of_a_node_is_refused_and_the_node_itself_is_not() {
     }
     std::fs::remove_dir_all(&data).expect("removed");
     std::fs::rename(&newest, &data).expect("renamed");
+    cluster.start_node(1);
+    assert_eq!(total(&cluster), 80);
+}
+
+fn await_log(cluster: &Cluster, node: usize, text: &str) {
+    await_that(text, || cluster.node(node).expect("it runs").log().contains(text));
+}
+
+/// Gives a stopped node a copy of its directory, as a move to a new disk does.
+fn move_to_new_disk(cluster: &Cluster, node: usize) {
+    let (data, old) = (cluster.data_dir(node), cluster.data_dir(node).with_extension("old"));
+    std::fs::rename(&data, &old).expect("renamed");
+    copy(&old, &data);
+    std::fs::remove_dir_all(&old).expect("removed");
+}
+
+const WAITS: &str = "neither votes nor serves until these nodes confirm";
+const ACCEPTED: &str = "have accepted this copy";
+
+/// The copy and the node that was down would form a majority without the second half of the increments.
+#[test]
+fn a_copy_does_not_vote_while_the_only_node_that_knows_its_age_is_down() {
+    let mut cluster = Cluster::start(Setup::default());
+    count(&cluster);
+    cluster.terminate(1);
+    cluster.terminate(2);
+    let data = cluster.data_dir(2);
+    let [backup, newest] = ["backup", "newest"].map(|extension| data.with_extension(extension));
+    copy(&data, &backup);
+    cluster.start_node(2);
+    count(&cluster);
+    await_that("the second start is saved", || remembered_start(&cluster, 0, 2) == 2);
+    cluster.kill(0);
+    cluster.kill(2);
+    std::fs::rename(&data, &newest).expect("renamed");
+    copy(&backup, &data);
+
+    cluster.start_node(1);
+    // A restart does not end the wait.
+    for _ in 0..2 {
+        cluster.start_node(2);
+        await_log(&cluster, 2, WAITS);
+        assert!(cluster.client(Duration::from_secs(1)).get(&["key-0"]).is_err());
+        let admin = cluster.node(2).and_then(|node| node.admin.as_deref()).expect("it has an admin port");
+        assert_eq!(["/livez", "/readyz", "/readyz?balancer"].map(|path| get(admin, path).0), [200, 503, 503]);
+        cluster.terminate(2);
+    }
+
+    // The node that has met the copy still accepts the original.
+    std::fs::remove_dir_all(&data).expect("removed");
+    std::fs::rename(&newest, &data).expect("renamed");
+    cluster.start_node(2);
+    assert_eq!(total(&cluster), 80);
+}
+
+#[test]
+fn a_cluster_starts_after_all_nodes_have_moved_to_new_disks() {
+    let mut cluster = Cluster::start(Setup::default());
+    count(&cluster);
+    cluster.terminate_all();
+    for node in 0..3 {
+        move_to_new_disk(&cluster, node);
+        cluster.start_node(node);
+    }
+    count(&cluster);
+    (0..3).for_each(|node| await_log(&cluster, node, ACCEPTED));
+
+    // From now on, a majority is enough again.
+    (0..3).for_each(|node| cluster.kill(node));
+    (0..2).for_each(|node| cluster.start_node(node));
+    assert_eq!(total(&cluster), 80);
+
+    // An operator vouches for a copy while a node is lost.
+    cluster.terminate(1);
+    move_to_new_disk(&cluster, 1);
+    cluster.start_node(1);
+    await_log(&cluster, 1, WAITS);
+    std::fs::remove_file(cluster.data_dir(1).join("copy-marker.toml")).expect("removed");
+    cluster.terminate(1);
     cluster.start_node(1);
     assert_eq!(total(&cluster), 80);
 }

@@ -7,15 +7,16 @@
 //! durably, before it exchanges anything else. A second incarnation with the same id has lost the disk with its votes
 //! and acknowledgements, and could contradict them. So a founder is refused at the first contact, and connects again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Refusal;
+use super::copy_check::CopyCheck;
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::store::peer::starts::{KnownStarts, Start};
 use crate::types::cluster::NodeState;
-use crate::types::ids::{FormatLevel, Lsn, NodeId};
+use crate::types::ids::{FormatLevel, Lsn, NodeId, StoreId};
 use crate::types::location::StoreLocation;
 
 /// The incarnations of the other nodes, and the last starts of their stores.
@@ -27,20 +28,72 @@ pub struct KnownPeers {
     cluster: Arc<ClusterState>,
     starts: KnownStarts,
     has_new_starts: bool,
+    /// The id of the last confirmed start without a number, for the stores of copies that wait to be accepted.
+    waiting_starts: BTreeMap<StoreLocation, u64>,
+    /// While this node waits to be accepted.
+    copy_check: Option<CopyCheck>,
 }
 
 impl KnownPeers {
     /// With what was saved before.
     #[must_use]
     pub fn new(founders: impl IntoIterator<Item = (NodeId, Option<u64>)>, starts: KnownStarts) -> KnownPeers {
-        KnownPeers { founders: founders.into_iter().collect(), cluster: Arc::default(), starts, has_new_starts: false }
+        KnownPeers {
+            founders: founders.into_iter().collect(),
+            cluster: Arc::default(),
+            starts,
+            has_new_starts: false,
+            waiting_starts: BTreeMap::new(),
+            copy_check: None,
+        }
     }
 
     /// The cluster state has changed. All stores of this node may report it, in any order.
     pub fn learn_cluster(&mut self, cluster: &Arc<ClusterState>) {
         if cluster.nodes_revision() > self.cluster.nodes_revision() || mutant!("removals-taken-back") {
             self.cluster = Arc::clone(cluster);
+            self.update_copy_check(|_| {});
         }
+    }
+
+    /// The data directory of this node is a copy. It waits until its peers have accepted it (`copy_check.rs`).
+    pub fn begin_copy_check(&mut self, node: NodeId, stores: u16) {
+        if mutant!("copies-vote-at-once") {
+            return;
+        }
+        self.copy_check = Some(CopyCheck::new(node, stores));
+    }
+
+    /// A store of this node has opened, and its Raft groups have these members.
+    pub fn note_members(&mut self, store: StoreId, members: BTreeSet<StoreLocation>) {
+        self.update_copy_check(|check| check.note_members(store, members));
+    }
+
+    pub(super) fn update_copy_check(&mut self, update: impl FnOnce(&mut CopyCheck)) {
+        let Some(check) = &mut self.copy_check else { return };
+        update(check);
+        if check.is_passed(&self.cluster) {
+            self.copy_check = None;
+            self.has_new_starts = true;
+        }
+    }
+
+    /// Whether this node is a copy that may only shake hands. Once that is false, it stays false.
+    #[must_use]
+    pub fn awaits_acceptance(&self) -> bool {
+        self.copy_check.is_some()
+    }
+
+    /// The stores that a store of this node has to greet before the wait can end.
+    #[must_use]
+    pub fn awaited_by(&self, store: StoreId) -> Vec<StoreLocation> {
+        self.copy_check.as_ref().map(|check| check.awaited_by(store, &self.cluster)).unwrap_or_default()
+    }
+
+    /// The nodes that have yet to accept this node. `None` if it does not wait.
+    #[must_use]
+    pub fn awaited_nodes(&self) -> Option<BTreeSet<NodeId>> {
+        self.copy_check.as_ref().map(|check| check.awaited_nodes(&self.cluster))
     }
 
     /// The latest cluster state.
@@ -71,17 +124,23 @@ impl KnownPeers {
     }
 
     /// Whether a connection has to be held for a probe: its start is not remembered, and an earlier one may still run.
+    /// A copy that waits to be accepted gives only the id of its start.
     #[must_use]
     pub fn needs_probe(&self, from: StoreLocation, start: Start) -> bool {
-        start.number > self.starts.last_start(from).number.max(1) && !mutant!("new-starts-not-probed")
+        let is_new_copy = start.number == 0 && start.id != 0 && self.waiting_starts.get(&from) != Some(&start.id);
+        (is_new_copy || start.number > self.starts.last_start(from).number.max(1)) && !mutant!("new-starts-not-probed")
     }
 
     /// A store has gone on after it was told which of its starts is remembered, so it is no old copy.
     pub fn start_confirmed(&mut self, from: StoreLocation, start: Start) {
+        // A probe is a new connection, so two waiting copies would otherwise probe each other forever.
+        if start.number == 0 {
+            self.waiting_starts.insert(from, start.id);
+        }
         self.has_new_starts |= self.starts.start_confirmed(from, start);
     }
 
-    /// Whether a new start was confirmed since the last call. Then [`KnownPeers::starts`] should be saved soon.
+    /// Whether a new start was confirmed since the last call, or this node was accepted. That should be saved soon.
     pub fn take_new_starts(&mut self) -> bool {
         std::mem::take(&mut self.has_new_starts)
     }

@@ -9,6 +9,7 @@
 //!
 //! Before two stores exchange anything else, they check that both belong to one cluster, that neither node was removed
 //! or has lost its disk (`known_peers.rs`), and that neither data directory is an old copy (`store/peer/starts.rs`).
+//! A node that knows that its directory is a copy waits for the verdict of all its peers (`copy_check.rs`).
 //!
 //! # Probes
 //!
@@ -23,6 +24,7 @@
 //! | another start of the store | is closed |
 //! | nothing, another node, or no reply in time | goes on: the node has moved |
 
+mod copy_check;
 mod encryption;
 mod known_peers;
 mod refusal;
@@ -35,6 +37,7 @@ pub use encryption::{PortSecurity, TlsChoice};
 pub use known_peers::KnownPeers;
 pub use refusal::{Refusal, RefusalKind};
 
+use crate::mutant::mutant;
 use crate::store::peer::starts::{Start, StartHistory};
 use crate::types::ids::{ClusterId, FormatLevel, Micros, Revision};
 use crate::types::location::StoreLocation;
@@ -129,7 +132,16 @@ impl Handshake {
     #[must_use]
     pub fn hello(&self, known: &KnownPeers, to: StoreLocation) -> PeerHello {
         let remembered_incarnation = known.incarnation(to.node).unwrap_or_default();
-        PeerHello { to, remembered: known.starts().last_start(to), remembered_incarnation, ..self.here }
+        let start = self.announced_start(known);
+        PeerHello { to, start, remembered: known.starts().last_start(to), remembered_incarnation, ..self.here }
+    }
+
+    /// This start, as other stores are told it. They do not remember a start without a number.
+    fn announced_start(&self, known: &KnownPeers) -> Start {
+        if mutant!("waiting-copies-remembered") {
+            return self.here.start;
+        }
+        if known.awaits_acceptance() { Start { id: self.here.start.id, ..Start::default() } } else { self.here.start }
     }
 
     /// Checks the hello of a store that has connected.
@@ -141,7 +153,8 @@ impl Handshake {
         known.check_node(hello.from.node, hello.incarnation, hello.level)?;
         self.check_own(hello.from, hello.remembered, hello.remembered_incarnation)?;
         let remembered = self.check_duplicate(now, known, hello.from, hello.start)?;
-        let PeerHello { incarnation, level, start, .. } = self.here;
+        let PeerHello { incarnation, level, .. } = self.here;
+        let start = self.announced_start(known);
         Ok(PeerWelcome { incarnation, level, start, remembered, revision: known.cluster().nodes_revision() })
     }
 
@@ -162,6 +175,10 @@ impl Handshake {
         self.check_own(by, welcome.remembered, self.here.incarnation)?;
         self.check_duplicate(now, known, by, welcome.start)?;
         known.start_confirmed(by, welcome.start);
+        // A service manager may restart a refused copy until its list no longer reaches back far enough.
+        if self.starts.reaches_back_to(welcome.remembered) {
+            known.update_copy_check(|check| check.note_accepted(self.here.from.store, by.node));
+        }
         Ok(())
     }
 

@@ -8,6 +8,7 @@ use crate::store::peer::handshake::*;
 use crate::store::peer::starts::KnownStarts;
 use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::ids::{Lsn, NodeId, NodeNumber, Revision, StoreId};
+use crate::types::limits::STARTS_MAX;
 
 const NOW: Micros = Micros(0);
 
@@ -175,4 +176,80 @@ fn wrong_answers_about_removals_are_noticed() {
     for name in ["unknown-taken-for-removed", "removed-nodes-admitted", "removals-taken-back"] {
         assert_caught(name, the_cluster_state_says_who_has_joined_and_who_was_removed);
     }
+}
+
+/// A store of a node whose incarnation is its id, after this many starts.
+fn store(at: StoreLocation, count: u64) -> Handshake {
+    let mut starts = StartHistory::default();
+    (1..=count).for_each(|id| _ = starts.begin(id, Lsn(0)));
+    Handshake::new(PeerHello { start: starts.current(), ..PeerHello::new(ClusterId(1), at, at.node.0, 0) }, starts)
+}
+
+fn knows_all() -> KnownPeers {
+    KnownPeers::new((1..=4).map(|node| (NodeId(node), Some(node))), KnownStarts::default())
+}
+
+/// Node 1 as a copy, whose store 0 shares shards with nodes 2 and 3.
+fn copy(stores: u16) -> KnownPeers {
+    let mut known = knows_all();
+    known.begin_copy_check(NodeId(1), stores);
+    known.note_members(StoreId(0), [1, 2, 3].map(at).into());
+    known
+}
+
+/// A whole handshake with another node, and the first message.
+fn greet(dialer: &Handshake, known: &mut KnownPeers, node: u64, there: &mut KnownPeers) {
+    let hello = dialer.hello(known, at(node));
+    let welcome = store(at(node), 1).admit(NOW, there, &hello).expect("admitted");
+    dialer.welcomed(NOW, known, at(node), &welcome).expect("no old copy");
+    there.start_confirmed(hello.from, hello.start);
+}
+
+#[test]
+fn a_copy_waits_until_each_store_is_accepted_by_all_that_share_its_shards() {
+    let (mut known, mut there) = (copy(2), knows_all());
+    let [first, second] = [0, 1].map(|number| store(StoreLocation { store: StoreId(number), ..at(1) }, 2));
+    let announced = first.hello(&known, at(2)).start;
+    assert!(there.needs_probe(at(1), announced), "the original may still run");
+    greet(&first, &mut known, 2, &mut there);
+    assert_eq!(known.awaited_by(StoreId(0)), [at(3)]);
+    assert_eq!(there.starts(), &KnownStarts::default(), "the original directory would be refused");
+    assert!(!there.needs_probe(at(1), announced), "one probe is enough");
+
+    greet(&first, &mut known, 3, &mut knows_all());
+    assert!(known.awaits_acceptance(), "the second store has not opened");
+    known.note_members(StoreId(1), [at(2)].into());
+    assert_eq!(known.awaited_nodes(), Some([NodeId(2)].into()));
+    greet(&second, &mut known, 2, &mut there);
+    assert!(!known.awaits_acceptance());
+    assert_eq!(first.hello(&known, at(2)).start, first.here.start);
+}
+
+#[test]
+fn a_copy_that_is_accepted_or_remembered_too_early_is_noticed() {
+    for name in ["copies-vote-at-once", "copies-accepted-by-one-peer", "waiting-copies-remembered"] {
+        assert_caught(name, a_copy_waits_until_each_store_is_accepted_by_all_that_share_its_shards);
+    }
+}
+
+#[test]
+fn a_copy_waits_for_all_other_nodes_instead_of_a_removed_one() {
+    let describe = |node| NodeDescription { node: NodeId(node), stores: 1, ..NodeDescription::default() };
+    let mut cluster = ClusterState::default();
+    cluster.apply(&ClusterCommand::Found((1..=4).map(describe).collect(), 1)).expect("the first nodes");
+    let mut known = copy(1);
+    known.learn_cluster(&Arc::new(cluster.clone()));
+    assert_eq!(known.awaited_by(StoreId(0)), [2, 3].map(at));
+    cluster.apply(&ClusterCommand::Change(ClusterChange::Decommission(NodeNumber(3)))).expect("possible");
+    cluster.apply(&ClusterCommand::Remove(NodeNumber(3), cluster.revision())).expect("it is empty");
+    known.learn_cluster(&Arc::new(cluster));
+    assert_eq!(known.awaited_by(StoreId(0)), [2, 4].map(at));
+}
+
+#[test]
+fn restarting_a_copy_until_it_forgets_its_past_does_not_get_it_accepted() {
+    let (mut known, mut there) = (copy(1), knows_all());
+    there.start_confirmed(at(1), Start { number: 2, id: 77, position: Lsn(0) });
+    greet(&store(at(1), STARTS_MAX as u64 + 2), &mut known, 2, &mut there);
+    assert_eq!(known.awaited_by(StoreId(0)), [2, 3].map(at));
 }
