@@ -113,6 +113,7 @@ fn catalog() -> Catalog {
             hash: TokenHash([7; 32]),
             rights: Rights::of(Right::Count),
             revision: Revision(2),
+            chosen_home: Some("views".to_owned()),
         }]),
         ..Catalog::default()
     }

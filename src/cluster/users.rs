@@ -178,7 +178,8 @@ impl Users {
 /// version of the library, and all replicas must decide alike.
 fn stored_bytes(user: &User) -> usize {
     let patterns = user.rights.namespaces.iter().flat_map(|filter| &filter.patterns);
-    112 + user.name.len() + patterns.map(|pattern| 12 + pattern.len()).sum::<usize>()
+    let home = user.chosen_home.as_ref().map_or(0, |home| 16 + home.len());
+    112 + user.name.len() + home + patterns.map(|pattern| 12 + pattern.len()).sum::<usize>()
 }
 
 #[cfg(test)]
@@ -191,7 +192,7 @@ mod tests {
 
     fn user(name: &str, secret: u128) -> User {
         let hash = Token { revision: Revision(0), secret }.hash();
-        User { name: name.into(), hash, rights: Rights::of(Right::Read), revision: Revision(0) }
+        User { name: name.into(), hash, rights: Rights::of(Right::Read), revision: Revision(0), chosen_home: None }
     }
 
     fn create(users: &Users, name: &str, secret: u128) -> CreateUser {
@@ -239,9 +240,13 @@ mod tests {
     #[test]
     fn the_most_users_fit_into_one_request() {
         let limited = Some(NamespaceFilter { patterns: vec!["n".repeat(125); 64], has_default: true });
-        for namespaces in [None, limited] {
+        for (namespaces, home) in [(None, None), (None, Some("h".repeat(125))), (limited, None)] {
             let rights = Rights { namespaces, ..Rights::of(Right::Read) };
-            let nth = |nth: usize| User { rights: rights.clone(), ..user(&format!("u{nth:04}"), nth as u128) };
+            let nth = |nth: usize| User {
+                rights: rights.clone(),
+                chosen_home: home.clone(),
+                ..user(&format!("u{nth:04}"), nth as u128)
+            };
             let count = USERS_MAX.min(USERS_BYTES_MAX / stored_bytes(&nth(0)));
             let mut users = Users::of(UserList::of((0..count).map(nth).collect()));
             assert_eq!(UserList::decode(&users.list().encode()).as_ref(), Ok(users.list()));

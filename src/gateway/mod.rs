@@ -426,11 +426,11 @@ impl Gateway {
         self.access.caller(self.now, &self.view, connection).may(right, namespace)
     }
 
-    /// The name of the only namespace of a connection's user, if there is such a name.
+    /// The user that a connection has logged in as.
     #[must_use]
-    pub fn sole_namespace(&self, connection: ConnectionId) -> Option<&str> {
+    pub fn user_of(&self, connection: ConnectionId) -> Option<&Identity> {
         let Login::User(user) = self.access.login_of(connection) else { return None };
-        user.rights.sole_namespace()
+        Some(user)
     }
 
     /// The namespace with this name, as far as this node knows. It knows all that were listed or created through it.

@@ -31,6 +31,8 @@ pub(super) struct Keyspace {
     pub(super) is_operation: bool,
     /// Whether a counter or a set was deleted.
     has_deleted: bool,
+    /// Whether the user has no set other than its login namespace, so that missing keys need no lookup.
+    has_one_namespace: bool,
     stage: Stage,
     /// How many of the keys were found.
     found: u32,
@@ -56,6 +58,7 @@ impl Keyspace {
             deletes: false,
             is_operation: false,
             has_deleted: false,
+            has_one_namespace: false,
             stage: Stage::Counters,
             found: 0,
             unmatched: Vec::new(),
@@ -103,12 +106,12 @@ impl Keyspace {
             false => Call::Read(namespace, None),
         };
         let right = if self.deletes { Right::Count } else { Right::Read };
+        self.has_one_namespace = context.node.has_one_namespace();
+        let has_no_counters = || arguments.login_namespace.is_some() || !context.node.may(Right::Read, None);
 
         match self.stage {
-            // The user may not read counters, so all keys can only be sets.
-            Stage::Check | Stage::Counters
-                if namespace == NamespaceId::DEFAULT && !context.node.may(Right::Read, None) =>
-            {
+            // The default namespace does not hold this user's counters, so all keys can only be sets.
+            Stage::Check | Stage::Counters if namespace == NamespaceId::DEFAULT && has_no_counters() => {
                 let failure = match arguments.keys().all(|key| context.may(right, key)) {
                     true if !context.has_looked_up => return Ok(Some(Call::Lookup)),
                     true if self.deletes => arguments.keys().find_map(refusal_of),
@@ -168,14 +171,14 @@ impl Keyspace {
         match (call, outcome) {
             // The counters were read or deleted.
             (_, Outcome::Keys(results, _)) if self.stage == Stage::Check => {
-                self.unmatched = unmatched(results, arguments);
+                self.unmatched = unmatched(results, arguments, self.has_one_namespace);
                 self.stage = Stage::Verify;
             }
             (_, Outcome::Keys(results, _)) => match reply::deleted(results) {
                 Ok(found) => {
                     self.found = found as u32;
                     self.has_deleted = self.deletes && found > 0;
-                    self.unmatched = unmatched(results, arguments);
+                    self.unmatched = unmatched(results, arguments, self.has_one_namespace);
                     self.stage = Stage::Sets;
                 }
                 Err(text) => {
@@ -226,11 +229,10 @@ impl Keyspace {
 }
 
 /// The positions of the keys that have no counter, and may be sets. A key may be there twice, and found only once.
-fn unmatched(results: &[KeyResult], arguments: &Arguments<'_>) -> Vec<u32> {
+fn unmatched(results: &[KeyResult], arguments: &Arguments<'_>, has_one_namespace: bool) -> Vec<u32> {
     let with = |code| (0..results.len()).filter(move |at| results[*at].code == code);
     let counters: BTreeSet<&[u8]> = with(ErrorCode::Ok).map(|at| arguments.key(at)).collect();
-    // A user with a login namespace has no other set, so its missing keys need no lookup.
-    let is_name = |key: &[u8]| match arguments.login_namespace {
+    let is_name = |key: &[u8]| match arguments.login_namespace.filter(|_| has_one_namespace) {
         Some(name) => key == name,
         None => (1..=NAMESPACE_NAME_BYTES_MAX).contains(&key.len()),
     };

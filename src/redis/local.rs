@@ -27,7 +27,7 @@ pub(super) struct ConnectionState {
     pub(super) transaction: Option<Transaction>,
     /// The port is secure, and the client has not logged in.
     pub(super) lacks_login: bool,
-    /// See [`Node::login_namespace`](super::Node::login_namespace). The rights of a user never change, so it holds
+    /// See [`Node::login_namespace`](super::Node::login_namespace). The home of a user never changes, so it holds
     /// until the next login.
     pub(super) login_namespace: Option<Arc<str>>,
 }

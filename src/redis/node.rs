@@ -40,6 +40,10 @@ pub trait Node {
     fn login_namespace(&self) -> Option<&str> {
         None
     }
+    /// Whether the connection may use only its login namespace.
+    fn has_one_namespace(&self) -> bool {
+        false
+    }
     /// Whether the connection has a right in a namespace; `None` is the default one. The gateway checks each
     /// request anyway. This serves the commands that would be answered without one.
     fn may(&self, right: Right, set: Option<&str>) -> bool;

@@ -226,6 +226,8 @@ impl FormatLevel {
     pub const HISTORIES: FormatLevel = FormatLevel(12);
     /// A node probes the address of a copy that waits to be accepted, so the copy may tell it its own address.
     pub const COPY_CHECKS: FormatLevel = FormatLevel(12);
+    /// A user's home namespace can differ from the one that its permissions imply.
+    pub const HOMES: FormatLevel = FormatLevel(12);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(12);
 }

@@ -115,8 +115,7 @@ impl Rights {
         self.has(right) && self.namespaces.as_ref().is_none_or(matches_all)
     }
 
-    /// The name of the namespace, if the permissions are limited to exactly one that is not the default one. The Redis
-    /// strings of such a user live there.
+    /// The name of the namespace, if the permissions are limited to exactly one that is not the default one.
     #[must_use]
     pub fn sole_namespace(&self) -> Option<&str> {
         let NamespaceFilter { patterns, has_default } = self.namespaces.as_ref()?;
@@ -226,6 +225,33 @@ pub struct User {
     pub rights: Rights,
     /// The revision of the users in which it was created.
     pub revision: Revision,
+    /// The home namespace, if it is not the one that the permissions imply. See [`User::home`].
+    pub chosen_home: Option<String>,
+}
+
+impl User {
+    /// The namespace that holds the user's Redis counters; `None` is the default namespace. It never changes.
+    #[must_use]
+    pub fn home(&self) -> Option<&str> {
+        self.chosen_home.as_deref().or_else(|| self.rights.sole_namespace())
+    }
+
+    /// Checks the permissions, and that they cover the home.
+    ///
+    /// # Errors
+    /// Why no user can be like this, for people.
+    pub fn check(&self) -> Result<(), String> {
+        self.rights.check()?;
+        match self.chosen_home.as_deref() {
+            Some(home) if !(1..=NAMESPACE_NAME_BYTES_MAX).contains(&home.len()) => {
+                Err(format!("the name of a namespace has 1 to {NAMESPACE_NAME_BYTES_MAX} bytes"))
+            }
+            Some(home) if !self.rights.has_in(Right::Read, Some(home)) => {
+                Err(format!("the user's permissions do not cover its home namespace {home:?}"))
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Checks that a user can have this name. It has to fit into URLs and log lines without escaping.

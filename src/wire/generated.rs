@@ -14570,6 +14570,7 @@ impl<'a> User<'a> {
   pub const VT_NAMESPACES: ::flatbuffers::VOffsetT = 10;
   pub const VT_DEFAULT_NAMESPACE: ::flatbuffers::VOffsetT = 12;
   pub const VT_REVISION: ::flatbuffers::VOffsetT = 14;
+  pub const VT_HOME: ::flatbuffers::VOffsetT = 16;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -14582,6 +14583,7 @@ impl<'a> User<'a> {
   ) -> ::flatbuffers::WIPOffset<User<'bldr>> {
     let mut builder = UserBuilder::new(_fbb);
     builder.add_revision(args.revision);
+    if let Some(x) = args.home { builder.add_home(x); }
     if let Some(x) = args.namespaces { builder.add_namespaces(x); }
     if let Some(x) = args.may { builder.add_may(x); }
     if let Some(x) = args.hash { builder.add_hash(x); }
@@ -14638,6 +14640,15 @@ impl<'a> User<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(User::VT_REVISION, Some(0)).unwrap()}
   }
+  /// The namespace that holds the user's Redis counters. If absent, that is the only namespace that the user is limited
+  /// to, or else the default namespace. Send it only if UserList.accepts_homes is true.
+  #[inline]
+  pub fn home(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(User::VT_HOME, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for User<'_> {
@@ -14653,6 +14664,7 @@ impl ::flatbuffers::Verifiable for User<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("namespaces", Self::VT_NAMESPACES, false)?
      .verify_field::<bool>("default_namespace", Self::VT_DEFAULT_NAMESPACE, false)?
      .verify_field::<u64>("revision", Self::VT_REVISION, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("home", Self::VT_HOME, false)?
      .finish();
     Ok(())
   }
@@ -14664,6 +14676,7 @@ pub struct UserArgs<'a> {
     pub namespaces: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>,
     pub default_namespace: bool,
     pub revision: u64,
+    pub home: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
 impl<'a> Default for UserArgs<'a> {
   #[inline]
@@ -14675,6 +14688,7 @@ impl<'a> Default for UserArgs<'a> {
       namespaces: None,
       default_namespace: false,
       revision: 0,
+      home: None,
     }
   }
 }
@@ -14709,6 +14723,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> UserBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u64>(User::VT_REVISION, revision, 0);
   }
   #[inline]
+  pub fn add_home(&mut self, home: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(User::VT_HOME, home);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> UserBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     UserBuilder {
@@ -14735,6 +14753,7 @@ impl ::core::fmt::Debug for User<'_> {
       ds.field("namespaces", &self.namespaces());
       ds.field("default_namespace", &self.default_namespace());
       ds.field("revision", &self.revision());
+      ds.field("home", &self.home());
       ds.finish()
   }
 }
@@ -14756,6 +14775,7 @@ impl<'a> ::flatbuffers::Follow<'a> for ListUsers<'a> {
 
 impl<'a> ListUsers<'a> {
   pub const VT_WITH_HASHES: ::flatbuffers::VOffsetT = 4;
+  pub const VT_KNOWS_HOMES: ::flatbuffers::VOffsetT = 6;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -14767,6 +14787,7 @@ impl<'a> ListUsers<'a> {
     args: &'args ListUsersArgs
   ) -> ::flatbuffers::WIPOffset<ListUsers<'bldr>> {
     let mut builder = ListUsersBuilder::new(_fbb);
+    builder.add_knows_homes(args.knows_homes);
     builder.add_with_hashes(args.with_hashes);
     builder.finish()
   }
@@ -14780,6 +14801,15 @@ impl<'a> ListUsers<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(ListUsers::VT_WITH_HASHES, Some(false)).unwrap()}
   }
+  /// Whether the client reads User.home. If not, `with_hashes` is refused once a user has that field, because a backup
+  /// would lose it.
+  #[inline]
+  pub fn knows_homes(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(ListUsers::VT_KNOWS_HOMES, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ListUsers<'_> {
@@ -14790,18 +14820,21 @@ impl ::flatbuffers::Verifiable for ListUsers<'_> {
     use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<bool>("with_hashes", Self::VT_WITH_HASHES, false)?
+     .verify_field::<bool>("knows_homes", Self::VT_KNOWS_HOMES, false)?
      .finish();
     Ok(())
   }
 }
 pub struct ListUsersArgs {
     pub with_hashes: bool,
+    pub knows_homes: bool,
 }
 impl<'a> Default for ListUsersArgs {
   #[inline]
   fn default() -> Self {
     ListUsersArgs {
       with_hashes: false,
+      knows_homes: false,
     }
   }
 }
@@ -14814,6 +14847,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ListUsersBuilder<'a, 'b, A> {
   #[inline]
   pub fn add_with_hashes(&mut self, with_hashes: bool) {
     self.fbb_.push_slot::<bool>(ListUsers::VT_WITH_HASHES, with_hashes, false);
+  }
+  #[inline]
+  pub fn add_knows_homes(&mut self, knows_homes: bool) {
+    self.fbb_.push_slot::<bool>(ListUsers::VT_KNOWS_HOMES, knows_homes, false);
   }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ListUsersBuilder<'a, 'b, A> {
@@ -14834,6 +14871,7 @@ impl ::core::fmt::Debug for ListUsers<'_> {
   fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
     let mut ds = f.debug_struct("ListUsers");
       ds.field("with_hashes", &self.with_hashes());
+      ds.field("knows_homes", &self.knows_homes());
       ds.finish()
   }
 }
@@ -14857,6 +14895,7 @@ impl<'a> UserList<'a> {
   pub const VT_REVISION: ::flatbuffers::VOffsetT = 6;
   pub const VT_LAST_DROP: ::flatbuffers::VOffsetT = 8;
   pub const VT_OPERATOR_REVISION: ::flatbuffers::VOffsetT = 10;
+  pub const VT_ACCEPTS_HOMES: ::flatbuffers::VOffsetT = 12;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -14872,6 +14911,7 @@ impl<'a> UserList<'a> {
     builder.add_last_drop(args.last_drop);
     builder.add_revision(args.revision);
     if let Some(x) = args.users { builder.add_users(x); }
+    builder.add_accepts_homes(args.accepts_homes);
     builder.finish()
   }
 
@@ -14908,6 +14948,14 @@ impl<'a> UserList<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(UserList::VT_OPERATOR_REVISION, Some(0)).unwrap()}
   }
+  /// Whether the cluster stores User.home, which requires format level 12. Set only in the reply to ListUsers.
+  #[inline]
+  pub fn accepts_homes(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(UserList::VT_ACCEPTS_HOMES, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for UserList<'_> {
@@ -14921,6 +14969,7 @@ impl ::flatbuffers::Verifiable for UserList<'_> {
      .verify_field::<u64>("revision", Self::VT_REVISION, false)?
      .verify_field::<u64>("last_drop", Self::VT_LAST_DROP, false)?
      .verify_field::<u64>("operator_revision", Self::VT_OPERATOR_REVISION, false)?
+     .verify_field::<bool>("accepts_homes", Self::VT_ACCEPTS_HOMES, false)?
      .finish();
     Ok(())
   }
@@ -14930,6 +14979,7 @@ pub struct UserListArgs<'a> {
     pub revision: u64,
     pub last_drop: u64,
     pub operator_revision: u64,
+    pub accepts_homes: bool,
 }
 impl<'a> Default for UserListArgs<'a> {
   #[inline]
@@ -14939,6 +14989,7 @@ impl<'a> Default for UserListArgs<'a> {
       revision: 0,
       last_drop: 0,
       operator_revision: 0,
+      accepts_homes: false,
     }
   }
 }
@@ -14965,6 +15016,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> UserListBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u64>(UserList::VT_OPERATOR_REVISION, operator_revision, 0);
   }
   #[inline]
+  pub fn add_accepts_homes(&mut self, accepts_homes: bool) {
+    self.fbb_.push_slot::<bool>(UserList::VT_ACCEPTS_HOMES, accepts_homes, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> UserListBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     UserListBuilder {
@@ -14986,6 +15041,7 @@ impl ::core::fmt::Debug for UserList<'_> {
       ds.field("revision", &self.revision());
       ds.field("last_drop", &self.last_drop());
       ds.field("operator_revision", &self.operator_revision());
+      ds.field("accepts_homes", &self.accepts_homes());
       ds.finish()
   }
 }

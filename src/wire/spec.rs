@@ -15,6 +15,7 @@ use crate::types::namespace::Scope;
 use crate::types::operation::{Operation, Operations};
 use crate::types::operator::OperatorKey;
 use crate::types::user::Right::{self, Admin, Count, Manage, Monitor, Read};
+use crate::types::user::User;
 use crate::wire::calls::AnyControl;
 use crate::wire::calls::admission::Admit;
 use crate::wire::calls::backups::{CatalogReply, RangeReply};
@@ -154,9 +155,9 @@ impl AnyControl {
 
             // Users.
             AnyControl::ListUsers(_) => Spec::read(Access::Operator, Route::Meta).reply_bytes(USERS_BYTES_MAX),
-            AnyControl::CreateUser(_) | AnyControl::DropUser(_) | AnyControl::RestoreUsers(_) => {
-                Spec::write(Access::Operator, Route::MetaThenAllStores).reply_bytes(USERS_BYTES_MAX)
-            }
+            AnyControl::CreateUser(call) => change_of_users(std::slice::from_ref(&call.user)),
+            AnyControl::DropUser(_) => change_of_users(&[]),
+            AnyControl::RestoreUsers(call) => change_of_users(&call.users),
 
             // Backup and restore.
             AnyControl::ReadRange(call) => backup(call.from.hash, RangeReply::BYTES_MAX),
@@ -308,6 +309,12 @@ fn right_for(operations: &Operations) -> Right {
         Operation::Cases(_) | Operation::Throttle(_) => operation.is_read(),
     });
     if only_reads { Read } else { Count }
+}
+
+/// The row of a change of the users that adds these.
+fn change_of_users(added: &[User]) -> Spec<'static> {
+    let spec = Spec::write(Access::Operator, Route::MetaThenAllStores).reply_bytes(USERS_BYTES_MAX);
+    if added.iter().any(|user| user.chosen_home.is_some()) { spec.needs(FormatLevel::HOMES) } else { spec }
 }
 
 /// The row of a backup's read that begins at this hash.

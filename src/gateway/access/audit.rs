@@ -187,7 +187,8 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
         Request::ChangeCluster { change, .. } => format!("change the cluster: {}", describe_change(namespaces, change)),
 
         Request::Call(AnyControl::CreateUser(call)) => {
-            format!("create user {} with {}", call.user.name, describe_rights(&call.user.rights))
+            let home = call.user.chosen_home.as_ref().map(|home| format!(", home {home:?}")).unwrap_or_default();
+            format!("create user {} with {}{home}", call.user.name, describe_rights(&call.user.rights))
         }
         Request::Call(AnyControl::CreateCalendar(call)) => format!("create namespace {:?}", call.name),
         Request::Call(AnyControl::SetZone(call)) => {

@@ -19,6 +19,8 @@ pub struct Identity {
     pub name: String,
     /// The rights.
     pub rights: Rights,
+    /// The namespace of its Redis counters; `None` is the default namespace.
+    pub home: Option<String>,
     /// Tells it from earlier and later users with this name.
     pub(in crate::gateway) revision: Revision,
     /// Whether it is the first token of the built-in user, at a node that has no cluster state. That token may have
@@ -65,7 +67,13 @@ pub fn authenticate(secrets: &[SessionSecret], state: &ClusterState, token: Toke
     if let Some(user) = users.with_hash(token.hash()) {
         let name = user.name.clone();
         let rights = user.rights.clone();
-        return Ok(Identity { name, rights, revision: user.revision, is_provisional: false });
+        return Ok(Identity {
+            name,
+            rights,
+            home: user.home().map(str::to_owned),
+            revision: user.revision,
+            is_provisional: false,
+        });
     }
 
     // Clients take a wrong token as final, so a node that may lack the user does not say so.
@@ -76,6 +84,6 @@ pub fn authenticate(secrets: &[SessionSecret], state: &ClusterState, token: Toke
 impl Identity {
     pub(super) fn operator(revision: Revision, is_provisional: bool) -> Identity {
         let rights = Rights::of(if is_provisional { Right::Monitor } else { Right::Admin });
-        Identity { name: OPERATOR.into(), rights, revision, is_provisional }
+        Identity { name: OPERATOR.into(), rights, home: None, revision, is_provisional }
     }
 }

@@ -42,7 +42,7 @@ pub(super) fn cluster(rights: Rights) -> ClusterState {
         state.apply(&ClusterCommand::Change(change)).expect("possible");
     }
     state.apply(&ClusterCommand::Change(ClusterChange::SettleNamespaces(state.revision()))).expect("possible");
-    let user = User { name: "web".into(), hash: TOKEN.hash(), rights, revision: Revision(0) };
+    let user = User { name: "web".into(), hash: TOKEN.hash(), rights, revision: Revision(0), chosen_home: None };
     state.change_users(|users| users.create(&CreateUser { user, last_drop: Revision(0) })).expect("the first user");
     state
 }
@@ -152,7 +152,7 @@ fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyControl)> {
     vec![
         (Needs::Anywhere(Right::Monitor), PlanCluster::default().into()),
         (Needs::Anywhere(Right::Monitor), crate::wire::calls::LocateShards.into()),
-        (Needs::AdminLogin, ListUsers { with_hashes: true }.into()),
+        (Needs::AdminLogin, ListUsers { with_hashes: true, ..ListUsers::default() }.into()),
         (Needs::AdminLogin, CreateUser { user, last_drop: Revision(0) }.into()),
         (Needs::AdminLogin, DropUser { name: "web".into(), revision: Revision(1) }.into()),
         (Needs::AdminLogin, RestoreUsers { users: Vec::new(), last_drop: Revision(0) }.into()),

@@ -190,7 +190,11 @@ impl redis::Node for NodeView<'_> {
     }
 
     fn login_namespace(&self) -> Option<&str> {
-        self.gateway.sole_namespace(self.connection)
+        self.gateway.user_of(self.connection)?.home.as_deref()
+    }
+
+    fn has_one_namespace(&self) -> bool {
+        self.gateway.user_of(self.connection).is_some_and(|user| user.rights.sole_namespace().is_some())
     }
 
     fn may(&self, right: Right, set: Option<&str>) -> bool {

@@ -107,7 +107,7 @@ impl World {
             }
             None => {
                 let (hash, rights) = (Token { revision: Revision(0), secret }.hash(), Rights::of(Right::Read));
-                let user = User { name: name.into(), hash, rights, revision: Revision(0) };
+                let user = User { name: name.into(), hash, rights, revision: Revision(0), chosen_home: None };
                 CreateUser { user, last_drop: users.list().last_drop }.into()
             }
         };

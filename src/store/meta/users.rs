@@ -6,12 +6,18 @@ use crate::store::Store;
 use crate::store::calls::{CallError, Handled};
 use crate::store::meta::MetaShard;
 use crate::types::error::ErrorCode;
+use crate::types::ids::FormatLevel;
 use crate::types::user::TokenHash;
 use crate::wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers, UsersChanged};
 
-#[allow(clippy::unnecessary_wraps, clippy::trivially_copy_pass_by_ref, reason = "the signature of a handler")]
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "the signature of a handler")]
 pub(crate) fn list(meta: &MetaShard, call: &ListUsers) -> Handled<ListUsers> {
     let mut list = meta.cluster.users().list().clone();
+    if call.with_hashes && call.ignores_homes && list.users.iter().any(|user| user.chosen_home.is_some()) {
+        let text = "this version of dkc cannot back up the home namespaces of users; upgrade dkc";
+        return Err(CallError::Refused(ErrorCode::Refused, text.to_owned()));
+    }
+    list.accepts_homes = meta.cluster.level() >= FormatLevel::HOMES;
     if !call.with_hashes {
         list.users.iter_mut().for_each(|user| user.hash = TokenHash::default());
     }

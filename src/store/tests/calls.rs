@@ -65,8 +65,13 @@ fn call<C: Control>(host: &mut StoreHost, call: C) -> Result<C::Reply, ErrorCode
 }
 
 fn web() -> CreateUser {
-    let user =
-        User { name: "web".into(), hash: TokenHash([1; 32]), rights: Rights::of(Right::Read), revision: Revision(1) };
+    let user = User {
+        name: "web".into(),
+        hash: TokenHash([1; 32]),
+        rights: Rights::of(Right::Read),
+        revision: Revision(1),
+        chosen_home: None,
+    };
     CreateUser { user, last_drop: Revision(0) }
 }
 
@@ -87,9 +92,28 @@ fn users_outlive_a_restart_and_hashes_are_listed_only_on_request() {
     let twin = CreateUser { user: User { hash: TokenHash([2; 32]), ..web().user }, ..web() };
     assert_eq!(call(&mut host, twin), Err(ErrorCode::Refused));
     let mut host = start(host.dir);
-    let mut users = |with_hashes| call(&mut host, ListUsers { with_hashes }).map(|UserList { users, .. }| users);
+    let mut users = |with_hashes| {
+        call(&mut host, ListUsers { with_hashes, ..ListUsers::default() }).map(|UserList { users, .. }| users)
+    };
     assert_eq!(users(true), Ok(vec![web().user]));
     assert_eq!(users(false), Ok(vec![User { hash: TokenHash::default(), ..web().user }]));
+}
+
+#[test]
+fn homes_outlive_a_restart_and_are_not_lost_by_the_backup_of_an_older_client() {
+    let older = ListUsers { with_hashes: true, ignores_homes: true };
+    let mut host = start(MemoryDir::default());
+    call(&mut host, web()).expect("created");
+    assert_eq!(call(&mut host, older).map(|list| list.accepts_homes), Ok(true));
+
+    let user = User { name: "app".into(), hash: TokenHash([2; 32]), chosen_home: Some("views".into()), ..web().user };
+    let create = CreateUser { user, ..web() };
+    assert_eq!(AnyControl::from(create.clone()).spec().level, FormatLevel::HOMES);
+    call(&mut host, create).expect("created");
+    let mut host = start(host.dir);
+    assert_eq!(call(&mut host, older), Err(ErrorCode::Refused));
+    let list = call(&mut host, ListUsers { with_hashes: false, ..older }).expect("listed");
+    assert_eq!(list.users.iter().map(User::home).collect::<Vec<_>>(), [Some("views"), None]);
 }
 
 #[test]

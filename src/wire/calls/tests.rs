@@ -21,7 +21,7 @@ use crate::types::user::{NamespaceFilter, Right, Rights, TokenHash, User};
 fn user() -> User {
     let namespaces = Some(NamespaceFilter { patterns: vec!["views".into(), "t:*".into()], has_default: true });
     let rights = Rights { may: vec![Right::Monitor, Right::Count], namespaces };
-    User { name: "web".into(), hash: TokenHash([7; 32]), rights, revision: Revision(3) }
+    User { name: "web".into(), hash: TokenHash([7; 32]), rights, revision: Revision(3), chosen_home: None }
 }
 
 /// Checks that a payload is decoded as it was encoded, and that no damage makes the decoder panic.
@@ -41,11 +41,11 @@ fn check<P: Payload + PartialEq + Debug>(payload: &P) {
 fn calls_round_trip_and_survive_damage() {
     let joining = vec![PlannedNode { stores: 2, memory_bytes_max: 1 << 33 }];
     check(&AnyControl::from(PlanCluster { leaving: vec![NodeNumber(2)], joining }));
-    check(&AnyControl::from(ListUsers { with_hashes: true }));
+    check(&AnyControl::from(ListUsers { with_hashes: true, ..ListUsers::default() }));
     check(&AnyControl::from(CreateUser { user: user(), last_drop: Revision(2) }));
     check(&AnyControl::from(DropUser { name: "web".into(), revision: Revision(3) }));
     check(&AnyControl::from(RestoreUsers {
-        users: vec![User { rights: Rights::of(Right::Admin), ..user() }],
+        users: vec![User { rights: Rights::of(Right::Admin), chosen_home: Some("views".into()), ..user() }],
         last_drop: Revision(1),
     }));
     check(&AnyControl::from(ConfirmUsers(Revision(4))));
@@ -65,7 +65,7 @@ fn calls_round_trip_and_survive_damage() {
     });
     check(&ShardLocations { replicas: vec![Default::default(), (crate::types::ids::ShardId(7), Default::default())] });
     let [revision, last_drop, operator_revision] = [5, 4, 2].map(Revision);
-    check(&UserList { users: vec![user()], revision, last_drop, operator_revision });
+    check(&UserList { users: vec![user()], revision, last_drop, operator_revision, accepts_homes: true });
     check(&UsersChanged { revision, names: vec!["web".into()], unconfirmed: vec![NodeNumber(3)] });
 }
 
@@ -151,6 +151,8 @@ fn an_impossible_user_is_malformed() {
     for user in [
         User { name: "a b".into(), ..user() },
         User { rights: Rights::default(), ..user() },
+        User { chosen_home: Some("not covered".into()), ..user() },
+        User { rights: Rights::of(Right::Read), chosen_home: Some(String::new()), ..user() },
         User { rights: limited(Right::Admin), ..user() },
         User { rights: limited(Right::Monitor), ..user() },
         User { rights: Rights { namespaces: Some(NamespaceFilter::default()), ..user().rights }, ..user() },

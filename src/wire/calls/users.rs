@@ -16,6 +16,8 @@ use crate::wire::payload::{PayloadError, number, root};
 pub struct ListUsers {
     /// Whether the reply has the hashes of their tokens, for a backup.
     pub with_hashes: bool,
+    /// Whether the client is too old to read [`User::chosen_home`].
+    pub ignores_homes: bool,
 }
 
 /// Creates a user. The client draws the token, and sends only its hash.
@@ -60,6 +62,8 @@ pub struct UserList {
     pub last_drop: Revision,
     /// The last change that replaced the token of the built-in user.
     pub operator_revision: Revision,
+    /// In the reply to [`ListUsers`]: whether the cluster can store [`User::chosen_home`]. Older servers would ignore it.
+    pub accepts_homes: bool,
 }
 
 /// The reply to a change of the users.
@@ -96,12 +100,14 @@ impl Control for ConfirmUsers {
 impl Payload for ListUsers {
     fn encode(&self) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::new();
-        let table = fb::ListUsers::create(&mut builder, &fb::ListUsersArgs { with_hashes: self.with_hashes });
+        let args = fb::ListUsersArgs { with_hashes: self.with_hashes, knows_homes: !self.ignores_homes };
+        let table = fb::ListUsers::create(&mut builder, &args);
         finish(builder, table)
     }
 
     fn decode(bytes: &[u8]) -> Result<ListUsers, PayloadError> {
-        root::<fb::ListUsers<'_>>(bytes, 1).map(|table| ListUsers { with_hashes: table.with_hashes() })
+        let table: fb::ListUsers<'_> = root(bytes, 1)?;
+        Ok(ListUsers { with_hashes: table.with_hashes(), ignores_homes: !table.knows_homes() })
     }
 }
 
@@ -183,6 +189,7 @@ impl UserList {
             revision: self.revision.0,
             last_drop: self.last_drop.0,
             operator_revision: self.operator_revision.0,
+            accepts_homes: self.accepts_homes,
         };
         fb::UserList::create(builder, &args)
     }
@@ -193,6 +200,7 @@ impl UserList {
             revision: Revision(number(table.revision())?),
             last_drop: Revision(table.last_drop()),
             operator_revision: Revision(table.operator_revision()),
+            accepts_homes: table.accepts_homes(),
         })
     }
 }
@@ -256,6 +264,7 @@ fn create_user<'a>(builder: &mut FlatBufferBuilder<'a>, user: &User) -> WIPOffse
         namespaces: namespaces.as_ref().map(|filter| create_texts(builder, &filter.patterns)),
         default_namespace: namespaces.as_ref().is_some_and(|filter| filter.has_default),
         revision: user.revision.0,
+        home: user.chosen_home.as_ref().map(|home| builder.create_string(home)),
     };
     fb::User::create(builder, &args)
 }
@@ -280,6 +289,13 @@ fn user(table: fb::User<'_>) -> Result<User, PayloadError> {
     });
     let rights =
         Rights { may: may.ok_or_else(|| PayloadError::malformed("a user has an unknown permission"))?, namespaces };
-    rights.check().map_err(PayloadError::malformed)?;
-    Ok(User { name: name(table.name())?, hash: TokenHash(hash), rights, revision: Revision(number(table.revision())?) })
+    let user = User {
+        name: name(table.name())?,
+        hash: TokenHash(hash),
+        rights,
+        revision: Revision(number(table.revision())?),
+        chosen_home: table.home().map(str::to_owned),
+    };
+    user.check().map_err(PayloadError::malformed)?;
+    Ok(user)
 }

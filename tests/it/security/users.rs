@@ -111,6 +111,47 @@ fn only_a_forbidden_command_is_audited_as_a_refusal() {
 }
 
 #[test]
+fn a_user_whose_login_would_move_counters_needs_a_home() {
+    let cluster = Cluster::with_admin(1, SECURE);
+    let create = |line: &str| cluster.dkc(&line.split(' ').map(|word| word.trim_matches('\'')).collect::<Vec<_>>());
+    let hits_of = |user: &str, options: &str| {
+        cluster.save(user, &create(&format!("user create {user} --may count {options}")));
+        let mut client = Keys::of(&cluster.data_dir(0)).log_in(&cluster.endpoints()[0]);
+        assert_eq!(client.ask(&format!("AUTH {}", cluster.credentials(user).token.unwrap())), "+OK");
+        client.ask("INCRBY hits 0")
+    };
+    for line in ["namespace create views", "namespace create ads", "-n views incr hits 2"] {
+        stdout(&create(line));
+    }
+    assert_eq!(hits_of("first", "-n ads"), ":0", "the default namespace is empty");
+
+    stdout(&create("incr hits 5"));
+    assert_fails(&create("user create web --may count -n views"), 2, "--default-namespace to keep using them");
+    assert_eq!(hits_of("second", "-n ads"), ":0", "another user has that home");
+    assert_eq!(hits_of("stays", "-n views --default-namespace"), ":5");
+    assert_eq!(hits_of("moves", "-n views --home views"), ":2");
+
+    // The other direction: more permissions for a user that has a home.
+    let wider = "-n views -n ads --default-namespace";
+    assert_fails(&create(&format!("user create web --may count {wider}")), 2, "add --home ads");
+    assert_eq!(hits_of("wider", &format!("{wider} --home views")), ":2");
+    assert_eq!(hits_of("plain", &format!("{wider} --home ''")), ":5");
+    assert_eq!(hits_of("again", wider), ":5", "the operator has chosen this before");
+    assert_eq!(hits_of("all", "--may read"), ":5");
+
+    assert_fails(&create("user create web --may count -n ads --home views"), 2, "do not cover");
+    assert_fails(&create("user create web --may count -n ads --home ''"), 2, "add --default-namespace");
+
+    let backup = cluster.path("night.dkc").display().to_string();
+    stdout(&cluster.dkc(&["backup", &backup]));
+    let restored = Cluster::with_admin(1, SECURE);
+    stdout(&restored.dkc(&["restore", &backup]));
+    let listed = stdout(&restored.dkc(&words("user list")));
+    assert!(listed.contains("wider\tcount\tin views, ads, the default namespace\thome views\n"), "{listed}");
+    assert_eq!(listed, stdout(&create("user list")));
+}
+
+#[test]
 fn the_status_names_a_namespace_only_for_its_users_and_for_monitors() {
     let cluster = Cluster::with_admin(1, &["--member", "--tls=always", "--memory-max=4MiB", "--compress-keys=false"]);
     let mut operator = Keys::of(&cluster.data_dir(0)).log_in(&cluster.endpoints()[0]);

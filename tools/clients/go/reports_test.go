@@ -26,7 +26,7 @@ func TestReportListsEachKeyOnceForAUserOfOneNamespace(t *testing.T) {
 			batch = nil
 		}
 	}
-	_, options.Token, _ = strings.Cut(strings.TrimSpace(cli(t, "user", "create", name, "--may", "read", "-n", name, "-o", "csv")), ",")
+	_, options.Token, _ = strings.Cut(strings.TrimSpace(cli(t, "user", "create", name, "--may", "read", "-n", name, "--home", name, "-o", "csv")), ",")
 	reader, seen := open(t, options), map[int64]bool{}
 	check(t, reader.Namespace(name).Items(background, "", func(key string, count int64) error {
 		if seen[count] || key != strconv.FormatInt(count, 10) {

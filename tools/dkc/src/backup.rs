@@ -98,7 +98,8 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
 
     let freshness = Freshness::of_applied(applied, start);
     let last_session = before.last_session;
-    let users = users::list_if_admin(client, ListUsers { with_hashes: true })?.map(|list| list.users);
+    let users =
+        users::list_if_admin(client, ListUsers { with_hashes: true, ..ListUsers::default() })?.map(|list| list.users);
     if users.is_none() {
         warn("the backup has no users: that needs the login of an admin");
     }

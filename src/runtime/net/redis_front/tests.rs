@@ -40,7 +40,7 @@ impl Server {
             session: Session::new(0),
             is_closed: false,
         };
-        let user = User { name: "web".into(), hash: WEB.hash(), rights, revision: Revision(0) };
+        let user = User { name: "web".into(), hash: WEB.hash(), rights, revision: Revision(0), chosen_home: None };
         server.change_users(CreateUser { user, last_drop: Revision(0) }.into());
         let commands = format!("AUTH {},INCR k,ZINCRBY own 1 m,ZINCRBY foreign 1 m", SECRET.operator_key());
         assert_eq!(server.run(&commands), "+OK :1 $1 1 $1 1");

@@ -144,7 +144,7 @@ def site(bare_site: Site) -> Site:
     """Its login has one namespace."""
     with TLS.client() as admin:
         admin.create_namespace(bare_site.name)
-    bare_site.log_in("--namespace", bare_site.name)
+    bare_site.log_in("--namespace", bare_site.name, "--home", bare_site.name)
     return bare_site
 
 
@@ -449,7 +449,7 @@ def test_a_set_lists_its_deadline_a_removed_member_and_a_lower_best_score(site: 
 
 def test_a_namespace_with_periods_takes_counts_beyond_its_maximum(bare_site: Site) -> None:
     site = bare_site
-    site.log_in("--namespace", site.name)
+    site.log_in("--namespace", site.name, "--home", site.name)
     run(site.old, f"SET acme 900 EX 86400; ZADD {site.name} 5 bolt; EXPIRE {site.name} 86400")
     site.move("copy", 2)
     with TLS.client() as admin:
@@ -464,7 +464,7 @@ def test_a_move_raises_no_refusal_alert(bare_site: Site, every: int | None) -> N
     site = bare_site
     with TLS.client() as admin:
         admin.create_namespace(site.name, every=every)
-    site.log_in("--namespace", site.name)
+    site.log_in("--namespace", site.name, "--home", site.name)
     run(site.old, f"SET acme 900; ZADD {site.name} 5 bolt")
     refused = site.new.info("stats")["total_commands_refused"]
     for step in ("copy", "check-cluster", "check-redis"):
@@ -771,7 +771,7 @@ def test_the_state_file_remembers_the_user_but_not_its_secret(site: Site) -> Non
     namespace, url = site.name, os.environ["TO_URL"]
     assert site.new.get_connection_kwargs()["password"][-32:].encode() not in Path("move.sqlite").read_bytes()
     site.name += "-2"
-    site.log_in("--namespace", namespace)
+    site.log_in("--namespace", namespace, "--home", namespace)
     site.refuses(f"another user ({namespace})", AFTER_LOSS)
 
     # A token alone identifies its user, too.

@@ -20,7 +20,7 @@ def test_a_user_of_one_namespace_lists_each_key_once(key: str) -> None:
     counts = {str(number): number for number in range(KEYS)}
     with TLS.client() as admin:
         admin.create_namespace(key).increment_many(counts)
-        token = TLS.create_user(key, "--may", "read", "-n", key)
+        token = TLS.create_user(key, "--may", "read", "-n", key, "--home", key)
         with dkc.Client(TLS.endpoints, credentials=TLS.credentials, token=token, timeout=PATIENCE) as reader:
             assert all(counts.pop(name) == count for name, count in reader.namespace(key).items())
             assert not counts

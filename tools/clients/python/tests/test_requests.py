@@ -255,7 +255,7 @@ def test_the_enums_have_the_values_of_the_header() -> None:
 def test_exist_ok_needs_only_the_right_to_count(key: str, every: Period, other: Period) -> None:
     with TLS.client() as admin:
         admin.create_namespace(key, every=every, maximum=5)
-        token = TLS.create_user(key, "--may", "count", "-n", key)
+        token = TLS.create_user(key, "--may", "count", "-n", key, "--home", key)
         with dkc.Client(TLS.endpoints, credentials=TLS.credentials, token=token, timeout=PATIENCE) as user:
             assert user.create_namespace(key, every=every, exist_ok=True).increment("a") == 1
             for name, period, exist_ok in [(key, every, False), (key, other, True), (key + "2", every, True)]:

@@ -14,6 +14,7 @@ Permissions:
 
 Examples:
   dkc user create web --may count --namespace views > web.pem
+  dkc user create ads --may count --namespace 'ads*' --home ads > ads.pem
   dkc user create shop --may manage --namespace 'shop:*' > shop.pem
   dkc user create prometheus --may monitor > prometheus.pem";
 
@@ -34,18 +35,22 @@ pub enum UserCommand {
         #[arg(long, required = true, value_name = "PERMISSION", value_delimiter = ',', value_parser = right_parser())]
         may: Vec<Right>,
         /// Restrict the read, count and manage permissions to this namespace; can be repeated. A trailing * matches any
-        /// suffix. If this is the user's only namespace, a Redis login selects it
+        /// suffix
         #[arg(short = 'n', long, value_name = "NAME")]
         namespace: Vec<String>,
         /// Restrict the read, count and manage permissions to the default namespace, plus any namespaces given with
         /// --namespace
         #[arg(long)]
         default_namespace: bool,
+        /// The namespace that holds the user's Redis counters and token buckets; an empty NAME means the default
+        /// namespace. Without this option, it is the user's only --namespace, or else the default namespace
+        #[arg(long, value_name = "NAME")]
+        home: Option<String>,
     },
     /// Print the users and their permissions
     ///
     /// CSV output has one line per user: name, permissions, `all` or `some` namespaces, whether the default namespace
-    /// is included, and then the other namespaces.
+    /// is included, and then the other namespaces. Text and JSON output also show the home namespace.
     List,
     /// Drop a user, and close its connections
     ///

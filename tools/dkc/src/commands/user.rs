@@ -1,8 +1,11 @@
 //! `dkc user`: creates, lists and drops users.
 
+mod home;
+
 use crate::args::{Format, UsageError, UserCommand};
 use crate::output::csv_field;
 use crate::output::keys::escape;
+use crate::requests::users;
 use crate::{EXIT_OTHER, EXIT_UNKNOWN, warn};
 use anyhow::Context;
 use dkc::client::Credentials;
@@ -26,8 +29,10 @@ pub(crate) fn run(
     command: &UserCommand,
 ) -> anyhow::Result<u8> {
     match command {
-        UserCommand::Create { name, may, namespace, default_namespace } => {
-            create(client, out, format, name, rights_of(may, namespace, *default_namespace)?)
+        UserCommand::Create { name, may, namespace, default_namespace, home } => {
+            let rights = rights_of(may, namespace, *default_namespace)?;
+            let user = home::user_with(name, rights, home.as_deref())?;
+            create(client, out, format, user, home.is_some())
         }
         UserCommand::List => {
             let operator = User { name: OPERATOR.into(), rights: Rights::of(Right::Admin), ..User::default() };
@@ -49,7 +54,13 @@ fn rights_of(may: &[Right], patterns: &[String], has_default: bool) -> Result<Ri
 }
 
 /// Creates a user, and prints its credentials file. Returns the exit code.
-fn create(client: &mut Client, out: &mut impl Write, format: Format, name: &str, rights: Rights) -> anyhow::Result<u8> {
+fn create(
+    client: &mut Client,
+    out: &mut impl Write,
+    format: Format,
+    user: User,
+    names_home: bool,
+) -> anyhow::Result<u8> {
     let Some(ca) = client.options().ca().map(str::to_owned) else {
         let text =
             "this needs --credentials of an admin; on a node of the cluster, `dkc-server credentials` prints them";
@@ -61,10 +72,17 @@ fn create(client: &mut Client, out: &mut impl Write, format: Format, name: &str,
     // The kernel fills a request of this size in one piece.
     getrandom(&mut secret, GetRandomFlags::empty()).context("cannot draw a random token")?;
     let mut token = Token { revision: Revision(0), secret: u128::from_le_bytes(secret) };
-    let sole_namespace = rights.sole_namespace().map(|namespace| escape(namespace.as_bytes()));
-    let user = User { name: name.into(), hash: token.hash(), rights, revision: Revision(0) };
+    let home = user.home().map(|namespace| escape(namespace.as_bytes()));
+    let name = &user.name.clone();
+    let user = User { hash: token.hash(), ..user };
 
-    let last_drop = client.call(ListUsers::default())?.last_drop;
+    let existing = client.call(ListUsers::default())?;
+    users::check_homes(&existing, std::slice::from_ref(&user))?;
+    // A name that is taken has a better error.
+    if !names_home && existing.revision_of(name).is_none() {
+        home::refuse_if_ambiguous(client, &user, &existing.users)?;
+    }
+    let last_drop = existing.last_drop;
     let unmatched = unmatched_patterns(client, &user.rights);
     let redo = || format!("run `dkc user drop --if-exists {name}`, and create the user again");
     let changed = client.call(CreateUser { user, last_drop }).map_err(|error| match error.may_be_done() {
@@ -83,7 +101,7 @@ fn create(client: &mut Client, out: &mut impl Write, format: Format, name: &str,
     for pattern in unmatched {
         warn(&format!("no namespace matches {pattern} yet; the permissions apply to those that are created later"));
     }
-    if let Some(namespace) = sole_namespace {
+    if let Some(namespace) = home {
         warn(&format!(
             "a Redis login as {name} selects the namespace {namespace}: its strings and token buckets live there"
         ));
@@ -152,7 +170,7 @@ fn write_users(out: &mut impl Write, format: Format, users: &[User]) -> io::Resu
     if format == Format::Json {
         return writeln!(out, "{}", users.iter().map(json_of).collect::<Value>());
     }
-    for User { name, rights, .. } in users {
+    for user @ User { name, rights, .. } in users {
         let may: Vec<&str> = rights.may.iter().map(|right| right.name()).collect();
         let patterns = rights.namespaces.iter().flat_map(|filter| &filter.patterns).map(|one| escape(one.as_bytes()));
         let has_default = rights.namespaces.as_ref().is_none_or(|filter| filter.has_default);
@@ -169,17 +187,21 @@ fn write_users(out: &mut impl Write, format: Format, users: &[User]) -> io::Resu
             places.extend(has_default.then(|| "the default namespace".to_owned()));
             write!(out, "\tin {}", places.join(", "))?;
         }
+        if let Some(home) = user.home() {
+            write!(out, "\thome {}", escape(home.as_bytes()))?;
+        }
         writeln!(out, "{}", if name == OPERATOR { "\tbuilt in" } else { "" })?;
     }
     Ok(())
 }
 
-/// `namespaces` is null for a user without limits.
-fn json_of(User { name, rights, .. }: &User) -> Value {
+/// `namespaces` is null for a user without limits, and `home` is null for the default namespace.
+fn json_of(user @ User { name, rights, .. }: &User) -> Value {
     json!({
         "name": name,
         "may": rights.may.iter().map(|right| right.name()).collect::<Vec<_>>(),
         "namespaces": rights.namespaces.as_ref().map(|filter| &filter.patterns),
         "default_namespace": rights.namespaces.as_ref().is_none_or(|filter| filter.has_default),
+        "home": user.home(),
     })
 }

@@ -4,7 +4,7 @@ use crate::commands::rates::SURVEY_TIMEOUT;
 use dkc::client::ClientError;
 use dkc::client::blocking::{Client, Connection};
 use dkc::types::error::ErrorCode;
-use dkc::types::user::Right;
+use dkc::types::user::{Right, User};
 use dkc::wire::calls::users::{ListUsers, UserList};
 
 /// The users. `None` unless the client has logged in as an admin.
@@ -20,6 +20,21 @@ pub(crate) fn list_if_admin(client: &mut Client, request: ListUsers) -> Result<O
         Err(error) if error.code() == Some(ErrorCode::Forbidden) => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// Checks that the cluster which sent `existing` would store the homes of these new users.
+///
+/// # Errors
+/// It would not.
+pub(crate) fn check_homes(existing: &UserList, added: &[User]) -> Result<(), ClientError> {
+    let Some(user) = added.iter().find(|user| user.chosen_home.is_some() && !existing.accepts_homes) else {
+        return Ok(());
+    };
+    let text = format!(
+        "the cluster cannot store the home namespace of user {} yet; upgrade all nodes, and run `dkc cluster finalize`",
+        user.name
+    );
+    Err(ClientError::Refused { code: ErrorCode::Unsupported, text })
 }
 
 /// False if no node tells in time.

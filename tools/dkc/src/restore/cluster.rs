@@ -16,10 +16,15 @@ use indicatif::HumanCount;
 
 /// Refuses to begin if the users could not be restored at the end, unless `is_partial`.
 pub(super) fn check_login(client: &mut Client, catalog: &Catalog, is_partial: bool) -> anyhow::Result<()> {
-    let has_users = catalog.users.as_ref().is_some_and(|users| !users.is_empty());
-    if has_users && !is_partial && users::list_if_admin(client, ListUsers::default())?.is_none() {
-        let text = "the backup has users: log in as an admin, give --operator-key, or leave them out with --partial";
-        bail!(ClientError::Refused { code: ErrorCode::Forbidden, text: text.to_owned() });
+    let Some(saved) = catalog.users.as_ref().filter(|users| !users.is_empty()) else { return Ok(()) };
+    match users::list_if_admin(client, ListUsers::default())? {
+        Some(existing) => users::check_homes(&existing, saved)?,
+        None if is_partial => {}
+        None => {
+            let text =
+                "the backup has users: log in as an admin, give --operator-key, or leave them out with --partial";
+            bail!(ClientError::Refused { code: ErrorCode::Forbidden, text: text.to_owned() });
+        }
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A user with one namespace has its counters there.
+//! A user has its counters in its home namespace.
 
 use super::*;
 use crate::types::cluster::ClusterChange;
@@ -61,6 +61,21 @@ fn each_command_on_counters_does_there_what_it_does_in_the_default_namespace() {
 }
 
 #[test]
+fn a_user_with_a_chosen_home_counts_there_and_keeps_its_other_sets() {
+    let mut server = Server::start(true, Rights::of(Right::Read));
+    server.create_api(Namespace::default());
+    let token = Token { revision: Revision(2), secret: 78 };
+    let (rights, chosen_home) = (Rights::of(Right::Manage), Some("api".into()));
+    let user = User { name: "app".into(), hash: token.hash(), rights, chosen_home, ..User::default() };
+    server.change_users(CreateUser { user, last_drop: Revision(0) }.into());
+    server.run(&format!("AUTH {},INCR api", SECRET.operator_key()));
+
+    assert_eq!(server.run(&format!("AUTH {token},EXISTS api,GET k,INCRBY k 7,ZSCORE api k")), "+OK :0 $-1 :7 $1 7");
+    assert_eq!(server.run("EXISTS own x,DEL own,EXISTS own,DBSIZE"), ":1 :1 :0 :1");
+    assert_eq!(server.run(&format!("AUTH {WEB},GET k,GET api")), "+OK $1 1 $1 1");
+}
+
+#[test]
 fn rights_hold_in_the_login_namespace() {
     for held in [Right::Read, Right::Count] {
         let mut server = logged_in(held, Namespace::default());
@@ -105,8 +120,13 @@ fn a_user_that_replaces_another_has_its_own_namespace() {
     assert!(server.is_closed);
 
     let token = Token { revision: Revision(3), secret: 78 };
-    let user =
-        User { name: "web".into(), hash: token.hash(), rights: only(Right::Count, "own"), revision: Revision(0) };
+    let user = User {
+        name: "web".into(),
+        hash: token.hash(),
+        rights: only(Right::Count, "own"),
+        revision: Revision(0),
+        chosen_home: None,
+    };
     server.change_users(CreateUser { user, last_drop: Revision(2) }.into());
     server.reconnect();
     assert_eq!(server.run(&format!("AUTH web {token},INCR m")), "+OK :2");
