@@ -292,6 +292,9 @@ const SET_NAMESPACE: u8 = 9;
 const SETTLE_NAMESPACES: u8 = 10;
 // From FormatLevel::SPLITS on.
 const SET_MIN_SHARDS: u8 = 11;
+// From FormatLevel::REDIS_SETS on.
+const CREATE_SET: u8 = 12;
+const DELETE_SET: u8 = 13;
 
 impl Encode for ClusterChange {
     fn put(&self, out: &mut Vec<u8>) {
@@ -341,6 +344,11 @@ impl Encode for ClusterChange {
             }
             ClusterChange::SettleNamespaces(revision) => (SETTLE_NAMESPACES, *revision).put(out),
             ClusterChange::SetMinShards(shards) => (SET_MIN_SHARDS, *shards).put(out),
+            ClusterChange::CreateSet(name) => {
+                out.push(CREATE_SET);
+                name.put(out);
+            }
+            ClusterChange::DeleteSet { id, after } => (DELETE_SET, (*id, *after)).put(out),
         }
     }
 
@@ -366,6 +374,8 @@ impl Encode for ClusterChange {
             },
             SETTLE_NAMESPACES => ClusterChange::SettleNamespaces(Encode::take(rest)?),
             SET_MIN_SHARDS => ClusterChange::SetMinShards(Encode::take(rest)?),
+            CREATE_SET => ClusterChange::CreateSet(Encode::take(rest)?),
+            DELETE_SET => ClusterChange::DeleteSet { id: Encode::take(rest)?, after: Encode::take(rest)? },
             _ => return Err(DecodeError("unknown change of the cluster")),
         })
     }

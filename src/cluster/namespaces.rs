@@ -201,7 +201,9 @@ impl Namespaces {
         self.existing.iter().filter(|one| self.is_unsettled(one)).map(|one| one.cleared).max()
     }
 
-    fn is_dropping(&self, id: NamespaceId) -> bool {
+    /// Whether the drop of a namespace is decided, but not settled.
+    #[must_use]
+    pub fn is_dropping(&self, id: NamespaceId) -> bool {
         self.changes.as_ref().is_some_and(|changes| changes.dropping.contains(&id))
     }
 

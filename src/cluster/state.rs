@@ -14,6 +14,7 @@
 //! Each change has a [`Revision`]. That of a placement also goes into the log of the shard that follows it, so that a
 //! late copy of an older placement is recognized there.
 
+mod sets;
 mod splits;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,7 @@ use super::quotas::{self, QuotasError};
 use super::users::Users;
 use crate::mutant::mutant;
 use crate::types::cluster::{ClusterChange, ClusterSettings, NodeDescription, NodeState, Placement, address_of};
-use crate::types::ids::{EntryId, FormatLevel, NodeId, NodeNumber, Revision, ShardId, StoreId};
+use crate::types::ids::{EntryId, FormatLevel, NamespaceId, NodeId, NodeNumber, Revision, ShardId, StoreId};
 use crate::types::limits::{
     ADDRESS_BYTES_MAX, DEAD_AFTER_MICROS_MAX, DEAD_AFTER_MICROS_MIN, GROUP_VOTERS_MAX, NODES_MAX, STORES_MAX,
 };
@@ -76,6 +77,8 @@ pub struct ClusterState {
     min_shards: u32,
     /// Empty below [`FormatLevel::QUOTAS`].
     quotas: QuotaList,
+    /// The namespaces that only Redis clients have created. Empty below [`FormatLevel::REDIS_SETS`].
+    redis_sets: BTreeSet<NamespaceId>,
 }
 
 encode_structs! {
@@ -214,6 +217,7 @@ impl ClusterState {
             further_invitations: self.further_invitations.clone(),
             splits: self.splits.clone(),
             quotas: self.quotas.clone(),
+            redis_sets: self.redis_sets.clone(),
             ..*self
         }
     }
@@ -396,7 +400,7 @@ impl ClusterState {
             }
             ClusterCommand::Change(change) => {
                 self.require_level(change.level())?;
-                self.namespaces.apply(self.revision, change).map(Applied::without_node)
+                self.change_namespace(change).map(Applied::without_node)
             }
 
             // What the cluster records by itself.
@@ -713,6 +717,7 @@ impl Encode for ClusterState {
                 min_shards: self.min_shards,
                 calendars: self.namespaces.calendars.clone(),
                 quotas: self.quotas.clone(),
+                redis_sets: self.redis_sets.clone(),
             }));
         }
     }
@@ -736,7 +741,7 @@ impl Encode for ClusterState {
         } else {
             Payload::decode(rest.take_rest())
         };
-        let ClusterExtension { users, further_invitations, splits, min_shards, calendars, quotas } =
+        let ClusterExtension { users, further_invitations, splits, min_shards, calendars, quotas, redis_sets } =
             extension.map_err(|_| DecodeError("its extension is invalid"))?;
         namespaces.calendars = calendars;
 
@@ -753,6 +758,7 @@ impl Encode for ClusterState {
             splits,
             min_shards,
             quotas,
+            redis_sets,
         })
     }
 }

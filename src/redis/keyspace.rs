@@ -1,11 +1,13 @@
 //! `DEL` and `EXISTS`, whose keys may name counters or sorted sets.
 //!
 //! A name means its counter if there is one, and else its set. As in Redis, a set without members does not exist; `DEL`
-//! still drops its namespace, which frees the place. A set with periods or bounds belongs to an operator. `DEL` refuses
-//! it before it deletes any key, and the meta shard checks that again.
+//! still deletes it, which frees the place of a set that Redis clients have created (`cluster/state/sets.rs`).
+//!
+//! `DEL` refuses a set with periods or bounds before it deletes any key, and the meta shard checks that again. It also
+//! refuses the login namespace, where deleting a missing counter of that name would erase all counters.
 //!
 //! Sets that the user may not read do not exist here. For a user without counters, names mean only sets. So does the
-//! name of the login namespace, unless the command has other keys.
+//! name of the login namespace in an `EXISTS` without other keys.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -33,11 +35,15 @@ pub(super) struct Keyspace {
     has_deleted: bool,
     /// Whether the user has no set other than its login namespace, so that missing keys need no lookup.
     has_one_namespace: bool,
+    /// Whether the namespaces were looked up for this command, and not only for an earlier one of its pipeline.
+    has_own_lookup: bool,
     stage: Stage,
     /// How many of the keys were found.
     found: u32,
     /// Positions of the keys that have no counter, and may be sets.
     unmatched: Vec<u32>,
+    /// The position of the key whose set is being read or deleted.
+    current: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +55,7 @@ enum Stage {
     Counters,
     /// Reads the size of the next set.
     Sets,
-    Drop(NamespaceId),
+    Delete,
 }
 
 impl Keyspace {
@@ -59,9 +65,11 @@ impl Keyspace {
             is_operation: false,
             has_deleted: false,
             has_one_namespace: false,
+            has_own_lookup: false,
             stage: Stage::Counters,
             found: 0,
             unmatched: Vec::new(),
+            current: 0,
         }
     }
 
@@ -73,6 +81,11 @@ impl Keyspace {
     /// Whether it has yet to look at the counters.
     pub(super) fn needs_counters(&self) -> bool {
         matches!(self.stage, Stage::Check | Stage::Verify | Stage::Counters)
+    }
+
+    /// The namespaces were looked up for it.
+    pub(super) fn note_lookup(&mut self) {
+        self.has_own_lookup = true;
     }
 
     /// The next call, with the counters in `namespace`. `None` if it has written its reply instead.
@@ -140,7 +153,13 @@ impl Keyspace {
                 self.stage = Stage::Counters;
                 return Ok(Some(counters));
             }
-            Stage::Drop(namespace) => return Ok(Some(Call::Drop(namespace))),
+            // The deletion names the set's last clear, and does nothing after a later one. So it must know every clear
+            // that came before the earlier commands of the pipeline.
+            Stage::Delete if !self.has_own_lookup => return Ok(Some(Call::Lookup)),
+            Stage::Delete => match context.set(arguments.key(self.current as usize)) {
+                Some(set) => return Ok(Some(Call::Delete(set.id, set.cleared))),
+                None => self.stage = Stage::Sets,
+            },
             Stage::Sets if !context.has_looked_up => return Ok(Some(Call::Lookup)),
             Stage::Sets => {}
         }
@@ -153,6 +172,7 @@ impl Keyspace {
             {
                 return Err(why);
             }
+            self.current = position;
             return Ok(Some(Call::size_of(set.id, None)));
         }
 
@@ -187,14 +207,14 @@ impl Keyspace {
                 }
             },
 
-            // A set counts as found only if it has members. `DEL` drops it in any case.
-            (Call::Top { namespace, .. }, Outcome::Reply(Reply::TopK(top))) => {
+            // A set counts as found only if it has members. `DEL` deletes it in any case.
+            (Call::Top { .. }, Outcome::Reply(Reply::TopK(top))) => {
                 self.found += u32::from(!top.counts.is_empty());
-                self.stage = if self.deletes { Stage::Drop(*namespace) } else { Stage::Sets };
+                self.stage = if self.deletes { Stage::Delete } else { Stage::Sets };
             }
             // Another client has deleted the set.
             (Call::Top { .. }, Outcome::Failed(Failure::Code(ErrorCode::NoNamespace))) => {}
-            (Call::Drop(_), Outcome::Reply(_)) => {
+            (Call::Delete(..), Outcome::Reply(_)) => {
                 self.has_deleted = true;
                 self.stage = Stage::Sets;
             }
@@ -202,10 +222,10 @@ impl Keyspace {
             // The call has failed. The error must say whether anything may have been deleted.
             (_, outcome) => {
                 let failure = if let Outcome::Failed(failure) = outcome { failure } else { &Failure::Late };
-                // A drop takes two steps, and the first may have been done.
+                // Deleting a set takes two steps, and the first may have been done.
                 self.has_deleted |=
-                    matches!((call, failure), (Call::Drop(_), Failure::Code(_) | Failure::NoClusterTime));
-                let is_read = !matches!(call, Call::Write(..) | Call::Operate(_) | Call::Drop(_));
+                    matches!((call, failure), (Call::Delete(..), Failure::Code(_) | Failure::NoClusterTime));
+                let is_read = !matches!(call, Call::Write(..) | Call::Operate(_) | Call::Delete(..));
                 let is_late = is_read && matches!(failure, Failure::Code(ErrorCode::Unknown));
                 self.fail(if is_late { &Failure::Late } else { failure }, replies);
                 return ControlFlow::Break(());
@@ -245,6 +265,11 @@ fn refusal(set: &Namespace, context: &Context<'_>) -> Option<Failure> {
     let name = &set.name;
     if !context.may(Right::Manage, name.as_bytes()) {
         Some(Failure::lacks(Right::Manage))
+    } else if context.node.login_namespace() == Some(name.as_str()) {
+        Some(Failure::Refused(format!(
+            "there is no such counter, and DEL does not delete the namespace that holds all counters of this login: \
+             '{name}'; use `dkc namespace clear`"
+        )))
     } else if !set.is_plain() {
         Some(Failure::Refused(format!(
             "this is a sorted set with periods or limits, which DEL does not delete: '{name}'; use ZREM, \

@@ -5,10 +5,10 @@ use std::ops::Range;
 use super::scores::MEMBER_CASES;
 use super::words::{Refusal, is_valid_key};
 use crate::types::consistency::ReadConsistency::Linearizable;
-use crate::types::ids::{NamespaceId, Sequence, UnixSeconds};
+use crate::types::ids::{NamespaceId, Revision, Sequence, UnixSeconds};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{BATCH_KEYS_MAX, REQUEST_BYTES_MAX};
-use crate::types::namespace::{Namespace, Scope};
+use crate::types::namespace::Scope;
 use crate::types::operation::Operations;
 use crate::types::session::Credentials;
 use crate::types::update::Update;
@@ -152,8 +152,8 @@ pub(super) enum Call {
     /// Brings the node's knowledge of the namespaces up to date.
     Lookup,
     Create(String),
-    /// Drops a namespace, unless it has periods or bounds.
-    Drop(NamespaceId),
+    /// Deletes a set that was last cleared at this revision, unless it has periods or bounds.
+    Delete(NamespaceId, Revision),
 }
 
 impl Call {
@@ -264,11 +264,8 @@ impl RequestScratch {
             // The gateway takes these without a frame.
             Call::Write(namespace, Update::Add) => return self.increments(id, namespace),
             Call::Lookup => return Next::Namespaces(id, NamespacesRequest::List),
-            Call::Drop(namespace) => return Next::Namespaces(id, NamespacesRequest::DropPlain(namespace)),
-            Call::Create(ref name) => {
-                let namespace = Namespace { name: name.clone(), ..Namespace::default() };
-                return Next::Namespaces(id, NamespacesRequest::Create(namespace));
-            }
+            Call::Create(ref name) => return Next::Namespaces(id, NamespacesRequest::CreateSet(name.clone())),
+            Call::Delete(set, after) => return Next::Namespaces(id, NamespacesRequest::DeleteSet { id: set, after }),
 
             // All others are encoded as a native client would send them.
             Call::Read(..) => encoder.get(frame, id, &self.keys, Linearizable),

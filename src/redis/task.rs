@@ -50,7 +50,9 @@ impl Task {
     fn namespace_name<'a>(&self, arguments: &Arguments<'a>) -> Option<&'a [u8]> {
         let needs_counters = |name: &&[u8]| match &self.work {
             Work::Plan(_) => !arguments.keys.is_empty(),
-            Work::Keyspace(keyspace) => keyspace.needs_counters() && arguments.keys().any(|key| key != *name),
+            Work::Keyspace(keyspace) => {
+                keyspace.needs_counters() && (keyspace.deletes || arguments.keys().any(|key| key != *name))
+            }
             Work::OpenSession | Work::Resolve { .. } => false,
             work => !work.is_about_node(),
         };
@@ -186,7 +188,10 @@ impl Task {
 
         let effect = self.work.effect();
         match (&mut self.work, outcome) {
-            (_, Outcome::Reply(Reply::Namespaces(_))) if *call == Call::Lookup => {
+            (work, Outcome::Reply(Reply::Namespaces(_))) if *call == Call::Lookup => {
+                if let Work::Keyspace(keyspace) = work {
+                    keyspace.note_lookup();
+                }
                 self.is_stale = false;
                 return ControlFlow::Continue(());
             }

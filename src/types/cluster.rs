@@ -176,6 +176,16 @@ pub enum ClusterChange {
     /// Split all shards until there are at least this many. 0 removes the setting; shards are never merged. Needs
     /// format level 6.
     SetMinShards(u32),
+    /// Create a namespace for a Redis client's sorted set, unless it exists. Needs format level 12, like the next one.
+    CreateSet(String),
+    /// Delete a sorted set: drop the namespace if only `CreateSet` has asked for it, and otherwise clear it. Refused if
+    /// it has periods or bounds.
+    DeleteSet {
+        /// The namespace.
+        id: NamespaceId,
+        /// As in `ClearNamespace`.
+        after: Revision,
+    },
 }
 
 impl ClusterChange {
@@ -184,6 +194,7 @@ impl ClusterChange {
     pub fn level(&self) -> FormatLevel {
         match self {
             ClusterChange::SetMinShards(_) => FormatLevel::SPLITS,
+            ClusterChange::CreateSet(_) | ClusterChange::DeleteSet { .. } => FormatLevel::REDIS_SETS,
             ClusterChange::Join { .. }
             | ClusterChange::Drain { .. }
             | ClusterChange::Decommission(_)
@@ -207,6 +218,8 @@ impl ClusterChange {
             | ClusterChange::DropNamespace(_)
             | ClusterChange::DropPlainNamespace(_)
             | ClusterChange::SetNamespace { .. }
+            | ClusterChange::CreateSet(_)
+            | ClusterChange::DeleteSet { .. }
             | ClusterChange::SettleNamespaces(_) => Some(self.level()),
             ClusterChange::Join { .. }
             | ClusterChange::Drain { .. }

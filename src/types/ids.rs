@@ -228,6 +228,8 @@ impl FormatLevel {
     pub const COPY_CHECKS: FormatLevel = FormatLevel(12);
     /// A user's home namespace can differ from the one that its permissions imply.
     pub const HOMES: FormatLevel = FormatLevel(12);
+    /// The cluster state records which namespaces Redis clients have created.
+    pub const REDIS_SETS: FormatLevel = FormatLevel(12);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(12);
 }

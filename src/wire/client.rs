@@ -369,6 +369,15 @@ pub enum NamespacesRequest {
         /// A random number that all attempts share. The client library replaces 0 with one.
         nonce: u64,
     },
+    /// Create one for a Redis client's sorted set.
+    CreateSet(String),
+    /// Delete a sorted set: drop it if only `CreateSet` has asked for it, and otherwise clear it.
+    DeleteSet {
+        /// The namespace, which must have neither periods nor bounds.
+        id: NamespaceId,
+        /// When it was last cleared.
+        after: Revision,
+    },
 }
 
 /// Decodes the payload of a request frame.

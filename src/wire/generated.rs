@@ -1134,16 +1134,18 @@ impl ::flatbuffers::SimpleToVerifyInSlice for Resolution {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_NAMESPACES_VERB: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_NAMESPACES_VERB: u8 = 5;
+pub const ENUM_MAX_NAMESPACES_VERB: u8 = 7;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 6] = [
+pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 8] = [
   NamespacesVerb::List,
   NamespacesVerb::Create,
   NamespacesVerb::Clear,
   NamespacesVerb::Drop,
   NamespacesVerb::DropPlain,
   NamespacesVerb::Set,
+  NamespacesVerb::CreateSet,
+  NamespacesVerb::DeleteSet,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -1164,9 +1166,15 @@ impl NamespacesVerb {
   pub const DropPlain: Self = Self(4);
   /// Change the bounds or the retention of `namespace`, and keep its counts.
   pub const Set: Self = Self(5);
+  /// Like Create without periods and bounds, but a new namespace becomes a sorted set, which DeleteSet may drop. A later
+  /// Create or Set makes it permanent.
+  pub const CreateSet: Self = Self(6);
+  /// Like DropPlain for a sorted set that is no user's home, and for any namespace below format level 12. Any other
+  /// namespace without periods and bounds is only cleared, as by Clear.
+  pub const DeleteSet: Self = Self(7);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 5;
+  pub const ENUM_MAX: u8 = 7;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::List,
     Self::Create,
@@ -1174,6 +1182,8 @@ impl NamespacesVerb {
     Self::Drop,
     Self::DropPlain,
     Self::Set,
+    Self::CreateSet,
+    Self::DeleteSet,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -1184,6 +1194,8 @@ impl NamespacesVerb {
       Self::Drop => Some("Drop"),
       Self::DropPlain => Some("DropPlain"),
       Self::Set => Some("Set"),
+      Self::CreateSet => Some("CreateSet"),
+      Self::DeleteSet => Some("DeleteSet"),
       _ => None,
     }
   }
@@ -10385,7 +10397,7 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<i64>(NamespacesRequest::VT_MAXIMUM, Some(9223372036854775807)).unwrap()}
   }
-  /// For Clear, Drop, DropPlain and Set: the namespace's number.
+  /// For Clear, Drop, DropPlain, Set and DeleteSet: the namespace's number.
   #[inline]
   pub fn namespace(&self) -> u32 {
     // Safety:
@@ -17016,6 +17028,7 @@ impl<'a> ClusterExtension<'a> {
   pub const VT_MIN_SHARDS: ::flatbuffers::VOffsetT = 10;
   pub const VT_CALENDARS: ::flatbuffers::VOffsetT = 12;
   pub const VT_QUOTAS: ::flatbuffers::VOffsetT = 14;
+  pub const VT_REDIS_SETS: ::flatbuffers::VOffsetT = 16;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -17027,6 +17040,7 @@ impl<'a> ClusterExtension<'a> {
     args: &'args ClusterExtensionArgs<'args>
   ) -> ::flatbuffers::WIPOffset<ClusterExtension<'bldr>> {
     let mut builder = ClusterExtensionBuilder::new(_fbb);
+    if let Some(x) = args.redis_sets { builder.add_redis_sets(x); }
     if let Some(x) = args.quotas { builder.add_quotas(x); }
     if let Some(x) = args.calendars { builder.add_calendars(x); }
     builder.add_min_shards(args.min_shards);
@@ -17082,6 +17096,14 @@ impl<'a> ClusterExtension<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<QuotaList>>(ClusterExtension::VT_QUOTAS, None)}
   }
+  /// The namespaces that CreateSet has created. Absent below format level 12.
+  #[inline]
+  pub fn redis_sets(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(ClusterExtension::VT_REDIS_SETS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
@@ -17097,6 +17119,7 @@ impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
      .verify_field::<u32>("min_shards", Self::VT_MIN_SHARDS, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<CalendarList>>("calendars", Self::VT_CALENDARS, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<QuotaList>>("quotas", Self::VT_QUOTAS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("redis_sets", Self::VT_REDIS_SETS, false)?
      .finish();
     Ok(())
   }
@@ -17108,6 +17131,7 @@ pub struct ClusterExtensionArgs<'a> {
     pub min_shards: u32,
     pub calendars: Option<::flatbuffers::WIPOffset<CalendarList<'a>>>,
     pub quotas: Option<::flatbuffers::WIPOffset<QuotaList<'a>>>,
+    pub redis_sets: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
 }
 impl<'a> Default for ClusterExtensionArgs<'a> {
   #[inline]
@@ -17119,6 +17143,7 @@ impl<'a> Default for ClusterExtensionArgs<'a> {
       min_shards: 0,
       calendars: None,
       quotas: None,
+      redis_sets: None,
     }
   }
 }
@@ -17153,6 +17178,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClusterExtensionBuilder<'a, '
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<QuotaList>>(ClusterExtension::VT_QUOTAS, quotas);
   }
   #[inline]
+  pub fn add_redis_sets(&mut self, redis_sets: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterExtension::VT_REDIS_SETS, redis_sets);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterExtensionBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     ClusterExtensionBuilder {
@@ -17176,6 +17205,7 @@ impl ::core::fmt::Debug for ClusterExtension<'_> {
       ds.field("min_shards", &self.min_shards());
       ds.field("calendars", &self.calendars());
       ds.field("quotas", &self.quotas());
+      ds.field("redis_sets", &self.redis_sets());
       ds.finish()
   }
 }

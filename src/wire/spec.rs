@@ -11,7 +11,7 @@ use crate::types::limits::{
     CLUSTER_PROBLEMS_MAX, CLUSTER_STATE_BYTES_MAX, CLUSTER_STORES_MAX, ERROR_TEXT_BYTES_MAX, KEY_BYTES_MAX,
     NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, SCAN_REPLY_BYTES_MAX, SESSION_NAME_BYTES_MAX, USERS_BYTES_MAX,
 };
-use crate::types::namespace::Scope;
+use crate::types::namespace::{Namespace, Scope};
 use crate::types::operation::{Operation, Operations};
 use crate::types::operator::OperatorKey;
 use crate::types::user::Right::{self, Admin, Count, Manage, Monitor, Read};
@@ -291,12 +291,13 @@ impl NamespacesRequest {
         match self {
             // The reply lists only the namespaces that the user may read.
             NamespacesRequest::List => Spec::read(Access::AnyUser, Route::Meta),
-            NamespacesRequest::Create(namespace) => {
-                Spec::write(Access::NamespaceNamed(Manage, &namespace.name), Route::Meta)
+            NamespacesRequest::Create(Namespace { name, .. }) | NamespacesRequest::CreateSet(name) => {
+                Spec::write(Access::NamespaceNamed(Manage, name), Route::Meta)
             }
             NamespacesRequest::Clear { id, .. }
             | NamespacesRequest::Drop(id)
             | NamespacesRequest::DropPlain(id)
+            | NamespacesRequest::DeleteSet { id, .. }
             | NamespacesRequest::Set { id, .. } => manage(id),
         }
     }

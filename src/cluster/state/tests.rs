@@ -148,6 +148,8 @@ fn states_and_commands_round_trip_and_truncated_ones_are_refused() {
         ClusterCommand::Change(ClusterChange::Recommission(NodeNumber(1))),
         ClusterCommand::Change(ClusterChange::Configure(ClusterSettings::default())),
         ClusterCommand::Change(ClusterChange::SetMinShards(300)),
+        ClusterCommand::Change(ClusterChange::CreateSet("scores".into())),
+        ClusterCommand::Change(ClusterChange::DeleteSet { id: NamespaceId(3), after: Revision(9) }),
         split_of_first_shard(),
         ClusterCommand::Change(ClusterChange::Join { invitation: 4, replaces: None, description: description(6) }),
     ] {
@@ -155,6 +157,22 @@ fn states_and_commands_round_trip_and_truncated_ones_are_refused() {
         assert_eq!(ClusterCommand::decode(&bytes).as_ref(), Ok(&command));
         assert!((0..bytes.len()).all(|len| ClusterCommand::decode(&bytes[..len]).is_err()));
     }
+}
+
+#[test]
+fn the_state_remembers_redis_sets_until_their_drop_is_settled() {
+    let mut state = founded(1, 1);
+    state.raise_level(FormatLevel(11));
+    let create = ClusterChange::CreateSet("scores".into());
+    assert!(change(&mut state, create.clone()).is_err(), "the previous release could not read it");
+    state.raise_level(FormatLevel::REDIS_SETS);
+    change(&mut state, create).expect("created");
+
+    let mut state = ClusterState::decode(&state.encode()).expect("valid");
+    change(&mut state, ClusterChange::DeleteSet { id: NamespaceId(1), after: Revision(0) }).expect("dropped");
+    let settle = ClusterChange::SettleNamespaces(state.revision());
+    change(&mut state, settle).expect("settled");
+    assert!(state.namespaces().all().is_empty() && state.redis_sets.is_empty());
 }
 
 #[test]

@@ -167,6 +167,8 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
 
         Request::Namespaces(NamespacesRequest::List) => "list namespaces".into(),
         Request::Namespaces(NamespacesRequest::Create(new)) => format!("create namespace {:?}", new.name),
+        Request::Namespaces(NamespacesRequest::CreateSet(name)) => format!("create namespace {name:?}"),
+        Request::Namespaces(NamespacesRequest::DeleteSet { id, .. }) => format!("delete {}", namespace(*id)),
         Request::Namespaces(NamespacesRequest::Clear { id, .. }) => format!("clear {}", namespace(*id)),
         Request::Namespaces(NamespacesRequest::Drop(id) | NamespacesRequest::DropPlain(id)) => {
             format!("drop {}", namespace(*id))
@@ -249,6 +251,8 @@ fn describe_change(namespaces: &Namespaces, change: &ClusterChange) -> String {
         ClusterChange::SetMinShards(shards) => format!("set min-shards {shards}"),
 
         ClusterChange::CreateNamespace(new) => format!("create namespace {:?}", new.name),
+        ClusterChange::CreateSet(name) => format!("create namespace {name:?}"),
+        ClusterChange::DeleteSet { id, .. } => format!("delete {}", namespace(id)),
         ClusterChange::ClearNamespace { id, .. } => format!("clear {}", namespace(id)),
         ClusterChange::DropNamespace(id) | ClusterChange::DropPlainNamespace(id) => format!("drop {}", namespace(id)),
         ClusterChange::SetNamespace { id, change, .. } => {

@@ -19,12 +19,14 @@ use crate::gateway::routing::PartSender;
 use crate::store::part::{PartBody, PartResult};
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
-use crate::types::ids::NamespaceId;
+use crate::types::ids::{FormatLevel, NamespaceId};
+use crate::types::namespace::Namespace;
 use crate::types::user::Right;
 use crate::wire::client::NamespacesRequest;
 
 /// The change that a request asks for, if any.
-fn change_of(request: &NamespacesRequest) -> Option<ClusterChange> {
+fn change_of(request: &NamespacesRequest, level: FormatLevel) -> Option<ClusterChange> {
+    let knows_sets = level >= FormatLevel::REDIS_SETS;
     Some(match *request {
         NamespacesRequest::List => return None,
         NamespacesRequest::Create(ref namespace) => ClusterChange::CreateNamespace(namespace.clone()),
@@ -32,6 +34,12 @@ fn change_of(request: &NamespacesRequest) -> Option<ClusterChange> {
         NamespacesRequest::Drop(id) => ClusterChange::DropNamespace(id),
         NamespacesRequest::DropPlain(id) => ClusterChange::DropPlainNamespace(id),
         NamespacesRequest::Set { id, change, nonce } => ClusterChange::SetNamespace { id, change, nonce },
+        NamespacesRequest::CreateSet(ref name) if knows_sets => ClusterChange::CreateSet(name.clone()),
+        NamespacesRequest::DeleteSet { id, after } if knows_sets => ClusterChange::DeleteSet { id, after },
+        NamespacesRequest::CreateSet(ref name) => {
+            ClusterChange::CreateNamespace(Namespace { name: name.clone(), ..Namespace::default() })
+        }
+        NamespacesRequest::DeleteSet { id, .. } => ClusterChange::DropPlainNamespace(id),
     })
 }
 
@@ -47,7 +55,7 @@ enum Step {
 pub(crate) struct PendingNamespaces {
     /// Whether the shards have to be told.
     concerns_shards: bool,
-    /// The namespace of a drop.
+    /// The namespace that the request may drop.
     dropped: Option<NamespaceId>,
     step: Step,
     all: Option<Namespaces>,
@@ -57,11 +65,16 @@ pub(crate) struct PendingNamespaces {
 }
 
 impl PendingNamespaces {
-    pub(crate) fn start(sender: &mut PartSender<'_>, request: &NamespacesRequest) -> Self {
-        let concerns_shards = !matches!(request, NamespacesRequest::List | NamespacesRequest::Create(_));
-        sender.send_to_meta(change_of(request).map_or(PartBody::ListNamespaces, PartBody::ChangeCluster));
+    pub(crate) fn start(sender: &mut PartSender<'_>, request: &NamespacesRequest, level: FormatLevel) -> Self {
+        let concerns_shards = !matches!(
+            request,
+            NamespacesRequest::List | NamespacesRequest::Create(_) | NamespacesRequest::CreateSet(_)
+        );
+        sender.send_to_meta(change_of(request, level).map_or(PartBody::ListNamespaces, PartBody::ChangeCluster));
         let dropped = match *request {
-            NamespacesRequest::Drop(id) | NamespacesRequest::DropPlain(id) => Some(id),
+            NamespacesRequest::Drop(id)
+            | NamespacesRequest::DropPlain(id)
+            | NamespacesRequest::DeleteSet { id, .. } => Some(id),
             _ => None,
         };
         Self { concerns_shards, dropped, step: Step::Deciding, all: None, why_not: None, refused: Refusals::default() }
@@ -92,7 +105,7 @@ impl PendingNamespaces {
         }
 
         // A clear during a drop gives the namespace a later revision. The name is free only when that is settled too.
-        let is_dropping = self.dropped.is_some_and(|id| all.find(id).is_some());
+        let is_dropping = self.dropped.is_some_and(|id| all.is_dropping(id));
         self.step = match self.step {
             Step::Settling if !is_dropping => return false,
             Step::Deciding | Step::Settling => {

@@ -137,6 +137,8 @@ fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
         (Login, NamespacesRequest::List),
         (ByName(Manage), NamespacesRequest::Create(Namespace { name: name.into(), ..Namespace::default() })),
         (InNamespace(Manage), NamespacesRequest::Clear { id, after: Revision(0) }),
+        (ByName(Manage), NamespacesRequest::CreateSet(name.into())),
+        (InNamespace(Manage), NamespacesRequest::DeleteSet { id, after: Revision(0) }),
         (InNamespace(Manage), NamespacesRequest::Drop(id)),
         (InNamespace(Manage), NamespacesRequest::DropPlain(id)),
         (InNamespace(Manage), NamespacesRequest::Set { id, change: NamespaceChange::default(), nonce: 1 }),

@@ -82,6 +82,10 @@ impl Node for View {
         self.login_namespace
     }
 
+    fn has_one_namespace(&self) -> bool {
+        self.login_namespace.is_some()
+    }
+
     fn may(&self, _: Right, _: Option<&str>) -> bool {
         self.has_rights
     }
@@ -261,8 +265,10 @@ impl Subject {
             (Request::Resolve { .. }, _) => encoder.resolve_reply(&mut out, id, &ResolveReply::default()),
             (Request::Namespaces(request), _) => {
                 match request {
-                    NamespacesRequest::Create(new) if self.set(&new.name).is_none() => _ = self.create(new),
-                    NamespacesRequest::DropPlain(id) => _ = self.sets.remove(&id),
+                    NamespacesRequest::CreateSet(name) if self.set(&name).is_none() => {
+                        self.create(Namespace { name, ..Namespace::default() });
+                    }
+                    NamespacesRequest::DeleteSet { id, .. } => _ = self.sets.remove(&id),
                     _ => {}
                 }
                 self.view.namespaces = self.sets.values().map(|(namespace, _)| namespace.clone()).collect();

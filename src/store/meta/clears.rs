@@ -28,7 +28,8 @@ pub(super) fn change_cluster(meta: &mut MetaShard, command: &ClusterCommand) -> 
         meta.registry.forget_dropped_names(|id| namespaces.was_dropped(id));
     }
 
-    if let ClusterCommand::Change(ClusterChange::ClearNamespace { id, .. }) = *command
+    if let ClusterCommand::Change(ClusterChange::ClearNamespace { id, .. } | ClusterChange::DeleteSet { id, .. }) =
+        *command
         && meta.cluster.namespaces().revision() != before
         && meta.registry.level() >= FormatLevel::CLEAR_ENDS_NAMES
         && !mutant!("names-outlive-a-clear")

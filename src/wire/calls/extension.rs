@@ -1,14 +1,14 @@
 //! The newer parts of the cluster state. The rest of the state has an encoding that cannot gain fields
 //! (`cluster/codec.rs`), so from format level 5 on this flatbuffer follows it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flatbuffers::FlatBufferBuilder;
 
 use super::users::UserList;
 use super::{Payload, calendars, fb, finish, quotas};
 use crate::types::calendar::Calendars;
-use crate::types::ids::{EntryId, Index, NodeNumber, ShardId, Term};
+use crate::types::ids::{EntryId, Index, NamespaceId, NodeNumber, ShardId, Term};
 use crate::types::limits::{FLATBUFFER_TABLES_MAX, SHARDS_MAX};
 use crate::types::quota::QuotaList;
 use crate::wire::payload::{PayloadError, root};
@@ -28,6 +28,8 @@ pub struct ClusterExtension {
     pub calendars: Calendars,
     /// The memory quotas.
     pub quotas: QuotaList,
+    /// The namespaces that only Redis clients have created.
+    pub redis_sets: BTreeSet<NamespaceId>,
 }
 
 impl Payload for ClusterExtension {
@@ -40,8 +42,17 @@ impl Payload for ClusterExtension {
         let users = Some(self.users.create(&mut builder));
         let calendars = (!self.calendars.is_empty()).then(|| calendars::create_list(&mut builder, &self.calendars));
         let quotas = (self.quotas != QuotaList::default()).then(|| quotas::create_list(&mut builder, &self.quotas));
-        let min_shards = self.min_shards;
-        let args = fb::ClusterExtensionArgs { users, further_invitations, splits, min_shards, calendars, quotas };
+        let redis_sets = self.redis_sets.iter().map(|id| id.0);
+        let redis_sets = (!self.redis_sets.is_empty()).then(|| builder.create_vector_from_iter(redis_sets));
+        let args = fb::ClusterExtensionArgs {
+            users,
+            further_invitations,
+            splits,
+            min_shards: self.min_shards,
+            calendars,
+            quotas,
+            redis_sets,
+        };
         let table = fb::ClusterExtension::create(&mut builder, &args);
         finish(builder, table)
     }
@@ -57,6 +68,7 @@ impl Payload for ClusterExtension {
         Ok(ClusterExtension {
             splits: splits.iter().map(|split| (ShardId(split.shard()), entry(split))).collect(),
             min_shards: table.min_shards(),
+            redis_sets: table.redis_sets().unwrap_or_default().iter().map(NamespaceId).collect(),
             calendars: table.calendars().map(calendars::decode_list).transpose()?.unwrap_or_default(),
             quotas: table.quotas().map(quotas::decode_list).transpose()?.unwrap_or_default(),
             users: table.users().map(UserList::of_table).transpose()?.unwrap_or_default(),

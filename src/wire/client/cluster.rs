@@ -50,6 +50,8 @@ impl Encoder {
             | ClusterChange::DropNamespace(_)
             | ClusterChange::DropPlainNamespace(_)
             | ClusterChange::SetNamespace { .. }
+            | ClusterChange::CreateSet(_)
+            | ClusterChange::DeleteSet { .. }
             | ClusterChange::SettleNamespaces(_) => panic!("namespaces have requests of their own"),
         };
 

@@ -34,6 +34,17 @@ impl Encoder {
                 cleared: after.0,
                 ..Default::default()
             },
+            NamespacesRequest::CreateSet(name) => fb::NamespacesRequestArgs {
+                verb: fb::NamespacesVerb::CreateSet,
+                name: Some(self.builder.create_string(name)),
+                ..Default::default()
+            },
+            NamespacesRequest::DeleteSet { id, after } => fb::NamespacesRequestArgs {
+                verb: fb::NamespacesVerb::DeleteSet,
+                namespace: id.0,
+                cleared: after.0,
+                ..Default::default()
+            },
             NamespacesRequest::Drop(id) => {
                 fb::NamespacesRequestArgs { verb: fb::NamespacesVerb::Drop, namespace: id.0, ..Default::default() }
             }
@@ -103,6 +114,8 @@ pub(super) fn decode_request(table: fb::NamespacesRequest<'_>) -> Result<Request
             NamespacesRequest::Create(Namespace { name, periods, bounds, ..Namespace::default() })
         }
         fb::NamespacesVerb::Clear => NamespacesRequest::Clear { id, after: Revision(table.cleared()) },
+        fb::NamespacesVerb::CreateSet => NamespacesRequest::CreateSet(checked_name(table.name())?),
+        fb::NamespacesVerb::DeleteSet => NamespacesRequest::DeleteSet { id, after: Revision(table.cleared()) },
         fb::NamespacesVerb::Drop => NamespacesRequest::Drop(id),
         fb::NamespacesVerb::DropPlain => NamespacesRequest::DropPlain(id),
         fb::NamespacesVerb::Set if table.nonce() == 0 => {

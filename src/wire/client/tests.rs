@@ -138,6 +138,8 @@ fn requests_about_namespaces_round_trip() {
         NamespacesRequest::Clear { id: NamespaceId(4), after: Revision(8) },
         NamespacesRequest::Drop(NamespaceId(4)),
         NamespacesRequest::DropPlain(NamespaceId(4)),
+        NamespacesRequest::CreateSet("scores".into()),
+        NamespacesRequest::DeleteSet { id: NamespaceId(4), after: Revision(8) },
         NamespacesRequest::Set {
             id: NamespaceId(4),
             change: crate::types::namespace::NamespaceChange { minimum: None, maximum: Some(i64::MAX), kept: Some(0) },

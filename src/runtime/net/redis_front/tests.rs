@@ -2,6 +2,7 @@
 
 mod login_namespace;
 mod refusals;
+mod sets;
 mod user_load;
 
 use std::collections::BTreeSet;
@@ -11,6 +12,7 @@ use crate::gateway::{GatewayConfig, Unencoded};
 use crate::sim::host::{ClusterHost, SECRET};
 use crate::store::part::PartBody;
 use crate::types::clock::WallClock;
+use crate::types::cluster::ClusterChange;
 use crate::types::ids::{Revision, ShardId};
 use crate::types::user::{NamespaceFilter, Rights, User};
 use crate::wire::calls::AnyControl;
@@ -56,6 +58,25 @@ impl Server {
     fn change_users(&mut self, call: AnyControl) {
         self.cluster.ask_shard(0, ShardId::META, PartBody::Call(Arc::new(call)));
         (0..5).for_each(|_| self.turn(&mut Vec::new()));
+    }
+
+    fn change(&mut self, change: ClusterChange) {
+        self.cluster.ask_shard(0, ShardId::META, PartBody::ChangeCluster(change));
+        (0..5).for_each(|_| self.turn(&mut Vec::new()));
+    }
+
+    fn namespace(&self, name: &str) -> Option<Namespace> {
+        self.cluster.hosts[0].gateway.namespace_named(name).cloned()
+    }
+
+    fn await_that(&mut self, holds: impl Fn(&Server) -> bool) {
+        for _ in 0..10_000 {
+            if holds(self) {
+                return;
+            }
+            self.turn(&mut Vec::new());
+        }
+        panic!("it does not happen");
     }
 
     /// A millisecond passes, and gateway and store do their work.

@@ -1,7 +1,6 @@
 //! A user has its counters in its home namespace.
 
 use super::*;
-use crate::types::cluster::ClusterChange;
 use crate::types::namespace::Periods;
 use crate::types::update::Bounds;
 
@@ -21,9 +20,7 @@ pub(super) fn logged_in(right: Right, settings: Namespace) -> Server {
 impl Server {
     fn create_api(&mut self, mut settings: Namespace) {
         settings.name = "api".into();
-        let change = ClusterChange::CreateNamespace(settings);
-        self.cluster.ask_shard(0, ShardId::META, PartBody::ChangeCluster(change));
-        (0..5).for_each(|_| self.turn(&mut Vec::new()));
+        self.change(ClusterChange::CreateNamespace(settings));
     }
 
     /// Opens a session, and returns its token.
@@ -135,7 +132,9 @@ fn a_user_that_replaces_another_has_its_own_namespace() {
 #[test]
 fn after_a_drop_commands_fail_until_the_namespace_is_created_again() {
     let mut server = logged_in(Right::Manage, Namespace::default());
-    assert_eq!(server.run("INCR a,INCR api,EXISTS api,DEL api"), ":1 :1 :1 :1");
+    assert_eq!(server.run("INCR a,EXISTS api"), ":1 :1");
+    server.change(ClusterChange::DropNamespace(server.namespace("api").expect("it exists").id));
+    server.await_that(|server| server.namespace("api").is_none());
     for command in
         ["INCR a", "GET a", "DEL a", "EXISTS a api", "TTL a", "DBSIZE", "CL.THROTTLE b 4 1 60", "DKC.INCR a 1 ID x"]
     {
@@ -146,11 +145,21 @@ fn after_a_drop_commands_fail_until_the_namespace_is_created_again() {
     }
 
     // These need no namespace.
-    assert_eq!(server.run("EXISTS api,DEL api,ZCARD api,MULTI,PING,EXEC"), ":0 :0 :0 +OK +QUEUED *1 +PONG");
+    assert_eq!(server.run("EXISTS api,ZCARD api,MULTI,PING,EXEC"), ":0 :0 +OK +QUEUED *1 +PONG");
     assert!(server.text("INFO").contains("redis_version") && server.open_session().contains('-'));
 
     server.create_api(Namespace::default());
-    assert_eq!(server.run("INCR a,DEL x api,ZCARD api"), ":1 :1 :0");
+    assert_eq!(server.run("INCR a,ZCARD api"), ":1 :1");
+}
+
+#[test]
+fn del_takes_the_name_of_the_home_only_for_a_counter() {
+    let mut server = logged_in(Right::Manage, Namespace::default());
+    assert_eq!(server.run("INCR a,INCR api,DEL api,GET a"), ":1 :1 :1 $1 1");
+    for command in ["DEL api", "UNLINK api", "DEL a api"] {
+        assert!(server.text(command).starts_with("-ERR there is no such counter, and DEL does not"), "{command}");
+    }
+    assert_eq!(server.run("GET a,INCR api,DEL a api,DBSIZE"), "$1 1 :1 :2 :0");
 }
 
 #[test]

@@ -1,0 +1,49 @@
+//! Tells the sorted sets of Redis clients from the namespaces that somebody has set up.
+//!
+//! `DEL` drops a set, because applications create and delete sets without end, and a cluster has room for only so many
+//! namespaces. It only clears any other namespace, because the clients that use it would fail without it.
+
+use super::{ChangeError, ClusterState};
+use crate::mutant::mutant;
+use crate::types::cluster::ClusterChange;
+use crate::types::namespace::Namespace;
+
+impl ClusterState {
+    /// Applies a change that is about namespaces. Returns whether anything has changed.
+    pub(super) fn change_namespace(&mut self, change: &ClusterChange) -> Result<bool, ChangeError> {
+        let has_changed = match *change {
+            ClusterChange::CreateSet(ref name) => {
+                let create = ClusterChange::CreateNamespace(Namespace { name: name.clone(), ..Namespace::default() });
+                let is_new = self.namespaces.apply(self.revision, &create)?;
+                self.redis_sets.extend(is_new.then_some(self.namespaces.last()));
+                is_new
+            }
+            ClusterChange::DeleteSet { id, after } => {
+                let deletion = match self.namespaces.find(id) {
+                    Some(one) if one.is_plain() && self.is_permanent(one) => {
+                        ClusterChange::ClearNamespace { id, after }
+                    }
+                    _ => ClusterChange::DropPlainNamespace(id),
+                };
+                self.namespaces.apply(self.revision, &deletion)?
+            }
+            _ => self.namespaces.apply(self.revision, change)?,
+        };
+
+        // A client that creates or configures an existing set relies on it from then on.
+        let adopted = match change {
+            ClusterChange::CreateNamespace(wanted) => self.namespaces.named(&wanted.name).map(|one| one.id),
+            ClusterChange::SetNamespace { id, .. } => Some(*id),
+            _ => None,
+        };
+        let sets_before = self.redis_sets.len();
+        self.redis_sets.retain(|id| Some(*id) != adopted && self.namespaces.find(*id).is_some());
+        Ok(has_changed || self.redis_sets.len() != sets_before)
+    }
+
+    /// Whether a namespace has to outlive `DEL`.
+    fn is_permanent(&self, namespace: &Namespace) -> bool {
+        let is_home = || self.users.all().iter().any(|user| user.home() == Some(namespace.name.as_str()));
+        (!self.redis_sets.contains(&namespace.id) || is_home()) && !mutant!("del-drops-any-namespace")
+    }
+}

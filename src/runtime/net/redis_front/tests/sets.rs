@@ -1,0 +1,43 @@
+//! `DEL` drops only the namespaces that Redis clients have created.
+
+use super::*;
+use crate::mutant::assert_caught;
+use crate::types::namespace::NamespaceChange;
+
+fn create(name: &str) -> ClusterChange {
+    ClusterChange::CreateNamespace(Namespace { name: name.into(), ..Namespace::default() })
+}
+
+/// Fills and deletes a set twice in one pipeline. Returns whether it is still the same namespace.
+fn survives_del(server: &mut Server, name: &str) -> bool {
+    let before = server.namespace(name).expect("it exists").id;
+    let round = format!("ZADD {name} 1 x,DEL {name},EXISTS {name},ZCARD {name}");
+    assert_eq!(server.run(&format!("{round},{round}")), ":1 :1 :0 :0 :1 :1 :0 :0");
+    let after = server.namespace(name).map(|namespace| namespace.id);
+    assert!(after.is_none_or(|id| id == before));
+    after.is_some()
+}
+
+#[test]
+fn del_clears_an_operators_namespace_and_drops_a_set() {
+    let check = || {
+        let mut server = Server::start(false, Rights::of(Right::Read));
+        server.change(create("shop"));
+        assert!(survives_del(&mut server, "shop"));
+        assert!(!survives_del(&mut server, "own"));
+    };
+    check();
+    assert_caught("del-drops-any-namespace", check);
+}
+
+#[test]
+fn a_set_becomes_permanent_when_it_is_created_again_or_configured_or_a_home() {
+    let filter = NamespaceFilter { patterns: vec!["own".into()], has_default: false };
+    let mut server = Server::start(false, Rights { may: vec![Right::Read], namespaces: Some(filter) });
+    server.run("ZADD created 1 m,ZADD configured 1 m");
+    server.change(create("created"));
+    let id = server.namespace("configured").expect("it exists").id;
+    server.change(ClusterChange::SetNamespace { id, change: NamespaceChange::default(), nonce: 1 });
+    let names = ["created", "configured", "own", "foreign"];
+    assert_eq!(names.map(|name| survives_del(&mut server, name)), [true, true, true, false]);
+}
