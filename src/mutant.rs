@@ -618,6 +618,15 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     },
     Mutant { name: "leaders-balanced-only-over-nodes", what: "the stores of a node lead different numbers of shards" },
     Mutant { name: "single-server-gives-shards-away", what: "a single server moves only replicas to new nodes" },
+    Mutant { name: "grown-servers-keep-one-replica", what: "a server that grows to three nodes gets no replicas" },
+    Mutant {
+        name: "chosen-factors-raised",
+        what: "a replication factor of 1 rises although an operator has chosen it",
+    },
+    Mutant {
+        name: "factors-raised-without-room",
+        what: "the replication factor rises although the replicas do not fit",
+    },
     Mutant { name: "del-drops-any-namespace", what: "DEL drops a namespace that an operator has created" },
     Mutant { name: "unknown-taken-for-removed", what: "a node that has just joined is told that it was removed" },
     Mutant { name: "removed-nodes-admitted", what: "a node that was removed can connect again" },

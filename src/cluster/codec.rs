@@ -7,7 +7,7 @@
 
 use crate::types::cluster::{
     ClusterChange, ClusterSettings, ClusterStatus, LoadReport, MemberLoad, NodeDescription, NodeState, NodeStatus,
-    Placement, ShardLoad,
+    Placement, SettingsChange, ShardLoad,
 };
 use crate::types::ids::{
     EntryId, FormatLevel, Index, NamespaceId, NodeId, NodeNumber, Revision, SessionId, ShardId, StoreId, Term,
@@ -148,6 +148,7 @@ encode_structs! {
     StoreLocation { node store }
     NodeDescription { node incarnation stores zone clients peers memory_bytes_max }
     ClusterSettings { copies dead_after_micros balance }
+    SettingsChange { copies dead_after_micros balance }
     Placement { revision locations }
     LoadReport { revision description memory_bytes shards }
     ShardLoad { shard revision is_stable bytes members }
@@ -295,6 +296,8 @@ const SET_MIN_SHARDS: u8 = 11;
 // From FormatLevel::REDIS_SETS on.
 const CREATE_SET: u8 = 12;
 const DELETE_SET: u8 = 13;
+// From FormatLevel::CHOSEN_SETTINGS on.
+const CHANGE_SETTINGS: u8 = 14;
 
 impl Encode for ClusterChange {
     fn put(&self, out: &mut Vec<u8>) {
@@ -349,6 +352,7 @@ impl Encode for ClusterChange {
                 name.put(out);
             }
             ClusterChange::DeleteSet { id, after } => (DELETE_SET, (*id, *after)).put(out),
+            ClusterChange::ChangeSettings(change) => (CHANGE_SETTINGS, *change).put(out),
         }
     }
 
@@ -376,6 +380,7 @@ impl Encode for ClusterChange {
             SET_MIN_SHARDS => ClusterChange::SetMinShards(Encode::take(rest)?),
             CREATE_SET => ClusterChange::CreateSet(Encode::take(rest)?),
             DELETE_SET => ClusterChange::DeleteSet { id: Encode::take(rest)?, after: Encode::take(rest)? },
+            CHANGE_SETTINGS => ClusterChange::ChangeSettings(Encode::take(rest)?),
             _ => return Err(DecodeError("unknown change of the cluster")),
         })
     }

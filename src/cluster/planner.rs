@@ -8,7 +8,7 @@
 //! 1. moves whose target is unreachable, has no disk space or has stalled links; then lost replicas, first those of the
 //!    shards that have the fewest left
 //! 2. leaders on drained nodes, and replicas on leaving nodes
-//! 3. the number of replicas
+//! 3. the number of replicas, which rises to three in a cluster that has grown (`growth`)
 //! 4. two replicas in one zone, although another zone has room
 //! 5. stores that use more than 85 % of their memory
 //! 6. splits, if there are too few shards for the stores
@@ -38,6 +38,7 @@
 //! one whose node has shards in common with the nodes of the other replicas.
 
 mod balance;
+mod growth;
 mod hosts;
 mod layout;
 mod leaders;
@@ -59,6 +60,7 @@ use crate::types::ids::{NodeId, NodeNumber, ShardId};
 use crate::types::limits::{CHECKPOINT_RATE_MIN, DEAD_AFTER_MICROS_MIN};
 use crate::types::location::StoreLocation;
 use crate::types::warning::Warning;
+use growth::Growth;
 use layout::Layout;
 
 /// A node gets replicas and leaders only if it was heard within this time, and is not dead. Nodes report more often.
@@ -125,6 +127,8 @@ pub struct Plan {
     /// one replica, or in the number of replicas. There is at most one for each shard, and at most one adds a replica
     /// to any one store. The most urgent ones are first.
     pub placements: Vec<(ShardId, Vec<StoreLocation>)>,
+    /// Whether the automatic replication factor should rise now. Then the plan has nothing else.
+    pub raises_factor: bool,
     /// The shards that should split now.
     pub splits: Vec<ShardId>,
     /// Nodes that are leaving and have no replica left: every shard has reported a stable configuration without them
@@ -158,6 +162,11 @@ pub fn plan(state: &ClusterState, map: &FoundingMap, observed: &Observed) -> Pla
 
     // The most urgent steps come first, because a shard gets only one new placement in a plan.
     let mut layout = Layout::new(state, map, observed, false);
+    match layout.growth(state, map, observed) {
+        Growth::Ready(_) => return Plan { raises_factor: true, ..Plan::default() },
+        Growth::LacksRoom => layout.note_lack_of_room(),
+        Growth::NotDue => {}
+    }
     layout.give_up_targets();
     layout.redirect_blocked_moves();
     layout.replace_dead();
@@ -176,14 +185,17 @@ pub fn plan(state: &ClusterState, map: &FoundingMap, observed: &Observed) -> Pla
     } else {
         Vec::new()
     };
-    Plan { removable, placements: layout.placements(), problems: layout.problems.warnings(), splits: layout.splits }
+    let (placements, problems) = (layout.placements(), layout.problems.warnings());
+    Plan { raises_factor: false, removable, placements, problems, splits: layout.splits }
 }
 
 /// What [`plan`] would do until nothing is left to do, if all nodes stay as they are. Replicas that are moving already
 /// are not counted. All splits are taken to come before the first move.
 #[must_use]
 pub fn forecast(state: &ClusterState, map: &FoundingMap, observed: &Observed) -> Forecast {
-    let mut after_splits = state.clone();
+    let growth = Layout::new(state, map, observed, true).growth(state, map, observed);
+    let lacks_room = matches!(growth, Growth::LacksRoom);
+    let mut after_splits = if let Growth::Ready(raised) = growth { *raised } else { state.clone() };
     let mut observed = observed.clone();
     let balances = state.settings().balance;
     if balances {
@@ -201,6 +213,9 @@ pub fn forecast(state: &ClusterState, map: &FoundingMap, observed: &Observed) ->
             break;
         }
         layout.follow();
+    }
+    if lacks_room {
+        layout.note_lack_of_room();
     }
 
     let mut received: BTreeMap<usize, u64> = BTreeMap::new();

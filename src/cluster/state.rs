@@ -15,7 +15,10 @@
 //! late copy of an older placement is recognized there.
 
 mod sets;
+mod settings;
 mod splits;
+
+pub use settings::AUTOMATIC_FACTOR;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,9 +29,7 @@ use super::users::Users;
 use crate::mutant::mutant;
 use crate::types::cluster::{ClusterChange, ClusterSettings, NodeDescription, NodeState, Placement, address_of};
 use crate::types::ids::{EntryId, FormatLevel, NamespaceId, NodeId, NodeNumber, Revision, ShardId, StoreId};
-use crate::types::limits::{
-    ADDRESS_BYTES_MAX, DEAD_AFTER_MICROS_MAX, DEAD_AFTER_MICROS_MIN, GROUP_VOTERS_MAX, NODES_MAX, STORES_MAX,
-};
+use crate::types::limits::{ADDRESS_BYTES_MAX, DEAD_AFTER_MICROS_MAX, GROUP_VOTERS_MAX, NODES_MAX, STORES_MAX};
 use crate::types::location::StoreLocation;
 use crate::types::quota::QuotaList;
 use crate::wire::calls::Payload;
@@ -57,6 +58,8 @@ pub struct ClusterState {
     /// The last change other than a placement.
     nodes_revision: Revision,
     settings: ClusterSettings,
+    /// Whether the replication factor grows with the cluster. False below [`FormatLevel::CHOSEN_SETTINGS`].
+    is_factor_automatic: bool,
     /// Node 1 is the first. Removed nodes stay.
     nodes: Vec<NodeRecord>,
     /// Only present shards that were ever placed, or whose ancestors were. The others are where they were created.
@@ -116,6 +119,8 @@ pub enum ClusterCommand {
         /// Its children. Each gets a copy of its placement.
         children: [ShardId; 2],
     },
+    /// Enough nodes have room for more replicas. Ignored unless the replication factor is still automatic.
+    RaiseFactor,
 }
 
 /// Why a change was refused. Nothing was changed.
@@ -230,8 +235,12 @@ impl ClusterState {
 
     /// The cluster's format level was raised.
     pub fn raise_level(&mut self, level: FormatLevel) {
+        let before = self.level;
         // Before there are nodes, nobody is told of the state.
         if self.note_level(level) && !self.is_empty() {
+            if before < FormatLevel::CHOSEN_SETTINGS {
+                self.infer_automatic_factor();
+            }
             self.revision = Revision(self.revision.0 + 1);
             self.nodes_revision = self.revision;
         }
@@ -391,7 +400,15 @@ impl ClusterState {
             ClusterCommand::Change(ClusterChange::Recommission(node)) => self.recommission(*node),
 
             // Changes of the settings, the shards and the namespaces.
-            ClusterCommand::Change(ClusterChange::Configure(settings)) => self.configure(*settings),
+            ClusterCommand::Change(ClusterChange::Configure(settings)) => {
+                // The request has all settings, so only a new replication factor shows a choice.
+                self.configure(*settings, settings.copies != self.settings.copies).map(Applied::without_node)
+            }
+            ClusterCommand::Change(ClusterChange::ChangeSettings(change)) => {
+                self.require_level(FormatLevel::CHOSEN_SETTINGS)?;
+                self.configure(change.applied_to(self.settings), change.copies.is_some()).map(Applied::without_node)
+            }
+            ClusterCommand::RaiseFactor => Ok(Applied::without_node(self.raise_factor())),
             ClusterCommand::Change(ClusterChange::SetMinShards(shards)) => {
                 self.set_min_shards(*shards).map(Applied::without_node)
             }
@@ -414,6 +431,7 @@ impl ClusterState {
                 };
                 self.nodes = nodes.iter().map(record).collect();
                 self.settings.copies = *copies;
+                self.infer_automatic_factor();
                 Ok(Applied::without_node(true))
             }
             ClusterCommand::Describe(description) => self.describe(description),
@@ -578,32 +596,6 @@ impl ClusterState {
         self.nodes.iter().filter(|node| node.state == NodeState::Active).count()
     }
 
-    fn configure(&mut self, settings: ClusterSettings) -> Result<Applied, ChangeError> {
-        let ClusterSettings { copies, dead_after_micros, .. } = settings;
-        let replication_factor_max = self.active().min(GROUP_VOTERS_MAX);
-        if copies != self.settings.copies {
-            if usize::from(copies) > replication_factor_max || copies == 0 {
-                return Err(ChangeError::BadSetting(format!(
-                    "each replica of a shard needs a node of its own: {replication_factor_max} replicas are possible \
-                     now, not {copies}"
-                )));
-            }
-            if copies % 2 == 0 {
-                return Err(ChangeError::BadSetting(format!(
-                    "{copies} replicas tolerate no more failures than {}; choose an odd number",
-                    copies - 1
-                )));
-            }
-        }
-        if !(DEAD_AFTER_MICROS_MIN..=DEAD_AFTER_MICROS_MAX).contains(&dead_after_micros) {
-            let (min, max) = (DEAD_AFTER_MICROS_MIN / 1_000_000, DEAD_AFTER_MICROS_MAX / 1_000_000);
-            return Err(ChangeError::BadSetting(format!("dead-after is between {min} and {max} seconds")));
-        }
-        let changes = self.settings != settings;
-        self.settings = settings;
-        Ok(Applied::without_node(changes))
-    }
-
     fn describe(&mut self, description: &NodeDescription) -> Result<Applied, ChangeError> {
         let Some((number, node)) = self.find(description.node) else {
             return Err(ChangeError::BadDescription("the cluster has no such node".into()));
@@ -718,6 +710,7 @@ impl Encode for ClusterState {
                 calendars: self.namespaces.calendars.clone(),
                 quotas: self.quotas.clone(),
                 redis_sets: self.redis_sets.clone(),
+                is_factor_automatic: self.is_factor_automatic,
             }));
         }
     }
@@ -741,14 +734,23 @@ impl Encode for ClusterState {
         } else {
             Payload::decode(rest.take_rest())
         };
-        let ClusterExtension { users, further_invitations, splits, min_shards, calendars, quotas, redis_sets } =
-            extension.map_err(|_| DecodeError("its extension is invalid"))?;
+        let ClusterExtension {
+            users,
+            further_invitations,
+            splits,
+            min_shards,
+            calendars,
+            quotas,
+            redis_sets,
+            is_factor_automatic,
+        } = extension.map_err(|_| DecodeError("its extension is invalid"))?;
         namespaces.calendars = calendars;
 
         Ok(ClusterState {
             revision,
             nodes_revision,
             settings,
+            is_factor_automatic,
             nodes,
             placements,
             level,
@@ -770,6 +772,7 @@ const PLACE: u8 = 3;
 const REMOVE: u8 = 4;
 const END_DRAIN: u8 = 5;
 const SPLIT: u8 = 6;
+const RAISE_FACTOR: u8 = 7;
 
 impl Encode for ClusterCommand {
     fn put(&self, out: &mut Vec<u8>) {
@@ -803,6 +806,7 @@ impl Encode for ClusterCommand {
                 (*parent, *entry).put(out);
                 (*lower, *upper).put(out);
             }
+            ClusterCommand::RaiseFactor => out.push(RAISE_FACTOR),
         }
     }
 
@@ -823,6 +827,7 @@ impl Encode for ClusterCommand {
                 entry: Encode::take(rest)?,
                 children: [Encode::take(rest)?, Encode::take(rest)?],
             },
+            RAISE_FACTOR => ClusterCommand::RaiseFactor,
             _ => return Err(DecodeError("unknown kind of cluster command")),
         })
     }

@@ -55,6 +55,29 @@ impl Default for ClusterSettings {
     }
 }
 
+/// New values for some settings of the cluster. The others stay as they are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SettingsChange {
+    /// See [`ClusterSettings::copies`]. Once it is set, it no longer grows with the cluster.
+    pub copies: Option<u8>,
+    /// See [`ClusterSettings::dead_after_micros`].
+    pub dead_after_micros: Option<u64>,
+    /// See [`ClusterSettings::balance`].
+    pub balance: Option<bool>,
+}
+
+impl SettingsChange {
+    /// The settings after this change.
+    #[must_use]
+    pub fn applied_to(self, before: ClusterSettings) -> ClusterSettings {
+        ClusterSettings {
+            copies: self.copies.unwrap_or(before.copies),
+            dead_after_micros: self.dead_after_micros.unwrap_or(before.dead_after_micros),
+            balance: self.balance.unwrap_or(before.balance),
+        }
+    }
+}
+
 impl NodeState {
     /// The state with this number, if this version knows it.
     #[must_use]
@@ -146,8 +169,10 @@ pub enum ClusterChange {
     Decommission(NodeNumber),
     /// Cancel a decommission. What has moved does not move back by itself.
     Recommission(NodeNumber),
-    /// Change settings.
+    /// Replace all settings.
     Configure(ClusterSettings),
+    /// Change some settings. Needs format level 12.
+    ChangeSettings(SettingsChange),
     /// Create a namespace. Asking again with the same settings changes nothing. The number is given out by the cluster.
     CreateNamespace(Namespace),
     /// Delete all keys of a namespace.
@@ -194,6 +219,7 @@ impl ClusterChange {
     pub fn level(&self) -> FormatLevel {
         match self {
             ClusterChange::SetMinShards(_) => FormatLevel::SPLITS,
+            ClusterChange::ChangeSettings(_) => FormatLevel::CHOSEN_SETTINGS,
             ClusterChange::CreateSet(_) | ClusterChange::DeleteSet { .. } => FormatLevel::REDIS_SETS,
             ClusterChange::Join { .. }
             | ClusterChange::Drain { .. }
@@ -226,6 +252,7 @@ impl ClusterChange {
             | ClusterChange::Decommission(_)
             | ClusterChange::Recommission(_)
             | ClusterChange::Configure(_)
+            | ClusterChange::ChangeSettings(_)
             | ClusterChange::SetMinShards(_) => None,
         }
     }

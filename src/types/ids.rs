@@ -230,6 +230,8 @@ impl FormatLevel {
     pub const HOMES: FormatLevel = FormatLevel(12);
     /// The cluster state records which namespaces Redis clients have created.
     pub const REDIS_SETS: FormatLevel = FormatLevel(12);
+    /// Settings can change one by one, and a replication factor that nobody has chosen grows with the cluster.
+    pub const CHOSEN_SETTINGS: FormatLevel = FormatLevel(12);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(12);
 }

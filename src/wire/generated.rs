@@ -1532,15 +1532,16 @@ impl ::flatbuffers::SimpleToVerifyInSlice for NodeState {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_CLUSTER_CHANGE_KIND: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_CLUSTER_CHANGE_KIND: u8 = 4;
+pub const ENUM_MAX_CLUSTER_CHANGE_KIND: u8 = 5;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_CLUSTER_CHANGE_KIND: [ClusterChangeKind; 5] = [
+pub const ENUM_VALUES_CLUSTER_CHANGE_KIND: [ClusterChangeKind; 6] = [
   ClusterChangeKind::Drain,
   ClusterChangeKind::Decommission,
   ClusterChangeKind::Recommission,
   ClusterChangeKind::Configure,
   ClusterChangeKind::SetMinShards,
+  ClusterChangeKind::ChangeSettings,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -1559,15 +1560,19 @@ impl ClusterChangeKind {
   pub const Configure: Self = Self(3);
   /// Split all shards until there are at least `min_shards`. 0 removes the setting.
   pub const SetMinShards: Self = Self(4);
+  /// Change only the settings that `new_copies`, `new_dead_after_micros` and `new_balance` give. A replication factor
+  /// that is given no longer grows with the cluster. Requires format level 12.
+  pub const ChangeSettings: Self = Self(5);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 4;
+  pub const ENUM_MAX: u8 = 5;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Drain,
     Self::Decommission,
     Self::Recommission,
     Self::Configure,
     Self::SetMinShards,
+    Self::ChangeSettings,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -1577,6 +1582,7 @@ impl ClusterChangeKind {
       Self::Recommission => Some("Recommission"),
       Self::Configure => Some("Configure"),
       Self::SetMinShards => Some("SetMinShards"),
+      Self::ChangeSettings => Some("ChangeSettings"),
       _ => None,
     }
   }
@@ -13488,6 +13494,9 @@ impl<'a> ChangeClusterRequest<'a> {
   pub const VT_MICROS: ::flatbuffers::VOffsetT = 12;
   pub const VT_SETTINGS: ::flatbuffers::VOffsetT = 14;
   pub const VT_MIN_SHARDS: ::flatbuffers::VOffsetT = 16;
+  pub const VT_NEW_COPIES: ::flatbuffers::VOffsetT = 18;
+  pub const VT_NEW_DEAD_AFTER_MICROS: ::flatbuffers::VOffsetT = 20;
+  pub const VT_NEW_BALANCE: ::flatbuffers::VOffsetT = 22;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -13499,12 +13508,15 @@ impl<'a> ChangeClusterRequest<'a> {
     args: &'args ChangeClusterRequestArgs<'args>
   ) -> ::flatbuffers::WIPOffset<ChangeClusterRequest<'bldr>> {
     let mut builder = ChangeClusterRequestBuilder::new(_fbb);
+    if let Some(x) = args.new_dead_after_micros { builder.add_new_dead_after_micros(x); }
     builder.add_micros(args.micros);
     builder.add_key_high(args.key_high);
     builder.add_key_low(args.key_low);
     builder.add_min_shards(args.min_shards);
     if let Some(x) = args.settings { builder.add_settings(x); }
     builder.add_node(args.node);
+    if let Some(x) = args.new_balance { builder.add_new_balance(x); }
+    if let Some(x) = args.new_copies { builder.add_new_copies(x); }
     builder.add_kind(args.kind);
     builder.finish()
   }
@@ -13561,6 +13573,27 @@ impl<'a> ChangeClusterRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(ChangeClusterRequest::VT_MIN_SHARDS, Some(0)).unwrap()}
   }
+  #[inline]
+  pub fn new_copies(&self) -> Option<u8> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u8>(ChangeClusterRequest::VT_NEW_COPIES, None)}
+  }
+  #[inline]
+  pub fn new_dead_after_micros(&self) -> Option<u64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ChangeClusterRequest::VT_NEW_DEAD_AFTER_MICROS, None)}
+  }
+  #[inline]
+  pub fn new_balance(&self) -> Option<bool> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(ChangeClusterRequest::VT_NEW_BALANCE, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ChangeClusterRequest<'_> {
@@ -13577,6 +13610,9 @@ impl ::flatbuffers::Verifiable for ChangeClusterRequest<'_> {
      .verify_field::<u64>("micros", Self::VT_MICROS, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<ClusterSettings>>("settings", Self::VT_SETTINGS, false)?
      .verify_field::<u32>("min_shards", Self::VT_MIN_SHARDS, false)?
+     .verify_field::<u8>("new_copies", Self::VT_NEW_COPIES, false)?
+     .verify_field::<u64>("new_dead_after_micros", Self::VT_NEW_DEAD_AFTER_MICROS, false)?
+     .verify_field::<bool>("new_balance", Self::VT_NEW_BALANCE, false)?
      .finish();
     Ok(())
   }
@@ -13589,6 +13625,9 @@ pub struct ChangeClusterRequestArgs<'a> {
     pub micros: u64,
     pub settings: Option<::flatbuffers::WIPOffset<ClusterSettings<'a>>>,
     pub min_shards: u32,
+    pub new_copies: Option<u8>,
+    pub new_dead_after_micros: Option<u64>,
+    pub new_balance: Option<bool>,
 }
 impl<'a> Default for ChangeClusterRequestArgs<'a> {
   #[inline]
@@ -13601,6 +13640,9 @@ impl<'a> Default for ChangeClusterRequestArgs<'a> {
       micros: 0,
       settings: None,
       min_shards: 0,
+      new_copies: None,
+      new_dead_after_micros: None,
+      new_balance: None,
     }
   }
 }
@@ -13639,6 +13681,18 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ChangeClusterRequestBuilder<'
     self.fbb_.push_slot::<u32>(ChangeClusterRequest::VT_MIN_SHARDS, min_shards, 0);
   }
   #[inline]
+  pub fn add_new_copies(&mut self, new_copies: u8) {
+    self.fbb_.push_slot_always::<u8>(ChangeClusterRequest::VT_NEW_COPIES, new_copies);
+  }
+  #[inline]
+  pub fn add_new_dead_after_micros(&mut self, new_dead_after_micros: u64) {
+    self.fbb_.push_slot_always::<u64>(ChangeClusterRequest::VT_NEW_DEAD_AFTER_MICROS, new_dead_after_micros);
+  }
+  #[inline]
+  pub fn add_new_balance(&mut self, new_balance: bool) {
+    self.fbb_.push_slot_always::<bool>(ChangeClusterRequest::VT_NEW_BALANCE, new_balance);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ChangeClusterRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     ChangeClusterRequestBuilder {
@@ -13663,6 +13717,9 @@ impl ::core::fmt::Debug for ChangeClusterRequest<'_> {
       ds.field("micros", &self.micros());
       ds.field("settings", &self.settings());
       ds.field("min_shards", &self.min_shards());
+      ds.field("new_copies", &self.new_copies());
+      ds.field("new_dead_after_micros", &self.new_dead_after_micros());
+      ds.field("new_balance", &self.new_balance());
       ds.finish()
   }
 }
@@ -17029,6 +17086,7 @@ impl<'a> ClusterExtension<'a> {
   pub const VT_CALENDARS: ::flatbuffers::VOffsetT = 12;
   pub const VT_QUOTAS: ::flatbuffers::VOffsetT = 14;
   pub const VT_REDIS_SETS: ::flatbuffers::VOffsetT = 16;
+  pub const VT_FACTOR_IS_AUTOMATIC: ::flatbuffers::VOffsetT = 18;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -17047,6 +17105,7 @@ impl<'a> ClusterExtension<'a> {
     if let Some(x) = args.splits { builder.add_splits(x); }
     if let Some(x) = args.further_invitations { builder.add_further_invitations(x); }
     if let Some(x) = args.users { builder.add_users(x); }
+    builder.add_factor_is_automatic(args.factor_is_automatic);
     builder.finish()
   }
 
@@ -17104,6 +17163,14 @@ impl<'a> ClusterExtension<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(ClusterExtension::VT_REDIS_SETS, None)}
   }
+  /// Whether the replication factor rises to 3 once three nodes have room. False below format level 12.
+  #[inline]
+  pub fn factor_is_automatic(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(ClusterExtension::VT_FACTOR_IS_AUTOMATIC, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
@@ -17120,6 +17187,7 @@ impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<CalendarList>>("calendars", Self::VT_CALENDARS, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<QuotaList>>("quotas", Self::VT_QUOTAS, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("redis_sets", Self::VT_REDIS_SETS, false)?
+     .verify_field::<bool>("factor_is_automatic", Self::VT_FACTOR_IS_AUTOMATIC, false)?
      .finish();
     Ok(())
   }
@@ -17132,6 +17200,7 @@ pub struct ClusterExtensionArgs<'a> {
     pub calendars: Option<::flatbuffers::WIPOffset<CalendarList<'a>>>,
     pub quotas: Option<::flatbuffers::WIPOffset<QuotaList<'a>>>,
     pub redis_sets: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+    pub factor_is_automatic: bool,
 }
 impl<'a> Default for ClusterExtensionArgs<'a> {
   #[inline]
@@ -17144,6 +17213,7 @@ impl<'a> Default for ClusterExtensionArgs<'a> {
       calendars: None,
       quotas: None,
       redis_sets: None,
+      factor_is_automatic: false,
     }
   }
 }
@@ -17182,6 +17252,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClusterExtensionBuilder<'a, '
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterExtension::VT_REDIS_SETS, redis_sets);
   }
   #[inline]
+  pub fn add_factor_is_automatic(&mut self, factor_is_automatic: bool) {
+    self.fbb_.push_slot::<bool>(ClusterExtension::VT_FACTOR_IS_AUTOMATIC, factor_is_automatic, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterExtensionBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     ClusterExtensionBuilder {
@@ -17206,6 +17280,7 @@ impl ::core::fmt::Debug for ClusterExtension<'_> {
       ds.field("calendars", &self.calendars());
       ds.field("quotas", &self.quotas());
       ds.field("redis_sets", &self.redis_sets());
+      ds.field("factor_is_automatic", &self.factor_is_automatic());
       ds.finish()
   }
 }

@@ -30,7 +30,9 @@ impl Layout {
         // A single server that gets other nodes keeps its shards until they have more replicas. Otherwise the failure
         // of any new node would stop some of them.
         if let Some(node) = self.single_server_among_others() {
-            let problem = Problem::SingleServer(self.nodes[node].number);
+            let number = self.nodes[node].number;
+            let problem =
+                if self.is_factor_automatic { Problem::Growing(number) } else { Problem::SingleServer(number) };
             self.shards.iter().for_each(|shard| self.problems.add(problem.clone(), shard.id));
             return;
         }

@@ -154,6 +154,8 @@ pub(super) struct Layout {
     pub(super) blocked: Vec<Blocked>,
     /// How many replicas each counting shard should have.
     pub(super) replication_factor: usize,
+    /// Whether that number will rise once the cluster has grown.
+    pub(super) is_factor_automatic: bool,
     /// How many replicas the meta shard should have.
     pub(super) meta_replication_factor: usize,
     pub(super) dead_after_micros: u64,
@@ -185,6 +187,7 @@ impl Layout {
             stuck: Vec::new(),
             blocked: Vec::new(),
             replication_factor,
+            is_factor_automatic: state.is_factor_automatic(),
             meta_replication_factor: replication_factor,
             dead_after_micros: settings.dead_after_micros,
             share_mean: 0.0,

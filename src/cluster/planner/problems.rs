@@ -61,6 +61,10 @@ pub(super) enum Problem {
     Full(NodeNumber),
     /// The node has the only replica of every shard, and the other nodes get none.
     SingleServer(NodeNumber),
+    /// The same, while the replication factor is automatic.
+    Growing(NodeNumber),
+    /// The automatic replication factor cannot rise, although there are enough nodes.
+    NoRoomToGrow,
     /// The shard has no majority without this zone.
     Zone(String),
 }
@@ -68,12 +72,14 @@ pub(super) enum Problem {
 impl Problem {
     fn kind(&self) -> WarningKind {
         use Problem::{
-            Awaited, Copies, Dead, DiskFull, Full, Leaderless, Leaving, Paused, PortClosed, SingleServer, Slow,
-            SlowSplit, Stalled, Surplus, Waiting, Zone,
+            Awaited, Copies, Dead, DiskFull, Full, Growing, Leaderless, Leaving, NoRoomToGrow, Paused, PortClosed,
+            SingleServer, Slow, SlowSplit, Stalled, Surplus, Waiting, Zone,
         };
         match self {
             Leaderless => WarningKind::Leaderless,
-            Paused(_) | Dead(..) | Copies(..) | SingleServer(_) => WarningKind::UnderReplicated,
+            Paused(_) | Dead(..) | Copies(..) | SingleServer(_) | Growing(_) | NoRoomToGrow => {
+                WarningKind::UnderReplicated
+            }
             Leaving(..) | Awaited(..) | Waiting(_) | PortClosed(..) | DiskFull(_) | Stalled(_) | Slow(_)
             | SlowSplit | Surplus(_) => WarningKind::MoveBlocked,
             Full(_) => WarningKind::MemoryLow,
@@ -175,6 +181,15 @@ impl fmt::Display for Problem {
                 f,
                 "node {node} holds the only replica of each shard: once there are three nodes, run `dkc cluster set \
                  --replication-factor 3`"
+            ),
+            Problem::Growing(node) => write!(
+                f,
+                "node {node} holds the only replica of each shard, until three nodes are running and have room for all \
+                 shards"
+            ),
+            Problem::NoRoomToGrow => f.write_str(
+                "the nodes lack the memory or disk space for three replicas of each shard: raise --memory-max, free \
+                 disk space, or add a node",
             ),
             Problem::Full(node) => write!(
                 f,

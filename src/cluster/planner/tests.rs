@@ -176,6 +176,10 @@ impl World {
         let plan = plan(&self.state, &self.map, &observed);
         self.check(&plan, &observed);
         let mut happens = !plan.placements.is_empty() || !plan.removable.is_empty() || !plan.splits.is_empty();
+        if plan.raises_factor {
+            self.state.apply(&ClusterCommand::RaiseFactor).expect("never refused");
+            happens = true;
+        }
         for (shard, locations) in plan.placements {
             let after = self.state.placement(shard).map_or(Revision(0), |placement| placement.revision);
             self.state.apply(&ClusterCommand::Place { shard, locations, after }).expect("the placement is valid");
@@ -268,7 +272,10 @@ impl World {
                 self.silent_micros[&at.node] >= unreachable_max || !(self.is_up(at) || self.is_active(at))
             };
             let is_reached = wanted.len() == group.voters.len() && wanted.iter().all(|at| group.voters.contains(at));
-            let is_there = group.revision == revision && is_reached && group.learners.is_empty();
+            // Of two replicas only the first one votes.
+            let is_pair =
+                wanted.len() == 2 && wanted.iter().all(|at| group.voters.contains(at) || group.learners.contains(at));
+            let is_there = group.revision == revision && (is_pair || is_reached && group.learners.is_empty());
             let blocked = &self.disk_full | &self.stalled;
             let is_blocked = wanted.iter().any(|at| blocked.contains(&at.node) && !group.voters.contains(at));
             assert!(is_there || is_blocked || wanted.iter().any(is_lost), "it is still moving: {context}");
@@ -282,7 +289,7 @@ impl World {
                 std::cmp::Ordering::Less => assert!(added.is_empty(), "{context}"),
                 std::cmp::Ordering::Greater => assert!(removed.iter().all(|at| is_lost(at)), "{context}"),
             }
-            assert!(stores.len() % 2 == 1, "an even number of voters: {context}");
+            assert!(stores.len() % 2 == 1 || is_pair, "an even number of voters: {context}");
             let answering = group.voters.iter().filter(|at| stores.contains(at) && self.is_up(at)).count();
             assert!(answering >= staying.min(stores.len() / 2 + 1), "no majority stays: {context}");
             for at in added.into_iter().filter(|at| !group.learners.contains(at) && !wanted.contains(at)) {
@@ -846,6 +853,7 @@ fn shrinking_to_one_replica_keeps_another_one_if_the_chosen_replica_dies() {
     assert!(world.groups.values().all(|group| group.voters.len() == 1 && world.is_up(&group.voters[0])));
 }
 
+mod growth;
 mod hosts;
 mod leaders;
 mod problems;

@@ -2,6 +2,7 @@
 
 use crate::cluster::codec::Encode;
 use crate::cluster::state::*;
+use crate::types::cluster::SettingsChange;
 use crate::types::ids::{Index, Term};
 
 fn description(node: u64) -> NodeDescription {
@@ -150,12 +151,57 @@ fn states_and_commands_round_trip_and_truncated_ones_are_refused() {
         ClusterCommand::Change(ClusterChange::SetMinShards(300)),
         ClusterCommand::Change(ClusterChange::CreateSet("scores".into())),
         ClusterCommand::Change(ClusterChange::DeleteSet { id: NamespaceId(3), after: Revision(9) }),
+        ClusterCommand::Change(ClusterChange::ChangeSettings(SettingsChange { copies: Some(3), ..Default::default() })),
+        ClusterCommand::RaiseFactor,
         split_of_first_shard(),
         ClusterCommand::Change(ClusterChange::Join { invitation: 4, replaces: None, description: description(6) }),
     ] {
         let bytes = command.encode();
         assert_eq!(ClusterCommand::decode(&bytes).as_ref(), Ok(&command));
         assert!((0..bytes.len()).all(|len| ClusterCommand::decode(&bytes[..len]).is_err()));
+    }
+}
+
+#[test]
+fn a_change_of_one_setting_keeps_a_concurrent_change_of_another() {
+    let mut state = founded(1, 1);
+    state.raise_level(FormatLevel::CHOSEN_SETTINGS);
+    let slow = SettingsChange { dead_after_micros: Some(1_800_000_000), ..SettingsChange::default() };
+    for one in [slow, SettingsChange { balance: Some(false), ..SettingsChange::default() }] {
+        change(&mut state, ClusterChange::ChangeSettings(one)).expect("possible");
+    }
+    assert_eq!(*state.settings(), ClusterSettings { copies: 1, dead_after_micros: 1_800_000_000, balance: false });
+    assert!(ClusterState::decode(&state.encode()).expect("valid").is_factor_automatic());
+}
+
+#[test]
+fn only_the_default_factor_of_a_cluster_below_three_nodes_is_automatic() {
+    for (founders, copies, nodes, is_automatic) in
+        [(1, 1, 1, true), (1, 1, 2, true), (2, 2, 2, true), (2, 1, 2, false), (1, 1, 3, false), (3, 1, 3, false)]
+    {
+        let mut state = founded(founders, copies);
+        state.raise_level(FormatLevel(11));
+        (founders..nodes).for_each(|node| _ = join(&mut state, node + 1, None).expect("possible"));
+        assert!(!state.is_factor_automatic(), "the previous release could not read it");
+        state.raise_level(FormatLevel::CHOSEN_SETTINGS);
+        assert_eq!(state.is_factor_automatic(), is_automatic, "{founders} {copies} {nodes}");
+    }
+}
+
+#[test]
+fn a_late_raise_of_the_factor_yields_to_an_operator() {
+    let one = SettingsChange { copies: Some(1), ..SettingsChange::default() };
+    for (meanwhile, copies) in [
+        (ClusterChange::ChangeSettings(one), 1),
+        (ClusterChange::Decommission(NodeNumber(3)), 1),
+        (ClusterChange::Configure(ClusterSettings { balance: false, ..ClusterSettings::default() }), 3),
+    ] {
+        let mut state = founded(1, 1);
+        state.raise_level(FormatLevel::CHOSEN_SETTINGS);
+        (2..=3).for_each(|node| _ = join(&mut state, node, None).expect("possible"));
+        change(&mut state, meanwhile).expect("possible");
+        state.apply(&ClusterCommand::RaiseFactor).expect("never refused");
+        assert_eq!(state.settings().copies, copies);
     }
 }
 

@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::login::Identity;
 use crate::cluster::namespaces::Namespaces;
-use crate::types::cluster::{ClusterChange, ClusterSettings, host_of};
+use crate::types::cluster::{ClusterChange, ClusterSettings, SettingsChange, host_of};
 use crate::types::ids::{Micros, NamespaceId, Revision};
 use crate::types::namespace::NamespaceChange;
 use crate::types::user::{Right, Rights};
@@ -238,16 +238,26 @@ fn describe_rights(Rights { may, namespaces }: &Rights) -> String {
 fn describe_change(namespaces: &Namespaces, change: &ClusterChange) -> String {
     let namespace = |id: &NamespaceId| describe_namespace(namespaces, *id);
     let seconds = |micros: &u64| *micros as f64 / 1e6;
+    let set = |SettingsChange { copies, dead_after_micros, balance }| {
+        let settings = [
+            copies.map(|copies| format!("replication-factor {copies}")),
+            dead_after_micros.map(|micros| format!("dead-after {}s", seconds(&micros))),
+            balance.map(|balance| format!("balance {}", if balance { "on" } else { "off" })),
+        ];
+        format!("set {}", list(settings.into_iter().flatten(), "nothing"))
+    };
     match change {
         ClusterChange::Join { description, .. } => format!("join as {:?}", description.clients),
         ClusterChange::Drain { node, micros: 0 } => format!("end the drain of node {node}"),
         ClusterChange::Drain { node, micros } => format!("drain node {node} for {}s", seconds(micros)),
         ClusterChange::Decommission(node) => format!("decommission node {node}"),
         ClusterChange::Recommission(node) => format!("cancel the decommission of node {node}"),
-        ClusterChange::Configure(ClusterSettings { copies, dead_after_micros, balance }) => {
-            let balance = if *balance { "on" } else { "off" };
-            format!("set replication-factor {copies}, dead-after {}s, balance {balance}", seconds(dead_after_micros))
-        }
+        ClusterChange::Configure(ClusterSettings { copies, dead_after_micros, balance }) => set(SettingsChange {
+            copies: Some(*copies),
+            dead_after_micros: Some(*dead_after_micros),
+            balance: Some(*balance),
+        }),
+        ClusterChange::ChangeSettings(change) => set(*change),
         ClusterChange::SetMinShards(shards) => format!("set min-shards {shards}"),
 
         ClusterChange::CreateNamespace(new) => format!("create namespace {:?}", new.name),

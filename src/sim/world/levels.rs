@@ -214,6 +214,9 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                     {
                         change.level()
                     }
+                    MetaPart::Cluster(bytes) if ClusterCommand::decode(bytes) == Ok(ClusterCommand::RaiseFactor) => {
+                        FormatLevel::CHOSEN_SETTINGS
+                    }
                     MetaPart::Open { .. }
                     | MetaPart::Close { .. }
                     | MetaPart::Expire(_)

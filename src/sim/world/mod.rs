@@ -59,6 +59,8 @@ mod node;
 mod old_disks;
 mod operators;
 mod peers;
+#[cfg(test)]
+mod placement;
 mod quotas;
 mod raw_clients;
 mod resizing;
@@ -236,7 +238,12 @@ impl World {
     #[must_use]
     pub fn new(seed: u64, sabotage: Sabotage, trace_to: Option<Tracer>) -> World {
         let mut prng = Prng::new(mix(seed ^ 0x00c0_ffee));
-        let Shape { copies, spare, stores, shards, faults, levels } = Shape::new(seed, &mut prng);
+        let shape = Shape::new(seed, &mut prng);
+        World::with_shape(seed, prng, shape, sabotage, trace_to)
+    }
+
+    fn with_shape(seed: u64, mut prng: Prng, shape: Shape, sabotage: Sabotage, trace_to: Option<Tracer>) -> World {
+        let Shape { copies, spare, stores, shards, faults, levels } = shape;
         let ids: Vec<_> = (1..=copies as u64).map(|node| (NodeId(node), stores as u16)).collect();
         let map = Arc::new(FoundingMap::formatted(prng.bits(), &ids, shards, copies));
         let nodes = (1..)

@@ -334,6 +334,7 @@ impl Controller {
         let mut commands: Vec<ClusterCommand> = placements
             .map(|(shard, locations)| ClusterCommand::Place { shard, locations, after: revision(shard) })
             .collect();
+        commands.extend(planned.raises_factor.then_some(ClusterCommand::RaiseFactor));
         // The node was found to be empty in this state, so nothing else may change in the same entry.
         if commands.is_empty()
             && let Some(node) = planned.removable.first()

@@ -30,6 +30,8 @@ pub struct ClusterExtension {
     pub quotas: QuotaList,
     /// The namespaces that only Redis clients have created.
     pub redis_sets: BTreeSet<NamespaceId>,
+    /// Whether the replication factor grows with the cluster.
+    pub is_factor_automatic: bool,
 }
 
 impl Payload for ClusterExtension {
@@ -52,6 +54,7 @@ impl Payload for ClusterExtension {
             calendars,
             quotas,
             redis_sets,
+            factor_is_automatic: self.is_factor_automatic,
         };
         let table = fb::ClusterExtension::create(&mut builder, &args);
         finish(builder, table)
@@ -68,6 +71,7 @@ impl Payload for ClusterExtension {
         Ok(ClusterExtension {
             splits: splits.iter().map(|split| (ShardId(split.shard()), entry(split))).collect(),
             min_shards: table.min_shards(),
+            is_factor_automatic: table.factor_is_automatic(),
             redis_sets: table.redis_sets().unwrap_or_default().iter().map(NamespaceId).collect(),
             calendars: table.calendars().map(calendars::decode_list).transpose()?.unwrap_or_default(),
             quotas: table.quotas().map(quotas::decode_list).transpose()?.unwrap_or_default(),

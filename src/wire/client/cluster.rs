@@ -2,7 +2,9 @@
 
 use super::encode::{Encoder, words};
 use super::{PayloadError, Request, fb};
-use crate::types::cluster::{ClusterChange, ClusterSettings, ClusterStatus, NodeDescription, NodeState, NodeStatus};
+use crate::types::cluster::{
+    ClusterChange, ClusterSettings, ClusterStatus, NodeDescription, NodeState, NodeStatus, SettingsChange,
+};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NodeId, NodeNumber, Revision};
 use crate::types::limits::{ADDRESS_BYTES_MAX, NODES_MAX, ZONE_BYTES_MAX};
@@ -37,6 +39,13 @@ impl Encoder {
             ClusterChange::Configure(settings) => fb::ChangeClusterRequestArgs {
                 kind: fb::ClusterChangeKind::Configure,
                 settings: Some(create_settings(&mut self.builder, settings)),
+                ..Default::default()
+            },
+            ClusterChange::ChangeSettings(change) => fb::ChangeClusterRequestArgs {
+                kind: fb::ClusterChangeKind::ChangeSettings,
+                new_copies: change.copies,
+                new_dead_after_micros: change.dead_after_micros,
+                new_balance: change.balance,
                 ..Default::default()
             },
             ClusterChange::SetMinShards(shards) => fb::ChangeClusterRequestArgs {
@@ -136,6 +145,11 @@ pub(super) fn decode_change(table: fb::ChangeClusterRequest<'_>) -> Result<Reque
             Some(settings) => ClusterChange::Configure(decode_settings(settings)),
             None => return Err(PayloadError::malformed("the settings are missing")),
         },
+        fb::ClusterChangeKind::ChangeSettings => ClusterChange::ChangeSettings(SettingsChange {
+            copies: table.new_copies(),
+            dead_after_micros: table.new_dead_after_micros(),
+            balance: table.new_balance(),
+        }),
         fb::ClusterChangeKind::SetMinShards => ClusterChange::SetMinShards(table.min_shards()),
         other => {
             let text = format!("the server does not know change {} of a cluster", other.0);
@@ -303,7 +317,7 @@ mod tests {
         }
     }
 
-    fn changes() -> [ClusterChange; 5] {
+    fn changes() -> [ClusterChange; 7] {
         let node = NodeNumber(3);
         let settings = ClusterSettings { copies: 5, dead_after_micros: 1 << 40, balance: true };
         [
@@ -311,6 +325,12 @@ mod tests {
             ClusterChange::Decommission(node),
             ClusterChange::Recommission(node),
             ClusterChange::Configure(settings),
+            ClusterChange::ChangeSettings(SettingsChange { balance: Some(false), ..SettingsChange::default() }),
+            ClusterChange::ChangeSettings(SettingsChange {
+                copies: Some(1),
+                dead_after_micros: Some(0),
+                balance: None,
+            }),
             ClusterChange::SetMinShards(48),
         ]
     }

@@ -41,7 +41,6 @@ fn one_server_grows_to_three_while_applications_count() {
 
     // Steps 3 and 4.
     (0..2).for_each(|_| _ = cluster.join(0, None));
-    stdout(&cluster.dkc(&["cluster", "set", "--replication-factor", "3"]));
     await_that("each shard has three replicas", || {
         let list = stdout(&cluster.dkc(&["node", "list"]));
         list.ends_with("each with 3 replicas\n") && list.matches(" active ").count() == 3

@@ -79,7 +79,7 @@ impl World {
         self.stop_nodes(&[old])
     }
 
-    fn stop_nodes(&mut self, nodes: &[usize]) -> Result<(), String> {
+    pub(in crate::sim::world) fn stop_nodes(&mut self, nodes: &[usize]) -> Result<(), String> {
         self.away.extend(nodes);
         nodes.iter().try_for_each(|node| self.crash(*node, true))
     }

@@ -80,7 +80,8 @@ pub struct KeyArgs {
 #[derive(clap::Args, Debug)]
 #[group(required = true, multiple = true)]
 pub struct SettingArgs {
-    /// Number of replicas per shard, each on a different node; an odd number
+    /// Number of replicas per shard, each on a different node; an odd number. Unless this is set, a cluster that
+    /// grows to three nodes gets three replicas
     #[arg(
         long, visible_alias = "copies", value_name = "N",
         value_parser = clap::value_parser!(u8).range(1..=GROUP_VOTERS_MAX as i64)

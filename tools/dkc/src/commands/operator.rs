@@ -10,11 +10,12 @@ use crate::connect::operator_key;
 use crate::interrupt::{self, Interrupt};
 use crate::output::csv_field;
 use crate::output::nodes::{self, Progress, name_of, short_time};
+use crate::requests::settings;
 use crate::{EXIT_OTHER, endpoints, warn};
 use anyhow::{Context, anyhow, bail, ensure};
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
-use dkc::types::cluster::{ClusterChange, ClusterStatus, NodeState, NodeStatus};
+use dkc::types::cluster::{ClusterChange, ClusterStatus, NodeState, NodeStatus, SettingsChange};
 use dkc::types::ids::NodeNumber;
 use dkc::types::operator::{OperatorKey, PlannedNode};
 use serde_json::json;
@@ -118,13 +119,14 @@ fn configure(
     new: &SettingArgs,
     status: &mut ClusterStatus,
 ) -> anyhow::Result<()> {
-    let mut settings = status.settings;
-    settings.copies = new.replication_factor.unwrap_or(settings.copies);
-    settings.dead_after_micros = new.dead_after.map_or(settings.dead_after_micros, |time| time.as_micros() as u64);
-    settings.balance = new.balance.map_or(settings.balance, |balance| balance == Switch::On);
-    if new.replication_factor.is_some() || new.dead_after.is_some() || new.balance.is_some() {
-        change(client, key, ClusterChange::Configure(settings))?;
-        status.settings = settings;
+    let wanted = SettingsChange {
+        copies: new.replication_factor,
+        dead_after_micros: new.dead_after.map(|time| time.as_micros() as u64),
+        balance: new.balance.map(|balance| balance == Switch::On),
+    };
+    if wanted != SettingsChange::default() {
+        settings::change(client, key, wanted).map_err(explain_doubt)?;
+        status.settings = wanted.applied_to(status.settings);
     }
 
     // Splits cannot be undone, so they come last: a refused command starts none.

@@ -1,13 +1,13 @@
 //! What only a full restore brings back: the settings of the cluster, its memory quotas, and its users.
 
 use crate::output::quotas::{argument, change_of};
-use crate::requests::{quotas, users};
+use crate::requests::{quotas, settings, users};
 use crate::{STATUS_TIMEOUT, warn};
 use anyhow::{Context, bail};
 use dkc::backup::Catalog;
 use dkc::client::blocking::{Client, Surveyor};
 use dkc::client::{ClientError, Quota};
-use dkc::types::cluster::{ClusterChange, ClusterSettings};
+use dkc::types::cluster::{ClusterSettings, SettingsChange};
 use dkc::types::error::ErrorCode;
 use dkc::types::operator::OperatorKey;
 use dkc::types::plural::counted;
@@ -33,8 +33,9 @@ pub(super) fn check_login(client: &mut Client, catalog: &Catalog, is_partial: bo
 /// nodes, so it stays as it is.
 pub(super) fn restore_settings(client: &mut Client, saved: ClusterSettings) -> anyhow::Result<()> {
     let present = client.cluster_status()?.settings;
-    let wanted = ClusterSettings { copies: present.copies, ..saved };
-    if wanted == present {
+    let wanted =
+        SettingsChange { copies: None, dead_after_micros: Some(saved.dead_after_micros), balance: Some(saved.balance) };
+    if wanted.applied_to(present) == present {
         return Ok(());
     }
     let seconds = saved.dead_after_micros / 1_000_000;
@@ -45,9 +46,7 @@ pub(super) fn restore_settings(client: &mut Client, saved: ClusterSettings) -> a
         return Ok(());
     }
     // An admin needs no key.
-    client
-        .change_cluster(OperatorKey(0), ClusterChange::Configure(wanted))
-        .context("the settings were not restored")?;
+    settings::change(client, OperatorKey(0), wanted).context("the settings were not restored")?;
     warn(&format!("settings restored: {options}"));
     Ok(())
 }

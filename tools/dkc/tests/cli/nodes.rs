@@ -129,6 +129,24 @@ fn settings_that_are_not_given_stay() {
 }
 
 #[test]
+fn concurrent_changes_of_different_settings_are_both_kept() {
+    let server = start();
+    for round in 1..=6 {
+        let (dead_after, balance) = (format!("{round}h"), ["on", "off"][round % 2]);
+        let changes = [["--dead-after", &dead_after], ["--balance", balance]];
+        std::thread::scope(|scope| {
+            for [option, value] in changes {
+                let mut set = command(&server, &["cluster", "set", option, value]);
+                set.env("DKC_OPERATOR_KEY", server.operator_key().to_string());
+                scope.spawn(move || assert!(set.output().expect("the binary runs").status.success()));
+            }
+        });
+        let settings = printed(&server, &["cluster", "set", "--min-shards", "0", "-o", "csv"]);
+        assert_eq!(settings, format!("3,{},{}\n", 3600 * round, balance == "on"));
+    }
+}
+
+#[test]
 fn a_plan_changes_nothing() {
     let server = start();
     let plan = printed(
