@@ -638,6 +638,8 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "successors-ignored", what: "the replicas of a rebuilt node go to other nodes first" },
     Mutant { name: "meta-shard-stays-small", what: "the meta shard has three voters although there are five nodes" },
     Mutant { name: "hosts-ignored", what: "two replicas of a shard are placed on one host without need" },
+    Mutant { name: "hosts-keep-majorities", what: "no replica leaves a host that has the majority of its shard" },
+    Mutant { name: "replicas-move-between-two-hosts", what: "replicas move although a host keeps the majority" },
     Mutant { name: "leaving-nodes-awaited", what: "a move waits for a silent node although that is leaving" },
     Mutant { name: "returning-replicas-replaced", what: "replicas are re-replicated while their node is starting" },
     Mutant {

@@ -9,7 +9,7 @@
 //!    shards that have the fewest left
 //! 2. leaders on drained nodes, and replicas on leaving nodes
 //! 3. the number of replicas, which rises to three in a cluster that has grown (`growth`)
-//! 4. two replicas in one zone, although another zone has room
+//! 4. two replicas in one zone, although another zone has room; then a majority on one host (`hosts`)
 //! 5. stores that use more than 85 % of their memory
 //! 6. splits, if there are too few shards for the stores
 //! 7. memory in balance over stores, and leaders in balance over nodes and their stores
@@ -17,9 +17,8 @@
 //! A shard moves by one replica at a time, and only when its leader has reported that it is where the last placement
 //! wants it. The planner remembers nothing: it can stop after any step, on any node, and go on elsewhere.
 //!
-//! A new replica goes to a host without another one if possible, and balancing never raises their number on a host. But
-//! hosts are not zones: no replica moves only because it shares a host, and a lost host does not pause repair. So a
-//! shard waits for a node with a passing fault rather than give another host its majority (`hosts`).
+//! Hosts are failure domains below zones. A new replica goes to a host without another one if possible, and balancing
+//! never raises their number on a host. Unlike a lost zone, a lost host does not pause repair.
 //!
 //! The replicas of a leaving node go to its *successor*, the active node at the same address, unless memory, disk space,
 //! zones or hosts favour another node. They wait a minute for it to start, except in shards that miss another replica.
@@ -236,6 +235,7 @@ impl Layout {
         self.empty_leaving_nodes();
         self.set_replication_factor();
         self.spread_zones();
+        self.spread_hosts();
         self.relieve_full_stores();
     }
 

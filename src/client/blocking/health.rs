@@ -251,8 +251,7 @@ impl Survey {
                 escape(host.as_bytes()),
                 shards.len()
             ),
-            remedy: "Use at least three hosts. Either run one node on each, or give each host its own `--zone`."
-                .to_owned(),
+            remedy: "Use at least three hosts with enough memory, and keep each host's nodes in one zone.".to_owned(),
         };
         majorities.into_iter().take(HOSTS_NAMED_MAX).map(finding).collect()
     }

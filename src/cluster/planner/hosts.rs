@@ -1,8 +1,13 @@
-//! Keeps a passing fault from giving one host the majority of a shard's replicas.
+//! Keeps the majority of a shard's replicas off any one host.
 //!
-//! No replica moves only because it shares a host, so such a majority would outlast the fault. The shard waits for the
-//! faulty node instead. It waits as long as that node has stalled links, but only a minute for one that is unreachable.
+//! A replica moves for this only if the cluster has enough hosts to end the majority, and never to a zone with more
+//! replicas. So nothing moves in a cluster on one or two hosts.
+//!
+//! Rather than give a host the majority, and move the replica again later, a shard waits for a node with a passing
+//! fault. It waits as long as that node has stalled links, but only a minute for one that is unreachable.
 //! A full disk is not expected to pass, and to drain or decommission the node ends the wait.
+
+use std::cmp::Reverse;
 
 use super::layout::{Health, Layout, ReplicaEntry};
 use crate::mutant::mutant;
@@ -10,6 +15,48 @@ use crate::types::cluster::NodeState;
 use crate::types::ids::NodeNumber;
 
 impl Layout {
+    /// Moves one replica of each shard off the host that has its majority.
+    pub(super) fn spread_hosts(&mut self) {
+        let mut hosts: Vec<usize> = self.nodes.iter().filter(|node| node.is_usable).map(|node| node.host).collect();
+        hosts.sort_unstable();
+        let nodes_per_host: Vec<usize> = hosts.chunk_by(|one, other| one == other).map(<[usize]>::len).collect();
+        let can_spread = |factor: usize| {
+            let minority = (factor - 1) / 2;
+            let places: usize = nodes_per_host.iter().map(|nodes| minority.min(*nodes)).sum();
+            places >= factor || mutant!("replicas-move-between-two-hosts")
+        };
+        let (meta, counting) = (can_spread(self.meta_replication_factor), can_spread(self.replication_factor));
+
+        for shard in 0..self.shards.len() {
+            let has_hosts = if shard == 0 { meta } else { counting };
+            if has_hosts
+                && self.is_open(shard)
+                && self.is_healthy(shard)
+                && let Some((at, store)) = self.move_off_crowded_host(shard)
+                && !mutant!("hosts-keep-majorities")
+            {
+                self.move_replica(shard, at, store);
+            }
+        }
+    }
+
+    /// A replica on the host with the shard's majority, and a better store for it. The fullest store is tried first.
+    fn move_off_crowded_host(&self, shard: usize) -> Option<(usize, usize)> {
+        let replicas = &self.shards[shard].replicas;
+        let on_host = |at: usize, store: usize| self.on_host(self.stores[store].node, self.others(shard, at));
+        let in_zone = |at: usize, store: usize| self.in_zone(self.stores[store].node, self.others(shard, at));
+        let is_crowded = |at: &usize| self.gives_host_majority(shard, on_host(*at, replicas[*at].store));
+        let mut crowded: Vec<usize> = (0..replicas.len()).filter(is_crowded).collect();
+        crowded.sort_by_key(|at| Reverse((self.share(replicas[*at].store).to_bits(), *at)));
+
+        crowded.into_iter().find_map(|at| {
+            let to = self.target(shard, &self.others(shard, at).collect::<Vec<_>>(), false).ok()?;
+            let keeps_zones = in_zone(at, to) <= in_zone(at, replicas[at].store);
+            let is_better = keeps_zones && !self.gives_host_majority(shard, on_host(at, to));
+            (is_better && !self.node_of(to).is_blocked()).then_some((at, to))
+        })
+    }
+
     /// Whether a replica gives its host the majority, if that host has `on_host` other replicas of the shard.
     pub(super) fn gives_host_majority(&self, shard: usize, on_host: usize) -> bool {
         2 * (on_host + 1) > self.replication_factor_of(shard)

@@ -26,7 +26,7 @@ pub(super) struct NodeEntry {
     pub(super) zone: usize,
     pub(super) zone_name: String,
     /// Nodes on one host have the same number. A node on loopback has a number of its own.
-    host: usize,
+    pub(super) host: usize,
     pub(super) stores: Range<usize>,
     pub(super) is_drained: bool,
     pub(super) silent_micros: u64,
@@ -202,7 +202,7 @@ impl Layout {
         layout.add_nodes(state, observed);
         layout.find_successors(observed);
 
-        layout.meta_replication_factor = layout.meta_size(state.locations_of(map, ShardId::META).len());
+        layout.meta_replication_factor = layout.meta_size();
 
         // The meta shard comes first: the planner knows it by position 0.
         for shard in std::iter::once(ShardId::META).chain(state.shards(map)) {
@@ -213,9 +213,9 @@ impl Layout {
         layout
     }
 
-    /// How many replicas the meta shard should have, if it has `placed` now. That depends on the nodes that are present.
+    /// How many replicas the meta shard should have. That depends on the nodes that are present.
     /// A drained or awaited node counts even if it is silent.
-    fn meta_size(&self, placed: usize) -> usize {
+    fn meta_size(&self) -> usize {
         let is_present = |node: &&NodeEntry| {
             let is_expected = node.is_drained || node.is_awaited;
             node.state == NodeState::Active && (is_expected || node.silent_micros <= self.dead_after_micros)
@@ -225,9 +225,10 @@ impl Layout {
             meta_replicas(self.replication_factor, meta_nodes(domains))
         };
 
-        // It does not grow if that would give one host a majority. But hosts never make it shrink.
-        let by_zones = size_by(|node| node.zone);
-        if placed >= by_zones { by_zones } else { by_zones.min(size_by(|node| node.host)) }
+        // The loss of the third host must not let it grow on the other two, only to shrink when that host returns.
+        let hosts = self.nodes.iter().filter(|node| node.state == NodeState::Active).map(|node| node.host).collect();
+        let on_all_hosts = meta_replicas(self.replication_factor, meta_nodes(hosts));
+        size_by(|node| node.zone).min(size_by(|node| node.host)).min(on_all_hosts)
     }
 
     /// Adds the nodes that were not removed, in the order of their ids, and their stores, as yet without replicas.

@@ -32,7 +32,7 @@ impl Layout {
         let successor = self.successor_for(shard, others);
         let mut candidates = self.candidates(shard, others, successor)?;
 
-        // The replica waits out a passing fault rather than give a host the majority, which nothing would undo.
+        // The replica waits out a passing fault rather than give a host the majority, and move again later.
         let mut obstacle = Obstacle::Nodes;
         if let Some(node) = self.awaited_node(shard, others) {
             candidates.retain(|candidate| !self.gives_host_majority(shard, candidate.on_host));
@@ -46,7 +46,7 @@ impl Layout {
         }
 
         // Even an urgent replica waits for a busy store, rather than go to a blocked node, or to the host of another
-        // replica: nothing would move it away from there.
+        // replica: it would stay there or have to move again.
         let is_free =
             |one: &Candidate| !self.is_busy(one.store) && (self.node_of(one.store).is_usable || self.is_forecast);
         let is_as_safe = |free: &Candidate| free.is_blocked == best.is_blocked && free.on_host <= best.on_host;

@@ -23,15 +23,19 @@ impl World {
         self.is_cluster()
     }
 
+    /// In a quarter of the worlds, the nodes share three hosts. A slow world demands that a new node gets a replica.
+    /// Balancing must give it none if it shares its host with one node, and its zone with another.
+    pub(super) fn shares_hosts(&self) -> bool {
+        self.config.founding_map.routing_seed.is_multiple_of(4) && !self.is_slow()
+    }
+
     /// What a node says about itself.
     pub(super) fn description(&self, node: usize) -> NodeDescription {
         let SimNode { id, machine, .. } = self.nodes[node];
         let port = 8400 + u64::from(self.nodes[node].moves);
-        // In a quarter of the worlds, the nodes share three hosts. A slow world demands that a new node gets a replica.
-        // Balancing must give it none if it shares its host with one node, and its zone with another.
-        let peers = match self.config.founding_map.routing_seed % 4 {
-            0 if !self.is_slow() => format!("host{}:{}", machine % 3, port + 200 * machine),
-            _ => format!("node{machine}:{port}"),
+        let peers = match self.shares_hosts() {
+            true => format!("host{}:{}", machine % 3, port + 200 * machine),
+            false => format!("node{machine}:{port}"),
         };
         NodeDescription {
             node: id,

@@ -121,3 +121,20 @@ fn a_chosen_replication_factor_stays() {
     check();
     assert_caught("chosen-factors-raised", check);
 }
+
+#[test]
+fn a_cluster_that_gets_a_third_host_survives_the_loss_of_the_shared_one() {
+    let check = || {
+        run_all(worlds(3, 1).filter(World::shares_hosts), |world| {
+            // Machines 1 and 4 are one host. Balancing must not be what moves the replicas.
+            world.nodes.iter_mut().zip([1, 4, 2, 3]).for_each(|(node, machine)| node.machine = machine);
+            world.count_and_heal()?;
+            let unbalanced = SettingsChange { balance: Some(false), ..SettingsChange::default() };
+            world.change_and_wait(ClusterChange::ChangeSettings(unbalanced))?;
+            world.grow_with_crashes()?;
+            world.outlive(&[0, 1])
+        });
+    };
+    check();
+    assert_caught("hosts-keep-majorities", check);
+}

@@ -37,7 +37,7 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// The last two nodes join later, because a new cluster is placed without regard to hosts.
+    /// The last two nodes join later, so that no host ever has a majority.
     fn start() -> Nodes {
         let mut nodes = Nodes { servers: Vec::new(), directory: tempfile::tempdir().expect("a temporary directory") };
         let founders = [1, 2, 3].map(address).join(",");

@@ -123,16 +123,94 @@ fn a_cluster_on_one_host_balances_and_repairs() {
     }
 }
 
-/// As after an upgrade from a version that did not know hosts.
-#[test]
-fn no_replica_moves_only_because_it_shares_a_host() {
-    let mut world = World::new(1, 5, PLAIN, 40, 3, 1 << 20);
+/// A balanced cluster whose nodes turn out to be on these hosts and in these zones. Nothing was copied yet.
+fn moved_to(hosts: &[&str], zones: &[&str], copies: u8) -> World {
+    let mut world = World::new(1, hosts.len() as u64, PLAIN, 40, copies, 1 << 20);
     world.settle(false);
-    for (node, host) in (1..).zip(["a", "a", "a", "b", "c"]) {
-        world.state.apply(&ClusterCommand::Describe(on_host(node, host, PLAIN))).expect("the same node");
+    world.copied.clear();
+    for (at, host) in hosts.iter().enumerate() {
+        let zone = zones.get(at).copied().unwrap_or_default().into();
+        let description = NodeDescription { zone, ..on_host(at as u64 + 1, host, PLAIN) };
+        world.state.apply(&ClusterCommand::Describe(description)).expect("the same node");
     }
-    assert!(world.host_majorities() > 0);
-    assert_eq!(plan(&world.state, &world.map, &world.observe()), Plan::default());
+    world
+}
+
+#[test]
+fn only_as_many_replicas_move_as_it_takes_to_end_the_majorities_of_hosts() {
+    let check = || {
+        for (hosts, copies) in
+            [(&["a", "a", "b", "c"][..], 3), (&["a", "a", "a", "b", "c"], 3), (&["a", "a", "a", "a", "b", "b", "c"], 5)]
+        {
+            let mut world = moved_to(hosts, &[], copies);
+            world.change(ClusterChange::Configure(ClusterSettings { balance: false, ..*world.state.settings() }));
+            let is_on_a = |at: &&StoreLocation| hosts[at.node.0 as usize - 1] == "a";
+            let excess =
+                |group: &Group| group.voters.iter().filter(is_on_a).count().saturating_sub(group.voters.len() / 2);
+            let needed: usize = world.groups.values().skip(1).map(excess).sum();
+            world.settle(true);
+            let copied = world.copied.iter().filter(|(shard, _)| *shard != ShardId::META).count();
+            assert!(needed > 0);
+            assert_eq!((world.host_majorities(), copied, &world.problems[..]), (0, needed, &[][..]), "{hosts:?}");
+
+            world.change(ClusterChange::Configure(ClusterSettings { balance: true, ..*world.state.settings() }));
+            world.settle_on_different_hosts(true);
+        }
+    };
+    check();
+    assert_caught("hosts-keep-majorities", check);
+}
+
+#[test]
+fn no_replica_moves_unless_that_ends_a_majority() {
+    let check = || {
+        for (hosts, copies) in [
+            (&["a"; 4][..], 3),
+            (&["127.0.0.1"; 4], 3),
+            (&["a", "a", "a", "b"], 3),
+            (&["a", "a", "b", "b"], 3),
+            (&["a", "a", "a", "b", "b"], 3),
+            (&["a", "a", "b", "c"], 1),
+            (&["a", "a", "b", "b", "c", "d"], 5),
+            (&["a", "a", "a", "a", "b", "c"], 5),
+        ] {
+            let world = moved_to(hosts, &[], copies);
+            assert_eq!(plan(&world.state, &world.map, &world.observe()).placements, [], "{hosts:?}");
+        }
+    };
+    check();
+    assert_caught("replicas-move-between-two-hosts", check);
+}
+
+#[test]
+fn the_meta_shard_does_not_grow_while_the_third_host_is_away() {
+    let mut world = moved_to(&["a", "a", "a", "a", "b", "c"], &[], 3);
+    world.settle(false);
+    world.silent_micros.insert(NodeId(6), DEAD_AFTER_MICROS + 1);
+    world.settle(false);
+    assert_eq!(world.groups[&ShardId::META].voters.len(), 3);
+}
+
+#[test]
+fn zones_rank_above_hosts() {
+    // Every shard needs both nodes of host a to be in three zones.
+    let mut world = moved_to(&["a", "a", "b", "c"], &["x", "y", "z", "z"], 3);
+    world.settle(true);
+    assert_eq!((world.replicas_on(1), world.replicas_on(2)), (40, 40));
+    // Here only the replica on node 1 can leave.
+    let mut world = moved_to(&["a", "a", "b", "c"], &["x", "y", "z", "x"], 3);
+    world.settle(true);
+    assert_eq!((world.host_majorities(), world.replicas_on(1), &world.zone_problems[..]), (0, 0, &[][..]));
+}
+
+#[test]
+fn a_third_host_ends_the_majorities_as_far_as_it_has_room() {
+    for (memory_bytes_max, has_room) in [(PLAIN.memory_bytes_max, true), (4 << 20, false)] {
+        let mut world = founded_on(&["a", "a", "b"]);
+        world.join_on(4, "c", Shape { memory_bytes_max, ..PLAIN });
+        world.settle(true);
+        assert_eq!((world.host_majorities() == 0, &world.problems[..]), (has_room, &[][..]));
+    }
 }
 
 /// Five nodes on the hosts a, b, c, a and b. No host has the majority of a shard.
@@ -248,19 +326,4 @@ fn a_repair_avoids_a_stalled_node_if_that_gives_no_host_a_new_majority() {
         world.settle(true);
         assert_eq!([2, 6, 7].map(|node| world.replicas_on(node)), [0, 0, 24], "{founders:?}");
     }
-}
-
-/// This is the remedy that `dkc status` suggests.
-#[test]
-fn a_zone_for_each_host_separates_replicas_that_share_one() {
-    let hosts = ["a", "a", "b", "c"];
-    let mut world = founded_on(&hosts);
-    world.settle(false);
-    assert!(world.host_majorities() > 0);
-    for (node, host) in (1..).zip(hosts) {
-        let description = NodeDescription { zone: host.into(), ..on_host(node, host, PLAIN) };
-        world.state.apply(&ClusterCommand::Describe(description)).expect("the same node");
-    }
-    world.settle(false);
-    assert_eq!(world.host_majorities(), 0);
 }
