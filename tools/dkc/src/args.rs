@@ -6,6 +6,7 @@ mod event;
 mod expiry;
 mod hot;
 mod nodes;
+mod reading;
 mod resolve_id;
 mod scope;
 mod throttle;
@@ -18,6 +19,7 @@ pub use event::EventArgs;
 pub use expiry::{ExpireArgs, Lifetime, TtlArgs};
 pub use hot::HotArgs;
 pub use nodes::{KeyArgs, NewNodes, NodeCommand, PlanArgs, SettingArgs, Switch};
+pub use reading::{ReadingArgs, TextEncoding, TotalRows};
 pub use resolve_id::ResolveId;
 pub use scope::{At, Every, NamespaceCommand, ScopeArgs, ScopeUse};
 pub use throttle::{Rate, ThrottleArgs};
@@ -75,7 +77,8 @@ Examples:
 const IMPORT_EXAMPLES: &str = "\
 Examples:
   dkc import counts.csv
-  sort names.txt | uniq -c | dkc import --session names -
+  dkc import --add monday.csv
+  sort names.txt | uniq -c | dkc import -
   dkc import --key-column page --count-column views report.csv
   dkc import --key-column 2 --count-column 3 --separator tab words.txt
   dkc import --key-column request.path --count-column hits stats.jsonl
@@ -366,7 +369,8 @@ pub enum Command {
     ///
     /// Files are read as UTF-8, or as UTF-16 if they start with a UTF-16 byte order mark; lines may contain any bytes.
     /// gzip and zstd files are decompressed (zstd with a window of up to 128 MiB). Other compressed files and archives
-    /// are refused. All files are checked first: if one cannot be opened or lacks the field, nothing is counted.
+    /// are refused. All files are checked first: if one cannot be opened, lacks the field or has two readings,
+    /// nothing is counted. A pipe is counted up to the first doubtful row.
     #[command(after_long_help = COUNT_EXAMPLES)]
     Count(CountArgs),
     /// Write all keys and their counts, one line per key
@@ -378,7 +382,7 @@ pub enum Command {
     /// with =, +, - or @, so they no longer match the originals. Only JSON includes the expiry times of keys, as
     /// "expires_at_millis".
     Export(ExportArgs),
-    /// Add the counts from a file of keys and counts: an export, a table, or JSON
+    /// Load the counts from a file of keys and counts: an export, a table, or JSON
     ///
     /// The file may be CSV or TSV, with or without a header; JSON lines or a JSON array; or the output of `uniq -c`. It
     /// may be compressed with gzip or zstd. The whole file is checked before anything is added; --dry-run prints what
@@ -392,14 +396,15 @@ pub enum Command {
     /// In JSON, "expires_at_millis" sets the expiry time of a key that the row creates. If that time has passed, the
     /// row adds nothing.
     ///
+    /// An import is refused if one of its keys exists. To add to existing counts, pass --add or --session.
+    ///
     /// Each count is added exactly once. If an import is interrupted, run it again to resume. Importing the same
     /// content again with the same columns adds nothing, even if the file was renamed or compressed differently. To add
     /// it a second time, pass a different --session. Reusing a --session for a different file or different columns is
     /// refused.
     ///
-    /// In a namespace with periods, a file is added once per period, so a retry in the next period would add it again.
-    /// If a job may be retried, pass --at with a date, or --session. A namespace's --min and --max do not apply to
-    /// imports.
+    /// In a namespace with periods, a file that was imported into an earlier period is refused, unless --at names a
+    /// date. A namespace's --min and --max do not apply to imports.
     #[command(after_long_help = IMPORT_EXAMPLES)]
     Import(ImportArgs),
     /// Write all namespaces, periods, settings, session names and event ids to one checksummed, compressed file
@@ -572,15 +577,8 @@ pub struct CountArgs {
     /// "don't". Digits and all other characters separate words, so "e2go" is two words. It does not matter how an
     /// accent or an apostrophe is encoded. Text without spaces between words, such as Chinese, is one word up to the
     /// next punctuation mark.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "unescape")]
     pub words: bool,
-    /// Strip leading and trailing spaces and tabs from each line or field, and skip it if nothing is left
-    #[arg(long)]
-    pub trim: bool,
-    /// Decode the backslash escapes that MySQL, ClickHouse and PostgreSQL's COPY write, such as \t, \\ and \". A line
-    /// or field that is \N is null, and is skipped
-    #[arg(long, conflicts_with = "words")]
-    pub unescape: bool,
     /// Use a named session, so that running the command again resumes an interrupted count. The session refuses
     /// different input
     #[arg(long, value_name = "NAME", value_parser = parse_session)]
@@ -593,6 +591,8 @@ pub struct CountArgs {
     pub files: Vec<PathBuf>,
     #[command(flatten)]
     pub fields: FieldArgs,
+    #[command(flatten)]
+    pub reading: ReadingArgs,
 }
 
 #[derive(clap::Args, Clone, Debug)]
@@ -660,36 +660,37 @@ pub fn inner_extension(path: &Path) -> Option<String> {
 pub struct ImportArgs {
     /// Import the directory FILE, written by `dkc export --all`, and create its namespaces. All files are checked
     /// before anything is added; --dry-run only checks and lists them
-    #[arg(long, conflicts_with_all = ["session", "format"])]
+    #[arg(long, conflicts_with_all = ["session", "format", "skip_lines"])]
+    #[arg(conflicts_with_all = ["trim", "no_trim", "unescape", "no_quotes", "totals", "encoding"])]
     pub all: bool,
+    /// Add to existing counts. Without this option or --session, a new import is refused if one of its keys exists
+    #[arg(long)]
+    pub add: bool,
+    /// With --all: load an export although it has omitted event ids. Events that are sent again will count twice
+    #[arg(long, requires = "all")]
+    pub without_event_ids: bool,
     /// Print what would be added, without adding it
     #[arg(long)]
     pub dry_run: bool,
-    /// Treat backslashes in keys literally, even if they look like the escapes that `dkc` writes
-    #[arg(long)]
-    pub plain: bool,
-    /// Decode the backslash escapes that MySQL, ClickHouse and PostgreSQL's COPY write, such as \t, \\ and \". A cell
-    /// that is \N is null; --key-column and --count-column skip such rows
-    #[arg(long, conflicts_with_all = ["all", "plain"])]
-    pub unescape: bool,
-    /// Strip leading and trailing spaces and tabs from each key column
-    #[arg(long, conflicts_with = "all")]
-    pub trim: bool,
     /// File format [default: csv or json if the file has such an extension, otherwise detected]
     #[arg(long, value_enum)]
     pub format: Option<FileFormat>,
-    /// Use a named session, so that an interrupted import can resume [default: a name derived from the file's content
-    /// and the selected columns]
+    /// Add to existing counts, once per NAME [default: a name derived from the file's content and the selected columns]
     #[arg(long, value_name = "NAME", value_parser = parse_session)]
     pub session: Option<String>,
-    /// Do not ask for confirmation when there are notes about how the file is interpreted. dkc asks only on a terminal
-    #[arg(long)]
+    /// Skip this many lines at the start of the file
+    #[arg(long, value_name = "LINES", default_value_t = 0, hide_default_value = true)]
+    pub skip_lines: u64,
+    /// Has no effect: an import asks no questions
+    #[arg(long, hide = true)]
     pub yes: bool,
-    /// File to read; `-` means standard input. Standard input and pipes need --session
+    /// File to read; `-` means standard input. A pipe is first copied to a temporary file, and must end with a line end
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     #[command(flatten)]
     pub columns: ColumnArgs,
+    #[command(flatten)]
+    pub reading: ReadingArgs,
 }
 
 impl ImportArgs {

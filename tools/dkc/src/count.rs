@@ -14,11 +14,9 @@ pub(crate) mod unnamed;
 
 use crate::args::CountArgs;
 use crate::commands::namespace::{has_maximum, is_at_relative, session_name};
-use crate::input::decode::{CONVERT, Decoded, refuse_brotli};
-use crate::input::key_reader::{KeyCounts, KeyReader, ReadState};
-use crate::input::sink::{ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS, Stopped};
-use crate::input::source::{PausableReader, Source, shown};
-use crate::input::split::{FieldOptions, SplitEvent, Splitter, Unit};
+use crate::input::progress::{KeyCounts, ReadState};
+use crate::input::sink::{ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS};
+use crate::input::source::{Observed, PausableReader, Source, Stoppable, shown};
 use crate::interrupt::Interrupt;
 use crate::requests::periods::advise_absolute_time;
 use crate::warn;
@@ -27,35 +25,17 @@ use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Op};
 use dkc::types::limits::KEY_BYTES_MAX;
+use dkc_cli::reader::decode::refuse_brotli;
+use dkc_cli::reader::{self, Error, Event, Options, Unit};
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
-use memchr::{memchr, memrchr};
 use named::{Tracked, Untracked};
 use report::{InputStats, Report, Rest, field_options};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::cell::RefCell;
-use std::fs::File;
-use std::io::{self, ErrorKind, IsTerminal, Read, Seek, SeekFrom};
+use std::io::{self, IsTerminal, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 use unnamed::Unnamed;
-
-/// Bytes of input per read, at most.
-const CHUNK_BYTES: usize = 256 << 10;
-/// Bytes of lines that are processed at a time.
-const LINES_BYTES: usize = 16 << 10;
-/// Lines without the field that are reported one by one, for each file.
-const LINES_REPORTED_MAX: u64 = 5;
-
-/// The kind of session that increments are counted under.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SessionKind {
-    /// The client's own session, without a name.
-    Unnamed,
-    /// A named session that tracks its input.
-    Tracked,
-    /// A named session that does not.
-    Untracked,
-}
 
 /// Counts the input. Returns the exit code.
 ///
@@ -70,28 +50,24 @@ pub(crate) fn run(client: &mut Client, args: &CountArgs) -> anyhow::Result<u8> {
     let standard_input = [PathBuf::from("-")];
     let files = if args.files.is_empty() { standard_input.as_slice() } else { &args.files };
     let interrupt = Interrupt::listen()?;
-    let sources = open_all(files, args).context("nothing was counted")?;
-
-    let started = Instant::now();
     let session = args.session.as_ref().map(|name| session_name(client, name));
     let report = Report { unit: noun, session: session.as_deref(), files, interrupt: &interrupt };
-    let mut input = Input::new(progress(files), &interrupt);
+    let started = Instant::now();
+    let sources = match open_all(files, args, &interrupt) {
+        Err(_) if interrupt.signal().is_some() => return Ok(report.write_stopped()),
+        sources => sources.context("nothing was counted")?,
+    };
+    let length = |source: &Source| source.file.metadata().ok().filter(|_| !source.may_pause).map(|data| data.len());
+    let mut input = Input::new(progress(sources.iter().map(length).sum()), &interrupt);
 
     // Only the reply says whether a named session tracks its input.
     let begin = session.as_ref().map_or(Op::Connect, |name| Op::OpenTracked { name: name.as_bytes().to_vec() });
-    let begun = call(client, &interrupt, begin);
-    let outcome = match (begun, &session) {
+    let outcome = match (call(client, &interrupt, begin), &session) {
         (None, _) => return Ok(report.write_stopped()),
         (Some(Err(error)), _) => return Ok(report.write_failure(&error)),
         (Some(Ok(Answer::Opened(named))), Some(name)) => match named.input {
-            Some(known) => {
-                input.session = SessionKind::Tracked;
-                input.count(args, files, sources, Tracked::new(client, name, &named, known))
-            }
-            None => {
-                input.session = SessionKind::Untracked;
-                input.count(args, files, sources, Untracked::new(client, name, &named))
-            }
+            Some(known) => input.count(args, files, sources, Tracked::new(client, name, &named, known)),
+            None => input.count(args, files, sources, Untracked::new(client, name, &named)),
         },
         (Some(Ok(_)), _) => input.count(args, files, sources, Unnamed::new(client, has_maximum())),
     };
@@ -118,82 +94,45 @@ pub(crate) fn call(client: &mut Client, interrupt: &Interrupt, op: Op) -> Option
     None
 }
 
-/// An opened input.
-enum OpenedInput {
-    File(Decoded<'static>),
-    /// A pipe or a terminal. It may have no data yet, so it is decoded later.
-    MayPause(Source),
-}
-
 /// Opens all files before any is read. Otherwise a typing error in the last name would only be found after the others
 /// were counted, and the corrected command would count them twice. Also, a log that is rotated meanwhile stays the same
 /// file.
-fn open_all(files: &[PathBuf], args: &CountArgs) -> anyhow::Result<Vec<OpenedInput>> {
+fn open_all(files: &[PathBuf], args: &CountArgs, interrupt: &Interrupt) -> anyhow::Result<Vec<Source>> {
     let limit = getrlimit(Resource::Nofile);
     // If the limit cannot be raised, opening a file reports it.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
-    let open = |index: usize, path: &Path| -> io::Result<OpenedInput> {
+    let open = |index: usize, path: &Path| -> Result<Source, Error> {
         let source = Source::open(path)?;
-        if source.may_pause {
-            return Ok(OpenedInput::MayPause(source));
+        if !source.may_pause {
+            refuse_brotli(path, &source.file)?;
+            check(&source, &Options::of_count(args, index, path), interrupt)?;
         }
-        refuse_brotli(path, &source.file)?;
-        if args.fields.field.is_some() {
-            check_field(&source.file, splitter(args, index, path))?;
-        }
-        let mut decoded = Decoded::new(source.file);
-        if args.words { decoded.expect_utf8() } else { decoded.open() }?;
-        Ok(OpenedInput::File(decoded))
+        Ok(source)
     };
     files.iter().enumerate().map(|(index, path)| open(index, path).with_context(|| shown(path))).collect()
 }
 
-/// Lines to skip in the file with this index.
-fn lines_to_skip(args: &CountArgs, index: usize) -> u64 {
-    if index == 0 { args.skip_lines } else { 0 }
-}
-
-/// The splitter for the file with this index.
-fn splitter(args: &CountArgs, index: usize, path: &Path) -> Splitter {
-    let skip = lines_to_skip(args, index);
-    match FieldOptions::new(args, path) {
-        Some(options) => Splitter::of_field(options, skip),
-        None if args.unescape => Splitter::of_escaped_lines(skip),
-        None => Splitter::new(if args.words { Unit::Words } else { Unit::Lines }, skip),
-    }
-}
-
-/// Reads a file at least until a line has the field, so that it is refused before anything is counted. Leaves the file
+/// Reads a file as far as a line of it can be refused, so that this happens before anything is counted. Leaves the file
 /// at the same position.
-fn check_field(mut file: &File, mut splitter: Splitter) -> io::Result<()> {
+fn check(source: &Source, options: &Options, interrupt: &Interrupt) -> Result<(), Error> {
+    let mut file = &source.file;
     let position = file.stream_position()?;
-    let mut source = Decoded::new(file);
-    let mut chunk = Vec::new();
-    let mut has_field = false;
-    let mut is_whole = false;
-    while !has_field && !is_whole {
-        chunk.clear();
-        is_whole = (&mut source).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)? < CHUNK_BYTES;
-        let mut check = |event: SplitEvent<'_>| {
-            has_field |= matches!(event, SplitEvent::Key { .. } | SplitEvent::EmptyField);
-            let SplitEvent::Refused { line, reason } = event else { return Ok(()) };
-            Err(io::Error::other(format!("line {line}: {reason}")))
-        };
-        splitter.feed(&chunk, &mut check)?;
-        if is_whole {
-            splitter.finish(check)?;
-        }
-    }
-    file.seek(SeekFrom::Start(position)).map(drop)
+    let mut is_certain = false;
+    let (_, result) = reader::read(Stoppable { source: file, interrupt }, options, &mut |event| {
+        is_certain |= event == Event::Certain;
+        let has_field = matches!(event, Event::Key { .. } | Event::EmptyField);
+        if is_certain && (has_field || options.unit == Unit::Lines) { Err(Error::Stopped) } else { Ok(()) }
+    });
+    file.seek(SeekFrom::Start(position))?;
+    if matches!(result, Err(Error::Stopped)) { Ok(()) } else { result }
 }
 
-/// A progress bar, if standard error is a terminal.
-pub(crate) fn progress(files: &[PathBuf]) -> ProgressBar {
+/// A progress bar for this many bytes, if standard error is a terminal.
+pub(crate) fn progress(bytes: Option<u64>) -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
-    let length = |file: &PathBuf| file.metadata().ok().filter(|data| data.is_file()).map(|data| data.len());
-    let (bar, template) = match files.iter().map(length).sum() {
+    let (bar, template) = match bytes {
         Some(bytes) => (ProgressBar::new(bytes), "{wide_bar} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left"),
         None => (ProgressBar::no_length(), "{spinner} {bytes}, {bytes_per_sec}"),
     };
@@ -203,42 +142,13 @@ pub(crate) fn progress(files: &[PathBuf]) -> ProgressBar {
 /// The state of reading the input.
 pub(crate) struct Input<'a> {
     progress: ProgressBar,
-    interrupt: &'a Interrupt,
+    pub(crate) interrupt: &'a Interrupt,
     pub(crate) stats: InputStats,
-    pub(crate) session: SessionKind,
-    has_warned_of_mark: bool,
-}
-
-/// A file that is being counted.
-struct InputFile<'a> {
-    path: &'a Path,
-    /// Its index, from 0.
-    index: usize,
-    unit: Unit,
-}
-
-/// Why a file was not read to its end.
-enum SourceError {
-    /// A signal came, or the sink accepts no more.
-    Stopped,
-    Unreadable(io::Error),
-}
-
-impl From<Stopped> for SourceError {
-    fn from(_: Stopped) -> SourceError {
-        SourceError::Stopped
-    }
 }
 
 impl<'a> Input<'a> {
     pub(crate) fn new(progress: ProgressBar, interrupt: &'a Interrupt) -> Input<'a> {
-        Input {
-            progress,
-            interrupt,
-            stats: InputStats::default(),
-            session: SessionKind::Unnamed,
-            has_warned_of_mark: false,
-        }
+        Input { progress, interrupt, stats: InputStats::default() }
     }
 
     /// Records that `bytes` more were read.
@@ -259,7 +169,7 @@ impl<'a> Input<'a> {
     }
 
     /// Prints hints for people whose input may pause.
-    pub(crate) fn announce(&self, source: &Source) {
+    fn announce(&self, source: &Source, args: &CountArgs) {
         if !source.may_pause || !io::stderr().is_terminal() {
             return;
         }
@@ -267,7 +177,7 @@ impl<'a> Input<'a> {
             self.progress.set_draw_target(ProgressDrawTarget::hidden());
             warn("reading from the terminal; press Ctrl-D at the start of a line to end the input");
         }
-        if self.session != SessionKind::Unnamed {
+        if args.session.is_some() {
             self.progress.suspend(|| {
                 warn(&format!(
                     "with --session, input from a pipe or a terminal is sent in steps of {} keys, and the rest when it \
@@ -279,14 +189,7 @@ impl<'a> Input<'a> {
     }
 
     /// Reads all files, and gives their keys to a sink.
-    fn count(
-        &mut self,
-        args: &CountArgs,
-        files: &[PathBuf],
-        sources: Vec<OpenedInput>,
-        sink: impl ClusterSink,
-    ) -> Outcome {
-        let unit = if args.words { Unit::Words } else { Unit::Lines };
+    fn count(&mut self, args: &CountArgs, files: &[PathBuf], sources: Vec<Source>, sink: impl ClusterSink) -> Outcome {
         let sink = RefCell::new(sink);
         if args.fields.field.is_some() {
             sink.borrow_mut().select_columns(&field_options(&args.fields));
@@ -294,28 +197,19 @@ impl<'a> Input<'a> {
 
         let mut end = EndReason::Whole;
         for (index, (path, source)) in files.iter().zip(sources).enumerate() {
-            let source = match source {
-                OpenedInput::File(source) => source,
-                OpenedInput::MayPause(source) => {
-                    self.announce(&source);
-                    Decoded::new(PausableReader { source, sink: &sink, interrupt: self.interrupt })
-                }
-            };
-            let skip = lines_to_skip(args, index);
-            let mut keys = KeyReader::new(splitter(args, index, path), skip, args.trim);
-            let result = self.count_file(&InputFile { path, index, unit }, source, &mut keys, &sink);
-            let lines = keys.counts().lines;
-            self.stats.keys += keys.counts();
-            let read = ReadState { file: index, lines, is_cut: keys.is_cut(), keys: self.stats.keys };
-
+            self.announce(&source, args);
+            let options = Options { is_stream: source.may_pause, ..Options::of_count(args, index, path) };
+            let (read, result) = self.count_file(index, path, source, &options, &sink);
+            let is_stopped = self.interrupt.signal().is_some() || sink.borrow().has_failed();
             match result {
-                Ok(()) => self.check_skipped(path, skip, lines),
-                Err(SourceError::Unreadable(error)) if self.session == SessionKind::Unnamed => {
+                Ok(()) => self.check_skipped(path, options.skip_lines, read.lines),
+                Err(Error::Unreadable(error)) if !is_stopped && args.session.is_none() => {
                     self.note_damaged(path, &error, &Rest::new(&files[..=index], read, args));
                 }
                 Err(error) => {
                     // Under a named session, the files after a damaged one would no longer be the same input.
-                    if let SourceError::Unreadable(error) = error {
+                    self.stats.is_refused = matches!(error, Error::Refused(_));
+                    if self.stats.is_refused || !is_stopped {
                         self.note(&format!("{}: {error}", shown(path)));
                     }
                     self.stats.is_cut_off = true;
@@ -361,120 +255,71 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Reads one file in chunks to its end, and passes its keys to `sink`.
+    /// Reads one file, and passes its keys to `sink`. Returns how far it was read.
     fn count_file(
         &mut self,
-        file: &InputFile<'_>,
-        mut source: Decoded<'_>,
-        keys: &mut KeyReader,
+        file: usize,
+        path: &Path,
+        source: Source,
+        options: &Options,
         sink: &RefCell<impl ClusterSink>,
-    ) -> Result<(), SourceError> {
-        let mut chunk = vec![0; CHUNK_BYTES];
-        // Length of the incomplete last line, at the start of `chunk`.
-        let mut held = 0;
-        loop {
-            let count = match source.read(&mut chunk[held..]) {
-                Ok(count) => count,
-                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                Err(_) if self.is_stopped(&*sink.borrow()) => return Err(SourceError::Stopped),
-                // The end of an incomplete line may say something else, so the line is not counted.
-                Err(error) => return Err(SourceError::Unreadable(error)),
-            };
-            self.advance(count);
-            if source.was_converted() {
-                sink.borrow_mut().note_legacy_difference()?;
-            }
-
-            let end = held + count;
-            let sink = &mut *sink.borrow_mut();
-            if count == 0 {
-                keys.feed(&chunk[..end], |event, before| self.forward(file, event, before, sink))?;
-                keys.finish(|event, before| self.forward(file, event, before, sink))?;
-                return Ok(());
-            }
-
-            let line_end = memrchr(b'\n', &chunk[held..end]).map(|at| held + at + 1);
-            // A line that fills the chunk is processed in parts.
-            let taken = line_end.unwrap_or(if end == chunk.len() { end } else { 0 });
-            self.take_lines(file, &chunk[..taken], keys, sink)?;
-            chunk.copy_within(taken..end, 0);
-            held = end - taken;
-        }
-    }
-
-    /// Processes a few lines at a time, so that a run ends soon after a signal, and between two lines.
-    fn take_lines(
-        &mut self,
-        file: &InputFile<'_>,
-        mut text: &[u8],
-        keys: &mut KeyReader,
-        sink: &mut impl ClusterSink,
-    ) -> Result<(), Stopped> {
-        while !text.is_empty() {
-            let some = &text[..text.len().min(LINES_BYTES)];
-            let line_end = memrchr(b'\n', some).or_else(|| memchr(b'\n', text));
-            let (lines, rest) = text.split_at(line_end.map_or(text.len(), |at| at + 1));
-            keys.feed(lines, |event, before| self.forward(file, event, before, sink))?;
-            text = rest;
-            if self.is_stopped(sink) {
-                return Err(Stopped);
-            }
-        }
-        Ok(())
-    }
-
-    /// Gives a key to the sink, or prints what else was found in a file. `before` is what was found in the lines
-    /// before.
-    #[inline]
-    fn forward(
-        &mut self,
-        file: &InputFile<'_>,
-        event: SplitEvent<'_>,
-        before: &KeyCounts,
-        sink: &mut impl ClusterSink,
-    ) -> Result<(), Stopped> {
-        let (line, text) = match event {
-            SplitEvent::Key { key, line } => {
-                sink.next_line(InputPosition { file: file.index, line }, || {
-                    let mut keys = self.stats.keys;
-                    keys += *before;
-                    ReadState { file: file.index, lines: before.lines, is_cut: false, keys }
-                })?;
-                return sink.add(key, 1);
-            }
-            SplitEvent::LegacyDiffers => return sink.note_legacy_difference(),
-            SplitEvent::NotUtf8 { line } => {
-                self.stats.not_utf8 += u64::from(file.unit == Unit::Words);
-                let effect = match file.unit {
-                    Unit::Lines => "the line is counted with unchanged bytes",
-                    Unit::Words => "words are split at the invalid bytes",
-                };
-                (line, format!("not UTF-8: {effect}; {CONVERT}"))
-            }
-            SplitEvent::ByteOrderMark { .. } if self.has_warned_of_mark => return Ok(()),
-            SplitEvent::ByteOrderMark { line, effect } => {
-                self.has_warned_of_mark = true;
-                (line, format!("{effect}; if files were joined, pass them as separate arguments"))
-            }
-            SplitEvent::TooLong { line } => (line, format!("a key of over {KEY_BYTES_MAX} bytes is skipped")),
-            SplitEvent::NoField { line, reason } if before.without_field < LINES_REPORTED_MAX => {
-                (line, format!("skipped: {reason}"))
-            }
-            SplitEvent::NoField { .. } | SplitEvent::EmptyField => return Ok(()),
-            SplitEvent::Note { line, text } => (line, text.to_owned()),
-            SplitEvent::Refused { line, reason } => {
-                self.note(&format!("{}, line {line}: {reason}", shown(file.path)));
-                self.stats.is_refused = true;
-                return Err(Stopped);
-            }
+    ) -> (ReadState, Result<(), Error>) {
+        let Input { progress, interrupt, stats: InputStats { bytes, keys: before, not_utf8, .. } } = self;
+        let advance = |count: usize| {
+            *bytes += count as u64;
+            progress.inc(count as u64);
+        };
+        let source = Observed { source: PausableReader { source, sink, interrupt }, advance };
+        let state_after = |lines: u64, found: KeyCounts, is_cut| {
+            let mut keys = *before;
+            keys += KeyCounts { lines, skipped: options.skip_lines.min(lines), ..found };
+            ReadState { file, lines, is_cut, keys }
         };
 
-        self.progress.suspend(|| warn(&format!("{}, line {line}: {text}", shown(file.path))));
-        Ok(())
-    }
+        let mut found = KeyCounts::default();
+        // The last line with a key that was passed on.
+        let mut last_line = 0;
+        let (summary, result) = reader::read(source, options, &mut |event| {
+            let Event::Key { line, key, .. } = event else {
+                *not_utf8 += u64::from(options.unit == Unit::Words && matches!(event, Event::NotUtf8 { .. }));
+                if let Some(text) = tally(event, options.unit, &mut found) {
+                    progress.suspend(|| warn(&format!("{}{text}", shown(path))));
+                }
+                return Ok(());
+            };
+            found.lines = line - 1;
+            // A run ends between two lines, so that another one can continue there.
+            if line != last_line && interrupt.signal().is_some() {
+                return Err(Error::Stopped);
+            }
+            let mut sink = sink.borrow_mut();
+            let begun = sink.next_line(InputPosition { file, line }, || state_after(line - 1, found, false));
+            begun.and_then(|()| sink.add(key, 1)).map_err(|_| Error::Stopped)?;
+            last_line = line;
+            found.taken += 1;
+            Ok(())
+        });
 
-    /// Whether a signal came, or nothing more can be sent.
-    pub(crate) fn is_stopped(&self, sink: &impl ClusterSink) -> bool {
-        self.interrupt.signal().is_some() || sink.has_failed()
+        let lines = summary.lines.max(found.lines);
+        let read = state_after(lines, found, last_line > lines);
+        *before = read.keys;
+        (read, result)
     }
+}
+
+/// Counts an event that is not a key. Returns what to print after the name of the file.
+fn tally(event: Event<'_>, unit: Unit, found: &mut KeyCounts) -> Option<String> {
+    found.too_long += u64::from(matches!(event, Event::TooLong { .. }));
+    found.without_field += u64::from(matches!(event, Event::NoField { .. }));
+    found.empty_fields += u64::from(event == Event::EmptyField);
+    Some(match event {
+        Event::Note(text) => format!(": {text}"),
+        Event::NotUtf8 { line } if unit == Unit::Words => {
+            format!(", line {line}: not UTF-8: words are split at the invalid bytes; see --encoding")
+        }
+        Event::NotUtf8 { line } => format!(", line {line}: not UTF-8: the key is counted with unchanged bytes"),
+        Event::TooLong { line } => format!(", line {line}: a key of over {KEY_BYTES_MAX} bytes is skipped"),
+        Event::NoField { line, reason } => format!(", line {line}: skipped: {}", reason?),
+        Event::Key { .. } | Event::EmptyField | Event::Certain => return None,
+    })
 }

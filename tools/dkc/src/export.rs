@@ -13,9 +13,8 @@ mod spool;
 
 use crate::args::{ExportArgs, Format};
 use crate::commands::namespace;
-use crate::input::byte_order_mark::BYTE_ORDER_MARK;
 use crate::output::keys::{FORMULA_STARTS, escape};
-use crate::output::spreadsheet::{tsv_key, unquoted_csv_key};
+use crate::output::spreadsheet::{quote_key, tsv_key, unquoted_csv_key};
 use crate::output::write_line;
 use crate::requests::periods::{describe_selected, in_one_period};
 use crate::requests::scan::Scan;
@@ -26,6 +25,8 @@ use dkc::client::blocking::Client;
 use dkc::output_file::{AtomicFile, is_standard_output};
 use dkc::types::operation::KeyState;
 use dkc::types::plural::counted;
+use dkc_cli::reader::BYTE_ORDER_MARK;
+use dkc_cli::reader::exports::EarlierRows;
 use indicatif::{HumanCount, HumanDuration, ProgressBar, ProgressStyle};
 use sort::Sorter;
 use spool::Spool;
@@ -72,7 +73,21 @@ impl RowFormat {
         }
     }
 
-    fn write(self, out: &mut impl Write, key: &[u8], state: KeyState) -> io::Result<()> {
+    /// With the `earlier` rows, also escapes a key that an import would take for a total or a quoted cell.
+    fn write(
+        self,
+        out: &mut impl Write,
+        key: &[u8],
+        state: KeyState,
+        earlier: &mut Option<EarlierRows>,
+    ) -> io::Result<()> {
+        let is_csv = matches!(self, RowFormat::Standard(Format::Csv));
+        let is_json = matches!(self, RowFormat::Standard(Format::Json));
+        if !is_json && earlier.as_mut().is_some_and(|earlier| earlier.add(key, state.count, !is_csv)) {
+            let field = format!("\\x{:02x}{}", key[0], escape(&key[1..]));
+            let (field, separator) = if is_csv { (quote_key(field.into()), ',') } else { (field.into(), '\t') };
+            return writeln!(out, "{field}{separator}{}", state.count);
+        }
         match self {
             RowFormat::Standard(format) => write_line(out, format, key, state),
             RowFormat::Tsv => writeln!(out, "{}\t{}", tsv_key(key), state.count),
@@ -126,7 +141,9 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
     // With the mark, Excel reads a file as UTF-8.
     let mark = if args.bom { BYTE_ORDER_MARK } else { b"" };
     let prefix = Vec::new();
-    let mut export = Export { client, format, mark, prefix, is_sorted: args.sorted, shards, progress: progress() };
+    let earlier = Some(EarlierRows::default());
+    let mut export =
+        Export { client, format, mark, earlier, prefix, is_sorted: args.sorted, shards, progress: progress() };
 
     let path = args.file.as_deref().filter(|path| !is_standard_output(path));
     let exported = match path {
@@ -159,7 +176,7 @@ pub(crate) fn list(client: &mut Client, format: Format, prefix: Vec<u8>, is_sort
     let format = RowFormat::Standard(format);
     let out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     in_one_period(client, |client| {
-        Export { client, format, mark: b"", prefix, is_sorted, shards, progress }.write_open(out)
+        Export { client, format, mark: b"", earlier: None, prefix, is_sorted, shards, progress }.write_open(out)
     })?;
     Ok(0)
 }
@@ -177,6 +194,8 @@ struct Export<'a> {
     format: RowFormat,
     /// Bytes before the first row.
     mark: &'static [u8],
+    /// `None` if the rows are not meant for an import.
+    earlier: Option<EarlierRows>,
     /// Only keys that begin with these bytes.
     prefix: Vec<u8>,
     is_sorted: bool,
@@ -235,14 +254,16 @@ impl Export<'_> {
         let mut out = BufWriter::with_capacity(CHUNK_BYTES, out);
         out.write_all(self.mark)?;
         let format = self.format;
+        let mut earlier = self.earlier;
         if self.is_sorted {
             let mut sorter = Sorter::new();
             let exported = self.scan(&mut sorter)?;
-            sorter.finish(|key, state| format.write(&mut out, key, state))?;
+            sorter.finish(|key, state| format.write(&mut out, key, state, &mut earlier))?;
             out.flush()?;
             return Ok(exported);
         }
-        let mut writer = RowWriter { out, format, own_file, shard_start: 0, has_rows: false };
+        let mut writer =
+            RowWriter { out, format, own_file, shard_start: 0, has_rows: false, earlier, before_shard: earlier };
         let exported = self.scan(&mut writer)?;
         writer.out.flush()?;
         Ok(exported)
@@ -330,11 +351,15 @@ struct RowWriter<'a, W: Write> {
     shard_start: u64,
     /// Whether the current shard has any.
     has_rows: bool,
+    earlier: Option<EarlierRows>,
+    /// The rows before the current shard.
+    before_shard: Option<EarlierRows>,
 }
 
 impl<W: Write> RowSink for RowWriter<'_, W> {
     fn begin_shard(&mut self) -> io::Result<()> {
         self.has_rows = false;
+        self.before_shard = self.earlier;
         if let Some(mut file) = self.own_file {
             self.out.flush()?;
             self.shard_start = file.stream_position()?;
@@ -344,7 +369,7 @@ impl<W: Write> RowSink for RowWriter<'_, W> {
 
     fn add(&mut self, key: &[u8], state: KeyState) -> io::Result<()> {
         self.has_rows = true;
-        self.format.write(&mut self.out, key, state)
+        self.format.write(&mut self.out, key, state, &mut self.earlier)
     }
 
     fn take_back_shard(&mut self) -> io::Result<bool> {
@@ -353,6 +378,7 @@ impl<W: Write> RowSink for RowWriter<'_, W> {
             file.set_len(self.shard_start)?;
             file.seek(SeekFrom::Start(self.shard_start))?;
             self.has_rows = false;
+            self.earlier = self.before_shard;
         }
         Ok(!self.has_rows)
     }

@@ -63,14 +63,16 @@ pub(crate) fn export_all(client: &mut Client, args: &ExportArgs) -> anyhow::Resu
         }
     }
 
+    let omits_event_ids = warn_of_event_ids(client, all.files.iter().map(|(table, _)| table));
+
     // The manifest comes last, so a folder that has one is complete.
-    let written = write_atomically(&list, &manifest::encode(&all.files));
+    let written = write_atomically(&list, &manifest::encode(&all.files, omits_event_ids));
     written.with_context(|| format!("the export is incomplete: {} was not written", list.display()))?;
-    warn_of_event_ids(client, all.files.iter().map(|(table, _)| table));
     Ok(0)
 }
 
-fn warn_of_event_ids<'a>(client: &mut Client, tables: impl Iterator<Item = &'a Table>) {
+/// Returns whether the tables may have event ids.
+fn warn_of_event_ids<'a>(client: &mut Client, tables: impl Iterator<Item = &'a Table>) -> bool {
     const HARM: &str = "so copies of their events would be counted again after an import; `dkc backup` keeps them";
     let key = |table: &Table| {
         let namespace = table.namespace.clone().unwrap_or_default();
@@ -79,11 +81,12 @@ fn warn_of_event_ids<'a>(client: &mut Client, tables: impl Iterator<Item = &'a T
     };
     let exported: BTreeSet<_> = tables.map(key).collect();
     match event_ids::exist(client, Walk::everything(), |table| exported.contains(&table)) {
-        Ok(false) => {}
+        Ok(false) => return false,
         Ok(true) => warn(&format!("event ids are left out, {HARM}")),
         // The export is complete, also if the user may not read ids.
         Err(error) => warn(&format!("cannot look for event ids ({error}); any ids are left out, {HARM}")),
     }
+    true
 }
 
 /// An export that is being written.

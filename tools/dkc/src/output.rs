@@ -2,7 +2,6 @@
 
 pub(crate) mod backups;
 pub(crate) mod health;
-pub(crate) mod keys;
 pub(crate) mod live;
 pub(crate) mod nodes;
 pub(crate) mod outage;
@@ -25,6 +24,7 @@ use dkc::client::request_id::RequestId;
 use dkc::client::resolved::{Fate, Resolved};
 use dkc::types::operation::KeyState;
 use dkc::wire::client::{Resolution, ResolvedPart};
+pub(crate) use dkc_cli::keys;
 use keys::escape;
 use serde_json::{Value, json};
 use spreadsheet::csv_key;

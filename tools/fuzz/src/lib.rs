@@ -15,7 +15,7 @@
 //! | [`damaged_log`] | the tolerant reader of salvage, with the same damage |
 //! | [`backup`] | the reader of backup files, and the choice among their ranges |
 //! | [`key_codes`] | the training of symbol tables, and the encoder and decoder of compressed keys |
-//! | [`escaped_rows`] | the reader of `dkc` for rows with backslash escapes |
+//! | [`reader`] | the reader of `dkc import` and `dkc count` |
 //!
 //! What must hold:
 //!
@@ -38,7 +38,7 @@
 //! - [`damaged_log`]: every intact write is found, nothing else is, and each loss is reported as a gap.
 //! - [`backup`]: a file is refused, or has content that writing and reading does not change. Memory is limited.
 //! - [`key_codes`]: any key decodes to itself with any table. Any codes are refused, or decode within their buffer.
-//! - [`escaped_rows`]: no row grows by being decoded, and any cells are the same after writing and reading them.
+//! - [`reader`]: the keys do not depend on how the input is sliced, and all messages are printable.
 //!
 //! A new format needs a function here, a row in [`Target::ALL`], seeds in [`seeds`], and a file of a few lines in
 //! `libfuzzer/targets`. The tests check the rest.
@@ -59,12 +59,12 @@ mod damaged_log;
 #[cfg(test)]
 #[path = "../../../tests/environment.rs"]
 mod environment;
-mod escaped_rows;
 mod gateway;
 mod key_codes;
 mod lua;
 mod page_image;
 mod peer_frame;
+mod reader;
 mod recovery;
 mod redis;
 mod script;
@@ -76,12 +76,12 @@ pub use before_login::before_login;
 pub use checkpoint::checkpoint;
 pub use client_frame::client_frame;
 pub use damaged_log::damaged_log;
-pub use escaped_rows::escaped_rows;
 pub use gateway::gateway;
 pub use key_codes::key_codes;
 pub use lua::lua;
 pub use page_image::page_image;
 pub use peer_frame::peer_frame;
+pub use reader::reader;
 pub use recovery::recovery;
 pub use redis::redis;
 pub use wal_record::wal_record;
@@ -130,7 +130,7 @@ impl Target {
         Target { name: "checkpoint", run: checkpoint },
         Target { name: "client_frame", run: client_frame },
         Target { name: "damaged_log", run: damaged_log },
-        Target { name: "escaped_rows", run: escaped_rows },
+        Target { name: "reader", run: reader },
         Target { name: "gateway", run: gateway },
         Target { name: "key_codes", run: key_codes },
         Target { name: "lua", run: lua },

@@ -57,7 +57,7 @@ pub fn of(target: &str) -> Vec<(String, Vec<u8>)> {
         "backup" => crate::backup::seeds(),
         "page_image" => crate::page_image::seeds(),
         "key_codes" => crate::key_codes::seeds(),
-        "escaped_rows" => crate::escaped_rows::seeds(),
+        "reader" => crate::reader::seeds(),
         "lua" => crate::lua::seeds(),
         "before_login" => crate::before_login::seeds(),
         "checkpoint" => crate::checkpoint::seeds(),

@@ -24,17 +24,9 @@ pub struct ColumnArgs {
     /// The first row is a header, even if it looks like data, as in `page,2025,2026` [default: detected]
     #[arg(long, conflicts_with = "all")]
     pub header: bool,
-}
-
-impl ColumnArgs {
-    /// No options: the columns are detected.
-    pub const NONE: &ColumnArgs =
-        &ColumnArgs { key_column: Vec::new(), count_column: None, separator: None, header: false };
-
-    /// The columns that were selected.
-    pub fn selected(&self) -> impl Iterator<Item = &Column> {
-        self.key_column.iter().chain(&self.count_column)
-    }
+    /// The first row is data, even if it looks like a header
+    #[arg(long, conflicts_with_all = ["all", "header"])]
+    pub no_header: bool,
 }
 
 /// The field of each line to count.

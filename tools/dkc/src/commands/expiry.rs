@@ -57,12 +57,3 @@ fn json_with_ttl(key: &[u8], state: Option<TimeToLive>) -> Value {
     object[TTL_FIELD] = json!(state.and_then(|state| state.time_left).map(|left| left.as_millis()));
     object
 }
-
-/// Fails if the cluster's format level has no deadlines, so that a long job is refused before it changes anything.
-///
-/// # Errors
-/// The cluster is not finalized, or cannot be reached.
-pub(crate) fn check_level_of_deadlines(client: &mut Client) -> Result<(), ClientError> {
-    // An operation without cases only reads.
-    client.operate("dkc", &[]).map(drop)
-}

@@ -7,8 +7,10 @@ use crate::output::keys::{escape, unescape};
 use crate::output::{add_bytes, csv_field};
 use crate::{EXIT_OTHER, warn};
 use anyhow::bail;
+use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Op};
+use dkc::types::error::ErrorCode;
 use dkc::types::limits::{SESSION_NAME_BYTES_MAX, SESSIONS_LISTED_MAX};
 use dkc::wire::client::{NamedSession, NamedState};
 use indicatif::{HumanCount, HumanDuration};
@@ -62,12 +64,14 @@ pub(crate) fn list(
 ///
 /// # Errors
 /// Those of the cluster.
-pub(crate) fn with_prefix(client: &mut Client, prefix: &[u8]) -> anyhow::Result<Vec<NamedSession>> {
+pub(crate) fn with_prefix(client: &mut Client, prefix: &[u8]) -> Result<Vec<NamedSession>, ClientError> {
     let mut found = Vec::new();
     let mut after = prefix.to_vec();
     loop {
         let op = Op::ListSessions { after: after.clone(), limit: SESSIONS_LISTED_MAX as u32 };
-        let Answer::Sessions(list) = client.call(op)? else { bail!("unexpected reply from the server") };
+        let Answer::Sessions(list) = client.call(op)? else {
+            return Err(ClientError::Protocol { reason: "unexpected reply to a list of sessions".to_owned() });
+        };
         found.extend(list.names.iter().filter(|session| session.name.starts_with(prefix)).cloned());
         match list.names.last() {
             Some(last) if !list.last && last.name > after && last.name.starts_with(prefix) => {
@@ -78,13 +82,15 @@ pub(crate) fn with_prefix(client: &mut Client, prefix: &[u8]) -> anyhow::Result<
     }
 }
 
-/// Whether a session has this name. Unlike an opening, this creates no name and does not stop a run that uses it.
+/// Like [`with_prefix`], but finds nothing if the user may not list sessions.
 ///
 /// # Errors
-/// Those of the cluster.
-pub(crate) fn exists(client: &mut Client, name: &[u8]) -> anyhow::Result<bool> {
-    let Some((_, prefix)) = name.split_last() else { return Ok(false) };
-    Ok(with_prefix(client, prefix)?.iter().any(|session| session.name == name))
+/// The other errors of the cluster.
+pub(crate) fn with_prefix_if_permitted(client: &mut Client, prefix: &[u8]) -> Result<Vec<NamedSession>, ClientError> {
+    match with_prefix(client, prefix) {
+        Err(error) if error.code() == Some(ErrorCode::Forbidden) => Ok(Vec::new()),
+        result => result,
+    }
 }
 
 fn write_session(out: &mut impl Write, format: Format, session: &NamedSession) -> io::Result<()> {

@@ -10,7 +10,7 @@ use crate::EXIT_UNREACHABLE;
 use crate::args::{CountArgs, FieldArgs, ResolveId};
 use crate::client_exit_code;
 use crate::commands::namespace;
-use crate::input::key_reader::{KeyCounts, ReadState};
+use crate::input::progress::{KeyCounts, ReadState};
 use crate::input::sink::{Difference, InputPosition, Outcome, is_about_one_key};
 use crate::input::source::shown;
 use crate::interrupt::{self, Interrupt};
@@ -72,11 +72,10 @@ impl Rest {
             && !read.is_cut
         {
             let words = if args.words { " --words" } else { "" };
-            let trim = if args.trim { " --trim" } else { "" };
-            let unescape = if args.unescape { " --unescape" } else { "" };
+            let reading = args.reading.to_options();
             let skip = if read.lines == 0 { String::new() } else { format!(" --skip-lines {}", read.lines) };
             let fields = field_options(&args.fields);
-            Some(format!("dkc{} count{words}{fields}{trim}{unescape}{skip} {}", namespace::options(), names.join(" ")))
+            Some(format!("dkc{} count{words}{fields}{reading}{skip} {}", namespace::options(), names.join(" ")))
         } else {
             None
         };
@@ -190,7 +189,7 @@ impl Report<'_> {
 
         self.write_skipped(&stats.keys);
         let code = self.write_errors(outcome);
-        if !stats.is_refused {
+        if !stats.is_refused || self.session.is_none() {
             self.write_rest(stats, outcome);
         }
 
@@ -209,11 +208,6 @@ impl Report<'_> {
         if keys.too_long > 0 {
             let skipped = self.with_unit_and_verb(keys.too_long);
             warn(&format!("{skipped} skipped: over {KEY_BYTES_MAX} bytes, too long for a key"));
-        }
-        if keys.padded > 0 {
-            let ends = if keys.padded == 1 { "ends" } else { "end" };
-            let lines = self.with_unit(keys.padded);
-            warn(&format!("{lines} {ends} with spaces, which belong to the key; if they are padding, use --trim"));
         }
     }
 
@@ -303,7 +297,7 @@ impl Report<'_> {
 
         let position = format!("{} of {}{of_all}", rest.position(), rest.file);
         warn(&format!("stopped{by} {position}; nothing after that was counted"));
-        if let Some(command) = &rest.command {
+        if let Some(command) = rest.command.as_ref().filter(|_| !stats.is_refused) {
             let missing = outcome.tally.refused + outcome.tally.unknown;
             let without = if missing > 0 { ", except the failed part above" } else { "" };
             warn(&format!("to count the rest{without}: {command}"));
@@ -346,10 +340,10 @@ impl Report<'_> {
                      refused, so that nothing is counted twice"
                 );
             }
-            Difference::ReadOtherwise => {
+            Difference::Unfinished => {
                 return format!(
-                    "session {name} was begun by an earlier version of dkc, or with another input: this input has \
-                     words or lines that such a version reads differently; count it under another name"
+                    "session {name} is unfinished, and was begun by an earlier version of dkc that did not note its \
+                     input; finish it with dkc 0.10.3, or give it up and keep its counts: {forget}"
                 );
             }
         };

@@ -13,7 +13,7 @@ mod groups;
 mod merging;
 
 use crate::args::ResolveId;
-use crate::input::key_reader::ReadState;
+use crate::input::progress::ReadState;
 use crate::input::sink::{
     ClusterSink, EndReason, InputPosition, Outcome, REQUEST_KEYS, Sink, Stopped, WINDOW, depends_on_count,
     is_about_one_key,

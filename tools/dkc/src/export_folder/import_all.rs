@@ -2,10 +2,10 @@
 
 use super::manifest::{self, Summary, Table};
 use super::note_unused_scope;
-use crate::args::{Format, ImportArgs, UsageError};
-use crate::commands::expiry::check_level_of_deadlines;
+use crate::args::{FileFormat, Format, ImportArgs, UsageError};
 use crate::commands::namespace::{create_saved, settings_of};
 use crate::import::{self, Content};
+use crate::interrupt::{self, Interrupt};
 use crate::output::keys::escape;
 use crate::output::terminal::JsonEscaper;
 use crate::output::{csv_field, periods, shell};
@@ -14,7 +14,7 @@ use crate::{EXIT_OTHER, EXIT_REFUSED, warn};
 use anyhow::{Context, bail, ensure};
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Namespace, Scope};
-use dkc::types::error::ErrorCode;
+use dkc_cli::reader::Options;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -23,6 +23,11 @@ use std::path::Path;
 
 /// Maximum size of a manifest. A cluster at its limits of namespaces and periods needs a fifth of it.
 const MANIFEST_BYTES_MAX: u64 = 16 << 20;
+const LACKS_IDS: &str = "the export may lack event ids, so events that are sent again would count twice; use \
+                         `dkc backup` and `dkc restore`, or accept that with --without-event-ids";
+
+/// Namespaces of the cluster, by name.
+type Namespaces = BTreeMap<String, Namespace>;
 
 /// A file that has passed all checks.
 struct CheckedFile {
@@ -32,44 +37,96 @@ struct CheckedFile {
     args: ImportArgs,
 }
 
+impl CheckedFile {
+    /// Opens the file again. An export may have more files than a process can keep open.
+    fn open(&self) -> anyhow::Result<import::CheckedFile> {
+        import::CheckedFile::reopen(&self.args.file, reading(&self.table), self.summary.content, self.summary.rows)
+    }
+}
+
+fn reading(table: &Table) -> Options {
+    Options::of_export(if table.is_json { FileFormat::Json } else { FileFormat::Csv })
+}
+
 /// Imports a folder that `dkc export --all` has written. Returns the highest exit code.
 ///
 /// # Errors
 /// Those of the cluster and of the folder. It can be repeated: what was imported is not added again.
 pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs) -> anyhow::Result<u8> {
-    let files = check_export(args);
-    let files =
-        files.with_context(|| format!("nothing was imported: {} has no complete export", args.file.display()))?;
-    if args.dry_run {
-        note_unused_scope(client);
-        print_files(format, &files)?;
-        warn("the export has passed all checks; nothing was counted");
-        return Ok(0);
-    }
+    import::until_signal(|interrupt| {
+        let checked = check_export(args, interrupt);
+        let (files, omits_event_ids) =
+            checked.with_context(|| format!("nothing was imported: {} has no complete export", args.file.display()))?;
+        let lacks_ids = omits_event_ids && !args.without_event_ids;
+        if args.dry_run {
+            note_unused_scope(client);
+            print_files(format, &files)?;
+            warn(&format!(
+                "the export has passed all checks{}; nothing was counted",
+                if lacks_ids { format!(", but {LACKS_IDS}") } else { String::new() }
+            ));
+            return Ok(0);
+        }
+        if lacks_ids {
+            return Err(import::refusal(format!("nothing was counted: {LACKS_IDS}")));
+        }
 
-    check_scope(client, &files)?;
-    let namespaces = create_namespaces(client, &files).context("nothing was counted")?;
-    if let Some(file) = files.iter().find(|file| file.table.is_json && file.summary.rows > 0) {
-        // The user may lack rights in every other namespace.
-        let scope = file.table.namespace.as_ref().map(|exported| namespaces[&exported.name].scope());
-        in_scope(client, scope.unwrap_or_default(), check_level_of_deadlines).context("nothing was counted")?;
-    }
+        check_scope(client, &files)?;
+        let existing = check_namespaces(client, &files).context("nothing was counted")?;
+        check_keys(client, &files, &existing, interrupt).context("nothing was counted")?;
+        let namespaces = create_namespaces(client, &files).context("nothing was counted")?;
+        load(client, &files, &namespaces, interrupt)
+    })
+}
 
+/// Where the rows of a file go; `None` if the cluster does not have that namespace, or that period.
+fn scope_of(client: &mut Client, table: &Table, namespaces: &Namespaces) -> Result<Option<Scope>, ClientError> {
+    let Some(exported) = &table.namespace else { return Ok(Some(Scope::default())) };
+    let Some(namespace) = namespaces.get(&exported.name) else { return Ok(None) };
+    let is_missing = Retention::of(client, namespace)?.zip(table.period).is_some_and(|(kept, start)| {
+        kept.has_expired(start) || kept.periods.number(kept.start_of(start)) > kept.present
+    });
+    Ok((!is_missing).then_some(Scope { namespace: namespace.id, at: table.period }))
+}
+
+/// Refuses the whole export if one of its files would be refused.
+fn check_keys(
+    client: &mut Client,
+    files: &[CheckedFile],
+    existing: &Namespaces,
+    interrupt: &Interrupt,
+) -> anyhow::Result<()> {
+    for file in files.iter().filter(|file| file.summary.rows > 0 && !file.args.add) {
+        let Some(scope) = scope_of(client, &file.table, existing)? else { continue };
+        let opened = file.open()?;
+        in_scope(client, scope, |client| import::check_exported(client, &opened, &file.args, interrupt))
+            .with_context(|| file.table.description())?;
+    }
+    Ok(())
+}
+
+fn load(
+    client: &mut Client,
+    files: &[CheckedFile],
+    namespaces: &Namespaces,
+    interrupt: &Interrupt,
+) -> anyhow::Result<u8> {
     let mut code = 0;
     for (number, file) in files.iter().enumerate().filter(|(_, file)| file.summary.rows > 0) {
         let name = file.table.file_name(number);
-        let mut scope = Scope::default();
-        if let Some(namespace) = file.table.namespace.as_ref().map(|exported| &namespaces[&exported.name]) {
-            scope = Scope { namespace: namespace.id, at: file.table.period };
-            if Retention::of(client, namespace)?.zip(scope.at).is_some_and(|(kept, start)| kept.has_expired(start)) {
-                warn(&format!("{name} was skipped: {}, is no longer kept", file.table.description()));
-                code = code.max(EXIT_OTHER);
-                continue;
-            }
-        }
+        let Some(scope) = scope_of(client, &file.table, namespaces)? else {
+            warn(&format!("{name} was skipped: {}, is no longer kept", file.table.description()));
+            code = code.max(EXIT_OTHER);
+            continue;
+        };
 
         warn(&format!("{name}: {}", file.table.description()));
-        let result = in_scope(client, scope, |client| import::restore(client, &file.args, file.summary.content))?;
+        let result =
+            in_scope(client, scope, |client| import::load_exported(client, &file.open()?, &file.args, interrupt));
+        let result = match (result, interrupt.signal()) {
+            (Err(_), Some(signal)) => interrupt::exit_code(signal),
+            (result, _) => result?,
+        };
         code = code.max(result);
         // Refused rows do not concern other files. A signal or an outage does.
         if ![0, EXIT_REFUSED].contains(&result) {
@@ -104,10 +161,11 @@ fn check_scope(client: &mut Client, files: &[CheckedFile]) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Reads the manifest and all files.
-fn check_export(args: &ImportArgs) -> anyhow::Result<Vec<CheckedFile>> {
+/// Reads the manifest and all files. Also returns whether the export has omitted event ids.
+fn check_export(args: &ImportArgs, interrupt: &Interrupt) -> anyhow::Result<(Vec<CheckedFile>, bool)> {
     let folder = args.file.as_path();
-    let entries = read_manifest(&folder.join(manifest::FILE)).context(manifest::FILE)?;
+    let text = read_manifest(&folder.join(manifest::FILE)).context(manifest::FILE)?;
+    let entries = manifest::decode(&text).context(manifest::FILE)?;
     if entries.iter().any(|(_, summary)| summary.is_none()) {
         let next = Table::default().file_name(entries.len());
         ensure!(
@@ -119,18 +177,18 @@ fn check_export(args: &ImportArgs) -> anyhow::Result<Vec<CheckedFile>> {
     }
     let check = |(number, (table, listed)): (usize, (Table, Option<Summary>))| {
         let name = table.file_name(number);
-        // An export always has escapes, so --plain does not apply.
-        let args = ImportArgs { all: false, plain: false, file: folder.join(&name), ..args.clone() };
-        let summary = check_file(&args, listed).context(name)?;
+        let args = ImportArgs { file: folder.join(&name), ..args.clone() };
+        let summary = check_file(&args.file, &table, listed, interrupt).context(name)?;
         Ok(CheckedFile { table, summary, args })
     };
-    entries.into_iter().enumerate().map(check).collect()
+    let files = entries.into_iter().enumerate().map(check).collect::<anyhow::Result<_>>()?;
+    Ok((files, manifest::omits_event_ids(&text)))
 }
 
-fn read_manifest(path: &Path) -> anyhow::Result<Vec<(Table, Option<Summary>)>> {
+fn read_manifest(path: &Path) -> anyhow::Result<String> {
     let text = io::read_to_string(open_regular(path)?.take(MANIFEST_BYTES_MAX + 1))?;
     ensure!(text.len() as u64 <= MANIFEST_BYTES_MAX, "it has more than {MANIFEST_BYTES_MAX} bytes");
-    manifest::decode(&text)
+    Ok(text)
 }
 
 /// Opening a FIFO would block, and a device may never end.
@@ -140,9 +198,9 @@ fn open_regular(path: &Path) -> anyhow::Result<File> {
 }
 
 /// Reads a file, and compares it with what the manifest has `listed`.
-fn check_file(args: &ImportArgs, listed: Option<Summary>) -> anyhow::Result<Summary> {
-    let file = open_regular(&args.file)?;
-    let content = Content::of_file(&args.file)?;
+fn check_file(path: &Path, table: &Table, listed: Option<Summary>, interrupt: &Interrupt) -> anyhow::Result<Summary> {
+    let file = open_regular(path)?;
+    let content = Content::of_file(path)?;
     if let Some(Summary { content: listed, .. }) = listed {
         ensure!(content.bytes == listed.bytes, "it has {} bytes, but {} were exported", content.bytes, listed.bytes);
         ensure!(content == listed, "its checksum does not match");
@@ -152,7 +210,7 @@ fn check_file(args: &ImportArgs, listed: Option<Summary>) -> anyhow::Result<Summ
         file.read_exact_at(&mut byte, last)?;
         ensure!(byte == *b"\n", "it is truncated within a row");
     }
-    let rows = import::count_rows(file, args)?;
+    let rows = import::CheckedFile::open(path, reading(table), interrupt)?.rows;
     if let Some(listed) = listed {
         ensure!(rows == listed.rows, "{rows} rows were read, but {} were exported", listed.rows);
     }
@@ -181,25 +239,36 @@ fn print_files(format: Format, files: &[CheckedFile]) -> io::Result<()> {
     out.flush()
 }
 
-/// Creates the namespaces of an export, and checks that the cluster can take their periods. Returns them by name.
-fn create_namespaces(client: &mut Client, files: &[CheckedFile]) -> anyhow::Result<BTreeMap<String, Namespace>> {
-    let tables = || files.iter().filter_map(|file| Some((file.table.namespace.as_ref()?, &file.table)));
-    let mut created = BTreeMap::new();
-    if tables().next().is_none() {
-        return Ok(created);
+/// The namespaces of an export, each with one of its tables.
+fn namespaces_of(files: &[CheckedFile]) -> impl Iterator<Item = (&Namespace, &Table)> {
+    files.iter().filter_map(|file| Some((file.table.namespace.as_ref()?, &file.table)))
+}
+
+/// Returns the namespaces of an export that exist. They must have the same settings.
+fn check_namespaces(client: &mut Client, files: &[CheckedFile]) -> anyhow::Result<Namespaces> {
+    let mut found = Namespaces::new();
+    if namespaces_of(files).next().is_none() {
+        return Ok(found);
     }
     let existing = client.describe_namespaces()?;
-    for (exported, table) in tables() {
-        let same_name = existing.iter().find(|info| info.namespace.name == exported.name);
+    for (exported, table) in namespaces_of(files) {
+        let Some(info) = existing.iter().find(|info| info.namespace.name == exported.name) else { continue };
         let settings = settings_of(exported, table.calendar.as_ref());
-        if same_name.is_some_and(|info| settings_of(&info.namespace, info.calendar.as_ref()) != settings) {
+        if settings_of(&info.namespace, info.calendar.as_ref()) != settings {
             let name = escape(exported.name.as_bytes());
-            let text = format!("namespace {name} exists with other settings; the export has {settings}");
-            // This type of error gives the exit code of a refusal.
-            return Err(ClientError::Refused { code: ErrorCode::Refused, text }.into());
+            return Err(import::refusal(format!(
+                "namespace {name} exists with other settings; the export has {settings}"
+            )));
         }
+        found.insert(exported.name.clone(), info.namespace.clone());
     }
-    for (exported, table) in tables() {
+    Ok(found)
+}
+
+/// Creates the namespaces of an export, and checks that the cluster can take their periods.
+fn create_namespaces(client: &mut Client, files: &[CheckedFile]) -> anyhow::Result<Namespaces> {
+    let mut created = Namespaces::new();
+    for (exported, table) in namespaces_of(files) {
         if !created.contains_key(&exported.name) {
             // If the namespace exists with the same settings, this returns it.
             created.insert(exported.name.clone(), create_saved(client, exported, table.calendar.as_ref())?);

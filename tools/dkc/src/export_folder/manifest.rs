@@ -9,6 +9,7 @@
 //! | `every`, `zone` | its calendar, if it has one; then `every_seconds` is too large, so older versions refuse it |
 //! | `offsets` | in the first line of a calendar: each change of the UTC offset, as Unix time and quarter hours |
 //! | `rows`, `bytes`, `xxh128` | its content; `xxhsum -H2` prints the same hash |
+//! | `omits_event_ids` | in the first line: the cluster had event ids, or they could not be read |
 //! | `files` | the number of lines of the whole manifest, so that a truncated one is noticed |
 //! | `line_crc32` | the checksum of this object without this field, as compact JSON with sorted fields |
 //!
@@ -25,6 +26,7 @@ use serde_json::{Value, json};
 
 /// The name of the manifest. It is written last, so a folder that has one is complete.
 pub(super) const FILE: &str = "namespaces.json";
+const OMITS_IDS: &str = "omits_event_ids";
 const LINE_CHECKSUM: &str = "line_crc32";
 /// The fields that release 2b067a5 did not write.
 const CHECK_FIELDS: [&str; 5] = ["rows", "bytes", "xxh128", "files", LINE_CHECKSUM];
@@ -73,7 +75,7 @@ pub(super) struct Summary {
     pub(super) content: Content,
 }
 
-pub(super) fn encode(files: &[(Table, Summary)]) -> String {
+pub(super) fn encode(files: &[(Table, Summary)], omits_event_ids: bool) -> String {
     let line = |(number, (table, Summary { rows, content })): (usize, &(Table, Summary))| {
         let mut object = table.to_json(number);
         if let Some(calendar) = &table.calendar {
@@ -81,6 +83,9 @@ pub(super) fn encode(files: &[(Table, Summary)]) -> String {
             if files[..number].last().is_none_or(|(before, _)| before.namespace != table.namespace) {
                 object["offsets"] = json!(calendar.offsets.changes());
             }
+        }
+        if omits_event_ids && number == 0 {
+            object[OMITS_IDS] = json!(true);
         }
         object["rows"] = json!(rows);
         object["bytes"] = json!(content.bytes);
@@ -119,6 +124,12 @@ pub(super) fn decode(text: &str) -> anyhow::Result<Vec<(Table, Option<Summary>)>
         entry.with_context(|| format!("line {}", number + 1))
     };
     objects.iter().enumerate().map(entry).collect()
+}
+
+/// Whether a manifest that [`decode`] has accepted says that event ids were left out.
+pub(super) fn omits_event_ids(text: &str) -> bool {
+    let first = text.lines().next().and_then(|line| serde_json::from_str::<Value>(line).ok());
+    first.is_some_and(|first| first[OMITS_IDS] == true)
 }
 
 fn decode_summary(object: &Value, lines: usize) -> anyhow::Result<Summary> {
@@ -175,12 +186,12 @@ mod tests {
     #[test]
     fn a_manifest_is_read_back() {
         let expected: Vec<_> = files().into_iter().map(|(table, summary)| (table, Some(summary))).collect();
-        assert_eq!(decode(&encode(&files())).expect("intact"), expected);
+        assert_eq!(decode(&encode(&files(), true)).expect("intact"), expected);
     }
 
     #[test]
     fn every_truncation_and_every_flipped_bit_is_noticed() {
-        let intact = encode(&files()).into_bytes();
+        let intact = encode(&files(), true).into_bytes();
         let is_refused = |bytes: &[u8]| str::from_utf8(bytes).ok().is_none_or(|text| decode(text).is_err());
         for position in 0..intact.len() {
             assert!(is_refused(&intact[..position]), "truncated to {position} bytes");

@@ -7,22 +7,24 @@
 //! import-HASH[-COLUMNS] at START after REVISION in namespace ID
 //! ```
 //!
-//! `HASH` is that of the decompressed bytes. Versions before 0.8.0 took the compressed bytes. If a session has such a
-//! name, it is used, so that their imports resume and do not count again.
+//! Released versions made the same names; with other ones, their imports would count again. `HASH` is that of the
+//! decompressed bytes. Versions before 0.8.0 took the compressed bytes, and if a session has such a name, it is used.
 //!
 //! A command without `--at`, or with a time such as `1d`, means another period later. So before it begins a new
-//! session, it looks for an unfinished one of the same file. A finished one gets a note: the command may be a retry,
-//! or the file may be the same in each period.
+//! session, it looks for one of the same file in another period. It resumes an unfinished one. After a finished one it
+//! is refused, because the command may be a retry.
 
+use super::file::{CheckedFile, Content};
+use super::refusal;
 use crate::commands::namespace::{is_at_relative, session_name};
 use crate::commands::session;
+use crate::count::report::forget_command;
 use crate::output::periods;
 use crate::requests::periods::{Retention, at_option, selected_namespace};
 use crate::warn;
 use anyhow::bail;
 use dkc::client::blocking::Client;
-use dkc::client::{Calendar, ClientError, Namespace};
-use dkc::types::error::ErrorCode;
+use dkc::client::{Calendar, Namespace};
 use dkc::types::ids::UnixSeconds;
 use dkc::wire::client::NamedState;
 
@@ -32,14 +34,7 @@ pub(super) enum Naming<'a> {
     /// From `--session`.
     Given(&'a str),
     /// From the content of the file and the selected columns.
-    Content(&'a ContentNames),
-}
-
-/// The starts of the default session names of a file.
-pub(super) struct ContentNames {
-    pub(super) decompressed: String,
-    /// That of versions before 0.8.0, if the file is compressed.
-    pub(super) compressed: Option<String>,
+    Content(&'a CheckedFile),
 }
 
 /// How the period of an import was chosen.
@@ -62,82 +57,100 @@ impl PeriodChoice {
     }
 }
 
+/// An import of the same file into the namespace, since that was last cleared.
+struct EarlierImport {
+    name: String,
+    period: Option<UnixSeconds>,
+    has_same_columns: bool,
+    is_finished: bool,
+}
+
 /// Selects the period of an import, and returns the name of its session.
 ///
 /// # Errors
-/// Those of the cluster. Also if it is not clear whether the command should resume an import in another period.
+/// Those of the cluster. Also if the import may repeat another one of the same file.
 pub(super) fn select(client: &mut Client, naming: Naming<'_>, choice: PeriodChoice) -> anyhow::Result<String> {
     let namespace = selected_namespace(client)?.unwrap_or_default();
-    let mut period = None;
-    if let Some(retention) = Retention::of(client, &namespace)? {
-        let mut start = retention.start_of(client.scope().at.unwrap_or(retention.periods.start(retention.present)));
-        if let (Naming::Content(names), false) = (naming, choice == PeriodChoice::Absolute) {
-            let mut earlier = earlier_imports(client, &namespace, &names.decompressed)?;
-            if let Some(compressed) = &names.compressed {
-                let older = earlier_imports(client, &namespace, compressed)?;
-                earlier.retain(|import| older.iter().all(|older| older.period != import.period));
-                earlier.extend(older);
-            }
-            earlier.retain(|import| import.is_complete || !retention.has_expired(import.period));
-            start = period_to_use(start, choice, &earlier, retention.calendar.as_ref())?;
-            note_repetition(start, &earlier, retention.calendar.as_ref());
-        }
-        client.select(namespace.at(start.0));
-        period = Some(start);
-    }
-    Ok(match naming {
+    let retention = Retention::of(client, &namespace)?;
+    let start = |kept: &Retention| kept.start_of(client.scope().at.unwrap_or(kept.periods.start(kept.present)));
+    let mut period = retention.as_ref().map(start);
+    let name = match naming {
         Naming::Given(name) => session_name(client, name),
-        Naming::Content(names) => choose_name(client, &namespace, names, period)?,
-    })
-}
+        Naming::Content(file) => {
+            let may_move = period.is_some() && choice != PeriodChoice::Absolute;
+            let mut earlier = earlier_imports(client, &namespace, file, may_move)?;
+            let has_expired = |start| retention.as_ref().is_some_and(|kept| kept.has_expired(start));
+            earlier.retain(|import| import.period == period || may_move);
+            earlier.retain(|import| import.is_finished || !import.period.is_some_and(has_expired));
+            let (earlier, others): (Vec<_>, Vec<_>) = earlier.into_iter().partition(|import| import.has_same_columns);
+            if let (Some(selected), Some(kept), true) = (period, &retention, may_move) {
+                period = Some(period_to_use(selected, choice, &earlier, kept.calendar.as_ref())?);
+            }
 
-/// The name from the compressed bytes if a session has it, or else the name from the decompressed bytes.
-fn choose_name(
-    client: &mut Client,
-    namespace: &Namespace,
-    names: &ContentNames,
-    period: Option<UnixSeconds>,
-) -> anyhow::Result<String> {
-    let name = default_name(client, namespace, &names.decompressed, period);
-    let Some(compressed) = &names.compressed else { return Ok(name) };
-    let older_name = default_name(client, namespace, compressed, period);
-    match session::exists(client, older_name.as_bytes()) {
-        Ok(exists) => Ok(if exists { older_name } else { name }),
-        // Format level 0 cannot list names. The older name may exist, and is still found after an upgrade.
-        Err(error) if error.downcast_ref().and_then(ClientError::code) == Some(ErrorCode::Unsupported) => {
-            warn(
-                "until this cluster is upgraded and finalized, a file is counted again if it is compressed differently",
-            );
-            Ok(older_name)
+            match (
+                earlier.into_iter().rfind(|import| import.period == period),
+                others.iter().find(|it| !it.is_finished),
+            ) {
+                (Some(import), _) => import.name,
+                // Another version may have found other columns with the same options.
+                (None, Some(other)) => {
+                    return Err(refusal(format!(
+                        "an import of this file with other columns is unfinished; finish it with the options and the \
+                         version of dkc that began it, or give it up and keep its counts: {}",
+                        forget_command(&other.name)
+                    )));
+                }
+                (None, None) => {
+                    default_name(client, &namespace, &(stem(file.decompressed) + &file.session_suffix()), period)
+                }
+            }
         }
-        Err(error) => Err(error),
+    };
+    if let Some(start) = period {
+        client.select(namespace.at(start.0));
     }
+    Ok(name)
 }
 
-/// Released versions made the same names. With other ones, their imports would count again.
-fn default_name(client: &Client, namespace: &Namespace, content: &str, period: Option<UnixSeconds>) -> String {
+/// How the default names for a content begin.
+fn stem(content: Content) -> String {
+    format!("import-{:032x}", content.hash)
+}
+
+fn default_name(client: &Client, namespace: &Namespace, start: &str, period: Option<UnixSeconds>) -> String {
     let at = period.map_or_else(String::new, |start| format!(" at {start}"));
     let after = if namespace.cleared.0 > 0 { format!(" after {}", namespace.cleared) } else { String::new() };
-    session_name(client, &format!("{content}{at}{after}"))
+    session_name(client, &format!("{start}{at}{after}"))
 }
 
-struct EarlierImport {
-    period: UnixSeconds,
-    is_complete: bool,
-}
-
-/// The imports of the same content into the namespace, since it was last cleared.
-fn earlier_imports(client: &mut Client, namespace: &Namespace, content: &str) -> anyhow::Result<Vec<EarlierImport>> {
-    let prefix = format!("{content} at ");
-    let sessions = session::with_prefix(client, prefix.as_bytes())?;
-    let imports = sessions.iter().filter_map(|session| {
-        let name = str::from_utf8(&session.name).ok()?;
-        let period = UnixSeconds(name.strip_prefix(&prefix)?.split(' ').next()?.parse().ok()?);
-        let is_complete = session.state == NamedState::Complete;
-        (name == default_name(client, namespace, content, Some(period)))
-            .then_some(EarlierImport { period, is_complete })
-    });
-    Ok(imports.collect())
+/// Lists the earlier imports. Those that are named after the compressed bytes come last.
+fn earlier_imports(
+    client: &mut Client,
+    namespace: &Namespace,
+    file: &CheckedFile,
+    may_move: bool,
+) -> anyhow::Result<Vec<EarlierImport>> {
+    let is_compressed = file.content != file.decompressed;
+    // In the other cases, the import finds its own session by its name.
+    let list = if may_move || is_compressed { session::with_prefix } else { session::with_prefix_if_permitted };
+    let mut imports = Vec::new();
+    for stem in [file.decompressed].into_iter().chain(is_compressed.then_some(file.content)).map(stem) {
+        for session in list(client, &stem.as_bytes()[..stem.len() - 1])? {
+            let name = String::from_utf8_lossy(&session.name).into_owned();
+            let mut words = name.split(' ');
+            let start = words.next().unwrap_or_default();
+            let period =
+                words.next().filter(|word| *word == "at").and_then(|_| words.next()?.parse().ok()).map(UnixSeconds);
+            if let Some(suffix) = start.strip_prefix(&stem)
+                && name == default_name(client, namespace, start, period)
+            {
+                let has_same_columns = suffix == file.session_suffix();
+                let is_finished = session.state == NamedState::Complete;
+                imports.push(EarlierImport { name, period, has_same_columns, is_finished });
+            }
+        }
+    }
+    Ok(imports)
 }
 
 /// The period of an unfinished import that the command resumes, or else the one that it has `selected`.
@@ -147,34 +160,27 @@ fn period_to_use(
     earlier: &[EarlierImport],
     calendar: Option<&Calendar>,
 ) -> anyhow::Result<UnixSeconds> {
-    if earlier.iter().any(|import| import.period == selected) {
+    let imports = || earlier.iter().filter_map(|import| Some((import.period?, import.is_finished)));
+    if imports().any(|(period, _)| period == selected) {
         return Ok(selected);
     }
-    // Without --at, only the last import can be the one that this command began.
-    let candidates = earlier.iter().filter(|import| choice == PeriodChoice::Present || !import.is_complete);
-    let Some(&EarlierImport { period, is_complete: false }) = candidates.max_by_key(|import| import.period) else {
-        return Ok(selected);
-    };
     let shown = |start| periods::start(start, calendar);
-    let unfinished = format!("an import of this file into the period since {} is unfinished", shown(period));
     let instead = format!("to import it into the period since {}, use {}", shown(selected), at_option(selected));
-    if choice == PeriodChoice::Relative {
-        bail!("nothing was counted: {unfinished}; to resume it, use {}; {instead}", at_option(period));
-    }
-    warn(&format!("{unfinished}, and is resumed there; {instead}"));
-    Ok(period)
-}
 
-/// Says so if a new import into the `selected` period repeats one that was finished in an earlier period.
-fn note_repetition(selected: UnixSeconds, earlier: &[EarlierImport], calendar: Option<&Calendar>) {
-    if earlier.iter().any(|import| import.period == selected) {
-        return;
+    // Without --at, only the last import can be the one that this command began.
+    let candidates = imports().filter(|(_, is_finished)| choice == PeriodChoice::Present || !is_finished);
+    if let Some((period, false)) = candidates.max_by_key(|(period, _)| *period) {
+        let unfinished = format!("an import of this file into the period since {} is unfinished", shown(period));
+        if choice == PeriodChoice::Relative {
+            bail!("{unfinished}; to resume it, use {}; {instead}", at_option(period));
+        }
+        warn(&format!("{unfinished}, and is resumed there; {instead}"));
+        return Ok(period);
     }
-    let finished = earlier.iter().filter(|import| import.is_complete && import.period < selected);
-    let Some(last) = finished.map(|import| import.period).max() else { return };
-    let [last, selected] = [last, selected].map(|start| periods::start(start, calendar));
-    warn(&format!(
-        "this file was already imported into the period since {last}, and is now counted again in the period since \
-         {selected}; a job that may be retried needs --at with a date, or --session"
-    ));
+    match imports().map(|(period, _)| period).filter(|period| *period < selected).max() {
+        Some(last) => {
+            Err(refusal(format!("this file was already imported into the period since {}; {instead}", shown(last))))
+        }
+        None => Ok(selected),
+    }
 }

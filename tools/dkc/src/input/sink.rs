@@ -1,7 +1,7 @@
-//! The interface between the readers of `dkc count` and `dkc import`, which find keys, and the sinks that send them.
+//! The interface between `dkc count` and `dkc import`, which read keys, and the sinks that send them.
 
-use crate::args::{FileFormat, ResolveId};
-use crate::input::key_reader::ReadState;
+use crate::args::ResolveId;
+use crate::input::progress::ReadState;
 use dkc::client::ClientError;
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::blocking::Tally;
@@ -30,8 +30,6 @@ pub(crate) trait Sink {
     fn begin_line(&mut self, _: InputPosition) {}
     /// Tells which columns or fields the keys are from, if options select them. Called before the first key.
     fn select_columns(&mut self, _identity: &str) {}
-    /// Tells that this format finds other keys or counts in the same columns. Called before the first key.
-    fn note_other_format(&mut self, _: FileFormat) {}
 }
 
 /// Adds a row of an import or a restore to a batch. Its deadline goes only to a key that it creates, and the shard
@@ -73,10 +71,6 @@ pub(crate) trait ClusterSink: Sink {
     }
     /// Waits until one of the files is readable. Meanwhile it processes answers and sends what is due.
     fn wait(&mut self, files: &[BorrowedFd<'_>]) -> Result<(), Stopped>;
-    /// From here on, versions before 0.1 split the same input into other keys.
-    fn note_legacy_difference(&mut self) -> Result<(), Stopped> {
-        Ok(())
-    }
     /// Whether it accepts no more keys.
     fn has_failed(&self) -> bool;
     /// Sends the rest if that is still useful, and waits for all answers.
@@ -100,8 +94,6 @@ pub(crate) struct Outcome {
     pub(crate) error: Option<ClientError>,
     /// How the input differs from that of earlier runs, if that is the error.
     pub(crate) difference: Option<Difference>,
-    /// A format that reads the input in another way. An earlier run with it would explain the difference.
-    pub(crate) other_format: Option<FileFormat>,
     /// Requests with an unknown outcome.
     pub(crate) unknown: Vec<ResolveId>,
 }
@@ -124,8 +116,8 @@ pub(crate) enum Difference {
     Longer,
     /// It has fewer requests.
     Shorter,
-    /// The session may have been begun by a version before 0.1, which found other keys in this input.
-    ReadOtherwise,
+    /// It cannot be compared: a version before 0.1 began the session, and it is unfinished.
+    Unfinished,
     /// The name of the session proves that the file is the same. So earlier runs have read it in another way.
     SameFile,
 }

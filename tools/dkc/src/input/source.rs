@@ -69,3 +69,27 @@ impl<S: ClusterSink> Read for PausableReader<'_, S> {
         }
     }
 }
+
+/// Fails after a signal.
+pub(crate) struct Stoppable<'a, R> {
+    pub(crate) source: R,
+    pub(crate) interrupt: &'a Interrupt,
+}
+
+impl<R: Read> Read for Stoppable<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.interrupt.signal().is_some() { Err(io::Error::other("stopped")) } else { self.source.read(buffer) }
+    }
+}
+
+/// Calls `advance` with the number of bytes of each read.
+pub(crate) struct Observed<R, F> {
+    pub(crate) source: R,
+    pub(crate) advance: F,
+}
+
+impl<R: Read, F: FnMut(usize)> Read for Observed<R, F> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.source.read(buffer).inspect(|&count| (self.advance)(count))
+    }
+}

@@ -9,6 +9,7 @@
 
 use crate::output::keys::{FORMULA_STARTS, escape, is_escaped};
 use dkc::types::escape::{is_control, push_hex};
+use dkc_cli::reader::exports::{looks_like_rows, needs_quotes};
 use std::borrow::Cow;
 
 /// The positions at which a formula could begin in a field.
@@ -47,21 +48,33 @@ pub(crate) fn csv_field(text: &str) -> Cow<'_, str> {
 /// A key as the first field of a CSV row. It is escaped only if it is not plain text, or would be read as another key
 /// or run as a formula.
 pub(crate) fn csv_key(key: &[u8]) -> Cow<'_, str> {
-    quote(unquoted_csv_key(key))
+    quote_key(unquoted_csv_key(key))
+}
+
+/// Like [`quote`], and also adds quotes where `dkc import` would doubt the key without them.
+pub(crate) fn quote_key(field: Cow<'_, str>) -> Cow<'_, str> {
+    match quote(field) {
+        field if !field.starts_with('"') && needs_quotes(field.as_bytes()) => Cow::Owned(format!("\"{field}\"")),
+        field => field,
+    }
 }
 
 /// A key as any field of a CSV row. With another separator, quotes protect only the first field. So a formula within
 /// the key is escaped too. Other keys are written as by [`csv_key`].
 pub(crate) fn csv_key_in_any_column(key: &[u8]) -> Cow<'_, str> {
     let field = unquoted_csv_key(key);
-    if formula_starts(&field).next().is_none() { quote(field) } else { csv_field(&escape(key)).into_owned().into() }
+    if formula_starts(&field).next().is_none() { quote_key(field) } else { csv_field(&escape(key)).into_owned().into() }
 }
 
 /// What a CSV parser reads from [`csv_key`].
 pub(crate) fn unquoted_csv_key(key: &[u8]) -> Cow<'_, str> {
     let is_plain_start = key.first().is_none_or(|start| !FORMULA_STARTS.contains(start) && !start.is_ascii_control());
     match str::from_utf8(key) {
-        Ok(text) if is_plain_start && !text.contains(is_unsafe_in_csv) && !is_escaped(key) => Cow::Borrowed(text),
+        Ok(text)
+            if is_plain_start && !text.contains(is_unsafe_in_csv) && !is_escaped(key) && !looks_like_rows(text) =>
+        {
+            Cow::Borrowed(text)
+        }
         _ => Cow::Owned(tsv_key(key)),
     }
 }

@@ -342,25 +342,13 @@ fn a_named_session_counts_an_input_once_however_often_it_is_run() {
     let endpoint = server.endpoint();
     let count = |text: &str| dkc_with_input(&endpoint, &["count", "--session", "job"], text.as_bytes());
     let said = |output: &Output| String::from_utf8_lossy(&output.stderr).into_owned();
-    // A first run that dies after sending three requests, and has acknowledged the answers to two.
     let text = "a\nb\n".repeat(10_000);
-    let mut dead =
-        dkc::client::blocking::Client::connect(std::slice::from_ref(&endpoint), std::time::Duration::from_secs(60))
-            .expect("served");
-    dead.open(b"job").expect("served");
-    for number in 1..=3 {
-        let mut batch = dkc::client::batch::Batch::new();
-        (0..4_096).for_each(|position| batch.push(if position % 2 == 0 { b"a" } else { b"b" }, 1).expect("fits"));
-        let delivery = dkc::client::core::Delivery::Numbered(Sequence(number));
-        dead.call(dkc::client::core::Op::Increment { batch, want_values: false, delivery }).expect("counted");
-    }
-    let second = count(&text);
-    assert!(second.status.success(), "{}", said(&second));
-    assert!(said(&second).contains("8,192 lines were counted before"), "{}", said(&second));
+    let first = count(&text);
+    assert!(first.status.success(), "{}", said(&first));
     assert_eq!(printed(&endpoint, &["get", "a", "b"]), "a\t10000\nb\t10000\n");
-    let third = count(&text);
-    assert!(third.status.success() && said(&third).contains("dkc: 0 lines counted"), "{}", said(&third));
-    assert!(said(&third).contains("20,000 lines were counted before"), "{}", said(&third));
+    let again = count(&text);
+    assert!(again.status.success() && said(&again).contains("dkc: 0 lines counted"), "{}", said(&again));
+    assert!(said(&again).contains("20,000 lines were counted before"), "{}", said(&again));
     let shorter = count("a\n");
     assert_eq!(shorter.status.code(), Some(4), "{}", said(&shorter));
     assert!(said(&shorter).contains("another input than this one: that was longer"), "{}", said(&shorter));
@@ -368,7 +356,7 @@ fn a_named_session_counts_an_input_once_however_often_it_is_run() {
     for _ in 0..2 {
         let longer = count(&"a\nb\n".repeat(15_000));
         assert_eq!(longer.status.code(), Some(4), "{}", said(&longer));
-        assert!(said(&longer).contains("another input than this one: that was shorter"), "{}", said(&longer));
+        assert!(said(&longer).contains("the input has grown"), "{}", said(&longer));
     }
     assert_eq!(printed(&endpoint, &["get", "a", "b"]), "a\t10000\nb\t10000\n");
 }
@@ -386,8 +374,8 @@ fn other_input_under_a_name_and_an_expired_name_are_refused() {
     let delivery = dkc::client::core::Delivery::Numbered(Sequence(1));
     dead.call(dkc::client::core::Op::Increment { batch, want_values: false, delivery }).expect("counted");
     let other = dkc_with_input(&endpoint, &["count", "--session", "job"], b"y\n");
-    // An earlier run used this number. This run cannot know whether all of that request was applied.
-    assert_fails(&other, 5, "the input is not what it was when session job began");
+    // The session has no digest, so this run cannot know whether it has the same input.
+    assert_fails(&other, 4, "session job is unfinished");
     server.expire_sessions();
     let expired = dkc_with_input(&endpoint, &["count", "--session", "job"], b"x\n");
     assert_fails(&expired, 5, "session job expired before it was complete");
@@ -522,7 +510,6 @@ fn export_and_import_errors_name_their_cause() {
     let endpoint = server.endpoint();
     assert_fails(&dkc(&endpoint, &["export", "/nonexistent/counts.csv"]), 1, "/nonexistent/counts.csv was not written");
     assert_fails(&dkc(&endpoint, &["import", "/nonexistent/counts.csv"]), 1, "/nonexistent/counts.csv: No such file");
-    assert_fails(&dkc(&endpoint, &["import", "-"]), 1, "give it one with --session");
     let broken = dkc_with_input(&endpoint, &["import", "--session", "s", "--format", "csv", "-"], b"a,1\nb,many\n");
     assert_fails(&broken, 1, "line 2: a count is a signed 64-bit integer");
     let mended = dkc_with_input(&endpoint, &["import", "--session", "s", "--format", "csv", "-"], b"a,1\nb,2\n");
@@ -535,7 +522,7 @@ fn export_and_import_errors_name_their_cause() {
     std::fs::write(&file, "a,10\nb,many\n").expect("written");
     assert_fails(&dkc(&endpoint, &["import", path]), 1, "nothing was counted");
     std::fs::write(&file, "a,10\nb,20\n").expect("written");
-    assert!(dkc(&endpoint, &["import", path]).status.success());
+    assert!(dkc(&endpoint, &["import", "--add", path]).status.success());
     assert_eq!(printed(&endpoint, &["get", "a", "b"]), "a\t11\nb\t22\n");
 }
 
@@ -675,61 +662,6 @@ fn a_reader_that_has_seen_enough_is_no_failure() {
     assert!(output.status.success() && output.stderr.is_empty());
 }
 
-/// Does what a version before 0.1 did under a session before it was killed. Each request repeats one key.
-fn count_as_before(endpoint: &str, session: &str, requests: &[(&[u8], usize, i64)]) {
-    let patience = std::time::Duration::from_secs(60);
-    let mut dead = dkc::client::blocking::Client::connect(&[endpoint.to_owned()], patience).expect("served");
-    dead.open(session.as_bytes()).expect("served");
-    for (number, &(key, times, delta)) in (1..).zip(requests) {
-        let mut batch = dkc::client::batch::Batch::new();
-        (0..times).for_each(|_| batch.push(key, delta).expect("fits"));
-        let delivery = dkc::client::core::Delivery::Numbered(Sequence(number));
-        dead.call(dkc::client::core::Op::Increment { batch, want_values: false, delivery }).expect("counted");
-    }
-}
-
-#[test]
-fn a_session_counts_input_once_even_if_older_versions_parsed_it_differently() {
-    let text = format!("{}{}", "a\n".repeat(5_000), "a\r\nb\r\n\r\n".repeat(5_000));
-    let counted = "a\t10000\nb\t5000\n";
-    for begun in [&[][..], &[(&b"a"[..], 4_096, 1)]] {
-        let server = Server::start();
-        let endpoint = server.endpoint();
-        count_as_before(&endpoint, "job", begun);
-        for _ in 0..3 {
-            let output = dkc_with_input(&endpoint, &["count", "--session", "job"], text.as_bytes());
-            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-            assert_eq!(printed(&endpoint, &["get", "a", "b"]), counted);
-        }
-    }
-    // The old version has counted more than the first line that it reads differently.
-    let server = Server::start();
-    let endpoint = server.endpoint();
-    count_as_before(&endpoint, "job", &[(b"caf", 4_096, 1)]);
-    let words = "caf\u{e9} ".repeat(9_000);
-    let output = dkc_with_input(&endpoint, &["count", "--words", "--session", "job"], words.as_bytes());
-    assert_fails(&output, 4, "an earlier version of dkc");
-    assert_eq!(printed(&endpoint, &["get", "caf", "caf\u{e9}"]), "caf\t4096\ncaf\u{e9}\t0\n");
-}
-
-#[test]
-fn an_import_that_a_former_version_began_goes_on_as_it_began() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let file = folder.path().join("counts.csv");
-    let path = file.to_str().expect("text");
-    std::fs::write(&file, "C:\\x64,5\n").expect("written");
-    for (begun, expected) in [(&[][..], "C:\\\\x64\t5\n"), (&[(&b"C:d"[..], 1, 5)], "C:d\t5\n")] {
-        let server = Server::start();
-        let endpoint = server.endpoint();
-        count_as_before(&endpoint, "job", begun);
-        for _ in 0..2 {
-            let output = dkc(&endpoint, &["import", "--session", "job", path]);
-            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-            assert_eq!(printed(&endpoint, &["top"]), expected);
-        }
-    }
-}
-
 #[test]
 fn what_an_import_would_add_is_shown_without_a_server() {
     let text = b"key;count\r\n=1+1;5\r\n";
@@ -740,14 +672,13 @@ fn what_an_import_would_add_is_shown_without_a_server() {
 }
 
 #[test]
-fn spaces_at_the_end_of_lines_are_noted_or_left_out() {
+fn spaces_at_the_end_of_lines_are_kept_or_left_out() {
     let text = b"a\na \n  a\t\r\n   \nb\n";
     let server = Server::start();
     let endpoint = server.endpoint();
     let output = dkc_with_input(&endpoint, &["count"], text);
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && said.contains("5 lines counted"), "{said}");
-    assert!(said.contains("3 lines end with spaces, which belong to the key"), "{said}");
     assert_eq!(printed(&endpoint, &["get", "a", "a "]), "a\t1\na \t1\n");
     let server = Server::start();
     let endpoint = server.endpoint();

@@ -78,7 +78,7 @@ fn each_column_of_a_file_is_imported_once() {
     site.assert_counts("");
     site.assert_says(0, "import --key-column tea --count-column cups t.csv", "2 rows counted");
     site.assert_says(0, "import --key-column 1 --count-column 2 t.csv", "nothing was counted");
-    site.assert_says(0, "import --key-column tea --count-column grams t.csv", "2 rows counted");
+    site.assert_says(0, "import --add --key-column tea --count-column grams t.csv", "2 rows counted");
     site.assert_counts("sencha,264\nassam,86\n");
 }
 
@@ -131,19 +131,16 @@ fn a_file_that_was_imported_with_other_quoting_is_refused_until_that_is_undone()
     for session in ["", " --session s"] {
         let site = Site::with_files(&[("t.csv", log.as_bytes())]);
         let import = format!("import{session} --separator space --key-column 1 --count-column 6 t.csv");
-        site.assert_says(0, &import, "2 rows counted");
+        site.assert_says(1, &import, "use --format csv");
+        site.assert_says(0, &format!("{import} --no-quotes"), "2 rows counted");
         let said = site.pipe("", 4, &format!("{import} --format csv"));
-        assert!(
-            said.contains("took quotes for plain characters") && said.contains("import with --format text"),
-            "{said}"
-        );
         assert_eq!(said.contains("free the name to count all of it"), !session.is_empty(), "{said}");
         site.assert_counts("c,7\na,-5120\n");
 
         site.undo(&format!("{import} --format text"), &said);
-        site.assert_says(0, &format!("{import} --format csv"), "3 rows counted");
+        site.assert_says(0, &format!("{import} --format csv --add"), "3 rows counted");
         site.assert_counts("a,5400\nb,180\nc,2\n");
-        site.assert_says(4, &import, "took a quoted text for one column");
+        site.assert_says(4, &format!("{import} --no-quotes"), "undo it");
     }
 }
 
@@ -155,7 +152,7 @@ fn imports_that_need_the_same_subtraction_are_each_undone_as_often_as_needed() {
         let site = Site::with_files(&logs);
         site.pipe("", 0, "namespace create bill");
         let import = |file: &str, format: &str| {
-            format!("{scope}import --separator space --key-column 1 --count-column 4 {file} --format {format}")
+            format!("{scope}import --add --separator space --key-column 1 --count-column 4 {file} --format {format}")
         };
         for (file, _) in logs {
             site.pipe("", 0, &import(file, "text"));
@@ -173,9 +170,9 @@ fn imports_that_need_the_same_subtraction_are_each_undone_as_often_as_needed() {
 #[test]
 fn only_the_same_file_gets_the_advice_to_undo() {
     let site = Site::with_files(&[("t.csv", b"a ,1\n"), ("u.csv", b"b,1\n")]);
-    site.pipe("", 0, "import t.csv");
-    site.assert_says(4, "import --trim t.csv", "or other options, such as --trim");
-    site.pipe("", 0, "import --session s t.csv");
+    site.pipe("", 0, "import --no-trim t.csv");
+    site.assert_says(4, "import --trim t.csv", "or other options, such as --format, --trim");
+    site.pipe("", 0, "import --no-trim --session s t.csv");
     assert!(!site.pipe("", 4, "import --session s u.csv").contains("undo"));
 }
 
@@ -237,56 +234,21 @@ fn joined(first: &str, second: &str) -> [Vec<u8>; 3] {
 }
 
 #[test]
-fn a_byte_order_mark_inside_joined_files_causes_one_warning_and_changes_no_key() {
+fn the_byte_order_marks_of_joined_files_are_not_part_of_a_key() {
     let site = Site::with_files(&[]);
     let mut runs = 0;
     for (command, first, second) in [
-        ("import", "acme,5\n", "acme,7\n\u{feff}bolt,1\n"),
-        ("import", "\"acme\",5\n", "\"acme\",7\n"),
-        ("import --key-column 2 --key-column 1 --count-column 3", "acme,eu,5\n", "acme,eu,7\n"),
-        ("count", "acme\n", "acme\n\u{feff}bolt\n"),
+        ("import", "acme,5\n", "acme,7\n"),
+        ("import", "key,count\n\"acme\",5\n", "key,count\n\"acme\",7\n"),
+        ("count", "acme\n", "acme\n"),
         ("count --field 1 --no-header", "\"acme\",5\n", "\"acme\",7\n"),
-        ("count --field plan", "\"customer\",plan\n", "\"customer\",plan\nacme,pro\n"),
+        ("count --field customer", "\"customer\",plan\n", "\"customer\",plan\nacme,pro\n"),
     ] {
         for content in joined(first, second) {
             fs::write(site.folder.path().join("all.csv"), content).expect("written");
             runs += 1;
-            let said = site.pipe("", 0, &format!("{command} --session run-{runs} all.csv"));
-            let warnings: Vec<_> = said.lines().filter(|line| line.contains("byte order mark")).collect();
-            assert!(matches!(warnings[..], [one] if one.contains("line 2: ") && one.contains("joined")), "{said}");
+            site.pipe("", 0, &format!("{command} --session run-{runs} all.csv"));
         }
     }
-    assert_eq!(site.pipe("", 0, "get \u{feff}acme"), "24\n");
-}
-
-#[test]
-fn the_error_for_the_header_of_a_joined_file_names_the_byte_order_mark() {
-    let said =
-        Site::with_files(&[]).pipe(&"\u{feff}key,count\nacme,5\n".repeat(2), 1, "import --dry-run --format csv -");
-    assert!(said.contains("line 3, which begins with a byte order mark"), "{said}");
-}
-
-#[test]
-fn only_a_raw_byte_order_mark_at_the_start_of_a_key_causes_a_warning() {
-    let site = Site::with_files(&[]);
-    for (command, text, warns) in [
-        ("import --dry-run --format csv -", "\u{feff}acme,5\n\\xef\\xbb\\xbfacme,7\nac\u{feff}me,1\n", false),
-        ("import --dry-run -", "      1 acme\n      1 \u{feff}acme\n", true),
-        ("import --dry-run -", "{\"key\":\"\\ufeffacme\",\"count\":1}\n", false),
-        ("import --dry-run -", "{\"key\":\"\u{feff}acme\",\"count\":1}\n", true),
-        (
-            "import --dry-run --format json -",
-            "[{\"key\":\"a\u{feff}\",\"count\":1},{\"key\":\"\\ufeffa\",\"count\":1}]",
-            false,
-        ),
-        ("import --dry-run --format json -", "[{\"key\":\"\u{feff}acme\",\"count\":1}]", true),
-        ("count", "\u{feff}acme\nac\u{feff}me\n", false),
-        ("count --skip-lines 2", "acme\n\u{feff}acme\nbolt\n", false),
-        ("count --words", "acme\n\u{feff}acme\n", false),
-        ("count --field key", "{\"key\":\"\\ufeffacme\"}\n", false),
-        ("count --field key", "{\"key\":\"\u{feff}acme\"}\n", true),
-    ] {
-        let said = site.pipe(text, 0, command);
-        assert_eq!(said.contains("byte order mark"), warns, "{command}: {text:?}: {said}");
-    }
+    site.assert_counts("acme,87\n");
 }

@@ -407,18 +407,17 @@ fn a_second_signal_ends_at_once() {
 }
 
 #[test]
-fn an_import_from_a_pipe_that_is_stopped_goes_on_when_it_is_run_again() {
+fn an_import_from_a_pipe_that_is_stopped_has_counted_nothing() {
     let server = Server::start();
     let args = ["import", "--session", "job", "-"];
     let mut run = Run::start(&server, &args);
     let rows = |rows: std::ops::Range<u64>| rows.map(|row| format!("key {row}\t2\n")).collect::<String>();
-    run.write(&rows(0..5_000));
-    run.write("key 5000\t1");
-    wait_for_count(&mut client(&server), "key 4095", 2);
+    // This is more than a pipe holds, so `dkc` is reading when the write ends.
+    run.write(&rows(0..100_000));
     run.send(Signal::INT);
     let (code, said) = run.end();
     assert_eq!(code, Some(130), "{said}");
-    assert!(said.contains("run it again to resume"), "{said}");
+    assert!(said.contains("nothing was counted"), "{said}");
     let mut run = Run::start(&server, &args);
     run.write(&rows(0..6_000));
     drop(run.child.stdin.take());

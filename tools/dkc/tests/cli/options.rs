@@ -63,7 +63,7 @@ const COMMANDS: &[(&str, &str, Effect, Prints)] = &[
     ("count", "lines", Changes, Nothing),
     ("export", "", Reads, Results),
     ("export", "--all folder", Succeeds, Nothing),
-    ("import", "counts.csv", Changes, Nothing),
+    ("import", "--add counts.csv", Changes, Nothing),
     ("import", "--dry-run counts.csv", Succeeds, Results),
     ("backup", "night.dkc", Succeeds, Nothing),
     ("restore", "--add night.dkc", Changes, Nothing),
@@ -327,7 +327,7 @@ fn an_import_of_all_namespaces_adds_nothing_outside_the_selection() {
     assert_eq!(site.state(), before);
     site.printed("", "delete k\nnamespace clear plain\nexport --all days");
     assert_eq!(site.run(Mode::Arguments, "-n daily --at 1d", "import --all days").code, Some(2));
-    assert_eq!(site.printed("-n daily", "import --all days\nget k"), "666\n");
+    assert_eq!(site.printed("-n daily", "import --all --add days\nget k"), "666\n");
 }
 
 #[test]
@@ -353,7 +353,7 @@ fn an_export_of_all_namespaces_says_that_it_ignores_the_selection() {
 fn an_imported_file_does_not_count_again_when_its_quotes_are_read() {
     let site = Site::start(1);
     site.write("notes", "\"my note\" page views\n\"very hot\" k 5\n");
-    let import = "import --separator space --key-column page --count-column views notes";
+    let import = "import --add --separator space --key-column page --count-column views notes";
     assert_eq!(site.printed("", &format!("{import}\n{import} --format csv\nget k")), "116\n");
 }
 
@@ -361,7 +361,7 @@ fn an_imported_file_does_not_count_again_when_its_quotes_are_read() {
 fn an_imported_file_does_not_count_again_with_trim() {
     let site = Site::start(1);
     site.write("padded.csv", "k ,9\n");
-    site.printed("", "import counts.csv\nimport --trim counts.csv\nimport padded.csv");
+    site.printed("", "import --add counts.csv\nimport --trim counts.csv\nimport --no-trim padded.csv");
     assert_eq!(site.run(Mode::Arguments, "", "import --trim padded.csv").code, Some(4));
     assert_eq!(site.printed("", "get k"), "116\n");
 }

@@ -3,7 +3,6 @@
 
 use super::Requests;
 use super::blocks::{self, BlockAction, Blocks, Digest, EarlierRuns};
-use crate::args::FileFormat;
 use crate::input::sink::{
     ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS, Sink, Stopped, WINDOW, push_row,
 };
@@ -228,10 +227,6 @@ impl Sink for Tracked<'_> {
 
     fn select_columns(&mut self, identity: &str) {
         self.blocks.select_columns(identity);
-    }
-
-    fn note_other_format(&mut self, format: FileFormat) {
-        self.requests.outcome.other_format = Some(format);
     }
 
     fn begin_line(&mut self, line: InputPosition) {

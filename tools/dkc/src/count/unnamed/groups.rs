@@ -10,7 +10,7 @@
 //!
 //! The results before that point are reported. After it, nothing was counted, and nothing ever will be.
 
-use crate::input::key_reader::ReadState;
+use crate::input::progress::ReadState;
 use dkc::client::blocking::Tally;
 use std::collections::VecDeque;
 
@@ -101,7 +101,7 @@ fn add(sum: &mut Tally, tally: Tally) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::input::key_reader::KeyCounts;
+    use crate::input::progress::KeyCounts;
     use proptest::prelude::*;
     use proptest::sample::Index;
 

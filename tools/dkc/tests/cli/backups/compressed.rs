@@ -57,7 +57,7 @@ fn other_content_and_another_session_still_count() {
     fs::write(site.path("a.gz"), gzip(b"acme,650\n", 1)).unwrap();
     fs::write(site.path("b.gz"), gzip(b"acme,651\n", 1)).unwrap();
     fs::write(site.path("twice.gz"), gzip(&gzip(b"acme,1\n", 1), 1)).unwrap();
-    site.run_all(&["import a.gz", "import b.gz", "import --session tuesday a.gz"]);
+    site.run_all(&["import a.gz", "import --add b.gz", "import --session tuesday a.gz"]);
     site.assert_says(1, "import twice.gz", "compressed twice");
     assert_eq!(site.printed("get acme"), "1951\n");
 }
@@ -91,7 +91,8 @@ fn an_unfinished_import_resumes_from_the_compressed_file_in_its_period() {
         assert_eq!([site.printed("-n daily --at 1d list"), site.printed("-n daily list")], ["key\t5000\n", ""]);
 
         // A new period has the new name.
-        site.assert_says(0, "-n daily import rows.csv.gz", "already imported into the period since 2020-06-15");
+        site.assert_says(4, "-n daily import rows.csv.gz", "already imported into the period since 2020-06-15");
+        site.printed("-n daily --at 2020-06-16 import rows.csv.gz");
         site.assert_says(0, "-n daily import rows.csv", NOTE);
         assert_eq!(site.printed("-n daily list"), "key\t5000\n");
     }

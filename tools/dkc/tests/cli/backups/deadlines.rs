@@ -102,7 +102,7 @@ fn only_json_exports_have_deadlines_and_others_say_so() {
     assert_eq!(site.printed("-o json import --dry-run all.json"), fs::read_to_string(&file).unwrap());
 
     let to = Site::later();
-    to.run_all(&["set long 10", "set short 10 --ttl 5h", &format!("import {file}")]);
+    to.run_all(&["set long 10", "set short 10 --ttl 5h", &format!("import --add {file}")]);
     assert_eq!(to.printed("list --sorted"), "long\t12\nplain\t3\nshort\t10\n", "an expired row adds nothing");
     assert_eq!(to.printed("ttl long"), "never\n", "a key that exists gets no deadline");
     to.assert_ttl("short", 5 * HOUR);
@@ -150,7 +150,7 @@ fn a_namespace_with_periods_refuses_deadlines_and_does_not_advise_to_resume() {
     site.printed("namespace create usage --every month");
     let last = "{\"key\":\"b\",\"count\":1,\"expires_at_millis\":4000000000000}\n";
     fs::write(site.path("rows.json"), "{\"key\":\"a\",\"count\":1}\n".repeat(5_000) + last).unwrap();
-    site.assert_says(4, "-n usage import rows.json", "nothing was counted: keys cannot have a TTL");
+    site.assert_says(4, "-n usage import rows.json", "nothing was counted: refused: keys cannot have a TTL");
     assert_eq!([site.printed("-n usage list"), site.printed("session list")], ["", ""]);
     site.printed("backup --strict b");
 
@@ -162,7 +162,10 @@ fn a_namespace_with_periods_refuses_deadlines_and_does_not_advise_to_resume() {
     let output = site.command("-n usage import --session job -").stdin(input).output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(4), "{said}");
-    assert!(said.contains("dkc session forget 'job in namespace 1'") && !said.contains("run it again"), "{said}");
+    assert!(
+        said.contains("nothing was counted: refused: keys cannot have a TTL") && !said.contains("run it again"),
+        "{said}"
+    );
 }
 
 #[test]

@@ -149,12 +149,12 @@ fn an_import_resumes_in_the_period_where_it_began() {
     assert_eq!(site.printed("-n daily --at 1d list"), "key\t5000\n");
     assert_eq!(site.printed("-n daily list"), "");
     // Once it is complete, the file can be imported into another period.
-    site.printed("-n daily import rows.csv");
+    site.printed("-n daily --at 2020-06-16 import rows.csv");
     assert_eq!(site.printed("-n daily list"), "key\t5000\n");
 }
 
 #[test]
-fn an_import_that_was_finished_in_an_earlier_period_says_so_and_counts_again() {
+fn an_import_that_was_finished_in_an_earlier_period_needs_a_date() {
     const NOTE: &str = "already imported into the period since";
     // The last one has no earlier period left.
     for (keep, at, first_day, days) in [(3, "", 15, 1), (3, " --at 1d", 14, 1), (1, "", 15, 5)] {
@@ -167,9 +167,15 @@ fn an_import_that_was_finished_in_an_earlier_period_says_so_and_counts_again() {
         assert!(is_quiet("bill.csv") && is_quiet("bill.csv") && is_quiet("--session job other.csv"));
 
         site.server.set_time(UnixSeconds(START + days * DAY));
-        let said = import("bill.csv");
-        let note = said.lines().next().expect("a message");
-        assert!(note.contains(&format!("{NOTE} 2020-06-{first_day}")) && note.contains("--session"), "{said}");
+        for add in ["", "--add "] {
+            let (_, said) = site.run(4, &format!("-n bill{at} import {add}bill.csv"));
+            assert!(
+                said.contains(&format!("{NOTE} 2020-06-{first_day}")) && said.contains("use --at 2020-06-"),
+                "{said}"
+            );
+        }
+        assert_eq!(site.printed(&format!("-n bill{at} list")), "");
+        site.printed(&format!("-n bill --at 2020-06-{} import bill.csv", first_day + days));
         assert!(is_quiet("bill.csv") && is_quiet("--session job other.csv"), "they count nothing");
         assert_eq!(site.printed(&format!("-n bill{at} list")), "acme\t650\n");
 

@@ -1,4 +1,4 @@
-//! Tests moving counts from databases: the notes for their files, and the results of following the advice.
+//! Tests moving counts from databases: the errors for their files, and the results of following the advice.
 
 mod real;
 mod servers;
@@ -32,7 +32,7 @@ fn advised_options(said: &str) -> Option<&str> {
 }
 
 #[test]
-fn the_advice_of_a_note_gives_the_correct_counts() {
+fn the_advice_of_a_refusal_gives_the_correct_counts() {
     for (file, text, expected) in [
         (
             "t.csv",
@@ -45,60 +45,38 @@ fn the_advice_of_a_note_gives_the_correct_counts() {
         ("t.csv", "item,n\nout\\x64,4\nlib\\x86,2\n", &[(r"out\x64", 4), (r"lib\x86", 2)]),
     ] {
         let site = Site::with_files(&[(file, text.as_bytes())]);
-        let said = site.pipe("", 0, &format!("import --dry-run {file}"));
-        assert_eq!(said.lines().filter(|line| line.contains("; if ")).count(), 1, "{said}");
-        let advised = format!("import {} {file}", advised_options(&said).expect("advice"));
-        assert_eq!(counts_in(&site.pipe("", 0, &format!("{advised} --dry-run -o json"))), counts(expected));
-
-        // After a real import, the advised one is refused until the first is undone.
-        let first = format!("import {file}");
-        site.pipe("", 0, &first);
-        site.undo(&first, &site.pipe("", 4, &advised));
-        site.pipe("", 0, &advised);
-        site.assert_says(0, &advised, "nothing was counted");
+        let said = site.pipe("", 1, &format!("import {file}"));
+        let option = if text.starts_with("item") { "--plain" } else { advised_options(&said).expect("advice") };
+        assert!(said.contains(&format!("use {option}")), "{said}");
+        site.pipe("", 0, &format!("import {option} --key-column 1 {file}"));
         assert_eq!(counts_in(&site.pipe("", 0, "list -o json")), counts(expected));
     }
 }
 
 #[test]
-fn text_that_no_option_can_read_gets_the_advice_to_export_json() {
-    let site = Site::with_files(&[]);
-    for text in
-        ["\"Til dawn|4\nbolt|2\npipe 3\"|9\n", "item,n\n\"Til dawn,4\nbolt,2\npipe 3\",9\n", "\"Low\" remastered|4\n"]
-    {
-        let said = site.pipe(text, 0, "import --dry-run -");
-        assert_eq!(said.matches("like psql -At and sqlite3, export the data as JSON").count(), 1, "{said}");
-        assert!(said.contains("undo that import first") && !said.contains("--unescape"), "{said}");
-    }
-}
-
-#[test]
-fn a_new_export_is_exact_after_the_first_import_is_subtracted() {
-    let json = br#"{"key":"\"Low\" remastered","count":4}"#;
-    let site = Site::with_files(&[("t", b"\"Low\" remastered|4\n"), ("t.json", json)]);
-    site.assert_says(0, "import t", "export the data as JSON");
-
-    let said = site.pipe("", 0, "import --dry-run -o text t");
-    let rows = said.lines().filter(|line| line.contains('\t')).map(|line| line.replace('\t', "\t-") + "\n");
-    site.pipe(&rows.collect::<String>(), 0, "import --session undo -");
-    site.pipe("", 0, "import t.json");
-    assert_eq!(counts_in(&site.pipe("", 0, "list -o json")), counts(&[("\"Low\" remastered", 4)]));
+fn quotes_that_a_database_has_not_escaped_get_the_advice_to_export_json() {
+    let said = Site::with_files(&[]).pipe("\"Low\" remastered|4\n", 1, "import --dry-run -");
+    assert!(
+        said.contains("like psql -At and sqlite3, export the data as JSON") && !said.contains("--unescape"),
+        "{said}"
+    );
 }
 
 #[test]
 fn the_advice_for_a_table_with_row_names_gives_all_rows() {
     let site = Site::with_files(&[]);
     let import = "import --dry-run -o json --format csv --key-column 2 --count-column 3 -";
-    let rows = "\"1\" \"bolt\" 4\n\"2\" \"nut\" 9\n";
-    let said = site.pipe(&format!("\"item\" \"n\"\n{rows}"), 0, &format!("{import} --header"));
-    assert!(said.contains("delete line 1 and omit --header"), "{said}");
-    assert_eq!(counts_in(&site.pipe(rows, 0, import)), counts(&[("bolt", 4), ("nut", 9)]));
+    let text = "\"item\" \"n\"\n\"1\" \"bolt\" 4\n\"2\" \"nut\" 9\n";
+    let said = site.pipe(text, 1, &format!("{import} --header"));
+    assert!(said.contains("use --skip-lines 1 --no-header"), "{said}");
+    let printed = site.pipe(text, 0, &format!("{import} --skip-lines 1 --no-header"));
+    assert_eq!(counts_in(&printed), counts(&[("bolt", 4), ("nut", 9)]));
 }
 
 #[test]
 fn the_option_adds_nothing_to_an_import_that_was_correct() {
     let site = Site::with_files(&[("t.tsv", b"SALES\\\\kim\t4\n")]);
-    site.assert_says(0, "import t.tsv", "if backslashes are plain characters in this file, use --plain");
+    site.assert_says(0, "import t.tsv", "1 row counted");
     site.assert_says(0, "import --unescape t.tsv", "nothing was counted");
     assert_eq!(counts_in(&site.pipe("", 0, "list -o json")), counts(&[(r"SALES\kim", 4)]));
     site.assert_says(2, "import --unescape --plain t.tsv", "cannot be used with");
@@ -107,15 +85,16 @@ fn the_option_adds_nothing_to_an_import_that_was_correct() {
 #[test]
 fn a_pipe_that_is_read_again_with_the_option_gets_the_steps_to_undo() {
     let site = Site::with_files(&[]);
-    site.pipe("a\\tb\t4\n", 0, "import --session s -");
+    site.pipe("a\\tb\t4\n", 0, "import --session s --plain -");
     let said = site.pipe("a\\tb\t4\n", 4, "import --session s --unescape -");
     assert!(said.contains("if the input is the same") && said.contains("undo.tsv"), "{said}");
 }
 
 #[test]
-fn count_notes_escapes_and_repeats_the_option_for_the_rest() {
+fn count_refuses_escapes_and_repeats_the_option_for_the_rest() {
     let site = Site::with_files(&[("t.tsv", b"SALES\\\\kim\t4\n")]);
-    site.assert_says(0, "count --session first --field 1 t.tsv", "use --unescape");
+    site.assert_says(1, "count --session first --field 1 t.tsv", "use --unescape");
+    site.pipe("", 0, "count --session first --field 1 --plain t.tsv");
     site.assert_says(4, "count --session first --field 1 --unescape t.tsv", "another input");
 
     for (session, field, rest) in [("fields", "--field=1 ", "\t1"), ("lines", "", "")] {

@@ -111,7 +111,7 @@ impl Source {
     }
 }
 
-/// The options that the notes and errors of dry runs lead to. `None` if they advise the manual's export as JSON.
+/// The options that the errors of dry runs lead to. `None` if they advise the manual's export as JSON.
 fn follow_advice(site: &Site, file: &str, backslashes: Backslashes) -> Option<String> {
     let mut options = String::new();
     loop {
@@ -127,7 +127,8 @@ fn follow_advice(site: &Site, file: &str, backslashes: Backslashes) -> Option<St
         };
         let for_nulls = [("with --key-column", "--key-column 1"), ("with --count-column", "--count-column 2")];
         let for_nulls = for_nulls.into_iter().find(|(words, _)| said.contains(&format!("{words}, such rows")));
-        match for_backslashes.or(for_nulls.map(|(_, option)| option)) {
+        let for_spaces = said.contains("use --no-trim").then_some("--no-trim");
+        match for_backslashes.or(for_nulls.map(|(_, option)| option)).or(for_spaces) {
             Some(option) => {
                 assert!(!options.contains(option), "{option} is advised again: {said}");
                 options += &format!("{option} ");

@@ -161,11 +161,11 @@ fn the_advice_for_other_rules_of_a_zone_keeps_all_counts() {
     let temporary = Cluster::in_november();
     temporary.ok(&format!("restore {path}/backup"));
     temporary.ok(&format!("-n=a --at 2026-11-01 export {path}/one.csv"));
-    restored.ok(&format!("-n=a --at 2026-11-01 import {path}/one.csv"));
+    restored.ok(&format!("-n=a --at 2026-11-01 import --add {path}/one.csv"));
 
     for part in [why, "`dkc -n=a --at 2026-11-01 import 1.csv`"] {
         imported.fails(1, &format!("import --all {path}/all"), part);
     }
-    imported.ok(&format!("-n=a --at 2026-11-01 import {path}/all/1.csv"));
+    imported.ok(&format!("-n=a --at 2026-11-01 import --add {path}/all/1.csv"));
     assert_eq!([restored, imported].map(|target| target.ok("-n a get k")), ["7\n"; 2]);
 }
