@@ -5,6 +5,9 @@
 //! unfinished. A restore of missing keys is idempotent by itself. So each run forgets the name first, and looks at
 //! every key again.
 //!
+//! Other files or another part make another name. So each restore also leaves a record of the keys that it covers, and
+//! `--add` refuses these.
+//!
 //! | file | what it does |
 //! |---|---|
 //! | `part` | says what the options select |
@@ -12,7 +15,9 @@
 //! | `target` | checks and prepares the cluster |
 //! | `known_ids` | finds event ids in the cluster that would hide later events |
 //! | `names` | makes the name of the session, and translates the names in the backup |
-//! | `earlier` | finds earlier restores, and refuses to add their counts again |
+//! | `earlier` | finds the sessions of other restores, and refuses to run beside them |
+//! | `records`, `recorder` | read and write the records of the keys that restores have covered |
+//! | `compare` | finds the keys that an earlier restore has applied or skipped, or that are gone again |
 //! | `sender` | sends blocks as numbered increments |
 //! | `event_ids` | sends the event ids of the keys that were restored |
 //! | `history` | restores the event ids of keys that are gone, and what namespaces have forgotten |
@@ -20,12 +25,15 @@
 //! | `cluster` | restores settings, memory quotas and users |
 
 mod cluster;
+mod compare;
 mod earlier;
 mod event_ids;
 mod history;
 mod known_ids;
 mod names;
 mod part;
+mod recorder;
+mod records;
 mod sender;
 mod sources;
 mod tally;
@@ -46,6 +54,7 @@ use dkc::client::{ClientError, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::SessionId;
 use dkc::types::limits::SESSIONS_LISTED_MAX;
+use dkc::types::namespace::PartScope;
 use dkc::types::plural::counted;
 use dkc::types::session::NamedState;
 use dkc::wire::calls::backups::{ResetWindows, RestoreNames};
@@ -54,11 +63,15 @@ use event_ids::IdSender;
 use indicatif::HumanCount;
 use indicatif::HumanDuration;
 use part::Part;
+use recorder::Recorder;
+use records::{ALL_PERIODS, Head, Records};
 use sender::Sender;
 use sources::Sources;
+use std::collections::BTreeSet;
 use std::time::Instant;
 use tally::{Mode, Tally};
 use target::Target;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Restores files. Returns the exit code.
 ///
@@ -71,11 +84,18 @@ pub(crate) fn run(client: &mut Client, args: &RestoreArgs) -> anyhow::Result<u8>
     let sources = Sources::choose(&files, &summaries, args.prefer).context(UNCHANGED)?;
     let part = Part::new(args, &sources.selection).context(UNCHANGED)?;
     sources.report(args.partial).context(UNCHANGED)?;
-    let tally = Tally::new(args).context(UNCHANGED)?;
-    let restore = Restore { args, mode: Mode::of(args), sources, part };
+    let mut tally = Tally::new(args).context(UNCHANGED)?;
+    let mut restore = Restore { args, mode: Mode::of(args), sources, part };
     in_scope(client, Scope::default(), |client| {
-        let Some(Prepared { name, target, ids }) = restore.prepare(client).context(UNCHANGED)? else { return Ok(0) };
+        let Prepared { name, target, ids, earlier, state } = restore.prepare(client).context(UNCHANGED)?;
+        if state == Some(NamedState::Complete) {
+            return restore.report_finished(client, &name, target, &earlier, &mut tally).context(UNCHANGED);
+        }
         let mut sender = Sender::open(client, &name, target, tally, ids)?;
+        if state.is_none() {
+            earlier.check_none_came_between(client, &name, restore.mode).context(UNCHANGED)?;
+        }
+        sender.recorder = Some(restore.recorder(&name, &sender, &restore.records(&earlier)));
         let interrupt = Interrupt::listen()?;
         interrupt.stop_calls(client);
         let result = restore.apply(client, &mut sender, &interrupt, started);
@@ -102,6 +122,9 @@ struct Prepared {
     target: Target,
     /// `None` if no event ids are restored.
     ids: Option<IdSender>,
+    earlier: Earlier,
+    /// The state of the session. `None` if the restore is new, or begins again.
+    state: Option<NamedState>,
 }
 
 impl Restore<'_> {
@@ -111,6 +134,41 @@ impl Restore<'_> {
             return None;
         }
         self.sources.selection.catalog.map(|(_, catalog)| catalog)
+    }
+
+    /// The tables in the files that are not outdated.
+    fn tables(&self) -> impl Iterator<Item = PartScope> {
+        self.sources.summaries.iter().enumerate().flat_map(move |(file, summary)| {
+            let tables = summary.tables.keys().filter(move |table| self.sources.selection.includes(file, **table));
+            tables.map(|table| table.scope)
+        })
+    }
+
+    fn files_hash(&self) -> u64 {
+        names::hash_files(self.sources.summaries, self.sources.preference).digest()
+    }
+
+    fn records(&self, earlier: &Earlier) -> Records {
+        Records::concerning(earlier.record_names(), self.sources.summaries)
+    }
+
+    /// Continues the record of an interrupted restore, or prepares a new one.
+    fn recorder(&self, name: &str, sender: &Sender, records: &Records) -> Recorder {
+        let prefix = self.part.prefix.as_deref().unwrap_or_default();
+        let head = Head {
+            cluster: self.sources.summaries.first().map_or(0, |file| records::cluster_hash(file.header.cluster)),
+            files: self.files_hash(),
+            job: names::job(name),
+            prefix_bytes: prefix.len() as u64,
+            prefix_hash: xxh3_64(prefix),
+            period: sender.target.period.unwrap_or(ALL_PERIODS),
+        };
+        let run = records.run_of(head.job).filter(|_| sender.continues()).unwrap_or_else(|| records.next_run());
+        let keys = self.part.keys.iter().map(|key| records::key_hash(ALL_PERIODS, key)).collect();
+        let namespaces = self.tables().filter_map(|table| Some(sender.target.scope(table)?.namespace));
+        let mut recorder = Recorder::new(run, head, keys, namespaces);
+        recorder.skipped = records.with_skipped_keys().filter(|(id, ..)| id.run == run).map(|(.., keys)| keys).sum();
+        recorder
     }
 
     /// Checks what a new restore would take from the files. One that has begun has to keep its options.
@@ -138,6 +196,9 @@ impl Restore<'_> {
         if self.mode == Mode::Empty && !is_created {
             target.check_empty(client, &self.part)?;
         }
+        if self.args.add_skipped {
+            return Ok(());
+        }
         if self.mode != Mode::Empty || !is_created {
             return known_ids::check(client, &self.part, target, self.mode);
         }
@@ -150,8 +211,8 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Checks the cluster, and creates the namespaces. Returns `None` if the restore has finished before.
-    fn prepare(&self, client: &mut Client) -> anyhow::Result<Option<Prepared>> {
+    /// Checks the cluster, and creates the namespaces.
+    fn prepare(&mut self, client: &mut Client) -> anyhow::Result<Prepared> {
         // It changes nothing, but needs the permission that later requests need.
         client.call(RestoreNames { session: SessionId::NONE, names: Vec::new() })?;
         let ids = self.sources.has_ids(&self.part).then(|| IdSender::new(client)).transpose()?;
@@ -162,16 +223,23 @@ impl Restore<'_> {
             earlier.check_none_is_adding()?;
         }
         let (mut target, is_created) = self.target(client)?;
-        let name_with =
-            |preference| names::of_restore(self.sources.summaries, preference, &self.part, &target, self.mode);
-        let name = name_with(self.sources.preference);
+        let records = self.records(&earlier);
+        let skipping_runs = self.skipping_runs(&target, &records);
+        let name_with = |restore: &Restore<'_>, preference| {
+            let files = names::hash_files(restore.sources.summaries, preference);
+            names::of_restore(files, &restore.part, &target, restore.mode, skipping_runs.as_ref())
+        };
+        let name = name_with(self, self.sources.preference);
         if self.mode == Mode::Missing && ids.is_some() {
             earlier.check_none_lacks_ids(&name)?;
         }
-        let forget = earlier::forget_command(&name);
         let mut state = earlier.state(&name);
         if state.is_none() && self.mode != Mode::Missing {
-            earlier.check_no_preference_has_run(name_with)?;
+            earlier.check_no_preference_has_run(|preference| name_with(self, preference))?;
+        }
+        if self.args.add_skipped {
+            let others = self.records(&earlier).without_job(names::job(&name));
+            self.part.skipped = Some(self.find_skipped(&target, &others)?);
         }
 
         // Decide whether this run begins again, resumes, or has nothing to do. Without a `state`, it is a new restore.
@@ -189,16 +257,13 @@ impl Restore<'_> {
             state = None;
         }
         if state == Some(NamedState::Complete) {
-            warn(&format!(
-                "this restore has finished before, so nothing was added; --missing restores keys that were deleted \
-                 since; to repeat all of it, first run {forget}"
-            ));
-            return Ok(None);
+            return Ok(Prepared { name, target, ids, earlier, state });
         }
         if state == Some(NamedState::Expired) {
             let text = format!(
-                "this restore was interrupted too long ago to resume; {}, run {forget}, and begin again",
-                earlier::UNDO_ADVICE
+                "this restore was interrupted too long ago to resume; {}, run {}, and begin again",
+                earlier::UNDO_ADVICE,
+                earlier::forget_command(&name)
             );
             return Err(ClientError::Refused { code: ErrorCode::SessionExpired, text }.into());
         }
@@ -209,15 +274,14 @@ impl Restore<'_> {
         target.check_settings(&self.part)?;
         // A restore that resumes has added keys and ids itself, so only a new one checks for those.
         if state.is_none() {
+            earlier.check_none_overlaps(&name, self.mode)?;
             self.check_sources(target.period)?;
             self.check_contents(client, &target, is_created)?;
+            self.check_additions(client, &target, &records, ids.as_ref())?;
         }
 
         target.create_namespaces(client, &self.part)?;
-        let tables = self.sources.summaries.iter().enumerate().flat_map(|(file, summary)| {
-            summary.tables.keys().filter(move |table| self.sources.selection.includes(file, **table))
-        });
-        target.check_periods(client, &self.part, tables.map(|table| table.scope), self.args)?;
+        target.check_periods(client, &self.part, self.tables(), self.args)?;
 
         // The earlier session is forgotten only after all checks have passed.
         if begins_again {
@@ -228,7 +292,55 @@ impl Restore<'_> {
             }
             client.call(Op::ForgetSession { name: name.clone().into() })?;
         }
-        Ok(Some(Prepared { name, target, ids }))
+        recorder::forget(client, records.orphans)?;
+        Ok(Prepared { name, target, ids, earlier, state })
+    }
+
+    /// With --add-skipped, the runs that have skipped keys of these files. After another such run, it is a new restore.
+    fn skipping_runs(&self, target: &Target, records: &Records) -> Option<BTreeSet<u64>> {
+        let (files, namespaces) = (self.files_hash(), target.ids());
+        let all = records.with_skipped_keys();
+        let own = all.filter(|(id, head, _)| head.files == files && namespaces.contains(&id.namespace));
+        self.args.add_skipped.then(|| own.map(|(id, ..)| id.run).collect())
+    }
+
+    /// Refuses a new restore that would add a count twice.
+    fn check_additions(
+        &self,
+        client: &mut Client,
+        target: &Target,
+        records: &Records,
+        ids: Option<&IdSender>,
+    ) -> anyhow::Result<()> {
+        match ids {
+            _ if self.args.add => self.check_none_applied(client, target, records),
+            Some(ids) if self.args.add_skipped => self.check_no_event_replayed(client, target, ids),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the result of a finished restore is still there, and is whole. Returns the exit code.
+    fn report_finished(
+        &self,
+        client: &mut Client,
+        name: &str,
+        mut target: Target,
+        earlier: &Earlier,
+        tally: &mut Tally,
+    ) -> anyhow::Result<u8> {
+        if self.args.partial {
+            target.check_periods(client, &self.part, self.tables(), self.args)?;
+        }
+        let (records, job) = (self.records(earlier), names::job(name));
+        let heads = records.heads().filter(|(_, head)| head.job == job).map(|(id, head)| id.head_name(head));
+        let names: Vec<_> = [name.to_owned()].into_iter().chain(heads).collect();
+        let forget = earlier::forget_commands(names.iter().map(String::as_str));
+        self.check_none_gone(client, &target, &forget)?;
+        let code = self.report_skipped(client, &target, &records, job, tally)?;
+        if code == 0 {
+            warn(&format!("this restore has finished before, so nothing was added; to repeat it, first run {forget}"));
+        }
+        Ok(code)
     }
 
     /// Sends the event ids of the last keys that an interrupted restore of missing keys has created. These keys exist
@@ -258,6 +370,8 @@ impl Restore<'_> {
             cluster::restore_settings(client, catalog.settings)?;
         }
 
+        sender.begin_record(client)?;
+
         // Names come first, so that a job that starts meanwhile does not count again.
         let names = if self.part.has_whole_namespaces() {
             names::translate(self.sources.selection.names(), &self.part, &sender.target)
@@ -275,7 +389,10 @@ impl Restore<'_> {
         sender.finish(client, sent)?;
         history::restore(client, &self.sources, &self.part, &sender.target, self.args.partial)?;
         sender.target.check_not_cleared(client)?;
-        sender.tally.save_skipped()?;
+        if self.mode == Mode::Missing {
+            sender.narrow_record(client)?;
+            sender.tally.save_skipped()?;
+        }
         if self.part.has_whole_namespaces() && self.mode == Mode::Empty {
             client.call(ResetWindows { namespaces: sender.target.ids() })?;
         }
@@ -291,14 +408,19 @@ impl Restore<'_> {
         sender.target.report_left_out();
         backups::warn_of_names_in_doubt(&names);
         let keys = counted(HumanCount(sender.tally.restored), "key");
-        let names = counted(HumanCount(names.len() as u64), "session name");
+        let jobs = names.iter().filter(|saved| !saved.name.starts_with(records::NAME_PREFIX.as_bytes()));
+        let names = counted(HumanCount(jobs.count() as u64), "session name");
         warn(&format!("{keys} and {names} restored in {}", HumanDuration(started.elapsed())));
-        if !sender.has_matched() && !self.part.is_everything() {
-            warn(&format!("nothing matched: the backup has no key{}", self.part.describe(&self.sources.selection)));
-        }
         if let Some(ids) = &sender.ids {
             ids.report();
         }
-        Ok(sender.tally.report())
+        let code = sender.tally.report();
+        if self.mode == Mode::Missing {
+            return Ok(code);
+        }
+        let has_skipped = sender.recorder.as_ref().is_some_and(|recorder| recorder.skipped > 0);
+        let records = if has_skipped { self.records(&Earlier::list(client)?) } else { Records::default() };
+        let job = names::job(&sender.name);
+        Ok(code.max(self.report_skipped(client, &sender.target, &records, job, &mut sender.tally)?))
     }
 }

@@ -46,13 +46,17 @@ pub struct RestoreArgs {
     /// Restore only the keys that do not exist, and leave the others unchanged. Safe to repeat
     #[arg(long, group = "mode")]
     pub missing: bool,
-    /// Write the keys that --missing skipped to FILE, as tab-separated lines: escaped key, count in the backup, current
-    /// count. FILE must not exist; `-` means standard output
-    #[arg(long, value_name = "FILE", requires = "missing", conflicts_with = "add")]
+    /// Write the keys that were skipped because they exist to FILE, as tab-separated lines: escaped key, count in the
+    /// backup, current count. FILE must not exist; `-` means standard output
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["add", "add_skipped"])]
     pub skipped: Option<PathBuf>,
-    /// Add to existing counts instead of refusing. This doubles the count of any key that was not lost
+    /// Add to existing counts instead of refusing. This doubles the count of any key that was not lost. Keys that an
+    /// earlier restore has covered are refused
     #[arg(long, group = "mode")]
     pub add: bool,
+    /// Add the saved counts of the keys that an earlier restore left out because clients had written them first
+    #[arg(long, group = "mode", conflicts_with = "keys")]
+    pub add_skipped: bool,
     /// Which source to use when the newest one has lost data and an older one is complete
     #[arg(long, value_name = "SOURCE", value_parser = preference())]
     pub prefer: Option<Prefer>,

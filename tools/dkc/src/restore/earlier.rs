@@ -2,13 +2,18 @@
 //! again.
 
 use super::names;
+use super::records;
+use super::tally::Mode;
 use super::target::refused;
 use crate::commands::session;
 use crate::output::shell;
 use anyhow::bail;
 use dkc::backup::Prefer;
 use dkc::client::blocking::Client;
-use dkc::types::session::{NamedSession, NamedState, RESTORE_NAME_PREFIX};
+use dkc::client::core::Op;
+use dkc::types::ids::NamespaceId;
+use dkc::types::session::{NamedSession, NamedState, RESTORE_NAME_PREFIX, namespace_of_session};
+use std::collections::BTreeSet;
 
 /// How to undo a restore. A deleted key keeps its event ids.
 pub(super) const UNDO_ADVICE: &str =
@@ -16,11 +21,61 @@ pub(super) const UNDO_ADVICE: &str =
 
 pub(super) struct Earlier {
     sessions: Vec<NamedSession>,
+    records: Vec<NamedSession>,
 }
 
 impl Earlier {
     pub(super) fn list(client: &mut Client) -> anyhow::Result<Earlier> {
-        Ok(Earlier { sessions: session::with_prefix(client, RESTORE_NAME_PREFIX.as_bytes())? })
+        // The names of sessions and those of records begin alike.
+        let mut sessions = session::with_prefix(client, RESTORE_NAME_PREFIX.trim_end_matches('-').as_bytes())?;
+        let records = sessions.extract_if(.., |one| one.name.starts_with(records::NAME_PREFIX.as_bytes())).collect();
+        sessions.retain(|one| one.name.starts_with(RESTORE_NAME_PREFIX.as_bytes()));
+        Ok(Earlier { sessions, records })
+    }
+
+    pub(super) fn record_names(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        self.records.iter().map(|record| &record.name[..])
+    }
+
+    /// Fails if another restore can still write to the same keys. Neither would know what the other has applied.
+    pub(super) fn check_none_overlaps(&self, own_name: &str, mode: Mode) -> anyhow::Result<()> {
+        let may_resume = |other: &&NamedSession| matches!(other.state, NamedState::Open | NamedState::Closed);
+        let Some(other) = self.overlapping(own_name, mode).find(may_resume) else { return Ok(()) };
+        bail!(refused(format!(
+            "another restore is unfinished, and may select the same keys; wait for it, resume it with its own command, \
+             or abandon it with {}",
+            forget_command(&String::from_utf8_lossy(&other.name))
+        )))
+    }
+
+    /// Gives up the session that a new restore has just opened, if another restore has begun since the checks. Of two
+    /// restores that begin together, at least one sees the other.
+    pub(super) fn check_none_came_between(
+        &self,
+        client: &mut Client,
+        own_name: &str,
+        mode: Mode,
+    ) -> anyhow::Result<()> {
+        let now = Earlier::list(client)?;
+        let records = |earlier: &'_ Earlier| -> BTreeSet<Vec<u8>> {
+            earlier.record_names().filter(|name| may_overlap(name, own_name)).map(<[u8]>::to_vec).collect()
+        };
+        let has_run = mode != Mode::Missing && !records(&now).is_subset(&records(self));
+        if has_run || now.check_none_overlaps(own_name, mode).is_err() {
+            client.call(Op::ForgetSession { name: own_name.into() })?;
+            bail!(refused(
+                "another restore has begun meanwhile; run this command again when it has finished".to_owned()
+            ));
+        }
+        Ok(())
+    }
+
+    /// The other restores that may select the same keys. Two with --missing do each other no harm.
+    fn overlapping(&self, own_name: &str, mode: Mode) -> impl Iterator<Item = &NamedSession> {
+        self.sessions.iter().filter(move |other| {
+            let are_missing = mode == Mode::Missing && names::is_of_missing_keys(&String::from_utf8_lossy(&other.name));
+            other.name != own_name.as_bytes() && !are_missing && may_overlap(&other.name, own_name)
+        })
     }
 
     pub(super) fn state(&self, name: &str) -> Option<NamedState> {
@@ -78,7 +133,18 @@ impl Earlier {
     }
 }
 
+/// A name without a namespace may be that of a full restore.
+fn may_overlap(name: &[u8], own_name: &str) -> bool {
+    let namespaces = [name, own_name.as_bytes()].map(namespace_of_session);
+    namespaces[0] == namespaces[1] || namespaces.contains(&NamespaceId::DEFAULT)
+}
+
 /// The command that forgets a session, for messages.
 pub(super) fn forget_command(name: &str) -> String {
-    format!("`dkc session forget {}`", shell::quote(name))
+    forget_commands([name].into_iter())
+}
+
+/// The same for several names.
+pub(super) fn forget_commands<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    format!("`dkc session forget {}`", names.map(shell::quote).collect::<Vec<_>>().join(" "))
 }

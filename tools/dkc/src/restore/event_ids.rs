@@ -13,7 +13,7 @@ use dkc::client::Namespace;
 use dkc::client::blocking::Client;
 use dkc::client::core::Answer;
 use dkc::types::event::EventVerdict;
-use dkc::types::ids::{KeyHash, UnixSeconds};
+use dkc::types::ids::{KeyHash, NamespaceId, UnixSeconds};
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::ROUND_REQUESTS_MAX;
 use dkc::types::namespace::TableKey;
@@ -56,11 +56,8 @@ impl IdSender {
     ) {
         let restored: BTreeSet<&[u8]> = restored.iter().collect();
         let rows = || block.rows().filter(|(key, _)| restored.contains(key));
-        for (key, ids) in rows().filter(|(key, _)| existing.contains(*key)) {
-            let hash = KeyHash::of(namespace.id.routing_seed(self.routing_seed), key);
-            let counted = ids.iter().filter(|id| id.verdict == EventVerdict::Counted);
-            self.summed.extend(counted.map(|id| (TableKey { namespace: namespace.id, period }, (hash, id.digest))));
-        }
+        let is_summed = |key: &[u8]| restored.contains(key) && existing.contains(key);
+        self.summed.extend(self.counted_events((namespace.id, period), block, is_summed));
 
         // Expired ids are sent, too. The clock of a new cluster may be wrong, and its sweeps wait until they can trust
         // it.
@@ -69,6 +66,34 @@ impl IdSender {
             self.expired += u64::from(u64::from(id.deadline) < self.start.0);
         });
         self.queue.push(namespace, period, ids);
+    }
+
+    /// How many of the events that a block has for these keys the cluster has counted.
+    pub(super) fn count_known(
+        &self,
+        client: &mut Client,
+        table: (NamespaceId, u64),
+        keys: &PackedKeys,
+        block: &IdBlock,
+    ) -> anyhow::Result<u64> {
+        let keys: BTreeSet<&[u8]> = keys.iter().collect();
+        count_known(client, self.counted_events(table, block, |key| keys.contains(key)))
+    }
+
+    /// The counted events of the wanted keys in a block, as the cluster would store them.
+    fn counted_events(
+        &self,
+        (namespace, period): (NamespaceId, u64),
+        block: &IdBlock,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Vec<(TableKey, IdPosition)> {
+        let mut events = Vec::new();
+        for (key, ids) in block.rows().filter(|(key, _)| is_wanted(key)) {
+            let hash = KeyHash::of(namespace.routing_seed(self.routing_seed), key);
+            let counted = ids.iter().filter(|id| id.verdict == EventVerdict::Counted);
+            events.extend(counted.map(|id| (TableKey { namespace, period }, (hash, id.digest))));
+        }
+        events
     }
 
     /// Restores the queued ids, and waits for all replies.

@@ -20,7 +20,8 @@ use dkc::client::Namespace;
 use dkc::types::ids::NamespaceId;
 use dkc::types::limits::SESSION_NAME_BYTES_MAX;
 use dkc::types::session::{RESTORE_NAME_PREFIX, SESSION_NAMESPACE_MARK, SESSION_SUCCESSOR_MARK, SavedName};
-use xxhash_rust::xxh3::Xxh3;
+use std::collections::BTreeSet;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 const AFTER: &str = " after ";
 /// Follows the hash in the name of a restore of missing keys.
@@ -30,16 +31,8 @@ const SUCCESSOR: &[u8] = SESSION_SUCCESSOR_MARK.as_bytes();
 /// How the names begin that `dkc` makes, and how many hexadecimal digits follow.
 const GENERATED: [(&str, usize); 2] = [("import-", 32), (RESTORE_NAME_PREFIX, 16)];
 
-/// The name of a restore's session. It has all that decides the content of its requests. Later versions must make the
-/// same names, or they would not resume.
-pub(super) fn of_restore(
-    files: &[Summary],
-    preference: Option<Prefer>,
-    part: &Part,
-    target: &Target,
-    mode: Mode,
-) -> String {
-    // The files and the selected keys go into a hash. The mode, period and namespace follow it as text.
+/// Hashes the sources of a restore.
+pub(super) fn hash_files(files: &[Summary], preference: Option<Prefer>) -> Xxh3 {
     let mut hasher = Xxh3::new();
     hasher.update(&(files.len() as u64).to_le_bytes());
     files.iter().for_each(|file| hasher.update(&file.totals.digest.to_le_bytes()));
@@ -47,6 +40,24 @@ pub(super) fn of_restore(
         Some(Prefer::Complete) => hasher.update(b"complete "),
         Some(Prefer::Newest) => hasher.update(b"newest "),
         None => {}
+    }
+    hasher
+}
+
+/// The name of a restore's session. It has all that decides the content of its requests. Later versions must make the
+/// same names, or they would not resume. `skipping_runs` are those whose skipped keys --add-skipped selects.
+pub(super) fn of_restore(
+    files: Xxh3,
+    part: &Part,
+    target: &Target,
+    mode: Mode,
+    skipping_runs: Option<&BTreeSet<u64>>,
+) -> String {
+    // The files and the selected keys go into a hash. The mode, period and namespace follow it as text.
+    let mut hasher = files;
+    if let Some(runs) = skipping_runs {
+        hasher.update(format!("skipped {} ", runs.len()).as_bytes());
+        runs.iter().for_each(|run| hasher.update(&run.to_le_bytes()));
     }
     for key in &part.keys {
         hasher.update(&[b"key ", &(key.len() as u64).to_le_bytes()[..], key].concat());
@@ -66,6 +77,11 @@ pub(super) fn of_restore(
         name += &ending(namespace, true);
     }
     name
+}
+
+/// How a record names the session of its restore.
+pub(super) fn job(name: &str) -> u64 {
+    xxh3_64(name.as_bytes())
 }
 
 /// Whether the restore with this session name has --missing.

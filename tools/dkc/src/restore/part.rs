@@ -1,5 +1,6 @@
 //! The part of a backup that the options select.
 
+use super::records::key_hash;
 use crate::args::{At, RestoreArgs, UsageError};
 use crate::output::keys::{self, escape};
 use anyhow::{Context, ensure};
@@ -23,6 +24,8 @@ pub(super) struct Part {
     pub(super) prefix: Option<Vec<u8>>,
     /// Only exactly these keys, if there are any.
     pub(super) keys: BTreeSet<Vec<u8>>,
+    /// With --add-skipped, only the keys with these namespaces and hashes, once they are known.
+    pub(super) skipped: Option<BTreeSet<(NamespaceId, u64)>>,
 }
 
 impl Part {
@@ -41,24 +44,27 @@ impl Part {
         let Some(name) = name else {
             ensure!(at.is_none(), UsageError("--at needs --namespace: only namespaces have periods".to_owned()));
             let namespaces = if prefix.is_none() && keys.is_empty() { all.cloned().collect() } else { Vec::new() };
-            return Ok(Part { has_default: true, namespaces, calendars, at, prefix, keys });
+            return Ok(Part { has_default: true, namespaces, calendars, at, prefix, keys, skipped: None });
         };
         let shown = escape(name.as_bytes());
         let namespace = all.into_iter().find(|namespace| namespace.name == name);
         let namespace = namespace
             .with_context(|| format!("the backup has no namespace {shown}; `dkc inspect backup` lists all"))?;
         ensure!(at.is_none() || namespace.periods.is_some(), "namespace {shown} has no periods, so --at does not fit");
-        Ok(Part { has_default: false, namespaces: vec![namespace.clone()], calendars, at, prefix, keys })
+        Ok(Part { has_default: false, namespaces: vec![namespace.clone()], calendars, at, prefix, keys, skipped: None })
     }
 
     pub(super) fn has_namespace(&self, id: NamespaceId) -> bool {
         if id == NamespaceId::DEFAULT { self.has_default } else { self.namespaces.iter().any(|one| one.id == id) }
     }
 
-    /// Removes the keys that --namespace, --prefix or --key leave out.
+    /// Removes the keys that --namespace, --prefix, --key or --add-skipped leave out.
     pub(super) fn filter(&self, block: &mut Block) {
         if !self.has_namespace(block.table.scope.namespace) {
             block.retain(|_| false);
+        } else if let Some(skipped) = &self.skipped {
+            let table = block.table.scope;
+            block.retain(|key| skipped.contains(&(table.namespace, key_hash(table.period, key))));
         } else if let Some(prefix) = &self.prefix {
             block.retain(|key| key.starts_with(prefix));
         } else if !self.keys.is_empty() {

@@ -8,17 +8,19 @@
 //! must precede or follow an increment then takes one round trip for the whole group: the reads of --add, and the event
 //! ids.
 //!
-//! A plain restore asks for the new counts: one that differs from the saved count shows that a client has written the
-//! key. A block that is sent again must ask exactly as before, because shards repeat their first answer. But --add and
-//! versions before 0.7.0 do not ask, and share the name of the session. So requests that ask have another input digest.
-//! A run that resumes gets the digest of the last request. It sends the blocks of earlier runs in the same way, and its
-//! own in a new session, so that no session has both kinds.
+//! A block that is sent again must be the same [`Kind`] of request as before, because shards repeat their first answer.
+//! But restores with and without --add share the name of the session. So each kind has its own input digest. A run that
+//! resumes gets the digest of the last request. It sends the blocks of earlier runs in the same way, and its own in a
+//! new session, so that no session has two kinds.
+//!
+//! The reply to a plain restore is acknowledged only after its skipped keys are recorded. So a crash loses none.
 
 use super::event_ids::IdSender;
+use super::recorder::{LISTED_KEYS_MAX, Recorder};
+use super::records::key_hash;
 use super::sources::Content;
-use super::tally::{Mode, Tally};
-use super::target::Target;
-use crate::input::sink::WINDOW;
+use super::tally::{self, Mode, Tally};
+use super::target::{Target, refused};
 use crate::requests::call_all;
 use anyhow::{bail, ensure};
 use dkc::backup::{BLOCK_KEYS_MAX, Block, IdBlock};
@@ -35,20 +37,33 @@ use dkc::types::limits::{
 use dkc::types::namespace::PartScope;
 use dkc::types::session::InputProgress;
 use dkc::wire::client::IncrementReply;
+use indicatif::HumanCount;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 /// A group is sent when it has this many event ids. A hot key can have any number.
 const GROUP_IDS_MAX: u64 = 32_768;
-/// The most that a shard keeps for a key whose new count was asked for: the count, its position, and a refusal.
-const KEPT_BYTES_PER_KEY: usize = 16;
+/// How many full blocks are in flight.
+const WINDOW: usize = 12;
+/// The most that a shard keeps for a key: the outcome of its operation, its position, and a refusal.
+const KEPT_BYTES_PER_KEY: usize = 32;
 
 // The replies to a full window and one more block fit into the session.
 const _: () = assert!((WINDOW + 1) * BLOCK_KEYS_MAX * KEPT_BYTES_PER_KEY < CLIENT_WINDOW_BYTES_MAX);
 
+/// What a request does to its keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// It creates those that do not exist.
+    Create,
+    Add,
+    /// It adds, and asks for the new counts. Only plain restores of 0.10.3 and earlier begin like this.
+    AddAndAsk,
+}
+
 pub(super) struct Sender {
     pub(super) target: Target,
-    name: String,
+    pub(super) name: String,
     named: Named,
     /// When to continue in a new session, long before this one expires.
     renew_at: Instant,
@@ -65,6 +80,12 @@ pub(super) struct Sender {
     answered: Option<Request>,
     /// Whether this run sends the last block of the files. Otherwise it does not send its ids either.
     wants_ids: bool,
+    /// `None` if this run only repeats requests of an earlier one.
+    pub(super) recorder: Option<Recorder>,
+    /// The replies after this number are still needed for their event ids.
+    ids_after: Option<Sequence>,
+    /// The first request whose reply has got lost, or could not be recorded.
+    failed: Option<Sequence>,
 }
 
 /// A block, from the file to its reply.
@@ -91,7 +112,7 @@ impl Sender {
     ) -> anyhow::Result<Sender> {
         let (named, renew_at) = open_session(client, name)?;
         let digest = named.input.map_or(0, |input| input.digest);
-        if ![0, target.digest(), target.digest_with_counts()].contains(&digest) {
+        if ![0, target.digest(), target.digest_with_counts(), target.digest_of_creations()].contains(&digest) {
             let text = "a namespace was cleared or dropped since this restore began; begin again in an empty cluster";
             return Err(ClientError::Refused { code: ErrorCode::OtherContent, text: text.to_owned() }.into());
         }
@@ -107,6 +128,9 @@ impl Sender {
             ids,
             answered: None,
             wants_ids: false,
+            recorder: None,
+            ids_after: None,
+            failed: None,
         })
     }
 
@@ -114,9 +138,17 @@ impl Sender {
         self.named.session
     }
 
-    /// Whether the files had any key in the part that is restored.
-    pub(super) fn has_matched(&self) -> bool {
-        self.number > Sequence(0)
+    /// Whether an earlier run of the session has sent a block.
+    pub(super) fn continues(&self) -> bool {
+        self.named.reached > Sequence(0)
+    }
+
+    pub(super) fn begin_record(&self, client: &mut Client) -> Result<(), ClientError> {
+        self.recorder.iter().try_for_each(|recorder| recorder.begin(client, self.session()))
+    }
+
+    pub(super) fn narrow_record(&self, client: &mut Client) -> Result<(), ClientError> {
+        self.recorder.iter().try_for_each(|recorder| recorder.narrow(client, self.session()))
     }
 
     /// Takes the next content of the files. Call [`Sender::finish`] after the last.
@@ -204,7 +236,7 @@ impl Sender {
         if has_ids {
             self.drain(client)?;
         }
-        client.keep_outcomes_after(has_ids.then_some(Sequence(first.0 - 1)));
+        self.ids_after = has_ids.then_some(Sequence(first.0 - 1));
 
         for request in group {
             // The window has room for a whole group, so no reply that the ids need is taken here.
@@ -255,22 +287,47 @@ impl Sender {
             self.leave_out(client, &request);
             return Ok(());
         }
-        let batch = self.tally.mode.batch(&request.block)?;
-        let want_values = self.asks_for_counts(request.number);
-        let input_digest = if want_values { self.target.digest_with_counts() } else { self.target.digest() };
+        let skipped = self.recorder.as_ref().map_or(0, |recorder| recorder.skipped);
+        if self.tally.mode == Mode::Empty && request.number > self.named.reached && skipped > LISTED_KEYS_MAX {
+            bail!(refused(format!(
+                "clients have written more than {} keys first; if they only increment, continue with --add; otherwise \
+                 stop them, clear the namespace or use a new cluster, and restore again",
+                HumanCount(LISTED_KEYS_MAX as u64)
+            )));
+        }
+        let kind = self.kind_of(request.number);
+        let batch = tally::batch(&request.block, kind == Kind::Create)?;
+        let (want_values, input_digest) = match kind {
+            Kind::Create if self.tally.mode != Mode::Missing => (false, self.target.digest_of_creations()),
+            Kind::Create | Kind::Add => (false, self.target.digest()),
+            Kind::AddAndAsk => (true, self.target.digest_with_counts()),
+        };
+        self.keep_outcomes(client, request.number);
         let delivery = Delivery::Tracked { number: request.number, input_digest };
         client.select(request.scope);
         self.in_flight.push_back((client.submit(Op::Increment { batch, want_values, delivery })?, request));
         Ok(())
     }
 
-    /// Whether the request with this number asks for the new counts. If an earlier run may have sent it, that run has
-    /// decided.
-    fn asks_for_counts(&self, number: Sequence) -> bool {
-        if number > self.named.reached {
-            return self.tally.mode == Mode::Empty;
+    /// The kind of the request with this number. If an earlier run may have sent it, that run has decided.
+    fn kind_of(&self, number: Sequence) -> Kind {
+        let digest = self.named.input.map_or(0, |input| input.digest);
+        match self.tally.mode {
+            Mode::Missing => Kind::Create,
+            Mode::Empty if number > self.named.reached => Kind::Create,
+            Mode::Add if number > self.named.reached => Kind::Add,
+            _ if digest == self.target.digest_of_creations() => Kind::Create,
+            _ if digest == self.target.digest_with_counts() => Kind::AddAndAsk,
+            _ => Kind::Add,
         }
-        self.named.input.is_some_and(|input| input.digest == self.target.digest_with_counts())
+    }
+
+    /// Makes the shards keep the replies that a run which resumes would need. `next` is the first number that is not in
+    /// flight yet.
+    fn keep_outcomes(&self, client: &mut Client, next: Sequence) {
+        let oldest = self.failed.or(self.in_flight.front().map(|(_, request)| request.number)).unwrap_or(next);
+        let done = Sequence(oldest.0 - 1);
+        client.keep_outcomes_after(Some(self.ids_after.map_or(done, |after| after.min(done))));
     }
 
     /// Restores the event ids of answered requests. More ids of the last block may follow.
@@ -311,11 +368,28 @@ impl Sender {
 
     /// Waits for the reply to the oldest request, and returns that request.
     fn receive(&mut self, client: &mut Client) -> anyhow::Result<Option<Request>> {
-        let Some((id, mut request)) = self.in_flight.pop_front() else { return Ok(None) };
+        let Some((id, request)) = self.in_flight.pop_front() else { return Ok(None) };
+        let number = request.number;
+        let result = self.take_reply(client, id, request);
+        self.failed = self.failed.or(result.is_err().then_some(number));
+        self.keep_outcomes(client, number.next());
+        result.map(Some)
+    }
+
+    fn take_reply(&mut self, client: &mut Client, id: OpId, mut request: Request) -> anyhow::Result<Request> {
         match client.wait_for(id).and_then(accepted) {
             Ok(Some(reply)) => {
                 let table = self.target.distinguish(request.block.table.scope);
-                request.restored = self.tally.note(&request.block, &reply, table.as_deref())?;
+                let (restored, skipped) = self.tally.note(&request.block, &reply, table.as_deref())?;
+                let (namespace, period) = (request.scope.namespace, request.block.table.scope.period);
+                match &mut self.recorder {
+                    Some(recorder) if self.tally.mode == Mode::Missing => {
+                        recorder.note(namespace, restored.iter().map(|key| key_hash(period, key)), &skipped);
+                    }
+                    Some(recorder) => recorder.skip(client, self.named.session, namespace, &skipped)?,
+                    None => {}
+                }
+                request.restored = restored;
             }
             Ok(None) => self.tally.restored += request.block.keys.len() as u64,
             // Even if it is unknown whether the request was applied: nobody can read the period any more.
@@ -330,7 +404,7 @@ impl Sender {
             }
             Err(error) => return Err(error.into()),
         }
-        Ok(Some(request))
+        Ok(request)
     }
 
     fn leave_out(&mut self, client: &mut Client, request: &Request) {
@@ -348,7 +422,7 @@ fn open_session(client: &mut Client, name: &str) -> anyhow::Result<(Named, Insta
         bail!("another program has used the session {name}");
     }
     // A session that is resumed is renewed before the first new block. Its age is unknown, and its requests may differ
-    // from those of this run in asking for counts.
+    // in kind from those of this run.
     let micros = (named.age_micros_max / 2).clamp(CLIENT_SESSION_MICROS_MIN, SESSION_AGE_MICROS_MAX);
     Ok((named, Instant::now() + Duration::from_micros(if named.resumed { 0 } else { micros })))
 }
@@ -363,7 +437,7 @@ fn accepted(answer: Answer) -> Result<Option<IncrementReply>, ClientError> {
     }
 }
 
-fn may_be_about_period(error: &ClientError) -> bool {
+pub(super) fn may_be_about_period(error: &ClientError) -> bool {
     matches!(
         error,
         ClientError::Refused { code: ErrorCode::NoPeriod, .. }

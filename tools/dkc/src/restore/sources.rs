@@ -59,22 +59,33 @@ impl<'a> Sources<'a> {
         )))
     }
 
-    /// Fails if the selection lacks a key of --key: in this period, or else in all.
+    /// Fails if the options select no key, or the files lack a key of --key: in this period, or else in all. A whole
+    /// namespace may be empty.
     pub(super) fn check_keys(&self, part: &Part, period: Option<u64>) -> anyhow::Result<()> {
-        if part.keys.is_empty() {
+        if let Some(skipped) = &part.skipped {
+            ensure!(
+                !skipped.is_empty(),
+                "no restore of these files has skipped a key that still lacks its saved count"
+            );
+            return Ok(());
+        }
+        if part.has_whole_namespaces() {
             return Ok(());
         }
         let mut absent = part.keys.clone();
+        let mut has_matched = false;
         self.read("searching", part, |content| {
             if let Content::Keys(block) = content
                 && period.is_none_or(|period| period == block.table.scope.period)
             {
+                has_matched |= !block.keys.is_empty();
                 block.keys.iter().for_each(|key| _ = absent.remove(key));
             }
             Ok(())
         })?;
         let shown: Vec<_> = absent.iter().map(|key| format!("no key {}", escape(key))).collect();
         ensure!(shown.is_empty(), "the backup has {}{}", shown.join(", "), part.describe(&self.selection));
+        ensure!(has_matched, "the backup has no key{}", part.describe(&self.selection));
         Ok(())
     }
 

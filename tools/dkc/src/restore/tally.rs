@@ -1,5 +1,6 @@
 //! What a restore does to each key, and the report of what has become of the keys.
 
+use super::records::key_hash;
 use crate::args::RestoreArgs;
 use crate::input::sink::push_row;
 use crate::output::keys::escape;
@@ -10,17 +11,17 @@ use dkc::client::batch::{Batch, BatchError};
 use dkc::output_file::{Existing, OutputFile};
 use dkc::types::error::ErrorCode;
 use dkc::types::keys::PackedKeys;
-use dkc::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Verdict};
+use dkc::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Outcome, Verdict};
 use dkc::types::plural::counted;
 use dkc::types::update::{Bounds, Update};
 use dkc::wire::client::IncrementReply;
 use indicatif::HumanCount;
-use std::io::{self, Write};
+use std::io::{self, BufWriter, Write};
 
 /// What happens to keys that exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// The restore does not begin. Keys that clients write after that get the saved count added, with a warning.
+    /// The restore does not begin. Keys that clients write after that are skipped, and the restore fails at its end.
     Empty,
     /// They get the saved count added.
     Add,
@@ -30,29 +31,29 @@ pub(super) enum Mode {
 
 impl Mode {
     pub(super) fn of(args: &RestoreArgs) -> Mode {
-        match (args.missing, args.add) {
+        match (args.missing, args.add || args.add_skipped) {
             (true, _) => Mode::Missing,
             (false, true) => Mode::Add,
             (false, false) => Mode::Empty,
         }
     }
+}
 
-    /// The request that restores a block.
-    pub(super) fn batch(self, block: &Block) -> Result<Batch, BatchError> {
-        // A count may be outside the bounds of its namespace, as it was in the old cluster.
-        let mut batch =
-            Batch::of(if block.table.scope.is_default() { Update::Add } else { Update::AddWithin(Bounds::NONE) });
-        for (key, state) in block.rows() {
-            if self == Mode::Missing {
-                let deadline = state.deadline.map_or(DeadlineEffect::Keep, DeadlineEffect::At);
-                let create = Case::new(Guard::Missing, CountEffect::Add(state.count), deadline);
-                batch.push_operation(key, &[Case { until: state.deadline, ..create }])?;
-            } else {
-                push_row(&mut batch, key, state)?;
-            }
+/// The request that restores a block: it either creates the keys that do not exist, or adds to all.
+pub(super) fn batch(block: &Block, creates: bool) -> Result<Batch, BatchError> {
+    // A count may be outside the bounds of its namespace, as it was in the old cluster.
+    let mut batch =
+        Batch::of(if block.table.scope.is_default() { Update::Add } else { Update::AddWithin(Bounds::NONE) });
+    for (key, state) in block.rows() {
+        if creates {
+            let deadline = state.deadline.map_or(DeadlineEffect::Keep, DeadlineEffect::At);
+            let create = Case::new(Guard::Missing, CountEffect::Add(state.count), deadline);
+            batch.push_operation(key, &[Case { until: state.deadline, ..create }])?;
+        } else {
+            push_row(&mut batch, key, state)?;
         }
-        Ok(batch)
     }
+    Ok(batch)
 }
 
 /// Numbers of keys by their outcome.
@@ -69,7 +70,7 @@ pub(super) struct Tally {
     expired: u64,
     overflows: u64,
     /// The file of --skipped.
-    skipped: Option<OutputFile>,
+    skipped: Option<BufWriter<OutputFile>>,
 }
 
 impl Tally {
@@ -78,7 +79,7 @@ impl Tally {
         let skipped = args.skipped.as_deref().map(|path| {
             OutputFile::create(path, Existing::Refuse).with_context(|| format!("cannot create {}", path.display()))
         });
-        Ok(Tally { skipped: skipped.transpose()?, ..Tally::of_mode(Mode::of(args)) })
+        Ok(Tally { skipped: skipped.transpose()?.map(BufWriter::new), ..Tally::of_mode(Mode::of(args)) })
     }
 
     pub(super) fn of_mode(mode: Mode) -> Tally {
@@ -86,24 +87,23 @@ impl Tally {
     }
 
     /// Notes the reply to a block. Its only refusals are overflows. `table` describes a table that the options do not
-    /// name. Returns the keys that got their saved counts.
+    /// name. Returns the keys that got their saved counts, and the hashes of those that were skipped.
     pub(super) fn note(
         &mut self,
         block: &Block,
         reply: &IncrementReply,
         table: Option<&str>,
-    ) -> anyhow::Result<PackedKeys> {
-        let mut restored = PackedKeys::default();
-        let mut lines = Vec::new();
-        let table = table.map(|table| format!("\t{table}")).unwrap_or_default();
+    ) -> anyhow::Result<(PackedKeys, Vec<u64>)> {
+        let (mut restored, mut skipped) = (PackedKeys::default(), Vec::new());
         for (position, (key, saved)) in block.rows().enumerate() {
-            let unchanged = reply.operation(position).filter(|outcome| outcome.verdict == Verdict::NoCase);
-            match unchanged.map(|outcome| outcome.before) {
-                Some(Some(present)) if self.mode == Mode::Missing => {
-                    self.existed += 1;
-                    self.lower += u64::from(present.count < saved.count);
-                    if self.skipped.is_some() {
-                        writeln!(lines, "{}\t{}\t{}{table}", escape(key), saved.count, present.count)?;
+            match reply.operation(position).filter(|outcome| outcome.verdict == Verdict::NoCase) {
+                Some(Outcome { before: Some(present), time, .. }) if !saved.is_due(time) => {
+                    skipped.push(key_hash(block.table.scope.period, key));
+                    // A plain restore lists its keys at the end, with those of its earlier runs.
+                    if self.mode == Mode::Missing {
+                        self.existed += 1;
+                        self.lower += u64::from(present.count < saved.count);
+                        self.list_skipped(key, saved.count, present.count, table)?;
                     }
                 }
                 Some(_) => self.expired += 1,
@@ -114,18 +114,30 @@ impl Tally {
                 None => self.overflows += 1,
             }
         }
-        written(self.skipped.as_mut().map_or(Ok(()), |file| file.write_all(&lines)))?;
         self.restored += restored.len() as u64;
-        Ok(restored)
+        Ok((restored, skipped))
+    }
+
+    /// Adds a line to the file of --skipped.
+    pub(super) fn list_skipped(
+        &mut self,
+        key: &[u8],
+        saved: i64,
+        current: i64,
+        table: Option<&str>,
+    ) -> anyhow::Result<()> {
+        let Some(file) = &mut self.skipped else { return Ok(()) };
+        let tab = if table.is_some() { "\t" } else { "" };
+        written(writeln!(file, "{}\t{saved}\t{current}{tab}{}", escape(key), table.unwrap_or_default()))
     }
 
     /// Completes the file of --skipped.
     pub(super) fn save_skipped(&mut self) -> anyhow::Result<()> {
-        written(self.skipped.take().map_or(Ok(()), OutputFile::finish))
+        written(self.skipped.take().map_or(Ok(()), |file| file.into_inner()?.finish()))
     }
 
-    /// Warns if clients have written keys during a plain restore. A run that fails has to say it too, because the next
-    /// run does not get the same replies again.
+    /// Warns if a plain restore has resumed additions that met the writes of clients. A run that fails has to say it
+    /// too, because the next run does not get the same replies again.
     pub(super) fn warn_of_sums(&self) {
         if self.mode != Mode::Empty || self.summed == 0 {
             return;
@@ -159,9 +171,8 @@ impl Tally {
         }
         if self.overflows > 0 {
             warn(&format!("{overflows} not changed: the sum would overflow"));
-            return EXIT_REFUSED;
         }
-        0
+        if self.overflows > 0 || (self.mode == Mode::Empty && self.summed > 0) { EXIT_REFUSED } else { 0 }
     }
 }
 

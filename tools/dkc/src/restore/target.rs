@@ -79,6 +79,11 @@ impl Target {
         (!self.digest()).max(1)
     }
 
+    /// The same for requests that only create keys.
+    pub(super) fn digest_of_creations(&self) -> u64 {
+        mix(self.digest()).max(1)
+    }
+
     /// Refuses a namespace whose periods have another length. Its other settings stay as they are.
     pub(super) fn check_settings(&self, part: &Part) -> Result<(), ClientError> {
         for saved in &part.namespaces {

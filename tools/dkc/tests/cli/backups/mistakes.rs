@@ -9,6 +9,7 @@ use dkc::client::{ClientError, EventOptions, Scope};
 use dkc::types::ids::{NamespaceId, UnixSeconds};
 use dkc::wire::frame::FrameKind;
 
+use super::sums::advised;
 use super::{DAY, START, Site};
 
 #[test]
@@ -37,29 +38,31 @@ fn a_key_that_has_counted_since_its_delete_is_listed_and_added_by_name() {
     site.assert_says(0, "restore b --add --key user:7", "1 key existed");
     site.assert_says(0, "restore b --add --key user:7", "nothing was added");
     site.assert_says(1, "restore b --add --key user --key x", "the backup has no key user");
-    for wrong in ["--key a", "--add --missing", "--add --skipped x", "--skipped x", "--add --key a --prefix a"] {
+    for wrong in
+        ["--key a", "--add --missing", "--add --skipped x", "--add-skipped --key a", "--add --key a --prefix a"]
+    {
         site.run(2, &format!("restore b {wrong}"));
     }
     assert_eq!(site.printed("list --sorted"), "user:7\t13\nuser:70\t20\n");
 }
 
 #[test]
-fn a_restore_that_matches_nothing_says_so_and_names_the_option_for_other_namespaces() {
+fn a_restore_that_matches_nothing_fails_and_names_the_option_for_other_namespaces() {
     let site = Site::start();
     site.run_all(&["incr us:1", "backup plain", "namespace create shop", "-n shop incr eu:1 5", "backup b"]);
     site.printed("-n shop delete eu:1");
-    let nothing = "nothing matched: the backup has no key with the prefix eu: in the default namespace";
-    site.assert_says(0, "restore plain --prefix eu: --missing", &format!("{nothing}\n"));
+    let nothing = "the backup has no key with the prefix eu: in the default namespace";
+    site.assert_says(1, "restore plain --prefix eu: --missing", &format!("{nothing}\n"));
     let advice = "; select one of its other namespaces with -n NAME";
-    for mode in [" --missing", " --add", ""] {
-        site.assert_says(0, &format!("restore b --prefix eu:{mode}"), &format!("{nothing}{advice}"));
+    for mode in [" --missing", " --add", "", ""] {
+        site.assert_says(1, &format!("restore b --prefix eu:{mode}"), &format!("{nothing}{advice}"));
     }
     site.assert_says(1, "restore b --key eu:1 --add", &format!("no key eu:1 in the default namespace{advice}"));
-    site.assert_says(0, "restore b -n shop --prefix us: --missing", "with the prefix us: in namespace shop\n");
+    site.assert_says(1, "restore b -n shop --prefix us: --missing", "with the prefix us: in namespace shop\n");
 
     // The second run restores no key either, but only because the key exists.
     for _ in 0..2 {
-        assert!(!site.run(0, "restore b -n shop --prefix eu: --missing").1.contains("nothing matched"));
+        site.printed("restore b -n shop --prefix eu: --missing");
     }
     assert_eq!(site.printed("-n shop list"), "eu:1\t5\n");
 }
@@ -210,11 +213,12 @@ fn restore_behind_client(
 }
 
 #[test]
-fn a_restore_adds_to_a_client_that_was_faster_in_the_namespace_that_it_has_created() {
+fn a_restore_reports_a_client_that_was_faster_in_the_namespace_that_it_has_created() {
     for options in ["", " --prefix a"] {
         let site = Site::start();
         let (code, said) = restore_behind_client(&site, options, |client| client.increment("a", 2).map(drop));
-        assert!(code == Some(0) && said.contains("clients had written at least 1 key before"), "{said}");
+        assert!(code == Some(4) && said.contains("a: saved 5, now 2"), "{said}");
+        site.printed(advised(&said, "dkc restore"));
         site.assert_says(0, &format!("restore b -n shop{options}"), "has finished before");
         assert_eq!(site.printed("-n shop get a"), "7\n");
 

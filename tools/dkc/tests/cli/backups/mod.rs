@@ -7,6 +7,7 @@ mod export_folder;
 mod mistakes;
 mod old_events;
 mod quotas;
+mod repeats;
 mod restore;
 mod splits;
 mod sums;

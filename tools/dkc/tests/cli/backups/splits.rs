@@ -59,7 +59,7 @@ fn a_backup_has_each_key_once_and_is_restored_while_shards_split() {
     // The catalog, then the first table of the first shard.
     site.server.split_after(FrameKind::Call, 2);
     site.printed("backup night.dkc");
-    target.server.split_after(FrameKind::Increment, 1);
+    target.server.split_after(FrameKind::Operate, 1);
     target.printed(&format!("restore {}", site.folder.path().join("night.dkc").display()));
     assert_eq!([site.server.shards(), target.server.shards()], [4, 4]);
     assert_eq!(["list --sorted", "-n shop list --sorted"].map(|line| target.printed(line)), [rows(300), rows(300)]);
