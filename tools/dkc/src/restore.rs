@@ -45,7 +45,7 @@ use crate::input::backups as input;
 use crate::interrupt::{self, Interrupt};
 use crate::output::backups;
 use crate::requests::periods::in_scope;
-use crate::{report_result, warn};
+use crate::{EXIT_REFUSED, report_result, warn};
 use anyhow::{Context, ensure};
 use dkc::backup::Catalog;
 use dkc::client::blocking::Client;
@@ -92,7 +92,7 @@ pub(crate) fn run(client: &mut Client, args: &RestoreArgs) -> anyhow::Result<u8>
             return restore.report_finished(client, &name, target, &earlier, &mut tally).context(UNCHANGED);
         }
         let mut sender = Sender::open(client, &name, target, tally, ids)?;
-        if state.is_none() {
+        if state.is_none() && sender.is_first_run() {
             earlier.check_none_came_between(client, &name, restore.mode).context(UNCHANGED)?;
         }
         sender.recorder = Some(restore.recorder(&name, &sender, &restore.records(&earlier)));
@@ -215,7 +215,7 @@ impl Restore<'_> {
     fn prepare(&mut self, client: &mut Client) -> anyhow::Result<Prepared> {
         // It changes nothing, but needs the permission that later requests need.
         client.call(RestoreNames { session: SessionId::NONE, names: Vec::new() })?;
-        let ids = self.sources.has_ids(&self.part).then(|| IdSender::new(client)).transpose()?;
+        let mut ids = self.sources.has_ids(&self.part).then(|| IdSender::new(client)).transpose()?;
 
         // Find the name of the session, and make sure that no earlier restore conflicts with the new restore.
         let earlier = Earlier::list(client)?;
@@ -285,7 +285,7 @@ impl Restore<'_> {
 
         // The earlier session is forgotten only after all checks have passed.
         if begins_again {
-            if let Some(ids) = &ids
+            if let Some(ids) = &mut ids
                 && earlier.state(&name) != Some(NamedState::Complete)
             {
                 self.finish_ids(client, &name, &target, ids)?;
@@ -345,7 +345,7 @@ impl Restore<'_> {
 
     /// Sends the event ids of the last keys that an interrupted restore of missing keys has created. These keys exist
     /// now, so only the session of that run knows them.
-    fn finish_ids(&self, client: &mut Client, name: &str, target: &Target, ids: &IdSender) -> anyhow::Result<()> {
+    fn finish_ids(&self, client: &mut Client, name: &str, target: &Target, ids: &mut IdSender) -> anyhow::Result<()> {
         let opened = Sender::open(client, name, target.clone(), Tally::of_mode(self.mode), Some(ids.clone()));
         let code = opened.as_ref().err().and_then(|error| error.downcast_ref().and_then(ClientError::code));
         if matches!(code, Some(ErrorCode::SessionExpired | ErrorCode::OtherContent)) {
@@ -355,6 +355,7 @@ impl Restore<'_> {
         let mut sender = opened?;
         let sent = self.sources.read("resuming", &self.part, |content| sender.send_again(client, content));
         sender.finish(client, sent)?;
+        ids.doubled = sender.ids.as_ref().map_or(0, |ids| ids.doubled);
         sender.close(client, false)
     }
 
@@ -414,7 +415,8 @@ impl Restore<'_> {
         if let Some(ids) = &sender.ids {
             ids.report();
         }
-        let code = sender.tally.report();
+        let has_doubled = sender.ids.as_ref().is_some_and(|ids| ids.doubled > 0);
+        let code = sender.tally.report().max(if has_doubled { EXIT_REFUSED } else { 0 });
         if self.mode == Mode::Missing {
             return Ok(code);
         }

@@ -27,7 +27,16 @@ pub(crate) fn exist(client: &mut Client, walk: Walk, is_wanted: impl Fn(TableKey
 }
 
 /// How many of these events their tables have counted.
-pub(crate) fn count_known(client: &mut Client, mut ids: Vec<(TableKey, IdPosition)>) -> anyhow::Result<u64> {
+pub(crate) fn count_known(client: &mut Client, ids: Vec<(TableKey, IdPosition)>) -> anyhow::Result<u64> {
+    count_known_if(client, ids, |_, _| true)
+}
+
+/// The same, but leaves out an event unless `accepts` holds for it and its deadline in the cluster.
+pub(crate) fn count_known_if(
+    client: &mut Client,
+    mut ids: Vec<(TableKey, IdPosition)>,
+    accepts: impl Fn((TableKey, IdPosition), u32) -> bool,
+) -> anyhow::Result<u64> {
     // Each key has its own reads. One read of the whole range would fetch the ids of all keys in between.
     ids.sort_unstable();
     let mut waiting: Vec<_> = ids.chunk_by(|(table, id), (other, next)| (table, id.0) == (other, next.0)).collect();
@@ -43,7 +52,9 @@ pub(crate) fn count_known(client: &mut Client, mut ids: Vec<(TableKey, IdPositio
             let reply = result?.into_reply::<ReadEventIds>()?;
             let is_wanted = |id: IdPosition| wanted.binary_search_by_key(&id, |(_, id)| *id).is_ok();
             let counted = reply.ids.iter().filter(|(_, id)| id.verdict == EventVerdict::Counted);
-            known += counted.filter(|(hash, id)| is_wanted((*hash, id.digest))).count() as u64;
+            let found = counted.map(|(hash, id)| ((*hash, id.digest), id.deadline));
+            known +=
+                found.filter(|(id, deadline)| is_wanted(*id) && accepts((wanted[0].0, *id), *deadline)).count() as u64;
 
             // A hot key has more ids than fit in a reply.
             let done = wanted.partition_point(|(_, id)| reply.next.is_none_or(|next| *id < next));

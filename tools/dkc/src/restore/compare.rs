@@ -4,7 +4,7 @@ use super::Restore;
 use super::earlier::forget_commands;
 use super::event_ids::IdSender;
 use super::records::{Records, key_hash};
-use super::sender::may_be_about_period;
+use super::sender::counts_of;
 use super::sources::Content;
 use super::tally::Tally;
 use super::target::{Target, refused};
@@ -17,7 +17,7 @@ use anyhow::bail;
 use dkc::backup::{BLOCK_KEYS_MAX, Block, Prefer};
 use dkc::client::Scope;
 use dkc::client::blocking::Client;
-use dkc::client::core::{Answer, Op};
+use dkc::client::core::Op;
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::ids::{NamespaceId, UnixMillis};
 use dkc::types::limits::ROUND_REQUESTS_MAX;
@@ -259,12 +259,7 @@ impl Restore<'_> {
             let time = if has_deadlines { client.control(ReadFullCatalog::default())?.time } else { None };
             let now = UnixMillis(time.map_or(0, |time| (time.0 + 1) * 1_000));
             for ((scope, block), result) in blocks.iter().zip(results) {
-                let counts = match result {
-                    Ok(Answer::Counts(reply)) => reply.to_vec(),
-                    Ok(_) => bail!("unexpected reply to a read"),
-                    Err(error) if may_be_about_period(&error) => continue,
-                    Err(error) => return Err(error.into()),
-                };
+                let Some(counts) = counts_of(result)? else { continue };
                 for ((key, saved), current) in block.rows().zip(counts).filter(|((_, saved), _)| !saved.is_due(now)) {
                     let (table, namespace) = (block.table.scope, scope.namespace);
                     each(Compared { table, namespace, key, saved: saved.count, current })?;

@@ -5,7 +5,7 @@
 //! same ids.
 
 use crate::requests::call_all;
-use crate::requests::event_ids::count_known;
+use crate::requests::event_ids::{count_known, count_known_if};
 use crate::warn;
 use anyhow::Context;
 use dkc::backup::{IdBlock, IdQueue};
@@ -21,7 +21,7 @@ use dkc::types::plural::counted;
 use dkc::wire::calls::backups::ReadFullCatalog;
 use dkc::wire::calls::event_ids::{IdPosition, RestoreEventIds};
 use indicatif::HumanCount;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone)]
 pub(super) struct IdSender {
@@ -35,6 +35,8 @@ pub(super) struct IdSender {
     expired: u64,
     /// Events that both the backup and the cluster have counted, for keys that exist in both.
     known: u64,
+    /// Events that were delivered again after their counts were restored, and before their ids were.
+    pub(super) doubled: u64,
 }
 
 impl IdSender {
@@ -43,7 +45,7 @@ impl IdSender {
         let queue = IdQueue::new(catalog.routing_seed);
         let start = catalog.time.unwrap_or_default();
         let routing_seed = catalog.routing_seed;
-        Ok(IdSender { queue, summed: Vec::new(), routing_seed, start, restored: 0, expired: 0, known: 0 })
+        Ok(IdSender { queue, summed: Vec::new(), routing_seed, start, restored: 0, expired: 0, known: 0, doubled: 0 })
     }
 
     /// Queues the ids that a block has for the `restored` keys. The `existing` keys had a count before.
@@ -57,7 +59,7 @@ impl IdSender {
         let restored: BTreeSet<&[u8]> = restored.iter().collect();
         let rows = || block.rows().filter(|(key, _)| restored.contains(key));
         let is_summed = |key: &[u8]| restored.contains(key) && existing.contains(key);
-        self.summed.extend(self.counted_events((namespace.id, period), block, is_summed));
+        self.summed.extend(self.counted_events((namespace.id, period), block, is_summed).into_keys());
 
         // Expired ids are sent, too. The clock of a new cluster may be wrong, and its sweeps wait until they can trust
         // it.
@@ -77,21 +79,43 @@ impl IdSender {
         block: &IdBlock,
     ) -> anyhow::Result<u64> {
         let keys: BTreeSet<&[u8]> = keys.iter().collect();
-        count_known(client, self.counted_events(table, block, |key| keys.contains(key)))
+        count_known(client, self.counted_events(table, block, |key| keys.contains(key)).into_keys().collect())
     }
 
-    /// The counted events of the wanted keys in a block, as the cluster would store them.
+    /// Reports the events of these keys that a client has delivered before their ids were restored. Such an id has another
+    /// deadline than in the backup.
+    pub(super) fn report_doubled(
+        &mut self,
+        client: &mut Client,
+        table: (NamespaceId, u64),
+        keys: &BTreeSet<&[u8]>,
+        block: &IdBlock,
+    ) -> anyhow::Result<()> {
+        let saved = self.counted_events(table, block, |key| keys.contains(key));
+        let doubled = count_known_if(client, saved.keys().copied().collect(), |id, deadline| saved[&id] != deadline)?;
+        if doubled > 0 {
+            warn(&format!(
+                "clients have replayed {} whose counts were restored but whose ids were not yet, so they are counted \
+                 twice; stop the clients, clear the namespace or use a new cluster, restore again, and then replay",
+                counted(HumanCount(doubled), "event")
+            ));
+        }
+        self.doubled += doubled;
+        Ok(())
+    }
+
+    /// The counted events of the wanted keys in a block, as the cluster would store them, with their deadlines.
     fn counted_events(
         &self,
         (namespace, period): (NamespaceId, u64),
         block: &IdBlock,
         is_wanted: impl Fn(&[u8]) -> bool,
-    ) -> Vec<(TableKey, IdPosition)> {
-        let mut events = Vec::new();
+    ) -> BTreeMap<(TableKey, IdPosition), u32> {
+        let mut events = BTreeMap::new();
         for (key, ids) in block.rows().filter(|(key, _)| is_wanted(key)) {
             let hash = KeyHash::of(namespace.routing_seed(self.routing_seed), key);
             let counted = ids.iter().filter(|id| id.verdict == EventVerdict::Counted);
-            events.extend(counted.map(|id| (TableKey { namespace, period }, (hash, id.digest))));
+            events.extend(counted.map(|id| ((TableKey { namespace, period }, (hash, id.digest)), id.deadline)));
         }
         events
     }

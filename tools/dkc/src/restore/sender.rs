@@ -25,7 +25,7 @@ use crate::requests::call_all;
 use anyhow::{bail, ensure};
 use dkc::backup::{BLOCK_KEYS_MAX, Block, IdBlock};
 use dkc::client::blocking::Client;
-use dkc::client::core::{Answer, Delivery, Named, Op, OpId};
+use dkc::client::core::{Answer, AnyOp, Delivery, Named, Op, OpId};
 use dkc::client::{ClientError, Scope};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
@@ -136,6 +136,11 @@ impl Sender {
 
     pub(super) fn session(&self) -> SessionId {
         self.named.session
+    }
+
+    /// Whether this run has created the session. The same command may have been started twice.
+    pub(super) fn is_first_run(&self) -> bool {
+        !self.named.resumed && !self.continues()
     }
 
     /// Whether an earlier run of the session has sent a block.
@@ -259,16 +264,10 @@ impl Sender {
             request.number > self.named.reached && !self.target.is_left_out(request.block.table.scope)
         };
         let new: Vec<_> = group.iter_mut().filter(is_new).collect();
-        let get = |keys: &PackedKeys| Op::Get { keys: keys.clone(), reading: ReadConsistency::Linearizable };
-        let results = call_all(client, new.iter().map(|request| (request.scope, get(&request.block.keys).into())));
+        let results = call_all(client, new.iter().map(|request| read_of(request)));
 
         for (request, result) in new.into_iter().zip(results) {
-            let counts = match result {
-                Ok(Answer::Counts(reply)) => reply.to_vec(),
-                Ok(_) => bail!("unexpected reply to a read"),
-                Err(error) if may_be_about_period(&error) => continue,
-                Err(error) => return Err(error.into()),
-            };
+            let Some(counts) = counts_of(result)? else { continue };
             let rows = request.block.keys.iter().zip(counts);
             request.existing = rows.filter_map(|(key, count)| count.map(|_| key.to_vec())).collect();
             self.tally.existed += request.existing.len() as u64;
@@ -338,8 +337,22 @@ impl Sender {
             ids.iter()
                 .for_each(|ids| sender.push((&self.target.namespaces[&namespace], period), restored, existing, ids));
         }
+        sender.flush(client)?;
+
+        // Only a key that a client has written since its restore can have counted an event twice.
+        let is_checked = |request: &&Request| self.tally.mode != Mode::Add && !request.ids.is_empty();
+        let checked: Vec<_> = answered.iter().filter(is_checked).collect();
+        let results = call_all(client, checked.iter().map(|request| read_of(request)));
+        for (Request { scope, block, ids, restored, .. }, result) in checked.into_iter().zip(results) {
+            let Some(counts) = counts_of(result)? else { continue };
+            let changed = block.rows().zip(counts).filter(|((_, saved), count)| *count != Some(saved.count));
+            let changed: BTreeSet<_> = changed.map(|((key, _), _)| key).collect();
+            let written = restored.iter().filter(|key| changed.contains(key)).collect();
+            let table = (scope.namespace, block.table.scope.period);
+            ids.iter().try_for_each(|ids| sender.report_doubled(client, table, &written, ids))?;
+        }
         self.answered = answered.pop().filter(|last| last.number == self.number);
-        sender.flush(client)
+        Ok(())
     }
 
     /// Waits for all replies, also after an error. Returns the answered requests, or the first error.
@@ -437,7 +450,22 @@ fn accepted(answer: Answer) -> Result<Option<IncrementReply>, ClientError> {
     }
 }
 
-pub(super) fn may_be_about_period(error: &ClientError) -> bool {
+/// The read of a request's keys.
+fn read_of(request: &Request) -> (Scope, AnyOp) {
+    (request.scope, Op::Get { keys: request.block.keys.clone(), reading: ReadConsistency::Linearizable }.into())
+}
+
+/// The counts that a read has found. `None` if the period is gone.
+pub(super) fn counts_of(result: Result<Answer, ClientError>) -> anyhow::Result<Option<Vec<Option<i64>>>> {
+    match result {
+        Ok(Answer::Counts(reply)) => Ok(Some(reply.to_vec())),
+        Ok(_) => bail!("unexpected reply to a read"),
+        Err(error) if may_be_about_period(&error) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn may_be_about_period(error: &ClientError) -> bool {
     matches!(
         error,
         ClientError::Refused { code: ErrorCode::NoPeriod, .. }

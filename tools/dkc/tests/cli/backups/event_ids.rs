@@ -104,6 +104,22 @@ fn a_restore_that_stops_between_counts_and_ids_resumes() {
 }
 
 #[test]
+fn an_event_that_is_replayed_between_its_count_and_its_id_fails_the_restore() {
+    let (_from, restore) = Site::with_events();
+    for option in ["", " --missing"] {
+        for (write, code) in [(EVENTS[1], 4), ("incr b:1 5 --id new", 0)] {
+            let (to, restore) = (Site::for_events(), format!("{restore}{option}"));
+            to.server.set_time(UnixSeconds(START + 600));
+            to.server.refuse_next(100, ErrorCode::Refused);
+            assert!(!to.command(&restore).output().unwrap().status.success());
+            to.server.refuse_next(0, ErrorCode::Refused);
+            assert_eq!(to.printed(write), "10\n");
+            assert_eq!(to.run(code, &restore).1.contains("have replayed 1 event"), code != 0, "{option}");
+        }
+    }
+}
+
+#[test]
 fn a_restore_of_missing_keys_warns_if_it_cannot_resume() {
     let (_from, restore) = Site::with_events();
     let (to, restore) = (Site::start(), format!("{restore} --missing"));
