@@ -596,6 +596,7 @@ pub struct CountArgs {
 }
 
 #[derive(clap::Args, Clone, Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "they are flags")]
 pub struct ExportArgs {
     /// Write all namespaces and their periods to the directory FILE, with checksums, for `dkc import --all`. The files
     /// are CSV, or JSON lines if keys have a TTL
@@ -607,6 +608,9 @@ pub struct ExportArgs {
     /// Sort by key, byte by byte, so that exports can be compared; large ones need a temporary file
     #[arg(long)]
     pub sorted: bool,
+    /// Replace FILE even if it is a backup
+    #[arg(long, conflicts_with = "all")]
+    pub overwrite: bool,
     /// The value of --output, if it was given. DKC_OUTPUT only sets the default.
     #[arg(skip)]
     pub output: Option<Format>,

@@ -5,7 +5,7 @@
 
 use crate::args::BackupArgs;
 use crate::input::source::shown;
-use crate::output::backups;
+use crate::output::{backups, overwrite};
 use crate::requests::periods::{Retention, in_scope};
 use crate::requests::{call_all, quotas, ranges, users};
 use crate::warn;
@@ -65,6 +65,9 @@ fn explain(error: anyhow::Error, args: &BackupArgs) -> anyhow::Error {
 }
 
 fn write_file(client: &mut Client, args: &BackupArgs) -> anyhow::Result<Totals> {
+    if !args.overwrite {
+        overwrite::check(&args.file, Some(client.control(ReadFullCatalog::default())?.cluster))?;
+    }
     let output = OutputFile::create(&args.file, Existing::Replace)?;
     ensure!(!output.is_terminal(), "a backup is not text; give a file name, or use a pipe");
     let totals = write(client, output.file(), args)?;

@@ -15,7 +15,7 @@ use crate::args::{ExportArgs, Format};
 use crate::commands::namespace;
 use crate::output::keys::{FORMULA_STARTS, escape};
 use crate::output::spreadsheet::{quote_key, tsv_key, unquoted_csv_key};
-use crate::output::write_line;
+use crate::output::{overwrite, write_line};
 use crate::requests::periods::{describe_selected, in_one_period};
 use crate::requests::scan::Scan;
 use crate::warn;
@@ -137,6 +137,9 @@ pub(crate) struct Written {
 pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> anyhow::Result<Written> {
     let started = Instant::now();
     let format = RowFormat::new(args.format(format)?, args.file.as_deref());
+    if let Some(path) = args.file.as_deref().filter(|_| !args.overwrite) {
+        overwrite::check(path, None)?;
+    }
     let shards = Scan::begin(client)?;
     // With the mark, Excel reads a file as UTF-8.
     let mark = if args.bom { BYTE_ORDER_MARK } else { b"" };

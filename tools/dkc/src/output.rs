@@ -5,6 +5,7 @@ pub(crate) mod health;
 pub(crate) mod live;
 pub(crate) mod nodes;
 pub(crate) mod outage;
+pub(crate) mod overwrite;
 pub(crate) mod periods;
 pub(crate) mod quotas;
 pub(crate) mod recent;
@@ -86,6 +87,11 @@ pub(crate) fn write_line(out: &mut impl Write, format: Format, key: &[u8], state
     let row = Row { key, count: Some(state.count) };
     match format {
         Format::Text => write_text(out, &row),
+        Format::Json if state.deadline.is_none() && is_plain(key) => {
+            out.write_all(br#"{"count":"#)?;
+            serde_json::to_writer(&mut *out, &state.count)?;
+            [&br#","found":true,"key":""#[..], key, b"\"}\n"].into_iter().try_for_each(|part| out.write_all(part))
+        }
         Format::Json => {
             let mut object = json_of(&row);
             if let Some(deadline) = state.deadline {
@@ -97,12 +103,26 @@ pub(crate) fn write_line(out: &mut impl Write, format: Format, key: &[u8], state
     }
 }
 
+/// Whether neither text nor JSON escapes any byte of a key.
+fn is_plain(key: &[u8]) -> bool {
+    key.iter().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'\\' | b'"'))
+}
+
 fn write_text(out: &mut impl Write, row: &Row<'_>) -> io::Result<()> {
-    writeln!(out, "{}\t{}", escape(row.key), row.count.unwrap_or(0))
+    if is_plain(row.key) { out.write_all(row.key) } else { out.write_all(escape(row.key).as_bytes()) }?;
+    end_row(out, b'\t', row)
 }
 
 fn write_csv(out: &mut impl Write, row: &Row<'_>) -> io::Result<()> {
-    writeln!(out, "{},{}", csv_key(row.key), row.count.unwrap_or(0))
+    out.write_all(csv_key(row.key).as_bytes())?;
+    end_row(out, b',', row)
+}
+
+/// Writes the count of a row. `writeln!` would slow down exports.
+fn end_row(out: &mut impl Write, separator: u8, row: &Row<'_>) -> io::Result<()> {
+    out.write_all(&[separator])?;
+    serde_json::to_writer(&mut *out, &row.count.unwrap_or(0))?;
+    out.write_all(b"\n")
 }
 
 pub(crate) fn json_of(row: &Row<'_>) -> Value {
@@ -217,5 +237,18 @@ mod tests {
         assert_eq!(printed(Format::Csv, &[]), "");
         let rows = [Row { key: b"C:\\temp\nx", count: Some(1) }, Row { key: b"=1+1", count: Some(2) }];
         assert_eq!(printed(Format::Csv, &rows), "\"C:\\temp\nx\",1\n\\x3d1+1,2\n");
+    }
+
+    #[test]
+    fn a_line_is_the_same_whether_or_not_its_key_is_plain() {
+        for key in (0..0x7f).map(|byte| [b'k', byte]) {
+            let row = Row { key: &key, count: Some(i64::MIN) };
+            let text = format!("{}\t{}\n", escape(&key), i64::MIN);
+            for (format, expected) in [(Format::Text, text), (Format::Json, format!("{}\n", json_of(&row)))] {
+                let mut line = Vec::new();
+                write_line(&mut line, format, &key, i64::MIN.into()).expect("memory");
+                assert_eq!(String::from_utf8_lossy(&line), expected);
+            }
+        }
     }
 }

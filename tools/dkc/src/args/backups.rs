@@ -24,6 +24,9 @@ pub struct BackupArgs {
     /// Fail if a named session is in doubt, instead of only printing its name
     #[arg(long)]
     pub strict: bool,
+    /// Replace FILE even if it is a backup of another cluster, or holds salvaged data
+    #[arg(long)]
+    pub overwrite: bool,
     #[command(flatten)]
     pub key: KeyArgs,
     /// File to write; `-` means standard output. The file appears only when it is complete

@@ -10,7 +10,7 @@ use dkc::backup::{Freshness, Header, Range, Table, Writer};
 use dkc::client::Options;
 use dkc::client::blocking::Client;
 use dkc::sim::host::Server;
-use dkc::types::ids::{EntryId, Index, KeyHash, NodeId, Revision, SessionId, Term, UnixSeconds};
+use dkc::types::ids::{ClusterId, EntryId, Index, KeyHash, NodeId, Revision, SessionId, Term, UnixSeconds};
 use dkc::types::operation::KeyState;
 use dkc::types::prng::Prng;
 use dkc::types::user::{Right, Rights, Token, User};
@@ -259,6 +259,30 @@ fn write_replica(path: &str, (first, last): (u64, u64), freshness: Freshness, co
         writer.add(Table::default(), &[key], KeyState { count, deadline: None }).unwrap();
     }
     writer.finish(None).unwrap();
+}
+
+#[test]
+fn a_backup_is_replaced_only_by_a_backup_of_its_cluster_or_with_overwrite() {
+    let site = Site::start();
+    fs::write(site.path("empty"), "").unwrap();
+    site.run_all(&["incr a", "backup own", "backup own", "export text", "export text", "backup text", "backup empty"]);
+    let header = Header { cluster: ClusterId(77), ..Header::default() };
+    Writer::new(File::create(site.path("foreign")).unwrap(), &header).unwrap().finish(None).unwrap();
+    write_salvaged(&site.path("salvaged"), (0, u64::MAX), 1, 10);
+    fs::write(site.path("newer"), b"DKCBACK\x7f").unwrap();
+
+    for (command, file, why) in [
+        ("export", "own", "own is a backup;"),
+        ("backup", "foreign", "a backup of another cluster"),
+        ("backup", "salvaged", "salvaged data"),
+        ("backup", "newer", "may be a backup"),
+    ] {
+        let before = fs::read(site.path(file)).unwrap();
+        site.assert_says(1, &format!("{command} {file}"), why);
+        assert_eq!(fs::read(site.path(file)).unwrap(), before);
+        site.run_all(&[&format!("{command} {file} --overwrite"), &format!("{command} {file}")]);
+        assert_ne!(fs::read(site.path(file)).unwrap(), before);
+    }
 }
 
 #[test]

@@ -56,8 +56,8 @@ fn a_backup_has_each_key_once_and_is_restored_while_shards_split() {
     for line in ["namespace create shop", "count lines", "-n shop count lines"] {
         site.printed(line);
     }
-    // The catalog, then the first table of the first shard.
-    site.server.split_after(FrameKind::Call, 2);
+    // The catalog twice, then the first table of the first shard.
+    site.server.split_after(FrameKind::Call, 3);
     site.printed("backup night.dkc");
     target.server.split_after(FrameKind::Operate, 1);
     target.printed(&format!("restore {}", site.folder.path().join("night.dkc").display()));
