@@ -2,7 +2,7 @@
 //!
 //! The first signal is passed to the command, which stops as soon as it can report what was done. A second signal ends
 //! the program at once, unless it is SIGHUP or closely follows the first. While no such command runs, signals have
-//! their default effect.
+//! their default effect. The kernel gives process 1 of a container no default effects, so that process exits by itself.
 
 use crate::{EXIT_UNKNOWN, warn};
 use dkc::client::blocking::Client;
@@ -35,6 +35,28 @@ struct Listener {
     signalled_at: Option<Instant>,
 }
 
+impl Listener {
+    fn start(&mut self) -> io::Result<()> {
+        if !self.has_thread {
+            start_thread()?;
+            self.has_thread = true;
+        }
+        Ok(())
+    }
+}
+
+/// Makes signals end every command, even in the first process of a container.
+///
+/// # Errors
+/// The limit of open files or of threads is reached.
+pub(crate) fn ensure_default_effect() -> io::Result<()> {
+    if is_first_process() { listener().start() } else { Ok(()) }
+}
+
+fn is_first_process() -> bool {
+    std::process::id() == 1
+}
+
 struct Command {
     signal: Arc<AtomicI32>,
     /// Closed at the first signal, which makes the other end readable.
@@ -56,10 +78,7 @@ impl Interrupt {
         let (wake, other) = UnixStream::pair()?;
         let signal = Arc::new(AtomicI32::new(0));
         let mut listener = listener();
-        if !listener.has_thread {
-            start_thread()?;
-            listener.has_thread = true;
-        }
+        listener.start()?;
         listener.command = Some(Command { signal: Arc::clone(&signal), wake: Some(other) });
         listener.signalled_at = None;
         Ok(Interrupt { signal, wake })
@@ -143,6 +162,9 @@ fn handle_signal(signal: i32) {
         return;
     }
     let Some(command) = &mut listener.command else {
+        if is_first_process() {
+            std::process::exit(EXIT_SIGNAL + signal);
+        }
         // This only fails for signals that cannot be handled, unlike these.
         let _ = emulate_default_handler(signal);
         return;

@@ -64,6 +64,7 @@ fn main() -> ExitCode {
 /// Runs what the command line asks for. Returns the exit code.
 fn start() -> anyhow::Result<u8> {
     programs::run_if_named()?;
+    interrupt::ensure_default_effect()?;
     let (args, matches) = read_arguments();
     let options = connect::options(&args, &matches)?;
     let Args { command, scope, output, .. } = args;

@@ -473,3 +473,28 @@ fn an_import_counts_the_content_that_it_has_checked() {
     assert_eq!(code, Some(1), "{said}");
     assert!(said.contains("another program changed the file during the import"), "{said}");
 }
+
+#[test]
+fn the_first_process_of_a_container_ends_at_a_signal() {
+    if !Command::new("unshare").args(["-rpf", "true"]).output().is_ok_and(|output| output.status.success()) {
+        return dkc::skip::skip("this needs unshare, and user namespaces");
+    }
+    let server = Server::start();
+    for signal in [Signal::TERM, Signal::INT] {
+        let arguments = ["-rpf", "--kill-child", env!("CARGO_BIN_EXE_dkc"), "restore", "-"];
+        let mut run = Run::start_program(&server, "unshare", &arguments);
+        let _open_input = run.child.stdin.take();
+        let catching = || {
+            let read = |path: String| std::fs::read_to_string(path).ok();
+            let pid = read(format!("/proc/{0}/task/{0}/children", run.child.id()))?.trim().parse().ok()?;
+            let status = read(format!("/proc/{pid}/status")).filter(|status| status.starts_with("Name:\tdkc\n"))?;
+            let caught =
+                u64::from_str_radix(status.lines().find_map(|line| line.strip_prefix("SigCgt:\t"))?, 16).ok()?;
+            Pid::from_raw(pid).filter(|_| caught & 1 << (signal.as_raw() - 1) != 0)
+        };
+        let deadline = Instant::now() + PATIENCE;
+        let first = std::iter::repeat_with(catching).take_while(|_| Instant::now() < deadline).flatten().next();
+        kill_process(first.expect("dkc handles the signal"), signal).expect("it runs");
+        assert_eq!(run.end().0, Some(128 + signal.as_raw()));
+    }
+}
