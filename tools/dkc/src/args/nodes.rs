@@ -18,7 +18,7 @@ pub enum NodeCommand {
     ///
     /// CSV output has one line per node: number, address, zone, state (active, leaving or removed), remaining drain
     /// time in seconds, replicas, leaders, memory in bytes, memory limit, seconds since it was last seen, bytes left to
-    /// move.
+    /// move, condition (active, rebalancing, drained, leaving, unreachable or removed).
     List {
         /// Also print nodes that were removed
         #[arg(long)]

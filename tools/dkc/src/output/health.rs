@@ -2,7 +2,8 @@
 
 use crate::commands::status::printable;
 use dkc::client::blocking::health::{Finding, Health, Severity};
-use dkc::client::blocking::{QuotaReport, Survey};
+use dkc::client::blocking::{NodeReport, QuotaReport, Survey};
+use dkc::types::ids::NodeId;
 use dkc::types::warning::WarningKind;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -21,12 +22,18 @@ pub(crate) struct HealthReport {
     /// Warnings of the controller that text output leaves out, because the first finding corrects them.
     #[serde(skip)]
     pub(crate) superseded: Vec<String>,
+    /// The nodes that have not replied to the survey.
+    #[serde(skip)]
+    pub(crate) silent: BTreeSet<NodeId>,
 }
 
 impl HealthReport {
     pub(crate) fn of(survey: &Survey, quotas: &[QuotaReport]) -> HealthReport {
         let health = Health::with_quotas(survey, &BTreeSet::new(), quotas);
+        // A refusal is a reply.
+        let is_silent = |node: &&NodeReport| node.status.as_ref().is_err_and(|error| error.code().is_none());
         HealthReport {
+            silent: survey.nodes.iter().filter(is_silent).map(|node| node.node).collect(),
             healthy: health.is_healthy(),
             summary: health.summary,
             nodes_unreachable: survey.nodes.len() - survey.statuses().count(),

@@ -94,9 +94,8 @@ pub(crate) fn name_of(node: &NodeStatus) -> String {
     format!("node {} ({})", node.number, printable(&node.description.clients))
 }
 
-/// What a node is doing: the first word of the column `state`, and the JSON field `condition`.
-#[derive(Clone, Copy, PartialEq, Eq, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
+/// What a node is doing: the first word of the column `state`, and the field `condition` of JSON and CSV.
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Active,
     Rebalancing,
@@ -107,14 +106,27 @@ enum Condition {
 }
 
 impl Condition {
-    fn of(node: &NodeStatus) -> Condition {
+    /// The survey misses a node some seconds before the controller does.
+    fn of(node: &NodeStatus, health: Option<&HealthReport>) -> Condition {
+        let is_silent = health.is_some_and(|health| health.silent.contains(&node.description.node));
         match node.state {
             NodeState::Removed => Condition::Removed,
-            _ if node.silent_micros > UNREACHABLE_MICROS => Condition::Unreachable,
+            _ if is_silent || node.silent_micros > UNREACHABLE_MICROS => Condition::Unreachable,
             NodeState::Leaving => Condition::Leaving,
             NodeState::Active if node.drained_micros > 0 => Condition::Drained,
             NodeState::Active if node.pending_replicas > 0 => Condition::Rebalancing,
             NodeState::Active => Condition::Active,
+        }
+    }
+
+    fn word(self) -> &'static str {
+        match self {
+            Condition::Active => "active",
+            Condition::Rebalancing => "rebalancing",
+            Condition::Drained => "drained",
+            Condition::Leaving => "leaving",
+            Condition::Unreachable => "unreachable",
+            Condition::Removed => "removed",
         }
     }
 }
@@ -123,12 +135,14 @@ impl Condition {
 fn describe_state(node: &NodeStatus, status: &ClusterStatus, progress: &Progress) -> String {
     let drained = format!("drained, {} left", short_time(node.drained_micros));
     let moving = |word: &str| progress.left(node).map_or_else(|| word.to_owned(), |left| format!("{word}, {left}"));
-    match Condition::of(node) {
+    match Condition::of(node, progress.health.as_ref()) {
         Condition::Active => "active".to_owned(),
         Condition::Rebalancing => moving("rebalancing"),
         Condition::Drained => drained,
         Condition::Leaving => moving("leaving"),
         Condition::Unreachable if node.drained_micros > 0 => format!("UNREACHABLE, {drained}"),
+        // The cluster may still reach it, so no repair is planned.
+        Condition::Unreachable if node.silent_micros <= UNREACHABLE_MICROS => "UNREACHABLE from here".to_owned(),
         Condition::Unreachable => match describe_repair(node, status, moving) {
             Some(repair) => format!("UNREACHABLE, {repair}"),
             None => "UNREACHABLE".to_owned(),
@@ -193,7 +207,7 @@ pub(crate) fn write(
             });
             writeln!(out, "{object}")
         }
-        Format::Csv => nodes.into_iter().try_for_each(|node| write_csv(out, node)),
+        Format::Csv => nodes.into_iter().try_for_each(|node| write_csv(out, node, progress)),
     }
 }
 
@@ -277,7 +291,7 @@ fn write_shards(out: &mut impl Write, status: &ClusterStatus, health: Option<&He
     let factor = status.settings.copies;
     // The controller counts a replica as live until its node has been unreachable for the time of `--dead-after`.
     let lacking = health.map_or(0, |health| health.shards_under_replicated).max(status.shards_lacking_copies as usize);
-    let is_unreachable = |node: &&NodeStatus| Condition::of(node) == Condition::Unreachable;
+    let is_unreachable = |node: &&NodeStatus| Condition::of(node, health) == Condition::Unreachable;
     let unreachable: u64 = status.nodes.iter().filter(is_unreachable).map(|node| u64::from(node.replicas)).sum();
     match (lacking, status.shards_without_leader) {
         (0, 0) if unreachable == 1 => writeln!(out, "{shards} shards: 1 replica UNREACHABLE"),
@@ -321,7 +335,7 @@ fn json_of(node: &NodeStatus, progress: &Progress) -> Value {
         "zone": node.description.zone,
         "stores": node.description.stores,
         "state": word(node.state),
-        "condition": Condition::of(node),
+        "condition": Condition::of(node, progress.health.as_ref()).word(),
         "drained_seconds": node.drained_micros.div_ceil(1_000_000),
         "silent_seconds": node.silent_micros / 1_000_000,
         "replicas": node.replicas,
@@ -338,10 +352,10 @@ fn json_of(node: &NodeStatus, progress: &Progress) -> Value {
     object
 }
 
-fn write_csv(out: &mut impl Write, node: &NodeStatus) -> io::Result<()> {
+fn write_csv(out: &mut impl Write, node: &NodeStatus, progress: &Progress) -> io::Result<()> {
     writeln!(
         out,
-        "{},{},{},{},{},{},{},{},{},{},{}",
+        "{},{},{},{},{},{},{},{},{},{},{},{}",
         node.number,
         csv_field(&printable(&node.description.clients)),
         csv_field(&printable(&node.description.zone)),
@@ -353,6 +367,7 @@ fn write_csv(out: &mut impl Write, node: &NodeStatus) -> io::Result<()> {
         node.description.memory_bytes_max.saturating_mul(node.description.stores.into()),
         node.silent_micros / 1_000_000,
         node.pending_bytes,
+        Condition::of(node, progress.health.as_ref()).word(),
     )
 }
 
@@ -530,13 +545,28 @@ shard 12 waits: no store has 1.2 GiB free\\x1b[1m
         let csv = printed(|out| super::write(out, Format::Csv, &status(), &Progress::default(), false));
         let lines: Vec<&str> = csv.lines().collect();
         assert_eq!(lines.len(), 4);
-        assert_eq!(lines[1], "2,db2:7400,a,active,720,20,9,1073741824,2147483648,0,0");
-        assert_eq!(lines[2], "3,db3:7400,a,active,0,20,0,1073741824,2147483648,240,0");
+        assert_eq!(lines[1], "2,db2:7400,a,active,720,20,9,1073741824,2147483648,0,0,drained");
+        assert_eq!(lines[2], "3,db3:7400,a,active,0,20,0,1073741824,2147483648,240,0,unreachable");
         let json = printed(|out| super::write(out, Format::Json, &status(), &Progress::default(), true));
         let parsed: Value = serde_json::from_str(&json).expect("JSON");
         assert_eq!(parsed["nodes"][4]["state"], "removed");
         assert_eq!(parsed["settings"], json!({"copies": 3, "dead_after_seconds": 600, "balance": true}));
         assert_eq!((&parsed["revision"], &parsed["shards_lacking_copies"]), (&json!(7), &json!(24)));
+    }
+
+    #[test]
+    fn a_node_that_the_survey_misses_is_unreachable_before_the_controller_misses_it() {
+        let status = ClusterStatus { nodes: vec![node(1, NodeState::Active)], ..status() };
+        let expected = ["UNREACHABLE from here", ",unreachable\n", r#""condition":"unreachable""#];
+        for is_silent in [false, true] {
+            let silent = is_silent.then_some(status.nodes[0].description.node).into_iter().collect();
+            let progress =
+                Progress { health: Some(HealthReport { silent, ..HealthReport::default() }), ..Progress::default() };
+            for (format, expected) in [Format::Text, Format::Csv, Format::Json].into_iter().zip(expected) {
+                let text = printed(|out| super::write(out, format, &status, &progress, false));
+                assert_eq!(text.contains(expected), is_silent, "{text}");
+            }
+        }
     }
 
     #[test]

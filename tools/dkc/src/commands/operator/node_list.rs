@@ -81,13 +81,10 @@ pub(crate) fn list(client: &mut Client, out: &mut impl Write, format: Format, al
     match view {
         View::Controller(status) => {
             let mut progress = Progress::default();
-            // CSV has no column for the health.
-            if format != Format::Csv {
-                let mut surveyor = surveyor(client);
-                match surveyor.survey() {
-                    Ok(survey) => progress.health = Some(HealthReport::of(&survey, surveyor.quotas())),
-                    Err(error) => warn(&format!("cannot check the health of the nodes; try `dkc status`: {error}")),
-                }
+            let mut surveyor = surveyor(client);
+            match surveyor.survey() {
+                Ok(survey) => progress.health = Some(HealthReport::of(&survey, surveyor.quotas())),
+                Err(error) => warn(&format!("cannot check the health of the nodes; try `dkc status`: {error}")),
             }
             nodes::write(out, format, &status, &progress, all)?;
             Ok(0)
@@ -109,8 +106,7 @@ pub(crate) fn watch(client: &mut Client, out: &mut impl Write, format: Format) -
     let started = Instant::now();
     let mut progress = Progress::default();
     progress.is_watched = true;
-    // CSV has no columns for rates.
-    let meter = (format != Format::Csv).then(|| RateMeter::start(client.options())).transpose()?;
+    let meter = RateMeter::start(client.options())?;
 
     // Like other commands, this one waits for the whole timeout until a first node replies.
     let mut watcher = with_short_timeout(client);
@@ -129,11 +125,11 @@ pub(crate) fn watch(client: &mut Client, out: &mut impl Write, format: Format) -
             Format::Text if !is_first => writeln!(out)?,
             _ => {}
         }
-        progress.rates = meter.as_ref().map(RateMeter::rates);
+        progress.rates = Some(meter.rates());
         match &view {
             Ok(View::Controller(status)) => {
                 progress.note(started.elapsed(), status);
-                progress.health = meter.as_ref().and_then(RateMeter::health);
+                progress.health = meter.health();
                 nodes::write(out, format, status, &progress, false)?;
             }
             Ok(View::Outage(found)) => write_outage(out, format, found, &progress)?,
@@ -149,7 +145,7 @@ fn write_outage(out: &mut impl Write, format: Format, found: &Outage, progress: 
     match format {
         Format::Text => outage::write_text(out, &found.survey, &found.health, progress.findings_max()),
         Format::Json => outage::write_json(out, &found.survey, &found.health, progress.rates.as_ref()),
-        // CSV has no column that could mark a node as unreachable.
+        // Only the controller knows most of the columns.
         Format::Csv => {
             warn(&found.health.summary);
             Ok(())
