@@ -4,9 +4,10 @@
 # file remembers what was copied. Each batch is saved there before it is sent, and its increments have event ids. So
 # the next run can repeat the batch of a killed one.
 #
-# The merge assumes that the application made every change in Redis. A restart, a failover or an eviction breaks that
-# assumption, and the cluster may then hold the last copy of a count. So the state file also records which server was
-# read (`Source`), and which counts that server may have lost (the table `suspects`).
+# The merge assumes that the application made every change in Redis. A flush, a restart, a failover or an eviction
+# breaks that assumption, and the cluster may then hold the last copy of a count. So a key that vanishes and a sum that
+# falls are never copied unasked. The state file also records which server was read (`Source`), and which counts that
+# server may have lost (the table `suspects`).
 #
 # This is a single file that needs only redis-py, so that users can copy it to any machine.
 
@@ -49,6 +50,8 @@ OUT_OF_BOUNDS = "the count would leave its bounds"
 CHANGED = "it has just changed in the cluster"
 MAYBE_LOST = "Redis may have lost data of this key"
 ODD_PATTERN = re.compile(rb"\[[!^]|\\")  # Python and Redis interpret these differently.
+# These errors say nothing about the key. redis-py gives others of this kind, such as OOM and NOPERM, their own classes.
+TRANSIENT = ("UNAVAILABLE", "UNKNOWN", "OOM", "MISCONF", "BUSY")
 NUMBER = re.compile(rb"-?(0|[1-9]\d{0,30})(\.\d{1,40})?(e[+-]\d{1,3})?")
 DELETE_IF = f"""if redis.call('get', KEYS[1]) == ARGV[1] then redis.call('del', KEYS[1]) end
     if redis.call('exists', KEYS[1]) == 1 then return redis.error_reply('ERR {CHANGED}') end"""
@@ -115,6 +118,26 @@ class Source(NamedTuple):
         """Whether a key belongs to one of this node's hash slots."""
         slot, ranges = key_slot(key), (text.split("-") for text in self.slots or [])
         return any(int(ends[0]) <= slot <= int(ends[-1]) for ends in ranges)
+
+
+class Patterns(NamedTuple):
+    """Which keys of Redis are copied, and how. The first pattern that matches a key decides."""
+
+    kinds: list[tuple[bytes, str]]
+    factors: list[tuple[bytes, int]]
+
+    def kind(self, origin: bytes) -> str:
+        """The option whose pattern matches a key of Redis. Empty if there is none."""
+        return next((kind for pattern, kind in self.kinds if fnmatchcase(origin, pattern)), "")
+
+    def factor(self, origin: bytes) -> int:
+        """What the values of a key are multiplied by."""
+        return next((factor for pattern, factor in self.factors if fnmatchcase(origin, pattern)), 1)
+
+    def options(self) -> list[str]:
+        """The patterns as options of the script."""
+        kinds = [f"--{kind} {quoted(pattern)}" for pattern, kind in self.kinds]
+        return kinds + [f"--scale {quoted(pattern)} {factor}" for pattern, factor in self.factors]
 
 
 class Progress:
@@ -246,16 +269,29 @@ def expect(replies: list[Any], *allowed: str) -> list[Any]:
     return replies
 
 
-def parse_count(text: bytes, factor: int) -> int:
+def is_refusal(reply: object) -> bool:
+    """Whether the cluster has refused a command for good, because of its key or its arguments."""
+    return type(reply) is redis.ResponseError and not str(reply).startswith(TRANSIENT)
+
+
+def parse_count(text: bytes, factor: int, is_score: bool) -> int:
     """A value of Redis as an integer."""
     if not NUMBER.fullmatch(text):
         raise LeftOut("it is not a number")
-    exact = Fraction(text.decode()) * factor
+    # A score is a double, and its text may lack the last digits of a large integer.
+    exact = Fraction(float(text) if is_score and float(text).is_integer() else text.decode()) * factor
     if abs(exact - round(exact)) > (FLOAT_ERROR_MAX if factor > 1 else 0):
         raise LeftOut(f"{text.decode()} has too many decimal places; use --scale")
     if not COUNT_MIN <= round(exact) <= COUNT_MAX:
         raise LeftOut("it does not fit in 64 bits")
     return round(exact)
+
+
+def has_fallen(seen: Value | None, copied: Value, kind: str) -> bool:
+    """Whether a key has vanished, or a sum has moved towards 0. That may be the only sign of a loss."""
+    if not seen or kind != "sums":
+        return not seen
+    return seen.number < copied.number if copied.number > 0 else copied.number < min(seen.number, 0)
 
 
 def looks_intact(seen: Value | None, copied: Value, kind: str) -> bool:
@@ -322,12 +358,17 @@ def merge(row: Row, kind: str, now: int, event: Command, is_first_copy: bool) ->
     return commands
 
 
+def sets_deadline(command: Command) -> bool:
+    """Whether a command from `merge` changes the deadline, and not the count."""
+    return command[0] == "PEXPIREAT" or command[1] == EXPIRE_IF
+
+
 class StateFile:
     """The SQLite file that remembers the move. It is locked until `close`, which discards uncommitted writes."""
 
     # The conditions for `pages`.
     COPIED = "copied IS NOT NULL"
-    SUSPECT = "looks_lost IS NOT NULL"
+    SUSPECT = "looks_lost IS NOT NULL OR copied IS NOT NULL AND problem IS NULL AND seen IS NOT copied"
     PENDING = """problem IS NOT NULL OR looks_lost
         OR seen IS NOT copied OR seen IS NOT NULL AND seen_deadline != copied_deadline"""
 
@@ -440,8 +481,10 @@ class StateFile:
 
     def set_looks_lost(self, zset: bytes, key: bytes, looks_lost: bool) -> None:
         """Confirms or clears the suspicion about one count."""
-        change = "UPDATE suspects SET looks_lost = 1" if looks_lost else "DELETE FROM suspects"
-        self.database.execute(f"{change} WHERE zset = ? AND key = ?", [zset, key])
+        if looks_lost:
+            self.database.execute("REPLACE INTO suspects VALUES (?, ?, 1)", [zset, key])
+        else:
+            self.database.execute("DELETE FROM suspects WHERE zset = ? AND key = ?", [zset, key])
 
 
 class Move:
@@ -449,9 +492,10 @@ class Move:
 
     def __init__(self, options: argparse.Namespace, state: StateFile) -> None:
         self.options = options
-        self.kinds = [(pattern, kind) for kind in ("best", "balances", "sums") for pattern in getattr(options, kind)]
-        self.factors = [(pattern, int(factor)) for pattern, factor in options.scale]
-        if not self.kinds or any(factor < 1 for _, factor in self.factors):
+        kinds = [(pattern, kind) for kind in ("best", "balances", "sums") for pattern in getattr(options, kind)]
+        self.patterns = Patterns(kinds, [(pattern, int(factor)) for pattern, factor in options.scale])
+        self.kind = self.patterns.kind
+        if not kinds or any(factor < 1 for _, factor in self.patterns.factors):
             raise ValueError("give a pattern with --sums, --balances or --best, and only factors from 1 on")
         self.source: Any = connect("FROM_URL", "TIME")
         self.cluster: Any = connect("TO_URL", "PING")
@@ -466,6 +510,7 @@ class Move:
         self.addresses = [server.get_connection_kwargs().get(part) for server in servers for part in parts]
         self.identity, others = inspect_source(self.source, options.one_primary)
         self.check_state_file()
+        self.check_patterns()
         if others:
             log(f"this run covers one primary; also run this step for {', '.join(others)}")
 
@@ -497,6 +542,19 @@ class Move:
             )
         if not earlier and self.identity.slots and not all(map(self.identity.owns, self.state.copied_origins())):
             raise ValueError(f"{name} has keys of hash slots that FROM_URL does not own; use their primary")
+
+    def check_patterns(self) -> None:
+        """Refuses patterns that would leave out keys of the earlier copies, or would read them differently."""
+        note, new = self.state.note("patterns"), self.patterns
+        old = Patterns(*ast.literal_eval(note)) if note else new
+        if (note and old == new) or not self.state.has_counts():
+            return
+        advice = "Keep the patterns of the earlier copies, and add others only for keys that were not copied yet"
+        if dropped := [option for option in old.options() if option not in new.options()]:
+            raise ValueError(f"{self.state.path} was made with {' '.join(dropped)}. {advice}")
+        for key in self.state.copied_origins():
+            if not new.kind(key) or (old.kind(key), old.factor(key)) != (new.kind(key), new.factor(key)):
+                raise ValueError(f"{self.state.path} has copied {quoted(key)} with other patterns. {advice}")
 
     def check_first_copy(self) -> None:
         """Refuses a new state file if an earlier copy seems to have used another one.
@@ -557,22 +615,19 @@ class Move:
         return None
 
     def record_servers(self) -> None:
-        """Notes both servers. Evictions are as of before the scan, since a key may be evicted just after it is read."""
+        """Notes the servers and patterns. Evictions are as of before the scan: a key may be evicted after its read."""
         earlier = self.state.earlier_source()
         # A run without INFO keeps what earlier runs knew, so that a later run can still compare.
         known = {name: fact for name, fact in self.identity._asdict().items() if fact is not None}
         self.state.set_note("source", repr((earlier or self.identity)._asdict() | known))
         self.state.set_note("addresses", repr(self.addresses))
         self.state.set_note("login", repr(login_of(self.cluster)))
+        self.state.set_note("patterns", repr(tuple(self.patterns)))
 
     def now(self) -> int:
         """Redis' time in milliseconds."""
         seconds, micros = self.source.time()
         return int(seconds * 1000 + micros // 1000)
-
-    def kind(self, origin: bytes) -> str:
-        """The option whose pattern matches a key of Redis. Empty if there is none."""
-        return next((kind for pattern, kind in self.kinds if fnmatchcase(origin, pattern)), "")
 
     def report(self, zset: bytes, key: bytes, text: str) -> None:
         """Prints a line about a key. The run then fails."""
@@ -606,7 +661,7 @@ class Move:
         if None in (self.identity.process, self.identity.history, self.identity.evictions):
             log(
                 "warning: INFO is not allowed or incomplete on FROM_URL, so restarts, failovers, evictions and stale "
-                "replicas may go unnoticed, and keys that Redis loses are then deleted in the cluster. Give the login "
+                "replicas may go unnoticed, and a balance that Redis rolls back is then copied. Give the login "
                 "+info. If that does not help, add --after-loss to every run"
             )
         elif self.state.note("written_at") and not self.state.earlier_source():
@@ -620,7 +675,7 @@ class Move:
     def read_redis(self) -> None:
         """Writes the counts that Redis has now into the state file, without committing them."""
         self.warn_about_source()
-        matches = {pattern: 0 for pattern, _ in self.kinds + self.factors}
+        matches = {pattern: 0 for pattern, _ in self.patterns.kinds + self.patterns.factors}
         for pattern in filter(ODD_PATTERN.search, [*matches, *self.options.trust]):
             log(f"warning: {quoted(pattern)} differs from Redis: here [!a] negates, [^a] does not, and \\ is no escape")
 
@@ -666,7 +721,7 @@ class Move:
         return bool(self.options.one_primary and self.identity.slots and not self.state.has_counts(self.now()))
 
     def review_suspects(self) -> None:
-        """Decides which counts look lost. Those outside this run's patterns were not read, and wait for a later run."""
+        """Decides which counts look lost."""
         now = self.now()
         for records in self.records(StateFile.SUSPECT, "looking for lost counts"):
             for record in records:
@@ -675,6 +730,8 @@ class Move:
                 is_trusted = any(fnmatchcase(record["origin"], pattern) for pattern in self.options.trust)
                 if is_trusted or not copied or copied.has_expired(now):
                     looks_lost = False
+                elif record["looks_lost"] is None:
+                    looks_lost = has_fallen(seen, copied, self.kind(record["origin"]))
                 else:
                     # A lost count stays listed when it grows past its old value: the difference is still wrong.
                     looks_lost = record["looks_lost"] or not looks_intact(seen, copied, self.kind(record["origin"]))
@@ -731,7 +788,7 @@ class Move:
             return
         count, problem = None, None
         try:
-            count = parse_count(text, next((by for pattern, by in self.factors if fnmatchcase(origin, pattern)), 1))
+            count = parse_count(text, self.patterns.factor(origin), is_score=zset != COUNTERS)
         except LeftOut as reason:
             problem = str(reason)
         self.state.set_seen(zset, key, origin, count, NEVER if self.has_periods(zset) else deadline, problem)
@@ -767,7 +824,7 @@ class Move:
 
     def copy(self) -> None:
         """Applies to the cluster what has changed in Redis since the last copy."""
-        self.send_batch()
+        self.send_batch(is_repeated=True)
         self.read_redis()
         if not self.state.note("addresses"):  # Every copy records them before it writes to the cluster.
             self.check_first_copy()
@@ -795,8 +852,8 @@ class Move:
         self.state.set_note("has_copied", "yes")
         self.state.commit()
 
-    def send_batch(self) -> None:
-        """Sends the saved batch, and notes what was copied. After an error, the batch stays for the next run."""
+    def send_batch(self, is_repeated: bool = False) -> None:
+        """Sends the saved batch, and notes what was copied. After a transient error, it stays for the next run."""
         saved_at, changes = ast.literal_eval(self.state.note("batch") or "0, []")
         now = self.now()
         if now - saved_at > RESUME_MILLIS_MAX:
@@ -811,12 +868,21 @@ class Move:
             if Value(*seen).has_expired(now):
                 commands[:] = [command for command in commands if command[0] != "DKC.INCR"]
         replies = send(self.cluster, [command for *_, commands in changes for command in commands])
-        results = iter(expect(replies, OUT_OF_BOUNDS, CHANGED))
-        for zset, key, seen, commands in changes:
-            if refusals := [reply for _ in commands if isinstance(reply := next(results), Exception)]:
-                self.report(zset, key, f"left out in this run: {refusals[0]}")
+        expect([reply for reply in replies if not is_refusal(reply)])
+        results = iter(replies)
+        for zset, key, (count, deadline), commands in changes:
+            refusals = [(command, reply) for command in commands if is_refusal(reply := next(results))]
+            if not refusals:
+                self.state.set_copied(zset, key, count, deadline)
+            elif of_count := [str(reply) for command, reply in refusals if not sets_deadline(command)]:
+                self.report(zset, key, f"left out in this run: {of_count[0]}")
+                if is_repeated and not of_count[0].startswith((OUT_OF_BOUNDS, CHANGED)):
+                    self.state.set_conflict(zset, key, "an interrupted run may have copied it")
             else:
-                self.state.set_copied(zset, key, *seen)
+                # The count was copied. The next run tries the deadline again.
+                earlier = next((command[4] for command in commands if command[1] == EXPIRE_IF), NEVER)
+                self.state.set_copied(zset, key, count, earlier)
+                self.report(zset, key, f"its deadline is left out: {refusals[0][1]}")
         self.state.set_note("batch", None)
         self.state.commit()
 

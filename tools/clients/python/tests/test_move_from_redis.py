@@ -29,6 +29,7 @@ PAGE = (PACKAGE.parents[2] / "docs/move-from-redis.md").read_text()
 TOMORROW = int(time.time() + 86400) * 1000
 RELEASES = {"0.8.0": "12c2b146", "0.9.0": "db92dc24", "0.10.0": "53743efe", "0.10.1": "223312cd"}
 PATTERNS = "--sums * --balances credit:*"
+TRUST = f"{PATTERNS} --trust *"
 AFTER_LOSS = f"{PATTERNS} --after-loss"
 
 
@@ -211,7 +212,8 @@ def test_the_steps_of_the_page_match_the_ledger_of_two_workers(bare_site: Site) 
     run(site.new, "INCR hits:quota; EXPIRE hits:quota 2592000 NX")
     with early.running():
         with late.running():
-            assert shell("move copy") == 0
+            assert shell("move copy") == 1
+            assert shell("move copy --trust hits:gone") == 0
         assert shell("move check-redis") == 1
         late.server = site.new
         with late.running():
@@ -248,7 +250,7 @@ def test_what_is_no_count_is_listed_and_the_rest_is_copied(site: Site) -> None:
     left_out = {"text", "zip", "float", "fine", "big", long, "h:a", "h:name", "list"}
     assert site.move("copy", 1).keys() == site.move("check-redis", 1).keys() == left_out
     run(site.old, "DEL h:a; HSET h b text")
-    assert site.move("copy", 1, "--sums * --scale f* 100").keys() == left_out - {"float", "h:a"} | {"h:b"}
+    assert site.move("copy", 1, f"{PATTERNS} --scale f* 100").keys() == left_out - {"float", "h:a"} | {"h:b"}
     assert (site.counts("float", "h:a", "h:b"), site.new.dbsize()) == ([30, 2, 3], 3)
 
 
@@ -258,7 +260,7 @@ def test_conflicts_are_listed_and_no_count_becomes_negative(site: Site) -> None:
     run(site.old, "DEL there both; DECR here; MSET reset 30 once 2 credit:b 370; DECRBY credit:a 300")
     run(site.new, "DECR there; DEL here both; SET reset 30; INCR once; SET credit:b 390; DECRBY credit:a 300")
     conflicts = ["there", "here", "reset", "credit:a", "credit:b"]
-    listed = site.move("copy", 1)
+    listed = site.move("copy", 1, TRUST)
     assert listed.keys() == set(conflicts)
     assert listed["credit:b"] in PAGE
     assert site.counts(*conflicts, "both", "once") == [49, None, 30, 100, 390, None, 3]
@@ -340,14 +342,14 @@ def test_a_change_just_before_a_batch_is_not_overwritten(site: Site) -> None:
     site.move("copy")
     run(site.old, "DECR a; DEL b; SET credit:a 400")
     with at_the_batch(site, "DEL a; INCR b; SET credit:a 400 NX"):
-        assert site.move("copy", 1).keys() == {"a", "b", "credit:a"}
+        assert site.move("copy", 1, TRUST).keys() == {"a", "b", "credit:a"}
     assert site.counts("a", "b", "credit:a") == [None, 51, 400]
 
 
 def test_mistakes_neither_double_nor_delete_counts(site: Site) -> None:
     run(site.old, "MSET a 5 b 6")
     site.move("copy")
-    site.move("copy", 0, "--sums a")
+    site.move("copy", 2, "--sums a")
     Path("elsewhere").mkdir()
     for _ in range(2):
         assert site.move("copy", 1, "--sums * --state elsewhere/move.sqlite").keys() == {"a", "b"}
@@ -485,9 +487,9 @@ def test_a_redis_that_restarts_empty_takes_nothing_out_of_the_cluster(site: Site
     assert site.move("copy", 1, AFTER_LOSS).keys() == set(keys)
     assert site.counts(*keys, "new") == [5] * 1000 + [1]
 
-    # Lost keys stay listed, even when they reach their old count. Ordinary deletes are copied again.
+    # Lost keys stay listed, even when they reach their old count.
     run(site.old, "INCRBY k0 9; INCRBY k1 5; DEL new")
-    assert site.move("copy", 1).keys() == site.move("check-redis", 1).keys() == set(keys)
+    assert site.move("copy", 1, f"{PATTERNS} --trust new").keys() == site.move("check-redis", 1).keys() == set(keys)
     assert site.counts(*keys, "new") == [5] * 1000 + [None]
 
 
@@ -498,8 +500,7 @@ def test_an_old_snapshot_rolls_back_no_count_and_no_deadline(site: Site) -> None
     site.server.restart()
     run(site.old, "INCR grown")
 
-    # The option also protects the keys that are outside the patterns of its run.
-    site.move("copy", 0, "--sums grown --after-loss")
+    site.move("copy", 1, AFTER_LOSS)
     assert site.move("copy", 1).keys() == {"sum", "debt", "credit:a", "ttl", "h:b"}
     assert (site.counts("sum", "debt", "credit:a", "h:b", "grown"), site.new.ttl("ttl")) == ([2, -2, 399, 2, 2], -1)
 
@@ -537,6 +538,70 @@ def test_evicted_keys_keep_their_counts(site: Site) -> None:
     listed = site.move("copy", 1)
     assert (set(listed), site.counts("stays", "gone", "hits:a")) == ({"gone", "hits:a"}, [2, 100, 100])
     assert listed["hits:a"] in PAGE
+
+
+@pytest.mark.parametrize("loss", ["FLUSHALL", "CONFIG RESETSTAT", "ACL SETUSER default -info"])
+def test_a_loss_that_nothing_reports_is_listed_and_not_copied(site: Site, loss: str) -> None:
+    keys = {"gone": 5, "fallen": 50, "debt": -50}
+    for key, count in keys.items():
+        site.old.set(key, count, pxat=TOMORROW)
+    run(site.old, "MSET rising 1 credit:a 400 sinking -1")
+    site.move("copy")
+    evict_keys_with_a_ttl(site)
+    run(site.old, f"{loss}; INCR fallen; DECR debt; MSET rising 2 credit:a 390 sinking -2")
+    assert site.move("copy", 1).keys() == keys.keys()
+    run(site.old, "INCRBY fallen 60")
+    assert site.move("copy", 1).keys() == site.move("check-redis", 1).keys() == keys.keys()
+    assert site.counts(*keys, "rising", "credit:a", "sinking") == [5, 50, -50, 2, 390, -2]
+    site.move("copy", 0, TRUST)
+    assert site.counts(*keys) == [None, 61, -1]
+
+
+def test_patterns_can_be_added_but_not_changed(site: Site) -> None:
+    run(site.old, "MSET q:a 5 cost:a 12 other 7")
+    first = "--sums q:* --sums cost:* --scale cost:* 100"
+    site.move("copy", 0, first)
+    for old, new in [("--sums q", "--best q"), ("q:", "qq:"), ("scale cost", "scale cots"), ("100", "10")]:
+        site.refuses("was made with --s", first.replace(old, new))
+    for more in ("--balances q:a", "--scale q:* 10"):
+        site.refuses("has copied 'q:a' with other patterns", f"{first} {more}")
+    site.move("copy", 0, f"{first} --sums other --scale other 10")
+    assert site.counts("q:a", "cost:a", "other") == [5, 1200, 70]
+
+
+def test_a_refused_deadline_is_listed_and_its_count_is_copied_once(site: Site) -> None:
+    far = 9_000_000_000_000_000_000
+    run(site.old, f"SET later 1 PXAT {TOMORROW}")
+    site.move("copy")
+    run(site.old, f"MSET far 5 near 6; PEXPIREAT far {far}; INCR later; PEXPIREAT later {far}")
+    for _ in range(2):
+        assert site.move("copy", 1).keys() == {"far", "later"}
+    run(site.old, "PERSIST far; PERSIST later")
+    for step in ("copy", "check-cluster", "check-redis"):
+        site.move(step)
+    assert (site.counts("far", "near", "later"), site.new.ttl("later")) == ([5, 6, 2], -1)
+
+
+def test_a_transient_error_keeps_the_batch(site: Site) -> None:
+    run(site.old, "SET a 5")
+    send = site.script.send
+
+    def lose_the_outcome(server: object, batch: list[tuple[object, ...]]) -> list[object]:
+        replies: list[object] = send(server, batch)
+        is_copy = any(command[:2] == ("DKC.INCR", b"a") for command in batch)
+        return [redis.ResponseError("UNKNOWN the command may have been applied")] if is_copy else replies
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(site.script, "send", lose_the_outcome)
+        site.move("copy", 2)
+    site.move("copy")
+    assert site.counts("a") == [5]
+
+
+def test_a_large_score_keeps_all_its_digits(site: Site) -> None:
+    site.old.zadd(site.name, {str(number): number for number in range(200)} | {"large": 2**57})
+    site.move("copy")
+    assert site.counts("large", "199") == [2**57, 199]
 
 
 def test_a_cache_needs_after_loss_in_every_run_and_can_trust_keys_without_a_ttl(site: Site) -> None:
@@ -652,7 +717,8 @@ def test_a_redis_cluster_moves_one_primary_at_a_time(site: Site, cleanup: ExitSt
 
     def options_for(node: Server, state_of: Server | None = None) -> str:
         site.patch.setenv("FROM_URL", node.url)
-        return f"--sums * --one-primary --state {'abc'[primaries.index(state_of or node)]}.sqlite"
+        patterns = FUNCTION.partition('"$@"')[2].splitlines()[0].replace("'", "")
+        return f"{patterns} --one-primary --state {'abc'[primaries.index(state_of or node)]}.sqlite"
 
     # The refusal says what to do, even to a login without INFO.
     run(first.client, "ACL SETUSER blind on >secret ~* +@all -info")
@@ -667,7 +733,7 @@ def test_a_redis_cluster_moves_one_primary_at_a_time(site: Site, cleanup: ExitSt
 
     # A primary need not have a matching key.
     for step in ("copy", "check-cluster", "check-redis"):
-        site.move(step, 0, options_for(first).replace("*", "absent"))
+        site.move(step, 0, options_for(first).replace("hits:*", "absent"))
         assert f":{third.port}" in site.log
     assert "'absent'; it must match on at least one primary" in site.log
 
@@ -743,8 +809,9 @@ def test_a_move_begun_by_an_older_release_resumes_its_interrupted_batch(site: Si
     run(site.old, "INCR a")
     copy_with(release, dies_after_sending=True)
     run(site.old, "INCR a; DEL gone; DECR credit:a")
+    site.refuses("with other patterns", "--sums a")
     for step in ("copy", "check-cluster", "check-redis"):
-        site.move(step)
+        site.move(step, 0, f"{PATTERNS} --trust gone")
     assert site.counts("a", "gone", "credit:a") == [7, None, 399]
     site.server.restart()
     site.refuses("--after-loss")
@@ -788,7 +855,7 @@ def test_other_databases_and_doubtful_patterns_get_warnings(site: Site) -> None:
     site.move("copy", 0, "--sums g:a")
     assert "warning" not in site.log
     run(site.old, "SET g:c 1; MOVE g:c 3")
-    site.move("copy", 0, r"--sums g:[^a] --sums g\:b --balances credit:* --scale cost:* 100")
+    site.move("copy", 0, r"--sums g:a --sums g:[^a] --sums g\:b --balances credit:* --scale cost:* 100")
     for text in (
         "database 3",
         "'g:[^a]': 1",
@@ -808,9 +875,9 @@ def test_a_read_only_login_works_and_gets_a_warning_without_info(site: Site) -> 
     site.move("copy", 0, "--sums *")
     assert "warning" not in site.log
     run(site.old, "ACL SETUSER reader -info; DEL b")
-    site.move("copy")
+    assert site.move("copy", 1).keys() == {"b"}
     assert "warning: INFO" in site.log
-    assert site.counts("a", "b", "h:f") == [1, None, 3]
+    assert site.counts("a", "b", "h:f") == [1, 2, 3]
 
     site.server.restart()
     site.patch.setenv("FROM_URL", site.server.url)
