@@ -28,7 +28,7 @@ pub struct ScopeArgs {
     pub namespace: Option<String>,
     /// Select a period of the namespace by a time within it: 2026-12-24 or 2026-12-24T18:30 (in the namespace's time
     /// zone, or UTC if it has none), 2026-12-24T18:30:00-08:00, or a month such as 2026-12. Relative times such as 90m,
-    /// 1d or yesterday count back from the cluster's clock
+    /// 1d or yesterday count back from the cluster's clock. A date or a month must lie within one period
     #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, value_name = "TIME", value_parser = parse_at)]
     pub at: Option<At>,
 }
@@ -38,8 +38,14 @@ pub struct ScopeArgs {
 pub enum At {
     /// A point in time.
     Time(UnixSeconds),
-    /// A date or a time without an offset, as if it were in UTC.
+    /// A time without an offset, as if it were in UTC.
     Local(UnixSeconds),
+    /// A date, by its first second, as if it were in UTC.
+    Date(UnixSeconds),
+    /// A date in a named time zone, by its first and its last second.
+    ZonedDate(UnixSeconds, UnixSeconds),
+    /// The date of today, or of so many days before.
+    DaysAgo(u8),
     /// A month, by its first and its last second, as if they were in UTC.
     Month(UnixSeconds, UnixSeconds),
     /// A length of time before now.
@@ -241,8 +247,9 @@ fn parse_every(text: &str) -> Result<Every, String> {
 
 fn parse_at(text: &str) -> Result<At, String> {
     let ago = match text {
-        "now" | "today" => Some(Duration::ZERO),
-        "yesterday" => whole_time("1d"),
+        "today" => return Ok(At::DaysAgo(0)),
+        "yesterday" => return Ok(At::DaysAgo(1)),
+        "now" => Some(Duration::ZERO),
         // A plus sign would suggest the future.
         _ if text.starts_with('+') => None,
         _ => whole_time(text),
@@ -267,20 +274,24 @@ fn parse_time(text: &str) -> Result<At, String> {
         return Err(EXPECTED.to_owned());
     }
     let pieces = Pieces::parse(text).map_err(|_| EXPECTED)?;
-    let seconds = if pieces.time_zone_annotation().is_some() {
+    let unix = |seconds: i64| UnixSeconds(seconds.try_into().unwrap_or(0));
+    if pieces.time_zone_annotation().is_some() {
         let zoned = DateTimeParser::new().disambiguation(Disambiguation::Reject).parse_zoned(text);
-        zoned
-            .map_err(|error| format!("{error}; give only an offset, as in 2026-12-24T18:30:00-08:00"))?
-            .timestamp()
-            .as_second()
-    } else {
-        let local = pieces.date().to_datetime(pieces.time().unwrap_or_default());
-        let offset = pieces.to_numeric_offset().unwrap_or(Offset::UTC);
-        local.duration_since(date(1970, 1, 1).into()).as_secs() - i64::from(offset.seconds())
-    };
-    let time = UnixSeconds(seconds.try_into().unwrap_or(0));
-    let is_local = pieces.offset().is_none() && pieces.time_zone_annotation().is_none();
-    Ok(if is_local { At::Local(time) } else { At::Time(time) })
+        let zoned = zoned.map_err(|error| format!("{error}; give only an offset, as in 2026-12-24T18:30:00-08:00"))?;
+        let time = unix(zoned.timestamp().as_second());
+        if pieces.time().is_some() {
+            return Ok(At::Time(time));
+        }
+        return Ok(At::ZonedDate(time, unix(zoned.end_of_day().map_err(|_| EXPECTED)?.timestamp().as_second())));
+    }
+    let local = pieces.date().to_datetime(pieces.time().unwrap_or_default());
+    let offset = pieces.to_numeric_offset().unwrap_or(Offset::UTC);
+    let time = unix(local.duration_since(date(1970, 1, 1).into()).as_secs() - i64::from(offset.seconds()));
+    Ok(match (pieces.time(), pieces.offset()) {
+        (None, _) => At::Date(time),
+        (Some(_), None) => At::Local(time),
+        (Some(_), Some(_)) => At::Time(time),
+    })
 }
 
 #[cfg(test)]
@@ -304,9 +315,14 @@ mod tests {
         ] {
             assert_eq!(at(text), At::Time(UnixSeconds(seconds)), "{text}");
         }
-        for (text, seconds) in [("1970-01-02", 86_400), ("1970-01-02T01:30", 86_400 + 5_400), ("1960-05-05", 0)] {
-            assert_eq!(at(text), At::Local(UnixSeconds(seconds)), "{text}");
-        }
+        assert_eq!(at("1970-01-02T01:30"), At::Local(UnixSeconds(86_400 + 5_400)));
+    }
+
+    #[test]
+    fn a_date_is_not_a_time() {
+        assert_eq!([at("1970-01-02"), at("1960-05-05")], [86_400, 0].map(|start| At::Date(UnixSeconds(start))));
+        assert_eq!(at("1970-01-02[+01:00]"), At::ZonedDate(UnixSeconds(82_800), UnixSeconds(82_800 + 86_399)));
+        assert_eq!([at("today"), at("yesterday")], [0, 1].map(At::DaysAgo));
     }
 
     #[test]
@@ -327,7 +343,7 @@ mod tests {
 
     #[test]
     fn lengths_of_time_have_units_up_to_weeks() {
-        for (text, seconds) in [("1h", 3_600), ("365d", 365 * 86_400), ("yesterday", 86_400), ("2w", 14 * 86_400)] {
+        for (text, seconds) in [("1h", 3_600), ("365d", 365 * 86_400), ("2w", 14 * 86_400)] {
             assert_eq!(at(text), At::Ago(Duration::from_secs(seconds)), "{text}");
         }
         assert_eq!(parse_every("1w"), parse_every("7d"));

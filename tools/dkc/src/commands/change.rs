@@ -175,6 +175,11 @@ pub(crate) fn delete<'a>(client: &mut Client, keys: &'a [Vec<u8>], all_periods: 
         let mut done = 0;
         for request in requests::split(keys) {
             let counts = match client.delete(request) {
+                // Only the shards that have deleted the period refuse, so the other requests are still sent.
+                Err(
+                    ClientError::Refused { code: ErrorCode::NoPeriod, .. }
+                    | ClientError::InDoubt { last: Some(ErrorCode::NoPeriod), .. },
+                ) if all_periods => Vec::new(),
                 Err(error) if done > 0 => {
                     return Err(error)
                         .context(format!("only the first {done} of {} keys are known to be deleted", keys.len()));
@@ -199,7 +204,8 @@ pub(crate) fn delete<'a>(client: &mut Client, keys: &'a [Vec<u8>], all_periods: 
 /// # Errors
 /// Those of the cluster. What was deleted until then stays deleted.
 pub(crate) fn delete_prefix(client: &mut Client, prefix: &[u8], all_periods: bool) -> anyhow::Result<()> {
-    let shards = Scan::begin(client)?;
+    let mut shards = Scan::begin(client)?;
+    shards.skips_deleted = all_periods;
     let mut deleted = 0;
     let mut delete = |client: &mut Client| delete_from_shards(client, shards.clone(), prefix, &mut deleted);
     let result = if all_periods {

@@ -31,9 +31,11 @@ pub(crate) fn increment(
     let (at, precision) = match selected_at() {
         None | Some(At::Month(..)) => (scope.at, TimePrecision::Period),
         Some(At::Time(time)) => (Some(time), TimePrecision::Second),
-        Some(At::Local(time)) => (Some(instant_of(time)), TimePrecision::Inferred),
+        Some(At::Local(time)) => (Some(instant_of(time)), TimePrecision::Second),
+        Some(At::Date(start)) => (Some(instant_of(start)), TimePrecision::Day),
+        Some(At::ZonedDate(_, last)) => (Some(last), TimePrecision::Second),
         // The same command would count again in a later period.
-        Some(At::Ago(_)) => {
+        Some(At::Ago(_) | At::DaysAgo(_)) => {
             return Err(UsageError("with --id, --at must be a fixed time, such as 2026-12-24T18:30".to_owned()).into());
         }
     };

@@ -36,7 +36,7 @@ pub(crate) fn selected_at() -> Option<At> {
 
 /// Whether `--at` was a length of time before now, so that the same command means another period later.
 pub(crate) fn is_at_relative() -> bool {
-    matches!(selected_at(), Some(At::Ago(_)))
+    matches!(selected_at(), Some(At::Ago(_) | At::DaysAgo(_)))
 }
 
 static HAS_MAXIMUM: OnceLock<bool> = OnceLock::new();

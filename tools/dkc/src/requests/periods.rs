@@ -3,7 +3,7 @@
 use crate::args::{At, UsageError};
 use crate::output::periods;
 use crate::warn;
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail};
 use dkc::client::blocking::Client;
 use dkc::client::{Calendar, ClientError, Namespace, Periods, Scope};
 use dkc::types::error::ErrorCode;
@@ -74,7 +74,7 @@ fn named_period(reply: &GetReply) -> Result<UnixSeconds, ClientError> {
 /// The time that `--at` means in a namespace with periods. With a calendar, it is the start of the period.
 ///
 /// # Errors
-/// Those of the cluster. Also if `at` is a month that has several periods.
+/// Those of the cluster. Also if `at` is a date or a month that has several periods.
 pub(crate) fn time_of(
     client: &mut Client,
     id: NamespaceId,
@@ -84,24 +84,41 @@ pub(crate) fn time_of(
 ) -> anyhow::Result<u64> {
     let mut now = || cluster_time(&probe(client, id)?);
     let days = |seconds: u64| (seconds / DAY_SECONDS) as i64;
-    let time = match (at, calendar.map(|calendar| &calendar.offsets)) {
-        (At::Month(first, last), _) => {
-            let first = time_of(client, id, periods, calendar, At::Local(first)).map(UnixSeconds)?;
-            let last = time_of(client, id, periods, calendar, At::Local(last)).map(UnixSeconds)?;
-            let ambiguous =
-                "--at is ambiguous: that month has several periods in this namespace; give a date or a time";
-            ensure!(periods.number(first) == periods.number(last), UsageError(ambiguous.to_owned()));
-            first
-        }
-        (At::Local(time), Some(offsets)) => offsets.day_start(days(time.0)),
-        // A day can have 23 or 25 hours.
-        (At::Ago(ago), Some(offsets)) if ago.as_secs().is_multiple_of(DAY_SECONDS) => {
-            offsets.day_start(offsets.day_of(now()?) - days(ago.as_secs()))
-        }
-        (At::Time(time) | At::Local(time), _) => time,
-        (At::Ago(ago), _) => UnixSeconds(now()?.0.saturating_sub(ago.as_secs())),
+    let offsets = calendar.map(|calendar| &calendar.offsets);
+    let day_start = |day: i64| {
+        offsets.map_or(UnixSeconds(day.max(0).cast_unsigned() * DAY_SECONDS), |offsets| offsets.day_start(day))
     };
-    Ok(calendar.map_or(time, |calendar| calendar.start(time, 0)).0)
+    let dates = |first: i64, last: i64| (day_start(first), UnixSeconds(day_start(last + 1).0.saturating_sub(1)));
+    let date_before = |now: UnixSeconds, count: i64| {
+        let day = offsets.map_or(days(now.0), |offsets| offsets.day_of(now)) - count;
+        dates(day, day)
+    };
+    let instant = |time: UnixSeconds| (time, time);
+
+    let (first, last) = match at {
+        At::Month(first, last) => dates(days(first.0), days(last.0)),
+        At::Date(start) => dates(days(start.0), days(start.0)),
+        At::ZonedDate(first, last) => (first, last),
+        At::DaysAgo(count) => date_before(now()?, count.into()),
+        // No calendar period is shorter than a day, which can have 23 or 25 hours.
+        At::Local(time) if offsets.is_some() => instant(day_start(days(time.0))),
+        At::Ago(ago) if offsets.is_some() && ago.as_secs().is_multiple_of(DAY_SECONDS) => {
+            instant(date_before(now()?, days(ago.as_secs())).0)
+        }
+        At::Time(time) | At::Local(time) => instant(time),
+        At::Ago(ago) => instant(UnixSeconds(now()?.0.saturating_sub(ago.as_secs()))),
+    };
+    let [first, last] = [first, last].map(|time| calendar.map_or(time, |calendar| calendar.start(time, 0)));
+    if periods.number(first) != periods.number(last) {
+        let (unit, instead) =
+            if matches!(at, At::Month(..)) { ("month", "a date or a time") } else { ("day", "a time") };
+        bail!(UsageError(format!(
+            "--at is ambiguous: that {unit} has several periods in this namespace; give {instead}, such as {}; `get` \
+             and `top` read several periods with --periods",
+            at_option(last)
+        )));
+    }
+    Ok(first.0)
 }
 
 fn cluster_time(reply: &GetReply) -> Result<UnixSeconds, ClientError> {
@@ -167,7 +184,8 @@ pub(crate) fn in_each_period(
     Ok(())
 }
 
-/// Calls `each` with one period selected. It is no error if the period expires meanwhile.
+/// Calls `each` with one period selected. It is no error if the period expires meanwhile, or was deleted before
+/// the retention was raised.
 pub(crate) fn unless_expired(
     client: &mut Client,
     namespace: &Namespace,
@@ -176,7 +194,8 @@ pub(crate) fn unless_expired(
 ) -> anyhow::Result<()> {
     let Err(error) = in_scope(client, namespace.at(start.0), each) else { return Ok(()) };
     let is_missing = error.downcast_ref().and_then(ClientError::code) == Some(ErrorCode::NoPeriod);
-    if is_missing && Retention::of(client, namespace)?.is_some_and(|retention| retention.has_expired(start)) {
+    let has_ended = |retention: Retention| retention.periods.number(start) < retention.present;
+    if is_missing && Retention::of(client, namespace)?.is_some_and(has_ended) {
         return Ok(());
     }
     Err(error)

@@ -8,6 +8,7 @@ use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Op};
 use dkc::client::report;
+use dkc::types::error::ErrorCode;
 use dkc::types::ids::ShardId;
 use dkc::types::limits::{ROUND_REPLY_BYTES_TARGET, ROUND_REQUESTS_MAX};
 use dkc::types::operation::KeyState;
@@ -26,6 +27,8 @@ pub(crate) struct Scan {
     round_shards: usize,
     /// The shards that a round has read before their turn. `None` if that has not returned the whole shard.
     ahead: BTreeMap<ShardId, Option<ScanReply>>,
+    /// Whether a shard that has deleted the period counts as empty. Other shards may still have keys in that period.
+    pub(crate) skips_deleted: bool,
 }
 
 impl Scan {
@@ -36,7 +39,7 @@ impl Scan {
     pub(crate) fn begin(client: &mut Client) -> anyhow::Result<Scan> {
         client.call(Op::Connect)?;
         let shards = report::Scan::new(&client.shard_starts(), RandomState::new().hash_one(0))?;
-        Ok(Scan { shards, round_shards: 1, ahead: BTreeMap::new() })
+        Ok(Scan { shards, round_shards: 1, ahead: BTreeMap::new(), skips_deleted: false })
     }
 
     /// The shard to read now; `None` at the end.
@@ -62,7 +65,8 @@ impl Scan {
         let mut is_first = true;
         self.round_shards = 1;
         while let Some(request) = self.shards.request(prefix) {
-            let piece = self.shards.advance(first.take().unwrap_or_else(|| client.call(request))?)?;
+            let answer = self.or_empty(first.take().unwrap_or_else(|| client.call(request)))?;
+            let piece = self.shards.advance(answer)?;
             each(client, &report::Scan::rows(&piece, prefix).collect::<Vec<_>>())?;
             if piece.last {
                 self.round_shards = if is_first { shards_in_a_round(&piece) } else { 1 };
@@ -78,6 +82,15 @@ impl Scan {
         error.downcast_ref().is_some_and(|error| self.shards.retry(error, &client.shard_starts()))
     }
 
+    fn or_empty(&self, result: Result<Answer, ClientError>) -> Result<Answer, ClientError> {
+        match result {
+            Err(error) if self.skips_deleted && error.code() == Some(ErrorCode::NoPeriod) => {
+                Ok(Answer::Scanned(ScanReply { last: true, ..ScanReply::default() }))
+            }
+            result => result,
+        }
+    }
+
     /// The first piece of the current shard, if an earlier round has read it, or a new round does.
     fn read_ahead(&mut self, client: &mut Client, prefix: &[u8]) -> Option<Result<Answer, ClientError>> {
         if !self.ahead.is_empty() {
@@ -91,7 +104,11 @@ impl Scan {
         // An open scan may time out before its turn. So its first piece is requested again then, and so is one that
         // failed.
         for (shard, result) in shards.into_iter().skip(1).zip(results) {
-            let whole = if let Ok(Answer::Scanned(piece)) = result { Some(piece).filter(|it| it.last) } else { None };
+            let whole = if let Ok(Answer::Scanned(piece)) = self.or_empty(result) {
+                Some(piece).filter(|it| it.last)
+            } else {
+                None
+            };
             self.ahead.insert(shard, whole);
         }
         first

@@ -194,6 +194,7 @@ impl Restore<'_> {
         self.sources.read("comparing", &self.part, |content| {
             match content {
                 Content::Keys(block) => last = block,
+                Content::KeylessIds(_) => {}
                 Content::Ids(block) => {
                     if let Some(scope) = target.scope(last.table.scope) {
                         known +=

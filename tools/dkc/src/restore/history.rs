@@ -69,7 +69,7 @@ fn code_of(error: &anyhow::Error) -> Option<ErrorCode> {
 /// Restores the ids that the files have without a key, and those of keys that have expired since.
 fn restore_ids(client: &mut Client, sources: &Sources<'_>, part: &Part, target: &Target) -> anyhow::Result<()> {
     // Nothing shows whether an id without a key is among the selected keys.
-    let has_all_keys = part.prefix.as_ref().is_none_or(Vec::is_empty) && part.keys.is_empty();
+    let has_all_keys = part.prefix.as_ref().is_none_or(Vec::is_empty) && part.keys.is_empty() && part.skipped.is_none();
     let has_any = |file: &Summary| {
         (has_all_keys && file.keyless_ids > 0) || file.deadlines.keys().any(|table| file.ids.contains_key(table))
     };

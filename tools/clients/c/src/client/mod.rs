@@ -567,9 +567,11 @@ mod tests {
             (by_date().get(&KEY), false),
         ];
         for (tag, (request, looks_up)) in (0..).zip(requests) {
-            assert_eq!(submit(&mut client, request, tag), Status::Ok);
+            let submitted = submit(&mut client, request, tag);
             assert_eq!(client.lookup.is_some(), looks_up, "request {tag}");
-            assert_eq!(next(&mut client), Some((tag, Status::Ok)));
+            let result = if submitted == Status::Ok { next(&mut client) } else { Some((tag, submitted)) };
+            // Without a calendar, a date has 96 of these periods.
+            assert_eq!(result, Some((tag, if [6, 9].contains(&tag) { Status::Usage } else { Status::Ok })));
         }
     }
 

@@ -134,7 +134,17 @@ pub(super) fn scope_in(info: &NamespaceInfo, at: Option<At>) -> Result<Scope, Fa
         (Some(At::Date(time)), Some(calendar)) => {
             info.namespace.checked_at(calendar.offsets.day_start((time.0 / DAY_SECONDS) as i64).0)
         }
-        (Some(At::Date(time) | At::Time(time)), _) => info.namespace.checked_at(time.0),
+        (Some(At::Date(time)), None) => {
+            let first = time.0 - time.0 % DAY_SECONDS;
+            let day = [first, first.saturating_add(DAY_SECONDS - 1)].map(UnixSeconds);
+            if info.namespace.periods.is_some_and(|periods| periods.number(day[0]) != periods.number(day[1])) {
+                return Err(Failure::usage(
+                    "the date is ambiguous: it has several periods in this namespace; give a time",
+                ));
+            }
+            info.namespace.checked_at(time.0)
+        }
+        (Some(At::Time(time)), _) => info.namespace.checked_at(time.0),
     };
     scope.ok_or_else(|| Failure::usage("the namespace has no periods, so the request cannot have a time (`at`)"))
 }

@@ -34,8 +34,8 @@ class Namespace:
         reaches this time within a call's timeout, the call waits.
 
         Args:
-            when: A datetime with a time zone, a Unix time, or a date. A date begins at midnight: in the namespace's
-                zone with calendar periods, and otherwise in UTC.
+            when: A datetime with a time zone, a Unix time, or a date. A date is in the namespace's zone with
+                calendar periods, and otherwise in UTC. Calls raise `ValueError` if it has several periods.
         """
         return Namespace(self._driver, self._scope.at(when))
 

@@ -6,6 +6,7 @@ mod event_ids;
 mod export_folder;
 mod mistakes;
 mod old_events;
+mod periods;
 mod quotas;
 mod repeats;
 mod restore;
