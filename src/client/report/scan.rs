@@ -83,7 +83,8 @@ impl Scan {
     pub fn rows<'a>(piece: &'a ScanReply, prefix: &[u8]) -> impl Iterator<Item = (&'a [u8], KeyState)> {
         let deadlines = piece.deadlines.iter().copied().chain(std::iter::repeat(None));
         let states = piece.counts.iter().zip(deadlines).map(|(&count, deadline)| KeyState { count, deadline });
-        piece.keys.iter().zip(states).filter(move |(key, _)| key.starts_with(prefix))
+        // Even an empty prefix would cost each key a call of `memcmp`.
+        piece.keys.iter().zip(states).filter(move |(key, _)| prefix.is_empty() || key.starts_with(prefix))
     }
 
     /// A request has failed. Returns whether the current shard starts again; if it was split, its children do.
