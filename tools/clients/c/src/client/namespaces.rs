@@ -13,7 +13,7 @@ use dkc::client::core::{Answer, AnyOp, Op, OpId};
 use dkc::client::report::{NamespacesReport, Report, ShardStarts};
 use dkc::client::{ClientError, Namespace, NamespaceInfo, Scope};
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::Micros;
+use dkc::types::ids::{Micros, UnixSeconds};
 use dkc::wire::client::NamespacesRequest;
 use std::collections::BTreeSet;
 use std::sync::Arc;
