@@ -119,3 +119,30 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     ];
     seeds.map(|(name, seed)| (name.to_owned(), seed.to_vec())).into()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dkc::types::prng::Prng;
+
+    #[test]
+    fn seeds_with_stray_syntax_pass_with_any_options() {
+        let parts: Vec<&str> =
+            "\"~\\~,~;~\t~ ~|~\n~\r~\r\n~1~a~# ~Total~\u{feff}~{~}~[~]~\\N~2026~sep=~,1\n".split('~').collect();
+        let seeds = seeds();
+        let mut prng = Prng::new(1);
+        let mut below = |bound: usize| prng.below(bound as u64) as usize;
+        for _ in 0..20_000 {
+            let seed = &seeds[below(seeds.len())].1;
+            let mut file = if below(3) == 0 { Vec::new() } else { seed[3..].to_vec() };
+            for _ in 0..below(16) {
+                let at = below(file.len() + 1);
+                file.splice(at..file.len().min(at + below(2)), parts[below(parts.len())].bytes());
+            }
+            let [command, bits] = [seed[0], seed[1]].map(|byte| if below(2) == 0 { byte } else { below(256) as u8 });
+            let input = [&[command, bits, below(5) as u8], file.as_slice()].concat();
+            let result = std::panic::catch_unwind(|| reader(&input, Fault::None));
+            assert!(result.is_ok(), "{}", input.escape_ascii());
+        }
+    }
+}
