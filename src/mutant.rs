@@ -449,6 +449,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "top-joins-a-running-round", what: "a TopK is answered by reads that began before it came (T5)" },
     Mutant { name: "steps-towards-bounds-refused", what: "a count that is outside its namespace's bounds is stuck" },
     Mutant { name: "bounds-not-inherited", what: "one bound of a request removes the namespace's other bound" },
+    Mutant { name: "caps-erase-usage", what: "an inherited bound pulls back a count that is beyond it" },
     Mutant { name: "limits-not-recorded", what: "a retry is answered by the bounds that the namespace has now" },
     Mutant { name: "bounds-by-the-gateway", what: "a node that has not heard of new bounds counts without them" },
     Mutant { name: "clears-seen-before-they-are-settled", what: "one shard shows a clear while another has the keys" },

@@ -10,7 +10,7 @@ use crate::types::limits::{
 };
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
 use crate::types::throttle::Throttle;
-use crate::types::update::{Bounds, Update};
+use crate::types::update::{Bounds, OwnBound, Update};
 use crate::wire::client::EventIds;
 use thiserror::Error;
 
@@ -174,7 +174,8 @@ impl Batch {
 
     /// Adds a conditional operation. The batch then needs a cluster of format level 6, and its reply has
     /// [`operations`](crate::wire::client::IncrementReply::operations) instead of new counts. The bounds of the
-    /// namespace apply, unless the batch is of [`Update::AddWithin`] [`Bounds::NONE`].
+    /// namespace apply, unless the batch is of [`Update::AddWithin`] [`Bounds::NONE`]. [`Update::AddInheriting`] lifts
+    /// the namespace's bound on one side, where the cases must check their own.
     ///
     /// # Errors
     /// As for [`Batch::push`].
@@ -202,7 +203,12 @@ impl Batch {
         let cases = operation.encoded_cases();
         assert!(cases <= OPERATION_CASES_MAX, "an operation has at most {OPERATION_CASES_MAX} cases");
         assert!(
-            matches!(self.update, Update::Add | Update::AddWithin(Bounds::NONE)),
+            matches!(
+                self.update,
+                Update::Add
+                    | Update::AddWithin(Bounds::NONE)
+                    | Update::AddInheriting(OwnBound::Minimum(_) | OwnBound::Maximum(_))
+            ),
             "operations have their own bounds"
         );
         check_key(&self.keys, key)?;

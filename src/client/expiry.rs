@@ -6,7 +6,7 @@ use super::batch::Batch;
 use super::{BoundedCount, ClientError, unexpected_reply};
 use crate::types::error::ErrorCode;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Outcome, Verdict};
-use crate::types::update::{Bounds, Update};
+use crate::types::update::Bounds;
 use crate::wire::client::{GetReply, IncrementReply};
 
 /// The result of an increment with a TTL.
@@ -37,8 +37,6 @@ fn deadline_after(ttl: Option<Duration>) -> DeadlineEffect {
 #[derive(Debug)]
 pub struct ExpiringIncrement {
     cases: Vec<Case>,
-    /// As for other increments, bounds of the request replace those of the namespace.
-    has_bounds: bool,
 }
 
 impl ExpiringIncrement {
@@ -64,20 +62,13 @@ impl ExpiringIncrement {
             cases.push(case(Guard::Exists(counts, DeadlineGuard::Never), deadline));
             cases.push(case(Guard::Exists(counts, DeadlineGuard::Any), DeadlineEffect::Keep));
         }
-        ExpiringIncrement { cases, has_bounds }
+        ExpiringIncrement { cases }
     }
 
-    /// The cases, for [`Batch::push_operation`]. With bounds, the batch has to be of [`Update::AddWithin`]
-    /// [`Bounds::NONE`].
+    /// The cases, for [`Batch::push_operation`] on an [`empty_batch`](super::IncrementOptions::empty_batch).
     #[must_use]
     pub fn cases(&self) -> &[Case] {
         &self.cases
-    }
-
-    pub(super) fn batch(&self, key: &[u8]) -> Result<Batch, ClientError> {
-        let mut batch = Batch::of(if self.has_bounds { Update::AddWithin(Bounds::NONE) } else { Update::Add });
-        batch.push_operation(key, &self.cases)?;
-        Ok(batch)
     }
 
     pub(super) fn result(&self, reply: &IncrementReply) -> Result<ExpiringCount, ClientError> {

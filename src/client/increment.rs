@@ -2,12 +2,56 @@
 
 use super::batch::Batch;
 use super::expiry::{ExpiringCount, ExpiringIncrement};
-use super::{BoundedCount, ClientError, Limit, Scope, bounded_count, saturated_count};
+use super::{BoundedCount, ClientError, Limit, SaturatedCount, Scope, bounded_count, saturated_count};
 use crate::types::error::ErrorCode;
 use crate::types::ids::NamespaceId;
 use crate::types::update::{Bounds, OwnBound, Update};
 use crate::wire::client::IncrementReply;
+use std::ops::{RangeFrom, RangeInclusive, RangeToInclusive};
 use std::time::Duration;
+
+/// The bounds that a call gives. An open range, such as `..=50`, keeps the namespace's other bound. A closed range and
+/// [`Bounds`] override both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CallBounds {
+    minimum: Option<i64>,
+    maximum: Option<i64>,
+}
+
+impl From<Bounds> for CallBounds {
+    fn from(Bounds { minimum, maximum }: Bounds) -> CallBounds {
+        CallBounds { minimum: Some(minimum), maximum: Some(maximum) }
+    }
+}
+
+impl From<RangeInclusive<i64>> for CallBounds {
+    fn from(range: RangeInclusive<i64>) -> CallBounds {
+        Bounds::from(range).into()
+    }
+}
+
+impl From<RangeFrom<i64>> for CallBounds {
+    fn from(range: RangeFrom<i64>) -> CallBounds {
+        CallBounds { minimum: Some(range.start), maximum: None }
+    }
+}
+
+impl From<RangeToInclusive<i64>> for CallBounds {
+    fn from(range: RangeToInclusive<i64>) -> CallBounds {
+        CallBounds { minimum: None, maximum: Some(range.end) }
+    }
+}
+
+impl CallBounds {
+    pub(super) fn options(self) -> IncrementOptions {
+        IncrementOptions::default().minimum(self.minimum).maximum(self.maximum)
+    }
+
+    /// The options of `increment_expiring`, where [`Bounds::NONE`] stands for the bounds of the namespace.
+    pub(super) fn with_ttl(self, ttl: Duration) -> IncrementOptions {
+        if self == Bounds::NONE.into() { IncrementOptions::default() } else { self.options() }.ttl(ttl)
+    }
+}
 
 /// The options of an increment. A bound that is not set is the namespace's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,10 +70,23 @@ pub struct Incremented {
     pub count: BoundedCount,
     /// What was added.
     pub added: i64,
-    /// After an increment with a TTL: the time until the key expires.
+    /// After an increment with a TTL: the time until the key expires. A refused increment sets no TTL, so this is
+    /// `None` for a key that had none, and its count stays until you call `expire`.
     pub time_left: Option<Duration>,
-    /// What has refused or capped it. Below format level 4, the bounds of the namespace are not reported.
+    /// What has refused or capped it. If the count is beyond an inherited bound, that bound is the count.
+    /// Below format level 4, the bounds of the namespace are not reported.
     pub limit: Option<Limit>,
+}
+
+impl Incremented {
+    pub(super) fn saturated(self) -> SaturatedCount {
+        let (BoundedCount::Applied(count) | BoundedCount::OutOfBounds(count)) = self.count;
+        SaturatedCount { count, added: self.added }
+    }
+
+    pub(super) fn expiring(self) -> ExpiringCount {
+        ExpiringCount { count: self.count, time_left: self.time_left }
+    }
 }
 
 impl IncrementOptions {
@@ -51,7 +108,7 @@ impl IncrementOptions {
         IncrementOptions { saturates, ..self }
     }
 
-    /// Gives the key a TTL if it has none. With only one bound in a namespace, the delta cannot be 0.
+    /// Gives the key a TTL if it has none.
     #[must_use]
     pub fn ttl(self, ttl: impl Into<Option<Duration>>) -> IncrementOptions {
         IncrementOptions { ttl: ttl.into(), ..self }
@@ -80,33 +137,22 @@ impl IncrementOptions {
     ///
     /// # Errors
     /// The options contradict each other, or do not work with these deltas.
-    pub fn empty_batch(self, mut deltas: impl ExactSizeIterator<Item = i64>) -> Result<Batch, ClientError> {
+    pub fn empty_batch(self, mut deltas: impl Iterator<Item = i64>) -> Result<Batch, ClientError> {
         let refused = |code, text: &str| Err(ClientError::Refused { code, text: text.to_owned() });
         if let Some((minimum, maximum)) = self.minimum.zip(self.maximum).filter(|(low, high)| low > high) {
             return refused(ErrorCode::Malformed, &format!("the minimum {minimum} is above the maximum {maximum}"));
         }
 
-        // `inherits` says whether the shard has to apply the bounds of the namespace to the cases of a TTL.
-        let inherits = match (self.update(), self.ttl) {
-            // A reply has the bounds of only one shard, and a capped count is read from them.
-            (Update::SaturateInheriting(_), None) if deltas.len() > 1 => {
-                return refused(ErrorCode::Unsupported, "to cap several keys in one request, give both bounds");
-            }
-            (update, None) => return Ok(Batch::of(update)),
+        Ok(Batch::of(match (self.update(), self.ttl) {
+            (update, None) => update,
             _ if self.saturates => return refused(ErrorCode::Malformed, "a capped increment cannot have a TTL"),
-            // The cases check the own bound. Of the namespace's bounds, a shard checks the one that a step moves
-            // towards.
-            (Update::AddInheriting(_), _) => {
-                let sign = deltas.next().map_or(0, i64::signum);
-                if sign == 0 || deltas.any(|delta| delta.signum() != sign) {
-                    let text = "with a TTL and an inherited bound, all deltas must be positive, or all negative";
-                    return refused(ErrorCode::Unsupported, text);
-                }
-                if sign > 0 { self.maximum.is_none() } else { self.minimum.is_none() }
-            }
-            (update, _) => update == Update::Add,
-        };
-        Ok(Batch::of(if inherits { Update::Add } else { Update::AddWithin(Bounds::NONE) }))
+            // The cases check the own bounds. Of the namespace's bounds, a shard checks the one that a step moves
+            // towards, so steps towards the inherited bound need nothing more, at any format level.
+            (Update::AddInheriting(OwnBound::Minimum(_)), _) if deltas.all(i64::is_positive) => Update::Add,
+            (Update::AddInheriting(OwnBound::Maximum(_)), _) if deltas.all(i64::is_negative) => Update::Add,
+            (Update::AddWithin(_), _) => Update::AddWithin(Bounds::NONE),
+            (update, _) => update,
+        }))
     }
 
     /// The limit that has applied, given the one in the reply.
@@ -120,6 +166,13 @@ impl IncrementOptions {
     #[must_use]
     pub fn expiring(self, delta: i64) -> Option<ExpiringIncrement> {
         self.ttl.map(|ttl| ExpiringIncrement::new(delta, self.update().bounds_in(Bounds::NONE), ttl))
+    }
+
+    /// Whether an increment with these options was refused by a key that lacks a TTL, so that waiting does not help.
+    /// `count` and `time_left` are those of the refusal.
+    #[must_use]
+    pub fn misses_ttl(self, count: i64, time_left: Option<Duration>) -> bool {
+        self.ttl.is_some() && time_left.is_none() && count != 0
     }
 
     pub(super) fn batch(self, scope: Scope, key: &[u8], delta: i64) -> Result<Batch, ClientError> {
@@ -160,6 +213,7 @@ mod tests {
     use super::*;
     use crate::client::Namespace;
     use crate::client::blocking::{Client, Connection};
+    use crate::client::core::{Delivery, Op};
     use crate::sim::host::Server;
 
     const HOUR: Duration = Duration::from_secs(3_600);
@@ -167,10 +221,8 @@ mod tests {
     #[test]
     fn an_inherited_bound_acts_like_one_that_the_caller_has_filled_in() {
         let server = Server::start();
-        let mut client = Client::connect(&[server.endpoint()], HOUR).expect("connected");
+        let mut client = bounded(&server);
         let bounds = Bounds::from(0..=10);
-        let namespace = client.ensure_namespace(Namespace { name: "a".into(), bounds, ..Namespace::default() });
-        client.select(namespace.expect("created").scope());
         let none = IncrementOptions::default();
         let sides = [none, none.minimum(-5), none.minimum(3), none.maximum(7), none.maximum(i64::MAX)];
         for (nth, options) in sides.into_iter().flat_map(|own| [own, own.saturate(true), own.ttl(HOUR)]).enumerate() {
@@ -189,12 +241,60 @@ mod tests {
         assert_eq!((crossed.count, client.get(&["c"])), (BoundedCount::Applied(10), Ok(vec![Some(10)])));
     }
 
+    /// A client in a namespace that allows 0 to 10.
+    fn bounded(server: &Server) -> Client {
+        let mut client = Client::connect(&[server.endpoint()], HOUR).expect("connected");
+        let namespace = Namespace { name: "a".into(), bounds: (0..=10).into(), ..Namespace::default() };
+        let namespace = client.ensure_namespace(namespace).expect("created");
+        client.select(namespace.scope());
+        client
+    }
+
     #[test]
-    fn a_batch_that_cannot_inherit_a_bound_is_refused() {
-        let own = IncrementOptions::default().minimum(0);
-        for (options, deltas) in [(own.ttl(HOUR), [1, -1]), (own.ttl(HOUR), [0, 0]), (own.saturate(true), [1, 1])] {
-            assert!(options.empty_batch(deltas.into_iter()).is_err(), "{options:?} {deltas:?}");
-            assert!(options.maximum(9).empty_batch(deltas.into_iter()).is_ok());
+    fn an_open_range_keeps_the_other_bound_and_a_closed_range_overrides_both() {
+        let server = Server::start();
+        let mut client = bounded(&server);
+        let refused = BoundedCount::OutOfBounds(0);
+        assert_eq!(
+            [client.increment_within("a", -5, ..=50), client.increment_within("a", 11, 0..)],
+            [Ok(refused), Ok(refused)]
+        );
+        assert_eq!(client.increment_expiring("a", -5, ..=50, HOUR).map(|result| result.count), Ok(refused));
+        assert_eq!(client.increment_expiring("a", -5, Bounds::NONE, HOUR).map(|result| result.count), Ok(refused));
+        assert_eq!(client.increment_saturating("a", -5, ..=50), Ok(SaturatedCount { count: 0, added: 0 }));
+        assert_eq!(client.increment_within("a", 50, ..=50), Ok(BoundedCount::Applied(50)));
+        assert_eq!(client.increment_saturating("a", 5, 0..), Ok(SaturatedCount { count: 50, added: 0 }));
+        assert_eq!(client.increment_within("a", -55, i64::MIN..=50), Ok(BoundedCount::Applied(-5)));
+    }
+
+    #[test]
+    fn a_batch_with_a_ttl_inherits_a_bound_for_deltas_of_any_sign() {
+        let server = Server::start();
+        let mut client = bounded(&server);
+        let own = IncrementOptions::default().ttl(HOUR);
+        let (applied, refused) = (BoundedCount::Applied, BoundedCount::OutOfBounds);
+        for (key, options, deltas, expected) in [
+            (
+                "a",
+                own.maximum(50),
+                [-5, 30, 0, 21, -1],
+                [refused(0), applied(30), applied(30), refused(30), applied(29)],
+            ),
+            (
+                "b",
+                own.minimum(-9),
+                [11, -5, 0, -5, 1],
+                [refused(0), applied(-5), applied(-5), refused(-5), applied(-4)],
+            ),
+        ] {
+            let increments = deltas.map(|delta| options.expiring(delta).expect("it has a TTL"));
+            let mut batch = options.empty_batch(deltas.into_iter()).expect("valid");
+            increments.iter().for_each(|one| batch.push_operation(key.as_bytes(), one.cases()).expect("it fits"));
+            let op = Op::Increment { batch, want_values: true, delivery: Delivery::ExactlyOnce };
+            let reply = client.call(op).and_then(|answer| answer.into_increments()).expect("answered");
+            let count =
+                |nth: usize| increments[nth].count(reply.operation(nth).expect("applied")).expect("small").count;
+            assert_eq!(std::array::from_fn(count), expected);
         }
     }
 
@@ -203,7 +303,8 @@ mod tests {
         let server = Server::start();
         let mut connection = Connection::connect(&[server.endpoint()], HOUR).expect("connected");
         for (update, delta, count) in [(Update::Saturate((..=5).into()), 9, Some(5)), (Update::Delete, 0, None)] {
-            let batch = crate::client::single(update, b"a", delta).expect("it fits");
+            let mut batch = Batch::of(update);
+            batch.push(b"a", delta).expect("it fits");
             connection.send_increment(&batch, false).expect("queued");
             connection.receive().expect("answered");
             assert_eq!(connection.get(&["a"]), Ok(vec![count]));

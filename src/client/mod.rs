@@ -79,7 +79,7 @@ pub use crate::wire::calls::user_load::{ReadUserLoad, UserLoadList};
 pub use credentials::{Credentials, CredentialsError};
 pub use events::{EventBatch, EventError, EventOptions, EventOutcome};
 pub use expiry::{ExpiringCount, TimeToLive};
-pub use increment::{IncrementOptions, Incremented};
+pub use increment::{CallBounds, IncrementOptions, Incremented};
 pub use options::{Options, parse_endpoint};
 pub use throttle::Decision;
 pub use transport::Transport;
@@ -285,7 +285,10 @@ pub struct SaturatedCount {
 /// The result of a request with one increment that is capped at bounds.
 fn saturated_count(reply: &IncrementReply, delta: i64, bounds: Bounds) -> Result<SaturatedCount, ClientError> {
     match (reply.outcome(0), reply.values.first()) {
-        (ErrorCode::OutOfBounds, Some(&added)) => Ok(SaturatedCount { count: bounds.reached(delta, added), added }),
+        (ErrorCode::OutOfBounds, Some(&added)) => {
+            let count = reply.capped_counts.first().copied().unwrap_or_else(|| bounds.reached(delta, added));
+            Ok(SaturatedCount { count, added })
+        }
         _ => single_count(reply).map(|count| SaturatedCount { count, added: delta }),
     }
 }
@@ -312,13 +315,6 @@ fn deletion_of<K: AsRef<[u8]>>(keys: &[K]) -> Result<Batch, ClientError> {
     for key in keys {
         batch.push(key.as_ref(), 0)?;
     }
-    Ok(batch)
-}
-
-/// A batch with one increment. Fails if the key breaks a limit.
-fn single(update: Update, key: &[u8], delta: i64) -> Result<Batch, ClientError> {
-    let mut batch = Batch::of(update);
-    batch.push(key, delta)?;
     Ok(batch)
 }
 

@@ -138,7 +138,8 @@ impl Pipeline {
         let operations = batch.operations()?;
         let input_digest = NonZero::new(input_digest);
         let unbounded = batch.update() != Update::Add;
-        let options = OperateOptions { stamp: stamp.copied(), input_digest, unbounded };
+        let options =
+            OperateOptions { stamp: stamp.copied(), input_digest, unbounded, own_bound: batch.update().own_bound() };
         let expected = Expected::Operations { count: operations.len() };
         Some(self.request(expected, |encoder, out, id| encoder.operate(out, id, operations, options)))
     }

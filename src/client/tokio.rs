@@ -35,12 +35,12 @@ pub use reports::Items;
 
 use super::batch::Batch;
 use super::core::{self, Answer, AnyOp, ClusterOp, Delivery, Named, Op};
-use super::expiry::{self, ExpiringCount, ExpiringIncrement, TimeToLive};
+use super::expiry::{self, ExpiringCount, TimeToLive};
 use super::process::Process;
 use super::report::NamespacesReport;
 use super::request_id::RequestId;
 use super::resolved::Resolved;
-use super::{BoundedCount, ClientError, Decision, IncrementOptions, Incremented, Options, SaturatedCount};
+use super::{BoundedCount, CallBounds, ClientError, Decision, IncrementOptions, Incremented, Options, SaturatedCount};
 use crate::types::cluster::{ClusterChange, ClusterStatus};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -49,7 +49,6 @@ use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operation::{self, Case};
 use crate::types::operator::{ClusterPlan, OperatorKey, PlannedNode};
 use crate::types::throttle::Throttle;
-use crate::types::update::{Bounds, Update};
 use crate::wire::calls::Control;
 use crate::wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
 use ::tokio::sync::{mpsc, oneshot};
@@ -147,10 +146,9 @@ impl Client {
         &self,
         key: impl AsRef<[u8]>,
         delta: i64,
-        bounds: impl Into<Bounds>,
+        bounds: impl Into<CallBounds>,
     ) -> Result<BoundedCount, ClientError> {
-        let batch = super::single(Update::AddWithin(bounds.into()), key.as_ref(), delta)?;
-        super::bounded_count(&self.update(batch).await?)
+        Ok(self.increment_with(key, delta, bounds.into().options()).await?.count)
     }
 
     /// Adds to the count of a key, exactly once, and caps the new count at the bounds. Needs a cluster of format
@@ -162,16 +160,12 @@ impl Client {
         &self,
         key: impl AsRef<[u8]>,
         delta: i64,
-        bounds: impl Into<Bounds>,
+        bounds: impl Into<CallBounds>,
     ) -> Result<SaturatedCount, ClientError> {
-        let bounds = bounds.into();
-        let batch = super::single(Update::Saturate(bounds), key.as_ref(), delta)?;
-        super::saturated_count(&self.update(batch).await?, delta, bounds)
+        Ok(self.increment_with(key, delta, bounds.into().options().saturate(true)).await?.saturated())
     }
 
-    /// Adds to the count of a key, exactly once. Unlike in [`Client::increment_within`], a bound that is not given is
-    /// inherited from the namespace. Inheriting one bound, or capping at the namespace's bounds, requires a cluster of
-    /// format level 7.
+    /// Adds to the count of a key, exactly once. A bound that is not given is the namespace's.
     ///
     /// # Errors
     /// As for [`Client::increment`].
@@ -205,12 +199,10 @@ impl Client {
         &self,
         key: impl AsRef<[u8]>,
         delta: i64,
-        bounds: impl Into<Bounds>,
+        bounds: impl Into<CallBounds>,
         ttl: Duration,
     ) -> Result<ExpiringCount, ClientError> {
-        let increment = ExpiringIncrement::new(delta, bounds.into(), ttl);
-        let batch = increment.batch(key.as_ref())?;
-        increment.result(&self.update(batch).await?)
+        Ok(self.increment_with(key, delta, bounds.into().with_ttl(ttl)).await?.expiring())
     }
 
     /// Sets the count of a key, exactly once. The key expires after `ttl`, or never. Returns the previous count.

@@ -147,6 +147,18 @@ pub enum IncrementOutcome {
 }
 
 impl IncrementOutcome {
+    /// The outcome of adding `delta` to `count` and capping the sum at `bounds`, and the new count.
+    #[must_use]
+    pub fn of_cap(count: i64, delta: i64, bounds: Bounds) -> (IncrementOutcome, i64) {
+        let added = bounds.capped_delta(count, delta);
+        let outcome = match count + added {
+            new if added == delta => IncrementOutcome::Applied(new),
+            new if !bounds.contains(new) => IncrementOutcome::TooFar(delta),
+            _ => IncrementOutcome::Capped(added),
+        };
+        (outcome, count + added)
+    }
+
     /// Whether something else was done than what was asked for.
     #[must_use]
     pub fn is_refused(self) -> bool {
@@ -392,13 +404,9 @@ impl Counters {
 
     fn saturate(&mut self, increment: &Increment<'_>, entry_ref: Option<EntryRef>, bounds: Bounds) -> IncrementOutcome {
         let count = entry_ref.map_or(0, |entry_ref| self.table.entry(entry_ref).count);
-        let delta = bounds.capped_delta(count, increment.delta);
-        let outcome = self.apply(&Increment { delta, ..*increment }, entry_ref);
-        match outcome {
-            _ if delta == increment.delta => outcome,
-            IncrementOutcome::Applied(new) if !bounds.contains(new) => IncrementOutcome::TooFar(increment.delta),
-            _ => IncrementOutcome::Capped(delta),
-        }
+        let (outcome, new) = IncrementOutcome::of_cap(count, increment.delta, bounds);
+        self.apply(&Increment { delta: new - count, ..*increment }, entry_ref);
+        outcome
     }
 
     fn delete(&mut self, increment: &Increment<'_>, entry_ref: Option<EntryRef>) -> IncrementOutcome {

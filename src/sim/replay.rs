@@ -43,6 +43,8 @@ pub(super) struct AppliedIncrement {
     pub(super) update: Update,
     /// The bounds of its namespace, if they apply.
     pub(super) bounds: Bounds,
+    /// Whether a cap at those bounds leaves a count that is beyond them.
+    pub(super) keeps_excess: bool,
     /// For a conditional operation, the hash of its cases.
     pub(super) delta: i64,
     /// The cases, if it is a conditional operation.
@@ -62,7 +64,7 @@ impl AppliedIncrement {
     pub(super) fn update_of(&self, count: i64) -> Update {
         let Bounds { minimum, maximum } = self.bounds;
         if let Some(own) = self.update.own_bound() {
-            return self.inheriting(own);
+            return self.inheriting(own, count);
         }
         match self.bounds {
             Bounds::NONE => self.update,
@@ -73,12 +75,15 @@ impl AppliedIncrement {
     }
 
     /// The update with the bounds that it inherits. It shares no code with the shard.
-    fn inheriting(&self, own: OwnBound) -> Update {
-        let Bounds { minimum, maximum } = self.bounds;
+    fn inheriting(&self, own: OwnBound, count: i64) -> Update {
+        let Bounds { mut minimum, mut maximum } = self.bounds;
+        if self.keeps_excess && self.update.saturates() {
+            (minimum, maximum) = (minimum.min(count), maximum.max(count));
+        }
         let lowest = if self.delta > 0 { i64::MIN } else { minimum };
         let highest = if self.delta < 0 { i64::MAX } else { maximum };
         match (own, self.update.saturates()) {
-            (OwnBound::Neither, true) => Update::Saturate(self.bounds),
+            (OwnBound::Neither, true) => Update::Saturate((minimum..=maximum).into()),
             (OwnBound::Minimum(own), true) => Update::Saturate((own.min(maximum)..=maximum).into()),
             (OwnBound::Maximum(own), true) => Update::Saturate((minimum..=own.max(minimum)).into()),
             (OwnBound::Neither, false) => Update::AddWithin((lowest..=highest).into()),
@@ -224,7 +229,7 @@ impl Replay {
                     let applies =
                         !is_refused && stamped.is_none_or(|stamped| self.applies(&stamped.stamp, request_outcome));
                     let table = scope.table_key();
-                    let is_bounded = bounds_from == BoundsFrom::Namespace;
+                    let is_bounded = bounds_from.is_namespace();
                     let bounds = if is_bounded { self.tables.bounds(scope.namespace) } else { Bounds::NONE };
                     if applies {
                         items.extend(self.tables.enter(scope, batch.time).into_iter().map(LoggedChange::Emptied));
@@ -255,6 +260,7 @@ impl Replay {
                                 key: one.key.to_vec(),
                                 update,
                                 bounds,
+                                keeps_excess: bounds_from == BoundsFrom::NamespacePerKey,
                                 delta: operation.map_or(one.delta, fingerprint),
                                 cases,
                                 throttle,

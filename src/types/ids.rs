@@ -232,6 +232,8 @@ impl FormatLevel {
     pub const REDIS_SETS: FormatLevel = FormatLevel(12);
     /// Settings can change one by one, and a replication factor that nobody has chosen grows with the cluster.
     pub const CHOSEN_SETTINGS: FormatLevel = FormatLevel(12);
+    /// A shard applies inherited bounds to each key by itself, in capped increments and in operations.
+    pub const BOUNDS_PER_KEY: FormatLevel = FormatLevel(12);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(12);
 }

@@ -278,10 +278,9 @@ impl UpdateKind {
   /// Like AddWithin, but the request supplies only the bound selected by `own_bound`. The shard takes any other bound
   /// from the namespace.
   pub const AddInheriting: Self = Self(3);
-  /// Like Saturate, but inherits bounds as AddInheriting does. If the minimum would exceed the
-  /// maximum, the namespace's bound takes precedence. The reply reports the bounds of only one shard, and shards can
-  /// disagree while the namespace's settings are changing, so send a single key if you need to know the value at which
-  /// its count was capped.
+  /// Like Saturate, but inherits bounds as AddInheriting does. If the minimum would exceed the maximum, the namespace's
+  /// bound takes precedence. At format level 12 and above, the namespace's bounds are first widened to include the key's
+  /// count, so a count that is beyond them is not pulled back. The new counts are in the reply's `capped_counts`.
   pub const SaturateInheriting: Self = Self(4);
 
   pub const ENUM_MIN: u8 = 0;
@@ -6489,6 +6488,7 @@ impl<'a> OperateRequest<'a> {
   pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 16;
   pub const VT_AT: ::flatbuffers::VOffsetT = 18;
   pub const VT_UNBOUNDED: ::flatbuffers::VOffsetT = 20;
+  pub const VT_OWN_BOUND: ::flatbuffers::VOffsetT = 22;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -6508,6 +6508,7 @@ impl<'a> OperateRequest<'a> {
     if let Some(x) = args.cases { builder.add_cases(x); }
     if let Some(x) = args.key_ends { builder.add_key_ends(x); }
     if let Some(x) = args.keys { builder.add_keys(x); }
+    builder.add_own_bound(args.own_bound);
     builder.add_unbounded(args.unbounded);
     builder.finish()
   }
@@ -6579,6 +6580,15 @@ impl<'a> OperateRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(OperateRequest::VT_UNBOUNDED, Some(false)).unwrap()}
   }
+  /// With `unbounded`: the side on which the cases check a bound of their own. The namespace's other bound then still
+  /// applies. Ignored below format level 12.
+  #[inline]
+  pub fn own_bound(&self) -> OwnBound {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<OwnBound>(OperateRequest::VT_OWN_BOUND, Some(OwnBound::Neither)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for OperateRequest<'_> {
@@ -6597,6 +6607,7 @@ impl ::flatbuffers::Verifiable for OperateRequest<'_> {
      .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .verify_field::<u64>("at", Self::VT_AT, false)?
      .verify_field::<bool>("unbounded", Self::VT_UNBOUNDED, false)?
+     .verify_field::<OwnBound>("own_bound", Self::VT_OWN_BOUND, false)?
      .finish();
     Ok(())
   }
@@ -6611,6 +6622,7 @@ pub struct OperateRequestArgs<'a> {
     pub namespace: u32,
     pub at: u64,
     pub unbounded: bool,
+    pub own_bound: OwnBound,
 }
 impl<'a> Default for OperateRequestArgs<'a> {
   #[inline]
@@ -6625,6 +6637,7 @@ impl<'a> Default for OperateRequestArgs<'a> {
       namespace: 0,
       at: 0,
       unbounded: false,
+      own_bound: OwnBound::Neither,
     }
   }
 }
@@ -6671,6 +6684,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> OperateRequestBuilder<'a, 'b,
     self.fbb_.push_slot::<bool>(OperateRequest::VT_UNBOUNDED, unbounded, false);
   }
   #[inline]
+  pub fn add_own_bound(&mut self, own_bound: OwnBound) {
+    self.fbb_.push_slot::<OwnBound>(OperateRequest::VT_OWN_BOUND, own_bound, OwnBound::Neither);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> OperateRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     OperateRequestBuilder {
@@ -6701,6 +6718,7 @@ impl ::core::fmt::Debug for OperateRequest<'_> {
       ds.field("namespace", &self.namespace());
       ds.field("at", &self.at());
       ds.field("unbounded", &self.unbounded());
+      ds.field("own_bound", &self.own_bound());
       ds.finish()
   }
 }
@@ -6729,6 +6747,7 @@ impl<'a> IncrementReply<'a> {
   pub const VT_MAXIMUM: ::flatbuffers::VOffsetT = 14;
   pub const VT_RESETS_AT: ::flatbuffers::VOffsetT = 16;
   pub const VT_OPERATIONS: ::flatbuffers::VOffsetT = 18;
+  pub const VT_CAPPED_COUNTS: ::flatbuffers::VOffsetT = 20;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -6743,6 +6762,7 @@ impl<'a> IncrementReply<'a> {
     builder.add_resets_at(args.resets_at);
     builder.add_maximum(args.maximum);
     builder.add_minimum(args.minimum);
+    if let Some(x) = args.capped_counts { builder.add_capped_counts(x); }
     if let Some(x) = args.operations { builder.add_operations(x); }
     if let Some(x) = args.values { builder.add_values(x); }
     if let Some(x) = args.outcomes { builder.add_outcomes(x); }
@@ -6819,6 +6839,15 @@ impl<'a> IncrementReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, OperationOutcome>>>(IncrementReply::VT_OPERATIONS, None)}
   }
+  /// With SaturateInheriting, if any increment was capped: for each key in request order, the new count if it was
+  /// capped, and otherwise 0. Servers before 0.11.0 do not send it; derive the count from the bounds instead.
+  #[inline]
+  pub fn capped_counts(&self) -> Option<::flatbuffers::Vector<'a, i64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i64>>>(IncrementReply::VT_CAPPED_COUNTS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for IncrementReply<'_> {
@@ -6836,6 +6865,7 @@ impl ::flatbuffers::Verifiable for IncrementReply<'_> {
      .verify_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
      .verify_field::<u64>("resets_at", Self::VT_RESETS_AT, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, OperationOutcome>>>("operations", Self::VT_OPERATIONS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("capped_counts", Self::VT_CAPPED_COUNTS, false)?
      .finish();
     Ok(())
   }
@@ -6849,6 +6879,7 @@ pub struct IncrementReplyArgs<'a> {
     pub maximum: i64,
     pub resets_at: u64,
     pub operations: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, OperationOutcome>>>,
+    pub capped_counts: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
 }
 impl<'a> Default for IncrementReplyArgs<'a> {
   #[inline]
@@ -6862,6 +6893,7 @@ impl<'a> Default for IncrementReplyArgs<'a> {
       maximum: 9223372036854775807,
       resets_at: 0,
       operations: None,
+      capped_counts: None,
     }
   }
 }
@@ -6904,6 +6936,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> IncrementReplyBuilder<'a, 'b,
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(IncrementReply::VT_OPERATIONS, operations);
   }
   #[inline]
+  pub fn add_capped_counts(&mut self, capped_counts: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , i64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(IncrementReply::VT_CAPPED_COUNTS, capped_counts);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> IncrementReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     IncrementReplyBuilder {
@@ -6930,6 +6966,7 @@ impl ::core::fmt::Debug for IncrementReply<'_> {
       ds.field("maximum", &self.maximum());
       ds.field("resets_at", &self.resets_at());
       ds.field("operations", &self.operations());
+      ds.field("capped_counts", &self.capped_counts());
       ds.finish()
   }
 }

@@ -232,8 +232,8 @@ impl Request<'_> {
             // Writes and reads of counters.
             Request::Increment(request) => {
                 let access = Access::Namespace(Count, request.scope.namespace);
-                Spec::write(access, Route::Keys)
-                    .reply_bytes(request.keys.len() * if request.want_values { 12 } else { 4 })
+                let columns = usize::from(request.want_values) + usize::from(request.update.saturates());
+                Spec::write(access, Route::Keys).reply_bytes(request.keys.len() * (4 + 8 * columns))
             }
             Request::Operate(request) => {
                 let right = right_for(&request.operations);

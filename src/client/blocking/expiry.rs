@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use super::Client;
 use crate::client::core::Op;
-use crate::client::expiry::{self, ExpiringCount, ExpiringIncrement, TimeToLive};
-use crate::client::{ClientError, Decision, pack};
+use crate::client::expiry::{self, ExpiringCount, TimeToLive};
+use crate::client::{CallBounds, ClientError, Decision, pack};
 use crate::types::consistency::ReadConsistency;
 use crate::types::operation::{Case, Outcome};
 use crate::types::throttle::Throttle;
-use crate::types::update::Bounds;
 
 impl Client {
     /// Adds to the count of a key, exactly once, if the new count is within the bounds. If the key has no deadline, it
-    /// then expires after `ttl`. With [`Bounds::NONE`], the bounds of the namespace apply.
+    /// then expires after `ttl`. With [`Bounds::NONE`](crate::types::update::Bounds::NONE), the bounds of the namespace
+    /// apply.
     ///
     /// ```
     /// # use dkc::client::{BoundedCount, blocking::Client};
@@ -37,11 +37,10 @@ impl Client {
         &mut self,
         key: impl AsRef<[u8]>,
         delta: i64,
-        bounds: impl Into<Bounds>,
+        bounds: impl Into<CallBounds>,
         ttl: Duration,
     ) -> Result<ExpiringCount, ClientError> {
-        let increment = ExpiringIncrement::new(delta, bounds.into(), ttl);
-        increment.result(&self.update(increment.batch(key.as_ref())?)?)
+        Ok(self.increment_with(key, delta, bounds.into().with_ttl(ttl))?.expiring())
     }
 
     /// Takes tokens from the bucket of a key, exactly once, if it has them by the cluster's clock. A refusal is not an

@@ -72,8 +72,8 @@ use super::report::NamespacesReport;
 use super::request_id::RequestId;
 use super::resolved::Resolved;
 use super::{
-    BoundedCount, ClientError, IncrementOptions, Incremented, Options, SaturatedCount, batch_of, bounded_count,
-    deleted_counts, deletion_of, find_namespace, pack, plain_count, saturated_count, single, whole_seconds,
+    BoundedCount, CallBounds, ClientError, IncrementOptions, Incremented, Options, SaturatedCount, batch_of,
+    deleted_counts, deletion_of, find_namespace, pack, plain_count, whole_seconds,
 };
 use crate::client::batch::Batch;
 use crate::types::cluster::{ClusterChange, ClusterStatus};
@@ -82,7 +82,6 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NodeNumber, Sequence};
 use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operator::{ClusterPlan, OperatorKey, PlannedNode};
-use crate::types::update::{Bounds, Update};
 use crate::wire::calls::Control;
 use crate::wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
 use descriptor::Descriptor;
@@ -223,9 +222,9 @@ impl Client {
         &mut self,
         key: impl AsRef<[u8]>,
         delta: i64,
-        bounds: impl Into<Bounds>,
+        bounds: impl Into<CallBounds>,
     ) -> Result<BoundedCount, ClientError> {
-        bounded_count(&self.update(single(Update::AddWithin(bounds.into()), key.as_ref(), delta)?)?)
+        Ok(self.increment_with(key, delta, bounds.into().options())?.count)
     }
 
     /// Adds to the count of a key, exactly once, and caps the new count at the bounds. Needs a cluster of format
@@ -237,15 +236,12 @@ impl Client {
         &mut self,
         key: impl AsRef<[u8]>,
         delta: i64,
-        bounds: impl Into<Bounds>,
+        bounds: impl Into<CallBounds>,
     ) -> Result<SaturatedCount, ClientError> {
-        let bounds = bounds.into();
-        let batch = single(Update::Saturate(bounds), key.as_ref(), delta)?;
-        saturated_count(&self.update(batch)?, delta, bounds)
+        Ok(self.increment_with(key, delta, bounds.into().options().saturate(true))?.saturated())
     }
 
-    /// Adds to the count of a key, exactly once. Unlike in [`Client::increment_within`], a bound that is not given is
-    /// the namespace's. To inherit one bound, or to cap at the namespace's bounds, needs a cluster of format level 7.
+    /// Adds to the count of a key, exactly once. A bound that is not given is the namespace's.
     ///
     /// # Errors
     /// As for [`Client::increment`].

@@ -27,6 +27,8 @@ use crate::wire::spec::Route;
 /// Estimated bytes that a shard keeps for the outcome of a request, and for each new count that it returns.
 const OUTCOME_BYTES: usize = 192;
 const OUTCOME_INCREMENT_BYTES: usize = 12;
+/// The same for each capped increment.
+const OUTCOME_CAPPED_BYTES: usize = 20;
 /// The same for each event.
 const OUTCOME_EVENT_BYTES: usize = 24;
 /// The same for each conditional operation.
@@ -465,6 +467,7 @@ pub(super) fn outcome_bytes(batch: &Batch, want_values: bool) -> usize {
     let each = match batch.operations() {
         Some(_) => OUTCOME_OPERATION_BYTES,
         None if batch.event_ids().is_some() => OUTCOME_EVENT_BYTES,
+        None if batch.update().saturates() => OUTCOME_CAPPED_BYTES,
         None if want_values => OUTCOME_INCREMENT_BYTES,
         None => 0,
     };

@@ -121,12 +121,20 @@ impl PendingIncrement {
     }
 
     /// Operations travel like increments, with their cases in front (`store/command/operations.rs`).
-    pub(crate) fn start_operations(sender: &mut PartSender<'_>, request: OperateRequest<'_>, scope: PartScope) -> Self {
+    pub(crate) fn start_operations(
+        sender: &mut PartSender<'_>,
+        view: &GatewayView,
+        request: OperateRequest<'_>,
+        scope: PartScope,
+    ) -> Self {
         let OperateRequest { operations, keys, options, .. } = &request;
-        let bounds_from = match options.unbounded {
-            _ if scope.is_default() => BoundsFrom::Gateway,
-            true => BoundsFrom::Request,
-            false => BoundsFrom::Namespace,
+        let (update, bounds_from) = match (options.unbounded, options.own_bound) {
+            _ if scope.is_default() => (Update::Add, BoundsFrom::Gateway),
+            (true, Some(own)) if view.level() >= FormatLevel::BOUNDS_PER_KEY => {
+                (Update::AddInheriting(own), BoundsFrom::NamespacePerKey)
+            }
+            (true, _) => (Update::Add, BoundsFrom::Request),
+            (false, _) => (Update::Add, BoundsFrom::Namespace),
         };
 
         // Group the keys by shard, and stamp them, as for increments.
@@ -155,7 +163,7 @@ impl PendingIncrement {
             command::push_bounds_from(&mut encoded, bounds_from);
             command::push_scope(&mut encoded, scope);
             let stamped = stamp.as_ref().map(|stamp| (stamp, Original { digest, want_values: true, positions }));
-            command::begin_part(&mut encoded, Update::Add, count, stamped);
+            command::begin_part(&mut encoded, update, count, stamped);
             encoded.append(&mut pairs);
             sender.send_to_owner(part, PartBody::Increment { count, encoded, want_values: true, stamp });
         }
@@ -180,15 +188,22 @@ impl PendingIncrement {
     }
 
     pub(crate) fn merge(&mut self, part: usize, answer: PartResult) {
-        let PartResult::Incremented { index, first_position, refused, mut values, limit } = answer else {
+        let PartResult::Incremented { index, first_position, refused, mut values, mut limit } = answer else {
             return self.refuse(part, error_of(&answer));
         };
 
         // The answer may come from another node, so its lengths are checked before they are used as indexes.
         let PendingIncrement { reply, ends, update, has_bounds, deltas, values: kind, .. } = self;
         let keys = reply.parts[part].keys;
+        let is_capping = matches!(update, Update::SaturateInheriting(_));
+        let counts = if is_capping { take_counts(&mut values, keys as usize) } else { Vec::new() };
         if values.len() != keys as usize * *kind as usize || refused.iter().any(|offset| *offset >= keys) {
             return self.refuse(part, ErrorCode::Unknown);
+        }
+
+        // Clients before 0.11.0 cap only single keys at inherited bounds, and take the new count from the bounds.
+        if let (Some(limit), [count], 1) = (&mut limit, &counts[..], deltas.len()) {
+            limit.bounds = limit.bounds.including(*count);
         }
 
         // While the settings change, shards may differ. The choice must not depend on which one answers first.
@@ -212,6 +227,11 @@ impl PendingIncrement {
             {
                 reply.outcomes[position] = ErrorCode::Overflow as u8;
                 *added = 0;
+            } else if is_capping {
+                let bounds = limit.map_or(Bounds::NONE, |limit| limit.bounds);
+                let at_bound = || bounds.reached(deltas[position], values[offset as usize]);
+                reply.capped_counts.resize(order.total, 0);
+                reply.capped_counts[position] = counts.get(offset as usize).copied().unwrap_or_else(at_bound);
             }
         }
 
@@ -316,7 +336,8 @@ fn update_of(view: &GatewayView, request: &IncrementRequest<'_>, bounds: Bounds)
 
     // The shard adds the namespace's bound on the side where the request names none.
     if update.own_bound().is_some() {
-        return (update, BoundsFrom::Namespace);
+        let is_per_key = update.saturates() && view.level() >= FormatLevel::BOUNDS_PER_KEY;
+        return (update, if is_per_key { BoundsFrom::NamespacePerKey } else { BoundsFrom::Namespace });
     }
 
     // The default namespace has no bounds of its own.
@@ -335,6 +356,16 @@ fn update_of(view: &GatewayView, request: &IncrementRequest<'_>, bounds: Bounds)
         (false, true) if bounds != Bounds::NONE => (Update::AddWithin(bounds), BoundsFrom::Gateway),
         (false, _) => (update, BoundsFrom::Gateway),
     }
+}
+
+/// Takes the new counts out of the values of capped increments, if the shard has sent them
+/// (`store/counting/capped.rs`). Otherwise each capped count is at a bound of the shard's limit.
+fn take_counts(values: &mut Vec<i64>, keys: usize) -> Vec<i64> {
+    let mut counts = Vec::new();
+    if values.len() == 2 * keys {
+        (*values, counts) = values.as_chunks().0.iter().map(|&[value, count]| (value, count)).unzip();
+    }
+    counts
 }
 
 /// Encodes the increments at these positions of a request, or all.

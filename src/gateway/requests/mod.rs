@@ -103,7 +103,9 @@ impl RequestState {
             Request::Increment(request) => {
                 Self::Increment(PendingIncrement::start(sender, view, &request, scope, bounds))
             }
-            Request::Operate(request) => Self::Increment(PendingIncrement::start_operations(sender, *request, scope)),
+            Request::Operate(request) => {
+                Self::Increment(PendingIncrement::start_operations(sender, view, *request, scope))
+            }
             Request::Get(request) => Self::Get(PendingGet::start(sender, view, &request, scope)),
             Request::TopK { k, reading, keys_only, wants_parts, .. } => {
                 let kind = RoundKind::new(scope, None, reading, k);

@@ -55,8 +55,12 @@ fn code_of(reply: &Reply) -> ErrorCode {
 
 impl Server {
     fn start() -> Server {
+        Server::start_at(FormatLevel::NEWEST)
+    }
+
+    fn start_at(level: FormatLevel) -> Server {
         let description = NodeDescription { node: NodeId(1), stores: 1, ..NodeDescription::default() };
-        let mut cluster = ClusterHost::of_stores(map(), 1, FormatLevel::NEWEST, |config| StoreConfig {
+        let mut cluster = ClusterHost::of_stores(map(), 1, level, |config| StoreConfig {
             founders: Arc::new([description.clone()]),
             description: description.clone(),
             ..config
@@ -172,6 +176,65 @@ fn a_request_inherits_the_bound_that_its_shard_had_at_the_first_attempt() {
     server.set(2, Some(100), None);
     server.reboot(u64::MAX, START);
     assert_eq!((server.update(cap, 50, Some(numbered(1))), server.count(OPERATOR)), (capped, Ok(5)));
+}
+
+fn caps_keep_usage() {
+    use crate::types::update::OwnBound::{Maximum, Minimum, Neither};
+    // The namespace allows 0 to 100.
+    for (before, own, delta, after) in [
+        (600, Neither, 5, 600),
+        (600, Neither, -5, 595),
+        (600, Neither, 0, 600),
+        (600, Neither, -700, 0),
+        (600, Minimum(598), -5, 598),
+        (600, Minimum(700), 0, 600),
+        (600, Maximum(200), 5, 200),
+        (-7, Neither, -5, -7),
+        (-7, Maximum(50), 2, -5),
+        (98, Neither, 5, 100),
+        (3, Maximum(50), -5, 0),
+        (3, Minimum(70), 0, 70),
+    ] {
+        let mut server = Server::with(None, 0..=100);
+        server.update(Update::AddWithin(Bounds::NONE), before, None);
+        let cap = Update::SaturateInheriting(own);
+        let first = server.update(cap, delta, Some(numbered(1)));
+        assert_eq!(server.count(OPERATOR), Ok(after), "{before} {own:?} {delta}");
+
+        // Current clients read the new count, and older ones derive it from the bounds.
+        let Reply::Increment(reply) = &first else { panic!("{first:?}") };
+        if let Some(limit) = reply.limit.filter(|_| after - before != delta) {
+            assert_eq!((&reply.values[..], &reply.capped_counts[..]), (&[after - before][..], &[after][..]));
+            assert_eq!(cap.bounds_in(limit.bounds).reached(delta, after - before), after);
+        } else {
+            assert_eq!((reply.outcome(0), reply.values[0]), (ErrorCode::Ok, after));
+        }
+
+        server.reboot(u64::MAX, START);
+        assert_eq!((server.update(cap, delta, Some(numbered(1))), server.count(OPERATOR)), (first, Ok(after)));
+    }
+}
+
+#[test]
+fn an_inherited_cap_never_pulls_back_a_count_that_is_beyond_it() {
+    caps_keep_usage();
+    mutant::assert_caught("caps-erase-usage", caps_keep_usage);
+}
+
+#[test]
+fn a_capped_batch_reports_each_count_and_entries_before_level_12_cap_as_they_did() {
+    for (level, first) in [(FormatLevel(11), 100), (FormatLevel::BOUNDS_PER_KEY, 600)] {
+        let mut server = Server::start_at(level);
+        let namespace = Namespace { name: "a".into(), bounds: (0..=100).into(), ..Namespace::default() };
+        server.change(&NamespacesRequest::Create(namespace));
+        server.update(Update::AddWithin(Bounds::NONE), 600, None);
+        let cap = Update::SaturateInheriting(crate::types::update::OwnBound::Neither);
+        let deltas = [5, 500, 7, -3];
+        let reply =
+            server.ask(OPERATOR, |encoder, out| encoder.update(out, 1, (&packed(&keys(4)), &deltas), cap, None));
+        let Reply::Increment(reply) = reply else { panic!("{reply:?}") };
+        assert_eq!((reply.values, reply.capped_counts), (vec![first - 600, 100, 7, 0], vec![first, 100, 0, 0]));
+    }
 }
 
 #[test]

@@ -190,6 +190,9 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
         Command::Batch(mut batch) => {
             while let Some(part) = batch.next_part()? {
                 level = level.max(match part {
+                    CommandPart::Increments { bounds_from: command::BoundsFrom::NamespacePerKey, .. } => {
+                        FormatLevel::BOUNDS_PER_KEY
+                    }
                     CommandPart::Call(call) => of_call(call),
                     CommandPart::Increments { events: Some(events), .. } if events.time(0).is_some() => {
                         FormatLevel::EVENT_TIMES

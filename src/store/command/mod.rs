@@ -88,6 +88,13 @@
 //!            │ varint zigzag that bound │ a plain or stamped part
 //! ```
 //!
+//! From format level 12 on:
+//!
+//! ```text
+//! limited    u8 kind 20: the namespace's bounds apply to each key by itself │ as above. Operations may then have an
+//!            update of kind 4, which lifts the namespace's bound on the request's own side
+//! ```
+//!
 //! The following exist from format level 1 on. A part in the meta shard's log raises the level.
 //!
 //! ```text
@@ -207,6 +214,7 @@ const PART_CALL: u8 = 9;
 const PART_OPERATIONS: u8 = 10;
 const PART_EVENTS: u8 = 11;
 const PART_EVENT_TIMES: u8 = 12;
+const PART_BOUNDS_PER_KEY: u8 = 20;
 
 const ADD_WITHIN: u8 = 1;
 const SATURATE: u8 = 2;
@@ -299,6 +307,17 @@ pub enum BoundsFrom {
     /// Those that the namespace has when the part is applied, except for an [`OwnBound`]. A step towards them is
     /// allowed.
     Namespace,
+    /// The same, but a cap leaves a count that is beyond them where it is, and operations can have an [`OwnBound`].
+    /// Needs [`FormatLevel::BOUNDS_PER_KEY`].
+    NamespacePerKey,
+}
+
+impl BoundsFrom {
+    /// Whether the bounds of the namespace apply.
+    #[must_use]
+    pub fn is_namespace(self) -> bool {
+        matches!(self, BoundsFrom::Namespace | BoundsFrom::NamespacePerKey)
+    }
 }
 
 /// Says whose bounds apply to the part that follows. It comes before the scope.
@@ -307,6 +326,7 @@ pub fn push_bounds_from(part: &mut Vec<u8>, from: BoundsFrom) {
         BoundsFrom::Gateway => {}
         BoundsFrom::Request => part.push(PART_REQUEST_BOUNDS),
         BoundsFrom::Namespace => part.push(PART_NAMESPACE_BOUNDS),
+        BoundsFrom::NamespacePerKey => part.push(PART_BOUNDS_PER_KEY),
     }
 }
 
@@ -389,6 +409,7 @@ pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
         Some(&(PART_SCOPED | PART_NAMESPACES)) => FormatLevel::TIMES,
         Some(&PART_NAMESPACE_BOUNDS) if is_update(&encoded[1..]) => FormatLevel::INHERITED_BOUNDS,
         Some(&(PART_REQUEST_BOUNDS | PART_NAMESPACE_BOUNDS)) => FormatLevel::RECORDED_BOUNDS,
+        Some(&PART_BOUNDS_PER_KEY) => FormatLevel::BOUNDS_PER_KEY,
         Some(&PART_OPERATIONS) => operations::level_of_part(&encoded[1..]),
         Some(&PART_EVENTS) => FormatLevel::EVENT_IDS,
         Some(&PART_EVENT_TIMES) => FormatLevel::EVENT_TIMES,
@@ -422,6 +443,7 @@ pub fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, BoundsFrom)> {
         [PART_SCOPED, rest @ ..] => (BoundsFrom::Gateway, rest),
         [PART_REQUEST_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Request, rest),
         [PART_NAMESPACE_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Namespace, rest),
+        [PART_BOUNDS_PER_KEY, PART_SCOPED, rest @ ..] => (BoundsFrom::NamespacePerKey, rest),
         _ => return None,
     };
     Some((CommandReader(rest).scope().ok()?, from))
@@ -679,6 +701,7 @@ impl<'a> Batch<'a> {
         let (bounds_from, kind) = match kind {
             PART_REQUEST_BOUNDS => (BoundsFrom::Request, self.rest.kind_of_increments()?),
             PART_NAMESPACE_BOUNDS => (BoundsFrom::Namespace, self.rest.kind_of_increments()?),
+            PART_BOUNDS_PER_KEY => (BoundsFrom::NamespacePerKey, self.rest.kind_of_increments()?),
             kind => (BoundsFrom::Gateway, kind),
         };
         let (scope, kind) = match kind {
@@ -689,9 +712,13 @@ impl<'a> Batch<'a> {
             kind => (PartScope::DEFAULT, kind),
         };
         let (update, kind) = match kind {
-            PART_UPDATE if cases.is_some() => return Err(CommandError("an update with cases")),
             PART_UPDATE => match (self.rest.update()?, self.rest.byte()) {
-                (update, _) if update.own_bound().is_some() != (bounds_from == BoundsFrom::Namespace) => {
+                (update, _)
+                    if cases.is_some() && (update.saturates() || bounds_from != BoundsFrom::NamespacePerKey) =>
+                {
+                    return Err(CommandError("an update with cases"));
+                }
+                (update, _) if update.own_bound().is_some() != bounds_from.is_namespace() => {
                     return Err(CommandError("an update that does not fit the source of its bounds"));
                 }
                 (update, Some(kind @ (PART_PLAIN | PART_STAMPED))) => (update, kind),

@@ -14,8 +14,8 @@
 use std::collections::VecDeque;
 
 use super::{
-    Batch, CommandError, CommandReader, PART_NAMESPACE_BOUNDS, PART_OPERATIONS, PART_PLAIN, PART_REQUEST_BOUNDS,
-    PART_SCOPED, PART_STAMPED, push_signed, push_varint,
+    Batch, CommandError, CommandReader, PART_BOUNDS_PER_KEY, PART_NAMESPACE_BOUNDS, PART_OPERATIONS, PART_PLAIN,
+    PART_REQUEST_BOUNDS, PART_SCOPED, PART_STAMPED, push_signed, push_varint,
 };
 use crate::types::ids::{FormatLevel, UnixMillis};
 use crate::types::limits::OPERATION_CASES_MAX;
@@ -167,8 +167,10 @@ impl CaseListsReader<'_> {
 /// [`super::level_of_part`] for a part of operations, without its first byte.
 #[inline(never)]
 pub(super) fn level_of_part(rest: &[u8]) -> FormatLevel {
-    let has_throttles = CommandReader(rest).sized().is_ok_and(|lists| CaseLists(lists).has_throttles());
-    if has_throttles { FormatLevel::THROTTLES } else { FormatLevel::DEADLINES }
+    let mut rest = CommandReader(rest);
+    let lists = CaseLists(rest.sized().unwrap_or_default());
+    let level = if lists.has_throttles() { FormatLevel::THROTTLES } else { FormatLevel::DEADLINES };
+    if rest.byte() == Some(PART_BOUNDS_PER_KEY) { FormatLevel::BOUNDS_PER_KEY } else { level }
 }
 
 /// Whether an encoded part has conditional operations.
@@ -211,9 +213,14 @@ impl<'a> CommandReader<'a> {
     pub(super) fn case_lists(&mut self) -> Result<(Option<CaseLists<'a>>, u8), CommandError> {
         let lists = CaseLists(self.sized()?);
         match self.byte() {
-            Some(kind @ (PART_REQUEST_BOUNDS | PART_NAMESPACE_BOUNDS | PART_SCOPED | PART_PLAIN | PART_STAMPED)) => {
-                Ok((Some(lists), kind))
-            }
+            Some(
+                kind @ (PART_REQUEST_BOUNDS
+                | PART_NAMESPACE_BOUNDS
+                | PART_BOUNDS_PER_KEY
+                | PART_SCOPED
+                | PART_PLAIN
+                | PART_STAMPED),
+            ) => Ok((Some(lists), kind)),
             _ => Err(CommandError("cases without operations")),
         }
     }

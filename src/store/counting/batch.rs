@@ -144,6 +144,10 @@ impl CountingShard {
                             self.end_chunk(&mut chunk, &mut results.outcomes);
                             self.apply_events(routing_seed, index, &mut batch, &head(), events, &mut prefetched)?
                         }
+                        Decision::Apply if let Some(bounds) = self.inherited_caps(scope, update, bounds_from) => {
+                            self.end_chunk(&mut chunk, &mut results.outcomes);
+                            self.apply_capped(routing_seed, index, &mut batch, &head(), bounds)?
+                        }
                         Decision::Apply => {
                             let outcomes = &mut results.outcomes;
                             self.select_table(&mut chunk, scope, update, bounds_from, batch.time, outcomes);
@@ -246,7 +250,7 @@ impl CountingShard {
             _ => scope,
         };
 
-        let target = Target { table: key_of(scope), update, is_bounded: bounds_from == BoundsFrom::Namespace };
+        let target = Target { table: key_of(scope), update, is_bounded: bounds_from.is_namespace() };
         if chunk.target != target {
             self.flush(chunk, outcomes);
             self.tables.enter(scope, chunk.index, time);
@@ -289,6 +293,7 @@ impl CountingShard {
             _ if chunk.increments.is_empty() => {}
             None => apply(update, &chunk.increments),
             Some(_) if update != Update::Add && mutant!("bounds-not-inherited") => apply(update, &chunk.increments),
+            // Only entries from below format level 12 cap here, so they replay as they were first applied.
             Some(bounds) if update.saturates() => apply(Update::Saturate(update.bounds_in(bounds)), &chunk.increments),
             // A step towards the bounds is allowed, so the direction decides which of them applies.
             Some(bounds) => {
@@ -314,7 +319,7 @@ impl CountingShard {
         let bounds = match bounds_from {
             BoundsFrom::Gateway => return None,
             BoundsFrom::Request => update.bounds(),
-            BoundsFrom::Namespace => {
+            BoundsFrom::Namespace | BoundsFrom::NamespacePerKey => {
                 let settings = self.tables.list.settings_of(scope.namespace);
                 Some(update.bounds_in(settings.map_or(Bounds::NONE, |settings| settings.bounds)))
             }

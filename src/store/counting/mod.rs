@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `tables` | which tables exist, and when periods are deleted |
 //! | `batch` | what a batch of increments does |
+//! | `capped` | how far an inherited bound lets a capped increment go |
 //! | `operations` | what conditional operations do |
 //! | `events` | what increments with event ids do, and when ids are forgotten |
 //! | `expiry` | when due keys are deleted, and which reads wait for that |
@@ -20,6 +21,7 @@
 
 pub(super) mod backups;
 pub(super) mod batch;
+mod capped;
 pub(super) mod checks;
 mod divide;
 pub(super) mod events;

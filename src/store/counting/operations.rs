@@ -14,7 +14,7 @@ use crate::types::operation::{KeyState, Operation, Outcome, Verdict, evaluate};
 use crate::types::update::{Bounds, Update};
 
 /// The work of one operation: a lookup without prefetching, its cases, and the change.
-const OPERATION_WORK: usize = 3;
+pub(super) const OPERATION_WORK: usize = 3;
 
 /// The head of a part of operations or events.
 #[derive(Clone, Copy)]
@@ -39,10 +39,10 @@ impl CountingShard {
         head: &PartHead<'_>,
         lists: CaseLists<'_>,
     ) -> Result<PartOutcome, CommandError> {
-        let PartHead { scope, bounds_from, count, .. } = *head;
+        let PartHead { scope, update, bounds_from, count, .. } = *head;
         let seed = scope.namespace.routing_seed(routing_seed);
         let time = batch.millis.unwrap_or_default();
-        let bounds = self.limit(scope, Update::Add, bounds_from).map_or(Bounds::NONE, |limit| limit.bounds);
+        let bounds = self.limit(scope, update, bounds_from).map_or(Bounds::NONE, |limit| limit.bounds);
         let Table { counters, applied, .. } = self.tables.enter(scope, index, batch.time);
         let mut replay = self.replay.as_mut().zip(applied.as_ref());
 

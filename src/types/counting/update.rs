@@ -20,7 +20,7 @@ pub enum Update {
     /// towards it. Needs format level 7.
     AddInheriting(OwnBound),
     /// Like [`Update::Saturate`], but the shard fills in missing bounds from the namespace. If the bounds cross, the
-    /// namespace's bound wins. Needs format level 7.
+    /// namespace's bound wins. From format level 12 on, an inherited bound does not pull back a count that is beyond it.
     SaturateInheriting(OwnBound),
 }
 
@@ -90,6 +90,12 @@ impl Bounds {
             ..0 => (self.minimum..).into(),
             0 => self,
         }
+    }
+
+    /// The bounds, widened as far as needed to contain `count`.
+    #[must_use]
+    pub fn including(self, count: i64) -> Bounds {
+        Bounds { minimum: self.minimum.min(count), maximum: self.maximum.max(count) }
     }
 
     /// What is added to `count` instead of `delta`, so that the sum is within the bounds. 0 if that has more than 64

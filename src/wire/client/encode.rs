@@ -392,6 +392,7 @@ impl Encoder {
             order: self.column(&reply.order),
             outcomes: self.column(&reply.outcomes),
             values: self.column(&reply.values),
+            capped_counts: self.column(&reply.capped_counts),
             minimum,
             maximum,
             resets_at: reply.limit.and_then(|limit| limit.resets_at).unwrap_or_default().0,

@@ -17,7 +17,7 @@ use crate::types::operation::{
 };
 use crate::types::prng::mix;
 use crate::types::throttle::Throttle;
-use crate::types::update::Bounds;
+use crate::types::update::{Bounds, OwnBound};
 use crate::wire::frame::FrameKind;
 use crate::wire::payload::{Keys, create_bytes, elements, expect_length};
 
@@ -32,6 +32,9 @@ pub struct OperateOptions {
     pub input_digest: Option<NonZero<u64>>,
     /// Whether counts may leave the bounds of the namespace.
     pub unbounded: bool,
+    /// With `unbounded`: the bound that the cases check themselves. The namespace's other bound then still applies,
+    /// from format level 12 on. Only its side is sent, and the digest ignores it, because older servers do.
+    pub own_bound: Option<OwnBound>,
 }
 
 /// A batch of conditional operations, in the client's order.
@@ -95,6 +98,7 @@ impl Encoder {
             namespace: self.scope.namespace.0,
             at: self.scope_at(),
             unbounded: options.unbounded,
+            own_bound: fb::OwnBound(options.own_bound.map_or(0, |own| own.numbers().0)),
         };
         let root = fb::OperateRequest::create(&mut self.builder, &args);
         self.finish(out, FrameKind::Operate, request_id, root);
@@ -146,6 +150,12 @@ pub(super) fn decode_request(table: fb::OperateRequest<'_>) -> Result<Request<'_
         stamp: table.stamp().map(stamp).transpose()?,
         input_digest: NonZero::new(table.input_digest()),
         unbounded: table.unbounded(),
+        own_bound: match table.own_bound() {
+            fb::OwnBound::Neither => None,
+            fb::OwnBound::Minimum => Some(OwnBound::Minimum(i64::MIN)),
+            fb::OwnBound::Maximum => Some(OwnBound::Maximum(i64::MAX)),
+            _ => return Err(PayloadError::malformed("`own_bound` must be Neither, Minimum or Maximum")),
+        },
     };
     let scope = scope(table.namespace(), table.at());
     let content = [all.bytes(), ends.bytes()];
@@ -365,8 +375,15 @@ mod tests {
         operations.push(&vec![7; OPERATIONS_BYTES_MAX - operations.bytes() - Operations::bytes_of(0, 4)], &cases);
         let (credentials, sequence) = (Credentials { session: SessionId(1), ..Credentials::default() }, Sequence(1));
         let stamp = Some(SessionStamp { credentials, sequence, acked_up_to: Sequence(0) });
-        let (mut frame, options) =
-            (Vec::new(), OperateOptions { stamp, input_digest: NonZero::new(1), unbounded: true });
+        let (mut frame, options) = (
+            Vec::new(),
+            OperateOptions {
+                stamp,
+                input_digest: NonZero::new(1),
+                unbounded: true,
+                own_bound: Some(OwnBound::Maximum(i64::MAX)),
+            },
+        );
         let scope = scope(1, 1);
         Encoder::new().within(scope).operate(&mut frame, 1, &operations, options);
         let frame = Frame::parse(&frame, REQUEST_BYTES_MAX).expect("it fits").expect("whole");

@@ -114,6 +114,9 @@ pub struct IncrementReply {
     pub limit: Option<Limit>,
     /// For conditional operations, instead of `values`: the outcome of each one; `None` where its part was refused.
     pub operations: Vec<Option<Outcome>>,
+    /// If an increment with an inherited bound was capped: the new count of each capped key, in the order of the
+    /// request. Otherwise empty.
+    pub capped_counts: Vec<i64>,
 }
 
 impl IncrementReply {
@@ -498,6 +501,7 @@ fn decode_increment(table: fb::IncrementReply<'_>) -> Result<IncrementReply, Pay
         parts,
         outcomes: table.outcomes().map(|vector| vector.bytes().to_vec()).unwrap_or_default(),
         values: table.values().map(integers).unwrap_or_default(),
+        capped_counts: table.capped_counts().map(integers).unwrap_or_default(),
         limit: Some(Limit::of_numbers([table.minimum(), table.maximum(), table.resets_at() as i64]))
             .filter(|limit| limit.bounds != Bounds::NONE),
     };
@@ -506,6 +510,9 @@ fn decode_increment(table: fb::IncrementReply<'_>) -> Result<IncrementReply, Pay
     }
     if !reply.values.is_empty() {
         expect_length("values", reply.values.len(), keys)?;
+    }
+    if !reply.capped_counts.is_empty() {
+        expect_length("capped_counts", reply.capped_counts.len(), keys)?;
     }
     Ok(reply)
 }

@@ -77,7 +77,7 @@ func (c Counters) At(t time.Time) Counters {
 // Increment adds delta to the count of a key, exactly once, and returns the new count. With
 // [ErrOutOfBounds] it returns the unchanged count.
 //
-// Options: [Min], [Max], [InheritBounds], [Saturate], [TTL], [Unshared].
+// Options: [Min], [Max], [Saturate], [TTL], [Unshared].
 func (c Counters) Increment(ctx context.Context, key string, delta int64, options ...Option) (int64, error) {
 	r := request{operation: opIncrement, batch: batchOfOne(key, delta)}
 	// An invalid key would fail the whole batch.
@@ -92,7 +92,7 @@ func (c Counters) Increment(ctx context.Context, key string, delta int64, option
 // A batch is not atomic. If only some keys are refused, the error is [ErrPartial]. The results are
 // returned too, and show which keys were refused. Resend only those keys.
 //
-// Options: [Min], [Max], [InheritBounds], [Saturate], [TTL], [NoCounts].
+// Options: [Min], [Max], [Saturate], [TTL], [NoCounts].
 func (c Counters) IncrementMany(ctx context.Context, increments []Increment, options ...Option) ([]Result, error) {
 	if len(increments) == 0 {
 		return nil, nil

@@ -8,8 +8,7 @@ import "time"
 type Option func(*request)
 
 // Min refuses a new count below the minimum, with [ErrOutOfBounds]. A key that does not exist
-// counts as 0. Min or [Max] in a call overrides both bounds of the namespace, unless the call has
-// [InheritBounds] or event ids.
+// counts as 0. A call with only one of Min and [Max] keeps the namespace's other bound.
 func Min(minimum int64) Option {
 	return func(r *request) {
 		r.flags |= flagMinimum
@@ -25,9 +24,9 @@ func Max(maximum int64) Option {
 	}
 }
 
-// InheritBounds keeps the namespace's bound where the call does not set one. If a bound is
-// inherited, a batch with [Saturate] must have a single key, and with [TTL] all deltas must have
-// the same sign.
+// InheritBounds has no effect.
+//
+// Deprecated: A bound that a call does not set is always the namespace's.
 func InheritBounds() Option {
 	return func(r *request) { r.flags |= flagInheritBounds }
 }
@@ -39,8 +38,8 @@ func ExistOK() Option {
 	return func(r *request) { r.flags |= flagExistOK }
 }
 
-// Saturate caps a count at [Min] or [Max] instead of refusing it. Without either, it implies
-// [InheritBounds]. It does not work with [TTL].
+// Saturate caps a count at [Min] or [Max] instead of refusing it. A bound that is not given is the
+// namespace's, and does not pull back a count that is already beyond it. It does not work with [TTL].
 func Saturate() Option {
 	return func(r *request) { r.flags |= flagSaturate }
 }

@@ -279,6 +279,7 @@ fn replies() -> Vec<Message> {
         values: vec![3, 0, 5],
         limit: Some(dkc::client::Limit::of_numbers([0, 5, 60])),
         operations: Vec::new(),
+        capped_counts: Vec::new(),
     };
     let get = GetReply {
         parts: parts.clone(),

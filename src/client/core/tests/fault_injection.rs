@@ -559,6 +559,7 @@ impl World {
             values: if want_values { answers.iter().map(|(_, value)| *value).collect() } else { Vec::new() },
             limit: None,
             operations: Vec::new(),
+            capped_counts: Vec::new(),
         };
         self.reply(link, |encoder, out| encoder.increment_reply(out, id, &reply));
     }

@@ -18,6 +18,7 @@ use dkc::wire::client::{GetReply, IncrementReply, TopKReply};
 use std::borrow::Cow;
 use std::ffi::CString;
 use std::ptr::null;
+use std::time::Duration;
 
 const OK: u8 = ErrorCode::Ok as u8;
 const NO_KEY: u8 = ErrorCode::NoKey as u8;
@@ -350,14 +351,14 @@ impl Outcome {
 
     fn of_write(kind: &Kind, reply: IncrementReply) -> Outcome {
         let count = reply.len();
-        let IncrementReply { values: counts, outcomes: codes, limit, operations, .. } = reply;
+        let IncrementReply { values: counts, outcomes: codes, limit, operations, capped_counts, .. } = reply;
         let mut outcome = Outcome { count, counts, codes, ..Outcome::default() };
 
         let limit = match kind {
             Kind::Plain { options } => options.limit(limit),
             Kind::Saturating { options, deltas } => {
                 let limit = options.limit(limit);
-                outcome.read_saturated(limit.bounds, deltas);
+                outcome.read_saturated(limit.bounds, deltas, &capped_counts);
                 limit
             }
             Kind::Expiring { options, deltas } => {
@@ -379,7 +380,20 @@ impl Outcome {
         };
 
         outcome.summarize(limit, |_, code| code);
+        if let Kind::Expiring { options, .. } = kind {
+            outcome.note_missing_ttl(*options);
+        }
         outcome
+    }
+
+    /// Extends the text if the first refused key is at its limit and will never expire.
+    fn note_missing_ttl(&mut self, options: IncrementOptions) {
+        let Some(first) = self.codes.iter().position(|code| *code != OK) else { return };
+        let time_left = Some(Duration::from_millis(self.ttls_ms[first])).filter(|left| !left.is_zero());
+        if self.code == ErrorCode::OutOfBounds as u8 && options.misses_ttl(self.counts[first], time_left) {
+            let advice = "the key has no TTL, and a refused increment does not set one; to give it one, call `expire`";
+            self.text = self.text.take().and_then(|text| c_string(&format!("{}; {advice}", text.to_string_lossy())));
+        }
     }
 
     fn of_events(options: EventOptions, reply: IncrementReply) -> Outcome {
@@ -429,14 +443,15 @@ impl Outcome {
     }
 
     /// For a capped increment, servers return `OutOfBounds` and what was added instead of the new count.
-    fn read_saturated(&mut self, bounds: Bounds, deltas: &[i64]) {
+    fn read_saturated(&mut self, bounds: Bounds, deltas: &[i64], capped_counts: &[i64]) {
         self.added = deltas.to_vec();
-        for ((code, count), added) in self.codes.iter_mut().zip(&mut self.counts).zip(&mut self.added) {
+        let rows = self.codes.iter_mut().zip(&mut self.counts).zip(&mut self.added);
+        for (position, ((code, count), added)) in rows.enumerate() {
             if *code == ErrorCode::OutOfBounds as u8 {
                 let delta = *added;
                 *code = OK;
                 *added = *count;
-                *count = bounds.reached(delta, *added);
+                *count = capped_counts.get(position).copied().unwrap_or_else(|| bounds.reached(delta, *added));
             } else if *code != OK {
                 *added = 0;
             }

@@ -175,8 +175,8 @@ impl<'a> Parameters<'a> {
             .maximum(self.has(MAXIMUM).then_some(self.maximum))
             .saturate(self.has(SATURATE))
             .ttl(self.ttl);
-        let inherits = self.namespace.is_some() && (self.has(INHERIT_BOUNDS) || !self.has(MINIMUM | MAXIMUM));
-        if inherits { options } else { options.filled_in(Bounds::NONE, 0) }
+        // The default namespace has no bounds to inherit.
+        if self.namespace.is_some() { options } else { options.filled_in(Bounds::NONE, 0) }
     }
 
     pub(crate) fn delete(mut self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {

@@ -61,7 +61,6 @@ static int32_t submit(dkc_client *client, const char *cursor) {
     if (is("change")) return dkc_set_namespace(client, has(KEEP) ? number(KEEP) : -1, &request, 0);
     if (is("clear")) return dkc_clear_namespace(client, &request, 0);
     if (is("drop")) return dkc_drop_namespace(client, &request, 0);
-    if (has(MIN) || has(MAX)) request.flags |= DKC_INHERIT_BOUNDS;
     return dkc_increment(client, &batch, &request, 0);
 }
 

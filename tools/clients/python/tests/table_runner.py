@@ -31,11 +31,11 @@ def run(client: dkc.Client, line: str) -> object:
                 return f"limit {error.count}" if error.is_new else f"duplicate limit {error.count}"
         case "incr":
             try:
-                return counters.increment(key, number or 0, minimum=low, maximum=high, inherit_bounds=True, ttl=ttl)
+                return counters.increment(key, number or 0, minimum=low, maximum=high, ttl=ttl)
             except dkc.OutOfBounds as error:
                 return f"limit {error.count}"
         case "cap":
-            return counters.increment_capped(key, number or 0, minimum=low, maximum=high, inherit_bounds=True)[0]
+            return counters.increment_capped(key, number or 0, minimum=low, maximum=high)[0]
         case "get":
             return counters.get(key) or 0
         case "delete":

@@ -36,6 +36,8 @@ pub(crate) struct AtLimit {
     resets_at: Option<UnixSeconds>,
     /// The time until the key expires.
     time_left: Option<Duration>,
+    /// Whether the increment had a TTL, but the key has none.
+    misses_ttl: bool,
 }
 
 impl AtLimit {
@@ -52,6 +54,7 @@ impl AtLimit {
             bound: if is_too_low { (bounds.minimum..).into() } else { (..=bounds.maximum).into() },
             resets_at,
             time_left,
+            misses_ttl: false,
         }
     }
 
@@ -69,6 +72,10 @@ impl AtLimit {
         let end = match (self.period_end(), self.time_left) {
             (Some(end), _) => format!("; the period ends at {end}"),
             (None, Some(left)) => format!("; it expires in {} s", whole_seconds(left)),
+            (None, None) if self.misses_ttl => {
+                "; the key has no TTL, and a refused increment does not set one; to give it one, run `dkc expire KEY TTL`"
+                    .to_owned()
+            }
             (None, None) => String::new(),
         };
         Limit { bounds: self.bound, resets_at: None }.explain_increment(self.count, self.delta) + &end
@@ -130,7 +137,9 @@ pub(crate) fn increment(
     Ok(match count {
         BoundedCount::Applied(count) => Ok(TimeToLive { count, time_left }),
         BoundedCount::OutOfBounds(count) => {
-            Err(AtLimit::new(count, delta, limit.context("the refusal does not name its bounds")?, time_left))
+            let at_limit =
+                AtLimit::new(count, delta, limit.context("the refusal does not name its bounds")?, time_left);
+            Err(AtLimit { misses_ttl: options.misses_ttl(count, time_left), ..at_limit })
         }
     })
 }

@@ -89,9 +89,9 @@ func (r request) run(ctx context.Context, client *dkc.Client) (result any, err e
 			}
 			return count, err
 		}
-		return counters.Increment(ctx, r[key], r.integer(number), r.options(dkc.InheritBounds())...)
+		return counters.Increment(ctx, r[key], r.integer(number), r.options()...)
 	case "cap":
-		return counters.Increment(ctx, r[key], r.integer(number), r.options(dkc.InheritBounds(), dkc.Saturate())...)
+		return counters.Increment(ctx, r[key], r.integer(number), r.options(dkc.Saturate())...)
 	case "get":
 		return counters.Get(ctx, r[key])
 	case "delete":

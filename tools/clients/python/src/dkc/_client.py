@@ -46,7 +46,7 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
-        inherit_bounds: bool = False,
+        inherit_bounds: bool = True,
         ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> int:
@@ -57,16 +57,16 @@ class Namespace:
             delta: What to add; it may be negative.
             minimum: The lowest allowed new count.
             maximum: The highest allowed new count.
-            inherit_bounds: Whether an omitted bound is inherited from the namespace. Otherwise, either overrides both.
-                With a TTL and an inherited bound, the deltas of a call must all have the same sign.
+            inherit_bounds: Whether an omitted bound is the namespace's. If false, either bound overrides both.
             ttl: The time after which the key is deleted. It is set only if the key has no TTL.
             timeout: How long to retry.
 
         Raises:
             OutOfBounds: The new count would be outside the bounds, so nothing was added.
         """
-        flags = lib.DKC_INHERIT_BOUNDS if inherit_bounds else 0
-        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl, flags)
+        if not inherit_bounds:
+            minimum, maximum = operations.both_bounds(minimum, maximum)
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
         return self._driver.run(operations.increment(request, key, delta))
 
     def increment_capped(
@@ -76,16 +76,17 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
-        inherit_bounds: bool = False,
+        inherit_bounds: bool = True,
         timeout: Duration | None = None,
     ) -> Capped:
         """Adds as much of `delta` as the bounds allow. Returns the new count, and what was added.
 
-        Without bounds, it uses the namespace's. `inherit_bounds` is as in `increment`. A missing key counts 0. So a
+        An inherited bound does not pull back a count that is already beyond it. A missing key counts 0. So a
         delta of 0 with `minimum=score` keeps the highest score, but with `maximum=lap` it stores 0.
         """
-        flags = lib.DKC_SATURATE | (lib.DKC_INHERIT_BOUNDS if inherit_bounds else 0)
-        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, flags=flags)
+        if not inherit_bounds:
+            minimum, maximum = operations.both_bounds(minimum, maximum)
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, flags=lib.DKC_SATURATE)
         return self._driver.run(operations.increment_capped(request, key, delta))
 
     def increment_many(
@@ -94,7 +95,7 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
-        inherit_bounds: bool = False,
+        inherit_bounds: bool = True,
         ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> dict[K, int]:
@@ -106,8 +107,9 @@ class Namespace:
         Raises:
             Partial: Only some keys were applied. Do not resend those.
         """
-        flags = lib.DKC_INHERIT_BOUNDS if inherit_bounds else 0
-        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl, flags)
+        if not inherit_bounds:
+            minimum, maximum = operations.both_bounds(minimum, maximum)
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
         return self._driver.run(operations.increment_many(request, deltas))
 
     def increment_once(

@@ -40,7 +40,7 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
-        inherit_bounds: bool = False,
+        inherit_bounds: bool = True,
         ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> int:
@@ -48,8 +48,9 @@ class Namespace:
 
         See `dkc.Namespace.increment`.
         """
-        flags = lib.DKC_INHERIT_BOUNDS if inherit_bounds else 0
-        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl, flags)
+        if not inherit_bounds:
+            minimum, maximum = operations.both_bounds(minimum, maximum)
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
         return await self._driver.run(operations.increment(request, key, delta))
 
     async def increment_capped(
@@ -59,15 +60,16 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
-        inherit_bounds: bool = False,
+        inherit_bounds: bool = True,
         timeout: Duration | None = None,
     ) -> Capped:
         """Adds as much of `delta` as the bounds allow. Returns the new count, and what was added.
 
-        Without bounds, it uses the namespace's. `inherit_bounds` is as in `increment`.
+        An inherited bound does not pull back a count that is already beyond it.
         """
-        flags = lib.DKC_SATURATE | (lib.DKC_INHERIT_BOUNDS if inherit_bounds else 0)
-        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, flags=flags)
+        if not inherit_bounds:
+            minimum, maximum = operations.both_bounds(minimum, maximum)
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, flags=lib.DKC_SATURATE)
         return await self._driver.run(operations.increment_capped(request, key, delta))
 
     async def increment_many(
@@ -76,7 +78,7 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
-        inherit_bounds: bool = False,
+        inherit_bounds: bool = True,
         ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> dict[K, int]:
@@ -84,8 +86,9 @@ class Namespace:
 
         See `dkc.Namespace.increment_many`.
         """
-        flags = lib.DKC_INHERIT_BOUNDS if inherit_bounds else 0
-        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl, flags)
+        if not inherit_bounds:
+            minimum, maximum = operations.both_bounds(minimum, maximum)
+        request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
         return await self._driver.run(operations.increment_many(request, deltas))
 
     async def increment_once(

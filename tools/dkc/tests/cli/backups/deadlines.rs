@@ -67,6 +67,11 @@ fn a_key_at_its_limit_reports_its_ttl_and_then_expires() {
     site.assert_says(4, "-n quota incr a --ttl 1h", "would exceed 1; it expires in");
     site.assert_says(4, "-n quota set a 2 --ttl 1h", "at most 1");
     site.assert_says(4, "-n daily incr a --ttl 1h", "period");
+
+    // A refusal does not make a permanent count expire, and says how to.
+    site.run_all(&["incr total 500"]);
+    site.assert_says(4, "incr total --max 100 --ttl 2s", "would exceed 100; the key has no TTL");
+    assert_eq!(site.printed("ttl total"), "never\n");
 }
 
 #[test]
