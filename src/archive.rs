@@ -105,12 +105,15 @@ pub struct PagePiece {
 pub struct DeadlinePagePiece {
     /// The page without its deadlines.
     pub page: PagePiece,
-    /// By counter: its deadline in milliseconds since 1970, or [`NO_DEADLINE`].
+    /// By counter: its deadline in milliseconds since 1970, or [`NO_DEADLINE`]. From format level 12 on, a deadline
+    /// may have the bit [`HAS_RATE`]. The two numbers of each such rate follow the last deadline, in the same order.
     pub deadlines: Vec<u64>,
 }
 
 /// Stands for a key without a deadline in [`DeadlinePagePiece::deadlines`].
 pub const NO_DEADLINE: u64 = u64::MAX;
+/// Marks the deadline of a token bucket in [`DeadlinePagePiece::deadlines`].
+pub const HAS_RATE: u64 = 1 << 62;
 
 /// A page with compressed keys, as it is in memory. From format level 7 on.
 ///

@@ -19,6 +19,8 @@
 //!             255          the key is stored out of line, and the two key bytes are its number in `long_keys`
 //!             129 to 254   128 + the length of a key that has a deadline
 //!             128          the key is stored out of line, and has a deadline
+//!             127          a token bucket, from format level 12 on: it has a deadline, which is followed by its rate
+//!                          (8 bytes of tokens, 6 of milliseconds) and by the real length, 1 to 126 or 255
 //!   deadline  milliseconds since 1970, little-endian
 //! ```
 //!
@@ -51,10 +53,12 @@ use super::compression::{KEY_BUFFER, KeyRef, Symbols};
 use super::long_keys::LongKeys;
 use super::pool::{Block, Pool};
 use super::prefetch::{CACHE_LINE_BYTES, prefetch};
+use crate::counters::EntryState;
 use crate::mutant::mutant;
 use crate::types::ids::UnixMillis;
 use crate::types::limits::{BLOCK_BYTES, DEADLINE_MILLIS_MAX, KEY_BYTES_MAX, KEY_INLINE_BYTES_MAX, PAGE_BLOCKS_MAX};
 use crate::types::operation::KeyState;
+use crate::types::throttle::Rate;
 
 const MEMBER: u8 = 0x80;
 const WIDTH_SHIFT: u32 = 5;
@@ -65,7 +69,11 @@ const LENGTH_FOLLOWS: u8 = 0x1f;
 const OUT_OF_LINE: u8 = 0xff;
 /// Bit of any other length byte if the entry has a deadline.
 const HAS_DEADLINE: u8 = 0x80;
+/// Value of the length byte if the entry has a deadline and a rate.
+const BUCKET: u8 = 0x7f;
 const DEADLINE_BYTES: usize = 6;
+/// What a bucket has between its deadline and its key: tokens, period, and the length of the key.
+const BUCKET_BYTES: usize = 8 + 6 + 1;
 /// Size of the fixed-size copy from one arena to another.
 const COPY_BYTES: usize = 32;
 /// Size of the index of a key that is stored out of line.
@@ -82,7 +90,8 @@ const _: () = {
     assert!(KEY_BYTES_MAX <= BLOCK_BYTES);
     assert!(PAGE_BLOCKS_MAX * BLOCK_BYTES / (2 + 1 + NUMBER_BYTES) < PLAIN_KEY as usize);
     // The length of a gap fits into one byte, and so does that of a key.
-    assert!(2 + 8 + DEADLINE_BYTES + KEY_INLINE_BYTES_MAX <= u8::MAX as usize);
+    assert!(2 + 8 + DEADLINE_BYTES + BUCKET_BYTES + KEY_INLINE_BYTES_MAX <= u8::MAX as usize);
+    assert!(KEY_INLINE_BYTES_MAX < BUCKET as usize);
     assert!(HAS_DEADLINE as usize + KEY_INLINE_BYTES_MAX < OUT_OF_LINE as usize);
     assert!(DEADLINE_MILLIS_MAX < 1 << (8 * DEADLINE_BYTES));
 };
@@ -95,18 +104,24 @@ pub(super) struct TableEntry<'a> {
     pub(super) member: bool,
     pub(super) key: KeyRef<'a>,
     pub(super) deadline: Option<UnixMillis>,
+    pub(super) rate: Option<Rate>,
 }
 
 impl<'a> TableEntry<'a> {
     /// The entry of a key that is not in the candidate set.
     #[inline]
-    pub(super) fn new(key: &'a [u8], KeyState { count, deadline }: KeyState) -> TableEntry<'a> {
-        TableEntry { count, member: false, key: key.into(), deadline }
+    pub(super) fn new(key: &'a [u8], EntryState { count, deadline, rate }: EntryState) -> TableEntry<'a> {
+        TableEntry { count, member: false, key: key.into(), deadline, rate }
     }
 
     #[inline]
-    pub(super) fn state(self) -> KeyState {
-        KeyState { count: self.count, deadline: self.deadline }
+    pub(super) fn state(self) -> EntryState {
+        EntryState { count: self.count, deadline: self.deadline, rate: self.rate }
+    }
+
+    #[inline]
+    pub(super) fn key_state(self) -> KeyState {
+        self.state().key_state()
     }
 }
 
@@ -141,12 +156,12 @@ impl EntryLayout {
     /// Decodes the layout of the table entry at a position in a block.
     #[inline]
     fn at(block: &[u8; BLOCK_BYTES], position: usize) -> EntryLayout {
-        EntryLayout::of(position, block[position], || block[position + 1])
+        EntryLayout::of(position, block[position], |at| block[at])
     }
 
-    /// The same, from its first bytes.
+    /// The same, from its header. `byte_at` returns any other byte of the block.
     #[inline(always)]
-    fn of(position: usize, header: u8, second_byte: impl FnOnce() -> u8) -> EntryLayout {
+    fn of(position: usize, header: u8, byte_at: impl Fn(usize) -> u8) -> EntryLayout {
         let width = width(header);
         let length = header & LENGTH_MASK;
         if length != LENGTH_FOLLOWS {
@@ -155,10 +170,17 @@ impl EntryLayout {
             return EntryLayout { count, deadline: key, key, key_bytes: usize::from(length), out_of_line: false };
         }
         let count = position + 2;
-        let length = second_byte();
+        let deadline = count + width;
+        let length = byte_at(position + 1);
+        if length == BUCKET {
+            let key = deadline + DEADLINE_BYTES + BUCKET_BYTES;
+            let length = byte_at(key - 1);
+            let out_of_line = length == OUT_OF_LINE;
+            let key_bytes = if out_of_line { NUMBER_BYTES } else { usize::from(length) };
+            return EntryLayout { count, deadline, key, key_bytes, out_of_line };
+        }
         let out_of_line = matches!(length, OUT_OF_LINE | HAS_DEADLINE);
         let key_bytes = if out_of_line { NUMBER_BYTES } else { usize::from(length & !HAS_DEADLINE) };
-        let deadline = count + width;
         let key = deadline + if (HAS_DEADLINE..OUT_OF_LINE).contains(&length) { DEADLINE_BYTES } else { 0 };
         EntryLayout { count, deadline, key, key_bytes, out_of_line }
     }
@@ -168,10 +190,16 @@ impl EntryLayout {
         self.deadline != self.key
     }
 
+    #[inline]
+    fn has_rate(&self) -> bool {
+        self.key - self.deadline > DEADLINE_BYTES
+    }
+
     #[inline(always)]
-    fn state(&self, block: &[u8]) -> KeyState {
+    fn state(&self, block: &[u8]) -> EntryState {
         let deadline = if self.has_deadline() { block.get(self.deadline..).and_then(read_deadline) } else { None };
-        KeyState { count: read_count(&block[self.count..self.deadline]), deadline }
+        let rate = if self.has_rate() { block.get(self.deadline + DEADLINE_BYTES..).and_then(read_rate) } else { None };
+        EntryState { count: read_count(&block[self.count..self.deadline]), deadline, rate }
     }
 
     #[inline]
@@ -218,6 +246,25 @@ fn write_deadline(bytes: &mut [u8], deadline: UnixMillis) {
     bytes.copy_from_slice(&deadline.0.to_le_bytes()[..DEADLINE_BYTES]);
 }
 
+/// The period has the form of a deadline.
+#[inline]
+fn read_rate(bytes: &[u8]) -> Option<Rate> {
+    let (tokens, period) = bytes.split_first_chunk()?;
+    Rate::of_numbers([u64::from_le_bytes(*tokens), read_deadline(period)?.0])
+}
+
+fn write_rate(bytes: &mut [u8], rate: Rate) {
+    let [tokens, period] = rate.numbers().map(u64::to_le_bytes);
+    bytes[..8].copy_from_slice(&tokens);
+    bytes[8..][..DEADLINE_BYTES].copy_from_slice(&period[..DEADLINE_BYTES]);
+}
+
+/// Bytes between the count and the key of a table entry.
+#[inline]
+fn timing_bytes(state: EntryState) -> usize {
+    state.deadline.map_or(0, |_| DEADLINE_BYTES + state.rate.map_or(0, |_| BUCKET_BYTES))
+}
+
 /// Whether two keys of the same length are equal. Most have 8 to 16 bytes, and these are two words, which may overlap.
 #[inline]
 fn are_equal(one: &[u8], other: &[u8]) -> bool {
@@ -241,13 +288,13 @@ enum StoredKey<'a> {
 struct Head {
     /// The header without its length bits.
     flags: u8,
-    state: KeyState,
+    state: EntryState,
 }
 
 impl Head {
     /// With the narrowest count.
     #[inline]
-    fn new(state: KeyState, member: bool) -> Head {
+    fn new(state: EntryState, member: bool) -> Head {
         Head { flags: width_bits(state.count) | if member { MEMBER } else { 0 }, state }
     }
 
@@ -257,7 +304,7 @@ impl Head {
         let has_deadline = self.state.deadline.is_some();
         let has_length_byte = has_deadline || !(1..usize::from(LENGTH_FOLLOWS)).contains(&key_bytes);
         let key_bytes = if fits_inline(key_bytes) { key_bytes } else { NUMBER_BYTES };
-        1 + usize::from(has_length_byte) + width(self.flags) + usize::from(has_deadline) * DEADLINE_BYTES + key_bytes
+        1 + usize::from(has_length_byte) + width(self.flags) + timing_bytes(self.state) + key_bytes
     }
 }
 
@@ -418,8 +465,8 @@ impl Arena {
         let (block, position) = self.at(offset);
         let layout = EntryLayout::at(block, position);
         let key = self.key_at(block, &layout);
-        let KeyState { count, deadline } = layout.state(block);
-        TableEntry { count, member: block[position] & MEMBER != 0, key, deadline }
+        let EntryState { count, deadline, rate } = layout.state(block);
+        TableEntry { count, member: block[position] & MEMBER != 0, key, deadline, rate }
     }
 
     /// The key of the table entry at an offset.
@@ -525,16 +572,20 @@ impl Arena {
     }
 
     /// Replaces the count and the deadline of a table entry, if they fit into its layout. Returns whether they did.
-    pub(super) fn overwrite(&mut self, offset: u16, state: KeyState) -> bool {
+    pub(super) fn overwrite(&mut self, offset: u16, state: EntryState) -> bool {
         let (block, position) = self.at_mut(offset);
         let layout = EntryLayout::at(block, position);
-        if width(width_bits(state.count)) > width(block[position]) || state.deadline.is_some() != layout.has_deadline()
+        if width(width_bits(state.count)) > width(block[position])
+            || timing_bytes(state) != layout.key - layout.deadline
         {
             return false;
         }
         copy_short(&mut block[layout.count..layout.deadline], state.count.to_le_bytes());
         if let Some(deadline) = state.deadline {
-            write_deadline(&mut block[layout.deadline..layout.key], deadline);
+            write_deadline(&mut block[layout.deadline..][..DEADLINE_BYTES], deadline);
+        }
+        if let Some(rate) = state.rate {
+            write_rate(&mut block[layout.deadline + DEADLINE_BYTES..], rate);
         }
         true
     }
@@ -592,7 +643,7 @@ impl Arena {
 
     /// Appends the table entry at an offset again, with another state, and leaves a gap where it was. `None` if the
     /// arena is full; then nothing has changed.
-    pub(super) fn rewrite(&mut self, pool: &Pool, offset: u16, state: KeyState) -> Option<u16> {
+    pub(super) fn rewrite(&mut self, pool: &Pool, offset: u16, state: EntryState) -> Option<u16> {
         let old = self.head(offset);
         let key_bytes = self.key(offset).plain_len();
         let head = Head::new(state, old.flags & MEMBER != 0);
@@ -634,7 +685,7 @@ impl Arena {
 
     #[inline(always)]
     fn append(&mut self, pool: &Pool, key: &StoredKey<'_>, Head { flags, state }: Head) -> Option<u16> {
-        let KeyState { count, deadline } = state;
+        let EntryState { count, deadline, rate } = state;
 
         // Only a short key without a deadline has its length in the header. Every other entry has a length byte.
         let mut header = [flags, 0];
@@ -657,7 +708,7 @@ impl Arena {
 
         // No table entry crosses the end of a block.
         let count_bytes = width(header[0]);
-        let bytes = header_bytes + count_bytes + deadline.map_or(0, |_| DEADLINE_BYTES) + key.len();
+        let bytes = header_bytes + count_bytes + timing_bytes(state) + key.len();
         if self.blocks.is_empty() || usize::from(self.fill) + bytes > BLOCK_BYTES {
             self.begin_block(pool)?;
         }
@@ -666,11 +717,17 @@ impl Arena {
         let block = self.blocks.len() - 1;
         let (start, rest) = self.blocks[block][position..position + bytes].split_at_mut(header_bytes);
         copy_short(start, header);
-        let (start, mut rest) = rest.split_at_mut(count_bytes);
-        copy_short(start, count.to_le_bytes());
+        let (count_field, mut rest) = rest.split_at_mut(count_bytes);
+        copy_short(count_field, count.to_le_bytes());
         if let Some(deadline) = deadline {
             write_deadline(&mut rest[..DEADLINE_BYTES], deadline);
             rest = &mut rest[DEADLINE_BYTES..];
+            if let Some(rate) = rate {
+                start[1] = BUCKET;
+                write_rate(rest, rate);
+                rest[BUCKET_BYTES - 1] = if header[1] == HAS_DEADLINE { OUT_OF_LINE } else { key.len() as u8 };
+                rest = &mut rest[BUCKET_BYTES..];
+            }
         }
         rest.copy_from_slice(key);
         self.fill += bytes as u16;
@@ -680,7 +737,7 @@ impl Arena {
     /// Copies a table entry from another arena, with the width of its count. `key` is its plain key. Returns its offset
     /// and its state; `None` if the arena is full.
     #[inline(always)]
-    pub(super) fn copy(&mut self, pool: &Pool, from: &Arena, offset: u16, key: &[u8]) -> Option<(u16, KeyState)> {
+    pub(super) fn copy(&mut self, pool: &Pool, from: &Arena, offset: u16, key: &[u8]) -> Option<(u16, EntryState)> {
         let (source, start) = from.at(offset);
         let layout = EntryLayout::at(source, start);
         let head = from.head(offset);

@@ -17,11 +17,12 @@ use super::top::{CandidateSet, Selection};
 use super::trending::Trending;
 use super::{Counters, CountersConfig, HashSecret, Hashing, Increment, KEY_BUFFER, PageView, RoutingHash};
 use crate::archive::{
-    ArchivedDeadlinePagePiece, ArchivedPageImage, DeadlinePagePiece, NO_DEADLINE, PageImage, SlicePiece,
+    ArchivedDeadlinePagePiece, ArchivedPageImage, DeadlinePagePiece, HAS_RATE, NO_DEADLINE, PageImage, SlicePiece,
 };
+use crate::counters::EntryState;
 use crate::mutant::mutant;
 use crate::types::ids::{HashRange, Index, KeyHash, UnixMillis};
-use crate::types::operation::KeyState;
+use crate::types::throttle::Rate;
 
 pub use super::table::checkpoint::{DirectorySizeCheck, Extent};
 
@@ -73,8 +74,14 @@ impl PageView<'_> {
             page.counts.push(count);
         });
         if !self.page.deadlines().is_empty() && !mutant!("deadlines-not-saved") {
-            let deadline = |offset| self.page.entry(offset).deadline.map_or(NO_DEADLINE, |deadline| deadline.0);
-            deadlines.extend(self.page.offsets().map(deadline));
+            let mut rates = Vec::new();
+            for entry in self.page.offsets().map(|offset| self.page.entry(offset)) {
+                let rate = entry.rate.filter(|_| !mutant!("rates-not-saved"));
+                deadlines
+                    .push(entry.deadline.map_or(NO_DEADLINE, |deadline| deadline.0 | rate.map_or(0, |_| HAS_RATE)));
+                rates.extend(rate.map(Rate::numbers));
+            }
+            deadlines.extend(rates.as_flattened());
         }
     }
 }
@@ -91,14 +98,23 @@ impl ArchivedDeadlinePagePiece {
     /// The counters, as keys and states.
     ///
     /// # Errors
-    /// The columns have contradictory lengths.
-    pub fn counters(&self) -> Result<impl Iterator<Item = (&[u8], KeyState)>, &'static str> {
-        if self.deadlines.len() != self.page.counts.len() {
-            return Err("the columns of a page have contradictory lengths");
+    /// The columns have contradictory lengths, or a rate is out of range.
+    pub fn counters(&self) -> Result<impl Iterator<Item = (&[u8], EntryState)>, &'static str> {
+        const LENGTHS: &str = "the columns of a page have contradictory lengths";
+        let has_rate = |word: u64| word != NO_DEADLINE && word & HAS_RATE != 0;
+        let (deadlines, rates) = self.deadlines.split_at_checked(self.page.counts.len()).ok_or(LENGTHS)?;
+        if rates.len() != 2 * deadlines.iter().filter(|word| has_rate(word.to_native())).count() {
+            return Err(LENGTHS);
         }
-        Ok(self.page.counters()?.zip(self.deadlines.iter()).map(|((key, count), deadline)| {
-            let deadline = Some(deadline.to_native()).filter(|deadline| *deadline != NO_DEADLINE);
-            (key, KeyState { count, deadline: deadline.map(UnixMillis) })
+        let mut rates = rates.as_chunks().0.iter().map(|pair| Rate::of_numbers(pair.map(|word| word.to_native())));
+        if rates.clone().any(|rate| rate.is_none()) {
+            return Err("the rate of a token bucket is out of range");
+        }
+        Ok(self.page.counters()?.zip(deadlines).map(move |((key, count), word)| {
+            let word = word.to_native();
+            let deadline = (word != NO_DEADLINE).then_some(UnixMillis(word & !HAS_RATE));
+            let rate = if has_rate(word) { rates.next().flatten() } else { None };
+            (key, EntryState { count, deadline, rate })
         }))
     }
 }
@@ -228,7 +244,7 @@ impl CountersRestore {
     ///
     /// # Errors
     /// It is not the next page, or its counters cannot belong to it.
-    pub fn page<'a, S: Into<KeyState>>(
+    pub fn page<'a, S: Into<EntryState>>(
         &mut self,
         extent: Extent,
         applied: Index,
@@ -238,7 +254,7 @@ impl CountersRestore {
         let (pages, best) = self.loading.as_mut().ok_or(SURPLUS_PAGE)?;
         let lowest = &mut self.lowest;
         let counters = counters.map(|(key, state)| (key, state.into()));
-        let counters = counters.inspect(|(key, state): &(&[u8], KeyState)| {
+        let counters = counters.inspect(|(key, state): &(&[u8], EntryState)| {
             *lowest = (*lowest).min(state.count);
             best.offer(state.count, key);
         });

@@ -16,7 +16,7 @@ use std::collections::btree_map::Entry;
 
 use super::arena::{Arena, TableEntry};
 use super::table::{EntryRef, Lookups};
-use super::{Counters, Increment, PageCursor};
+use super::{Counters, EntryState, Increment, PageCursor};
 use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
@@ -193,22 +193,38 @@ impl Counters {
     /// What is stored for a key, even if it is due.
     #[must_use]
     pub fn state(&self, hash: KeyHash, key: &[u8]) -> Option<KeyState> {
-        self.table.find(hash, key).map(|entry_ref| self.table.entry(entry_ref).state())
+        self.table.find(hash, key).map(|entry_ref| self.table.entry(entry_ref).key_state())
     }
 
     /// Appends the state of each key. Faster than calling [`Counters::state`] for each, because lookups are batched.
     pub fn states(&self, keys: &[(KeyHash, &[u8])], states: &mut Vec<Option<KeyState>>) {
-        self.look_up(keys, |entry| states.push(entry.map(TableEntry::state)));
+        self.look_up(keys, |entry| states.push(entry.map(TableEntry::key_state)));
     }
 
     /// Replaces the state of a key by what `change` returns for it, where `None` is a missing key. A due key is deleted
-    /// first. Returns the state that `change` was given.
+    /// first. Returns the state that `change` was given. A bucket keeps its rate only if it keeps its deadline.
     pub fn operate(
         &mut self,
         hash: KeyHash,
         key: &[u8],
         change: impl FnOnce(Option<KeyState>) -> Option<KeyState>,
     ) -> Option<KeyState> {
+        let before = self.operate_on_entry(hash, key, |before| {
+            let after = change(before.map(EntryState::key_state))?;
+            let rate = before.filter(|before| before.deadline == after.deadline).and_then(|before| before.rate);
+            Some(EntryState::new(after, rate))
+        });
+        before.map(EntryState::key_state)
+    }
+
+    /// Like [`Counters::operate`], with the rate of a bucket.
+    #[inline]
+    pub fn operate_on_entry(
+        &mut self,
+        hash: KeyHash,
+        key: &[u8],
+        change: impl FnOnce(Option<EntryState>) -> Option<EntryState>,
+    ) -> Option<EntryState> {
         self.candidates.note_increments(1);
         let found = self.table.find(hash, key);
         let found = self.delete_if_due(hash, key, found);
@@ -223,7 +239,7 @@ impl Counters {
         before
     }
 
-    fn set(&mut self, hash: KeyHash, key: &[u8], found: Option<EntryRef>, state: KeyState) {
+    fn set(&mut self, hash: KeyHash, key: &[u8], found: Option<EntryRef>, state: EntryState) {
         if !self.scans.is_empty() {
             self.save_old_state(hash, key, found);
         }
@@ -261,7 +277,7 @@ impl Counters {
     /// Returns where the key is, unless it was due or missing.
     fn delete_if_due(&mut self, hash: KeyHash, key: &[u8], found: Option<EntryRef>) -> Option<EntryRef> {
         let entry_ref = found?;
-        if self.entry_millis.is_some_and(|now| self.table.entry(entry_ref).state().is_due(now)) {
+        if self.entry_millis.is_some_and(|now| self.table.entry(entry_ref).key_state().is_due(now)) {
             self.remove(hash, key, entry_ref);
             return None;
         }

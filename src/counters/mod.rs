@@ -51,6 +51,7 @@
 //!   0.4    padding in the pool
 //!   0.1    page header, directory, candidate set
 //!   7      more if the key has a deadline
+//!  15      more if it is a token bucket
 //! ```
 
 mod arena;
@@ -59,6 +60,7 @@ mod compaction;
 mod compression;
 mod deadlines;
 mod divide;
+mod entry_state;
 pub mod event_ids;
 mod hashing;
 mod index_memory;
@@ -104,6 +106,7 @@ use work::UPDATE_WORK;
 
 pub use compression::{Compression, KEY_BUFFER, KeyBuffer, KeyRef, Symbols};
 pub use deadlines::DueSearch;
+pub use entry_state::EntryState;
 pub use hashing::{HashSecret, RoutingHash};
 pub use pool::{FRAME_BYTES, Frame, FrameSource, Pool};
 pub use range::RangeRead;
@@ -488,7 +491,7 @@ impl Counters {
     }
 
     #[inline(always)]
-    fn insert(&mut self, hash: KeyHash, key: &[u8], state: KeyState) {
+    fn insert(&mut self, hash: KeyHash, key: &[u8], state: EntryState) {
         let entry_ref = self.table.insert(hash, key, state);
         let count = state.count;
         if self.trending.concerns(0, count) {
@@ -539,7 +542,7 @@ impl Counters {
     #[cold]
     fn save_old_state(&mut self, hash: KeyHash, key: &[u8], entry_ref: Option<EntryRef>) {
         let at = [self.table.cursor_of(hash, key), self.table.cursor_in_page(hash)];
-        let state = entry_ref.map(|entry_ref| self.table.entry(entry_ref).state());
+        let state = entry_ref.map(|entry_ref| self.table.entry(entry_ref).key_state());
         self.scans.iter_mut().for_each(|scan| scan.save_old_state(at, key, state));
     }
 

@@ -22,11 +22,11 @@ use super::index_memory::{self, IndexMemory};
 use super::pool::Pool;
 use super::prefetch::{CACHE_LINE_BYTES, prefetch};
 use super::work::{COPIED_KEYS_PER_WORK, Meter};
+use crate::counters::EntryState;
 use crate::mutant::mutant;
 use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::PAGE_BLOCKS_MAX;
-use crate::types::operation::KeyState;
 use crate::types::totals::Totals;
 
 /// What the pages of a table share.
@@ -315,7 +315,7 @@ impl Page {
 
     /// Whether inserting a key leaves the page's bytes and deadlines as they are.
     #[inline]
-    pub(super) fn has_spare_room(&self, key_bytes: usize, state: KeyState) -> bool {
+    pub(super) fn has_spare_room(&self, key_bytes: usize, state: EntryState) -> bool {
         state.deadline.is_none() && self.index.len() < self.index.capacity() && self.arena.has_spare_room(key_bytes)
     }
 
@@ -326,7 +326,7 @@ impl Page {
         shared: &TableContext,
         index_hash: u64,
         key: &[u8],
-        state: KeyState,
+        state: EntryState,
     ) -> Option<u16> {
         if self.len() >= shared.keys_max {
             return None;
@@ -341,7 +341,7 @@ impl Page {
     }
 
     #[inline]
-    fn add_to_sums(&mut self, offset: u16, state: KeyState) {
+    fn add_to_sums(&mut self, offset: u16, state: EntryState) {
         self.sum += i128::from(state.count);
         if let Some(deadline) = state.deadline {
             self.add_deadline(offset, deadline);
@@ -354,7 +354,7 @@ impl Page {
         self.block_deadlines.get_or_insert_default().add(offset, deadline);
     }
 
-    fn remove_from_sums(&mut self, state: KeyState) {
+    fn remove_from_sums(&mut self, state: EntryState) {
         self.sum -= i128::from(state.count);
         self.deadlines.remove(state.deadline);
         if self.deadlines.is_empty()
@@ -397,7 +397,13 @@ impl Page {
 
     /// Replaces the count and the deadline of a table entry, and returns its offset. It moves if they need another
     /// layout. `None` if the arena is full; then nothing has changed.
-    pub(super) fn set(&mut self, shared: &TableContext, index_hash: u64, offset: u16, state: KeyState) -> Option<u16> {
+    pub(super) fn set(
+        &mut self,
+        shared: &TableContext,
+        index_hash: u64,
+        offset: u16,
+        state: EntryState,
+    ) -> Option<u16> {
         let before = self.entry(offset).state();
         let mut new = offset;
         if !self.arena.overwrite(offset, state) {

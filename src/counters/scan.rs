@@ -129,8 +129,8 @@ impl Scan {
         for entry in page.offsets().map(|offset| page.entry(offset)) {
             let key = entry.key.decode(&mut buffer);
             let state = match self.before.is_empty() {
-                true => Some(entry.state()),
-                false => self.take_old_state(key).unwrap_or(Some(entry.state())),
+                true => Some(entry.key_state()),
+                false => self.take_old_state(key).unwrap_or(Some(entry.key_state())),
             };
             if let Some(state) = state {
                 each(key, state);

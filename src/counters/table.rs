@@ -57,10 +57,10 @@ use super::hashing::{Hashing, index_hash};
 use super::page::{NearlyFull, Page, TableContext, end};
 use super::pool::Pool;
 use super::work::{INSERT_WORK, Meter};
+use crate::counters::EntryState;
 use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::DIRECTORY_DEPTH_SLACK;
-use crate::types::operation::KeyState;
 use crate::types::totals::Totals;
 use upkeep::{PageTask, Upkeep};
 
@@ -512,7 +512,7 @@ impl Table {
     }
 
     /// Adds a key that [`Table::find`] did not find. This makes every earlier [`EntryRef`] invalid.
-    pub(super) fn insert(&mut self, hash: KeyHash, key: &[u8], state: KeyState) -> EntryRef {
+    pub(super) fn insert(&mut self, hash: KeyHash, key: &[u8], state: EntryState) -> EntryRef {
         self.charge(INSERT_WORK);
         self.upkeep.needs_review |= self.count_new_keys(1, key.len());
         loop {
@@ -602,7 +602,7 @@ impl Table {
 
     #[cold]
     fn widen(&mut self, entry_ref: EntryRef, hash: KeyHash, count: i64) -> EntryRef {
-        let entry_ref = self.set(entry_ref, hash, KeyState { count, ..self.entry(entry_ref).state() }).entry_ref;
+        let entry_ref = self.set(entry_ref, hash, EntryState { count, ..self.entry(entry_ref).state() }).entry_ref;
         // Counts widen all over a table, so waiting would save no repack.
         if self.pages[entry_ref.page as usize].is_fragmented() {
             self.upkeep.add(PageTask::MakeRoom(entry_ref.page));
@@ -611,7 +611,7 @@ impl Table {
     }
 
     /// Replaces the count and the deadline of a key. This makes every earlier [`EntryRef`] invalid.
-    pub(super) fn set(&mut self, mut entry_ref: EntryRef, hash: KeyHash, state: KeyState) -> CountChange {
+    pub(super) fn set(&mut self, mut entry_ref: EntryRef, hash: KeyHash, state: EntryState) -> CountChange {
         let TableEntry { count: old, member, .. } = self.entry(entry_ref);
         self.totals.sum += i128::from(state.count) - i128::from(old);
         self.pages[entry_ref.page as usize].set_changed(self.applying);

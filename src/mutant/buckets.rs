@@ -10,10 +10,12 @@ pub const BUCKETS: &[Mutant] = &[
     Mutant { name: "buckets-in-periods", what: "a gateway sends a throttle into a namespace with periods" },
 ];
 
-/// Each takes a throttle for an operation without cases. It is named in the test that finds it.
+/// Each is named in the test that finds it.
 pub const BUCKETS_CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "throttles-need-only-the-right-to-read", what: "a user who may only read takes tokens" },
     Mutant { name: "throttles-without-a-time", what: "a leader without the cluster's time logs a throttle" },
+    Mutant { name: "buckets-ignore-their-rate", what: "a new rate is applied to the deadline of the old one" },
+    Mutant { name: "rates-not-saved", what: "a checkpoint lacks the rates of buckets" },
     Mutant { name: "buckets-need-no-memory", what: "a throttle creates its key although memory is full" },
     Mutant {
         name: "throttles-sent-again-without-room",

@@ -51,6 +51,8 @@ pub(super) struct AppliedIncrement {
     pub(super) cases: Option<Vec<Case>>,
     /// The throttle, if it is one. Then it has no cases.
     pub(super) throttle: Option<Throttle>,
+    /// Whether the bucket of the throttle stores its rate.
+    pub(super) stores_rate: bool,
     /// Its event id. A duplicate is in the log like any other event.
     pub(super) event: Option<LoggedEvent>,
     /// The time by which its entry deletes due keys.
@@ -243,6 +245,7 @@ impl Replay {
                             move |(nth, digest)| LoggedEvent { digest, ttl_seconds, time: events.time(nth), cleared };
                         events.digests().enumerate().map(event)
                     });
+                    let stores_rate = lists.is_some_and(command::CaseLists::stores_rates);
                     let mut lists = lists.map(command::CaseLists::reader);
                     for _ in 0..count {
                         let one = batch.next_increment(0).map_err(text)?;
@@ -264,6 +267,7 @@ impl Replay {
                                 delta: operation.map_or(one.delta, fingerprint),
                                 cases,
                                 throttle,
+                                stores_rate,
                                 event: events.next(),
                                 millis,
                                 number,

@@ -234,6 +234,8 @@ impl FormatLevel {
     pub const CHOSEN_SETTINGS: FormatLevel = FormatLevel(12);
     /// A shard applies inherited bounds to each key by itself, in capped increments and in operations.
     pub const BOUNDS_PER_KEY: FormatLevel = FormatLevel(12);
+    /// A token bucket stores its rate.
+    pub const BUCKET_RATES: FormatLevel = FormatLevel(12);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(12);
 }

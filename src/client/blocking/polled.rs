@@ -262,16 +262,15 @@ impl Polled {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::batch_of;
     use crate::client::core::Delivery;
-    use crate::client::single;
     use crate::sim::host::Server;
-    use crate::types::update::Update;
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
     const TIMEOUT: Duration = Duration::from_secs(60);
 
     fn increment() -> Op {
-        let batch = single(Update::Add, b"a", 1).expect("it fits");
+        let batch = batch_of(&[("a", 1)]).expect("it fits");
         Op::Increment { batch, want_values: true, delivery: Delivery::ExactlyOnce }
     }
 

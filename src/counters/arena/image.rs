@@ -6,6 +6,7 @@
 
 use super::{Arena, EntryLayout, Head, LENGTH_FOLLOWS, LENGTH_MASK, MEMBER, fits_inline};
 use crate::archive::{ArchivedPageImage, PageImage};
+use crate::counters::EntryState;
 use crate::counters::compression::{KEY_BUFFER, Symbols};
 use crate::counters::pool::Pool;
 use crate::mutant::mutant;
@@ -47,7 +48,7 @@ impl Arena {
         pool: &Pool,
         ImageEntry { rest, bytes }: ImageEntry<'_>,
         key_bytes: usize,
-        state: KeyState,
+        state: EntryState,
     ) -> Option<u16> {
         let header = if mutant!("images-keep-member-flags") { rest[0] } else { rest[0] & !MEMBER };
         let plain = self.plain.with_key(Head { flags: header & !LENGTH_MASK, state }, key_bytes)?;
@@ -64,7 +65,7 @@ impl ArchivedPageImage {
     /// The image is malformed.
     pub fn for_each(&self, mut each: impl FnMut(&[u8], KeyState)) -> Result<(), &'static str> {
         self.read_entries(&Symbols::load(&self.symbols)?, |key, state, _| {
-            each(key, state);
+            each(key, state.key_state());
             Ok(())
         })
     }
@@ -75,7 +76,7 @@ impl ArchivedPageImage {
     pub(in crate::counters) fn read_entries(
         &self,
         symbols: &Symbols,
-        mut each: impl FnMut(&[u8], KeyState, ImageEntry<'_>) -> Result<(), &'static str>,
+        mut each: impl FnMut(&[u8], EntryState, ImageEntry<'_>) -> Result<(), &'static str>,
     ) -> Result<(), &'static str> {
         const WRONG_NUMBER: &str = "the number of counters in a page image does not match its header";
         const CROSSES_BLOCK: &str = "an entry of a page image crosses the end of its block";
@@ -96,14 +97,18 @@ impl ArchivedPageImage {
                 }
 
                 // The image comes from a file, so each entry is checked before `each` gets it.
-                let layout = EntryLayout::of(0, header, || length);
+                let layout = EntryLayout::of(0, header, |at| rest.get(at).copied().unwrap_or(0));
                 if header & LENGTH_MASK == LENGTH_FOLLOWS && (layout.out_of_line || !fits_inline(layout.key_bytes)) {
                     return Err("a key of a page image has an invalid length");
                 }
                 let (entry, after) = rest.split_at_checked(layout.end()).ok_or(CROSSES_BLOCK)?;
                 let key = symbols.decode(&entry[layout.key..], &mut buffer).ok_or("a key cannot be decoded")?;
                 left = left.checked_sub(1).ok_or(WRONG_NUMBER)?;
-                each(key, layout.state(entry), ImageEntry { rest, bytes: entry.len() })?;
+                let state = layout.state(entry);
+                if layout.has_rate() && state.rate.is_none() {
+                    return Err("the rate of a token bucket is out of range");
+                }
+                each(key, state, ImageEntry { rest, bytes: entry.len() })?;
                 rest = after;
             }
 

@@ -34,7 +34,8 @@ fn entries_of_every_key_length_and_count_width_round_trip() {
     for len in (0..=KEY_INLINE_BYTES_MAX + 2).chain([1_024]) {
         let mut arena = Arena::default();
         let key = key(len);
-        let entry = |count, deadline| TableEntry { count, member: count % 3 == 0, key: key[..].into(), deadline };
+        let entry =
+            |count, deadline| TableEntry { count, member: count % 3 == 0, key: key[..].into(), deadline, rate: None };
         let entries = COUNTS.map(|count| DEADLINES.map(|deadline| entry(count, deadline))).concat();
         let offsets: Vec<u16> =
             entries.iter().map(|&entry| arena.push(&pool, entry, &key).expect("there is room")).collect();
@@ -98,7 +99,7 @@ fn a_copy_holds_what_the_original_does() {
     let entries = keys.iter().zip(COUNTS.iter().cycle());
     for (number, (key, &count)) in entries.enumerate() {
         let deadline = DEADLINES[number % 7 % DEADLINES.len()];
-        let entry = TableEntry { count, member: number % 5 == 0, key: key[..].into(), deadline };
+        let entry = TableEntry { count, member: number % 5 == 0, key: key[..].into(), deadline, rate: None };
         arena.push(&pool, entry, key).expect("there is room");
     }
     // Skips the first ones, so that every copy has another offset than its original.
@@ -119,7 +120,7 @@ fn a_full_arena_refuses_and_changes_nothing() {
     let pool = Pool::borrowed();
     let mut arena = Arena::default();
     let key = key(16);
-    let entry = TableEntry { count: 5, member: true, key: key[..].into(), deadline: None };
+    let entry = TableEntry { count: 5, member: true, key: key[..].into(), deadline: None, rate: None };
     let mut pushed = 0;
     while arena.push(&pool, entry, &key).is_some() {
         pushed += 1;

@@ -5,10 +5,10 @@ use std::rc::Rc;
 
 use super::{Page, PagePlace, TableContext};
 use crate::archive::{ArchivedPageImage, PageImage};
+use crate::counters::EntryState;
 use crate::counters::compression::Symbols;
 use crate::types::ids::Index;
 use crate::types::limits::{DEADLINE_MILLIS_MAX, KEY_BYTES_MAX};
-use crate::types::operation::KeyState;
 
 impl Page {
     /// Copies the page into an image. Returns false if it has to be saved with plain keys.
@@ -31,7 +31,7 @@ impl Page {
         place: PagePlace,
         changed: Index,
         keys: usize,
-        mut counters: impl Iterator<Item = Result<(&'a [u8], KeyState), &'static str>>,
+        mut counters: impl Iterator<Item = Result<(&'a [u8], EntryState), &'static str>>,
     ) -> Result<Page, &'static str> {
         Page::filled(shared, place, changed, keys, shared.compressor.newest(), |page| {
             counters.try_for_each(|counter| {
@@ -49,7 +49,7 @@ impl Page {
         shared: &TableContext,
         place: PagePlace,
         image: &ArchivedPageImage,
-        mut each: impl FnMut(&[u8], KeyState) -> Result<(), &'static str>,
+        mut each: impl FnMut(&[u8], EntryState) -> Result<(), &'static str>,
     ) -> Result<Page, &'static str> {
         let changed = Index(image.applied.to_native());
         let keys = image.keys.to_native() as usize;
@@ -89,7 +89,7 @@ impl Page {
 
     /// Checks that a counter can be added to the page, and returns its index hash.
     #[inline(always)]
-    fn check_key(&self, shared: &TableContext, key: &[u8], state: KeyState) -> Result<u64, &'static str> {
+    fn check_key(&self, shared: &TableContext, key: &[u8], state: EntryState) -> Result<u64, &'static str> {
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
             return Err("a key is empty or too long");
         }
@@ -112,7 +112,7 @@ impl Page {
         shared: &TableContext,
         index_hash: u64,
         key: &[u8],
-        state: KeyState,
+        state: EntryState,
     ) -> Result<(), &'static str> {
         // Table entries come in their original order and are not longer than they were, so with plain keys they need no
         // more blocks. Their codes may.

@@ -2,13 +2,13 @@
 
 use super::{Cursor, Directory, SUBTABLE, Subtable, Table, top_bits};
 use crate::archive::ArchivedPageImage;
+use crate::counters::EntryState;
 use crate::counters::compression::Compression;
 use crate::counters::hashing::Hashing;
 use crate::counters::page::{Page, PagePlace, end};
 use crate::counters::pool::Pool;
 use crate::types::ids::{HashRange, Index, KeyHash};
 use crate::types::limits::DIRECTORY_DEPTH_SLACK;
-use crate::types::operation::KeyState;
 
 /// By how many bits a table directory restored from a checkpoint may be deeper than that of a live table with as many
 /// pages. The table may have grown while its pages were saved.
@@ -186,7 +186,7 @@ impl TableRestore {
         extent: Extent,
         changed: Index,
         keys: usize,
-        counters: impl Iterator<Item = (&'a [u8], KeyState)>,
+        counters: impl Iterator<Item = (&'a [u8], EntryState)>,
     ) -> Result<Cursor, &'static str> {
         let place = self.place(extent)?;
         let check = self.owner_check(extent);
@@ -208,7 +208,7 @@ impl TableRestore {
     pub(in crate::counters) fn push_image(
         &mut self,
         image: &ArchivedPageImage,
-        mut each: impl FnMut(&[u8], KeyState),
+        mut each: impl FnMut(&[u8], EntryState),
     ) -> Result<Cursor, &'static str> {
         let extent = image.extent();
         let place = self.place(extent)?;

@@ -144,7 +144,7 @@ fn wider_counts_move_and_pages_are_packed() {
             let entry_ref = table.add(entry_ref, first_bytes(0, key), delta).expect("it fits").entry_ref;
             assert_eq!(
                 table.entry(entry_ref),
-                TableEntry { count, member: *key == keys[0], key: key[..].into(), deadline: None }
+                TableEntry { count, member: *key == keys[0], key: key[..].into(), deadline: None, rate: None }
             );
             assert_eq!(table.find(first_bytes(0, key), key), Some(entry_ref));
         }

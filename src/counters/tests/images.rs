@@ -1,10 +1,11 @@
 //! Page images: what they hold, their size, and what the loader refuses.
 
 use super::compression::{NUMBERS, USERS, config, filled, layout, update};
-use crate::archive::{self, EnvelopeContent, PageImage};
+use crate::archive::{self, DeadlinePagePiece, EnvelopeContent, PageImage};
 use crate::counters::checkpoint::CountersRestore;
 use crate::counters::*;
 use crate::mutant;
+use crate::types::throttle::Rate;
 
 fn compressed() -> CountersConfig {
     config(Some(Compression::DEFAULT))
@@ -99,6 +100,50 @@ fn a_uuid_key_takes_at_most_26_bytes() {
     assert!(bytes <= 26 * 30_000, "{bytes} bytes");
 }
 
+fn buckets_are_saved() {
+    // Short keys end up in images, and the longest ones are stored out of line.
+    for (config, key_bytes) in [(compressed(), 0), (config(None), 0), (config(None), 200)] {
+        let key = |number| [NUMBERS(number, 0), vec![b'x'; key_bytes]].concat();
+        let state = |number: u64| {
+            let deadline = (number % 5 > 0).then_some(UnixMillis(number));
+            let rate = Rate::of_numbers([(number % 3) * (mix(number) >> 3), 1 + (mix(number) >> 17)]);
+            EntryState::new(KeyState { count: 1 << 20, deadline }, rate)
+        };
+
+        // The entries grow when they become buckets, and again when their counts widen.
+        let mut live = filled(&config, (0..4_000).map(key));
+        for (number, key) in (0..4_000).map(|number| (number, key(number))) {
+            let hash = KeyHash::of(0, &key);
+            live.operate_on_entry(hash, &key, |_| Some(EntryState { count: 1, ..state(number) }));
+            live.apply_batch(&[Increment { hash, key: &key, delta: (1 << 20) - 1 }], &mut Vec::new());
+        }
+        live.invariants();
+
+        let (mut restore, mut piece) = (CountersRestore::new(config), DeadlinePagePiece::default());
+        for page in live.pages() {
+            if let Some(image) = image_of(page) {
+                add(&mut restore, &image).expect("a saved image fits");
+                continue;
+            }
+            page.save(Index(1), &mut piece);
+            let archived = piece.archive();
+            let saved = archive::deadline_page(&archived).expect("valid").counters().expect("valid");
+            restore.page(page.extent(), Index(1), page.len(), saved).expect("a saved page fits");
+        }
+        let mut again = restore.finish().expect("all pages are there").0;
+        again.invariants();
+        for (number, key) in (0..4_000).map(|number| (number, key(number))) {
+            assert_eq!(again.operate_on_entry(KeyHash::of(0, &key), &key, |same| same), Some(state(number)));
+        }
+    }
+}
+
+#[test]
+fn buckets_keep_their_rates_when_they_move_and_in_a_checkpoint() {
+    buckets_are_saved();
+    crate::mutant::assert_caught("rates-not-saved", buckets_are_saved);
+}
+
 fn image_with(keys: u32, blocks: &[u8]) -> PageImage {
     let (symbols, blocks) = (b"\x04key:\x011".to_vec(), blocks.to_vec());
     PageImage { keys, block_bytes: 1_024, symbols, blocks, ..PageImage::default() }
@@ -143,6 +188,7 @@ fn malformed_images_are_refused() {
         (image_with(1, &[1, 5, 0, 0, 3]), "crosses"),
         (image_with(1, &[31, 0, 5]), "invalid length"),
         (image_with(1, &[31, 127, 5]), "invalid length"),
+        (image_with(1, &[&[31, 127, 5, 9][..], &[0; 19], &[1, 0]].concat()), "rate"),
         (image_with(1, &[31, 128, 5]), "invalid length"),
         (image_with(1, &[31, 255, 5, 0, 0]), "invalid length"),
         (image_with(1, &[2, 5, 0, 255]), "cannot be decoded"),

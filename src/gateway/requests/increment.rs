@@ -151,7 +151,7 @@ impl PendingIncrement {
 
             // The cases come first in the encoding, but are known only after all keys. So the keys get a buffer of
             // their own.
-            let mut lists = CaseListsWriter::for_operations(operations);
+            let mut lists = CaseListsWriter::for_operations(operations, view.level());
             let mut pairs = Vec::new();
             let mut encoded = Vec::new();
             for nth in 0..count as usize {

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::KeyOutcome;
+use crate::sim::replay::AppliedIncrement;
 use crate::types::ids::UnixMillis;
 use crate::types::limits::DEADLINE_MILLIS_MAX;
 use crate::types::operation::{KeyState, Outcome, Verdict};
-use crate::types::throttle::Throttle;
+use crate::types::throttle::{Rate, Throttle};
 
 /// A bucket after the last throttle that has changed it. A token has as many parts as the period has milliseconds.
 #[derive(Clone, Copy)]
@@ -36,11 +37,43 @@ impl Bucket {
 
 /// The buckets of one table.
 #[derive(Default)]
-pub(in crate::sim) struct ModelBuckets<'a>(BTreeMap<&'a [u8], Bucket>);
+pub(in crate::sim) struct ModelBuckets<'a> {
+    buckets: BTreeMap<&'a [u8], Bucket>,
+    /// The rates that keys have stored.
+    rates: BTreeMap<&'a [u8], Rate>,
+}
 
 impl<'a> ModelBuckets<'a> {
-    /// What a throttle makes of a key that is not due.
+    /// What a write makes of a key that is not due. `other` applies it if it is not a throttle.
     pub(in crate::sim) fn apply(
+        &mut self,
+        item: &'a AppliedIncrement,
+        before: Option<KeyState>,
+        other: impl FnOnce() -> (Option<KeyState>, KeyOutcome),
+    ) -> (Option<KeyState>, KeyOutcome) {
+        let (name, time) = (&item.key[..], item.millis.unwrap_or_default());
+        let deadline = |state: Option<KeyState>| state.and_then(|state| state.deadline);
+        let old_rate = self.rates.remove(name).filter(|_| deadline(before).is_some());
+        let (after, outcome) = match item.throttle {
+            Some(throttle) if item.stores_rate => {
+                // The conversion is the shard's own. The model checks that each replica has the right rate for it.
+                let converted = before.map(|key| old_rate.map_or(key, |old| throttle.converted(key, old, time)));
+                let (after, outcome) = self.take(name, throttle, converted, time);
+                if !throttle.is_peek() {
+                    self.rates.extend(deadline(after).map(|_| (name, throttle.rate())));
+                    return (after, outcome);
+                }
+                (before, outcome)
+            }
+            Some(throttle) => self.take(name, throttle, before, time),
+            None => other(),
+        };
+        self.rates.extend(old_rate.filter(|_| deadline(after) == deadline(before)).map(|rate| (name, rate)));
+        (after, outcome)
+    }
+
+    /// What a throttle makes of a key that is not due.
+    fn take(
         &mut self,
         name: &'a [u8],
         throttle: Throttle,
@@ -53,7 +86,7 @@ impl<'a> ModelBuckets<'a> {
 
         // The tokens come from the history. Only after another kind of write, or with another rate, they come from the key.
         let is_current = |bucket: &Bucket| (Some(bucket.key), bucket.rate, bucket.period) == (before, rate, period);
-        let level = match (self.0.get(name).copied().filter(is_current), before) {
+        let level = match (self.buckets.get(name).copied().filter(is_current), before) {
             (Some(bucket), _) => bucket.level_at(now),
             (None, Some(key)) => match key.deadline {
                 Some(deadline) => Bucket::of_key(key, deadline, rate, period).level_at(now),
@@ -76,7 +109,7 @@ impl<'a> ModelBuckets<'a> {
         let count = i64::try_from(taken).unwrap_or(taken.rem_euclid(rate) as i64);
         let full_at = (now - level.div_euclid(rate)).min(DEADLINE_MILLIS_MAX.into());
         let key = KeyState { count, deadline: Some(UnixMillis(full_at as u64)) };
-        self.0.insert(name, Bucket { rate, period, level, time: now, key });
+        self.buckets.insert(name, Bucket { rate, period, level, time: now, key });
         (Some(key), outcome(Verdict::Applied(0)))
     }
 }

@@ -227,13 +227,8 @@ fn counts_of<'a>(map: &FoundingMap, replay: &'a Replay) -> BTreeMap<(TableKey, &
                 let key = (item.table, &item.key[..]);
                 let before = item.unless_due(counts.remove(&key));
                 let table_ids = ids.entry(item.table).or_default();
-                let (after, _) = match item.throttle {
-                    Some(throttle) => {
-                        let table_buckets = buckets.entry(item.table).or_default();
-                        table_buckets.apply(&item.key, throttle, before, item.millis.unwrap_or_default())
-                    }
-                    None => table_ids.apply(item, before, &mut times),
-                };
+                let table_buckets = buckets.entry(item.table).or_default();
+                let (after, _) = table_buckets.apply(item, before, || table_ids.apply(item, before, &mut times));
                 counts.extend(after.map(|state| (key, state)));
             }
         }

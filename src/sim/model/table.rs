@@ -55,10 +55,7 @@ impl<'a> ModelTable<'a> {
         if before != stored {
             self.set(&item.key, None);
         }
-        let (after, outcome) = match item.throttle {
-            Some(throttle) => self.buckets.apply(&item.key, throttle, before, item.millis.unwrap_or_default()),
-            None => self.ids.apply(item, before, times),
-        };
+        let (after, outcome) = self.buckets.apply(item, before, || self.ids.apply(item, before, times));
         self.set(&item.key, after);
         Ok(outcome)
     }

@@ -21,7 +21,7 @@ use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
 use crate::counters::checkpoint::{AppliedUpTo, CountersRestore, Extent};
-use crate::counters::{Counters, CountersConfig, HashSecret};
+use crate::counters::{Counters, CountersConfig, EntryState, HashSecret};
 use crate::raft::configuration::Configuration;
 use crate::sessions::registry::SessionRegistry;
 use crate::sessions::window::DedupTable;
@@ -31,7 +31,6 @@ use crate::store::counting::tables::{NAMESPACE_TABLES_MAX, SavedList, Table, Tab
 use crate::types::ids::{EntryId, HashRange, Index, NamespaceId, SessionId, ShardEpoch, Term};
 use crate::types::limits::{CHECKPOINT_READ_BYTES, WAL_BLOCK_BYTES};
 use crate::types::namespace::{Periods, TableKey};
-use crate::types::operation::KeyState;
 use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointRef, DiskError};
 
 /// Why recovery cannot start from a checkpoint.
@@ -358,7 +357,7 @@ impl Assembly {
         Ok(())
     }
 
-    fn take_page<'a, S: Into<KeyState>>(
+    fn take_page<'a, S: Into<EntryState>>(
         &mut self,
         page: &ArchivedPagePiece,
         counters: impl Iterator<Item = (&'a [u8], S)>,

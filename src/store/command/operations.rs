@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! operations  varint bytes │ case lists │ a part of increments; each "delta" is the offset of a case list
-//! case list   u8 cases │ the cases; or 255 │ varint zigzag: rate, period, burst and cost of a throttle
+//! case list   u8 cases │ the cases; or 255 │ varint zigzag: rate, period, burst and cost of a throttle;
+//!             from format level 12 on 254 instead of 255: the bucket stores its rate
 //! case        u8 guard (bits 0 to 2), count effect (3, 4), deadline effect (5, 6), has a time limit (7)
 //!             │ varint zigzag, as far as the case has them: bounds of the count, bounds of the deadline, number of the
 //!               count effect, number of the deadline effect, time limit
@@ -27,7 +28,9 @@ use crate::types::update::Bounds;
 const LISTS_COMPARED: usize = 4;
 /// Stands for the number of cases, if a list is a throttle.
 const THROTTLE: u8 = 255;
-const _: () = assert!(OPERATION_CASES_MAX < THROTTLE as usize);
+/// The same, if buckets store their rates. All throttles of a part have the same tag.
+const RATED_THROTTLE: u8 = 254;
+const _: () = assert!(OPERATION_CASES_MAX < RATED_THROTTLE as usize);
 
 /// Collects the case lists of a part.
 #[derive(Debug, Default)]
@@ -35,13 +38,14 @@ pub struct CaseListsWriter {
     bytes: Vec<u8>,
     /// The offsets of the last lists.
     recent: VecDeque<usize>,
+    stores_rates: bool,
 }
 
 impl CaseListsWriter {
-    /// A writer for some or all of these operations.
+    /// A writer for some or all of these operations, in a cluster of this format level.
     #[must_use]
-    pub fn for_operations(operations: &Operations) -> CaseListsWriter {
-        let mut writer = CaseListsWriter::default();
+    pub fn for_operations(operations: &Operations, level: FormatLevel) -> CaseListsWriter {
+        let mut writer = CaseListsWriter { stores_rates: level >= FormatLevel::BUCKET_RATES, ..Self::default() };
         if let Some(throttle) = operations.first_throttle() {
             writer.add_any(Operation::Throttle(throttle));
         }
@@ -63,7 +67,7 @@ impl CaseListsWriter {
                 cases.iter().for_each(|case| push_case(&mut self.bytes, case));
             }
             Operation::Throttle(throttle) => {
-                self.bytes.push(THROTTLE);
+                self.bytes.push(if self.stores_rates { RATED_THROTTLE } else { THROTTLE });
                 debug_assert!(self.lists().has_throttles(), "the first list is a throttle");
                 throttle.numbers().into_iter().for_each(|number| push_signed(&mut self.bytes, number));
             }
@@ -104,7 +108,13 @@ impl<'a> CaseLists<'a> {
     }
 
     fn has_throttles(self) -> bool {
-        self.0.first() == Some(&THROTTLE)
+        matches!(self.0.first(), Some(&(THROTTLE | RATED_THROTTLE)))
+    }
+
+    /// Whether the buckets of its throttles store their rates.
+    #[must_use]
+    pub fn stores_rates(self) -> bool {
+        self.0.first() == Some(&RATED_THROTTLE)
     }
 
     /// Whether each of the next `count` operations of a batch has a list.
@@ -152,7 +162,9 @@ impl CaseListsReader<'_> {
         self.cases.clear();
         self.throttle = None;
         match rest.byte() {
-            Some(THROTTLE) if self.lists.has_throttles() => self.throttle = Some(rest.throttle()?),
+            Some(tag @ (THROTTLE | RATED_THROTTLE)) if self.lists.0.first() == Some(&tag) => {
+                self.throttle = Some(rest.throttle()?)
+            }
             Some(count) if usize::from(count) <= OPERATION_CASES_MAX => {
                 for _ in 0..count {
                     self.cases.push(rest.case()?);
@@ -169,8 +181,12 @@ impl CaseListsReader<'_> {
 pub(super) fn level_of_part(rest: &[u8]) -> FormatLevel {
     let mut rest = CommandReader(rest);
     let lists = CaseLists(rest.sized().unwrap_or_default());
-    let level = if lists.has_throttles() { FormatLevel::THROTTLES } else { FormatLevel::DEADLINES };
-    if rest.byte() == Some(PART_BOUNDS_PER_KEY) { FormatLevel::BOUNDS_PER_KEY } else { level }
+    match rest.byte() {
+        Some(PART_BOUNDS_PER_KEY) => FormatLevel::BOUNDS_PER_KEY,
+        _ if lists.stores_rates() => FormatLevel::BUCKET_RATES,
+        _ if lists.has_throttles() => FormatLevel::THROTTLES,
+        _ => FormatLevel::DEADLINES,
+    }
 }
 
 /// Whether an encoded part has conditional operations.
@@ -299,7 +315,7 @@ mod tests {
         let mut operations = Operations::default();
         operations.push(b"read", &[]);
         operations.push_any(b"bucket", throttle);
-        let mut writer = CaseListsWriter::for_operations(&operations);
+        let mut writer = CaseListsWriter::for_operations(&operations, FormatLevel::BUCKET_RATES);
         let offsets: Vec<i64> = operations.all().map(|(_, operation)| writer.add_any(operation)).collect();
         let mut reader = writer.lists().reader();
         assert_eq!(reader.read(offsets[1]), Ok(throttle));
@@ -307,7 +323,7 @@ mod tests {
 
         let mut part = Vec::new();
         writer.lists().push_to(&mut part);
-        assert_eq!(crate::store::command::level_of_part(&part), FormatLevel::THROTTLES);
+        assert_eq!(crate::store::command::level_of_part(&part), FormatLevel::BUCKET_RATES);
 
         // A valid throttle; a rate of 0; a missing number; a throttle in a part of a lower level.
         for (lists, offset, is_valid) in [

@@ -1,7 +1,7 @@
 //! Applies a part of conditional operations. Each one depends only on its key, the time of its entry and the bounds of
 //! its namespace, so replay over a fuzzy checkpoint can skip it like an increment.
 
-use crate::counters::Increment;
+use crate::counters::{EntryState, Increment};
 use crate::mutant::mutant;
 use crate::sessions::window::PackedResults;
 use crate::store::command::{Batch, BoundsFrom, CaseLists, CommandError, Stamped};
@@ -11,6 +11,7 @@ use crate::store::machine::PartOutcome;
 use crate::types::ids::{Index, UnixMillis};
 use crate::types::namespace::PartScope;
 use crate::types::operation::{KeyState, Operation, Outcome, Verdict, evaluate};
+use crate::types::throttle::Throttle;
 use crate::types::update::{Bounds, Update};
 
 /// The work of one operation: a lookup without prefetching, its cases, and the change.
@@ -48,6 +49,7 @@ impl CountingShard {
 
         let mut values = Vec::new();
         let mut refused = Vec::new();
+        let stores_rates = lists.stores_rates();
         let mut lists = lists.reader();
         for nth in 0..count {
             // In place of a delta, an operation has the offset of its cases in `lists`.
@@ -62,6 +64,12 @@ impl CountingShard {
                 && !mutant!("operations-replayed-over-newer-pages")
             {
                 replay.skipped += 1;
+            } else if let (true, Operation::Throttle(throttle)) = (stores_rates, operation) {
+                counters.operate_on_entry(hash, key, |stored| {
+                    let after;
+                    (outcome, after) = take_tokens(throttle, stored, time, bounds);
+                    after
+                });
             } else {
                 counters.operate(hash, key, |stored| {
                     let after;
@@ -97,6 +105,26 @@ pub(super) fn may_create(lists: CaseLists<'_>, offset: i64) -> bool {
         Ok(operation) => operation.creates(),
         Err(_) => true,
     }
+}
+
+/// Applies a throttle to a bucket that stores its rate. The outcome shows the bucket at the throttle's rate, so clients
+/// need not know of a change. A refused throttle changes the rate too, or the bucket would go on filling at the old one.
+#[inline]
+fn take_tokens(
+    throttle: Throttle,
+    stored: Option<EntryState>,
+    time: UnixMillis,
+    bounds: Bounds,
+) -> (Outcome, Option<EntryState>) {
+    let rate = throttle.rate();
+    let before = stored.map(|stored| match stored.rate {
+        Some(old) if old != rate && !mutant!("buckets-ignore-their-rate") => {
+            throttle.converted(stored.key_state(), old, time)
+        }
+        _ => stored.key_state(),
+    });
+    let (outcome, after) = evaluate_with_mutants(Operation::Throttle(throttle), before, time, bounds);
+    (outcome, if throttle.is_peek() { stored } else { after.map(|after| EntryState::new(after, Some(rate))) })
 }
 
 /// [`Operation::evaluate`], with the injected bugs of token buckets.

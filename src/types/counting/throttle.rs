@@ -1,8 +1,7 @@
 //! Token buckets, by the generic cell rate algorithm (GCRA).
 //!
 //! A bucket is an ordinary key. Its count is the tokens taken since it was last full. Its deadline is when it is full
-//! again, rounded up to a millisecond. A full bucket has no key. So checkpoints, splits, backups and sweeps know
-//! nothing of buckets.
+//! again, rounded up to a millisecond. A full bucket has no key. So splits, backups and sweeps know nothing of buckets.
 //!
 //! The *debt* is the tokens that a bucket lacks, times the period. The count gives the remainder of the deadline's
 //! rounding, so the debt is exact, even if many tokens come in one millisecond:
@@ -13,6 +12,11 @@
 //! allowed   cost ≤ 0, or after ≤ burst × period
 //! then      count += cost, deadline = time + ⌈after / rate⌉
 //! ```
+//!
+//! Count and deadline have a meaning only together with the rate. So a shard stores the [`Rate`] beside them, and
+//! converts the key before it applies a throttle with another one ([`Throttle::converted`]).
+
+use std::num::NonZero;
 
 use thiserror::Error;
 
@@ -20,7 +24,29 @@ use crate::types::ids::UnixMillis;
 use crate::types::limits::{BUCKET_REFILL_MILLIS_MAX, DEADLINE_MILLIS_MAX};
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, KeyState};
 
-/// A request for tokens, with the rate and the size of their bucket. Servers store neither, so each request names them.
+/// How fast a bucket fills.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rate {
+    tokens: NonZero<u64>,
+    period_millis: u64,
+}
+
+impl Rate {
+    /// The numbers in files: tokens, and their period in milliseconds. The period has at most 48 bits.
+    #[must_use]
+    pub fn numbers(self) -> [u64; 2] {
+        [self.tokens.get(), self.period_millis]
+    }
+
+    /// The opposite of [`Rate::numbers`]. `None` if a number is out of range.
+    #[must_use]
+    pub fn of_numbers([tokens, period_millis]: [u64; 2]) -> Option<Rate> {
+        let is_valid = i64::try_from(tokens).is_ok() && (1..=DEADLINE_MILLIS_MAX).contains(&period_millis);
+        is_valid.then_some(Rate { tokens: NonZero::new(tokens)?, period_millis })
+    }
+}
+
+/// A request for tokens, with the rate and the size of their bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Throttle {
     rate: i64,
@@ -98,6 +124,49 @@ impl Throttle {
         } else {
             Ok(throttle)
         }
+    }
+
+    /// Its rate.
+    #[must_use]
+    pub fn rate(self) -> Rate {
+        Rate::of_numbers([self.rate, self.period_millis].map(i64::cast_unsigned)).expect("`of_numbers` checked them")
+    }
+
+    /// Whether it only looks at its bucket.
+    #[must_use]
+    pub fn is_peek(self) -> bool {
+        self.cost == 0
+    }
+
+    /// The key that lacks as many tokens at this throttle's rate as `bucket` does at the rate `old`. The bucket must
+    /// not be due at `time`.
+    ///
+    /// A slower rate would turn the ordinary use of a large bucket into a long debt. So what exceeds the new burst is
+    /// kept only as far as it is paid by the old deadline. A forced throttle does not tell its burst, and keeps no
+    /// more than that either.
+    #[must_use]
+    pub fn converted(self, bucket: KeyState, old: Rate, time: UnixMillis) -> KeyState {
+        let [rate, period_millis] = old.numbers().map(u64::cast_signed);
+        if self.debt_of(rate) == i128::from(self.rate) * i128::from(period_millis) {
+            return bucket;
+        }
+        let Ok(old_debt) = Throttle { rate, period_millis, ..self }.debt(Some(bucket), time) else { return bucket };
+        let divided_up = |number: i128, by: i64| (number + i128::from(by) - 1) / i128::from(by);
+
+        // The whole tokens and the rest are converted separately, because the product could overflow.
+        let (whole, rest) = (old_debt / i128::from(period_millis), old_debt % i128::from(period_millis));
+        let period = i128::from(self.period_millis);
+        let same_tokens = whole.saturating_mul(period).saturating_add(divided_up(rest * period, period_millis));
+        let same_time = divided_up(old_debt, rate) * i128::from(self.rate);
+        let burst_max = self.force(true).burst_in_effect();
+        let burst = if self.burst_in_effect() == burst_max { 0 } else { self.burst };
+        let debt = same_tokens.min(same_time.max(self.debt_of(burst))).min(self.debt_of(burst_max));
+
+        // It becomes a bucket that gave away all missing tokens at once, some whole milliseconds ago.
+        let count = divided_up(debt, self.period_millis) as i64;
+        let millis_ago = ((self.debt_of(count) - debt) / i128::from(self.rate)) as u64;
+        let deadline = time.0.saturating_add(self.millis_to_pay(self.debt_of(count)) - millis_ago);
+        KeyState { count, deadline: Some(UnixMillis(deadline.min(DEADLINE_MILLIS_MAX))) }
     }
 
     /// Whether it creates its key if that is missing.
@@ -260,6 +329,31 @@ mod tests {
     }
 
     #[test]
+    fn a_new_rate_keeps_the_missing_tokens_and_makes_no_debt_longer() {
+        const HOUR: i64 = 3_600_000;
+        let bucket = |rate, period, burst| Throttle::of_numbers([rate, period, burst, 1]).expect("valid");
+        let (slow, fast) = (bucket(1, HOUR, 3), bucket(100, 1_000, 100));
+        // The last column has the tokens left, and the milliseconds until the bucket is full.
+        for (old, taken, millis, new, expected) in [
+            (slow, 3, 0, fast, (97, 30)),
+            (slow, 3, 1_800_000, fast, (97, 25)),
+            (slow, 500, 0, fast, (0, 5_000)),
+            (fast, 2, 0, slow, (1, 2 * HOUR)),
+            (fast, 100, 0, slow, (0, 3 * HOUR)),
+            (fast, 100, 0, slow.force(true), (2, 1_000)),
+            (slow, 100, 0, bucket(1, 2 * HOUR, 3), (0, 100 * HOUR)),
+            (bucket(1_000_000, 1_000, 9), 1, 0, slow, (2, HOUR)),
+            (slow, 2, 7, bucket(24, 24 * HOUR, 3), (1, 2 * HOUR - 7)),
+        ] {
+            let key = &mut None;
+            fields(old.cost(taken).force(true), key, 0);
+            let converted = new.converted(key.expect("taken"), old.rate(), UnixMillis(NOW.0 + millis));
+            let (_, remaining, _, reset_after) = fields(new.cost(0), &mut Some(converted), millis);
+            assert_eq!((remaining, reset_after.cast_signed()), expected, "{old:?} {taken} {new:?}");
+        }
+    }
+
+    #[test]
     fn valid_numbers_never_overflow() {
         // Each combination of the ends of all ranges, also of keys that only a faulty server reports.
         let ends = [i64::MIN, -1, 0, 1, DEADLINE_MILLIS_MAX.cast_signed(), i64::MAX];
@@ -269,6 +363,10 @@ mod tests {
             let Ok(throttle) = Throttle::of_numbers([rate, period, burst, cost]) else { continue };
             for throttle in [throttle, throttle.force(true)] {
                 let mut key = Some(KeyState { count, deadline: Some(UnixMillis(deadline.cast_unsigned())) });
+                for old in [[1, 1], [1, DEADLINE_MILLIS_MAX], [u64::MAX / 2, 1], [u64::MAX / 2, DEADLINE_MILLIS_MAX]] {
+                    let (bucket, old) = (key.filter(|key| !key.is_due(NOW)), Rate::of_numbers(old).expect("valid"));
+                    assert!(bucket.is_none_or(|bucket| !throttle.converted(bucket, old, NOW).is_due(NOW)));
+                }
                 let decision = apply(throttle, &mut key, NOW).expect("it has a deadline");
                 assert!(decision.remaining <= burst.cast_unsigned() && (decision.allowed || cost > 0), "{throttle:?}");
             }

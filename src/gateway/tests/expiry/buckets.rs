@@ -120,6 +120,41 @@ fn a_retry_takes_its_tokens_once_also_across_a_split_and_an_idle_bucket_leaves_n
     rig.pass_until_stored(0);
 }
 
+fn hourly() -> Throttle {
+    Throttle::of_numbers([1, 3_600_000, 3, 1]).expect("valid")
+}
+
+fn the_rate_changes() {
+    let mut rig = Rig::new(1, 1);
+    let mut ask = |key, throttle| rig.throttle(key, throttle).map(|one| (one.allowed, one.remaining, one.reset_after));
+    assert_eq!(ask("a", hourly().cost(3)), Ok((true, 0, 3 * HOUR_MILLIS)));
+    assert_eq!(ask("a", per_second(100, 100).cost(0)), Ok((true, 97, 30)));
+    assert_eq!(ask("a", hourly()), Ok((false, 0, 3 * HOUR_MILLIS)), "a look at another rate has changed nothing");
+    assert_eq!(ask("a", per_second(100, 100)), Ok((true, 96, 40)));
+
+    // A debt stays, and a refused call starts to pay it at the new rate.
+    assert_eq!(ask("b", hourly().cost(200).force(true)), Ok((true, 0, 200 * HOUR_MILLIS)));
+    assert_eq!(ask("b", per_second(100, 100)), Ok((false, 0, 2_000)));
+    rig.pass(1_010 * MILLI);
+    assert_eq!(rig.throttle("b", per_second(100, 100)).map(|decision| decision.allowed), Ok(true));
+}
+
+#[test]
+fn a_new_rate_applies_to_the_tokens_that_a_bucket_lacks() {
+    the_rate_changes();
+    assert_caught("buckets-ignore-their-rate", the_rate_changes);
+}
+
+#[test]
+fn a_bucket_keeps_its_rate_in_a_split_and_stores_none_below_level_12() {
+    for (level, allowed) in [(FormatLevel(11), false), (FormatLevel::BUCKET_RATES, true)] {
+        let mut rig = Rig::with(1, 1, &|config| StoreConfig { level, adopted_level: level, ..config });
+        rig.throttle("a", hourly().cost(3)).expect("decided");
+        rig.cluster.split_all();
+        assert_eq!(rig.throttle("a", per_second(100, 100)).map(|decision| decision.allowed), Ok(allowed));
+    }
+}
+
 fn namespaces_have_settings() {
     let mut rig = Rig::new(1, 1);
     rig.create(Namespace { bounds: (..=1).into(), ..Namespace::default() });

@@ -11,7 +11,7 @@ client = dkc.Client(timeout=0.25)  # A cluster in trouble must not hold the work
 
 def app(environ: dict[str, Any], start_response: Callable[..., object]) -> list[bytes]:
     """Replies to a request."""
-    bucket = f"ip:{environ['REMOTE_ADDR']}:100/1h"  # A new rate needs a new key.
+    bucket = f"ip:{environ['REMOTE_ADDR']}"
     try:
         wait = client.throttle(bucket, rate=100, per=3600, burst=5).retry_after
     except dkc.Error as error:

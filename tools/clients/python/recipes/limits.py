@@ -19,7 +19,7 @@ def admit(user: str, team: str, units: int) -> bool:
         for key, maximum in ((user, 1000), (team, 1500)):
             client.increment(key, units, maximum=maximum, ttl=86400)
             refunds.callback(refund, key, units)
-        if client.throttle(f"calls:{user}:100/1h", rate=100, per=3600, burst=3).allowed:
+        if client.throttle(f"calls:{user}", rate=100, per=3600, burst=3).allowed:
             refunds.pop_all()
             return True
     return False
