@@ -251,6 +251,11 @@ impl Gateway {
         self.router.routes.transit_micros = self.timing.transit_micros();
     }
 
+    /// Lowers the budget for the requests in flight, bytes. It must fit the largest request with its reply.
+    pub fn limit_request_bytes(&mut self, bytes_max: usize) {
+        self.in_flight.bytes_max = bytes_max;
+    }
+
     /// Sets what this gateway shares with the others of its node.
     pub fn set_sharing(&mut self, sharing: Sharing) {
         self.router.neighbours.sharing = sharing;

@@ -484,8 +484,8 @@ impl Server {
             Arc::new(PeerAddresses::new(node.nodes.iter().flat_map(ClusterMember::peer_addresses).collect()));
         peer_addresses.learn_cluster(&self.nodes);
         let secret = HashSecret([getrandom::u64()?, getrandom::u64()?]);
-        let reply_memory =
-            ReplyMemory::new(memory::process_limit(), config.memory_bytes_for(shape.stores), shape.stores);
+        let buffers = config.buffers_for(shape.stores);
+        let reply_memory = ReplyMemory::new(buffers.reply_bytes, shape.stores);
         let fill_pace = NodeFillPace::new(shape.stores);
         let handover = Arc::new(NodeHandover::default());
 
@@ -518,6 +518,7 @@ impl Server {
                 huge_pages: config.huge_pages,
                 clients: config.clients,
                 places: self.client_share.places.clone(),
+                buffers,
                 reply_memory: reply_memory.clone(),
                 fill_pace: fill_pace.clone(),
                 handover: handover.clone(),

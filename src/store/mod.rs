@@ -192,7 +192,7 @@ pub struct StoreConfig {
     /// How keys are compressed in memory; `None` if they are not. It may differ between stores, and between starts.
     pub compression: Option<Compression>,
     /// Bytes of applied entries kept in memory for lagging followers:
-    /// [`STORE_CACHE_BYTES_MAX`](crate::types::limits::STORE_CACHE_BYTES_MAX) except in simulations.
+    /// [`STORE_CACHE_BYTES_MAX`](crate::types::limits::STORE_CACHE_BYTES_MAX), or less on a small node.
     pub cache_bytes_max: usize,
     /// Memory for the counters and sessions of this store, in bytes.
     pub memory_bytes_max: u64,

@@ -14,6 +14,7 @@ mod freed_memory;
 mod harness;
 mod inspect;
 mod many_stores;
+mod memory_limit;
 mod migration;
 mod network;
 mod permissions;

@@ -72,6 +72,8 @@ pub(crate) struct InFlight {
     /// No request times out before this time.
     timeouts_extended_until: Micros,
     requests: usize,
+    /// The byte budget.
+    pub(crate) bytes_max: usize,
     charged_bytes: usize,
     awaiting_clock: VecDeque<Parked>,
     awaiting_memory: VecDeque<Parked>,
@@ -91,6 +93,7 @@ impl InFlight {
             deadlines: VecDeque::new(),
             timeouts_extended_until: Micros(0),
             requests: 0,
+            bytes_max: STORE_REQUEST_BYTES_MAX,
             charged_bytes: 0,
             awaiting_clock: VecDeque::new(),
             awaiting_memory: VecDeque::new(),
@@ -117,7 +120,7 @@ impl InFlight {
     /// Whether the limits allow another request that reserves `bytes`.
     #[inline]
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
-        self.requests < STORE_REQUESTS_MAX && self.reserved_bytes() + bytes <= STORE_REQUEST_BYTES_MAX
+        self.requests < STORE_REQUESTS_MAX && self.reserved_bytes() + bytes <= self.bytes_max
     }
 
     pub(crate) fn write_queue(&self) -> &WriteQueue {

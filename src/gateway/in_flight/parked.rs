@@ -9,14 +9,12 @@ use crate::gateway::wait::Wait;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::Micros;
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{LEADER_WAIT_MICROS_MAX, REQUEST_BYTES_MAX, STORE_REQUEST_BYTES_MAX};
+use crate::types::limits::{LEADER_WAIT_MICROS_MAX, REQUEST_BYTES_MAX};
 use crate::types::update::Update;
 use crate::wire::client::{Encoder, Request, decode_request};
 use crate::wire::frame::Frame;
 use crate::wire::payload::PayloadError;
 
-/// A TopK waits if the requests in flight would reserve more than this with it.
-pub(crate) const TOP_BYTES_MAX: usize = STORE_REQUEST_BYTES_MAX / 8 * 7;
 /// A TopK that has waited this long is refused.
 pub(crate) const TOP_QUEUE_MICROS_MAX: u64 = 2_000_000;
 
@@ -87,8 +85,13 @@ impl Parked {
 }
 
 impl InFlight {
+    /// A TopK waits if the requests in flight would reserve more than this with it.
+    pub(crate) fn top_bytes_max(&self) -> usize {
+        self.bytes_max / 8 * 7
+    }
+
     pub(crate) fn has_room_for_top(&self, bytes: usize) -> bool {
-        self.reserved_bytes() + bytes <= TOP_BYTES_MAX
+        self.reserved_bytes() + bytes <= self.top_bytes_max()
     }
 
     /// Whether any request waits for the clock.

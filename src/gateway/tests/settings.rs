@@ -223,8 +223,9 @@ fn an_inherited_cap_never_pulls_back_a_count_that_is_beyond_it() {
 
 #[test]
 fn a_capped_batch_reports_each_count_and_entries_before_level_12_cap_as_they_did() {
-    for (level, first) in [(FormatLevel(11), 100), (FormatLevel::BOUNDS_PER_KEY, 600)] {
+    for (level, first) in [(FormatLevel::OLDEST, 100), (FormatLevel::BOUNDS_PER_KEY, 600)] {
         let mut server = Server::start_at(level);
+        server.gateways[OPERATOR].gateway.view.config.level = level;
         let namespace = Namespace { name: "a".into(), bounds: (0..=100).into(), ..Namespace::default() };
         server.change(&NamespacesRequest::Create(namespace));
         server.update(Update::AddWithin(Bounds::NONE), 600, None);

@@ -1,7 +1,7 @@
 //! TopK requests that share a round.
 
 use super::rights;
-use crate::gateway::in_flight::parked::{TOP_BYTES_MAX, TOP_QUEUE_MICROS_MAX};
+use crate::gateway::in_flight::parked::TOP_QUEUE_MICROS_MAX;
 use crate::gateway::tests::*;
 use crate::gateway::top::rounds::{OPEN_MICROS_MAX, ROUND_KEYS_MAX, ROUND_REQUESTS_MAX, RUNNING_ROUNDS_MAX};
 use crate::types::consistency::ReadConsistency::{Linearizable, Local};
@@ -219,7 +219,10 @@ fn large_requests_wait_for_memory_in_order_and_leave_room_for_others() {
     const REQUESTS: u64 = 60;
     let mut subject = Subject::greeted(1);
     (0..REQUESTS).for_each(|id| subject.top(id, TOP_KEYS_MAX as u32));
-    assert!(subject.gateway.in_flight.charged_bytes() > 2 * TOP_BYTES_MAX, "without waiting, most would be refused");
+    assert!(
+        subject.gateway.in_flight.charged_bytes() > 2 * subject.gateway.in_flight.top_bytes_max(),
+        "without waiting, most would be refused"
+    );
     subject.increment(100, &keys(1_000));
     let (replies, mut parts) = subject.output();
     let increment = parts.iter().position(|part| matches!(part.body, PartBody::Increment { .. }));
@@ -227,7 +230,7 @@ fn large_requests_wait_for_memory_in_order_and_leave_room_for_others() {
     assert!(replies.is_empty() && matches!(subject.output().0[..], [(100, Reply::Increment(_))]));
     let mut answered = Vec::new();
     while !parts.is_empty() {
-        assert!(subject.gateway.in_flight.reserved_bytes() <= TOP_BYTES_MAX);
+        assert!(subject.gateway.in_flight.reserved_bytes() <= subject.gateway.in_flight.top_bytes_max());
         subject.answer_tops(&parts, 9);
         let (replies, next) = subject.tops();
         answered.extend(replies.into_iter().map(|(id, _)| id));
@@ -242,7 +245,7 @@ fn a_request_that_gets_no_memory_is_refused_in_time() {
     let mut subject = Subject::greeted(1);
     subject.top(0, TOP_KEYS_MAX as u32);
     let bytes = subject.gateway.in_flight.charged_bytes();
-    let queued = (TOP_BYTES_MAX / bytes) as u64;
+    let queued = (subject.gateway.in_flight.top_bytes_max() / bytes) as u64;
     (1..=queued).for_each(|id| subject.top(id, TOP_KEYS_MAX as u32));
     subject.pass(TOP_QUEUE_MICROS_MAX - 1);
     assert_eq!(subject.gateway.take_output().deadline, Some(subject.now.plus(1)));

@@ -11,6 +11,7 @@ use super::monitoring::MonitoringSettings;
 use super::security::SecuritySettings;
 use super::values::{Advertise, Listen};
 use crate::node_file::Shape;
+use crate::runtime::os::buffer_budget::BufferBudget;
 use crate::runtime::os::executors::IoMode;
 use crate::runtime::os::memory;
 use crate::store::checkpoint::CheckpointConfig;
@@ -110,6 +111,12 @@ impl Config {
     #[must_use]
     pub fn memory_bytes_for(&self, stores: u16) -> u64 {
         self.memory_bytes_max.unwrap_or_else(|| memory::default_for_counters(memory::process_limit(), stores))
+    }
+
+    /// The budgets for the buffers of a node with this many stores.
+    #[must_use]
+    pub fn buffers_for(&self, stores: u16) -> BufferBudget {
+        BufferBudget::new(memory::process_limit(), self.memory_bytes_for(stores), stores)
     }
 
     /// When each store of a node with this many stores makes checkpoints, and at which rate. The stores share one disk,

@@ -43,7 +43,7 @@ use crate::store::{CONTROLLER_POLL_MICROS, SessionLimits, StoreConfig};
 use crate::tls::Authority;
 use crate::types::cluster::{NodeDescription, NodeState};
 use crate::types::ids::{ClusterId, FormatLevel, NodeId, StoreId};
-use crate::types::limits::{PAGE_KEYS_MAX, STORE_CACHE_BYTES_MAX};
+use crate::types::limits::PAGE_KEYS_MAX;
 use crate::types::location::StoreLocation;
 use crate::types::operator::JoinProof;
 use crate::wal::WalConfig;
@@ -242,7 +242,7 @@ impl Node {
             page_keys_max: PAGE_KEYS_MAX,
             sketch_members_max: None,
             compression: config.compress_keys.then(|| Compression::for_store(memory_bytes_max)),
-            cache_bytes_max: STORE_CACHE_BYTES_MAX,
+            cache_bytes_max: config.buffers_for(shape.stores).cache_bytes,
             memory_bytes_max,
             secret,
             session_age_micros: config.session_age_micros,

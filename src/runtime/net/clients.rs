@@ -28,6 +28,7 @@ use super::turn_budget::{TurnBudget, VISIT_BYTES_MAX};
 use super::unread_replies::{ReplyMemory, UnreadReplies};
 use crate::gateway::{ConnectionId, Gateway, GatewayOutput};
 use crate::runtime::config::ClientLimits;
+use crate::runtime::os::buffer_budget::BufferBudget;
 use crate::runtime::os::tcp::round_trip_micros;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::MovedSocket;
@@ -199,6 +200,15 @@ impl Clients {
             #[cfg(test)]
             causes: Vec::new(),
         }
+    }
+
+    /// Applies the budgets of the node, instead of the largest ones. There must be no connections yet.
+    #[must_use]
+    pub fn within(mut self, budget: BufferBudget) -> Clients {
+        self.capacity.partial_frame_bytes = budget.partial_frame_bytes;
+        self.partial_frames = PartialFrames::new(budget.partial_frame_bytes);
+        self.unread.limit_requests(budget.request_bytes);
+        self
     }
 
     /// Begins to accept connections.

@@ -83,7 +83,7 @@ fn open_port(inbox: &Rc<Inbox>, limits: ClientLimits) -> Clients {
 
 fn open_port_with(inbox: &Rc<Inbox>, limits: ClientLimits, places: Arc<ClientPlaces>) -> Clients {
     let (redis_shared, security) = (Arc::new(RedisShared::new(1)), Security::for_tests(PortSecurity::Open));
-    Clients::new(inbox.clone(), limits, places, ReplyMemory::new(0, 0, 1), StoreId(0), redis_shared, security)
+    Clients::new(inbox.clone(), limits, places, ReplyMemory::new(76 << 20, 1), StoreId(0), redis_shared, security)
 }
 
 pub(super) fn gateway(now: Micros) -> Gateway {

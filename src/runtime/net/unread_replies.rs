@@ -10,13 +10,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::connection::{Connection, REDIS_REPLY_BYTES_MAX};
+use super::connection::Connection;
 use crate::gateway::ConnectionId;
 use crate::types::ids::StoreId;
-use crate::types::limits::{CONNECTION_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, STORE_REPLY_BYTES_MAX};
+use crate::types::limits::{CONNECTION_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, STORE_REQUEST_BYTES_MAX};
 
-/// The smallest budget. It has room for one Redis pipeline at its limit, and for the longest reply behind that.
-const NODE_REPLY_BYTES_MIN: usize = REDIS_REPLY_BYTES_MAX + (12 << 20);
 /// Queues are charged in whole units of this size. So small replies never touch what the stores share.
 const UNIT_BYTES: usize = 4 << 10;
 
@@ -30,15 +28,9 @@ pub struct ReplyMemory {
 }
 
 impl ReplyMemory {
-    /// Takes half of the memory that the counters leave to the process. The other half is for caches and requests.
+    /// A budget of this many bytes.
     #[must_use]
-    pub fn new(process_bytes_max: u64, counter_bytes_max: u64, stores: u16) -> Arc<ReplyMemory> {
-        let half = usize::try_from(process_bytes_max.saturating_sub(counter_bytes_max) / 2).unwrap_or(usize::MAX);
-        let bytes_max = half.min(STORE_REPLY_BYTES_MAX.saturating_mul(stores.into())).max(NODE_REPLY_BYTES_MIN);
-        ReplyMemory::of_bytes(bytes_max, stores)
-    }
-
-    pub(super) fn of_bytes(bytes_max: usize, stores: u16) -> Arc<ReplyMemory> {
+    pub fn new(bytes_max: usize, stores: u16) -> Arc<ReplyMemory> {
         let largest = (0..stores).map(|_| AtomicUsize::new(0)).collect();
         Arc::new(ReplyMemory { bytes_max, bytes: AtomicUsize::new(0), largest })
     }
@@ -66,13 +58,29 @@ pub(super) struct UnreadReplies {
     pub(super) waiting_bytes: usize,
     /// From here on each connection may have only a little in flight.
     waiting_bytes_max: usize,
+    /// The most that one connection may have in flight.
+    connection_bytes_max: usize,
 }
 
 impl UnreadReplies {
     pub(super) fn new(memory: Arc<ReplyMemory>, store: StoreId) -> UnreadReplies {
         // A reply exists twice for a moment: in the output of the gateway, and in its queue.
         let waiting_bytes_max = memory.bytes_max / memory.largest.len() / 2;
-        UnreadReplies { memory, store, by_size: BTreeSet::new(), waiting_bytes: 0, waiting_bytes_max }
+        UnreadReplies {
+            memory,
+            store,
+            by_size: BTreeSet::new(),
+            waiting_bytes: 0,
+            waiting_bytes_max,
+            connection_bytes_max: CONNECTION_REQUEST_BYTES_MAX,
+        }
+    }
+
+    /// Follows the gateway's budget for requests, so that a few connections are slowed down instead of refused.
+    pub(super) fn limit_requests(&mut self, store_bytes: usize) {
+        self.waiting_bytes_max = self.waiting_bytes_max.min(store_bytes);
+        let share = store_bytes / (STORE_REQUEST_BYTES_MAX / CONNECTION_REQUEST_BYTES_MAX);
+        self.connection_bytes_max = share.max(REQUEST_BYTES_MAX);
     }
 
     /// The budget of the node, in bytes.
@@ -83,7 +91,7 @@ impl UnreadReplies {
     /// How many bytes a connection may have in flight, if it has `own_bytes` now.
     pub(super) fn request_bytes_max(&self, own_bytes: usize) -> usize {
         let free_bytes = self.waiting_bytes_max.saturating_sub(self.waiting_bytes - own_bytes);
-        free_bytes.clamp(REQUEST_BYTES_MAX, CONNECTION_REQUEST_BYTES_MAX)
+        free_bytes.clamp(REQUEST_BYTES_MAX, self.connection_bytes_max)
     }
 
     /// Charges a connection for its queue. Returns whether the charge has grown.
@@ -129,25 +137,16 @@ impl UnreadReplies {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::os::memory::default_for_counters;
-
-    const MIB: u64 = 1 << 20;
-
-    #[test]
-    fn the_reply_budget_scales_with_spare_memory() {
-        let budget = |limit, counters, stores| ReplyMemory::new(limit, counters, stores).bytes_max as u64 / MIB;
-        let by_default = |limit, stores| budget(limit * MIB, default_for_counters(limit * MIB, stores), stores);
-        assert_eq!([by_default(256, 1), by_default(256, 8), by_default(8_192, 4)], [76, 76, 1_536]);
-        assert_eq!(by_default(1 << 20, 2), 1_024);
-        assert_eq!(budget(256 * MIB, u64::MAX, 1), 76, "one pipeline always fits");
-    }
 
     #[test]
     fn the_in_flight_limit_of_a_connection_shrinks_as_others_use_the_reply_budget() {
-        let mut replies = UnreadReplies::new(ReplyMemory::new(0, 0, 1), StoreId(0));
+        let mut replies = UnreadReplies::new(ReplyMemory::new(76 << 20, 1), StoreId(0));
         for (others, expected) in [(0, 32), (30, 8), (100, 1)] {
             replies.waiting_bytes = (others + 2) << 20;
             assert_eq!(replies.request_bytes_max(2 << 20), expected << 20);
         }
+        replies.waiting_bytes = 0;
+        replies.limit_requests(32 << 20);
+        assert_eq!(replies.request_bytes_max(0), 4 << 20);
     }
 }

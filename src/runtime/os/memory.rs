@@ -1,6 +1,6 @@
 //! Memory: how much this process may use, and how stores allocate memory for their counters.
 //!
-//! The process may use the machine's memory, or less if a cgroup limits it. Counters have a limit of their own
+//! The process may use the machine's memory, or less if a cgroup or a container limits it. Counters have a limit of their own
 //! (`--memory-max`). Caches, requests and replies come on top of that, so room for them is subtracted before the
 //! counters get their share.
 //!
@@ -25,6 +25,7 @@ use memmap2::{Advice, MmapMut};
 use rustix::mm;
 
 use crate::counters::{FRAME_BYTES, Frame, FrameSource, Pool};
+use crate::runtime::os::buffer_budget::counter_bytes_max;
 use crate::runtime::os::prefault::{Chunk, Prefaulter};
 use crate::types::limits::{STORE_CACHE_BYTES_MAX, STORE_REPLY_BYTES_MAX, STORE_REQUEST_BYTES_MAX};
 
@@ -137,13 +138,15 @@ fn map(huge_pages: bool, is_first: bool) -> Chunk {
 const COUNTERS_PERCENT: u64 = 80;
 
 /// Default memory for the counters of a node with this many stores. What the stores may use for caches and requests
-/// under load is subtracted first, and so are the unread replies of one store. Small machines still keep half for
-/// counters.
+/// under load is subtracted first, and so are the unread replies of one store. On a small machine that reserve is
+/// half of the memory, and the buffers shrink to fit it. If even the smallest ones do not fit, the counters give way,
+/// down to a quarter of the memory.
 #[must_use]
 pub fn default_for_counters(process_limit: u64, stores: u16) -> u64 {
     let a_store = (STORE_CACHE_BYTES_MAX + STORE_REQUEST_BYTES_MAX) as u64;
     let beside = u64::from(stores) * a_store + STORE_REPLY_BYTES_MAX as u64;
-    (process_limit - beside.min(process_limit / 2)) / 100 * COUNTERS_PERCENT
+    let share = (process_limit - beside.min(process_limit / 2)) / 100 * COUNTERS_PERCENT;
+    share.min(counter_bytes_max(process_limit, stores)).max(process_limit / 4)
 }
 
 /// Maximum memory that this process may use. A limit that cannot be read is ignored.
@@ -151,8 +154,16 @@ pub fn default_for_counters(process_limit: u64, stores: u16) -> u64 {
 pub fn process_limit() -> u64 {
     let info = rustix::system::sysinfo();
     let machine = (info.totalram as u64).saturating_mul(u64::from(info.mem_unit));
+    // LXC shows the limit of a container only here: `sysinfo` reports the host, and the limiting cgroup is hidden.
+    let shown = mem_total(&std::fs::read_to_string("/proc/meminfo").unwrap_or_default());
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    lowest_limit(machine, Path::new("/sys/fs/cgroup"), &groups)
+    lowest_limit(machine.min(shown.unwrap_or(u64::MAX)), Path::new("/sys/fs/cgroup"), &groups)
+}
+
+/// `MemTotal` in the text of `/proc/meminfo`, in bytes.
+fn mem_total(meminfo: &str) -> Option<u64> {
+    let kibibytes = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:")?.strip_suffix("kB"))?;
+    kibibytes.trim().parse::<u64>().ok()?.checked_mul(1 << 10).filter(|bytes| *bytes > 0)
 }
 
 fn lowest_limit(machine: u64, cgroups: &Path, groups: &str) -> u64 {
@@ -223,12 +234,19 @@ mod tests {
     }
 
     #[test]
+    fn the_memory_that_a_container_shows_is_read_from_meminfo() {
+        assert_eq!(mem_total("MemTotal:        1048576 kB\nMemFree:  7 kB\n"), Some(1 << 30));
+        assert_eq!(["", "MemTotal: 0 kB", "MemTotal: many kB"].map(mem_total), [None; 3]);
+    }
+
+    #[test]
     fn counters_leave_room_for_what_else_a_store_keeps() {
         const MIB: u64 = 1 << 20;
         let share = |process_limit: u64, stores| default_for_counters(process_limit * MIB, stores).div_ceil(MIB);
         assert_eq!(share(8_192, 4), (8_192 - 4 * 320 - 512) * 80 / 100);
         assert_eq!(share(131_072, 64), (131_072 - 64 * 320 - 512) * 80 / 100);
         assert_eq!((share(512, 1), share(1_024, 4)), (205, 410), "a small one has some keys, too");
+        assert_eq!([share(256, 1), share(256, 4), share(256, 8)], [103, 72, 64]);
         assert_eq!(default_for_counters(0, 1), 0);
     }
 

@@ -9,11 +9,12 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 
 use crate::runtime::disk::back_end::BackEnd;
+use crate::runtime::os::buffer_budget::needed_bytes;
 use crate::runtime::os::cores::Cores;
 use crate::runtime::os::executors::IoMode;
 use crate::runtime::os::helper_thread::RAISE_THREAD_LIMIT;
 use crate::types::disk_io::DiskIo;
-use crate::types::limits::{EXECUTOR_IO_BYTES, EXECUTOR_MEMLOCK_BYTES_MIN, STORE_CACHE_BYTES_MAX};
+use crate::types::limits::{EXECUTOR_IO_BYTES, EXECUTOR_MEMLOCK_BYTES_MIN};
 
 /// Locked memory of a disk's ring, at most.
 const RING_LOCKED_BYTES: u64 = 16 << 10;
@@ -22,8 +23,6 @@ const EXECUTOR_LOCKED_BYTES: u64 = 3 * (RING_LOCKED_BYTES + EXECUTOR_IO_BYTES as
 /// Locked memory that the disks' rings must leave. glommio probes io_uring with a further ring, and never starts if
 /// that fails.
 const SPARE_LOCKED_BYTES: u64 = 256 << 10;
-/// Memory that a server needs under moderate load, besides its counters and the caches of its stores.
-const BASE_MEMORY_BYTES: u64 = 80 << 20;
 
 /// Why this machine or this process cannot run a server.
 #[derive(Debug, Error)]
@@ -175,10 +174,13 @@ fn refusal(error: io::Error, release: &str) -> CheckError {
 
 /// A warning if the memory limit of the process leaves too little beside the counters.
 pub(crate) fn memory_warning(limit_bytes: u64, counter_bytes: u64, stores: u16) -> Option<String> {
-    let other_bytes = BASE_MEMORY_BYTES + u64::from(stores) * STORE_CACHE_BYTES_MAX as u64;
-    let remedy =
-        if other_bytes < limit_bytes { "lower --memory-max, or give it more memory" } else { "give it more memory" };
-    (counter_bytes.saturating_add(other_bytes) > limit_bytes).then(|| {
+    let needed = needed_bytes(counter_bytes, stores);
+    let other_bytes = needed - counter_bytes;
+    let remedy = match needed_bytes(0, stores) < limit_bytes {
+        true => "lower --memory-max, or give it more memory",
+        false => "give it more memory",
+    };
+    (needed > limit_bytes).then(|| {
         format!(
             "counters may use {} MiB of {} MiB, and caches and buffers need {} MiB more, so the kernel may kill the \
              server; {remedy}",
@@ -231,8 +233,8 @@ mod tests {
         let warns = |limit, stores| {
             memory_warning(limit, crate::runtime::os::memory::default_for_counters(limit, stores), stores).is_some()
         };
-        assert!(warns(128 << 20, 1) && warns(256 << 20, 4));
-        assert!(!warns(256 << 20, 1) && !warns(4 << 30, 16));
+        assert!(warns(96 << 20, 1) && warns(256 << 20, 8));
+        assert!(!warns(256 << 20, 1) && !warns(256 << 20, 4) && !warns(4 << 30, 16));
         assert!(memory_warning(1 << 30, u64::MAX, 1).is_some_and(|text| text.contains("lower --memory-max")));
     }
 }

@@ -21,6 +21,7 @@ use crate::runtime::driver::{Driver, LoopState};
 use crate::runtime::links::starts_file;
 use crate::runtime::links::{Greeter, Links, PeerAddresses, PeerIdentities};
 use crate::runtime::net::{Clients, RedisShared, ReplyMemory, Security};
+use crate::runtime::os::buffer_budget::BufferBudget;
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::disk_space::DiskWatch;
 use crate::runtime::os::memory;
@@ -59,6 +60,7 @@ pub(super) struct StoreSetup {
     pub(super) huge_pages: bool,
     pub(super) clients: ClientLimits,
     pub(super) places: Arc<ClientPlaces>,
+    pub(super) buffers: BufferBudget,
     pub(super) reply_memory: Arc<ReplyMemory>,
     pub(super) redis_shared: Arc<RedisShared>,
     pub(super) user_load: Arc<NodeLoad>,
@@ -144,6 +146,7 @@ impl StoreSetup {
 
         let mut gateway = Gateway::new(gateway_config, self.clock.now());
         gateway.disk_io = Some(disk_io);
+        gateway.limit_request_bytes(self.buffers.request_bytes);
         gateway.share_load(self.user_load);
         gateway.cluster_changed(&self.store.cluster_state);
         let mut core = Core::new(store, gateway, self.clock.now());
@@ -170,7 +173,8 @@ impl StoreSetup {
                 id,
                 self.redis_shared,
                 self.security.clone(),
-            ),
+            )
+            .within(self.buffers),
             inbox,
             security: self.security,
             adopted: self.adopted,

@@ -42,6 +42,10 @@ pub(crate) use summary::Sizes;
 /// leave outside it.
 pub(crate) const NAMESPACE_TABLES_MAX: usize = 3 * (NAMESPACE_PERIODS_MAX + EXTRA_PERIODS * NAMESPACES_MAX);
 
+/// The memory of a table besides its counters and ids: the table itself, its place in the map, and the allocator's
+/// headers of its many small parts.
+const TABLE_BYTES: u64 = size_of::<Table>() as u64 + 256;
+
 /// The tables of a shard.
 pub(crate) struct Tables {
     setup: CountersConfig,
@@ -53,7 +57,8 @@ pub(crate) struct Tables {
     pub(crate) event_times: ShardTimes,
     /// Table 0. It is kept outside the map, so that most increments need no lookup.
     default: Table,
-    others: BTreeMap<TableKey, Table>,
+    /// Boxed, because the nodes of a map are often half empty.
+    others: BTreeMap<TableKey, Box<Table>>,
     /// Large tables that are gone, until they are freed in the background. Not part of the replicated state.
     dropped: DroppedTables,
     /// After a split: the tables of the parent that are not in `others` yet.
@@ -101,7 +106,7 @@ impl Table {
 
     /// Bytes in use.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.counters.memory_bytes() + self.ids.memory_bytes()
+        TABLE_BYTES + self.counters.memory_bytes() + self.ids.memory_bytes()
     }
 
     /// As [`Counters::defragment_page`]. The pages of event ids follow the pages of counters.
@@ -173,7 +178,7 @@ impl Tables {
     fn insert(&mut self, key: TableKey, table: Table) {
         self.others_sizes.replace(Sizes::default(), table.sizes);
         self.marks.note(key, Some(&table.counters));
-        self.others.insert(key, table);
+        self.others.insert(key, Box::new(table));
         self.none_expired_at = None;
     }
 
@@ -315,7 +320,7 @@ impl Tables {
         dropped.append(self.dropped);
         self.division.into_iter().for_each(|division| division.leave(dropped));
         iter::once(self.default)
-            .chain(self.others.into_values())
+            .chain(self.others.into_values().map(|table| *table))
             .for_each(|table| _ = dropped.push(table.counters, table.ids));
     }
 
@@ -335,7 +340,7 @@ impl Tables {
     /// Whether the next [`Tables::run_upkeep_step`] is a large step of a table.
     pub(crate) fn has_large_step(&self) -> bool {
         let default = Some(&self.default).filter(|table| table.counters.needs_upkeep());
-        let next = default.or_else(|| self.others.get(self.marks.with_upkeep.first()?));
+        let next = default.or_else(|| self.get(*self.marks.with_upkeep.first()?));
         !self.is_dividing() && next.is_some_and(|table| table.counters.has_large_step())
     }
 
@@ -397,23 +402,23 @@ impl Tables {
 
     #[inline]
     pub(crate) fn get(&self, key: TableKey) -> Option<&Table> {
-        if key == TableKey::DEFAULT { Some(&self.default) } else { self.others.get(&key) }
+        if key == TableKey::DEFAULT { Some(&self.default) } else { self.others.get(&key).map(Box::as_ref) }
     }
 
     #[inline]
     pub(crate) fn get_mut(&mut self, key: TableKey) -> Option<&mut Table> {
-        if key == TableKey::DEFAULT { Some(&mut self.default) } else { self.others.get_mut(&key) }
+        if key == TableKey::DEFAULT { Some(&mut self.default) } else { self.others.get_mut(&key).map(Box::as_mut) }
     }
 
     /// All tables, ascending by key. Table 0 is the first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (TableKey, &Table)> {
-        iter::once((TableKey::DEFAULT, &self.default)).chain(self.others.iter().map(|(key, table)| (*key, table)))
+        iter::once((TableKey::DEFAULT, &self.default)).chain(self.others.iter().map(|(key, table)| (*key, &**table)))
     }
 
     /// The tables from a key on, ascending.
     pub(crate) fn iter_from(&self, from: TableKey) -> impl Iterator<Item = (TableKey, &Table)> {
         let default = (from == TableKey::DEFAULT).then_some((TableKey::DEFAULT, &self.default));
-        default.into_iter().chain(self.others.range(from..).map(|(key, table)| (*key, table)))
+        default.into_iter().chain(self.others.range(from..).map(|(key, table)| (*key, &**table)))
     }
 
     /// Whether any key has a deadline.
@@ -434,7 +439,7 @@ impl Tables {
     }
 
     fn values_mut(&mut self) -> impl Iterator<Item = &mut Table> {
-        iter::once(&mut self.default).chain(self.others.values_mut())
+        iter::once(&mut self.default).chain(self.others.values_mut().map(Box::as_mut))
     }
 
     /// Whether there are tables besides table 0, or event ids. Both may have to go although no requests come.

@@ -2,6 +2,7 @@
 
 use super::clocks::clock_ahead;
 use super::*;
+use crate::types::ids::FormatLevel;
 use crate::types::limits::{MEMORY_BYTES_MIN, PAGE_KEYS_MAX};
 use crate::types::operation::Operation;
 use crate::types::throttle::{DecisionMillis, Throttle};
@@ -147,7 +148,7 @@ fn a_new_rate_applies_to_the_tokens_that_a_bucket_lacks() {
 
 #[test]
 fn a_bucket_keeps_its_rate_in_a_split_and_stores_none_below_level_12() {
-    for (level, allowed) in [(FormatLevel(11), false), (FormatLevel::BUCKET_RATES, true)] {
+    for (level, allowed) in [(FormatLevel::OLDEST, false), (FormatLevel::BUCKET_RATES, true)] {
         let mut rig = Rig::with(1, 1, &|config| StoreConfig { level, adopted_level: level, ..config });
         rig.throttle("a", hourly().cost(3)).expect("decided");
         rig.cluster.split_all();

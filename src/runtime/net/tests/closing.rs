@@ -37,7 +37,7 @@ impl TestStore {
     fn new(port: PortSecurity, limits: ClientLimits) -> TestStore {
         let inbox = Rc::new(Inbox::new().expect("a descriptor"));
         let limits = ClientLimits { reply_micros: REPLY_MICROS, ..limits };
-        let (memory, redis_shared) = (ReplyMemory::new(0, 0, 1), Arc::new(RedisShared::new(1)));
+        let (memory, redis_shared) = (ReplyMemory::new(76 << 20, 1), Arc::new(RedisShared::new(1)));
         let (security, places) = (Security::for_tests(port), places(1_000, 9));
         let mut clients =
             Clients::new(inbox.clone(), limits, places.clone(), memory, StoreId(0), redis_shared, security);

@@ -28,7 +28,7 @@ struct TestStore {
 
 impl TestStore {
     fn two() -> [TestStore; 2] {
-        let (memory, redis_shared) = (ReplyMemory::new(0, 0, 2), Arc::new(RedisShared::new(2)));
+        let (memory, redis_shared) = (ReplyMemory::new(76 << 20, 2), Arc::new(RedisShared::new(2)));
         [0, 1].map(StoreId).map(|store| {
             let (inbox, security) =
                 (Rc::new(Inbox::new().expect("a descriptor")), Security::for_tests(PortSecurity::Open));

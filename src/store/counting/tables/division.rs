@@ -28,7 +28,7 @@ pub(super) struct Division {
 }
 
 struct Parent {
-    undivided: BTreeMap<TableKey, Table>,
+    undivided: BTreeMap<TableKey, Box<Table>>,
     children: [CountersConfig; 2],
     /// The halves that each child has not taken yet.
     halves: [VecDeque<(TableKey, Table)>; 2],
@@ -82,7 +82,9 @@ impl Division {
         let Some(Parent { undivided, halves, .. }) = Rc::into_inner(self.parent).map(RefCell::into_inner) else {
             return;
         };
-        for (_, table) in undivided.into_iter().chain(halves.into_iter().flatten()) {
+        for table in
+            undivided.into_values().map(|table| *table).chain(halves.into_iter().flatten().map(|(_, half)| half))
+        {
             dropped.push(table.counters, table.ids);
         }
     }

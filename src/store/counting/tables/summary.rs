@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::TABLE_BYTES;
 use crate::counters::Counters;
 use crate::store::counting::events::IdMap;
 use crate::types::namespace::TableKey;
@@ -24,7 +25,7 @@ pub(crate) struct Sizes {
 impl Sizes {
     pub(super) fn of(counters: &Counters, ids: &IdMap) -> Sizes {
         Sizes {
-            bytes: counters.memory_bytes() + ids.memory_bytes(),
+            bytes: TABLE_BYTES + counters.memory_bytes() + ids.memory_bytes(),
             saved_bytes: counters.saved_bytes(),
             keys: counters.len(),
             deadlines: counters.deadline_count(),

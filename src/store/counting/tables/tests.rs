@@ -100,10 +100,8 @@ fn what_was_dropped_stays_away() {
     count(&mut tables, scope(1, None), noon(1));
     count(&mut tables, scope(2, Some(1)), noon(1));
     count(&mut tables, scope(3, None), noon(1));
-    let (empty, all) = (
-        tables.others[&TableKey { namespace: NamespaceId(1), period: 0 }].counters.memory_bytes(),
-        tables.memory_bytes(),
-    );
+    let (empty, all) =
+        (tables.others[&TableKey { namespace: NamespaceId(1), period: 0 }].memory_bytes(), tables.memory_bytes());
     tables.learn(list(5, 2, &[(1, 0), (2, 0)]), None);
     assert_eq!((tables.others.len(), tables.memory_bytes()), (3, all), "3 is newer than the list");
     tables.learn(list(6, 3, &[(1, 6), (3, 0)]), None);
@@ -174,7 +172,7 @@ fn periods_of_every_length_expire_however_late_that_is_noticed() {
             [TableKey { namespace: NamespaceId(1), period: 100 }]
         );
         tables.expire(&due(&tables, after(1_000_000), true));
-        assert_eq!(tables.memory_bytes(), tables.default.counters.memory_bytes());
+        assert_eq!(tables.memory_bytes(), tables.default.memory_bytes());
     }
 }
 
@@ -211,7 +209,8 @@ fn a_deleted_period_stays_refused_when_the_retention_is_raised() {
     tables.expire(&due(&tables, noon(101), true));
     tables.learn(keeping(2, Periods { kept: 30, ..DAILY }), noon(101));
     let saved = SavedList::decode(&tables.saved_list().encode()).expect("it was encoded");
-    let tables = Tables::restored(tables.setup, saved, tables.others);
+    let tables =
+        Tables::restored(tables.setup, saved, tables.others.into_iter().map(|(key, table)| (key, *table)).collect());
     assert_eq!([refusal_on(&tables, 98, 110), refusal_on(&tables, 99, 110)], [Some(ErrorCode::NoPeriod), None]);
     assert_eq!(refusal_on(&tables, 101, 110), None, "nothing was counted on that day");
 }
@@ -301,4 +300,14 @@ fn page_splits_and_index_growth_count_as_work() {
     let work: Vec<usize> = (0..=300).map(work_of_key).collect();
     assert_eq!(work[223..226], [2, 114, 2], "an index of 256 buckets holds 224 keys");
     assert_eq!(work[299..], [2, 152]);
+}
+
+#[test]
+fn the_memory_of_a_table_includes_the_table_itself() {
+    let mut tables = tables();
+    let before = tables.memory_bytes();
+    count(&mut tables, scope(1, None), noon(1));
+    let table = &tables.others[&TableKey { namespace: NamespaceId(1), period: 0 }];
+    assert_eq!(tables.memory_bytes() - before, table.memory_bytes());
+    assert!(table.memory_bytes() >= table.counters.memory_bytes() + size_of::<Table>() as u64);
 }

@@ -68,7 +68,7 @@ impl Node {
         let places = ClientPlaces::new(shape.stores);
         let (served, refused) = shape.few_places.unwrap_or((1_000, 1_000));
         places.resize(served, refused);
-        let reply_memory = ReplyMemory::of_bytes(shape.little_reply_memory.unwrap_or(1 << 30), shape.stores);
+        let reply_memory = ReplyMemory::new(shape.little_reply_memory.unwrap_or(1 << 30), shape.stores);
         let redis_shared = Arc::new(RedisShared::new(shape.stores.into()));
         let mailboxes: Vec<_> = (0..shape.stores).map(|_| Arc::new(Mailbox::new().expect("a descriptor"))).collect();
         let listeners = bind("--listen", ([127, 0, 0, 1], 0).into(), shape.stores, 0).expect("free ports");

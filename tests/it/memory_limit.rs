@@ -1,0 +1,157 @@
+//! Resident memory against the limit of a container. The limit is shown to the server as LXC does it, and not enforced,
+//! so an excess is measured instead of ending the process.
+//!
+//! `cargo test --workspace --test it memory_limit:: -- --ignored --nocapture` prints the peak after each load.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use dkc::client::blocking::Client;
+use dkc::client::{Namespace, Periods, Scope};
+use dkc::types::ids::UnixSeconds;
+use dkc::types::prng::Prng;
+
+use crate::harness::server::{Server, bare_command_of, command};
+
+const CALLERS: usize = 360;
+const UNFINISHED_COMMANDS: usize = 300;
+/// Hundreds of large batches queue for an unoptimized server.
+const PATIENCE: Duration = Duration::from_secs(300);
+
+/// Starts a server that sees this much memory. `None` if the test has to be skipped.
+fn start(folder: &Path, mebibytes: u64, stores: u16) -> Option<Server> {
+    let meminfo = folder.join("meminfo");
+    std::fs::write(&meminfo, format!("MemTotal: {} kB\n", mebibytes << 10)).unwrap();
+    let showing = |inner: &Command| {
+        let mut outer = bare_command_of(Path::new("unshare"));
+        outer.args(["--mount", "sh", "-c", r#"mount --bind "$0" /proc/meminfo && exec "$@""#]);
+        outer.arg(&meminfo).arg(inner.get_program()).args(inner.get_args());
+        outer
+    };
+    if !showing(&Command::new("true")).status().is_ok_and(|status| status.success()) {
+        dkc::skip::skip("this needs root and unshare");
+        return None;
+    }
+    let mut server = showing(&command(&folder.join("data")));
+    Some(Server::await_ready(server.arg(format!("--stores={stores}")).arg("--shards=64")))
+}
+
+fn client(server: &Server, timeout: Duration) -> Client {
+    Client::connect(std::slice::from_ref(&server.address), timeout).expect("connected")
+}
+
+/// The memory that the counters use, and their limit.
+fn counted_bytes(server: &Server) -> (u64, u64) {
+    let stores = server.connect().status().expect("it answers").stores;
+    (stores.iter().map(|store| store.memory_bytes).sum(), stores.iter().map(|store| store.memory_bytes_max).sum())
+}
+
+/// Calls `add` with 0, 1, 2 and so on, until the counters have nearly reached their limit.
+fn fill(server: &Server, mut add: impl FnMut(u64)) {
+    for round in 0.. {
+        if round % 4 == 0 && matches!(counted_bytes(server), (used, limit) if used >= limit / 100 * 97) {
+            return;
+        }
+        add(round);
+    }
+}
+
+/// Nearly 1 MB of keys that do not compress.
+fn large_batch(seed: u64) -> Vec<(Vec<u8>, i64)> {
+    let mut prng = Prng::new(seed);
+    (0..900).map(|_| ((0..125).flat_map(|_| prng.bits().to_le_bytes()).collect(), 1)).collect()
+}
+
+/// Runs a load while another client counts, and checks the server's peak.
+fn measure(server: &Server, mebibytes: u64, what: &str, load: impl FnOnce()) {
+    let is_done = AtomicBool::new(false);
+    let mut other = client(server, PATIENCE);
+    let first = other.increment("other", 1).expect("it is served");
+    let answers = std::thread::scope(|scope| {
+        let counting = scope.spawn(|| {
+            let mut answers = 0;
+            while !is_done.load(Ordering::Relaxed) {
+                answers += 1;
+                assert_eq!(other.increment("other", 1), Ok(first + answers));
+                std::thread::sleep(Duration::from_millis(20));
+            }
+            answers
+        });
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(load));
+        is_done.store(true, Ordering::Relaxed);
+        result.map_or_else(|panic| std::panic::resume_unwind(panic), |()| counting.join().expect("it is served"))
+    });
+    let (counted, peak) = (counted_bytes(server).0 >> 20, server.peak_resident_bytes() >> 20);
+    println!("  {what:<20} {counted:>4} MiB counted, peak {peak:>4} of {mebibytes} MiB, {answers} other answers");
+    assert!(peak < mebibytes, "{what}");
+}
+
+fn small_tables(mebibytes: u64, stores: u16) {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(server) = start(folder.path(), mebibytes, stores) else { return };
+    let mut client = client(&server, Duration::from_secs(5));
+    let periods = Some(Periods { seconds: 3_600, kept: 4_000 });
+    let hours = client.create_namespace(Namespace { name: "hours".into(), periods, ..Namespace::default() }).unwrap();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+    let keys: Vec<_> = (0..300).map(|number| (format!("key-{number}"), 1)).collect();
+    measure(&server, mebibytes, "small tables", || {
+        fill(&server, |hour| {
+            assert!(hour < 4_000, "the tables fill the memory");
+            client.select(Scope { at: Some(UnixSeconds(now - hour * 3_600)), ..hours.scope() });
+            // One store may be full before the others.
+            _ = client.increment_many(&keys);
+        });
+    });
+}
+
+fn buffers(mebibytes: u64, stores: u16) {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(server) = start(folder.path(), mebibytes, stores) else { return };
+    let mut filler = client(&server, Duration::from_secs(5));
+    measure(&server, mebibytes, "large keys", || fill(&server, |seed| _ = filler.increment_many(&large_batch(seed))));
+
+    // They stay open during the next load. The server closes some, and then a write may fail.
+    let mut unfinished = Vec::new();
+    measure(&server, mebibytes, "unfinished commands", || {
+        let command = [&b"*2\r\n$4\r\nECHO\r\n$1000000\r\n"[..], &vec![b'x'; 900_000]].concat();
+        for _ in 0..UNFINISHED_COMMANDS {
+            let mut stream = TcpStream::connect(&server.address).unwrap();
+            _ = stream.write_all(&command);
+            unfinished.push(stream);
+        }
+    });
+
+    // The keys exist, so a full server takes them.
+    let batch = large_batch(0);
+    let callers: Vec<Client> = (0..CALLERS).map(|_| client(&server, PATIENCE)).collect();
+    measure(&server, mebibytes, "large batches", || {
+        std::thread::scope(|scope| {
+            for mut caller in callers {
+                let batch = &batch;
+                scope.spawn(move || caller.increment_many(batch).expect("it is applied in the end"));
+            }
+        });
+    });
+    assert_eq!(filler.get(&[&batch[0].0]), Ok(vec![Some(1 + CALLERS as i64)]));
+}
+
+#[test]
+fn the_default_limit_follows_the_memory_that_a_container_shows() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(server) = start(folder.path(), 1_024, 2) else { return };
+    assert_eq!(counted_bytes(&server).1 >> 20, 409);
+}
+
+#[test]
+#[ignore = "it fills eight servers, and sends each of four some 700 MB"]
+fn resident_memory_stays_within_the_limit() {
+    for (mebibytes, stores) in [(256, 1), (256, 4), (512, 1), (512, 4)] {
+        println!("{mebibytes} MiB, --stores={stores}");
+        small_tables(mebibytes, stores);
+        buffers(mebibytes, stores);
+    }
+}
