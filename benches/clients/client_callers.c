@@ -73,8 +73,7 @@ int main(int argc, char **argv) {
     if (call_nanos == NULL) fail("out of memory");
     for (int i = 0; i < KEYS; i++) snprintf(keys[i], sizeof keys[i], "%s:%010d", kind == THROTTLE ? "limit" : "bench", i);
 
-    /* An older library can be measured too. */
-    if (dkc_version() >= 6000) request.flags = dkc_version() >= 7000 ? DKC_MORE_PER_CONNECTION : DKC_MORE;
+    request.flags = DKC_MORE_PER_CONNECTION;
     if (argc == 7) request.namespace_name = argv[6];
     const dkc_options options = {.size = sizeof options, .endpoints = argv[2]};
     if (dkc_open(&options, &client) != DKC_OK) fail(dkc_error(client)->text);

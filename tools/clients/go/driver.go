@@ -9,10 +9,6 @@ import (
 	"time"
 )
 
-// sharingPause is how long increments are sent alone after a server's memory or disk was full, with
-// a library before 0.10.0. That reports the refusal of a batch only at its timeout.
-const sharingPause = time.Minute
-
 const (
 	// The pauses of a call that lets others pass.
 	minPause = 20 * time.Millisecond
@@ -41,8 +37,6 @@ type driver struct {
 	full     bool            // The library has no room for the first group in ready.
 	finished int             // Calls that have ended since the queue was last read.
 	routed   map[string]bool // Namespaces in which the library knows the shards of keys.
-	// See sharingPause.
-	aloneUntil time.Time
 	// Buffers, reused for each shared batch.
 	sharedKeys, sharedIDs batch
 }
@@ -147,7 +141,7 @@ func (d *driver) takeCalls() {
 	// A lone call leaves at once. Several are sent together, by receive at the latest.
 	more := count > 1
 	var open map[destination]group
-	if more && time.Now().After(d.aloneUntil) {
+	if more {
 		open = map[destination]group{}
 	}
 	for ; count > 0 && !d.full; count-- {
@@ -196,7 +190,7 @@ func (d *driver) submit(g group, more bool) bool {
 		}
 		d.sharedKeys, d.sharedIDs = r.batch, r.ids
 		// A full server refuses the whole batch if one of its keys is new. The others must not wait for that key.
-		r.flags |= failFastFlag
+		r.flags |= flagFailFast
 		g[0].submitted = time.Now()
 	}
 	if c := g[0]; !c.deadline.IsZero() {
@@ -238,10 +232,9 @@ func (d *driver) letOthersPass(c *call) {
 	d.queue.pushAfter(c, pause)
 }
 
-// startTimeout gives a call a deadline that runs while it waits for room, unless it has one. An
-// older library does not report its timeout, so calls get none.
+// startTimeout gives a call a deadline that runs while it waits for room, unless it has one.
 func (d *driver) startTimeout(c *call, timeout time.Duration) {
-	if c.deadline.IsZero() && timeout > 0 {
+	if c.deadline.IsZero() {
 		c.deadline, c.shareable = time.Now().Add(timeout), false
 		c.expiry = time.AfterFunc(timeout, func() { d.expire(c) })
 	}
@@ -298,9 +291,6 @@ func (d *driver) finish(g group, r reply) {
 		}
 		f := part.failure
 		isFull := f != nil && (f.Code == ErrMemoryFull || f.Code == ErrDiskFull)
-		if isFull && failFastFlag == 0 {
-			d.aloneUntil = time.Now().Add(sharingPause)
-		}
 		if isFull && len(g) > 1 {
 			// The refusal is final, so this cannot count twice. It may be due to another key.
 			d.startTimeout(c, resendTimeout(d.library.timeout, time.Since(g[0].submitted)))
@@ -312,13 +302,11 @@ func (d *driver) finish(g group, r reply) {
 }
 
 // resendTimeout is the time that a call gets alone after its shared batch was refused: the rest of
-// its timeout, but enough for one attempt. An older library reports the refusal only at the timeout.
+// its timeout, but enough for one attempt.
 func resendTimeout(timeout, elapsed time.Duration) time.Duration {
 	switch {
 	case timeout < minResendTimeout:
 		return timeout
-	case failFastFlag == 0 && timeout/4 > minResendTimeout:
-		return timeout / 4
 	case timeout-elapsed < minResendTimeout:
 		return minResendTimeout
 	}

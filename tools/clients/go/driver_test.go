@@ -55,7 +55,7 @@ func TestSeveralCallsAreGatheredAndALoneCallIsNot(t *testing.T) {
 		}
 		m.run()
 		want := ErrUnknown
-		if calls > 1 && gatheringFlag != 0 {
+		if calls > 1 {
 			want = ErrUnreachable
 		}
 		for _, result := range results {
@@ -65,10 +65,10 @@ func TestSeveralCallsAreGatheredAndALoneCallIsNot(t *testing.T) {
 	}
 }
 
-func TestEachLibraryGetsTheBestGatheringFlagThatItHas(t *testing.T) {
-	for version, flag := range map[uint32]uint32{5000: 0, 6000: flagMore, 6001: flagMore, 7000: flagMorePerConnection} {
-		equal(t, gatheringFlagOf(version), flag)
-	}
+func TestAnOldLibraryIsRefused(t *testing.T) {
+	equal(t, matches(t, checkLibraryVersion(10_003), ErrFailed).Message, "libdkc 0.10.3 is too old; install 0.11.0 or later")
+	check(t, checkLibraryVersion(minLibraryVersion))
+	check(t, checkLibraryVersion(1_000_000))
 }
 
 func TestCallersOfASharedBatchGetTheirOwnOutcomes(t *testing.T) {
@@ -122,25 +122,6 @@ func TestASharedBatchOfTheLongestKeysFitsIntoARequest(t *testing.T) {
 		check(t, (<-result).err)
 	}
 	equal(t, must(m.Get(background, key)), calls)
-}
-
-func TestWithAnOlderLibraryEachIncrementIsSentAloneAfterARefusalForMemory(t *testing.T) {
-	defer func(flag uint32) { failFastFlag = flag }(failFastFlag)
-	failFastFlag = 0
-	m, key := openManual(t, plain(t)), unique()
-	m.warmUp(m.Counters)
-	results := []<-chan outcome{m.enqueue(background, m.Counters, key, 1), m.enqueue(background, m.Counters, key, 1)}
-	refusal := reply{failure: &Error{Kind: ErrRefused, Code: ErrMemoryFull}}
-	m.driver.finish(group{m.driver.queue.pop(), m.driver.queue.pop()}, refusal)
-	results = append(results, m.enqueue(background, m.Counters, key, 1), m.enqueue(background, m.Counters, key, 1))
-	m.driver.submitReady()
-	m.driver.takeCalls()
-	equal(t, len(m.driver.inFlight), 4)
-	m.run()
-	for _, result := range results {
-		check(t, (<-result).err)
-	}
-	equal(t, must(m.Get(background, key)), 4)
 }
 
 func TestACallThatIsCancelledInTheQueueIsNeverSent(t *testing.T) {

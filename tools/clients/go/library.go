@@ -11,10 +11,6 @@ enum {
     GO_INCREMENT_ONCE, GO_THROTTLE
 };
 
-// Older libraries lack this function.
-extern uint64_t dkc_timeout_us(const dkc_client *client) __attribute__((weak));
-static uint64_t go_timeout_us(const dkc_client *client) { return dkc_timeout_us ? dkc_timeout_us(client) : 0; }
-
 // Go may not pass a struct that points to Go's memory, so this function puts the pointers in.
 // The library keeps none of them.
 static int32_t go_submit(dkc_client *client, int operation, dkc_request request, dkc_bucket bucket, const char *namespace_name,
@@ -54,6 +50,7 @@ static int32_t go_submit(dkc_client *client, int operation, dkc_request request,
 import "C"
 
 import (
+	"fmt"
 	"math"
 	"os"
 	"strings"
@@ -83,6 +80,7 @@ const (
 	flagLocal         = C.DKC_LOCAL
 	flagInheritBounds = C.DKC_INHERIT_BOUNDS
 	flagExistOK       = C.DKC_EXIST_OK
+	flagFailFast      = C.DKC_FAIL_FAST
 
 	unitDay   = C.DKC_DAY
 	unitWeek  = C.DKC_WEEK
@@ -121,35 +119,18 @@ const (
 	codeTooOld          = C.DKC_CODE_TOO_OLD
 )
 
-// DKC_MORE and DKC_MORE_PER_CONNECTION, each with the first version that has it. Older headers lack the names.
-const (
-	flagMore                   = 256
-	versionOfMore              = 6000
-	flagMorePerConnection      = 512
-	versionOfMorePerConnection = 7000
-)
+const lastChance = C.DKC_LAST_CHANCE_US * time.Microsecond
 
-// DKC_YIELD, DKC_WOULD_WAIT and DKC_LAST_CHANCE_US. Older headers lack the names.
-const (
-	flagYield       = 1024
-	statusWouldWait = 8
-	lastChance      = 500 * time.Millisecond
-)
+// minLibraryVersion is the oldest libdkc that behaves as this module documents, as dkc_version() returns it.
+const minLibraryVersion = 11_000
 
-// DKC_FAIL_FAST, and the first version that has it. Older headers lack the name.
-const (
-	flagFailFast      = 2048
-	versionOfFailFast = 10000
-)
-
-// failFastFlag ends a write as soon as it is refused for memory or disk space. It is 0 if the library cannot.
-var failFastFlag = failFastFlagOf(uint32(C.dkc_version()))
-
-func failFastFlagOf(version uint32) uint32 {
-	if version < versionOfFailFast {
-		return 0
+func checkLibraryVersion(version uint32) error {
+	if version >= minLibraryVersion {
+		return nil
 	}
-	return flagFailFast
+	text := func(v uint32) string { return fmt.Sprintf("%d.%d.%d", v/1_000_000, v/1000%1000, v%1000) }
+	message := fmt.Sprintf("libdkc %s is too old; install %s or later", text(version), text(minLibraryVersion))
+	return &Error{Kind: ErrFailed, Message: message}
 }
 
 // admission is what the library's backpressure says about a request.
@@ -160,20 +141,6 @@ const (
 	full                // No request is accepted now.
 	wouldWait           // Too many requests wait for a fault. Others are accepted.
 )
-
-// gatheringFlag lets the library send many requests together. It is 0 if the library cannot.
-var gatheringFlag = gatheringFlagOf(uint32(C.dkc_version()))
-
-// gatheringFlagOf returns the best flag that a version has. A library refuses newer flags.
-func gatheringFlagOf(version uint32) uint32 {
-	switch {
-	case version >= versionOfMorePerConnection:
-		return flagMorePerConnection
-	case version >= versionOfMore:
-		return flagMore
-	}
-	return 0
-}
 
 // operation names a function of the library.
 type operation int
@@ -203,11 +170,14 @@ const (
 // file, and no pointer to the library's memory leaves it.
 type library struct {
 	client *C.dkc_client
-	// The timeout of a request. It is 0 if the library is too old to tell it, and to know flagYield.
+	// The timeout of a request.
 	timeout time.Duration
 }
 
 func openLibrary(options Options) (library, error) {
+	if err := checkLibraryVersion(uint32(C.dkc_version())); err != nil {
+		return library{}, err
+	}
 	if options.Timeout < 0 || !fitsUint32(int64(options.MaxRequests)) {
 		return library{}, &Error{Kind: ErrInvalid, Message: "Timeout or MaxRequests is out of range"}
 	}
@@ -234,7 +204,7 @@ func openLibrary(options Options) (library, error) {
 		defer l.close()
 		return library{}, l.lastError()
 	}
-	l.timeout = durationOf(C.go_timeout_us(l.client), time.Microsecond)
+	l.timeout = durationOf(C.dkc_timeout_us(l.client), time.Microsecond)
 	return l, nil
 }
 
@@ -269,7 +239,7 @@ func (l library) events() (*os.File, error) {
 // With more, the library may gather it with later ones, until next has no reply left.
 func (l library) submit(r *request, tag uint64, more bool) (*Error, admission) {
 	options := C.dkc_request{
-		flags:        C.uint32_t(r.flags),
+		flags:        C.uint32_t(r.flags) | C.DKC_YIELD,
 		at:           C.uint64_t(r.scope.at),
 		minimum:      C.int64_t(r.minimum),
 		maximum:      C.int64_t(r.maximum),
@@ -277,11 +247,8 @@ func (l library) submit(r *request, tag uint64, more bool) (*Error, admission) {
 		last_seconds: C.uint64_t(r.lastSeconds),
 		timeout_us:   C.uint64_t(r.timeout / time.Microsecond),
 	}
-	if l.timeout > 0 {
-		options.flags |= flagYield
-	}
 	if more {
-		options.flags |= C.uint32_t(gatheringFlag)
+		options.flags |= C.DKC_MORE_PER_CONNECTION
 	}
 	bucket := C.dkc_bucket{
 		rate:      C.uint64_t(r.bucket.Rate),
@@ -301,7 +268,7 @@ func (l library) submit(r *request, tag uint64, more bool) (*Error, admission) {
 		return nil, admitted
 	case C.DKC_FULL:
 		return nil, full
-	case statusWouldWait:
+	case C.DKC_WOULD_WAIT:
 		return nil, wouldWait
 	}
 	return l.lastError(), admitted

@@ -64,15 +64,8 @@ func (q quota) open(maxRequests int) (*Client, Counters) {
 	return client, client.Namespace(q.name)
 }
 
-func skipWithoutEarlyRefusals(t *testing.T) {
-	if failFastFlag == 0 {
-		t.Skip("this library retries every refused write until its timeout")
-	}
-}
-
 func TestNewKeysAtAQuotaHoldBackNoKnownKeys(t *testing.T) {
 	const limit, calls = 32, 100
-	skipWithoutEarlyRefusals(t)
 	for _, options := range [][]Option{nil, {Unshared()}} {
 		q := reachQuota(t)
 		_, full := q.open(limit)
@@ -110,7 +103,6 @@ func TestNewKeysAtAQuotaHoldBackNoKnownKeys(t *testing.T) {
 }
 
 func TestARefusedSharedBatchIsSplitImmediately(t *testing.T) {
-	skipWithoutEarlyRefusals(t)
 	q := reachQuota(t)
 	m, full := q.manual, q.manual.Namespace(q.name)
 	known, fresh := m.enqueue(background, full, "known", 1), m.enqueue(background, full, q.newNearby, 1)
@@ -132,7 +124,7 @@ func TestARefusedSharedBatchIsSplitImmediately(t *testing.T) {
 
 func TestTheCallsOfARefusedBatchKeepTheirRemainingTime(t *testing.T) {
 	// The timeout, the time that the batch took, and the time that its calls get.
-	for _, millis := range [][3]time.Duration{{16000, 10, 15990}, {16000, 16000, 500}, {200, 200, 200}, {0, 10, 0}} {
+	for _, millis := range [][3]time.Duration{{16000, 10, 15990}, {16000, 16000, 500}, {200, 200, 200}} {
 		equal(t, resendTimeout(millis[0]*time.Millisecond, millis[1]*time.Millisecond), millis[2]*time.Millisecond)
 	}
 
@@ -146,8 +138,4 @@ func TestTheCallsOfARefusedBatchKeepTheirRemainingTime(t *testing.T) {
 		g[0].expiry.Stop()
 		equal(t, time.Until(g[0].deadline).Round(time.Hour), 3*time.Hour)
 	}
-}
-
-func TestOnlyALibraryThatKnowsTheFlagFailsFast(t *testing.T) {
-	equal(t, []uint32{failFastFlagOf(9000), failFastFlagOf(10000)}, []uint32{0, flagFailFast})
 }

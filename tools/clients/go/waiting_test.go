@@ -26,9 +26,6 @@ func startMixed(ctx context.Context, q quota, full Counters, delta int64) <-chan
 func TestCallsThatWouldWaitLetOthersPass(t *testing.T) {
 	q := reachQuota(t)
 	client, full := q.open(2)
-	if client.driver.library.timeout == 0 {
-		t.Skip("this library lets no call pass")
-	}
 
 	// The first batch takes the only slot for stalled requests.
 	first := startMixed(background, q, full, 1)

@@ -11,7 +11,6 @@ from cluster import PATIENCE, PLAIN, wait_until
 import dkc
 import dkc.aio
 from dkc._event_loop import GATHER_FROM_CALLS
-from dkc._native import MORE, lib
 
 
 def test_it_has_the_methods_of_the_blocking_client() -> None:
@@ -76,16 +75,10 @@ def test_a_call_is_gathered_only_beside_many_others(key: str) -> None:
                 # A write that is cancelled shows whether it was sent: only then is its outcome unknown.
                 for tag in list(multiplexer._futures):
                     multiplexer._handle.cancel(tag)
-                later = dkc.Unreachable if lib.dkc_version() >= 6_000 else dkc.Unknown
-                assert [type(error) for error in await calls] == [dkc.Unknown] * GATHER_FROM_CALLS + [later, later]
+                expected = [dkc.Unknown] * GATHER_FROM_CALLS + [dkc.Unreachable] * 2
+                assert [type(error) for error in await calls] == expected
 
     asyncio.run(main())
-
-
-def test_calls_are_gathered_with_the_best_flag_of_the_library() -> None:
-    older = lib.DKC_MORE if lib.dkc_version() >= 6_000 else 0
-    best = lib.DKC_MORE_PER_CONNECTION if lib.dkc_version() >= 7_000 else older
-    assert best == MORE
 
 
 def test_a_few_calls_count_while_another_handler_blocks_the_loop(client: dkc.Client, key: str) -> None:

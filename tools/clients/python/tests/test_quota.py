@@ -10,9 +10,6 @@ import pytest
 from cluster import PATIENCE, TLS, wait_until
 
 import dkc
-from dkc._native import lib
-
-pytestmark = pytest.mark.skipif(lib.dkc_version() < 10_000, reason="this library retries every refused write")
 
 LIMIT = 32
 CALLS = 100

@@ -8,9 +8,7 @@ import pytest
 from cluster import PATIENCE, PLAIN, in_flight, wait_until
 
 import dkc
-from dkc._native import LAST_CHANCE_SECONDS, PAUSE_SECONDS_MAX, YIELD, Request, lib
-
-pytestmark = pytest.mark.skipif(not YIELD, reason="this library lets no call pass")
+from dkc._native import LAST_CHANCE_SECONDS, PAUSE_SECONDS_MAX, Request, lib
 
 # These fill the session's window. The client opens the next session only after it has seen that a write waits.
 BATCHES = 12

@@ -4,13 +4,14 @@ import asyncio
 import os
 import time
 
-from dkc._native import ABANDONED, CLOSED, MORE, QUEUE_TIMEOUT, Handle, Reply, Request, lib, tags
+from dkc._native import ABANDONED, CLOSED, QUEUE_TIMEOUT, Handle, Reply, Request, lib, tags
 from dkc._operations import Operation
 from dkc._types import T
 
 # A call is gathered only while this many are in flight. A gathered call waits for the other handlers of the loop, which
 # may take long. That pays only if it saves many system calls.
 GATHER_FROM_CALLS = 16
+MORE: int = lib.DKC_MORE_PER_CONNECTION
 WOULD_WAIT: int = lib.DKC_WOULD_WAIT
 
 

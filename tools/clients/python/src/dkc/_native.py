@@ -24,12 +24,6 @@ SECONDS_MAX = 2**32 - 1
 # The units of $DKC_TIMEOUT, as in `dkc` and libdkc.
 UNIT_SECONDS = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
 
-# The flags that let the library gather requests, the best first, by the first version that has them.
-GATHERING_FLAGS: dict[int, int] = {7_000: lib.DKC_MORE_PER_CONNECTION, 6_000: lib.DKC_MORE}
-# The best one that this library has, or 0. It refuses newer flags.
-MORE = next((flag for version, flag in GATHERING_FLAGS.items() if lib.dkc_version() >= version), 0)
-# The flag that keeps places free of requests that wait for a fault, or 0.
-YIELD: int = lib.DKC_YIELD if lib.dkc_version() >= 8_000 else 0
 # The pauses of a call that lets others pass.
 PAUSE_SECONDS_MIN = 0.02
 PAUSE_SECONDS_MAX = 1.0

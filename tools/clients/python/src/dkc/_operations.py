@@ -14,7 +14,7 @@ from types import EllipsisType
 from typing import Any, TypeAlias
 
 from dkc._errors import Code, Error, OutOfBounds, Partial, Refused, Unknown, Unreachable
-from dkc._native import YIELD, CData, Reply, Request, c_string, ffi, integer, lib, read_string, seconds, total_seconds
+from dkc._native import CData, Reply, Request, c_string, ffi, integer, lib, read_string, seconds, total_seconds
 from dkc._types import CalendarUnit, Capped, Decision, Duration, Fate, K, Key, Resolved, Settings, T, Trend
 
 Operation: TypeAlias = Generator[Request, Reply, T]
@@ -27,6 +27,7 @@ BATCH_TYPE = ffi.typeof("dkc_batch *")
 BATCH_SIZE = ffi.sizeof("dkc_batch")
 BUCKET_TYPE = ffi.typeof("dkc_bucket *")
 BUCKET_SIZE = ffi.sizeof("dkc_bucket")
+YIELD: int = lib.DKC_YIELD
 NEVER = 2**64 - 1
 CODES = {code.value: code for code in Code}
 UNITS: dict[CalendarUnit, int] = {"day": lib.DKC_DAY, "week": lib.DKC_WEEK, "month": lib.DKC_MONTH}
