@@ -15,13 +15,14 @@
 //! | [`blocking::Connection`] | one low-level connection without a session, for tests and measurements |
 //!
 //! **Exactly once.** Requests are idempotent. The client retries an increment until the call's timeout, and servers
-//! deduplicate the retries: it is applied only once, and a retry gets the original reply. A call ends in one of four
+//! deduplicate the retries: it is applied only once, and a retry gets the original reply. A call ends in one of five
 //! ways:
 //!
 //! | result | the increments |
 //! |---|---|
 //! | a reply | each succeeded or failed by itself; one that failed was not counted |
 //! | [`ClientError::Refused`] | were not counted, and never will be |
+//! | [`ClientError::Unavailable`] | were not counted because of an outage; it is safe to send them again |
 //! | [`ClientError::Unreachable`], [`ClientError::Tls`] | were not sent |
 //! | [`ClientError::Unknown`] | were counted once or not at all; `resolve` finds out which, by the request's id |
 //!
@@ -128,6 +129,15 @@ pub enum ClientError {
         /// A message of one line.
         text: String,
     },
+    /// A server replied that the cluster cannot serve the request at the moment. Nothing was applied, so it is safe to
+    /// repeat the call, as after [`ClientError::Unreachable`].
+    #[error("unavailable: {text}")]
+    Unavailable {
+        /// The reason; see [`ErrorCode::is_outage`].
+        code: ErrorCode,
+        /// A message of one line.
+        text: String,
+    },
     /// Increments were sent, but no definite reply arrived: each was applied once or not at all, or may still be
     /// applied.
     #[error("{}, and may have been applied: {reason}", describe_unanswered(*increments))]
@@ -172,7 +182,9 @@ impl ClientError {
     /// reads.
     #[must_use]
     pub fn from_code(code: ErrorCode, text: String, increments: u64) -> ClientError {
-        if code.is_definite() {
+        if code.is_outage() {
+            ClientError::Unavailable { code, text }
+        } else if code.is_definite() {
             ClientError::Refused { code, text }
         } else if increments > 0 {
             ClientError::Unknown { increments, reason: text, last: Some(code), id: None }
@@ -187,11 +199,18 @@ impl ClientError {
         matches!(self, ClientError::Unknown { .. } | ClientError::InDoubt { .. })
     }
 
+    /// Whether the cluster could not be reached, or could not serve the request. Nothing was applied, and the same call
+    /// may succeed later.
+    #[must_use]
+    pub fn is_outage(&self) -> bool {
+        matches!(self, ClientError::Unreachable { .. } | ClientError::Unavailable { .. })
+    }
+
     /// The last error code that a server returned, if any.
     #[must_use]
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
-            ClientError::Refused { code, .. } => Some(*code),
+            ClientError::Refused { code, .. } | ClientError::Unavailable { code, .. } => Some(*code),
             ClientError::Unknown { last, .. } | ClientError::InDoubt { last, .. } => *last,
             _ => None,
         }
@@ -201,6 +220,7 @@ impl ClientError {
     fn reason(&self) -> &str {
         let (ClientError::Unreachable { reason }
         | ClientError::Refused { text: reason, .. }
+        | ClientError::Unavailable { text: reason, .. }
         | ClientError::Unknown { reason, .. }
         | ClientError::InDoubt { reason, .. }
         | ClientError::Protocol { reason }
@@ -212,6 +232,7 @@ impl ClientError {
     fn at(mut self, endpoint: &str) -> ClientError {
         let (ClientError::Unreachable { reason }
         | ClientError::Refused { text: reason, .. }
+        | ClientError::Unavailable { text: reason, .. }
         | ClientError::Unknown { reason, .. }
         | ClientError::InDoubt { reason, .. }
         | ClientError::Protocol { reason }
@@ -373,6 +394,20 @@ mod tests {
             deleted_counts(&IncrementReply { outcomes, values: vec![1, 0], ..IncrementReply::default() }).unwrap_err()
         };
         assert!(error(ErrorCode::Ok).may_be_done());
-        assert!(matches!(error(ErrorCode::NoKey), ClientError::Refused { code: ErrorCode::Unavailable, .. }));
+        assert!(matches!(error(ErrorCode::NoKey), ClientError::Unavailable { code: ErrorCode::Unavailable, .. }));
+    }
+
+    #[test]
+    fn an_outage_is_neither_a_refusal_nor_an_unknown_outcome() {
+        use ErrorCode::*;
+        let error = |code| ClientError::from_code(code, String::new(), 1);
+        for code in [Unavailable, Overloaded, ShuttingDown, WrongShard] {
+            assert_eq!(error(code), ClientError::Unavailable { code, text: String::new() });
+            assert!(error(code).is_outage() && !error(code).may_be_done() && error(code).code() == Some(code));
+        }
+        for code in [OutOfBounds, MemoryFull, DiskFull, Forbidden] {
+            assert!(matches!(error(code), ClientError::Refused { .. }) && !error(code).is_outage());
+        }
+        assert!(error(Unknown).may_be_done() && !error(Unknown).is_outage());
     }
 }

@@ -263,7 +263,7 @@ impl Pipeline {
                 return Err(match reply {
                     // An error that answers no request says why the server ends the connection.
                     Reply::Error { code: code @ (ErrorCode::Unauthenticated | ErrorCode::Overloaded), text } => {
-                        ClientError::Refused { code, text }
+                        ClientError::from_code(code, text, 0)
                     }
                     Reply::Error { text, .. } => {
                         ClientError::Unreachable { reason: format!("the server closed the connection: {text}") }
@@ -427,7 +427,7 @@ mod tests {
         let end = |code| answer(&mut Pipeline::new(Transport::plain()), |e, out| e.error(out, 0, code, "why"));
         assert_eq!(
             end(ErrorCode::Overloaded),
-            Err(ClientError::Refused { code: ErrorCode::Overloaded, text: "why".into() })
+            Err(ClientError::Unavailable { code: ErrorCode::Overloaded, text: "why".into() })
         );
         assert!(
             matches!(end(ErrorCode::Malformed), Err(ClientError::Unreachable { reason }) if reason.ends_with("why"))

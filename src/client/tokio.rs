@@ -122,7 +122,7 @@ impl Client {
     /// Adds to the count of a key, exactly once, and returns the new count.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] (such as an overflow) and [`ClientError::Unreachable`]: it was not applied.
+    /// [`ClientError::Refused`] (such as an overflow) and an [outage](ClientError::is_outage): it was not applied.
     /// [`ClientError::Unknown`]: it may have been applied; [`Client::resolve`] finds out.
     pub async fn increment(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, ClientError> {
         super::plain_count(&self.increment_many(&[(key, delta)]).await?, delta)

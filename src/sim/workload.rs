@@ -189,7 +189,7 @@ pub(super) fn reply_of(result: Result<Answer, ClientError>) -> Reply {
         Ok(Answer::Status(status)) => Reply::Status(status),
         Ok(Answer::Namespaces(all)) => Reply::Namespaces(all),
         Ok(_) => refusal(ErrorCode::Unsupported),
-        Err(ClientError::Refused { code, .. }) => refusal(code),
+        Err(ClientError::Refused { code, .. } | ClientError::Unavailable { code, .. }) => refusal(code),
         Err(_) => refusal(ErrorCode::Unavailable),
     }
 }

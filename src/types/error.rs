@@ -161,6 +161,13 @@ impl ErrorCode {
         )
     }
 
+    /// Whether the cluster could not serve the request at the moment. That says nothing about the request itself,
+    /// unlike a bound, a quota or a permission.
+    #[must_use]
+    pub fn is_outage(self) -> bool {
+        matches!(self, ErrorCode::Overloaded | ErrorCode::Unavailable | ErrorCode::WrongShard | ErrorCode::ShuttingDown)
+    }
+
     /// What happened, in a few words. They do not say whether anything was applied, so they fit where several copies of
     /// a request were refused or lost.
     #[must_use]

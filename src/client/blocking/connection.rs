@@ -159,7 +159,8 @@ impl Connection {
     /// [`IncrementReply::outcome`]. The request is sent at most once.
     ///
     /// # Errors
-    /// [`ClientError::Refused`]: nothing was applied. [`ClientError::Unknown`]: they may have been applied.
+    /// [`ClientError::Refused`] and [`ClientError::Unavailable`]: nothing was applied. [`ClientError::Unknown`]: they
+    /// may have been applied.
     pub fn increment<K: AsRef<[u8]>>(&mut self, increments: &[(K, i64)]) -> Result<IncrementReply, ClientError> {
         let batch = batch_of(increments)?;
         let request_id = self.send_increment(&batch, true)?;
@@ -499,7 +500,7 @@ fn in_doubt(failure: &ClientError) -> ClientError {
 /// What an error reply to a change of the cluster means.
 fn change_error(code: ErrorCode, text: String) -> ClientError {
     if code.is_definite() {
-        ClientError::Refused { code, text }
+        ClientError::from_code(code, text, 0)
     } else {
         ClientError::InDoubt { reason: text, last: None }
     }

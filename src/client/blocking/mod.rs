@@ -198,7 +198,7 @@ impl Client {
     /// Adds to the count of a key, exactly once, and returns the new count.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] (such as an overflow) and [`ClientError::Unreachable`]: it was not counted.
+    /// [`ClientError::Refused`] (such as an overflow) and an [outage](ClientError::is_outage): it was not counted.
     /// [`ClientError::Unknown`]: it may have been counted; [`Client::resolve`] finds out.
     pub fn increment(&mut self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, ClientError> {
         plain_count(&self.increment_many(&[(key, delta)])?, delta)

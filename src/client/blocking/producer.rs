@@ -274,7 +274,7 @@ impl<'a, F: FnMut(Failed<'_>)> Producer<'a, F> {
                     self.tally.acknowledged += u64::from(code == ErrorCode::Ok);
                     self.tally.refused += u64::from(code != ErrorCode::Ok);
                     if code != ErrorCode::Ok {
-                        let error = ClientError::Refused { code, text: code.advice().to_owned() };
+                        let error = ClientError::from_code(code, code.advice().to_owned(), 1);
                         (self.unsent.on_failure)(Failed { key, delta, error: &error });
                     }
                 }

@@ -254,7 +254,7 @@ fn read_node(connection: &mut Connection, reads_user_load: bool) -> Result<NodeR
 /// The reply to a call, or an empty one if the node has refused it.
 fn unless_refused<T: Default>(result: Result<T, ClientError>) -> Result<T, ClientError> {
     match result {
-        Err(ClientError::Refused { .. }) => Ok(T::default()),
+        Err(ClientError::Refused { .. } | ClientError::Unavailable { .. }) => Ok(T::default()),
         result => result,
     }
 }

@@ -73,7 +73,7 @@ impl Client {
                     if code == ErrorCode::Unsupported {
                         self.links.note_misdirection(link_id);
                     }
-                    Err(ClientError::Refused { code, text })
+                    Err(ClientError::from_code(code, text, 0))
                 }
                 _ => Err(violation("the server did not reply to Hello with Welcome".to_owned())),
             };

@@ -413,7 +413,7 @@ impl Client {
         // `answered` says whether the sequence number may be acknowledged. If not, the shards keep its outcome.
         let (answered, result) = match verdict {
             Verdict::Done(reply) => (whole || !numbered, Ok(Answer::Incremented(reply))),
-            Verdict::Refused(code, text) => (!numbered, Err(ClientError::Refused { code, text })),
+            Verdict::Refused(code, text) => (!numbered, Err(ClientError::from_code(code, text, increments as u64))),
             Verdict::Unknown(reason, last) => {
                 let id = number.and_then(|number| self.request_id(number.key, number.sequence, increments));
                 (false, Err(ClientError::Unknown { increments: increments as u64, reason, last, id }))
@@ -438,7 +438,7 @@ impl Client {
     fn never_sent(&self, numbered: bool) -> ClientError {
         match &self.opening_refusal {
             Some((code, text)) if !numbered && code.is_definite() => {
-                ClientError::Refused { code: *code, text: format!("no session could be opened: {text}") }
+                ClientError::from_code(*code, format!("no session could be opened: {text}"), 0)
             }
             _ => self.unreachable(),
         }

@@ -521,7 +521,9 @@ impl Client {
             ClientError::Unreachable { reason }
             | ClientError::Unknown { reason, .. }
             | ClientError::InDoubt { reason, .. } => cancellation.clone_into(reason),
-            ClientError::Refused { text, .. } => text.insert_str(0, "cancelled; the last reply was: "),
+            ClientError::Refused { text, .. } | ClientError::Unavailable { text, .. } => {
+                text.insert_str(0, "cancelled; the last reply was: ")
+            }
             _ => {}
         }
     }

@@ -146,7 +146,9 @@ impl Applicant<'_> {
         let reply = connection.admit(self.request.clone());
         let Admitted { number, state, secrets } = reply.map_err(|error| match error {
             ClientError::Refused { code, text } if !code.is_transient() => Failure::Refused(text),
-            ClientError::Refused { .. } => Failure::Undecided(format!("{contact}: {error}")),
+            ClientError::Refused { .. } | ClientError::Unavailable { .. } => {
+                Failure::Undecided(format!("{contact}: {error}"))
+            }
             ClientError::InDoubt { reason, .. } => Failure::Undecided(reason),
             error => no_reply(&error),
         })?;

@@ -47,12 +47,12 @@ fn every_command_and_the_log_report_the_loss_of_two_nodes() {
     });
 
     let listed = cluster.dkc(&["node", "list", "-o", "json", "--timeout", "10s"]);
-    assert_eq!(listed.status.code(), Some(4), "{listed:?}");
+    assert_eq!(listed.status.code(), Some(3), "{listed:?}");
     let list: Value = serde_json::from_slice(&listed.stdout).expect("JSON");
     assert_eq!([0, 1, 2].map(|node| &list["nodes"][node]["condition"]), ["reachable", "unreachable", "unreachable"]);
     for line in ["node list -o csv", "cluster plan --without 3", "user list"] {
         let output = cluster.dkc(&line.split(' ').chain(["--timeout", "10s"]).collect::<Vec<_>>());
-        assert!(output.status.code() == Some(4) && output.stdout.is_empty(), "{output:?}");
+        assert!(output.status.code() == Some(3) && output.stdout.is_empty(), "{output:?}");
         assert!(said(&output).contains("no majority: 7 of 7 shards have no leader; 1 of 3 nodes"), "{output:?}");
     }
 

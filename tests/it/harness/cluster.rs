@@ -670,7 +670,7 @@ impl Cluster {
         let (options, since) = (self.options(&self.endpoints()[number..=number], TEST_TIMEOUT), Instant::now());
         loop {
             match Connection::open(&options) {
-                Err(ClientError::Refused { code, .. })
+                Err(ClientError::Refused { code, .. } | ClientError::Unavailable { code, .. })
                     if self.login.is_some() && code.is_transient() && since.elapsed() < TEST_TIMEOUT =>
                 {
                     std::thread::sleep(Duration::from_millis(20));

@@ -108,6 +108,24 @@ func TestCallersOfASharedBatchGetTheirOwnOutcomes(t *testing.T) {
 	check(t, (<-unshared).err)
 }
 
+func TestAnOutageInASharedBatchIsNotARefusal(t *testing.T) {
+	shared := reply{results: []Result{{Code: ErrUnavailable}, {Code: ErrOutOfBounds}}}
+	matches(t, shared.part(0).failure, ErrUnreachable, ErrUnavailable)
+	matches(t, shared.part(1).failure, ErrRefused, ErrOutOfBounds)
+}
+
+func TestAMissingMajorityIsNotARefusal(t *testing.T) {
+	options, key := plain(t), unique()
+	// Long enough for the last node to report the outage.
+	options.Timeout = 8 * time.Second
+	client := open(t, options)
+	control(t, "kill-majority plain")
+	_, err := client.Increment(background, key, 1)
+	control(t, "restart plain")
+	matches(t, err, ErrUnreachable)
+	equal(t, must(open(t, plain(t)).Get(background, key)), 0)
+}
+
 func TestASharedBatchOfTheLongestKeysFitsIntoARequest(t *testing.T) {
 	const calls = maxSharedKeys + 100
 	m, key := openManual(t, plain(t)), (unique() + strings.Repeat("k", MaxKeyBytes))[:MaxKeyBytes]

@@ -13,13 +13,14 @@ import (
 var (
 	// ErrInvalid: an argument or an option is invalid.
 	ErrInvalid = errors.New("dkc: invalid argument")
-	// ErrUnreachable: no trusted server replied before the timeout, the end of the context, or
-	// Close. Nothing was applied.
-	ErrUnreachable = errors.New("dkc: no reply")
+	// ErrUnreachable: the cluster did not serve the call before the timeout, the end of the context,
+	// or Close. Nothing was applied, so it is safe to retry. If a server reported an outage, the error
+	// also matches its [Code].
+	ErrUnreachable = errors.New("dkc: unreachable")
 	// ErrRefused: nothing was applied, and nothing will be. The error also matches its [Code].
 	ErrRefused = errors.New("dkc: refused")
-	// ErrPartial: some keys of a batch were applied, and the others were refused. The error also
-	// matches the [Code] of the first refused key.
+	// ErrPartial: some keys of a batch were applied, and the others were not. The error also
+	// matches the [Code] of the first key that met an outage, or else of the first refused key.
 	ErrPartial = errors.New("dkc: partly applied")
 	// ErrUnknown: a write may have been applied, or may still be. See [Error.Wait] and
 	// [Client.Resolve].
@@ -32,7 +33,7 @@ var (
 // context, it is matched in addition to a kind.
 var ErrClosed = errors.New("the client is closed")
 
-// Code says why a request or a key was refused. Use it as a target of [errors.Is]. Servers may
+// Code says why a request or a key was not applied. Use it as a target of [errors.Is]. Servers may
 // send codes that have no name here.
 type Code uint8
 
@@ -42,7 +43,7 @@ const (
 	NoKey Code = codeNoKey // The key did not exist.
 )
 
-// The reasons for a refusal.
+// The reasons for a refusal or an outage.
 const (
 	ErrMalformed       Code = codeMalformed       // The request violates the protocol.
 	ErrTooLarge        Code = codeTooLarge        // A key or an id is empty or too long, or the request exceeds a size limit.
@@ -75,6 +76,20 @@ func (c Code) Error() string {
 	return codeText(c)
 }
 
+// IsOutage reports whether the cluster could not serve the request. Such a code never comes with
+// [ErrRefused].
+func (c Code) IsOutage() bool {
+	return c == ErrOverloaded || c == ErrUnavailable || c == ErrWrongShard || c == ErrShuttingDown
+}
+
+// kind returns the kind of error for a key that has this code.
+func (c Code) kind() error {
+	if c.IsOutage() {
+		return ErrUnreachable
+	}
+	return ErrRefused
+}
+
 // Limit describes the bounds that caused a refusal.
 type Limit struct {
 	// Min and Max are the bounds of the call or the namespace. The smallest and the largest int64
@@ -90,7 +105,7 @@ type Limit struct {
 type Error struct {
 	// Kind is ErrInvalid, ErrUnreachable, ErrRefused, ErrPartial, ErrUnknown or ErrFailed.
 	Kind error
-	// Code is set with ErrRefused and ErrPartial.
+	// Code is set with ErrRefused and ErrPartial, and with ErrUnreachable if a server reported the outage.
 	Code Code
 	// Message has the details.
 	Message string

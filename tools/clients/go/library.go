@@ -386,7 +386,7 @@ func errorOf(result *C.dkc_result) *Error {
 	case C.DKC_USAGE:
 		e.Kind = ErrInvalid
 	case C.DKC_UNREACHABLE:
-		e.Kind = ErrUnreachable
+		e.Kind, e.Code = ErrUnreachable, Code(result.code)
 	case C.DKC_REFUSED:
 		e.Kind, e.Code = ErrRefused, Code(result.code)
 	case C.DKC_PARTIAL:

@@ -164,7 +164,7 @@ func (r *reply) part(i int) reply {
 		part.duplicates = r.duplicates[i : i+1 : i+1]
 	}
 	if code := r.results[i].Code; code != OK {
-		part.failure = &Error{Kind: ErrRefused, Code: code, Message: code.Error()}
+		part.failure = &Error{Kind: code.kind(), Code: code, Message: code.Error()}
 		r.explain(part.failure)
 	}
 	return part

@@ -119,7 +119,7 @@ fn open_session(socket: &mut Socket, endpoint: &str, deadline: Instant) -> Resul
     socket.push(&mut bytes);
     match await_reply(socket, deadline) {
         Ok((SESSION_ID, Reply::OpenSession(opened))) => Ok(Session::new(opened.credentials)),
-        Ok((_, Reply::Error { code, text })) => Err(ClientError::Refused { code, text: format!("{endpoint}: {text}") }),
+        Ok((_, Reply::Error { code, text })) => Err(ClientError::from_code(code, format!("{endpoint}: {text}"), 0)),
         Ok((_, reply)) => Err(ClientError::Protocol { reason: format!("{endpoint}: {}", unexpected(&reply)) }),
         Err(reason) => Err(ClientError::Unreachable { reason: format!("{endpoint}: {reason}") }),
     }

@@ -112,8 +112,9 @@ pub fn main() -> ExitCode {
         Ok(_) => ExitCode::from(EXIT_OTHER),
         Err(error) => {
             warn(&format!("{error:#}"));
-            let is_unreachable =
-                matches!(error.downcast_ref(), Some(ClientError::Unreachable { .. } | ClientError::Tls { .. }));
+            let is_unreachable = error
+                .downcast_ref()
+                .is_some_and(|error: &ClientError| error.is_outage() || matches!(error, ClientError::Tls { .. }));
             ExitCode::from(if is_unreachable { EXIT_UNREACHABLE } else { EXIT_OTHER })
         }
     }

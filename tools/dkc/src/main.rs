@@ -313,10 +313,13 @@ fn print_status(client: &Client, out: &mut impl Write, format: Format, details: 
 
 /// Says that an increment was not applied, if the error means that: then no copy of it was.
 fn not_applied(error: ClientError) -> anyhow::Error {
-    let is_certain =
-        matches!(error, ClientError::Refused { .. } | ClientError::Unreachable { .. } | ClientError::Tls { .. });
+    let is_certain = is_not_applied(&error);
     let error = anyhow::Error::from(error);
     if is_certain { error.context("the increment was not applied") } else { error }
+}
+
+fn is_not_applied(error: &ClientError) -> bool {
+    matches!(client_exit_code(error), EXIT_UNREACHABLE | EXIT_REFUSED)
 }
 
 fn exit_code(error: &anyhow::Error) -> u8 {
@@ -329,7 +332,7 @@ fn exit_code(error: &anyhow::Error) -> u8 {
 fn client_exit_code(error: &ClientError) -> u8 {
     match error {
         error if error.may_be_done() => EXIT_UNKNOWN,
-        ClientError::Unreachable { .. } | ClientError::Tls { .. } => EXIT_UNREACHABLE,
+        ClientError::Unreachable { .. } | ClientError::Unavailable { .. } | ClientError::Tls { .. } => EXIT_UNREACHABLE,
         ClientError::Refused { .. } => EXIT_REFUSED,
         _ => EXIT_OTHER,
     }

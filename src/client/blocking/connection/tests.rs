@@ -95,7 +95,7 @@ fn single_requests_round_trip_and_an_endpoint_without_a_server_is_skipped() {
     assert_eq!(connection.increment(&[("a", 5), ("b", -7)]).expect("served").values, [5, -7]);
     assert_eq!(connection.get(&["a", "b"]), Ok(vec![Some(4), None]));
     assert_eq!(connection.status(), Ok(Status::default()));
-    let refusal = ClientError::Refused { code: ErrorCode::Unavailable, text: "no leader".into() };
+    let refusal = ClientError::Unavailable { code: ErrorCode::Unavailable, text: "no leader".into() };
     assert_eq!(connection.top_k(3), Err(refusal));
     for refused in [connection.increment(&[("", 1)]), connection.increment::<&str>(&[])] {
         assert!(matches!(refused, Err(ClientError::Refused { .. })));

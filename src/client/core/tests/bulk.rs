@@ -84,7 +84,7 @@ fn an_overloaded_cluster_gets_no_attempt_just_before_the_deadline() {
             script.write(link, |encoder, out| encoder.error(out, id, ErrorCode::Overloaded, "busy"));
         }
     }
-    assert!(matches!(script.done[0].1, Err(ClientError::Refused { code: ErrorCode::Overloaded, .. })));
+    assert!(matches!(script.done[0].1, Err(ClientError::Unavailable { code: ErrorCode::Overloaded, .. })));
 }
 
 #[test]

@@ -601,7 +601,10 @@ impl World {
                             "{what}: the original answer"
                         );
                     }
-                    Ok(_) | Err(ClientError::Refused { .. } | ClientError::Unreachable { .. }) => {
+                    Ok(_)
+                    | Err(
+                        ClientError::Refused { .. } | ClientError::Unavailable { .. } | ClientError::Unreachable { .. },
+                    ) => {
                         assert_eq!(times, 0, "{what}: refused");
                     }
                     Err(_) => assert!(times <= 1, "{what}: unknown"),
@@ -666,7 +669,12 @@ fn run(seed: u64, rates: FaultRates, operations: u64) -> [usize; 4] {
     };
     [
         count(Result::is_ok),
-        count(|result| matches!(result, Err(ClientError::Refused { .. } | ClientError::Unreachable { .. }))),
+        count(|result| {
+            matches!(
+                result,
+                Err(ClientError::Refused { .. } | ClientError::Unavailable { .. } | ClientError::Unreachable { .. })
+            )
+        }),
         count(|result| matches!(result, Err(ClientError::Unknown { .. }))),
         world.fates.len(),
     ]

@@ -115,7 +115,7 @@ impl Service {
                 match (result, self.healthy.remove(&id)) {
                     (Ok(_), _) => {}
                     (Err(ClientError::Unknown { id: Some(id), .. }), None) => self.unknown.push(id.credentials.session),
-                    (Err(ClientError::Refused { .. }), None) => self.refused += 1,
+                    (Err(ClientError::Refused { .. } | ClientError::Unavailable { .. }), None) => self.refused += 1,
                     (Err(error), _) => panic!("{error:?}"),
                 }
             }

@@ -85,7 +85,7 @@ pub(super) fn attempt(mut client: Client, namespace: &Namespace, watch: &Mutex<T
                 limits.note(key, began, outcome);
             }
             Err(ClientError::Unknown { .. } | ClientError::Unreachable { .. }) => {}
-            Err(ClientError::Refused { code, .. }) if code.is_transient() => {}
+            Err(ClientError::Refused { code, .. } | ClientError::Unavailable { code, .. }) if code.is_transient() => {}
             other => panic!("key {key}: {other:?}"),
         }
         watch.lock().unwrap().answer(number, result);

@@ -59,7 +59,9 @@ pub(super) fn count(mut client: Client, namespace: &Namespace, watch: &Mutex<Tim
             // It may still be applied.
             Err(ClientError::Unknown { .. }) => (u64::MAX, 0..=1),
             Err(ClientError::Unreachable { .. }) => (last, 0..=0),
-            Err(ClientError::Refused { code, .. }) if code.is_transient() => (last, 0..=0),
+            Err(ClientError::Refused { code, .. } | ClientError::Unavailable { code, .. }) if code.is_transient() => {
+                (last, 0..=0)
+            }
             other => panic!("{key}, sent in period {first}: {other:?}"),
         };
         watch.lock().unwrap().answer(number, result);

@@ -106,7 +106,9 @@ impl From<ClientError> for Failure {
         let code = error.code().unwrap_or(ErrorCode::Ok);
         let (status, id) = match error {
             ClientError::Refused { text, .. } => return Failure::refused(code, text),
-            ClientError::Unreachable { .. } | ClientError::Tls { .. } => (Status::Unreachable, None),
+            ClientError::Unreachable { .. } | ClientError::Unavailable { .. } | ClientError::Tls { .. } => {
+                (Status::Unreachable, None)
+            }
             ClientError::Unknown { id, .. } => (Status::Unknown, id),
             _ if error.may_be_done() => (Status::Unknown, None),
             _ => (Status::Failed, None),
@@ -411,7 +413,7 @@ impl Outcome {
             let (code, count) = match event.as_ref().map(|event| event.count) {
                 Ok(BoundedCount::Applied(count)) => (ErrorCode::Ok, count),
                 Ok(BoundedCount::OutOfBounds(count)) => (ErrorCode::OutOfBounds, count),
-                Err(ClientError::Refused { code, .. }) => (*code, 0),
+                Err(ClientError::Refused { code, .. } | ClientError::Unavailable { code, .. }) => (*code, 0),
                 Err(error) => return Failure::new(Status::Unknown, error.to_string()).into(),
             };
             outcome.codes.push(code as u8);
@@ -477,12 +479,19 @@ impl Outcome {
         }
     }
 
-    /// Sets the status from the codes, and describes the first refusal. `cause` may know a more exact code for it.
+    /// Sets the status from the codes, and describes the first key that met an outage, or else the first refusal. So
+    /// a refusal never hides an outage. `cause` may know a more exact code for that key.
     fn summarize(&mut self, limit: Limit, cause: impl Fn(usize, ErrorCode) -> ErrorCode) {
         let is_refusal = |code: &u8| ![OK, NO_KEY].contains(code);
-        let Some(first) = self.codes.iter().position(is_refusal) else { return };
+        let Some(refusal) = self.codes.iter().position(is_refusal) else { return };
+        let outage = self.codes.iter().position(|code| ErrorCode::from_u8(*code).is_some_and(ErrorCode::is_outage));
+        let first = outage.unwrap_or(refusal);
         self.refused = self.codes.iter().filter(|code| is_refusal(code)).count();
-        self.status = if self.refused == self.count { Status::Refused } else { Status::Partial };
+        self.status = match outage {
+            _ if self.refused < self.count => Status::Partial,
+            Some(_) => Status::Unreachable,
+            None => Status::Refused,
+        };
         self.code = self.codes[first];
         if self.codes.contains(&(ErrorCode::OutOfBounds as u8)) {
             self.limit = Some(limit).filter(|limit| limit.bounds != Bounds::NONE);
@@ -495,7 +504,7 @@ impl Outcome {
         };
         self.text = c_string(&match self.count {
             1 => reason,
-            count => format!("{} of {count} keys were refused; the first at position {first}: {reason}", self.refused),
+            count => format!("{} of {count} keys were not applied; at position {first}: {reason}", self.refused),
         });
     }
 }
@@ -535,4 +544,31 @@ fn column<T>(values: &[T]) -> *const T {
 /// A server's message may contain zero bytes.
 fn c_string(text: &str) -> Option<CString> {
     CString::new(text.replace('\0', " ")).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dkc::types::ids::{Index, ShardId};
+    use dkc::wire::client::Part;
+
+    #[test]
+    fn an_outage_is_never_reported_as_a_refusal() {
+        use ErrorCode::{OutOfBounds, Unavailable};
+        for (codes, status, code) in [
+            ([OutOfBounds, OutOfBounds], Status::Refused, OutOfBounds),
+            ([OutOfBounds, Unavailable], Status::Unreachable, Unavailable),
+            ([ErrorCode::Ok, Unavailable], Status::Partial, Unavailable),
+        ] {
+            let outcomes = codes.map(|code| code as u8).to_vec();
+            let parts = vec![Part { shard: ShardId(1), keys: 2, applied_index: Index(1), first_position: 0 }];
+            let reply = IncrementReply { parts, outcomes, values: vec![0; 2], ..IncrementReply::default() };
+            let kind = Kind::Plain { options: IncrementOptions::default() };
+            let outcome = Outcome::new(&kind, Ok(Answer::Incremented(reply)));
+            assert_eq!((outcome.status, outcome.code), (status, code as u8));
+        }
+
+        let whole = Outcome::new(&Kind::Read, Err(ClientError::from_code(Unavailable, String::new(), 0)));
+        assert_eq!((whole.status, whole.code), (Status::Unreachable, Unavailable as u8));
+    }
 }

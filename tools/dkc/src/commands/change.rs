@@ -233,9 +233,7 @@ pub(crate) fn delete_prefix(client: &mut Client, prefix: &[u8], all_periods: boo
 /// end as "not applied", whatever became of the last request.
 pub(crate) fn failed_after(has_changed: bool, error: anyhow::Error) -> anyhow::Error {
     match error.downcast_ref::<ClientError>() {
-        Some(last @ (ClientError::Refused { .. } | ClientError::Unreachable { .. } | ClientError::Tls { .. }))
-            if has_changed =>
-        {
+        Some(last) if has_changed && crate::is_not_applied(last) => {
             let reason = format!("earlier changes of this command were applied; then: {error:#}");
             ClientError::InDoubt { reason, last: last.code() }.into()
         }

@@ -106,7 +106,7 @@ fn finalize(client: &Client, out: &mut impl Write, format: Format, lost: &[NodeI
 /// Whether a request may succeed a little later.
 fn is_transient(error: &ClientError) -> bool {
     match error {
-        ClientError::Unreachable { .. } | ClientError::InDoubt { .. } => true,
+        ClientError::Unreachable { .. } | ClientError::Unavailable { .. } | ClientError::InDoubt { .. } => true,
         ClientError::Refused { code, .. } => code.is_transient(),
         _ => false,
     }

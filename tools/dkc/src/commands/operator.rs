@@ -275,9 +275,8 @@ fn pause(client: &mut Client, interrupt: &Interrupt) -> Option<i32> {
 /// Whether the next look may succeed.
 pub(crate) fn is_transient(error: &ClientError) -> bool {
     match error {
-        ClientError::Unreachable { .. } => true,
         ClientError::Refused { code, .. } => code.is_transient(),
-        _ => false,
+        _ => error.is_outage(),
     }
 }
 

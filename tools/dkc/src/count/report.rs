@@ -229,8 +229,8 @@ impl Report<'_> {
                 (None, error) => warn(&error.to_string()),
             }
             code = match self.exit_code_of(error) {
-                // That exit code would mean that nothing was sent.
-                EXIT_UNREACHABLE if tally.acknowledged > 0 => EXIT_OTHER,
+                // That exit code would mean that nothing was counted.
+                EXIT_UNREACHABLE if tally.acknowledged > 0 => EXIT_UNKNOWN,
                 code => code,
             };
         }
@@ -238,6 +238,8 @@ impl Report<'_> {
         if tally.refused > 0 {
             if matches!(error, Some(ClientError::Unreachable { .. } | ClientError::Tls { .. })) {
                 warn(&format!("{} not counted: no server was reached", self.with_unit_and_verb(tally.refused)));
+            } else if matches!(error, Some(ClientError::Unavailable { .. })) {
+                warn(&format!("{} not counted: the cluster was unavailable", self.with_unit_and_verb(tally.refused)));
             } else {
                 warn(&format!("{} refused and not counted", self.with_unit_and_verb(tally.refused)));
                 code = code.max(EXIT_REFUSED);

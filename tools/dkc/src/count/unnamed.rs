@@ -198,7 +198,7 @@ impl<'a> Unnamed<'a> {
                 }
                 code => {
                     tally.refused += repeats;
-                    self.note_error(ClientError::Refused { code, text: code.advice().to_owned() });
+                    self.note_error(ClientError::from_code(code, code.advice().to_owned(), 1));
                 }
             }
         }

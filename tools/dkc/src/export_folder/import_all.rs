@@ -3,6 +3,7 @@
 use super::manifest::{self, Summary, Table};
 use super::note_unused_scope;
 use crate::args::{FileFormat, Format, ImportArgs, UsageError};
+use crate::commands::change::failed_after;
 use crate::commands::namespace::{create_saved, settings_of};
 use crate::import::{self, Content};
 use crate::interrupt::{self, Interrupt};
@@ -10,7 +11,7 @@ use crate::output::keys::escape;
 use crate::output::terminal::JsonEscaper;
 use crate::output::{csv_field, periods, shell};
 use crate::requests::periods::{Retention, in_scope};
-use crate::{EXIT_OTHER, EXIT_REFUSED, warn};
+use crate::{EXIT_OTHER, EXIT_REFUSED, EXIT_UNKNOWN, EXIT_UNREACHABLE, warn};
 use anyhow::{Context, bail, ensure};
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Namespace, Scope};
@@ -111,10 +112,11 @@ fn load(
     namespaces: &Namespaces,
     interrupt: &Interrupt,
 ) -> anyhow::Result<u8> {
-    let mut code = 0;
+    let (mut code, mut has_imported) = (0, false);
     for (number, file) in files.iter().enumerate().filter(|(_, file)| file.summary.rows > 0) {
         let name = file.table.file_name(number);
-        let Some(scope) = scope_of(client, &file.table, namespaces)? else {
+        let scope = scope_of(client, &file.table, namespaces);
+        let Some(scope) = scope.map_err(|error| failed_after(has_imported, error.into()))? else {
             warn(&format!("{name} was skipped: {}, is no longer kept", file.table.description()));
             code = code.max(EXIT_OTHER);
             continue;
@@ -125,9 +127,11 @@ fn load(
             in_scope(client, scope, |client| import::load_exported(client, &file.open()?, &file.args, interrupt));
         let result = match (result, interrupt.signal()) {
             (Err(_), Some(signal)) => interrupt::exit_code(signal),
-            (result, _) => result?,
+            // That exit code would mean that nothing was counted.
+            (Ok(EXIT_UNREACHABLE), _) if has_imported => EXIT_UNKNOWN,
+            (result, _) => result.map_err(|error| failed_after(has_imported, error))?,
         };
-        code = code.max(result);
+        (code, has_imported) = (code.max(result), true);
         // Refused rows do not concern other files. A signal or an outage does.
         if ![0, EXIT_REFUSED].contains(&result) {
             warn(&format!("stopped at {name}: run it again to resume; nothing is counted twice"));

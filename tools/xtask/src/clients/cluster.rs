@@ -73,6 +73,10 @@ impl Cluster {
     pub(super) fn control(&mut self, command: &str) -> Result<()> {
         match command {
             "kill-leader" => self.kill_leader(),
+            "kill-majority" => {
+                self.nodes.iter_mut().skip(1).for_each(|node| node.server = None);
+                Ok(())
+            }
             "restart" => self.start_nodes().and_then(|()| self.wait_healthy().map(drop)),
             "split" => self.split(),
             "pause" => self.pause(),

@@ -12,7 +12,8 @@
 //! | command | replies when |
 //! |---|---|
 //! | `kill-leader` | the node that leads most shards is dead |
-//! | `restart` | that node runs again, and the cluster is healthy |
+//! | `kill-majority` | two of the three nodes are dead |
+//! | `restart` | the dead nodes run again, and the cluster is healthy |
 //! | `split` | the first of all shards has split; only for the plain cluster |
 //! | `pause` | all nodes are stopped by `SIGSTOP` |
 //! | `resume` | the cluster is healthy again |

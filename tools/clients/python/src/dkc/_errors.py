@@ -6,7 +6,7 @@ from typing import Any
 
 
 class Code(IntEnum):
-    """Why a request or a key was refused."""
+    """Why a request or a key was not applied."""
 
     MALFORMED = 1
     TOO_LARGE = 2
@@ -42,11 +42,17 @@ class Error(Exception):
 
 
 class Unreachable(Error):
-    """No trusted server replied in time. Nothing was applied, so it is safe to retry the call."""
+    """No trusted server replied in time, or the cluster was unavailable. Nothing was applied, so it is safe to retry.
+
+    Attributes:
+        code: The `Code` with which a server reported the outage, if one did.
+    """
+
+    code: int | None = None
 
 
 class Refused(Error):
-    """The request was refused. Nothing was applied, and nothing will be.
+    """The request was refused. Nothing was applied, and nothing will be. An outage is never a refusal.
 
     Attributes:
         code: The reason: a `Code`, or another error code of the protocol.

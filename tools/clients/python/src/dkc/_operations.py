@@ -32,6 +32,7 @@ NEVER = 2**64 - 1
 CODES = {code.value: code for code in Code}
 UNITS: dict[CalendarUnit, int] = {"day": lib.DKC_DAY, "week": lib.DKC_WEEK, "month": lib.DKC_MONTH}
 UNIT_NAMES = {number: name for name, number in UNITS.items()}
+OUTAGES = (Code.OVERLOADED, Code.UNAVAILABLE, Code.WRONG_SHARD, Code.SHUTTING_DOWN)
 SUCCESSES = (lib.DKC_CODE_OK, lib.DKC_CODE_NO_KEY)
 
 
@@ -100,7 +101,7 @@ class Scope:
 
 def error_of(reply: Reply) -> Error:
     """The exception for a reply that is about all keys of its request."""
-    if reply.status == lib.DKC_REFUSED:
+    if reply.status == lib.DKC_REFUSED or (reply.status == lib.DKC_UNREACHABLE and reply.code in OUTAGES):
         return refusal(reply, 0, reply.code, reply.text)
     if reply.status == lib.DKC_UNKNOWN:
         unknown = Unknown(reply.text)
@@ -111,8 +112,12 @@ def error_of(reply: Reply) -> Error:
     return Unreachable(reply.text) if reply.status == lib.DKC_UNREACHABLE else Error(reply.text)
 
 
-def refusal(reply: Reply, index: int, code: int, text: str) -> Refused:
-    """The exception for one refused key."""
+def refusal(reply: Reply, index: int, code: int, text: str) -> Refused | Unreachable:
+    """The exception for one key that a server did not apply."""
+    if code in OUTAGES:
+        outage = Unreachable(text)
+        outage.code = CODES[code]
+        return outage
     error = OutOfBounds(text) if code == Code.OUT_OF_BOUNDS else Refused(text)
     error.code = CODES.get(code, code)
     if isinstance(error, OutOfBounds):
@@ -263,9 +268,9 @@ def each_key(request: Request, keys: list[K], deltas: "array[int] | None" = None
 
 def batch_error(counts: dict[K, int | None], errors: dict[K, Error]) -> Error:
     """The exception for a batch of which some keys, or all, have failed."""
-    first = next(iter(errors.values()))
-    if not counts and all(isinstance(error, Refused) for error in errors.values()):
-        return first
+    if not counts and all(isinstance(error, Refused | Unreachable) for error in errors.values()):
+        # A refusal must not hide an outage.
+        return min(errors.values(), key=lambda error: isinstance(error, Refused))
     return partial_error(counts, errors)
 
 

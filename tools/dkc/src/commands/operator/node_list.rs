@@ -11,7 +11,7 @@ use crate::output::health::HealthReport;
 use crate::output::live::CLEAR;
 use crate::output::nodes::{self, Progress};
 use crate::output::outage;
-use crate::{EXIT_REFUSED, warn};
+use crate::{EXIT_UNREACHABLE, warn};
 use dkc::client::ClientError;
 use dkc::client::blocking::{Client, Survey};
 use dkc::types::cluster::ClusterStatus;
@@ -68,7 +68,7 @@ pub(crate) fn list(client: &mut Client, out: &mut impl Write, format: Format, al
     let view = match is_for_person.then(|| View::read(&mut with_short_timeout(client))) {
         Some(Ok(View::Outage(found))) if lacks_majority(&found.survey) => {
             write_outage(out, format, &found, &Progress::default())?;
-            return Ok(EXIT_REFUSED);
+            return Ok(EXIT_UNREACHABLE);
         }
         Some(Ok(view @ View::Controller(_))) => view,
         Some(Err(error)) if !is_transient(&error) => return Err(error.into()),
