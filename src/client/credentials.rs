@@ -30,7 +30,7 @@ const CERTIFICATE_BEGINS: &str = "-----BEGIN CERTIFICATE-----";
 /// ```
 ///
 /// Only `ca` is required. A file with nothing but certificates in PEM is read as credentials without a login.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 #[non_exhaustive]
 pub struct Credentials {
     /// The user's name. It is for people: servers find the user by the token.
@@ -41,6 +41,38 @@ pub struct Credentials {
     pub endpoints: Vec<String>,
     /// The certificates of the cluster's CA, in PEM. There are two while the cluster's secret is rotated.
     pub ca: String,
+    origin: Option<Origin>,
+}
+
+/// The regular file that credentials were read from, and what it contained.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Origin {
+    path: PathBuf,
+    token: Option<Token>,
+    ca: String,
+}
+
+/// A credentials file that a client follows.
+#[derive(Clone, Debug)]
+pub(super) struct FollowedFile {
+    path: PathBuf,
+    /// False if the application has set a token of its own.
+    pub(super) supplies_token: bool,
+}
+
+impl FollowedFile {
+    /// The current content. `None` if the file is missing or incomplete, as it may be while it is replaced.
+    pub(super) fn read(&self) -> Option<Credentials> {
+        // Opening a FIFO would block.
+        self.path.is_file().then(|| Credentials::read(&self.path).ok())?
+    }
+}
+
+/// Compares the content, wherever it came from.
+impl PartialEq for Credentials {
+    fn eq(&self, other: &Credentials) -> bool {
+        (&self.user, self.token, &self.endpoints, &self.ca) == (&other.user, other.token, &other.endpoints, &other.ca)
+    }
 }
 
 /// Why credentials cannot be used. The message never quotes the file, because that holds a secret.
@@ -67,7 +99,7 @@ impl Credentials {
     /// Credentials that verify servers with this CA (certificates in PEM), and have no login.
     #[must_use]
     pub fn new(ca: impl Into<String>) -> Credentials {
-        Credentials { user: None, token: None, endpoints: Vec::new(), ca: ca.into() }
+        Credentials { user: None, token: None, endpoints: Vec::new(), ca: ca.into(), origin: None }
     }
 
     /// Adds a login.
@@ -82,7 +114,7 @@ impl Credentials {
         Credentials { endpoints, ..self }
     }
 
-    /// Reads a credentials file.
+    /// Reads a credentials file. A client with these credentials [follows](super::Options::credentials) the file.
     ///
     /// # Errors
     /// It cannot be read, or is not a credentials file.
@@ -96,7 +128,19 @@ impl Credentials {
             0..=FILE_BYTES_MAX => parse(&String::from_utf8_lossy(&bytes)),
             _ => Err("it is too large".to_owned()),
         };
-        credentials.map_err(|reason| CredentialsError::Invalid { reason: format!("{}: {reason}", path.display()) })
+        let credentials = credentials
+            .map_err(|reason| CredentialsError::Invalid { reason: format!("{}: {reason}", path.display()) })?;
+
+        // A pipe can be read only once. Symbolic links are not resolved, because a new file may arrive as a new link.
+        let path = std::path::absolute(path).ok().filter(|path| path.is_file());
+        let origin = path.map(|path| Origin { path, token: credentials.token, ca: credentials.ca.clone() });
+        Ok(Credentials { origin, ..credentials })
+    }
+
+    /// The file to follow. It must not overwrite what the application has changed since reading it.
+    pub(super) fn followed_file(&self) -> Option<FollowedFile> {
+        let origin = self.origin.as_ref().filter(|origin| origin.ca == self.ca)?;
+        Some(FollowedFile { path: origin.path.clone(), supplies_token: origin.token == self.token })
     }
 
     /// Parses the text of a credentials file. Fields that a later version has added are ignored.
@@ -154,7 +198,20 @@ fn parse(text: &str) -> Result<Credentials, String> {
         token: token.transpose()?,
         endpoints: endpoints.transpose().map_err(|_| "`endpoints` is not a list of strings")?.unwrap_or_default(),
         ca: string("ca")?.filter(|ca| ca.contains(CERTIFICATE_BEGINS)).ok_or("there is no certificate in `ca`")?,
+        origin: None,
     })
+}
+
+#[cfg(all(test, feature = "server"))]
+impl Credentials {
+    /// The same credentials, read from a new file, and a function that replaces the file's content.
+    pub(super) fn in_temporary_file(self) -> (Credentials, impl Fn(Credentials)) {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let path = file.path().to_owned();
+        let replace = move |credentials: Credentials| std::fs::write(&file, credentials.to_text()).expect("written");
+        replace(self);
+        (Credentials::read(path).expect("valid"), replace)
+    }
 }
 
 #[cfg(test)]

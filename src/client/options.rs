@@ -2,7 +2,7 @@
 
 use super::TIMEOUT_MAX;
 #[cfg(feature = "tls")]
-use super::{Credentials, CredentialsError};
+use super::{Credentials, CredentialsError, credentials::FollowedFile};
 #[cfg(feature = "tls")]
 use crate::tls::Connector;
 use crate::types::ids::ClusterId;
@@ -64,6 +64,8 @@ pub struct Options {
     /// With a CA, every connection uses TLS.
     #[cfg(feature = "tls")]
     pub(super) ca: Option<TrustedCa>,
+    #[cfg(feature = "tls")]
+    file: Option<FollowedFile>,
 }
 
 /// The CA that has to have signed the certificates of servers.
@@ -123,6 +125,10 @@ impl Options {
     ///
     /// If the options have no endpoints, they take those of the credentials.
     ///
+    /// If the credentials come from [`Credentials::read`], the client follows their file: it reads the CA and the token
+    /// again before each new connection, and once per second while it is in use. After a change it reconnects. It
+    /// ignores a missing or incomplete file, keeps a token that the application has set, and never changes clusters.
+    ///
     /// ```no_run
     /// # use dkc::client::{Credentials, Options, blocking::Client};
     /// let options = Options::new(&[]).credentials(&Credentials::read("web.pem")?)?;
@@ -138,6 +144,7 @@ impl Options {
         let connector = connector.map_err(|error| CredentialsError::Invalid { reason: error.to_string() })?;
         self.ca = Some(TrustedCa { pem: credentials.ca.clone(), connector });
         self.token = credentials.token.or(self.token);
+        self.file = credentials.followed_file();
         if self.config.endpoints.is_empty() {
             self.config.endpoints.clone_from(&credentials.endpoints);
         }
@@ -148,7 +155,28 @@ impl Options {
     #[must_use]
     pub fn token(mut self, token: Token) -> Options {
         self.token = Some(token);
+        #[cfg(feature = "tls")]
+        if let Some(file) = &mut self.file {
+            file.supplies_token = false;
+        }
         self
+    }
+
+    /// Reads the credentials file again, if there is one. Returns whether the CA or the token has changed. Clients do
+    /// this by themselves.
+    pub fn reload_credentials(&mut self) -> bool {
+        #[cfg(feature = "tls")]
+        if let Some(file) = &self.file
+            && let Some(new) = file.read()
+            && let token = new.token.filter(|_| file.supplies_token).or(self.token)
+            && (token != self.token || self.ca() != Some(&new.ca))
+            && let Ok(connector) = Connector::new(&new.ca)
+        {
+            self.ca = Some(TrustedCa { pem: new.ca, connector });
+            self.token = token;
+            return true;
+        }
+        false
     }
 
     /// The token that the client logs in with.
@@ -203,7 +231,71 @@ impl From<Config> for Options {
             has_default_limits: false,
             #[cfg(feature = "tls")]
             ca: None,
+            #[cfg(feature = "tls")]
+            file: None,
         };
         options.client_name(&name)
+    }
+}
+
+#[cfg(all(test, feature = "server"))]
+#[allow(clippy::disallowed_methods, reason = "the tests write files")]
+mod tests {
+    use super::*;
+    use crate::tls::Authority;
+    use crate::types::operator::OperatorKey;
+    use std::fs;
+
+    fn token(number: u8) -> Token {
+        OperatorKey(number.into()).into()
+    }
+
+    fn credentials(number: u8) -> Credentials {
+        let ca = Authority::derive(ClusterId(1), &[number; 16]).certificate_pem();
+        Credentials::new(ca).with_login("web", token(number))
+    }
+
+    #[test]
+    fn a_new_file_is_followed_only_when_it_is_complete() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let (old, new) = (credentials(1), credentials(2));
+        fs::write(&file, old.to_text()).expect("written");
+        let read = Credentials::read(&file).expect("valid");
+        assert_eq!(read, old);
+        let mut options = Options::new(&[]).credentials(&read).expect("valid");
+        assert!(!options.reload_credentials());
+
+        let text = new.to_text();
+        let damaged = text.replace("MII", "AAA");
+        for incomplete in (0..text.trim_end().len()).map(|length| &text[..length]).chain([damaged.as_str()]) {
+            fs::write(&file, incomplete).expect("written");
+            assert!(!options.reload_credentials(), "{incomplete}");
+        }
+        fs::remove_file(&file).expect("removed");
+        assert!(!options.reload_credentials());
+        assert_eq!((options.login(), options.ca()), (old.token, Some(old.ca.as_str())));
+
+        fs::write(&file, text).expect("written");
+        assert!(options.reload_credentials());
+        assert_eq!((options.login(), options.ca()), (new.token, Some(new.ca.as_str())));
+    }
+
+    #[test]
+    fn what_the_application_has_set_is_kept() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        fs::write(&file, credentials(1).to_text()).expect("written");
+        let read = Credentials::read(&file).expect("valid");
+        let with = |credentials: &Credentials| Options::new(&[]).credentials(credentials).expect("valid");
+        let own_tokens = [with(&read).token(token(9)), with(&read.clone().with_login("other", token(9)))];
+        let mut own_ca = read;
+        own_ca.ca = credentials(9).ca;
+
+        let new = credentials(2);
+        fs::write(&file, new.to_text()).expect("written");
+        for mut options in own_tokens {
+            assert!(options.reload_credentials());
+            assert_eq!((options.login(), options.ca()), (Some(token(9)), Some(new.ca.as_str())));
+        }
+        assert!(!with(&own_ca).reload_credentials());
     }
 }

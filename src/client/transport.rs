@@ -220,8 +220,7 @@ fn explain(error: &TlsError) -> ClientError {
         }
         TlsError::UntrustedCertificate(_) => {
             "the server's certificate is not signed by the CA in the credentials; check the address, or get the \
-             cluster's CA with `dkc-server ca`. A client reads its credentials only once, so restart it if they have \
-             changed"
+             cluster's CA with `dkc-server ca`"
                 .to_owned()
         }
         TlsError::CertificateRefused => "the server wants a client certificate, as the peer port does; use the client \
@@ -304,7 +303,6 @@ mod tests {
         client.queue().extend(b"token");
         let error = exchange(&mut client, &mut server);
         assert!(matches!(&error, Err(ClientError::Tls { reason }) if reason.contains("dkc-server ca")), "{error:?}");
-        assert!(error.is_err_and(|error| error.to_string().contains("only once, so restart it")));
         assert_eq!(client.sent_bytes(), 0);
 
         let (mut client, _) = pair(1);

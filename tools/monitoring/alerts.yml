@@ -301,6 +301,14 @@ groups:
           summary: '{{ $labels.instance }} has seven eighths of the client connections that it may have'
           description: '`dkc status` names the limit. Raise it, or find the clients that leak connections.'
 
+      - alert: DkcTlsHandshakesFailing
+        expr: sum without (store) (increase(dkc_tls_handshakes_failed_total[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Clients of {{ $labels.instance }} keep failing their TLS handshakes'
+          description: 'A client may have an outdated CA. See "Failed TLS handshakes" in docs/operating/troubleshooting.md.'
+
       - alert: DkcOpenFilesHigh
         expr: process_open_fds{job=~".*dkc.*"} / process_max_fds > 0.9
         for: 5m

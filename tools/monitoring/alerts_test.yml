@@ -21,6 +21,7 @@ tests:
       - {series: 'dkc_stores_unresponsive{job="dkc",instance="db1"}', values: 0+0x19 1 0+0x39}
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="connections"}', values: 0+0x19 1 0+0x39}
       - {series: 'dkc_connections_refused_total{job="dkc",instance="db1",store="0"}', values: 7+0x19 0+0x40}
+      - {series: 'dkc_tls_handshakes_failed_total{job="dkc",instance="db1",store="0"}', values: 0+0x19 3+0x40}
       - {series: 'dkc_requests_total{job="dkc",instance="db1",store="0",kind="get",code="Ok"}', values: 0+1000x60}
       - {series: 'dkc_requests_total{job="dkc",instance="db1",store="0",kind="get",code="Unavailable"}', values: 0+0x19 500+0x40}
       - {series: 'dkc_requests_total{job="dkc",instance="db1",store="0",kind="increment",code="OutOfBounds"}', values: 0+1000x60}
@@ -278,6 +279,12 @@ tests:
       - {series: 'dkc_connections_refused_total{job="dkc",instance="db1",store="1"}', values: 0+0x38 1 1}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcConnectionsRefused"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - *up
+      - {series: 'dkc_tls_handshakes_failed_total{job="dkc",instance="db1",store="1"}', values: 0+1x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcTlsHandshakesFailing"}', value: 1}]}
   - interval: 1m
     input_series:
       - *up

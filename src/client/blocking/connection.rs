@@ -68,6 +68,8 @@ impl Connection {
     /// # Errors
     /// As for [`Connection::connect`].
     pub fn open(options: &Options) -> Result<Connection, ClientError> {
+        let options = &mut options.clone();
+        options.reload_credentials();
         let endpoints = options.endpoints();
         let deadline = Instant::now() + options.timeout;
         let mut reasons = Vec::new();

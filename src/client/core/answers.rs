@@ -55,6 +55,10 @@ impl Client {
     /// # Errors
     /// Why the link has to be closed.
     fn reply(&mut self, now: Micros, link_id: LinkId, request_id: u64, reply: Reply) -> Result<(), ClientError> {
+        if matches!(reply, Reply::Error { code: ErrorCode::Unauthenticated, .. }) {
+            // With a new token this closes the link, and the request is retried.
+            self.follow_credentials(now);
+        }
         let violation = |reason| ClientError::Protocol { reason };
         let Some(link) = self.links.get_mut(link_id) else { return Ok(()) };
 

@@ -430,8 +430,18 @@ impl Links {
         }
 
         let rejection = rejection.clone();
-        self.endpoints.values_mut().for_each(|endpoint| endpoint.rejection = None);
+        self.forget_rejections();
         Some(rejection)
+    }
+
+    pub(super) fn forget_rejections(&mut self) {
+        self.endpoints.values_mut().for_each(|endpoint| endpoint.rejection = None);
+    }
+
+    /// The links that are connected, including those that still wait for their welcome.
+    pub(super) fn established(&self) -> Vec<LinkId> {
+        let links = self.links.iter().filter(|(_, link)| matches!(link.phase, Phase::Greeting { .. } | Phase::Up));
+        links.map(|(id, _)| *id).collect()
     }
 
     /// Whether a connection has failed.

@@ -27,7 +27,7 @@
 //! | `answers` | what to do with replies |
 //! | `recycling` | which memory of an operation is reused |
 //! | `periods` | whether to retry a request for a period that has not begun |
-//! | `rejection` | when a wrong token or certificate ends operations before their deadline |
+//! | `rejection` | when a wrong token or certificate ends operations before their deadline; when to reload credentials |
 //! | `cluster` | how to ask about the cluster as a whole, and to change it |
 //! | `inputs`, `outcome` | which operations are valid; otherwise these are the types of operations, events and results |
 //!
@@ -213,6 +213,8 @@ pub struct Client {
     dial_at: Option<Micros>,
     /// The time of the last submit or event. `None` if no operation was left after it.
     busy_at: Option<Micros>,
+    /// The first operation from this time on makes the client read its credentials file.
+    reload_at: Micros,
     /// Whether a link may have new bytes to send. The caller clears this before it looks at all links.
     pub(super) may_have_unsent: bool,
 }
@@ -262,6 +264,7 @@ impl Client {
             output: Output::default(),
             dial_at: None,
             busy_at: None,
+            reload_at: Micros(0),
             may_have_unsent: false,
         }
     }
@@ -350,6 +353,9 @@ impl Client {
 
     /// Starts an operation that was checked.
     fn enqueue(&mut self, now: Micros, mut pending: Pending, number: Option<Sequence>) -> OpId {
+        if self.reload_at <= now {
+            self.follow_credentials(now);
+        }
         pending.scope = self.scope;
         if let Request::Resolve { keys, .. } = &mut pending.request
             && self.scope != Scope::default()
@@ -438,6 +444,7 @@ impl Client {
     pub fn step(&mut self, now: Micros, event: Event) {
         match event {
             Event::Connected(link) => {
+                self.follow_credentials(now);
                 if let Err(error) = self.links.connected(now, link) {
                     self.fail_link(now, link, &error);
                 }

@@ -8,17 +8,43 @@
 //!   cluster becomes secure, some of its nodes still serve clients without a login.
 //!
 //! A rejection says nothing about earlier attempts. If one of them had no reply, the outcome is unknown.
+//!
+//! A credentials file may have changed meanwhile, so the client asks its options to reload it. That is the only I/O
+//! that the core causes. All connections use the same credentials: a change closes those that have begun their
+//! handshake, and their requests are retried. So a server that was verified with a pruned CA gets no further request,
+//! and never sees a new token. The client's cluster stays the same, so no write is retried in another one.
 
 use super::{Client, LinkId, OpId};
 use crate::client::ClientError;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
 
+/// How often a client that is in use reads its credentials file.
+pub(super) const RELOAD_MICROS: u64 = 1_000_000;
+
 impl Client {
+    /// Reads the credentials file, if there is one. Returns whether it has changed.
+    #[cold]
+    pub(super) fn follow_credentials(&mut self, now: Micros) -> bool {
+        self.reload_at = now.plus(RELOAD_MICROS);
+        if !self.links.options.reload_credentials() {
+            return false;
+        }
+        for id in self.links.established() {
+            self.break_link(now, id, "the credentials have changed", true);
+        }
+        self.links.forget_rejections();
+        true
+    }
+
     /// Closes a link because of what its server has sent.
     pub(super) fn fail_link(&mut self, now: Micros, id: LinkId, error: &ClientError) {
         let is_rejection =
             matches!(error, ClientError::Tls { .. } | ClientError::Refused { code: ErrorCode::Unauthenticated, .. });
+        if is_rejection && self.follow_credentials(now) {
+            // The server has judged the previous credentials.
+            return self.break_link(now, id, error.reason(), true);
+        }
         if is_rejection && let Some(link) = self.links.get_mut(id) {
             link.rejection = Some(error.clone().at(&link.endpoint));
         }

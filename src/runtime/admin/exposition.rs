@@ -136,6 +136,11 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
         "Client connections refused because of --connections-max or the open-file limit.",
         |report| report.metrics.refused_connections as f64,
     ),
+    (
+        "dkc_tls_handshakes_failed_total",
+        "TLS handshakes on the client port that failed, or that the client abandoned. Plain TCP probes are not counted.",
+        |report| report.metrics.failed_handshakes as f64,
+    ),
     ("dkc_event_loop_iterations_total", "Iterations of the store's event loop.", |report| {
         report.metrics.turns.count() as f64
     }),

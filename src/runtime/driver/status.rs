@@ -50,6 +50,7 @@ impl Driver {
         report.metrics.submissions = self.disk.submissions();
         report.metrics.relayed_peers = self.links.relayed_peers() as u64;
         report.metrics.refused_connections = self.clients.refused_connections();
+        report.metrics.failed_handshakes = self.clients.failed_handshakes();
         report.metrics.anonymous_connections = self.clients.anonymous(&core.gateway) as u64;
         report.metrics.anonymous_connections_closed = self.security.anonymous_connections();
         report.metrics.certificate_seconds_left = self.security.certificate_seconds_left();

@@ -83,6 +83,7 @@ pub struct Clients {
     capacity: Capacity,
     places: Arc<ClientPlaces>,
     refusals: Refusals,
+    failed_handshakes: u64,
     slots: Vec<Slot>,
     free: Vec<u32>,
     /// Connections with replies to send at the end of the turn.
@@ -183,6 +184,7 @@ impl Clients {
             capacity,
             places,
             refusals: Refusals::default(),
+            failed_handshakes: 0,
             slots: Vec::new(),
             free: Vec::new(),
             dirty: Vec::new(),

@@ -355,6 +355,11 @@ impl Connection {
         true
     }
 
+    /// Whether the connection broke during its TLS handshake. A health check may close it right after the handshake.
+    pub(super) fn has_failed_handshake(&self) -> bool {
+        self.state == ConnectionPhase::Broken && self.socket.is_handshaking()
+    }
+
     /// Whether the client has sent anything yet.
     pub(super) fn has_received(&self, decoder: &Decoder) -> bool {
         !(matches!(self.protocol, Protocol::Unknown) && decoder.is_empty())

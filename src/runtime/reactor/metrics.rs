@@ -129,6 +129,8 @@ pub struct Metrics {
     pub log_writes: DurationHistogram,
     /// Client connections that were refused for lack of room.
     pub refused_connections: u64,
+    /// TLS handshakes of clients that failed.
+    pub failed_handshakes: u64,
     /// Open connections that a secure port would refuse.
     pub anonymous_connections: u64,
     /// Closed ones, of the whole node.

@@ -1,8 +1,8 @@
 //! Applications that keep running while an operator follows a procedure of the manual.
 //!
-//! Like real ones, they read their settings and credentials only when they start. So a test has to restart them wherever
-//! the manual says so, and a missing step cuts them off. Each counts events with ids in one key, and checks every reply
-//! against its own ledger.
+//! Like real ones, they read their settings only when they start, and only the native client follows its credentials
+//! file. So a test has to restart them wherever the manual says so, and a missing step cuts them off. Each counts events
+//! with ids in one key, and checks every reply against its own ledger.
 
 use std::io;
 use std::net::TcpStream;

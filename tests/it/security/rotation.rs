@@ -62,10 +62,11 @@ fn admit(credentials: &Credentials, inviting: &Node, purpose: InvitationPurpose)
     Connection::open(&options(&anonymous))?.admit(request).map(drop)
 }
 
-/// Gives the applications the CA certificates that the nodes have now, and restarts them. Returns how many these are.
+/// Gives the applications the CA certificates that the nodes have now, and restarts the Redis client.
+/// Returns the number of certificates.
 fn update_ca(cluster: &Cluster, applications: &mut Applications) -> usize {
     cluster.edit_credentials("web.pem", |web| web.ca = stdout(&cluster.run(0, &["ca"])));
-    applications.restart();
+    applications.redis.restart();
     cluster.credentials("web.pem").ca.matches("BEGIN CERTIFICATE").count()
 }
 
@@ -74,6 +75,9 @@ fn update_ca(cluster: &Cluster, applications: &mut Applications) -> usize {
 fn the_secret_is_rotated_while_applications_count() {
     let mut cluster = Cluster::with_admin(NODES, SECURE);
     let mut applications = cluster.start_applications();
+    // This client's token changes too.
+    let mut operator = cluster.admin();
+    assert_eq!(operator.increment("operator", 1), Ok(1));
     cluster.save("new.secret", &bare_command().args(["secret", "new"]).output().unwrap());
     cluster.terminate(0);
     copy_directory(&cluster.data_dir(0), &cluster.data_dir(OLD_COPY));
@@ -107,7 +111,8 @@ fn the_secret_is_rotated_while_applications_count() {
     assert_eq!(update_ca(&cluster, &mut applications), 1);
 
     await_that("the rotation is finished", || cluster.dkc(&["status"]).status.success());
-    applications.finish(&mut cluster.admin());
+    assert_eq!(operator.increment("operator", 1), Ok(2));
+    applications.finish(&mut operator);
     cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
     let new = cluster.credentials("admin.pem");
     cluster.save("old.pem", &cluster.run(OLD_COPY, &["credentials"]));

@@ -2,13 +2,14 @@
 
 use std::fs;
 use std::process::Output;
+use std::time::Duration;
 
-use dkc::client::blocking::Connection;
+use dkc::client::blocking::{Client, Connection};
 use dkc::client::{Credentials, Options};
 use dkc::types::error::ErrorCode;
 
 use crate::harness::cluster::Cluster;
-use crate::harness::operator::SECURE;
+use crate::harness::operator::{SECURE, options};
 use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, stdout};
 use crate::harness::tls::{Keys, TlsStream};
@@ -84,6 +85,37 @@ fn a_user_has_its_rights_until_it_is_dropped_on_every_node() {
     for number in 0..3 {
         assert_revoked(&Server::await_ready(&mut cluster.command(number)), &keys, &web);
     }
+}
+
+/// "To change a token or permissions" in docs/SECURITY.md.
+#[test]
+fn a_token_is_changed_while_applications_count() {
+    let cluster = Cluster::with_admin(1, SECURE);
+    let mut applications = cluster.start_applications();
+    let mut idle = Client::with_options(&options(&cluster.credentials("web.pem")));
+    assert_eq!(idle.increment("idle", 1), Ok(1));
+
+    cluster.save("web.pem", &cluster.dkc(&words("user create web2 --may count")));
+    applications.redis.restart();
+    stdout(&cluster.dkc(&words("user drop web")));
+    assert_eq!(idle.increment("idle", 1), Ok(2));
+    applications.finish(&mut idle);
+}
+
+#[test]
+fn a_client_does_not_follow_its_file_into_another_cluster() {
+    let (mut first, second) = (Cluster::with_admin(1, SECURE), Cluster::with_admin(1, SECURE));
+    let both = [first.endpoints(), second.endpoints()].concat();
+    let options = options(&first.credentials("admin.pem")).with_endpoints(&both);
+    let mut client = Client::with_options(&options.timeout(Duration::from_millis(500)));
+    await_that("the client counts", || client.increment("key", 1).is_ok());
+
+    first.kill(0);
+    fs::copy(second.path("admin.pem"), first.path("admin.pem")).unwrap();
+    await_that("the other cluster refuses the client", || {
+        client.increment("key", 1).unwrap_err().to_string().contains("belongs to cluster")
+    });
+    assert_eq!(second.admin().get(&["key"]), Ok(vec![None]));
 }
 
 #[test]

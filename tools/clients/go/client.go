@@ -43,7 +43,8 @@ type Options struct {
 	// Name is what servers show for this client.
 	Name string
 	// CredentialsFile is the path of a file with the output of "dkc user create". With credentials,
-	// the client uses only TLS. The default is $DKC_CREDENTIALS.
+	// the client uses only TLS. The default is $DKC_CREDENTIALS. The client follows the file, so a
+	// new CA or token needs no restart.
 	CredentialsFile string
 	// Credentials is the content of such a file, or a CA's certificate in PEM. Set only one of
 	// Credentials and CredentialsFile.

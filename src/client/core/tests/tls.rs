@@ -1,8 +1,10 @@
-//! How many sends the requests of a TLS connection need.
+//! How many sends the requests of a TLS connection need, and what a new credentials file does to it.
 
 use super::*;
 use crate::client::Credentials;
+use crate::client::core::rejection::RELOAD_MICROS;
 use crate::tls::{Authority, NodeTls, Tunnel};
+use crate::types::operator::OperatorKey;
 
 const REQUESTS: usize = 5;
 
@@ -18,14 +20,28 @@ struct Secure {
     unsent: Unsent,
 }
 
+/// The CA of a secret that consists of this byte. The server's secret consists of 1.
+fn trusting(secret: u8) -> Credentials {
+    Credentials::new(Authority::derive(welcome(1).cluster_id, &[secret; 16]).certificate_pem())
+}
+
 impl Secure {
     fn connect(unsent: Unsent) -> Secure {
+        Secure::with(unsent, &trusting(1))
+    }
+
+    /// A client that follows a file, and a function that replaces the file's content.
+    fn following() -> (Secure, impl Fn(Credentials)) {
+        let (credentials, replace) = trusting(1).with_login("old", OperatorKey(1).into()).in_temporary_file();
+        (Secure::with(Client::seal_unsent, &credentials), replace)
+    }
+
+    fn with(unsent: Unsent, credentials: &Credentials) -> Secure {
         let (map, secret) = (welcome(1), [1; 16]);
-        let credentials = Credentials::new(Authority::derive(map.cluster_id, &secret).certificate_pem());
         let node = NodeTls::new(map.cluster_id, &secret, &[], &[]).expect("a certificate");
         let mut script = Script::new(&["s0"]);
         script.client =
-            Client::with_options(script.client.options().clone().credentials(&credentials).expect("a CA"), 1);
+            Client::with_options(script.client.options().clone().credentials(credentials).expect("a CA"), 1);
         script.client.submit(script.now, Op::Connect, script.now.plus(LONG)).expect("room");
         script.drain();
         let (link, _) = script.dials.pop().expect("a link is asked for");
@@ -83,5 +99,37 @@ fn a_driver_that_never_seals_gets_all_requests() {
     let mut secure = Secure::connect(|client, link| client.unsent(link));
     for requests in [REQUESTS, 1, REQUESTS] {
         assert_eq!(secure.gather(requests).iter().sum::<usize>(), requests);
+    }
+}
+
+#[test]
+fn a_connection_ends_when_its_ca_is_pruned_and_not_before() {
+    let (mut secure, replace) = Secure::following();
+    secure.script.now = secure.script.now.plus(RELOAD_MICROS);
+    assert_eq!(secure.gather(1), [1]);
+
+    let pruned = trusting(2);
+    replace(pruned.clone());
+    secure.script.now = secure.script.now.plus(RELOAD_MICROS);
+    assert!(secure.gather(1).is_empty());
+    assert!(!secure.script.client.is_connected());
+    assert_eq!(secure.script.client.options().ca(), Some(pruned.ca.as_str()));
+}
+
+#[test]
+fn a_dropped_user_fails_a_request_only_if_the_file_has_no_new_token() {
+    // The server either replies to the request, or only says why it closes the connection.
+    for (has_new_token, replies) in [(true, true), (true, false), (false, true), (false, false)] {
+        let (mut secure, replace) = Secure::following();
+        let now = secure.script.now;
+        let operation = secure.script.client.submit(now, Op::Status, now.plus(LONG)).expect("room");
+        let request = secure.send_all().concat()[0];
+        if has_new_token {
+            replace(trusting(1).with_login("new", OperatorKey(2).into()));
+        }
+        let mut reply = Vec::new();
+        secure.script.encoder.error(&mut reply, if replies { request } else { 0 }, ErrorCode::Unauthenticated, "no");
+        secure.script.write(secure.link, |_, out| secure.server.seal(&reply, out).expect("sealed"));
+        assert_eq!(secure.script.done.iter().any(|(id, _)| *id == operation), !has_new_token);
     }
 }

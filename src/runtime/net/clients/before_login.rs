@@ -29,6 +29,12 @@ impl Clients {
         has_worked
     }
 
+    /// How many clients have begun a TLS handshake that ended without success.
+    #[must_use]
+    pub fn failed_handshakes(&self) -> u64 {
+        self.failed_handshakes
+    }
+
     /// False if the connection has sent nothing new.
     fn step_handshake(&mut self, now: Micros, id: ConnectionId, gateway: &mut Gateway) -> bool {
         let Some(connection) = connection_mut(&mut self.slots, id) else { return false };
@@ -39,6 +45,7 @@ impl Clients {
         let mut decoder = self.decoders.resume(mem::take(&mut connection.unfinished));
         let has_worked = connection.shake_hands(self.security.tls.client_acceptor(), &mut decoder);
         connection.unfinished = self.decoders.suspend(decoder);
+        self.failed_handshakes += u64::from(connection.has_failed_handshake());
         if matches!(connection.protocol, Protocol::Unknown) {
             connection.no_frame_left(now, false);
             gateway.connect(id, connection.origin());

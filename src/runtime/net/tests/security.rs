@@ -119,6 +119,44 @@ fn a_turn_has_one_handshake_and_other_clients_do_not_wait_for_the_rest() {
 }
 
 #[test]
+fn failed_handshakes_are_counted_and_health_checks_are_not() {
+    let mut store = SecureStore::new(PATIENT);
+    let close = |store: &mut SecureStore, stream: TcpStream| {
+        drop(stream);
+        while store.clients.count() > 0 {
+            store.turn();
+        }
+        store.clients.failed_handshakes()
+    };
+
+    let (probe, server) = sockets();
+    store.clients.admit(store.now, server, &mut store.gateway);
+    assert_eq!(close(&mut store, probe), 0);
+    let mut check = store.connect();
+    while check.tunnel.is_handshaking() {
+        store.turn();
+        check.receive();
+    }
+    assert_eq!(close(&mut store, check.stream), 0);
+
+    // A client that trusts another CA may send an alert, or just close the connection.
+    store.connector = Connector::new(&Authority::derive(ClusterId(2), &[0; 16]).certificate_pem()).expect("a CA");
+    for (failed, sends_alert) in [(1, true), (2, false)] {
+        let (mut client, mut alert) = (store.connect(), Vec::new());
+        loop {
+            store.turn();
+            let mut wire = Vec::new();
+            let _ = client.stream.read_to_end(&mut wire);
+            if client.tunnel.open(&wire, &mut Vec::new(), &mut alert).is_err() {
+                break;
+            }
+        }
+        client.stream.write_all(if sends_alert { &alert } else { &[] }).expect("there is room");
+        assert_eq!(close(&mut store, client.stream), failed);
+    }
+}
+
+#[test]
 fn a_client_without_a_login_is_limited_in_size_and_time() {
     let mut store = SecureStore::new(PATIENT);
     let (mut user, mut large, mut slow, mut silent) =

@@ -95,6 +95,7 @@ impl Interpreter {
         if matches!(command, Command::Namespace(_) | Command::Restore(_)) {
             self.selection = None;
         }
+        self.options.reload_credentials();
         let options = connect::with_operator_login(self.options.clone(), Some(&command), matches)?;
         if options.login() == self.client.options().login() {
             return crate::run(&mut self.client, format, &command);

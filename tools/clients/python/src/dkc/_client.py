@@ -293,6 +293,7 @@ class Client(Namespace):
         endpoints: One or more servers, as "HOST[:PORT]". The default is $DKC_ENDPOINTS, those in the credentials, or
             127.0.0.1:7400.
         credentials: The path of a credentials file; $DKC_CREDENTIALS by default. With credentials, only TLS is used.
+            The client follows the file, so a new CA or token needs no restart.
         credentials_text: The content of such a file, or a CA's certificate in PEM, instead of the path.
         token: A user's token. It overrides the one in the credentials. Without credentials it is sent in plain text.
         name: The name that servers show for this client.
