@@ -1,14 +1,20 @@
 """The asyncio client."""
 
 import asyncio
+import gc
 import inspect
 import math
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 from cluster import PATIENCE, PLAIN, wait_until
 
 import dkc
+import dkc._event_loop
 import dkc.aio
 from dkc._event_loop import GATHER_FROM_CALLS
 
@@ -126,15 +132,14 @@ def test_cancelled_tasks_leave_the_client_usable(key: str) -> None:
 
 
 def test_ctrl_c_during_a_delivery_loses_no_result(key: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    def interrupt(_: asyncio.Event) -> None:
+    def interrupt(*_: object) -> None:
         monkeypatch.undo()
         raise KeyboardInterrupt
 
     client = PLAIN.aio_client()
     with closing(asyncio.new_event_loop()) as loop:
         task = loop.create_task(client.increment(key))
-        # A delivery sets an event before it sets the result.
-        monkeypatch.setattr(asyncio.Event, "set", interrupt)
+        monkeypatch.setattr(dkc._event_loop, "finish", interrupt)
         with pytest.raises(KeyboardInterrupt):
             loop.run_until_complete(task)
         assert loop.run_until_complete(asyncio.wait_for(task, PATIENCE)) == 1
@@ -166,5 +171,70 @@ def test_a_client_serves_one_loop_after_another_but_not_two_at_once(key: str) ->
             with pytest.raises(RuntimeError, match="another event loop"):
                 await asyncio.to_thread(asyncio.run, client.increment(key))
             assert await client.get(key) == 3
+
+    asyncio.run(main())
+
+
+def test_two_loops_that_start_together_get_results_or_a_clear_error(key: str) -> None:
+    client, barrier = PLAIN.aio_client(), threading.Barrier(2, timeout=PATIENCE)
+
+    async def count() -> int:
+        barrier.wait()
+        return await asyncio.wait_for(client.increment(key), PATIENCE)
+
+    interval, counts = sys.getswitchinterval(), []
+    sys.setswitchinterval(1e-6)
+    try:
+        with ThreadPoolExecutor(2) as pool:
+            for _ in range(200):
+                for future in [pool.submit(asyncio.run, count()) for _ in range(2)]:
+                    if "another event loop" not in str(future.exception()):
+                        counts.append(future.result())
+    finally:
+        sys.setswitchinterval(interval)
+    assert len(counts) >= 200
+    assert sorted(counts) == list(range(1, len(counts) + 1))
+    assert asyncio.run(client.get(key)) == len(counts)
+
+
+def test_a_call_that_is_cancelled_as_it_gets_room_stays_cancelled(key: str) -> None:
+    async def main() -> None:
+        async with PLAIN.aio_client(requests_max=1) as client:
+            await client.increment(key)
+            for round_number in range(200):
+                first, queued = (asyncio.create_task(client.increment(key)) for _ in range(2))
+                await first
+                for _ in range(round_number % 5):
+                    await asyncio.sleep(0)
+                was_running = queued.cancel()
+                await asyncio.wait([queued])
+                assert queued.cancelled() == was_running
+
+    asyncio.run(main())
+
+
+def test_an_invalid_argument_of_a_queued_call_fails_only_that_call(key: str) -> None:
+    async def main() -> None:
+        async with PLAIN.aio_client(requests_max=1) as client:
+            calls = client.increment(key), client.increment(key), client.top(2**32 + 1), client.increment(key)
+            results = await asyncio.gather(*calls, return_exceptions=True)
+            assert [type(result) for result in results] == [int, int, OverflowError, int]
+
+    asyncio.run(main())
+
+
+def test_dropped_clients_leave_no_descriptor(key: str) -> None:
+    def descriptors() -> int:
+        gc.collect()
+        return len(list(Path("/proc/self/fd").iterdir()))
+
+    async def main() -> None:
+        before = descriptors()
+        for number in range(50):
+            assert await PLAIN.aio_client().increment(key) == number + 1
+        # The loop lets go of the last client within a few iterations.
+        for _ in range(5):
+            await asyncio.sleep(0)
+        assert descriptors() <= before
 
     asyncio.run(main())

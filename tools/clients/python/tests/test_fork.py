@@ -132,7 +132,8 @@ def test_children_use_the_parents_asyncio_client(key: str) -> None:
     asyncio.run(main())
 
 
-def test_gunicorn_with_preload(client: dkc.Client, key: str) -> None:
+@pytest.mark.parametrize("worker", ["gthread", "gevent"])
+def test_gunicorn_with_preload(client: dkc.Client, key: str, worker: str) -> None:
     def request(_: int) -> int:
         connection = HTTPConnection("127.0.0.1", listener.getsockname()[1], timeout=PATIENCE)
         connection.request("GET", f"/{key}", headers={"Connection": "close"})
@@ -141,7 +142,7 @@ def test_gunicorn_with_preload(client: dkc.Client, key: str) -> None:
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         options = ["--preload", "--workers=4", "--threads=4", "--no-control-socket", f"--bind=fd://{listener.fileno()}"]
-        command = [sys.executable, "-m", "gunicorn", *options, "web_app"]
+        command = [sys.executable, "-m", "gunicorn", *options, f"--worker-class={worker}", "web_app"]
         with subprocess.Popen(command, cwd=Path(__file__).parent, pass_fds=[listener.fileno()]) as server:
             try:
                 with ThreadPoolExecutor(16) as pool:

@@ -1,7 +1,9 @@
 """Threads and signals on one blocking client."""
 
 import signal
+import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -109,6 +111,41 @@ def test_a_signal_handler_can_close_the_client_that_waits(client: dkc.Client, ke
         pool.submit(interrupt_when_in_flight, client, 1)
         with pytest.raises(dkc.Unreachable):
             client.get(key, timeout=1e6)
+
+
+def test_a_shared_client_keeps_the_gil_in_the_library(client: dkc.Client, key: str) -> None:
+    # With this interval, the other thread runs only while this one has released the GIL.
+    def watch() -> None:
+        while not done.is_set():
+            seen.add(client._driver._handle.busy)
+            time.sleep(0)
+
+    seen: set[bool] = set()
+    done, interval = threading.Event(), sys.getswitchinterval()
+    with ThreadPoolExecutor() as pool:
+        pool.submit(client.increment, key).result()
+        sys.setswitchinterval(PATIENCE)
+        try:
+            pool.submit(watch)
+            for _ in range(300):
+                client.increment(key)
+        finally:
+            done.set()
+            sys.setswitchinterval(interval)
+    assert seen == {False}
+
+
+def test_a_shared_client_converts_all_arguments(client: dkc.Client, key: str) -> None:
+    with ThreadPoolExecutor() as pool:
+        names = pool.submit(client.create_namespace, key, every="day", zone="UTC").result()
+    client.set_namespace(key, maximum=9)
+    names = names.at(time.time())
+    assert names.increment_once("a", 2, id="x") == (2, True)
+    assert (names.top(1), names.rank("a"), list(names.items())) == ([("a", 2)], 1, [("a", 2)])
+    with pytest.raises(OverflowError):
+        names.top(2**32 + 1)
+    with pytest.raises(dkc.Refused):
+        client.increment("")
 
 
 def test_close_ends_the_calls_of_other_threads(client: dkc.Client, key: str) -> None:

@@ -12,8 +12,16 @@ pub(super) const PYTEST: &str = "pytest==9.2.0";
 /// The broker of the recipes (see `tests/broker.py`), and its Debian package.
 pub(super) const BROKER: (&str, &str) = ("redis-check-rdb", "redis-tools");
 /// The checkers, and what the tests and the build hook import.
-const TOOLS: [&str; 6] =
-    ["ruff==0.17.8", "mypy==2.5.0", PYTEST, "gunicorn==27.0.1", "hatchling==1.33.0", "types-cffi==2.1.0.20261220"];
+const TOOLS: [&str; 8] = [
+    "ruff==0.17.8",
+    "mypy==2.5.0",
+    PYTEST,
+    "gunicorn==27.0.1",
+    "gevent==26.9.0",
+    "eventlet==0.41.4",
+    "hatchling==1.33.0",
+    "types-cffi==2.1.0.20261220",
+];
 /// What `benchmark.py` compares the client with. A recipe reads streams with it.
 const REDIS_PY: [&str; 2] = ["redis==8.2.1", "hiredis==3.5.0"];
 

@@ -5,13 +5,14 @@ import math
 import os
 import string
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, TypeAlias
 
 from dkc._errors import Error
+from dkc._gil import keeping_gil, results_keeping_gil
 from dkc._header import ffi as ffi
 from dkc._types import Duration
 
@@ -220,6 +221,7 @@ class Handle:
         self._client: CData = None
         self._is_closed = False
         self._is_in_call = False
+        self._keeps_gil = False
         self.busy = False
         if options.credentials is not None:
             # A child may open the file again, in another working directory.
@@ -245,7 +247,7 @@ class Handle:
             text = read_string(lib.dkc_error(self._client).text)
             self.close()
             raise ValueError(text) if status == lib.DKC_USAGE else Error(text)
-        self._results = map(lib.dkc_next, itertools.repeat(self._client), itertools.repeat(0))
+        self._results: Iterator[CData] = map(lib.dkc_next, itertools.repeat(self._client), itertools.repeat(0))
         self._undelivered: list[CData] = []
 
     def __reduce__(self) -> tuple[type["Handle"], tuple[Options]]:
@@ -279,6 +281,12 @@ class Handle:
         if self._is_closed:
             self.close()
 
+    def keep_gil(self) -> None:
+        """From now on, submitting and draining do not release the GIL."""
+        if not self._keeps_gil and not self._is_closed:
+            self._results = results_keeping_gil(lib.dkc_next, self._client)
+            self._keeps_gil = True
+
     def after_fork(self) -> "Handle":
         """The handle for a forked child. The library itself replaces the connections of an inherited one."""
         if self.closed:
@@ -308,8 +316,9 @@ class Handle:
             self._is_in_call = True
             if self._is_closed:
                 return CLOSED
-            if request.function(self._client, *request.arguments, request.options, tag):
-                return copy_result(lib.dkc_error(self._client))
+            function = keeping_gil(request.function) if self._keeps_gil else request.function
+            if function(self._client, *request.arguments, request.options, tag):
+                return copy_result((keeping_gil(lib.dkc_error) if self._keeps_gil else lib.dkc_error)(self._client))
             return None
         finally:
             self._end_call()

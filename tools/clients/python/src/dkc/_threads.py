@@ -3,6 +3,9 @@
 Each thread submits its own request. One of those that wait is the poller: it sleeps on the client's descriptor, and
 delivers all results. The others sleep until they have their result or become the poller. The lock is held only during
 calls of the library, which never wait.
+
+gevent and eventlet replace parts of `select`, `threading` and `time`, possibly after this module was imported. So their
+names are looked up at each use.
 """
 
 import os
@@ -19,6 +22,9 @@ from dkc._types import T
 SLEEP_SECONDS_MAX = 0.1
 # A poller that is absent for this long is replaced. Its thread may be in a signal handler that waits for a result.
 LEASE_SECONDS = 0.3
+# The pause of a thread that finds the lock taken.
+LOCK_PAUSE_SECONDS = 0.0001
+FORKED = Reply(lib.DKC_UNKNOWN, "the process was forked during this call: only the parent gets the reply")
 
 
 class Call:
@@ -43,6 +49,26 @@ class Call:
             self.wake.release()
 
 
+def wait_readable(descriptor: int) -> None:
+    """Sleeps until the descriptor is readable, for `SLEEP_SECONDS_MAX` at most. It may have been closed."""
+    if hasattr(select, "poll"):
+        poll = select.poll()
+        poll.register(descriptor, select.POLLIN)
+        poll.poll(SLEEP_SECONDS_MAX * 1000)
+        return
+
+    # eventlet removes `poll`. It also refuses a second reader of a descriptor, such as a late poller's replacement.
+    try:
+        duplicate = os.dup(descriptor)
+    except OSError:
+        time.sleep(LOCK_PAUSE_SECONDS)
+        return
+    try:
+        select.select([duplicate], [], [], SLEEP_SECONDS_MAX)
+    finally:
+        os.close(duplicate)
+
+
 class Multiplexer:
     """The state that the threads of one process share."""
 
@@ -51,6 +77,8 @@ class Multiplexer:
         self._handle = handle
         # Reentrant, so that a call from a signal handler can be refused instead of blocking for ever.
         self._lock = threading.RLock()
+        # The thread that took the lock last.
+        self._owner = 0
         self._descriptor = -1
         self._calls: dict[int, Call] = {}
         # The calls that wait for room, the oldest first.
@@ -70,17 +98,19 @@ class Multiplexer:
             self._locked(self._advance, call)
             while call.reply is None:
                 if self._poller is call:
-                    poll = select.poll()
-                    poll.register(self._descriptor, select.POLLIN)
-                    poll.poll(SLEEP_SECONDS_MAX * 1000)
-                    self._locked(self._drain_and_advance, call)
+                    wait_readable(self._descriptor)
+                    step = self._drain_and_advance
                 else:
                     call.wake.acquire(timeout=SLEEP_SECONDS_MAX)
-                    if call.reply is None:
-                        self._locked(self._advance, call)
+                    step = self._advance
+                if call.reply is None:
+                    # Greenlets survive a fork. They must not take the results of the child's own calls.
+                    if self.pid != os.getpid():
+                        return FORKED
+                    self._locked(step, call)
             return call.reply
         finally:
-            if call.tag in self._calls or call.tag in self._queue or self._poller is call:
+            if (call.tag in self._calls or call.tag in self._queue or self._poller is call) and self.pid == os.getpid():
                 self._locked(self._leave, call)
 
     def close(self) -> None:
@@ -89,11 +119,19 @@ class Multiplexer:
             self._locked(self._close, None)
 
     def _locked(self, step: Callable[[T], None], argument: T) -> None:
-        handle = self._handle
+        handle, thread = self._handle, threading.get_ident()
+        # A thread that blocked on the lock would get it while it lacks the GIL. Then the next one would block too, and
+        # so on for as long as the load lasts.
+        while handle.busy and self._owner != thread:
+            time.sleep(LOCK_PAUSE_SECONDS)
         with self._lock:
             if handle.busy:
                 raise RuntimeError("reentrant call: a signal handler or finalizer has interrupted this client")
             try:
+                if self._owner != thread:
+                    if self._owner:  # Threads share this client.
+                        handle.keep_gil()
+                    self._owner = thread
                 handle.busy = True
                 if handle.interrupted and not handle.closed:
                     handle.drain(self._deliver)
