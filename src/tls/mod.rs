@@ -14,6 +14,7 @@
 
 #[cfg(feature = "server")]
 mod authority;
+mod client_provider;
 #[cfg(feature = "server")]
 mod node;
 mod record_boundary;
@@ -113,7 +114,7 @@ impl Connector {
     /// If there is no certificate, or one is damaged.
     pub fn new(text: &str) -> Result<Connector, TlsError> {
         let roots = roots(parse_certificates(text.as_bytes())?)?;
-        Ok(Connector::with(client_builder(roots).with_no_client_auth()))
+        Ok(Connector::with(client_builder(Arc::new(client_provider::client_provider()), roots).with_no_client_auth()))
     }
 
     fn with(mut config: ClientConfig) -> Connector {
@@ -161,12 +162,13 @@ impl fmt::Debug for Acceptor {
     }
 }
 
+#[cfg(feature = "server")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
-fn client_builder(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    ClientConfig::builder_with_provider(provider())
+fn client_builder(provider: Arc<CryptoProvider>, roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("aws-lc-rs has TLS 1.3")
         .with_root_certificates(roots)

@@ -56,7 +56,7 @@ impl NodeTls {
         Ok(NodeTls {
             client_acceptor: acceptor(WebPkiClientVerifier::no_client_auth(), certificates.clone()),
             peer_acceptor: acceptor(nodes_only.build().map_err(|error| failed(&error))?, only_own.clone()),
-            peer_connector: Connector::with(client_builder(roots).with_client_cert_resolver(only_own)),
+            peer_connector: Connector::with(client_builder(provider(), roots).with_client_cert_resolver(only_own)),
             certificates,
             fingerprints: trusted().map(Authority::fingerprint).collect(),
         })

@@ -6,6 +6,8 @@
 #include <poll.h>
 #include <pthread.h>
 #include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
 #include <sys/timerfd.h>
 #include <sys/wait.h>
 #include <time.h>
@@ -171,8 +173,44 @@ static void a_closed_client_leaves_no_descriptor(void) {
     CHECK(open_files() == before);
 }
 
+static bool counts_at_exit;
+
+static void *count_with_a_new_client(void *unused) {
+    dkc_client *client = open_client();
+    CALL(DKC_OK, dkc_increment(client, keys("a", NULL), NULL, 0));
+    dkc_close(client);
+    return unused;
+}
+
+/* If the library is linked statically, this runs after its destructors. */
+__attribute__((destructor(101))) static void count_at_exit(void) {
+    pthread_t thread;
+    if (!counts_at_exit) return;
+    CHECK(pthread_create(&thread, NULL, count_with_a_new_client, NULL) == 0 && pthread_join(thread, NULL) == 0);
+    _exit(0);
+}
+
+/* By then the TLS library's random number generator aborts any thread that uses it. So this also shows that no handshake
+ * takes the generator's locks, which a forked child could inherit. */
+static void a_thread_connects_while_the_program_exits(void) {
+    fflush(NULL);
+    const pid_t child = fork();
+    CHECK(child >= 0);
+    if (child == 0) {
+        alarm(300);
+        counts_at_exit = true;
+        exit(1);
+    }
+    int status;
+    CHECK(waitpid(child, &status, 0) == child && status == 0);
+    dkc_client *client = open_client();
+    CHECK(count_of(client, "a") == 1);
+    dkc_close(client);
+}
+
 void test_hosts(void) {
     RUN(forked_children_count_and_the_parent_goes_on);
+    RUN(a_thread_connects_while_the_program_exits);
     RUN(a_thread_that_waits_is_woken_for_the_requests_of_others);
     RUN(the_largest_batches_pass_through_an_event_loop);
     RUN(a_result_that_is_ready_is_announced_despite_other_calls);
