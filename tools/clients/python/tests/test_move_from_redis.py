@@ -547,7 +547,8 @@ def test_a_loss_that_nothing_reports_is_listed_and_not_copied(site: Site, loss: 
         site.old.set(key, count, pxat=TOMORROW)
     run(site.old, "MSET rising 1 credit:a 400 sinking -1")
     site.move("copy")
-    evict_keys_with_a_ttl(site)
+    if loss != "FLUSHALL":
+        evict_keys_with_a_ttl(site)
     run(site.old, f"{loss}; INCR fallen; DECR debt; MSET rising 2 credit:a 390 sinking -2")
     assert site.move("copy", 1).keys() == keys.keys()
     run(site.old, "INCRBY fallen 60")
