@@ -47,6 +47,12 @@ use crate::wire::frame::{Frame, FrameKind};
 /// A healed store with more waiting inputs takes half of them in a loop iteration, as a real one takes larger batches under
 /// load. A few at a time are too few for the controller of a large world with short polls: it would never catch up.
 const BACKLOG_MAX: usize = 64;
+/// A healed store that has had committed entries to apply for this long runs turn after turn. A server does that at once
+/// (`Core::has_work`), and applies the largest backlog that it admits in about a tenth of a second. With a tiny budget and
+/// random turns, a store applies ten entries per second, which the retries of a few clients outrun forever.
+const APPLYING_MICROS_MAX: u64 = 2_000_000;
+/// The most turns in such a row.
+const APPLYING_TURNS_MAX: usize = 1_000;
 
 /// A node with its disks, whether its process runs or not.
 pub(super) struct SimNode {
@@ -104,6 +110,8 @@ pub(super) struct SimCore {
     engine: Core,
     /// When its last turn began, by the clock of its process.
     last_turn: Micros,
+    /// When it last had no committed entries left to apply, by the same clock.
+    applied_at: Micros,
     pub(super) pings: Pings,
     pub(super) inbox: VecDeque<Event>,
     /// The files that its scrubber has listed and not read yet.
@@ -257,7 +265,16 @@ impl World {
         let (take, idle_steps) = (self.prng.below(8) as usize, 1 + self.prng.below(3));
         let waiting = self.core(site).map_or(0, |core| core.inbox.len());
         let take = if self.is_healed && waiting > BACKLOG_MAX { waiting / 2 } else { take };
-        self.turn_with(site, take, idle_steps)
+        self.turn_with(site, take, idle_steps)?;
+
+        let is_behind = |core: &mut SimCore| core.applied_at.plus(APPLYING_MICROS_MAX) < core.last_turn;
+        for _ in 0..APPLYING_TURNS_MAX {
+            if !(self.is_healed && self.is_awake(site) && self.core(site).is_some_and(is_behind)) {
+                break;
+            }
+            self.turn_with(site, 0, 1)?;
+        }
+        Ok(())
     }
 
     /// A loop iteration that takes this many inputs at most, and does this many pieces of background work.
@@ -276,7 +293,7 @@ impl World {
         let now = process.clocks.monotonic(now);
         let core = &mut process.stores[store];
         core.last_turn = now;
-        let SimCore { engine: core, inbox, pings, .. } = core;
+        let SimCore { engine: core, inbox, pings, applied_at, .. } = core;
         let mut pongs = Vec::new();
         let segment = core.store.segment();
         core.store.set_scrub_every(pass_micros);
@@ -320,6 +337,9 @@ impl World {
             return Err(format!("store {site} has exceeded its budget by more than a step: {:?}", core.store.budget()));
         }
         self.report.backlogs += u64::from(core.store.has_backlog());
+        if !core.store.has_backlog() {
+            *applied_at = now;
+        }
         let has_rotated = core.store.segment() > segment;
         pongs.into_iter().for_each(|(to, pong)| self.send_packet(self.location(site), to, pong));
         self.note_store_clock(site);
@@ -756,6 +776,7 @@ impl World {
             stores.push(SimCore {
                 engine,
                 last_turn: now,
+                applied_at: now,
                 pings: Pings::default(),
                 inbox: VecDeque::new(),
                 to_scrub: Vec::new(),
@@ -838,7 +859,9 @@ fn check_reuse_refused(number: RequestKey, reply: &Reply) -> Result<(), String> 
 
 #[cfg(test)]
 mod tests {
+    use crate::sim::workload::{ClientRequest, CountersAsked};
     use crate::sim::world::node::*;
+    use crate::types::update::Update;
 
     #[test]
     fn a_healed_store_keeps_up_with_many_inputs() {
@@ -852,5 +875,32 @@ mod tests {
             world.turn(0).expect("no check fails");
         }
         assert!(world.core(0).expect("it runs").inbox.len() <= BACKLOG_MAX);
+    }
+
+    #[test]
+    fn a_healed_store_with_a_tiny_budget_keeps_up_with_its_log() {
+        const STEP_MICROS: u64 = 100_000;
+        let fits = |world: &World| world.sites() == 1 && !world.is_slow() && world.shards().count() > 3;
+        let mut world = (0..).map(|seed| World::new(seed, Sabotage::None, None)).find(fits).expect("there is one");
+        world.is_healed = true;
+        world.nodes[0].disks[0].heal();
+        world.open(0).expect("the disk is empty");
+        world.fast_forward("the server does not start", |world| world.now > Micros(1_000_000)).expect("time passes");
+        world.core(0).expect("it runs").work_max = 4;
+
+        // Each step brings an entry for every shard, and a turn applies at most one.
+        let mut longest_micros = 0;
+        for _ in 0..60 {
+            let items = (0..20).map(|key| (vec![b'a' + key], 1)).collect();
+            let ask = ClientRequest::Increment { items, update: Update::Add, want_values: false };
+            world.ask(0, CountersAsked::default(), ask);
+            while world.deliver_frame_to(0) {}
+            while world.complete_disk_op(0) {}
+            world.turn(0).expect("no check fails");
+            let core = world.core(0).expect("it runs");
+            longest_micros = longest_micros.max(core.last_turn.0 - core.applied_at.0);
+            world.advance_clock(STEP_MICROS);
+        }
+        assert_eq!(longest_micros, APPLYING_MICROS_MAX);
     }
 }
