@@ -4,6 +4,10 @@ use super::Mutant;
 
 /// Each is named in the test that finds it.
 pub const PARTIAL_FAILURES: &[Mutant] = &[
+    Mutant {
+        name: "full-disks-wait-for-a-fit-successor",
+        what: "a store with a full disk keeps leading if its followers are sick or drained",
+    },
     Mutant { name: "refused-writes-keep-their-numbers", what: "servers keep all outcomes behind a refused write" },
     Mutant { name: "waiting-writes-share-the-session", what: "writes for a lost shard end unknown in large sessions" },
     Mutant { name: "held-up-sessions-filled", what: "a whole window of outcomes piles up behind a write in doubt" },

@@ -76,10 +76,8 @@ impl Store {
         }
         self.run_checks(position);
 
-        // A store with a full disk, or on a drained or sick node, hands over if a fit successor exists.
-        let followers = self.followers(&self.replicas[position]);
-        let should_not_lead = self.disk_health.was_full_lately(self.now) || !followers.is_fit(self.cluster.here);
-        if should_not_lead && followers.successor().is_some_and(|to| followers.is_fit_to_lead(to)) {
+        // A store with a full disk, or on a drained or sick node, hands over to any store that is better off.
+        if self.followers(&self.replicas[position]).has_fitter_successor() {
             self.transfer_to_successor(position);
         } else {
             self.step_membership(position);

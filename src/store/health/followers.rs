@@ -17,6 +17,16 @@ use crate::types::location::StoreLocation;
 /// A leader with stalled links steps down when it has committed nothing for this time.
 const STEP_DOWN_MICROS: u64 = 1_000_000;
 
+/// How well a store can lead, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Fitness {
+    /// It can log nothing, so its shards would take no writes.
+    DiskFull,
+    /// Its node is drained or sick, but works.
+    LastResort,
+    Fit,
+}
+
 /// The followers of one replica at one moment. A replica that does not lead has none.
 #[derive(Clone, Copy)]
 pub(in crate::store) struct Followers<'a> {
@@ -44,8 +54,7 @@ impl Followers<'_> {
         is_reachable && !peer.is_lost && peer.keeps_up
     }
 
-    /// The best successor of a leader here: a voter that has caught up and not diverged, if possible one that is fit to
-    /// lead.
+    /// The best successor of a leader here: the fittest voter that has caught up and not diverged.
     pub(crate) fn successor(&self) -> Option<ReplicaId> {
         let configuration = self.leader.group.current_configuration();
         let votes = |peer: &PeerView| configuration.member(peer.replica).is_some_and(|member| member.incoming);
@@ -54,18 +63,29 @@ impl Followers<'_> {
             .group
             .peers()
             .filter(|peer| votes(peer) && self.is_close(peer) && !self.leader.has_diverged(peer.replica));
-        able.max_by_key(|peer| (self.is_fit_to_lead(peer.replica), peer.matched, peer.replica)).map(|peer| peer.replica)
+        able.max_by_key(|peer| (self.fitness_of(peer.replica), peer.matched, peer.replica)).map(|peer| peer.replica)
     }
 
-    /// Whether a follower's disk has room, and its node is neither drained nor sick.
-    pub(crate) fn is_fit_to_lead(&self, follower: ReplicaId) -> bool {
-        self.leader.locate(follower).is_some_and(|at| self.is_fit(at))
+    /// Whether the successor is fitter than the leader.
+    pub(crate) fn has_fitter_successor(&self) -> bool {
+        let is_full = self.disks.was_full_lately(self.now);
+        let own = if is_full { Fitness::DiskFull } else { self.fitness(self.cluster.here) };
+        let to_beat = if mutant!("full-disks-wait-for-a-fit-successor") { own.max(Fitness::LastResort) } else { own };
+        own < Fitness::Fit && self.successor().is_some_and(|to| self.fitness_of(to) > Some(to_beat))
     }
 
-    pub(crate) fn is_fit(&self, store: StoreLocation) -> bool {
-        !self.disks.is_full_at(store)
-            && !self.cluster.is_drained(store.node)
-            && self.health.marks.of(self.now, store.node).is_none()
+    fn fitness_of(&self, follower: ReplicaId) -> Option<Fitness> {
+        self.leader.locate(follower).map(|at| self.fitness(at))
+    }
+
+    fn fitness(&self, store: StoreLocation) -> Fitness {
+        if self.disks.is_full_at(store) {
+            Fitness::DiskFull
+        } else if self.cluster.is_drained(store.node) || self.health.marks.of(self.now, store.node).is_some() {
+            Fitness::LastResort
+        } else {
+            Fitness::Fit
+        }
     }
 
     /// Whether stalled links keep the leader from committing, and the other voters can elect a leader among themselves.
@@ -95,7 +115,7 @@ impl Followers<'_> {
     /// restart.
     pub(crate) fn preferred_successor(&self, preferred: StoreLocation) -> Option<ReplicaId> {
         let Followers { now, leader, .. } = *self;
-        if preferred == self.cluster.here || !self.is_fit(preferred) {
+        if preferred == self.cluster.here || self.fitness(preferred) != Fitness::Fit {
             return None;
         }
         // Stalls come in bursts. A leader serves reads during a stall, but a transfer serves nothing until the disks go
@@ -141,6 +161,8 @@ impl Followers<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::health::Mark;
+    use crate::store::health::marks::Marks;
     use crate::store::tests::fixtures::{NOW, TestGroup, node_at, view_of};
 
     #[test]
@@ -155,6 +177,14 @@ mod tests {
             assert_eq!(
                 [full, fit].map(|node| followers.preferred_successor(node_at(node))),
                 [None, Some(ReplicaId(fit))]
+            );
+            let mark = Mark { node: node_at(fit).node, sickness: Sickness::Flapping, micros_left: 1 };
+            let mut health = NodeHealth::default();
+            health.marks = Marks::new(NOW, vec![mark]);
+            assert_eq!(
+                Followers { health: &health, ..followers }.successor(),
+                Some(ReplicaId(fit)),
+                "even if it is sick"
             );
             assert_eq!(Followers { now: NOW.plus(60_000_000), ..followers }.successor(), None);
             let stalled = Followers { disks: &DiskHealth::new(Micros(0)), ..followers };

@@ -1,6 +1,7 @@
 //! Leaders whose heartbeats arrive and whose entries do not, and nodes that are marked as sick.
 
 use super::store::{SHARD, increments};
+use crate::cluster::FoundingMap;
 use crate::cluster::health::{Mark, Sickness};
 use crate::sim::host::{ClusterHost, SentMessage, location};
 use crate::store::StoreConfig;
@@ -102,6 +103,31 @@ fn a_marked_node_leads_only_while_no_other_node_can() {
 
     cluster.run_until(|cluster| cluster.leader(SHARD) == Some(third));
     assert_eq!(count(&mut cluster), 2);
+}
+
+#[test]
+fn a_full_disk_hands_over_to_a_marked_node_but_a_marked_node_does_not() {
+    let check = || {
+        // There is no controller, which would lift the marks.
+        let map = FoundingMap::formatted(0, &[0, 1, 2].map(|site| (location(site).node, 1)), 1, 3);
+        let mut cluster = ClusterHost::of_stores(map, 3, FormatLevel::NEWEST, |config| config);
+        cluster.advance(6 * SECOND);
+        let leader = cluster.leader(SHARD).expect("a leader");
+        let mark = |site| Mark { node: location(site).node, sickness: Sickness::Flapping, micros_left: 60 * SECOND };
+        for host in &mut cluster.hosts {
+            host.store.health.marks = Marks::new(cluster.now, (0..3).map(mark).collect());
+        }
+        let run = |cluster: &mut ClusterHost, is_full: bool| {
+            cluster.hosts[leader].store.disk_health.observe(cluster.now, true, is_full);
+            cluster.advance(3 * SECOND);
+            cluster.leader(SHARD).expect("a leader")
+        };
+        assert_eq!(run(&mut cluster, false), leader);
+        assert_ne!(run(&mut cluster, true), leader);
+        assert_eq!(count(&mut cluster), 1);
+    };
+    check();
+    crate::mutant::assert_caught("full-disks-wait-for-a-fit-successor", check);
 }
 
 /// How long a failover takes that only one node can win, because the third node has missed an entry.
