@@ -6,6 +6,7 @@
 //! simulated world are too weak.
 
 mod buckets;
+mod clocks;
 mod compression;
 mod connections;
 mod events;
@@ -20,6 +21,7 @@ mod splits;
 mod turn;
 
 pub use buckets::{BUCKETS, BUCKETS_CAUGHT_BY_TESTS};
+pub use clocks::CLOCKS;
 pub use compression::COMPRESSION;
 pub use connections::CONNECTIONS;
 pub use events::EVENTS;
@@ -827,6 +829,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
         CORE_CAUGHT_BY_TESTS,
         SPLITS,
         BUDGET,
+        CLOCKS,
         COMPRESSION,
         CONNECTIONS,
         ID_BACKUPS,

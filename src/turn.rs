@@ -116,9 +116,12 @@ impl Core {
         // After a suspension, replies may be waiting in sockets, so requests get more time. Not twice in a row: if the
         // process is paused repeatedly, requests must time out.
         let before = std::mem::replace(&mut self.last_turn, now);
-        if before.plus(SUSPENDED_MICROS_MIN) < now && self.timeouts_extended_until <= before {
-            self.timeouts_extended_until = now.plus(SUSPENDED_MICROS_MIN);
-            self.gateway.extend_timeouts(self.timeouts_extended_until);
+        if before.plus(SUSPENDED_MICROS_MIN) < now {
+            self.store.note_gap(now);
+            if self.timeouts_extended_until <= before {
+                self.timeouts_extended_until = now.plus(SUSPENDED_MICROS_MIN);
+                self.gateway.extend_timeouts(self.timeouts_extended_until);
+            }
         }
 
         if let Some(wall_clock) = wall_clock {

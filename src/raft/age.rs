@@ -32,6 +32,8 @@ pub(super) struct Age {
     question: Option<(ReadNumber, Micros)>,
     /// When to ask for a read index instead.
     fallback_at: Micros,
+    /// Earlier times are from before a step of the clock, so they measure nothing.
+    valid_from: Micros,
 }
 
 /// A leader's running check that it still leads.
@@ -64,6 +66,9 @@ impl Age {
 
     /// Notes that at the time `at` nothing after `index` was committed.
     fn learn(&mut self, applied: Index, index: Index, at: Micros) {
+        if at < self.valid_from {
+            return;
+        }
         self.at = self.at(applied);
         // Under load the newest index is never applied yet. So an earlier one is kept until it is applied.
         if self.next.is_none_or(|(waited_for, _)| waited_for <= applied) {
@@ -77,6 +82,11 @@ impl Age {
         Age { at, ..Age::default() }
     }
 
+    /// Forgets all that is known.
+    pub(super) fn reset(&mut self) {
+        *self = Age { valid_from: self.valid_from, ..Age::default() };
+    }
+
     /// Forgets the open question, which was for another leader.
     pub(super) fn reset_question(&mut self) {
         self.question = None;
@@ -85,13 +95,20 @@ impl Age {
 
 impl Group {
     /// When the state of this replica last included everything that was committed. It may lack later entries. `None` if
-    /// that is not known: the process has just started, or a checkpoint has arrived in the meantime.
+    /// that is not known: the process has just started, its clock has stepped, or a checkpoint has arrived in the
+    /// meantime.
     #[must_use]
     pub fn caught_up_at(&self, now: Micros) -> Option<Micros> {
         if self.sole_voter_read_index().is_some() {
             return Some(now);
         }
         if self.applied >= self.consistent_from { self.age.at(self.applied) } else { None }
+    }
+
+    /// The monotonic clock may have stood still at `last_seen`. The age is unknown until a round trip that begins later
+    /// has ended: questions, leadership checks and requests for a read index that are under way do not count.
+    pub fn forget_age(&mut self, last_seen: Micros) {
+        self.age = Age { valid_from: last_seen.plus(1), ..Age::default() };
     }
 
     /// A sole voter asks nobody what is committed. It notes that before each commit, so its state has an age also while
@@ -177,5 +194,15 @@ mod tests {
         assert_eq!((age.at(Index(6)), age.at(Index(9))), (Some(Micros(100)), Some(Micros(300))));
         age.learn(Index(9), Index(9), Micros(50));
         assert_eq!(age.at(Index(9)), Some(Micros(300)), "late news take nothing back");
+    }
+
+    #[test]
+    fn a_round_trip_that_began_before_a_step_of_the_clock_gives_no_age() {
+        let mut age = Age { valid_from: Micros(100), ..Age::default() };
+        age.reset();
+        age.learn(Index(5), Index(5), Micros(99));
+        assert_eq!(age.at(Index(5)), None);
+        age.learn(Index(5), Index(5), Micros(100));
+        assert_eq!(age.at(Index(5)), Some(Micros(100)));
     }
 }

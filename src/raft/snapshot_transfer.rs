@@ -29,7 +29,6 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use super::age::Age;
 use super::configuration::{Configuration, ConfigurationHistory};
 use super::progress::Flow;
 use super::window::DeliveryRate;
@@ -400,7 +399,7 @@ impl Group {
             return self.send_after(leader, Message::Appended { matched: self.commit }, effects);
         }
 
-        self.age = Age::default();
+        self.age.reset();
         if self.receiving.as_ref().is_none_or(|receiving| receiving.chunk.checkpoint != chunk.checkpoint) {
             let head = Chunk { bytes: Bytes::default(), ..chunk.clone() };
             self.receiving = Some(CheckpointReceiver { chunk: head, stored: 0, storing: 0, buffered: VecDeque::new() });

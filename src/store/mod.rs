@@ -606,7 +606,15 @@ impl Store {
 
     /// Sets the clock of this node. It may jump.
     pub fn set_wall_clock(&mut self, own: WallClock) {
-        self.clock.set_own(self.now, &self.cluster, own);
+        // After a step, the machine may have been suspended while the monotonic clock stood still.
+        if self.clock.set_own(self.now, &self.cluster, own) && !mutant!("ages-outlast-a-clock-step") {
+            self.replicas.iter_mut().for_each(|replica| replica.group.forget_age(self.now));
+        }
+    }
+
+    /// No turn has run for longer than a store ever sleeps.
+    pub(crate) fn note_gap(&mut self, now: Micros) {
+        self.clock.note_gap(now);
     }
 
     /// The cluster's clock. `None` while this store does not know it.

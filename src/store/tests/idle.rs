@@ -199,6 +199,26 @@ fn a_restarted_follower_changes_no_leader() {
 }
 
 #[test]
+fn after_a_step_of_the_clock_the_age_of_a_local_read_is_unknown_until_a_round_trip() {
+    let check = || {
+        for is_leader in [false, true] {
+            let mut cluster = ClusterHost::at_rest(FormatLevel::NEWEST, 3);
+            let site = if is_leader { cluster.leadership().0 } else { cluster.follower() };
+            let step = |cluster: &mut ClusterHost, micros| {
+                cluster.hosts[site].own_clock = Some(WallClock::showing(Micros(0), 1_800_000_000 * SECOND + micros));
+                cluster.read(site, ReadConsistency::Local)
+            };
+            assert!(step(&mut cluster, 50 * MILLI) < 3 * SECOND, "NTP may slew the clock");
+            assert_eq!(step(&mut cluster, 3_600 * SECOND), u64::MAX);
+            cluster.advance(SECOND);
+            assert!(cluster.read(site, ReadConsistency::Local) < SECOND);
+        }
+    };
+    check();
+    mutant::assert_caught("ages-outlast-a-clock-step", check);
+}
+
+#[test]
 fn a_request_wakes_a_group_and_changes_no_leader() {
     let mut cluster = ClusterHost::idle_with_short_timeouts();
     let (before, follower) = (cluster.leadership(), cluster.follower());

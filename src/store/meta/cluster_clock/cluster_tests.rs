@@ -204,6 +204,28 @@ fn a_node_that_starts_does_not_take_the_time_of_a_paused_node() {
 }
 
 #[test]
+fn a_node_that_starts_gets_the_time_from_any_node_but_one_whose_clocks_have_jumped() {
+    let check = || {
+        for (seconds, taken) in [(0, Some(0)), (3_600, None)] {
+            let (mut cluster, [controller, jumped, starting]) = start();
+            cluster.lose(move |sent| {
+                sent.from == controller && matches!(sent.message, PeerMessage::Control(ControlMessage::ClockReply(_)))
+            });
+            cluster.hosts[jumped].clock_shift_micros = seconds * SECOND as i64;
+            cluster.advance(SECOND / 2);
+            cluster.restart(starting);
+            cluster.advance(SECOND / 2);
+            assert_eq!(cluster.leader(ShardId::META), Some(controller));
+            assert_eq!([jumped, starting].map(|site| error(&cluster, site)), [Some(seconds), taken]);
+            cluster.heal();
+            cluster.run_until(|cluster| [jumped, starting].map(|site| error(cluster, site)) == [Some(0); 2]);
+        }
+    };
+    check();
+    assert_caught("time-shared-after-a-gap", check);
+}
+
+#[test]
 fn a_majority_of_wall_clocks_is_followed_with_or_without_the_controller() {
     for (seconds_ahead, first) in [(3_600, 0), (3_600, 1), (-3_600, 0), (-3_600, 1)] {
         let (mut cluster, sites) = start();

@@ -1,14 +1,15 @@
-//! Whether the controller may pass its time on to other stores.
+//! Whether a store may pass its time on to other stores.
 //!
 //! A paused virtual machine can stop its monotonic clock together with its wall clock, and a faulty clock source makes
 //! both jump. The node then sees no step, and its samples of other clocks are off by the same amount. So the controller
 //! withholds its time until it has new samples whenever that may have happened:
 //!
-//! - in a new term, after a step of its own clock, and after it has not run for so long that its samples have expired;
+//! - in a new term, after a step of its own clock, and after a gap between two turns, which is how a jump looks;
 //! - when a request is *out of step*. Each request carries the sender's monotonic time, so two requests from one store
 //!   show whether the two monotonic clocks have kept pace. This covers a pause or a jump without an election.
 //!
-//! Meanwhile the other stores keep running on the time that they have.
+//! Meanwhile the other stores keep running on the time that they have. A store that is not the controller, or no longer,
+//! withholds a time that is in doubt until the controller has confirmed it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,6 +75,16 @@ impl Confirmation {
         self.began = now;
     }
 
+    /// Whether the reply to a request that was `sent` at this time can confirm anything.
+    pub(super) fn is_fresh(&self, sent: Micros) -> bool {
+        sent >= self.began
+    }
+
+    /// Whether a store has asked this controller for the time before.
+    pub(super) fn knows(&self, store: StoreLocation) -> bool {
+        self.requests.contains_key(&store)
+    }
+
     /// Whether a request is in step with the previous one from its store. `None` if there was none.
     pub(super) fn is_in_step(&self, now: Micros, from: StoreLocation, probe: ClockProbe) -> Option<bool> {
         let (previous, arrived) = self.requests.get(&from).filter(|(previous, _)| previous.epoch == probe.epoch)?;
@@ -103,7 +114,7 @@ impl Confirmation {
         samples: &[Sample],
         voters: usize,
     ) -> BTreeSet<StoreLocation> {
-        let fresh = || samples.iter().filter(|sample| sample.sent >= self.began);
+        let fresh = || samples.iter().filter(|sample| self.is_fresh(sample.sent));
         let bounds: Vec<ClockBounds> = fresh().map(|sample| sample.bounds).collect();
         let median = ClockBounds::of_median(&bounds, voters);
         let is_plausible =

@@ -16,8 +16,8 @@
 //!   the clock runs on unchanged (holdover).
 //! - **A step needs a majority at one moment.** Otherwise the old sample of a clock that was corrected, and the new
 //!   sample of another wrong clock, would outvote the right clocks.
-//! - **The controller withholds a time that is in doubt**, because its own machine may have been paused
-//!   (`confirmation.rs`).
+//! - **A store withholds a time that is in doubt**, because its machine may have been paused, or both its clocks may
+//!   have jumped (`confirmation.rs`).
 //! - **A store starts without a time.** It takes its first time from any store that has one, or from narrow bounds of
 //!   the median. It prefers a time that agrees with its own clock. Until then, requests that need the time wait
 //!   (`gateway/in_flight/parked.rs`). Only a single server trusts its own clock.
@@ -181,13 +181,13 @@ impl ClusterClock {
         ClusterTime { now, cluster, clock: self }
     }
 
-    /// Sets the clock of this node. It may jump.
-    pub(crate) fn set_own(&mut self, now: Micros, cluster: &ClusterView, own: WallClock) {
+    /// Sets the clock of this node. It may jump. Returns whether it has stepped.
+    pub(crate) fn set_own(&mut self, now: Micros, cluster: &ClusterView, own: WallClock) -> bool {
         let before = self.own.replace(own);
         self.has_jumped |=
             before.is_some_and(|before| own.micros_ahead_of(before).unsigned_abs() > CLOCK_SKEW_MICROS_MAX);
-        let has_stepped = |before| own.micros_ahead_of(before).unsigned_abs() > OWN_STEP_MICROS_MIN;
-        if before.is_none_or(|before| has_stepped(before) && !mutant!("suspension-not-noticed")) {
+        let has_stepped = before.is_some_and(|before| own.micros_ahead_of(before).unsigned_abs() > OWN_STEP_MICROS_MIN);
+        if before.is_none() || (has_stepped && !mutant!("suspension-not-noticed")) {
             self.epoch = mix(self.epoch ^ own.unix_micros(now)) ^ now.0;
             self.state = Synchronization::Searching(Search::default());
             self.samples.clear();
@@ -199,6 +199,15 @@ impl ClusterClock {
             // Nodes have joined. Nothing would correct this clock until the level rises, and then it would be passed
             // on.
             self.state = Synchronization::Searching(Search::default());
+        }
+        has_stepped
+    }
+
+    /// The monotonic clock has moved on without any turn: the process was stalled, or both clocks have jumped. The
+    /// store keeps using its time, because most stalls are harmless, but passes it on only once it is confirmed.
+    pub(crate) fn note_gap(&mut self, now: Micros) {
+        if !mutant!("time-shared-after-a-gap") {
+            self.confirmation.begin_round(now);
         }
     }
 
@@ -346,8 +355,10 @@ impl ClusterClock {
             self.confirmation.is_trusted()
         } else {
             // A controller that resumes after a pause may send a poll, and step down before the requests arrive.
-            let is_unconfirmed = self.recent_term(now, cluster).is_some() && !self.confirmation.is_trusted();
-            let is_in_doubt = is_unconfirmed || self.confirmation.is_in_step(now, from, probe) == Some(false);
+            let is_former_controller = self.recent_term(now, cluster).is_some();
+            let is_in_doubt = !self.confirmation.is_trusted()
+                || self.confirmation.is_in_step(now, from, probe) == Some(false)
+                || (is_former_controller && !self.confirmation.knows(from) && !mutant!("unknown-askers-are-in-step"));
             !is_in_doubt || cluster.controller.is_some_and(|(_, at)| at == from)
         };
 
@@ -396,9 +407,12 @@ impl ClusterClock {
         };
         if let Some(time) = offered.filter(is_accepted) {
             self.correct(time, reading.held_micros);
-            if is_from_controller {
-                // That ends any doubts from this store's own term as the controller.
+            // A first time ends all doubts, and so does the controller's reply to a request that was sent after they
+            // arose.
+            let is_first = was_searching && meta.is_none() && self.synchronized().is_some();
+            if is_first || (is_from_controller && self.confirmation.is_fresh(sent)) {
                 self.confirmation = Confirmation::default();
+                self.led = None;
             }
         }
 

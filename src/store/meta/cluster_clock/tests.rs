@@ -233,13 +233,59 @@ fn a_former_controller_withholds_its_time_from_a_store_whose_clock_ran_on() {
     });
     assert_eq!(shared, [true, true, false]);
 
-    // After a jump it polls, and steps down before any store has asked. Much later, no store follows it any more.
+    // After a jump it polls, and steps down before any store has asked. Time alone confirms nothing.
     clock.sample(NOW.plus(HOUR), &cluster, meta, true);
-    let shared = [HOUR, 2 * HOUR].map(|micros| {
-        let reply = clock.reply(NOW.plus(micros), &cluster, None, asker, ClockProbe { epoch: 7, sent: 0 }).pop();
-        matches!(reply, Some((_, ControlMessage::ClockReply(reading))) if reading.is_synchronized)
-    });
-    assert_eq!(shared, [false, true]);
+    assert_eq!([HOUR, 2 * HOUR].map(|micros| shares_time(&mut clock, &cluster, micros)), [false, false]);
+}
+
+/// Whether a store that is not the controller gives its time to node 3, this long after [`NOW`].
+fn shares_time(clock: &mut ClusterClock, cluster: &ClusterView, micros: u64) -> bool {
+    let asker = StoreLocation { node: NodeId(3), ..CONTROLLER };
+    let reply = clock.reply(NOW.plus(micros), cluster, None, asker, ClockProbe { epoch: 7, sent: 0 }).pop();
+    matches!(reply, Some((_, ControlMessage::ClockReply(reading))) if reading.is_synchronized)
+}
+
+/// A controller with a confirmed time, which no store has asked yet.
+fn new_controller(cluster: &ClusterView) -> ClusterClock {
+    let (mut clock, meta) = (clock_of(cluster, BOOT / SECOND), MetaLeader { term: Term(4), state: &cluster.state });
+    let probe = ClockProbe { epoch: clock.epoch, sent: NOW.0 };
+    let reading = ClockReading { probe, own: BOOT, is_synchronized: false, cluster: 0, held_micros: 0 };
+    clock.take_reply(NOW, cluster, Some(meta), CONTROLLER, reading);
+    clock
+}
+
+#[test]
+fn a_controller_that_steps_down_in_a_jump_shares_no_time_until_its_successor_confirms_it() {
+    let check = || {
+        let mut cluster = view_of(3);
+        let mut clock = new_controller(&cluster);
+        clock.note_gap(NOW.plus(HOUR));
+        assert!(!shares_time(&mut clock, &cluster, HOUR));
+
+        // The reply to a request from before the jump fits the wrong time too.
+        cluster.controller = Some((Term(5), CONTROLLER));
+        let shared = [NOW, NOW.plus(HOUR)].map(|sent| {
+            let probe = ClockProbe { epoch: clock.epoch, sent: sent.0 };
+            let reading = ClockReading { probe, own: BOOT, is_synchronized: true, cluster: BOOT, held_micros: 0 };
+            clock.take_reply(NOW.plus(HOUR), &cluster, None, CONTROLLER, reading);
+            shares_time(&mut clock, &cluster, HOUR)
+        });
+        assert_eq!(shared, [false, true]);
+        assert_eq!(clock.synchronized(), Some(WallClock::showing(NOW.plus(HOUR), BOOT)));
+    };
+    check();
+    crate::mutant::assert_caught("time-shared-after-a-gap", check);
+}
+
+#[test]
+fn a_former_controller_cannot_rule_out_a_pause_for_a_store_that_has_not_asked_before() {
+    let check = || {
+        let cluster = view_of(3);
+        let mut clock = new_controller(&cluster);
+        assert_eq!([0, 60 * SECOND].map(|micros| shares_time(&mut clock, &cluster, micros)), [false, true]);
+    };
+    check();
+    crate::mutant::assert_caught("unknown-askers-are-in-step", check);
 }
 
 #[test]
