@@ -71,6 +71,7 @@ pub use crate::types::load::{Load, RefusalReason, UserLoad};
 pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Scope};
 pub use crate::types::quota::{Quota, QuotaChange, QuotaList, QuotaPattern, QuotaSize, QuotaUse};
 pub use crate::types::throttle::{Throttle, ThrottleError};
+pub use crate::wire::calls::AcceptTime;
 pub use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 pub use crate::wire::calls::hot_keys::{HotKey, HotKeyList, SampleKeys};
 pub use crate::wire::calls::local_state::{LocalState, ReadLocalState};

@@ -8,6 +8,7 @@
 //! them. Setting a deadline lowers both. A search visits only blocks whose bounds are reached, and makes these bounds
 //! exact. They include the due keys, because the entry that is to delete them may be lost. So a page or block whose
 //! bound is in the future has no due key. Bounds differ between replicas. They only save work, and decide no outcome.
+//! A key that is held back counts at its release time ([`super::held`]).
 //!
 //! A separate index of deadlines would not match the pages of a fuzzy checkpoint.
 
@@ -18,6 +19,7 @@ use super::arena::{Arena, TableEntry};
 use super::table::{EntryRef, Lookups};
 use super::{Counters, EntryState, Increment, PageCursor};
 use crate::mutant::mutant;
+use crate::types::holds::Holds;
 use crate::types::ids::{KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::operation::KeyState;
@@ -50,13 +52,14 @@ impl BlockDeadlines {
     }
 
     /// Appends the due keys, and makes the bounds up to `now` exact. Returns how many keys it has visited.
-    pub(super) fn visit(&mut self, arena: &Arena, now: UnixMillis, due: &mut PackedKeys) -> usize {
+    pub(super) fn visit(&mut self, arena: &Arena, now: UnixMillis, holds: &Holds, due: &mut PackedKeys) -> usize {
         let mut visited = 0;
         for (block, bound) in self.bounds.iter_mut().enumerate().filter(|(_, bound)| **bound <= now) {
             *bound = NEVER;
             for entry in arena.offsets_in(block).map(|offset| arena.entry(offset)) {
                 visited += 1;
                 let Some(deadline) = entry.deadline else { continue };
+                let deadline = holds.release_time(deadline);
                 if deadline <= now {
                     entry.key.with(|key| due.push(key));
                 }
@@ -66,6 +69,11 @@ impl BlockDeadlines {
             }
         }
         visited
+    }
+
+    /// Makes the next search visit every block.
+    pub(super) fn lower_all(&mut self) {
+        self.bounds.fill(UnixMillis(0));
     }
 
     /// Forgets all bounds. Keeps the memory, because a page's only deadline may be replaced by every write.
@@ -260,7 +268,9 @@ impl Counters {
 
     #[inline(never)]
     fn look_for_due(&mut self, batch: &[Increment<'_>]) {
-        if !self.entry_millis.is_some_and(|now| self.may_have_due(now)) {
+        // The bounds do not show held keys, but an entry deletes them like any due key.
+        let has_held = self.table.held.is_some() && !mutant!("held-keys-are-incremented");
+        if !self.entry_millis.is_some_and(|now| has_held || self.may_have_due(now)) {
             return;
         }
         self.table.charge(batch.len());
@@ -296,15 +306,18 @@ impl Counters {
         self.table.deadlines().bounds.first_key_value().map(|(bound, _)| *bound)
     }
 
-    /// Whether a key may be due. If none is, [`Counters::find_due`] makes this false by going through all pages.
+    /// Whether a key that is not held back may be due. If none is, [`Counters::find_due`] makes this false by going through all pages.
     #[must_use]
     pub fn may_have_due(&self, now: UnixMillis) -> bool {
-        self.earliest_deadline().is_some_and(|earliest| earliest <= now)
+        self.earliest_deadline().is_some_and(|earliest| earliest <= now || self.table.needs_survey())
     }
 
     /// One slice of a search for due keys. It skips pages and blocks by their bounds, visits about as many keys as a
     /// page has, and appends the due keys. No replicated state changes.
     pub fn find_due(&mut self, now: UnixMillis, from: PageCursor, keys: &mut PackedKeys) -> DueSearch {
+        if let Some(visited) = self.continue_survey() {
+            return DueSearch { visited, next: Some(from) };
+        }
         let mut next = if self.may_have_due(now) { Some(from.0) } else { None };
         let mut visited = 0;
         for _ in 0..SEARCH_PAGES_MAX {

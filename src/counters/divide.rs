@@ -12,7 +12,9 @@
 //!
 //! The result depends only on the replicated state, so all replicas get the same children.
 
+use super::held::Held;
 use super::{Counters, CountersConfig, candidates_per_large_table, candidates_per_shard, trending};
+use crate::types::holds::Holds;
 use crate::types::ids::{HashRange, KeyHash};
 
 impl CountersConfig {
@@ -58,7 +60,10 @@ impl Counters {
     pub fn divide(mut self, children: &[CountersConfig; 2]) -> [Counters; 2] {
         debug_assert!(self.trending_at_end.is_none(), "the replay over a checkpoint has ended");
         self.trending.prepare_division(&self.table);
-        let tables = self.table.divide(children);
+        let was_held = self.table.held.is_some();
+        let mut tables = self.table.divide(children);
+        // The pages and the candidates are as the parent's holds have left them.
+        tables.iter_mut().for_each(|table| table.held = was_held.then(|| Held::new(Holds::default())));
         let [lower, upper] = self.trending.divide(children, tables[1].totals().sum);
         let child = |table, trending, config| Counters {
             table,

@@ -63,6 +63,7 @@ mod divide;
 mod entry_state;
 pub mod event_ids;
 mod hashing;
+mod held;
 mod index_memory;
 mod long_keys;
 mod page;
@@ -573,19 +574,20 @@ impl Counters {
     /// The `k` highest counts, exact; fewer if there are fewer keys. The caller must limit `k`. If the candidate set
     /// cannot certify that many, this scans the whole table first.
     pub fn top(&mut self, k: usize) -> Top {
+        while self.continue_survey().is_some() {}
         self.candidates.top(&mut self.table, k)
     }
 
     /// One step of [`Counters::top`]. `None` if the read needs more steps. A step visits one page, or looks up a few
     /// thousand candidates besides the `k` that it returns.
     pub fn top_step(&mut self, k: usize) -> Option<Top> {
-        self.candidates.top_step(&mut self.table, k)
+        if self.continue_survey().is_some() { None } else { self.candidates.top_step(&mut self.table, k) }
     }
 
     /// Like [`Counters::top_step`], but never scans the table. If the candidate set cannot certify that many keys, a
     /// table scan is under way afterwards, and [`Counters::run_maintenance_slice`] continues it.
     pub fn try_top(&mut self, k: usize) -> Option<Top> {
-        self.candidates.try_top(&self.table, k)
+        if self.continue_survey().is_some() { None } else { self.candidates.try_top(&self.table, k) }
     }
 
     /// The keys whose counts rose most in a window that ends now, at most `k`. It begins with a minute, or, if more
@@ -675,7 +677,7 @@ impl Counters {
     /// scans.
     pub fn begin_scan(&mut self, id: u64) {
         debug_assert!(self.scans.iter().all(|scan| scan.id != id), "scan ids are unique");
-        self.scans.push(Scan::begin(id));
+        self.scans.push(Scan::begin(id).hiding(self.table.hidden_until()));
     }
 
     /// Appends the keys of the scan's next page, with their counts as of the beginning of the scan. A scan that is not
@@ -768,6 +770,8 @@ impl Counters {
     /// Checks the invariants of the table and the candidate set, and panics if one is violated. Visits all keys.
     pub fn invariants(&self) {
         self.table.invariants();
-        self.candidates.invariants(&self.table);
+        if !self.table.needs_survey() {
+            self.candidates.invariants(&self.table);
+        }
     }
 }

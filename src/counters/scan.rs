@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 use super::compression::KEY_BUFFER;
 use super::table::{Cursor, Table};
 use crate::mutant::mutant;
+use crate::types::ids::UnixMillis;
 use crate::types::limits::{KEY_BYTES_MAX, SCAN_CHANGES_BYTES_MAX};
 use crate::types::operation::KeyState;
 
@@ -52,6 +53,8 @@ pub(super) struct Scan {
     deleted: BTreeMap<(Cursor, Box<[u8]>), KeyState>,
     bytes: usize,
     bytes_max: usize,
+    /// Keys with a deadline up to this time were hidden when it began ([`super::held`]).
+    hidden_until: Option<UnixMillis>,
 }
 
 impl Scan {
@@ -59,7 +62,12 @@ impl Scan {
     pub(super) fn begin(id: u64) -> Scan {
         let cursor = Some(Cursor::START);
         let bytes_max = SCAN_CHANGES_BYTES_MAX;
-        Scan { id, cursor, before: BTreeMap::new(), deleted: BTreeMap::new(), bytes: 0, bytes_max }
+        Scan { id, cursor, before: BTreeMap::new(), deleted: BTreeMap::new(), bytes: 0, bytes_max, hidden_until: None }
+    }
+
+    /// The same scan, without the keys whose deadlines are not after this time.
+    pub(super) fn hiding(self, hidden_until: Option<UnixMillis>) -> Scan {
+        Scan { hidden_until, ..self }
     }
 
     #[cfg(test)]
@@ -122,6 +130,13 @@ impl Scan {
         if self.is_lost() {
             return ScanProgress::Lost;
         }
+
+        let hidden_until = self.hidden_until;
+        let mut each = |key: &[u8], state: KeyState| {
+            if !hidden_until.is_some_and(|until| state.is_due(until)) {
+                each(key, state);
+            }
+        };
 
         // Each key is returned with the state that it had when the scan began. A key that is newer is left out.
         let page = table.page_at(cursor);

@@ -54,10 +54,12 @@ use super::arena::{AddResult, TableEntry};
 use super::compression::{Compression, Compressor, KeyRef};
 use super::deadlines::{PageDeadlines, TableDeadlines};
 use super::hashing::{Hashing, index_hash};
+use super::held::Held;
 use super::page::{NearlyFull, Page, TableContext, end};
 use super::pool::Pool;
 use super::work::{INSERT_WORK, Meter};
 use crate::counters::EntryState;
+use crate::types::holds::Holds;
 use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::DIRECTORY_DEPTH_SLACK;
@@ -259,6 +261,8 @@ pub(super) struct Table {
     /// The log index of the entry that is being applied.
     applying: Index,
     upkeep: Upkeep,
+    /// Set while expired keys are held back.
+    pub(super) held: Option<Box<Held>>,
 }
 
 impl Table {
@@ -283,6 +287,7 @@ impl Table {
             layout_version: 0,
             applying: Index(0),
             upkeep: Upkeep::default(),
+            held: None,
         }
     }
 
@@ -646,6 +651,9 @@ impl Table {
     pub(super) fn remove(&mut self, entry_ref: EntryRef, hash: KeyHash, key: &[u8]) {
         let (number, index_hash) = self.locate(hash, || self.shared.hashing.secret_hash(key));
         debug_assert_eq!(number, entry_ref.page, "the place is that of the key");
+        if self.held.is_some() {
+            self.note_deleted_if_hidden(entry_ref, hash, key);
+        }
         self.totals.keys -= 1;
         self.totals.sum -= i128::from(self.entry(entry_ref).count);
         self.change_page(number, |page, _| page.remove(index_hash, entry_ref.offset, key));
@@ -682,7 +690,18 @@ impl Table {
 
     /// Appends the due keys of the page at a cursor, raises its bound, and returns how many keys it has visited.
     pub(super) fn visit_deadlines(&mut self, cursor: Cursor, now: UnixMillis, due: &mut PackedKeys) -> usize {
-        self.change_page(self.page_number(cursor), |page, _| page.visit_deadlines(now, due))
+        let holds = self.holds();
+        self.change_page(self.page_number(cursor), |page, _| page.visit_deadlines(now, &holds, due))
+    }
+
+    /// Makes the bounds of the page at a cursor exact, after the holds have changed.
+    pub(super) fn renew_deadline_bounds(&mut self, cursor: Cursor) {
+        let holds = self.holds();
+        self.change_page(self.page_number(cursor), |page, _| page.renew_deadline_bounds(&holds));
+    }
+
+    fn holds(&self) -> Holds {
+        self.held.as_ref().map(|held| held.holds.clone()).unwrap_or_default()
     }
 
     /// Makes room in a page, by repacking or splitting it.
@@ -798,7 +817,7 @@ impl Table {
         let mut cursor = Some(Cursor::START);
         while let Some(start) = cursor {
             let page = self.page_at(start);
-            page.invariants(&self.shared);
+            page.invariants(&self.shared, Some(&self.holds()).filter(|_| !self.needs_survey()));
             assert_eq!(self.start_of(page), start, "pages tile the positions");
             let directory =
                 page.subtable().map_or(&self.directory, |subtable| &self.subtables[subtable as usize].directory);

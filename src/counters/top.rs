@@ -18,7 +18,7 @@
 //! - `heads`: caches of the best members, for reads of different sizes. Each has a boundary of its own.
 //! - `last_answer`: a cache of the last answer.
 //!
-//! **Invariants.**
+//! **Invariants.** They do not concern hidden keys ([`super::held`]).
 //! - A: every non-member is below `certification`.
 //! - B: every non-member is below `admission`. During a rebuild this holds only for keys before its cursor.
 //! - C: `admission` ≤ `certification`, and they are equal unless a rebuild is running. A rebuild runs only if
@@ -488,9 +488,10 @@ impl CandidateSet {
     /// certify the keys. Then a rebuild that is to find them is running.
     pub(super) fn try_top(&mut self, table: &Table, k: usize) -> Option<Top> {
         table.charge(1);
-        let k = usize::try_from(table.len()).map_or(k, |len| k.min(len));
+        let len = table.visible_totals().keys;
+        let k = usize::try_from(len).map_or(k, |len| k.min(len));
         if k == 0 {
-            return Some(Top { exhausted: table.len() == 0, ..Top::default() });
+            return Some(Top { exhausted: len == 0, ..Top::default() });
         }
 
         let step = self.read(table, k);
@@ -514,7 +515,7 @@ impl CandidateSet {
         if let Some(CachedAnswer { top, .. }) = self.last_answer.as_ref().filter(|last| last.top.counts.len() == k) {
             table.charge(k / VISITED_KEYS_PER_WORK);
             // New keys may have been created since.
-            return ReadStep::Answered(Top { exhausted: k as u64 == table.len(), ..top.clone() });
+            return ReadStep::Answered(Top { exhausted: k as u64 == table.visible_totals().keys, ..top.clone() });
         }
         if k >= self.uncertified_k || k > self.members.len() {
             return ReadStep::Uncertified;
@@ -634,7 +635,9 @@ impl CandidateSet {
         let mut buffer = KEY_BUFFER;
         let mut decoded = 0;
         let found: Vec<EntryRef> = visited
-            .filter(|(_, entry)| entry.count >= self.admission.count && !entry.member)
+            .filter(|(_, entry)| {
+                entry.count >= self.admission.count && !entry.member && !table.is_hidden(entry.deadline)
+            })
             .inspect(|_| decoded += 1)
             .filter(|(_, entry)| !self.admission.is_above_plain(entry.count, entry.key.decode(&mut buffer)))
             .map(|(entry_ref, _)| entry_ref)
@@ -728,7 +731,11 @@ impl CandidateSet {
         let mut cursor = Some(Cursor::START);
         while let Some(start) = cursor {
             let visited = self.rebuild.is_none_or(|cursor| start < cursor);
-            for (entry_ref, TableEntry { count, key, member, .. }) in table.entries_at(start) {
+            for (entry_ref, TableEntry { count, key, member, deadline, .. }) in table.entries_at(start) {
+                if table.is_hidden(deadline) {
+                    assert!(!member, "a hidden key is no member");
+                    continue;
+                }
                 let below_certification = self.certification.is_above(count, key);
                 best.extend(last.iter().filter(|last| !last.is_above(count, key)).map(|_| (Reverse(count), key)));
                 if member {

@@ -10,4 +10,12 @@ pub const CLOCKS: &[Mutant] = &[
         what: "a former controller that was paused gives its time to a store that has not asked before",
     },
     Mutant { name: "ages-outlast-a-clock-step", what: "the age of a local read omits a suspension of its machine" },
+    Mutant { name: "keys-not-held", what: "a single server deletes the keys that a jump of its clock has made expire" },
+    Mutant { name: "ids-not-held", what: "the same for event ids" },
+    Mutant { name: "periods-not-held", what: "the same for periods" },
+    Mutant { name: "jumps-forgotten-at-a-restart", what: "a single server trusts the clock that it starts with" },
+    Mutant { name: "gets-delete-held-keys", what: "a get waits for the deletion of a key that is held back" },
+    Mutant { name: "held-keys-stay-candidates", what: "a TopK lists a key that has expired and is held back" },
+    Mutant { name: "released-keys-stay-hidden", what: "a TopK lacks a key that has come back with the correct time" },
+    Mutant { name: "held-keys-are-incremented", what: "an increment adds to a key that has expired and is held back" },
 ];

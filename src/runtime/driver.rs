@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use crate::cluster::FoundingMap;
 use crate::runtime::config::{LogFormat, logs};
+use crate::runtime::data_dir::clock_file::ClockFile;
 use crate::runtime::data_dir::node::AdoptedLevel;
 use crate::runtime::disk::Disk;
 use crate::runtime::links::{LinkEvent, Links};
@@ -69,6 +70,8 @@ pub struct Driver {
     pub founding_map: Arc<FoundingMap>,
     /// The clock that all stores share.
     pub clock: Clock,
+    /// Where a single server saves its time. Only store 0 has it.
+    pub clock_file: Option<ClockFile>,
     /// The phase of the whole server.
     pub lifecycle: Arc<Lifecycle>,
     /// To the main thread.
@@ -253,6 +256,9 @@ impl Driver {
         if self.state.warnings.is_due(now) {
             self.check_warnings(now, core);
             self.log_leaders(now);
+            if let Some(file) = &mut self.clock_file {
+                file.save(|| core.store.take_clock_record(now));
+            }
         }
         self.report_to_main_thread(core);
     }

@@ -118,7 +118,8 @@ pub(super) struct Model {
 type KeyAnswer = (LogPosition, ErrorCode, Option<i64>, Option<Outcome>);
 
 /// For each TopK: the totals of the shards that were checked so far, and how many of their keys have a deadline.
-type TopTotals = BTreeMap<ClockMark, (Totals, u64)>;
+/// `None` if the reply does not show which held keys a shard has omitted.
+type TopTotals = BTreeMap<ClockMark, Option<(Totals, u64)>>;
 
 impl Model {
     /// Sets the time of the requests and answers that follow. It never goes back.
@@ -529,7 +530,8 @@ impl Model {
                 let next =
                     tables.iter().find(|(other, one)| **other > table && !one.counts.is_empty()).map(|(next, _)| *next);
                 let state = tables.get(&table).unwrap_or(&nothing);
-                answer.check(map, state, cleared.unwrap_or_default(), next).map_err(located)?;
+                let check = |shown: &ModelTable<'_>| answer.check(map, shown, cleared.unwrap_or_default(), next);
+                self.check_shown(state, answer.clocks, check).map_err(located)?;
                 answer.check_ids(map, &state.ids, found).map_err(located)?;
             }
             for op in reads.remove(index).unwrap_or_default() {
@@ -537,9 +539,10 @@ impl Model {
                 let table = tables.get(&key).unwrap_or(&nothing);
                 check_freshness(map, op, shard, *index)?;
                 let answers: Vec<_> = windows.iter().filter(|answer| answer.asked.table == key).collect();
-                self.check_read(map, op, (shard, table), &answers).map_err(located)?;
-                let (sum, expiring) = totals.entry(op.mark).or_default();
-                (*sum, *expiring) = (*sum + table.totals(), *expiring + table.deadlines.len() as u64);
+                let check = |shown: &ModelTable<'_>| self.check_read(map, op, (shard, table), shown, &answers);
+                let shown = self.check_shown(table, op.clocks, check).map_err(located)?;
+                let sums = totals.entry(op.mark).or_insert(Some(Default::default()));
+                *sums = sums.zip(shown).map(|(sums, shown)| (sums.0 + shown.0, sums.1 + shown.1));
             }
         }
         for op in self.requests.iter().filter(|op| !op.checked) {
@@ -548,15 +551,34 @@ impl Model {
         Ok(())
     }
 
-    /// Checks a read against a table of one shard. `windows` are the shard's answers about that table in this state.
+    /// A read must fit a table, or the table without the keys that a single server has hidden. Returns the totals of
+    /// what it fits, unless these are ambiguous.
+    fn check_shown(
+        &self,
+        table: &ModelTable<'_>,
+        clocks: Option<TimeSpan>,
+        check: impl Fn(&ModelTable<'_>) -> Result<(), String>,
+    ) -> Result<Option<(Totals, u64)>, String> {
+        let fit = |shown: &ModelTable<'_>| check(shown).map(|()| (shown.totals(), shown.deadlines.len() as u64));
+        let whole = fit(table);
+        let parts = self.clocks.hidden(clocks).filter_map(|until| fit(&table.without_due(until)?).ok());
+        let fits: Vec<_> = whole.iter().copied().chain(parts).collect();
+        match fits.split_first() {
+            Some((first, others)) => Ok(others.iter().all(|other| other == first).then_some(*first)),
+            None => whole.map(Some),
+        }
+    }
+
+    /// Checks a read against the keys that are `shown` of a table of one shard. `windows` are the shard's answers about that table in this state.
     fn check_read(
         &self,
         map: &FoundingMap,
         op: &ModelRequest,
         (shard, table): (ShardId, &ModelTable<'_>),
+        shown: &ModelTable<'_>,
         windows: &[&ShardWindow],
     ) -> Result<(), String> {
-        let ModelTable { counts, deadlines, history, .. } = table;
+        let ModelTable { counts, deadlines, .. } = shown;
         if let (ClientRequest::TopK { k, local: false }, Some(Reply::TopK(reply))) = (&op.ask, &op.reply)
             && is_keys_only(*k)
         {
@@ -570,14 +592,14 @@ impl Model {
                     if !owns(map, shard, op.counters.namespace, &keys[position]) {
                         return Err("a key of another shard was read".into());
                     }
-                    check_get((reply, position), table.state(&keys[position]), *local, op.clocks)?;
+                    check_get((reply, position), shown.state(&keys[position]), *local, op.clocks)?;
                 }
                 Ok(())
             }
             (ClientRequest::TopK { k, .. }, Some(Reply::TopK(reply))) => check_top(*k as usize, reply, shard, counts),
             (ClientRequest::TopRecent { k, .. }, Some(Reply::TopK(reply))) => {
                 let own = reply.parts.iter().find(|part| part.shard == shard).map_or(0, |part| part.keys);
-                history.check_merged(reply, (*k as usize, own as usize), windows, !self.has_times, counts)
+                table.history.check_merged(reply, (*k as usize, own as usize), windows, !self.has_times, &table.counts)
             }
             (ClientRequest::Scan(_), Some(Reply::Scan(_))) => {
                 let whole = op.scanned.as_ref().ok_or("a scan that is not whole")?;
@@ -596,7 +618,7 @@ impl Model {
 /// The totals of a TopK are the sums over its shards. Servers of the first release send none.
 fn check_totals(op: &ModelRequest, totals: &TopTotals) -> Result<(), String> {
     let (ClientRequest::TopK { .. }, Some(Reply::TopK(reply))) = (&op.ask, &op.reply) else { return Ok(()) };
-    match reply.totals.map(|shown| (shown, reply.expiring)).zip(totals.get(&op.mark)) {
+    match reply.totals.map(|shown| (shown, reply.expiring)).zip(totals.get(&op.mark).and_then(Option::as_ref)) {
         Some((shown, logged)) if shown != *logged => {
             Err(format!("a TopK has the totals {shown:?}, the log says {logged:?}"))
         }

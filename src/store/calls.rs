@@ -69,6 +69,9 @@ fn handler(call: &AnyControl) -> Handler<'_> {
             Handler::Local(Box::new(|store| Ok(QuotaUseList { quotas: store.quota_uses() }.encode())))
         }
 
+        // The clock of a single server.
+        AnyControl::AcceptTime(_) => Handler::Local(Box::new(|store| encoded(store.accept_time()))),
+
         // A new node, and what a gateway knows by itself.
         AnyControl::Admit(_)
         | AnyControl::ReadLocalState(_)
@@ -105,8 +108,8 @@ type InShard<'a> = Box<dyn FnOnce(&mut CountingShard, Index, Option<UnixSeconds>
 enum Handler<'a> {
     /// The call never leaves the gateway.
     Gateway,
-    /// Reads the store itself, which needs no replica.
-    Local(Box<dyn FnOnce(&Store) -> CallResult + 'a>),
+    /// Concerns the store itself, and needs no replica.
+    Local(Box<dyn FnOnce(&mut Store) -> CallResult + 'a>),
     Read(InStore<'a>),
     MetaWrite(Box<dyn FnOnce(&mut MetaShard) -> CallResult + 'a>),
     ShardWrite(InShard<'a>),
@@ -151,9 +154,19 @@ pub(super) fn answer(result: CallResult) -> PartResult {
 
 impl Store {
     /// Answers a call that needs no replica.
-    pub(super) fn answer_local_call(&self, call: &AnyControl) -> PartResult {
+    pub(super) fn answer_local_call(&mut self, call: &AnyControl) -> PartResult {
         let Handler::Local(read) = handler(call) else { return PartResult::Refused { code: ErrorCode::Unsupported } };
         answer(read(self))
+    }
+
+    fn accept_time(&mut self) -> Result<(), CallError> {
+        if !self.cluster.is_single_server() {
+            let text = "only a single server holds data back after a jump of its clock; a cluster follows the clocks of \
+                        most of its nodes";
+            return Err(CallError::Refused(ErrorCode::Unsupported, text.into()));
+        }
+        self.clock.accept();
+        Ok(())
     }
 
     /// Answers a read from the present state.

@@ -117,6 +117,27 @@ impl Store {
         self.clock.hold_micros = micros;
     }
 
+    /// Releases what a single server holds back since a jump of its clock.
+    pub fn end_clock_holds(&mut self) {
+        self.clock.end_holds();
+    }
+
+    /// Keys with a deadline up to this time are hidden, if any are.
+    #[must_use]
+    pub fn hidden_until(&self) -> Option<UnixMillis> {
+        let holds = self.clock.at(self.now, &self.cluster).holds();
+        (!holds.is_empty()).then(|| holds.until())
+    }
+
+    /// For each table of a period here: when it can no longer be read, and its namespace.
+    pub fn period_expiries(&self) -> impl Iterator<Item = (UnixSeconds, crate::types::ids::NamespaceId)> {
+        let shards = self.replicas.iter().filter_map(|replica| replica.machine.counting());
+        shards.flat_map(|shard| shard.tables.iter()).filter_map(|(key, table)| {
+            let periods = table.periods?;
+            Some((periods.start(key.period.saturating_add(u64::from(periods.kept) + 1)), key.namespace))
+        })
+    }
+
     /// The time by which periods of this kind may be deleted, if any.
     #[must_use]
     pub fn retention_time(&self, periods: Periods) -> Option<UnixSeconds> {

@@ -188,6 +188,7 @@ impl Store {
     /// Runs one slice of each sweep of a replica that is due.
     fn run_sweep(&mut self, position: usize) {
         let replica = &mut self.replicas[position];
+        replica.update_holds(self.clock.at(self.now, &self.cluster));
         let is_over_quota = |namespace| self.quotas.is_over(self.now, replica, namespace);
         let conditions = SweepConditions {
             time: self.clock.at(self.now, &self.cluster),
@@ -210,6 +211,7 @@ impl Store {
         }
         if replica.sweeper.run_at.is_some_and(|at| at <= self.now) {
             replica.sweeper.run(&conditions, &mut self.sweeps, &mut replica.group, shard, &mut self.effects);
+            self.memory.update(replica);
             self.resume_reads(position);
         }
     }

@@ -111,6 +111,7 @@ pub use crate::store::replica::SessionLimits;
 use crate::types::clock::WallClock;
 use crate::types::cluster::NodeDescription;
 use crate::types::error::ErrorCode;
+use crate::types::holds::ClockRecord;
 use crate::types::ids::{ClusterId, FormatLevel, Index, Lsn, Micros, NodeId, ShardId, StoreId};
 use crate::types::limits::STORE_SCANS_BYTES_MAX;
 use crate::types::location::StoreLocation;
@@ -610,6 +611,16 @@ impl Store {
         if self.clock.set_own(self.now, &self.cluster, own) && !mutant!("ages-outlast-a-clock-step") {
             self.replicas.iter_mut().for_each(|replica| replica.group.forget_age(self.now));
         }
+    }
+
+    /// Takes what the last process has saved about the clock. Comes before the first turn.
+    pub fn restore_clock(&mut self, record: ClockRecord) {
+        self.clock.restore(record);
+    }
+
+    /// What a single server has to save about its clock, if that is due.
+    pub fn take_clock_record(&mut self, now: Micros) -> Option<ClockRecord> {
+        self.clock.take_record(now, &self.cluster)
     }
 
     /// No turn has run for longer than a store ever sleeps.

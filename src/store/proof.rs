@@ -62,3 +62,5 @@
 //! | X9 | a count that is set is reported like an increment | `set-not-reported` |
 //! | X10 | keys expire only by the cluster's time; a single server pauses its sweep after a jump | `keys-expire-by-the-own-clock` `deadlines-served-without-a-time` `sweeps-right-after-a-jump` |
 //! | X11 | full memory takes sweeps, and operations that create no key | `no-sweeps-when-memory-is-full` `operations-refused-when-memory-is-full` |
+//! | X12 | after a jump, a single server deletes older data only once it has expired by the old clock too | `keys-not-held` `ids-not-held` `periods-not-held` `jumps-forgotten-at-a-restart` `gets-delete-held-keys` |
+//! | X13 | reads omit held keys, and entries treat them as due | `held-keys-stay-candidates` `released-keys-stay-hidden` `held-keys-are-incremented` |

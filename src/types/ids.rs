@@ -236,6 +236,8 @@ impl FormatLevel {
     pub const BOUNDS_PER_KEY: FormatLevel = FormatLevel(12);
     /// A token bucket stores its rate.
     pub const BUCKET_RATES: FormatLevel = FormatLevel(12);
+    /// Sweeps of event ids can spare those that a single server holds back after a jump of its clock.
+    pub const CLOCK_HOLDS: FormatLevel = FormatLevel(12);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(12);
 }

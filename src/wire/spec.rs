@@ -194,6 +194,8 @@ impl AnyControl {
                 Spec::read(Access::AllNamespaces(Read), Route::Meta).reply_bytes(CatalogReply::BYTES_MAX)
             }
 
+            CallRef::AcceptTime(_) => Spec::write(Access::Cluster(Admin), Route::OwnStores),
+
             // Memory quotas.
             AnyControl::ListQuotas(_) => {
                 Spec::read(Access::AllNamespaces(Read), Route::Meta).reply_bytes(quotas::REPLY_BYTES_MAX)

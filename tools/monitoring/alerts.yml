@@ -333,7 +333,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'The clock of {{ $labels.instance }} is wrong, or the node does not know the time'
+          summary: 'The clock of {{ $labels.instance }} is wrong or has jumped, or the node does not know the time'
           description: >-
             Run `dkc status`, and check NTP there. dkc_clock_offset_seconds has the difference. See
             docs/operating/clocks.md.

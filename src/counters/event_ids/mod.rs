@@ -26,9 +26,10 @@ use std::ops::{Range, RangeInclusive};
 use super::work::VISITED_KEYS_PER_WORK;
 use super::{CountersConfig, Pool};
 use crate::types::event::EventDigest;
+use crate::types::holds::Hold;
 use crate::types::ids::{HashRange, KeyHash, UnixSeconds};
 use page::{IdPage, LEAF_IDS_MAX, LeafSearch, Slot};
-use stored::{SortKey, deadline, is_due, sort_key};
+use stored::{SortKey, is_due, release_time, sort_key};
 
 /// One search for due ids skips at most this many pages by their earliest deadline.
 const SKIPPED_PAGES_MAX: usize = 4_096;
@@ -63,7 +64,7 @@ pub struct DueIds {
     pub len: usize,
     /// How many of them are due.
     pub due: usize,
-    /// Their earliest deadline.
+    /// Their earliest deadline. An id that is held back counts at its release time.
     pub earliest: UnixSeconds,
 }
 
@@ -217,7 +218,7 @@ impl IdMap {
     /// One slice of the search for due ids. Returns the range that it has visited, if any, and where the search
     /// continues.
     #[must_use]
-    pub fn find_due(&self, from: IdKey, time: UnixSeconds) -> (Option<DueIds>, Option<IdKey>) {
+    pub fn find_due(&self, from: IdKey, time: UnixSeconds, hold: Hold) -> (Option<DueIds>, Option<IdKey>) {
         let (_, rest) = self.skip_pages(from, time);
         let mut len = 0;
         let fits = |page: &&IdPage| {
@@ -229,8 +230,8 @@ impl IdMap {
         let found = ids().next().zip(ids().next_back()).map(|(first, last)| DueIds {
             range: IdKey::of(first)..=IdKey::of(last),
             len: pages.iter().map(|page| page.len).sum(),
-            due: ids().filter(|id| is_due(deadline(id), time)).count(),
-            earliest: UnixSeconds(ids().map(deadline).fold(u32::MAX, u32::min).into()),
+            due: ids().filter(|id| is_due(release_time(id, hold), time)).count(),
+            earliest: UnixSeconds(ids().map(|id| release_time(id, hold)).fold(u32::MAX, u32::min).into()),
         });
         (found, rest.first().and_then(|page| page.ids().next()).map(IdKey::of))
     }
@@ -247,17 +248,17 @@ impl IdMap {
         rest.split_at(rest.iter().take(SKIPPED_PAGES_MAX).take_while(|page| !is_due(page.earliest, time)).count())
     }
 
-    /// Forgets the ids of a range that are due.
+    /// Forgets the ids of a range that are due and not held back.
     /// Returns its work, as [`Counters::take_work`](super::Counters::take_work) counts it.
-    pub fn sweep(&mut self, range: &RangeInclusive<IdKey>, time: UnixSeconds) -> usize {
+    pub fn sweep(&mut self, range: &RangeInclusive<IdKey>, time: UnixSeconds, hold: Hold) -> usize {
         if self.is_empty() || range.is_empty() {
             return 0;
         }
         let (first, last) = (range.start().sort_key(), range.end().sort_key());
         let pages = self.page_of(first)..self.page_of(last) + 1;
         let visited: usize = self.pages[pages.clone()].iter().map(|page| page.len).sum();
-        let kept =
-            self.copy(pages.clone(), |id| !is_due(deadline(id), time) || !(first..=last).contains(&sort_key(id)));
+        let kept = self
+            .copy(pages.clone(), |id| !is_due(release_time(id, hold), time) || !(first..=last).contains(&sort_key(id)));
         self.replace(pages, kept);
         visited.div_ceil(VISITED_KEYS_PER_WORK)
     }

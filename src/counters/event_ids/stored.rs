@@ -7,7 +7,8 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::types::event::{EventDigest, EventRecord};
-use crate::types::ids::{Index, KeyHash, UnixSeconds};
+use crate::types::holds::Hold;
+use crate::types::ids::{Index, KeyHash, UnixMillis, UnixSeconds};
 
 /// An encoded [`StoredId`].
 pub type IdBytes = [u8; 32];
@@ -127,6 +128,12 @@ pub(super) fn sort_key(bytes: &IdBytes) -> SortKey {
 
 pub(super) fn deadline(bytes: &IdBytes) -> u32 {
     u32::from_le_bytes(field(bytes, DEADLINE_AT))
+}
+
+/// The deadline of an id, or a later time if the id is held back.
+pub(super) fn release_time(bytes: &IdBytes, hold: Hold) -> u32 {
+    let time = hold.release_time(UnixMillis(u64::from(deadline(bytes)) * 1_000));
+    time.0.div_ceil(1_000).try_into().unwrap_or(u32::MAX)
 }
 
 /// Whether an id may be forgotten. The highest deadline stands for all later times, and is never due.

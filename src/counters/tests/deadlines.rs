@@ -5,6 +5,7 @@ use crate::counters::checkpoint::{AppliedUpTo, CountersRestore, Extent};
 use crate::counters::simple::SimpleStates;
 use crate::counters::*;
 use crate::mutant;
+use crate::types::holds::Holds;
 use crate::types::ids::HashRange;
 use crate::types::limits::DEADLINE_MILLIS_MAX;
 use crate::types::prng::Prng;
@@ -355,4 +356,69 @@ fn a_key_of_16_bytes_with_a_deadline_takes_at_most_38_bytes() {
     let (plain, expiring) = (bytes(None), bytes(Some(UnixMillis(9))));
     println!("bytes a key: {plain:.2} without a deadline, {expiring:.2} with one");
     assert!(plain <= 24.5 && expiring <= 38.0);
+}
+
+/// Compares the reads of counters that have these holds with the reference.
+fn check_held(pair: &mut Pair, holds: &Holds, now: UnixMillis) {
+    let is_visible = |state: &KeyState| holds.is_empty() || !state.is_due(holds.until());
+    let visible: Vec<_> = pair.expected().into_iter().filter(|(_, state)| is_visible(state)).collect();
+    let mut ranked: Vec<_> = visible.iter().map(|(key, state)| (std::cmp::Reverse(state.count), &key[..])).collect();
+    ranked.sort_unstable();
+    for k in [1, 9, 200] {
+        let top = pair.counters.top(k);
+        assert!(
+            top.counts.iter().copied().map(std::cmp::Reverse).zip(top.keys.iter()).eq(ranked.iter().copied().take(k))
+        );
+        assert_eq!(top.exhausted, k >= ranked.len());
+    }
+    pair.counters.invariants();
+
+    let (totals, expiring) = pair.counters.visible_totals();
+    let sum: i128 = visible.iter().map(|(_, state)| i128::from(state.count)).sum();
+    assert_eq!((totals.keys, totals.sum), (visible.len() as u64, sum));
+    assert_eq!(expiring, visible.iter().filter(|(_, state)| state.deadline.is_some()).count() as u64);
+    pair.counters.begin_scan(9);
+    assert_eq!(pair.scan(9, |_| {}), visible);
+
+    let (mut keys, mut cursor) = (PackedKeys::default(), Some(PageCursor::START));
+    while let Some(from) = cursor {
+        cursor = pair.counters.find_due(now, from, &mut keys).next;
+    }
+    let mut found: Vec<&[u8]> = keys.iter().collect();
+    found.sort_unstable();
+    let is_released = |state: &KeyState| state.deadline.is_some_and(|deadline| holds.release_time(deadline) <= now);
+    assert!(pair.simple.states().filter(|(_, state)| is_released(state)).map(|(key, _)| key).eq(found));
+    assert_eq!(pair.counters.may_have_due(now), !keys.is_empty(), "held keys keep no read waiting");
+}
+
+#[test]
+fn held_keys_are_hidden_from_reads_and_change_no_outcome() {
+    for seed in 0..40 {
+        let (mut pair, prng) = (Pair::new(seed, HashRange::ALL), &mut Prng::new(seed));
+        let keys: Vec<_> = (0..=prng.below(150)).map(key).collect();
+        let (mut now, mut holds) = (UnixMillis(1 << 40), Holds::default());
+        for index in 1..600 {
+            let before = holds.clone();
+            now.0 += prng.below(3);
+            if prng.chance(1, 60) {
+                // A jump back mostly undoes the jumps so far.
+                let back = -(holds.widest().delay_millis.max(100) as i64);
+                let millis = if prng.chance(1, 2) { 1_000 + prng.below(300) as i64 } else { back };
+                now.0 = now.0.saturating_add_signed(millis);
+                holds.note_jump(now, millis);
+            }
+            holds.advance(now);
+            if holds != before {
+                pair.counters.hold(&holds);
+            }
+
+            // Entries come between the steps of a survey.
+            pair.apply(Index(index), now, &change(prng, &keys, now));
+            match prng.below(24) {
+                0 => check_held(&mut pair, &holds, now),
+                1..8 => drop(pair.counters.top_step(3)),
+                _ => {}
+            }
+        }
+    }
 }

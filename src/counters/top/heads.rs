@@ -170,7 +170,7 @@ impl Heads {
         let step = match best.get(k - 1).map(|&position| pairs.pair(position)) {
             None if head.boundary.is_above_boundary(set.certification) => return None,
             Some((count, key)) if !set.certification.is_above_plain(count, key) => {
-                let mut top = Top { exhausted: k as u64 == set.table.len(), ..Top::default() };
+                let mut top = Top { exhausted: k as u64 == set.table.visible_totals().keys, ..Top::default() };
                 for (count, key) in best[..k].iter().map(|&position| pairs.pair(position)) {
                     top.keys.push(key);
                     top.counts.push(count);

@@ -2,6 +2,7 @@
 
 mod buckets;
 mod clocks;
+mod holds;
 mod quotas;
 mod reads;
 mod splits;

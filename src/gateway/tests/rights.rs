@@ -177,6 +177,7 @@ fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyControl)> {
         (Needs::Everywhere(Right::Read), ListQuotas.into()),
         (Needs::AdminLogin, SetQuotas::new(Vec::new(), Revision(0)).into()),
         (Needs::Login, ReadQuotaUse.into()),
+        (Needs::Anywhere(Right::Admin), crate::wire::calls::AcceptTime.into()),
         (Needs::Anywhere(Right::Monitor), ReadUserLoad.into()),
         (Needs::Anywhere(Right::Admin), SampleKeys::begin(1).into()),
         (Needs::Login, ReadLocalState::Namespace(name.into()).into()),

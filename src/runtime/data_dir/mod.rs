@@ -1,6 +1,7 @@
 //! The files that identify a node and its cluster, and the lock of the data directory.
 
 pub(crate) mod checksummed_file;
+pub mod clock_file;
 pub mod cluster_file;
 pub(crate) mod invitation_file;
 pub mod lock;

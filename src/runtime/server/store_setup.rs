@@ -9,6 +9,7 @@ use std::sync::mpsc::Sender;
 
 use crate::gateway::{Gateway, GatewayConfig, NodeLoad};
 use crate::runtime::config::{ClientLimits, LogFormat};
+use crate::runtime::data_dir::clock_file::{self, ClockFile};
 use crate::runtime::data_dir::node::AdoptedLevel;
 use crate::runtime::disk::Disk;
 use crate::runtime::disk::advice;
@@ -107,7 +108,7 @@ impl StoreSetup {
             started,
             &mut |at| progress.update(at),
         );
-        let (store, found) = opened.map_err(|error| {
+        let (mut store, found) = opened.map_err(|error| {
             let text = advice::refusal(&error, &self.data_dir, &self.store);
             if error.is_damage() {
                 // It arrives before the failure of this thread. The receiver ends only with the process.
@@ -116,6 +117,9 @@ impl StoreSetup {
             text
         })?;
         progress.log_result(&found);
+        if let Some(record) = clock_file::read(&self.data_dir) {
+            store.restore_clock(record);
+        }
 
         // Other nodes use the history of starts to detect an old copy of this data directory.
         let mut hello = self.hello;
@@ -156,6 +160,7 @@ impl StoreSetup {
             here,
             founding_map: self.store.founding_map.clone(),
             clock: self.clock,
+            clock_file: (id.0 == 0).then(|| ClockFile::new(&self.data_dir)),
             lifecycle: self.lifecycle,
             events: self.events,
             log_format: self.log_format,

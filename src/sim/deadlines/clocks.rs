@@ -38,6 +38,8 @@ pub(in crate::sim) struct ClockLog {
     /// From each mark to the next.
     spans: Vec<Option<TimeSpan>>,
     shown: BTreeSet<UnixMillis>,
+    /// The times up to which a single server has hidden keys after a jump of its clock.
+    hidden: BTreeSet<UnixMillis>,
     /// Whether any disk has been full or read-only.
     has_disk_failed: bool,
 }
@@ -59,6 +61,16 @@ impl ClockLog {
         if let Some(Some(span)) = self.spans.last_mut() {
             span.has_skipped_sweep |= has_skipped && self.has_disk_failed;
         }
+    }
+
+    /// Notes up to which deadline a store hides keys.
+    pub(in crate::sim) fn note_hidden(&mut self, until: Option<UnixMillis>) {
+        self.hidden.extend(until);
+    }
+
+    /// The deadlines up to which a read with these clocks may have omitted all keys.
+    pub(in crate::sim) fn hidden(&self, clocks: Option<TimeSpan>) -> impl Iterator<Item = UnixMillis> {
+        self.hidden.iter().copied().filter(move |until| clocks.is_some_and(|clocks| *until <= clocks.latest))
     }
 
     /// The present point of the run.

@@ -8,7 +8,7 @@ use crate::sim::events::{ModelIds, ModelTimes};
 use crate::sim::lineage::owns;
 use crate::sim::replay::AppliedIncrement;
 use crate::sim::trending::History;
-use crate::types::ids::{NamespaceId, ShardId, UnixSeconds};
+use crate::types::ids::{NamespaceId, ShardId, UnixMillis, UnixSeconds};
 use crate::types::operation::KeyState;
 use crate::types::totals::Totals;
 
@@ -29,6 +29,16 @@ impl<'a> ModelTable<'a> {
 
     pub(super) fn totals(&self) -> Totals {
         Totals { keys: self.counts.len() as u64, sum: self.counts.values().copied().map(i128::from).sum() }
+    }
+
+    /// Its keys, without those that are due at a time. `None` if none is.
+    pub(super) fn without_due(&self, time: UnixMillis) -> Option<ModelTable<'a>> {
+        self.deadlines.values().any(|deadline| *deadline <= time).then(|| {
+            let (mut counts, mut deadlines) = (self.counts.clone(), self.deadlines.clone());
+            counts.retain(|key, _| deadlines.get(key).is_none_or(|deadline| *deadline > time));
+            deadlines.retain(|_, deadline| *deadline > time);
+            ModelTable { counts, deadlines, ..ModelTable::default() }
+        })
     }
 
     pub(super) fn begin_entry(&mut self, time: Option<UnixSeconds>) {

@@ -2,16 +2,20 @@
 //!
 //! Some machines have *faulty* clocks, which show another time after each start and each step: seconds to years from the true
 //! time, ahead or behind. The others are within a tenth of a second. Such a fault may move to another node. A machine
-//! may also be *shifted*: both its clocks stop or jump together, so that it sees no step.
+//! may also be *shifted*: both its clocks stop or jump together, so that it sees no step. Or it is *suspended*: only its
+//! monotonic clock stops, and that excuses no local read for a wrong age.
 //!
 //! The laws, from [`FormatLevel::CLOCK_REQUESTS`] on:
 //!
 //! - While only a minority of the clocks is faulty, no store has a wrong time. It may have none.
 //! - In a healed world, a shifted machine gives no other node a wrong time, and gets the true time back. During faults it
 //!   may be the only node that another one can ask, so there a shift suspends the first law.
-//! - A single server deletes nothing by a time that has not held yet.
+//! - A single server deletes nothing by a time that has not held yet, and nothing that only a jump has made expire
+//!   (`clocks/wrong_clock.rs`).
 //! - No leader sweeps event ids by a time that it has not reached.
 //! - In a healed world every store gets the true time, and due keys and event ids go without any request.
+
+mod wrong_clock;
 
 use std::ops::Range;
 
@@ -21,6 +25,7 @@ use crate::sim::workload::CountersAsked;
 use crate::store::part::{PartReply, PartResult};
 use crate::types::clock::WallClock;
 use crate::types::cluster::NodeState;
+use crate::types::holds::ClockRecord;
 use crate::types::ids::{FormatLevel, Micros, ShardId, UnixMillis};
 use crate::types::limits::{CLOCK_SKEW_MICROS_MAX, DRIVER_SLEEP_MICROS_MAX};
 use crate::types::namespace::Periods;
@@ -63,6 +68,13 @@ pub(super) struct Clocks {
     shifted: Option<usize>,
     /// For how long a new time must hold before periods are deleted by it.
     pub(super) hold_micros: u64,
+    /// Whether a single server holds data back after a jump. Otherwise its operator accepts each jump at once: at a
+    /// faster pace, every turn is one.
+    pub(super) keeps_holds: bool,
+    /// What a single server has saved about its clock.
+    pub(super) saved: Option<ClockRecord>,
+    /// How far the clocks that are not faulty are ahead.
+    ahead_micros: i64,
 }
 
 /// A fault of both clocks of a machine, with its length in microseconds.
@@ -79,7 +91,7 @@ pub(super) struct ProcessClocks {
     /// What its monotonic clock shows at time 0 of the world.
     origin: i64,
     /// Until this time of the world, both clocks stand still at what they will show then.
-    stopped_until: Micros,
+    pub(super) stopped_until: Micros,
     /// When the machine was paused, in the time of the world and in order.
     pauses: Vec<Range<Micros>>,
     /// How far the wall clock is ahead of the true time.
@@ -107,6 +119,7 @@ impl Clocks {
         let first = prng.below(nodes as u64) as usize;
         // Stores that synchronize would take a faster time of day for a step in each loop iteration.
         let leaps = nodes > 1 && last >= FormatLevel::CLOCK_REQUESTS;
+        let hold_micros = if prng.chance(1, 2) { 0 } else { 10_000 << prng.below(8) };
         Clocks {
             pace: if leaps { 1 } else { pace },
             leap_micros_max: if leaps { (pace - 1) * 1_000_000 } else { 0 },
@@ -114,7 +127,10 @@ impl Clocks {
             faulty: (first..first + faulty).map(|node| node % nodes).collect(),
             may_be_wrong: false,
             shifted: None,
-            hold_micros: if prng.chance(1, 2) { 0 } else { 10_000 << prng.below(8) },
+            hold_micros,
+            keeps_holds: pace == 1 && hold_micros > 0,
+            saved: None,
+            ahead_micros: 0,
         }
     }
 
@@ -168,7 +184,9 @@ impl World {
 
     fn clock_error(&mut self, node: usize) -> i64 {
         let micros = match self.prng.below(4) {
-            _ if !self.clocks.faulty.contains(&node) => return self.prng.below(RIGHT_MICROS_MAX) as i64,
+            _ if !self.clocks.faulty.contains(&node) => {
+                return self.prng.below(RIGHT_MICROS_MAX) as i64 + self.clocks.ahead_micros;
+            }
             0 => return 0,
             1 => self.prng.below(1 << 34),
             _ => {
@@ -228,6 +246,15 @@ impl World {
         self.note(&format!("both clocks of node {node}: {shift:?}"));
     }
 
+    /// A machine sleeps. Its monotonic clock stands still, and its wall clock goes on.
+    fn suspend_machine(&mut self, node: usize, micros: u64) {
+        let Some(process) = &mut self.nodes[node].process else { return };
+        process.clocks.stopped_until = process.clocks.stopped_until.max(self.now).plus(micros);
+        process.suspended_until = process.suspended_until.max(process.clocks.stopped_until);
+        process.clocks.origin -= micros as i64;
+        self.note(&format!("the machine of node {node} sleeps for {micros} us"));
+    }
+
     /// A faulty wall clock is corrected, and at the same moment that of this node goes wrong.
     fn move_clock_fault(&mut self, node: usize) {
         if self.clocks.faulty.is_empty() || self.clocks.faulty.contains(&node) {
@@ -252,6 +279,10 @@ impl World {
             self.clocks.faulty.retain(|faulty| *faulty != node);
             self.clocks.faulty.push(node);
             return self.shift_machine(node, shift);
+        }
+        if self.synchronizes_clocks() && mix(self.seed ^ self.now.0).is_multiple_of(8) {
+            let micros = 1 << (18 + self.prng.below(4));
+            return self.suspend_machine(node, micros);
         }
         if self.synchronizes_clocks() && self.prng.chance(1, 2) {
             self.move_clock_fault(node);
@@ -372,6 +403,11 @@ impl World {
         if let Some(process) = &mut self.nodes[site / self.stores].process {
             let store = &mut process.stores[site % self.stores].store;
             self.model.clocks.note(store.clock(), process.clocks.monotonic(self.now));
+            self.model.clocks.note_hidden(store.hidden_until());
+            if site == 0 {
+                self.clocks.saved =
+                    store.take_clock_record(process.clocks.monotonic(self.now)).or(self.clocks.saved.take());
+            }
             self.model.clocks.note_sweeps(store.is_disk_full() || store.is_read_only(), store.take_skipped_sweep());
         }
     }
@@ -481,6 +517,8 @@ impl World {
 
     /// In a healed world with right clocks, leaders delete due keys and event ids by themselves.
     pub(super) fn await_sweeps(&mut self) -> Result<(), String> {
+        // The operator of a single server accepts its time.
+        self.clocks.keeps_holds = false;
         // A single server takes a faster time of day for one jump after another, and pauses its sweep.
         let has_ttls = self.workload.has_deadlines() || self.workload.has_events();
         if !has_ttls || (self.clocks.pace > 1 && self.clocks.hold_micros > 0) {
@@ -517,6 +555,9 @@ mod tests {
     use super::*;
     use crate::mutant::assert_caught;
     use crate::sim::sabotage::Sabotage;
+    use crate::sim::workload::ClientRequest;
+    use crate::sim::world::raw_clients::RawClient;
+    use crate::types::update::Update;
 
     /// Runs only the phase with clock faults, in this many clusters.
     fn shift_machines(worlds: usize) {
@@ -539,6 +580,43 @@ mod tests {
         let passed = [99, 100, 199, 200].map(|measured| clocks.with_pauses(Micros(600), measured));
         assert_eq!(passed, [99, 200, 299, 500]);
         assert_eq!(clocks.with_pauses(Micros(450), 10), 60, "the pause continues");
+    }
+
+    /// The node of client 0 sleeps while client 1 counts. Its first request after that is a local read.
+    fn read_after_a_suspension() {
+        let fits = |world: &World| {
+            let is_plain = world.synchronizes_clocks() && !world.is_slow() && !world.levels.is_upgrading();
+            is_plain && world.sites() == 3 && world.config.founding_map.meta.len() == 3 && world.raw_clients.len() > 1
+        };
+        let mut world = (0..).map(|seed| World::new(seed, Sabotage::None, None)).find(fits).expect("there is one");
+        world.repair_clocks();
+        world.is_healed = true;
+        world.nodes.iter_mut().flat_map(|node| &mut node.disks).for_each(crate::sim::disk::SimDisk::heal);
+        let mut run = || {
+            world.open_all()?;
+            (world.raw_clients[0], world.raw_clients[1]) = (RawClient::new(0), RawClient::new(1));
+            world.connect_raw_clients();
+            world.let_pass(3_000_000)?;
+            world.suspend_machine(0, 8_000_000);
+            world.let_pass(4_000_000)?;
+            let items = vec![(b"late".to_vec(), 1)];
+            let increment = ClientRequest::Increment { items, update: Update::Add, want_values: false };
+            world.ask(1, CountersAsked::default(), increment);
+            world.let_pass(3_900_000)?;
+            world.advance_clock(200_000);
+            world.ask(0, CountersAsked::default(), ClientRequest::Get { keys: vec![b"late".to_vec()], local: true });
+            while world.deliver_frame_to(0) {}
+            world.turn_with(0, usize::MAX, 1)?;
+            world.let_pass(3_000_000)?;
+            world.check_at_end()
+        };
+        assert_eq!(run(), Ok(()));
+    }
+
+    #[test]
+    fn a_local_read_after_a_suspension_claims_no_age_that_it_lacks() {
+        read_after_a_suspension();
+        assert_caught("ages-outlast-a-clock-step", read_after_a_suspension);
     }
 
     #[test]

@@ -405,6 +405,7 @@ impl World {
         self.fill_windows()?;
         self.repair_clocks();
         self.redeliver_around(World::await_sweeps)?;
+        self.run_with_a_wrong_clock()?;
         if let Some(lost) = self.lost {
             self.replace_lost(lost)?;
             return self.check_at_end();

@@ -228,7 +228,7 @@ impl World {
     pub(super) fn suspend_process(&mut self, node: usize, micros: u64) {
         let until = self.now.plus(micros);
         let Some(process) = &mut self.nodes[node].process else { return };
-        process.suspended_until = until;
+        process.suspended_until = until.max(process.clocks.stopped_until);
         let now = process.clocks.monotonic(self.now);
         process.stores.iter_mut().for_each(|core| core.store.step(now, Input::Paused(micros)));
         self.report.suspensions += 1;
@@ -298,6 +298,9 @@ impl World {
         let segment = core.store.segment();
         core.store.set_scrub_every(pass_micros);
         core.begin_turn(now, Some(wall_clock));
+        if !self.clocks.keeps_holds {
+            core.store.end_clock_holds();
+        }
         self.model.clocks.note(core.store.clock(), now);
         let mut latest_clock = core.store.clock();
         for event in inbox.drain(..take.min(inbox.len())) {
@@ -751,6 +754,7 @@ impl World {
                 "the copy and the disk hold the same records"
             );
             store.set_clock_hold(self.clocks.hold_micros);
+            self.clocks.saved.iter().for_each(|record| store.restore_clock(record.clone()));
             let flipped = disk.has_flipped_bit();
             disk.restore_flipped_bit();
             check_restored(place, &found, flipped)?;

@@ -83,10 +83,10 @@ impl CountingShard {
             keys,
             counts,
             exhausted,
-            totals: Some(counters.totals()),
+            totals: Some(counters.visible_totals().0),
             highest_due: None,
             window: None,
-            expiring: counters.deadline_count(),
+            expiring: counters.visible_totals().1,
         });
         self.tables.account(key_of(scope));
         answer
@@ -112,7 +112,8 @@ impl CountingShard {
 
         let begun = progress.take().or_else(|| {
             let read = counters.begin_trend_read(k as usize, &window)?;
-            Some(TrendProgress { read, at, totals: counters.totals(), expiring: counters.deadline_count() })
+            let (totals, expiring) = counters.visible_totals();
+            Some(TrendProgress { read, at, totals, expiring })
         });
         let answer = begun.and_then(|begun| match counters.continue_trend_read(&begun.read) {
             TrendStep::Answered(top) => Some(trends(top, k, begun.at, begun.totals, begun.expiring)),

@@ -185,7 +185,7 @@ impl Scans {
             cursor,
             scope,
             index,
-            keys_total: counters.len(),
+            keys_total: counters.visible_totals().0.keys,
             next: 0,
             last_piece: None,
             last_asked_at: now,

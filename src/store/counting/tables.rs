@@ -28,6 +28,7 @@ use crate::mutant::mutant;
 use crate::store::command::{BoundsFrom, IdSweep};
 use crate::store::counting::events::{EarliestDeadline, IdMap, ShardTimes};
 use crate::types::error::ErrorCode;
+use crate::types::holds::Holds;
 use crate::types::ids::{HashRange, Index, NamespaceId, UnixMillis, UnixSeconds};
 use crate::types::limits::{NAMESPACE_PERIODS_MAX, NAMESPACES_MAX};
 use crate::types::namespace::{NamespaceList, PartScope, Periods, TableKey};
@@ -71,6 +72,8 @@ pub(crate) struct Tables {
     none_expired_at: Option<UnixSeconds>,
     /// The time by which the present entry deletes due keys.
     entry_millis: Option<UnixMillis>,
+    /// The holds that the counters have. Not part of the replicated state.
+    holds: Holds,
     /// The event ids that the sweep has not been told of. Not part of the replicated state.
     pub(crate) new_ids: EarliestDeadline,
     /// The work since it was last taken, without that of table 0. [`Tables::account`] collects it from `others`.
@@ -164,6 +167,7 @@ impl Tables {
             others_sizes: Sizes::default(),
             marks: Marks::default(),
             entry_millis: None,
+            holds: Holds::default(),
             new_ids: EarliestDeadline::default(),
             others: BTreeMap::new(),
             dropped: DroppedTables::default(),
@@ -175,7 +179,8 @@ impl Tables {
     }
 
     /// Adds a table other than table 0.
-    fn insert(&mut self, key: TableKey, table: Table) {
+    fn insert(&mut self, key: TableKey, mut table: Table) {
+        table.counters.hold(&self.holds);
         self.others_sizes.replace(Sizes::default(), table.sizes);
         self.marks.note(key, Some(&table.counters));
         self.others.insert(key, Box::new(table));
@@ -245,8 +250,21 @@ impl Tables {
     /// Sets the time by which the entry that has begun deletes due keys.
     #[inline]
     pub(crate) fn set_entry_millis(&mut self, time: Option<UnixMillis>) {
+        // For an entry from before the jump, the hidden keys have not expired. The next read or sweep hides them again.
+        if time.is_some_and(|time| time < self.holds.until()) {
+            self.hold(&Holds::default());
+        }
         self.entry_millis = time;
         self.default.counters.set_entry_millis(time);
+    }
+
+    /// Gives all counters the store's holds, if they have changed. Comes before each read and each sweep of keys.
+    #[inline]
+    pub(crate) fn hold(&mut self, holds: &Holds) {
+        if self.holds != *holds {
+            self.holds = holds.clone();
+            self.values_mut().for_each(|table| table.counters.hold(holds));
+        }
     }
 
     /// Prepares a table for the increments of an entry, and creates it if it does not exist.
@@ -301,7 +319,7 @@ impl Tables {
     pub(crate) fn sweep_ids(&mut self, sweep: &IdSweep) {
         self.event_times.change(sweep.table.namespace, |times| times.sweep(sweep.time));
         if let Some(table) = self.get_mut(sweep.table) {
-            let work = table.ids.sweep(&sweep.range, sweep.time);
+            let work = table.ids.sweep(&sweep.range, sweep.time, sweep.hold);
             self.charge(work);
             self.account(sweep.table);
         }

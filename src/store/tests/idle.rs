@@ -202,7 +202,7 @@ fn a_restarted_follower_changes_no_leader() {
 fn after_a_step_of_the_clock_the_age_of_a_local_read_is_unknown_until_a_round_trip() {
     let check = || {
         for is_leader in [false, true] {
-            let mut cluster = ClusterHost::at_rest(FormatLevel::NEWEST, 3);
+            let mut cluster = ClusterHost::at_rest(3);
             let site = if is_leader { cluster.leadership().0 } else { cluster.follower() };
             let step = |cluster: &mut ClusterHost, micros| {
                 cluster.hosts[site].own_clock = Some(WallClock::showing(Micros(0), 1_800_000_000 * SECOND + micros));

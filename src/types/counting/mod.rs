@@ -4,6 +4,7 @@ pub mod calendar;
 pub mod consistency;
 pub mod event;
 pub mod event_time;
+pub mod holds;
 pub mod keys;
 pub mod namespace;
 pub mod operation;

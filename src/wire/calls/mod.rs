@@ -8,6 +8,7 @@
 //! The layers in between know a call only as an [`AnyControl`], and its reply only as bytes. Clients repeat a call that
 //! has no reply, so a write must be idempotent. docs/CONTRIBUTING.md lists the steps to add one.
 
+mod accept_time;
 pub mod admission;
 pub mod backups;
 pub mod calendars;
@@ -24,6 +25,7 @@ mod tests;
 pub mod user_load;
 pub mod users;
 
+pub use accept_time::AcceptTime;
 pub use locate::{LocateShards, ShardLocations};
 pub use plan::PlanCluster;
 
@@ -165,6 +167,7 @@ calls! {
     70 => ReadLocalState,
     71 => ReadUserLoad,
     72 => SampleKeys,
+    80 => AcceptTime,
 }
 
 /// A call has this one encoding in the frame of a client, between nodes, and in the log.

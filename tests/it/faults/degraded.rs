@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::faulty_disk::{Fault, FaultyDisk};
 use crate::harness::redis_client::{RedisClient, array};
-use crate::harness::server::{Server, TEST_TIMEOUT, await_that, command, faketime, run_dkc, stdout};
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that, command, faketime, run_dkc, shift_clock, stdout};
 
 const LASTING_KEYS: i64 = 500;
 
@@ -117,4 +117,40 @@ fn a_server_whose_files_are_deleted_stays_up_for_backups() {
     await_that("the files are deleted", || std::fs::remove_dir_all(folder.path().join("store-000")).is_ok());
     await_that("the server warns", || server.log().contains("is read-only"));
     assert_counts_can_be_saved(&server);
+}
+
+#[test]
+fn a_single_server_that_starts_with_a_wrong_clock_deletes_nothing_until_its_time_is_accepted() {
+    let library = match faketime() {
+        Ok(library) => library,
+        Err(advice) => return dkc::skip::skip(advice),
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let start = |days_ahead: f64| {
+        let mut command = command(folder.path());
+        shift_clock(&mut command, library, days_ahead * 86_400.0);
+        Server::await_ready(&mut command)
+    };
+    let dkc = |server: &Server, line: &str| stdout(&run_dkc(server, &Vec::from_iter(line.split(' '))));
+    let has_quota = |server: &Server| dkc(server, "top").contains("quota");
+    let saved = || std::fs::read_to_string(folder.path().join("clock.toml")).unwrap_or_default();
+
+    let server = start(0.0);
+    dkc(&server, "incr quota 7 --ttl 1h");
+    await_that("the time is saved", || saved().contains("holds = []"));
+    drop(server);
+
+    // The second start has only the saved hold.
+    for _ in 0..2 {
+        let server = start(400.0);
+        assert!(!has_quota(&server));
+        await_that("the hold is saved", || saved().contains("holds = [["));
+    }
+    assert!(has_quota(&start(0.0)));
+
+    let server = start(400.0);
+    dkc(&server, "cluster accept-time");
+    assert!(!has_quota(&server));
+    drop(server);
+    assert!(!has_quota(&start(0.0)));
 }

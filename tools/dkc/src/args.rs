@@ -514,6 +514,11 @@ pub enum Cluster {
     /// assumed to have as many stores as most existing nodes. CSV output: replicas, bytes, bytes that the busiest store
     /// receives.
     Plan(PlanArgs),
+    /// Confirm that a single server's clock is correct, so that it deletes the expired data that it holds back
+    ///
+    /// After its clock jumps ahead, or after a long shutdown, a single server keeps the keys, periods and event ids that
+    /// expired meanwhile, in case the clock is wrong. Check the server's time first: the deletion cannot be undone.
+    AcceptTime,
 }
 
 /// Commands for the names of sessions.

@@ -149,7 +149,7 @@ pub(crate) fn event_entries() -> [(&'static str, Vec<u8>); 3] {
     command::push_increment(&mut batch, b"key", 5);
     let table = TableKey { namespace: NamespaceId(1), period: 300 };
     let (first, last) = (IdKey::FIRST, IdKey::LAST);
-    let sweep = command::IdSweep { time, table, range: first..=last };
+    let sweep = command::IdSweep { time, table, range: first..=last, hold: dkc::types::holds::Hold::default() };
     let check = command::CheckedRange { table, first: first.hash, last: last.hash, ids: Some([digest; 2]) };
     [("events", batch), ("id-sweep", sweep.entry()), ("id-check", command::CheckEntry::Range(check).encode())]
 }

@@ -12,7 +12,8 @@ pub(super) fn clock_ahead(micros: u64) -> WallClock {
 /// The clock of a single server is five years ahead for a while.
 fn the_clock_jumps_ahead_and_back() {
     let mut rig = Rig::new(1, 1);
-    rig.set("quota", 100, HOUR_MILLIS);
+    // It expires a moment after the jump, so it is not held back.
+    rig.set("quota", 100, (FIVE_YEARS + SECOND) / MILLI);
     rig.cluster.wall_clock = Some(clock_ahead(FIVE_YEARS));
     rig.pass(2 * SECOND);
     assert_eq!(rig.increment("other"), Ok(1));
@@ -35,7 +36,7 @@ fn a_jump_of_the_clock_neither_starts_a_sweep_nor_postpones_later_deadlines() {
 fn the_sweep_goes_on_when_the_new_time_has_held() {
     let mut rig = Rig::new(1, 1);
     rig.cluster.hosts[0].store.set_clock_hold(3 * SECOND);
-    rig.set("quota", 100, HOUR_MILLIS);
+    rig.set("quota", 100, (FIVE_YEARS + SECOND) / MILLI);
     rig.cluster.wall_clock = Some(clock_ahead(FIVE_YEARS));
     rig.pass(2 * SECOND);
     assert_eq!(rig.stored_keys(), 1);

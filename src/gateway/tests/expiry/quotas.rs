@@ -365,7 +365,7 @@ fn a_quota_hastens_the_sweep_of_its_own_ids_only() {
 
 fn the_clock_jumps_ahead_beside_a_reached_quota() {
     let mut rig = Rig::new(1, 1);
-    rig.set("window", 100, HOUR_MILLIS);
+    rig.set("window", 100, 24 * HOUR_MILLIS + 1_000);
     rig.set_quota("=1B");
     rig.cluster.wall_clock = Some(clock_ahead(86_400 * SECOND));
     rig.pass(2 * SECOND);

@@ -18,6 +18,7 @@ use crate::store::checkpoint::envelope::{
 };
 use crate::store::checkpoint::files::CheckpointDir;
 use crate::store::counting::events::IdKey;
+use crate::types::holds::Hold;
 use crate::types::ids::{HashRange, NamespaceId, UnixSeconds};
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::types::namespace::TableKey;
@@ -148,7 +149,11 @@ fn forget_ids(assembly: &mut Assembly, lost: &[(TableKey, HashRange)]) {
     }
     for (table, range) in lost {
         if let Some(ids) = assembly.ids.get_mut(table) {
-            ids.sweep(&(IdKey::first_of(range.first)..=IdKey::last_of(range.last)), UnixSeconds(u64::MAX));
+            ids.sweep(
+                &(IdKey::first_of(range.first)..=IdKey::last_of(range.last)),
+                UnixSeconds(u64::MAX),
+                Hold::default(),
+            );
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::store::counting::memory_use::SessionRoom;
 use crate::store::machine::{EntryResults, StateMachine};
 use crate::store::replica::Replica;
 use crate::store::tests::fixtures::{NOW, TestGroup, clock_of, node_at, view_of};
+use crate::types::holds::Hold;
 use crate::types::ids::HashRange;
 use crate::types::ids::*;
 use crate::types::namespace::{NamespaceList, PartScope, TableKey};
@@ -66,7 +67,13 @@ fn batch(seconds: Option<u64>, parts: &[u8]) -> Vec<u8> {
 }
 
 fn sweep(seconds: u64) -> Vec<u8> {
-    IdSweep { time: UnixSeconds(seconds), table: TableKey::DEFAULT, range: IdKey::FIRST..=IdKey::LAST }.entry()
+    IdSweep {
+        time: UnixSeconds(seconds),
+        table: TableKey::DEFAULT,
+        range: IdKey::FIRST..=IdKey::LAST,
+        hold: Hold::default(),
+    }
+    .entry()
 }
 
 fn config() -> CountersConfig {

@@ -24,6 +24,10 @@
 //! **A backup needs no log write.** While disks keep sweeps from being committed, scans and range reads return due keys
 //! with their deadlines. Other reads of due keys are refused.
 //!
+//! **Held keys are the exception.** After a jump of its clock, a single server keeps the keys that the jump has made
+//! expire ([`crate::types::holds`]). All reads omit them and none waits for them, because they are meant to come back if the
+//! clock is corrected. An entry that names such a key still deletes it.
+//!
 //! **Only the cluster's time counts.** A store that does not know it sets no deadline, and serves a key that has one
 //! only to local reads. Other keys are not affected (`expiry/untimed.rs`).
 
@@ -46,6 +50,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::{PartScope, TableKey};
+use crate::types::operation::KeyState;
 use crate::wire::calls::AnyControl;
 use crate::wire::calls::event_ids::ReadKeys;
 
@@ -205,7 +210,9 @@ impl ConfirmedRead {
 }
 
 fn find_among(counters: &Counters, seed: u64, keys: &PackedKeys, time: UnixMillis, due: &mut PackedKeys) {
-    let is_due = |key: &&[u8]| counters.state(KeyHash::of(seed, key), key).is_some_and(|state| state.is_due(time));
+    let is_hidden = |state: KeyState| counters.is_hidden(state.deadline) && !mutant!("gets-delete-held-keys");
+    let state = |key| counters.state(KeyHash::of(seed, key), key);
+    let is_due = |key: &_| state(*key).is_some_and(|state| state.is_due(time) && !is_hidden(state));
     keys.iter().filter(is_due).for_each(|key| due.push(key));
 }
 
@@ -214,6 +221,14 @@ impl Replica {
     #[inline]
     pub(crate) fn has_deadlines(&self) -> bool {
         self.machine.counting().is_some_and(|shard| shard.tables.has_deadlines())
+    }
+
+    /// Comes before each read and each sweep of keys.
+    #[inline]
+    pub(crate) fn update_holds(&mut self, time: ClusterTime<'_>) {
+        if let Some(shard) = self.machine.counting_mut().filter(|_| !mutant!("keys-not-held")) {
+            shard.tables.hold(time.holds());
+        }
     }
 }
 

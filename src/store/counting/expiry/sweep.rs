@@ -474,6 +474,8 @@ impl Sweeper {
             visited += slice.map_or(0, |slice| slice.visited);
         }
         let due = search.found.len() - before;
+        // A survey of held keys changes the candidate set.
+        tables.account(search.table);
 
         if search.next.is_none() || search.found.len() >= ENTRY_KEYS_MAX {
             search.named = entry.add(search.table, &search.found, search.named);

@@ -3,6 +3,7 @@
 //! From format level 4 on, only an entry that names them deletes periods ([`ExpiredPeriods`]). The leader chooses them:
 //!
 //! - A period goes when it has expired by a clock that is trusted. After a start or a jump, the clock is not.
+//! - After a jump on a single server, an older period must also have expired by the clock from before the jump.
 //! - A period of the future was counted by a wrong clock, or the clock is wrong now. It goes when as much time has
 //!   passed as a true one would have been kept.
 //! - If too many wait for one of these, the last that were made go. So a wrong clock can only delete what it has
@@ -19,6 +20,7 @@ use std::ops::RangeInclusive;
 use super::{Tables, key_of};
 use crate::mutant::mutant;
 use crate::store::command::ExpiredPeriods;
+use crate::types::holds::Holds;
 use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::namespace::{NamespaceList, PartScope, Periods, TableKey};
 use crate::wire::calls::history::History;
@@ -52,6 +54,17 @@ pub(super) fn newest_period(periods: Periods, time: UnixSeconds) -> u64 {
 fn has_expired(periods: Periods, period: u64, time: UnixSeconds) -> bool {
     let grace = PERIOD_GRACE_SECONDS.min(2 * u64::from(periods.seconds));
     unreadable_seconds(periods, period, time).is_some_and(|over| over >= grace)
+}
+
+/// Whether a period has expired by `time` only because the clock has jumped. That is so if it has begun by the old
+/// clock, or had expired right after the jump.
+fn is_held(periods: Periods, period: u64, time: UnixSeconds, holds: &Holds) -> bool {
+    holds.iter().any(|hold| {
+        let old_time = UnixSeconds(time.0.saturating_sub(hold.delay_millis.div_ceil(1_000)));
+        let is_older =
+            period <= periods.number(old_time) || has_expired(periods, period, UnixSeconds(hold.until.0 / 1_000));
+        is_older && !has_expired(periods, period, old_time) && !mutant!("periods-not-held")
+    })
 }
 
 /// The keys of all tables that a namespace can have.
@@ -97,6 +110,7 @@ impl Tables {
     pub(in crate::store) fn due(
         &self,
         time: UnixSeconds,
+        holds: &Holds,
         trusted: impl Fn(Periods) -> Option<UnixSeconds>,
         mut has_outlived: impl FnMut(TableKey, Periods) -> bool,
     ) -> Vec<TableKey> {
@@ -108,7 +122,8 @@ impl Tables {
             for (&key, table) in self.others.range(all_periods(namespace)) {
                 let is_ahead = key.period > newest_period(periods, time);
                 let is_expired = |time| has_expired(periods, key.period, time);
-                if trusted.is_some_and(is_expired) || (is_ahead && has_outlived(key, periods)) {
+                let may_go = |time| is_expired(time) && !is_held(periods, key.period, time, holds);
+                if trusted.is_some_and(may_go) || (is_ahead && has_outlived(key, periods)) {
                     due.push(key);
                 } else if is_ahead || is_expired(time) {
                     waiting.push((table.born, key));

@@ -24,7 +24,8 @@
 //! - **A step of the node's own clock is like a start.** The machine may have been suspended, and the monotonic clock
 //!   with it.
 //! - **Nothing is deleted by a new time** until it has held for a while ([`ClusterTime::retention_time`]). A single
-//!   server cannot tell a wrong clock from a long stop, and neither can a cluster whose clocks are all wrong.
+//!   server cannot tell a wrong clock from a long stop, so it keeps older data until that has also expired by the
+//!   monotonic clock (`jumps.rs`).
 //!
 //! Below [`FormatLevel::CLOCK_REQUESTS`] other nodes may know only one-way messages, `Clock` and `Time`. Then the
 //! controller announces the median of the reported clocks, and a store uses its own clock until it is told.
@@ -32,6 +33,7 @@
 #[cfg(test)]
 mod cluster_tests;
 mod confirmation;
+mod jumps;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -47,11 +49,13 @@ use crate::mutant::mutant;
 use crate::store::meta::cluster_view::{ClusterView, MetaLeader, Outgoing};
 use crate::types::clock::{ClockBounds, WallClock};
 use crate::types::cluster::{NodeState, since};
+use crate::types::holds::{ClockRecord, Holds};
 use crate::types::ids::{FormatLevel, Micros, NodeId, ShardId, Term};
 use crate::types::limits::{CLOCK_HOLD_MICROS, CLOCK_SKEW_MICROS_MAX};
 use crate::types::location::StoreLocation;
 use crate::types::prng::mix;
 use confirmation::Confirmation;
+use jumps::Jumps;
 
 /// The node's own clock has stepped if it has moved by more than this against the monotonic clock. NTP slews both
 /// alike.
@@ -77,6 +81,8 @@ pub(crate) struct ClusterClock {
     state: Synchronization,
     /// Whether the own clock has ever stepped by more than [`CLOCK_SKEW_MICROS_MAX`] in this process.
     has_jumped: bool,
+    /// Empty unless this is a single server.
+    jumps: Jumps,
     /// Differs after each start and each step of the own clock, so that earlier requests are not mistaken for new ones.
     epoch: u64,
     /// As the controller: the clocks of other nodes.
@@ -132,6 +138,7 @@ impl Default for ClusterClock {
             own: None,
             state: Synchronization::Searching(Search::default()),
             has_jumped: false,
+            jumps: Jumps::default(),
             epoch: 0,
             samples: BTreeMap::new(),
             led: None,
@@ -194,6 +201,11 @@ impl ClusterClock {
             self.confirmation.begin_round(now);
         }
         if cluster.is_single_server() {
+            self.jumps.note_reading(now, before, own);
+        } else {
+            self.jumps = Jumps::default();
+        }
+        if cluster.is_single_server() {
             self.correct(ClockBounds::exactly(own), 0);
         } else if cluster.level() < FormatLevel::CLOCK_REQUESTS && self.synchronized().is_some() {
             // Nodes have joined. Nothing would correct this clock until the level rises, and then it would be passed
@@ -201,6 +213,29 @@ impl ClusterClock {
             self.state = Synchronization::Searching(Search::default());
         }
         has_stepped
+    }
+
+    /// Takes what the last process has saved. Comes before the clock is first set.
+    pub(crate) fn restore(&mut self, record: ClockRecord) {
+        self.jumps.restored = Some(record);
+    }
+
+    /// What a single server has to save, if that is due.
+    pub(crate) fn take_record(&mut self, now: Micros, cluster: &ClusterView) -> Option<ClockRecord> {
+        self.jumps.take_record(now, self.own.filter(|_| cluster.is_single_server())?)
+    }
+
+    /// Releases all that is held back since a jump.
+    pub(crate) fn end_holds(&mut self) {
+        self.jumps.holds = Holds::default();
+    }
+
+    /// An operator confirms the time, so everything may be deleted by it.
+    pub(crate) fn accept(&mut self) {
+        self.end_holds();
+        if let Synchronization::Synchronized { held_micros, .. } = &mut self.state {
+            *held_micros = self.hold_micros.max(*held_micros);
+        }
     }
 
     /// The monotonic clock has moved on without any turn: the process was stalled, or both clocks have jumped. The

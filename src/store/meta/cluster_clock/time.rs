@@ -6,12 +6,16 @@ use crate::mutant::mutant;
 use crate::store::meta::cluster_view::ClusterView;
 use crate::types::clock::WallClock;
 use crate::types::cluster::since;
+use crate::types::holds::{Hold, Holds};
 use crate::types::ids::{FormatLevel, Micros, StoreId, UnixMillis, UnixSeconds};
 use crate::types::limits::CLOCK_SKEW_MICROS_MAX;
 use crate::types::namespace::Periods;
 
 /// A store warns once it has had no time for this number of poll intervals.
 const SEARCH_POLLS_MAX: u64 = 2;
+
+/// A single server warns of a jump that is at least this long. Shorter holds end before an operator would act.
+const WARNED_JUMP_MILLIS_MIN: u64 = 3_600_000;
 
 /// The cluster's clock at one moment. The cluster's format level and size decide which readings are valid.
 #[derive(Clone, Copy)]
@@ -22,7 +26,7 @@ pub(crate) struct ClusterTime<'a> {
     pub(super) clock: &'a ClusterClock,
 }
 
-impl ClusterTime<'_> {
+impl<'a> ClusterTime<'a> {
     /// The cluster's clock. `None` while this store does not know it.
     pub(crate) fn clock(self) -> Option<WallClock> {
         if mutant!("every-node-has-its-own-time") {
@@ -72,14 +76,39 @@ impl ClusterTime<'_> {
         self.trusted_time(if mutant!("ids-swept-by-a-new-time") { 0 } else { u64::from(ttl_seconds) * 1_000_000 })
     }
 
+    /// What a single server holds back because its clock has jumped.
+    pub(crate) fn holds(self) -> &'a Holds {
+        &self.clock.jumps.holds
+    }
+
+    /// The same for event ids, if the cluster's format level allows for it.
+    pub(crate) fn id_hold(self) -> Hold {
+        let has_level = self.cluster.level() >= FormatLevel::CLOCK_HOLDS && !mutant!("ids-not-held");
+        if has_level { self.holds().widest() } else { Hold::default() }
+    }
+
+    /// A warning while a long hold lasts. Only the node's first store reports it.
+    pub(crate) fn hold_warning(self) -> Option<String> {
+        let millis = self.holds().widest().delay_millis;
+        (millis >= WARNED_JUMP_MILLIS_MIN && self.cluster.here.store == StoreId(0)).then(|| {
+            let hours = millis / 3_600_000;
+            let length = if hours < 48 { format!("{hours} h") } else { format!("{} days", hours / 24) };
+            format!(
+                "the clock has jumped ahead by {length}, or the server was stopped for that long, so data that expired \
+                 meanwhile is hidden but not deleted yet: if the time is wrong, correct it; otherwise free the memory \
+                 with `dkc cluster accept-time`"
+            )
+        })
+    }
+
     fn trusted_time(self, kept_micros: u64) -> Option<UnixSeconds> {
         let has_held = self.clock.held_micros(self.now) >= kept_micros.min(self.clock.hold_micros);
         let clock = self.clock.synchronized()?;
         has_held.then(|| clock.seconds(self.now))
     }
 
-    /// Whether a single server must pause background expiry, because its clock has jumped and not held since. It cannot
-    /// see a jump before its start. It assumes one if a key is overdue by more than `CLOCK_HOLD_MICROS`.
+    /// Whether a single server must pause background expiry, because its clock has jumped and not held since. That
+    /// protects the keys that no hold covers. It assumes a jump before its start if a key is overdue by more than `CLOCK_HOLD_MICROS`.
     pub(crate) fn pauses_expiry(self, overdue_millis: impl FnOnce() -> u64) -> bool {
         let hold_micros = self.clock.hold_micros;
         self.cluster.is_single_server()

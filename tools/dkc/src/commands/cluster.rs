@@ -5,7 +5,7 @@ use crate::commands::operator;
 use crate::output::csv_field;
 use crate::warn;
 use dkc::client::blocking::{Client, Connection, NodeReport, survey_with};
-use dkc::client::{ClientError, Options};
+use dkc::client::{AcceptTime, ClientError, Options};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{FormatLevel, NodeId};
 use dkc::wire::client::{FinalizeReply, Readiness};
@@ -29,6 +29,7 @@ pub(crate) fn run(client: &mut Client, out: &mut impl Write, format: Format, com
     match command {
         Cluster::Finalize { without } => finalize(client, out, format, &find_lost(client, without)?)?,
         Cluster::Set { settings, key } => operator::set(client, out, format, settings, key)?,
+        Cluster::AcceptTime => client.control(AcceptTime)?,
         Cluster::Plan(plan) => return operator::plan(client, out, format, plan),
     }
     Ok(0)

@@ -1,0 +1,126 @@
+//! Keys that have expired, but are held back after a jump of the clock ([`crate::types::holds`]).
+//!
+//! A key is *hidden* if its deadline is not after [`Holds::until`]. It stays in its page, in checkpoints and in replica
+//! checks, but top-k reads, totals and scans omit it. The bounds of deadlines count it at its release time, so searches
+//! for due keys pass it until then. Log entries treat it like any due key, so nothing here is replicated.
+//!
+//! No key becomes hidden while the holds stay the same, and a hidden key can only be deleted. The caller has to end the
+//! holds before an entry whose time is before their end.
+//!
+//! When the holds change, a *survey* visits all pages. It counts the hidden keys, takes them out of the candidate set,
+//! offers it the others, and sets the bounds anew. Until it ends, any key may be due, and top-k reads continue it.
+
+use super::Counters;
+use super::table::{Cursor, EntryRef, Table};
+use super::work::VISITED_KEYS_PER_WORK;
+use crate::mutant::mutant;
+use crate::types::holds::Holds;
+use crate::types::ids::{KeyHash, UnixMillis};
+use crate::types::totals::Totals;
+
+/// The holds of a table, and its hidden keys.
+pub(super) struct Held {
+    /// Empty during the survey that follows their end.
+    pub(super) holds: Holds,
+    /// The next page of the survey. `None` after the last.
+    survey: Option<Cursor>,
+    /// The hidden keys in the pages before that.
+    hidden: Totals,
+}
+
+impl Held {
+    pub(super) fn new(holds: Holds) -> Box<Held> {
+        Box::new(Held { holds, survey: Some(Cursor::START), hidden: Totals::default() })
+    }
+}
+
+impl Table {
+    /// Keys with a deadline up to this time are hidden.
+    #[inline]
+    pub(super) fn hidden_until(&self) -> Option<UnixMillis> {
+        self.held.as_ref().filter(|held| !held.holds.is_empty()).map(|held| held.holds.until())
+    }
+
+    #[inline]
+    pub(super) fn is_hidden(&self, deadline: Option<UnixMillis>) -> bool {
+        deadline.zip(self.hidden_until()).is_some_and(|(deadline, until)| deadline <= until)
+    }
+
+    #[inline]
+    pub(super) fn needs_survey(&self) -> bool {
+        self.held.as_ref().is_some_and(|held| held.survey.is_some())
+    }
+
+    /// The totals without the hidden keys. They are exact once the survey has ended.
+    pub(super) fn visible_totals(&self) -> Totals {
+        let (all, hidden) = (self.totals(), self.held.as_ref().map(|held| held.hidden).unwrap_or_default());
+        Totals { keys: all.keys - hidden.keys, sum: all.sum - hidden.sum }
+    }
+
+    /// A key is about to be deleted, in a table with holds.
+    #[cold]
+    pub(super) fn note_deleted_if_hidden(&mut self, entry_ref: EntryRef, hash: KeyHash, key: &[u8]) {
+        let state = self.entry(entry_ref).state();
+        let (is_hidden, at) = (self.is_hidden(state.deadline), self.cursor_of(hash, key));
+        if let Some(held) = self.held.as_mut().filter(|held| is_hidden && held.survey.is_none_or(|next| at < next)) {
+            held.hidden.keys -= 1;
+            held.hidden.sum -= i128::from(state.count);
+        }
+    }
+}
+
+impl Counters {
+    /// Replaces the holds.
+    pub fn hold(&mut self, holds: &Holds) {
+        if self.table.held.is_some() || (self.deadline_count() > 0 && !holds.is_empty()) {
+            self.table.held = Some(Held::new(holds.clone()));
+        }
+    }
+
+    /// Whether a key with this deadline has expired and is held back.
+    #[must_use]
+    pub fn is_hidden(&self, deadline: Option<UnixMillis>) -> bool {
+        self.table.is_hidden(deadline)
+    }
+
+    /// [`Counters::totals`] and [`Counters::deadline_count`] without the hidden keys, as readers get them.
+    #[must_use]
+    pub fn visible_totals(&self) -> (Totals, u64) {
+        let visible = self.table.visible_totals();
+        (visible, self.deadline_count() - (self.len() - visible.keys))
+    }
+
+    /// Visits the next page of the survey, and returns its number of keys. `None` if there is no survey.
+    pub(super) fn continue_survey(&mut self) -> Option<usize> {
+        let cursor = self.table.held.as_ref()?.survey?;
+        let visited = self.table.page_at(cursor).len();
+        // A key that was hidden may have lost its deadline since.
+        let entries: Vec<EntryRef> = self.table.entries_at(cursor).map(|(entry_ref, _)| entry_ref).collect();
+        self.table.charge(1 + visited / VISITED_KEYS_PER_WORK);
+
+        let mut hidden = Totals::default();
+        for entry_ref in entries {
+            let entry = self.table.entry(entry_ref);
+            let (count, is_member) = (entry.count, entry.member);
+            if self.table.is_hidden(entry.deadline) {
+                hidden = hidden + Totals { keys: 1, sum: count.into() };
+                if is_member && !mutant!("held-keys-stay-candidates") {
+                    self.candidates.delete(self.table.member(entry_ref));
+                    self.table.set_member(entry_ref, false);
+                }
+            } else if !is_member && self.candidates.may_admit(count, &[]) && !mutant!("released-keys-stay-hidden") {
+                let key = entry.key.to_vec();
+                let hash = self.table.hashing().hash(&key);
+                self.candidates.consider(&mut self.table, entry_ref, hash, &key);
+            }
+        }
+        self.table.renew_deadline_bounds(cursor);
+
+        let next = self.table.end_of(self.table.page_at(cursor));
+        let held = self.table.held.as_mut()?;
+        held.hidden = held.hidden + hidden;
+        held.survey = next;
+        self.table.held.take_if(|held| held.survey.is_none() && held.holds.is_empty());
+        Some(visited)
+    }
+}

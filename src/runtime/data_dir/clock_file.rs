@@ -1,0 +1,110 @@
+//! The file `clock.toml` in the data directory of a single server: the last time that it knew, and its holds
+//! ([`crate::types::holds`]). An outdated file only makes the next start hold expired data for longer.
+
+use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
+
+use serde::{Deserialize, Serialize};
+
+use crate::runtime::data_dir::checksummed_file::{FileError, read_optional, replace};
+use crate::runtime::os::helper_thread;
+use crate::types::holds::{ClockRecord, Hold};
+use crate::types::ids::UnixMillis;
+
+const FILE: &str = "clock.toml";
+const HEADING: &str =
+    "# The last time that this server knew, in milliseconds. Written by dkc-server, not to be edited.\n";
+
+#[derive(Serialize, Deserialize)]
+struct Content {
+    time: u64,
+    /// The end and the delay of each.
+    holds: Vec<(u64, u64)>,
+}
+
+/// The saved record, if there is one.
+pub(crate) fn read(data_directory: &Path) -> Option<ClockRecord> {
+    let Content { time, holds } = read_optional(&data_directory.join(FILE))?;
+    let holds = holds.into_iter().map(|(until, delay_millis)| Hold { until: UnixMillis(until), delay_millis });
+    Some(ClockRecord { time: UnixMillis(time), holds: holds.collect() })
+}
+
+/// Saves records on a helper thread, so that the store does not wait for the disk.
+#[derive(Debug)]
+pub struct ClockFile {
+    data_directory: PathBuf,
+    /// The last write. It returns whether it has succeeded.
+    writer: Option<JoinHandle<bool>>,
+    /// A record that is not known to be saved.
+    unsaved: Option<ClockRecord>,
+    has_failed: bool,
+}
+
+impl ClockFile {
+    pub(crate) fn new(data_directory: &Path) -> ClockFile {
+        ClockFile { data_directory: data_directory.into(), writer: None, unsaved: None, has_failed: false }
+    }
+
+    /// Begins to save a `newer` record, or the last one again if that has failed. Call it regularly.
+    pub(crate) fn save(&mut self, newer: impl FnOnce() -> Option<ClockRecord>) {
+        if self.writer.as_ref().is_some_and(|writer| !writer.is_finished()) {
+            return;
+        }
+        if let Some(writer) = self.writer.take() {
+            self.has_failed = !writer.join().unwrap_or(false);
+            self.unsaved.take_if(|_| !self.has_failed);
+        }
+        self.unsaved = newer().or(self.unsaved.take());
+
+        let Some(ClockRecord { time, holds }) = &self.unsaved else { return };
+        let content =
+            Content { time: time.0, holds: holds.iter().map(|one| (one.until.0, one.delay_millis)).collect() };
+        let (directory, has_failed) = (self.data_directory.clone(), self.has_failed);
+        // If no thread can be started, the next call tries again.
+        self.writer = helper_thread::spawn("clock", move || write(&directory, &content, has_failed)).ok();
+    }
+}
+
+/// Of several failures in a row, the first one is logged.
+fn write(directory: &Path, content: &Content, has_failed: bool) -> bool {
+    let result = match toml::to_string(content) {
+        Ok(text) => replace(directory, FILE, &format!("{FILE}.tmp"), &format!("{HEADING}{text}")),
+        // No clock shows a time beyond the integers of TOML.
+        Err(_) => return true,
+    };
+    if let Err(FileError { action, path, error }) = &result
+        && !has_failed
+    {
+        tracing::warn!(path = %path.display(), %error, "cannot {action} a file; the time is not saved, will retry");
+    }
+    result.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn save(file: &mut ClockFile, record: Option<ClockRecord>) {
+        file.save(|| record);
+        while file.writer.as_ref().is_some_and(|writer| !writer.is_finished()) {
+            std::thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn a_record_is_read_as_it_was_saved_and_a_failed_write_is_repeated() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let (mut file, obstacle) = (ClockFile::new(folder.path()), folder.path().join("clock.toml.tmp"));
+        let holds = [Hold { until: UnixMillis(7), delay_millis: 5 }].into_iter().collect();
+        let record = ClockRecord { time: UnixMillis(9), holds };
+        std::fs::create_dir(&obstacle).expect("created");
+        save(&mut file, Some(record.clone()));
+        assert_eq!(read(folder.path()), None);
+
+        std::fs::remove_dir(&obstacle).expect("removed");
+        save(&mut file, None);
+        assert_eq!(read(folder.path()), Some(record));
+        save(&mut file, None);
+        assert!(file.writer.is_none());
+    }
+}
