@@ -32,13 +32,7 @@ pub enum ControlMessage {
     /// What a node is like now, and where. Every connection to another node begins with it, because the other one may
     /// have an old address, and must be able to answer.
     Describe(NodeDescription),
-    /// A store tells the controller what its clock shows, in microseconds since 1970. Needs [`FormatLevel::TIMES`],
-    /// like the next one.
-    Clock(u64),
-    /// The controller tells a store what the clocks of most nodes show.
-    Time(u64),
-    /// A store asks another one what its clocks show. From [`FormatLevel::CLOCK_REQUESTS`] on, it replaces `Clock` and
-    /// `Time`.
+    /// A store asks another one what its clocks show.
     ClockRequest(ClockProbe),
     /// The reply to `ClockRequest`.
     ClockReply(ClockReading),
@@ -111,7 +105,6 @@ impl ControlMessage {
     #[must_use]
     pub fn level(&self) -> FormatLevel {
         match self {
-            ControlMessage::Clock(_) | ControlMessage::Time(_) => FormatLevel::TIMES,
             ControlMessage::ClockRequest(_) | ControlMessage::ClockReply(_) => FormatLevel::CLOCK_REQUESTS,
             ControlMessage::DiskFull => FormatLevel::DISK_FULL_REPORTS,
             ControlMessage::NamespacesKnown(_) => FormatLevel::NAMESPACE_SETTINGS,
@@ -135,8 +128,7 @@ const NODES: u8 = 1;
 const REPORT: u8 = 2;
 const PLACE: u8 = 3;
 const DESCRIBE: u8 = 4;
-const CLOCK: u8 = 5;
-const TIME: u8 = 6;
+// Releases before 0.11.0 have used 5 and 6.
 const NAMESPACES_KNOWN: u8 = 30;
 const CLOCK_REQUEST: u8 = 7;
 const CLOCK_REPLY: u8 = 8;
@@ -177,14 +169,6 @@ impl Encode for ControlMessage {
             ControlMessage::Describe(description) => {
                 out.push(DESCRIBE);
                 description.put(out);
-            }
-            ControlMessage::Clock(unix_micros) => {
-                out.push(CLOCK);
-                unix_micros.put(out);
-            }
-            ControlMessage::Time(unix_micros) => {
-                out.push(TIME);
-                unix_micros.put(out);
             }
             ControlMessage::ClockRequest(probe) => {
                 out.push(CLOCK_REQUEST);
@@ -238,8 +222,6 @@ impl Encode for ControlMessage {
             PLACE => ControlMessage::Place(Encode::take(rest)?, Encode::take(rest)?),
             NAMESPACES_KNOWN => ControlMessage::NamespacesKnown(Encode::take(rest)?),
             DESCRIBE => ControlMessage::Describe(Encode::take(rest)?),
-            CLOCK => ControlMessage::Clock(Encode::take(rest)?),
-            TIME => ControlMessage::Time(Encode::take(rest)?),
             CLOCK_REQUEST => ControlMessage::ClockRequest(Encode::take(rest)?),
             CLOCK_REPLY => ControlMessage::ClockReply(Encode::take(rest)?),
             DISK_FULL => ControlMessage::DiskFull,

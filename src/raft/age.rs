@@ -12,14 +12,12 @@
 //! ```
 //!
 //! Questions travel with the answers to heartbeats, and their answers with the next heartbeats, so idle groups need no
-//! extra messages. A leader of an older version does not know such questions. It is asked for a read index from time to
-//! time, which shows the same.
+//! extra messages.
 
 use super::leader::Leader;
 use super::{Group, Role};
 use crate::mutant::mutant;
 use crate::types::ids::{Index, Micros, ReadNumber, Round};
-use crate::types::limits::AGE_QUESTION_MICROS_MAX;
 
 /// What a replica knows about the age of its state.
 #[derive(Debug, Default)]
@@ -30,8 +28,6 @@ pub(super) struct Age {
     next: Option<(Index, Micros)>,
     /// The question that the leader has not answered yet, and when it was first sent.
     question: Option<(ReadNumber, Micros)>,
-    /// When to ask for a read index instead.
-    fallback_at: Micros,
     /// Earlier times are from before a step of the clock, so they measure nothing.
     valid_from: Micros,
 }
@@ -132,7 +128,6 @@ impl Group {
         }
         let number = self.pending.draw_number();
         self.age.question = Some((number, now));
-        self.age.fallback_at = now.plus(AGE_QUESTION_MICROS_MAX);
         number
     }
 
@@ -141,9 +136,6 @@ impl Group {
     pub(super) fn on_question_answered(&mut self, now: Micros, answered: ReadNumber, commit: Index) {
         if let Some((_, at)) = self.age.question.take_if(|(number, _)| *number == answered) {
             self.learn_age(now, commit, at);
-        } else if self.age.question.is_some() && self.age.fallback_at <= now && !self.awaits_checkpoint() {
-            self.age.fallback_at = now.plus(AGE_QUESTION_MICROS_MAX);
-            self.pending.wants_index = true;
         }
     }
 

@@ -41,13 +41,6 @@ impl WallClock {
     pub fn micros_ahead_of(self, other: WallClock) -> i64 {
         self.micros_ahead.saturating_sub(other.micros_ahead)
     }
-
-    /// The middle one of several clocks.
-    #[must_use]
-    pub fn median(mut clocks: Vec<WallClock>) -> Option<WallClock> {
-        clocks.sort_unstable();
-        clocks.get(clocks.len().checked_sub(1)? / 2).copied()
-    }
 }
 
 /// What is known of a clock that cannot be read directly: it is between two others.

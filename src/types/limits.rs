@@ -413,9 +413,6 @@ pub const GROUP_VOTERS_MAX: usize = 7;
 pub const GROUP_MEMBERS_MAX: usize = 16;
 /// Default heartbeat interval of a leader.
 pub const RAFT_HEARTBEAT_MICROS: u64 = 50_000;
-/// A follower's question about the age of its state is answered with a heartbeat. Leaders of earlier versions do not
-/// answer it; after this time the follower asks for a read index instead.
-pub const AGE_QUESTION_MICROS_MAX: u64 = 1_000_000;
 /// Election timeout on a local network; two round trips are added. A follower without contact to a leader campaigns
 /// after this time, or after up to almost twice as long, drawn at random.
 pub const RAFT_ELECTION_MICROS: u64 = 400_000;

@@ -5,7 +5,7 @@
 //! may also be *shifted*: both its clocks stop or jump together, so that it sees no step. Or it is *suspended*: only its
 //! monotonic clock stops, and that excuses no local read for a wrong age.
 //!
-//! The laws, from [`FormatLevel::CLOCK_REQUESTS`] on:
+//! The laws:
 //!
 //! - While only a minority of the clocks is faulty, no store has a wrong time. It may have none.
 //! - In a healed world, a shifted machine gives no other node a wrong time, and gets the true time back. During faults it
@@ -109,7 +109,7 @@ struct SeenClock {
 
 impl Clocks {
     /// The clocks of a world whose shards have `replicas` replicas each, on `nodes` nodes.
-    pub(super) fn new(prng: &mut Prng, replicas: usize, nodes: usize, last: FormatLevel) -> Clocks {
+    pub(super) fn new(prng: &mut Prng, replicas: usize, nodes: usize) -> Clocks {
         let pace = [1, 60, 3_000, 100_000][prng.below(4) as usize];
         let faulty = match prng.below(8) {
             0..=1 => 0,
@@ -118,7 +118,7 @@ impl Clocks {
         };
         let first = prng.below(nodes as u64) as usize;
         // Stores that synchronize would take a faster time of day for a step in each loop iteration.
-        let leaps = nodes > 1 && last >= FormatLevel::CLOCK_REQUESTS;
+        let leaps = nodes > 1;
         let hold_micros = if prng.chance(1, 2) { 0 } else { 10_000 << prng.below(8) };
         Clocks {
             pace: if leaps { 1 } else { pace },
@@ -222,11 +222,6 @@ impl World {
         }
     }
 
-    /// Whether the nodes ask each other for the time, at least after an upgrade.
-    fn synchronizes_clocks(&self) -> bool {
-        self.is_cluster() && self.levels.last >= FormatLevel::CLOCK_REQUESTS
-    }
-
     /// Both clocks of a machine stop or jump. Its wall clock stays wrong until it steps.
     fn shift_machine(&mut self, node: usize, shift: Shift) {
         let Some(process) = &mut self.nodes[node].process else { return };
@@ -270,7 +265,7 @@ impl World {
     /// A fault of one node's clocks. Mostly the monotonic clock jumps ahead, and the wall clock steps.
     pub(super) fn disturb_clocks(&mut self, node: usize) {
         // Few worlds have shifts during faults, because the times of their stores cannot be checked afterwards.
-        if self.synchronizes_clocks() && mix(self.seed ^ 0x5417).is_multiple_of(6) {
+        if self.is_cluster() && mix(self.seed ^ 0x5417).is_multiple_of(6) {
             let shift = match self.prng.chance(1, 2) {
                 true => Shift::Pause(1 << (18 + self.prng.below(4))),
                 false => Shift::Jump(1 << (18 + self.prng.below(16))),
@@ -280,11 +275,11 @@ impl World {
             self.clocks.faulty.push(node);
             return self.shift_machine(node, shift);
         }
-        if self.synchronizes_clocks() && mix(self.seed ^ self.now.0).is_multiple_of(8) {
+        if self.is_cluster() && mix(self.seed ^ self.now.0).is_multiple_of(8) {
             let micros = 1 << (18 + self.prng.below(4));
             return self.suspend_machine(node, micros);
         }
-        if self.synchronizes_clocks() && self.prng.chance(1, 2) {
+        if self.is_cluster() && self.prng.chance(1, 2) {
             self.move_clock_fault(node);
         }
 
@@ -304,7 +299,7 @@ impl World {
 
     /// The last phase of some worlds: clock faults in a cluster that has no other fault.
     pub(super) fn shift_one_machine_sometimes(&mut self) -> Result<(), String> {
-        if self.synchronizes_clocks() && self.prng.chance(1, 4) { self.shift_one_machine() } else { Ok(()) }
+        if self.is_cluster() && self.prng.chance(1, 4) { self.shift_one_machine() } else { Ok(()) }
     }
 
     /// A wrong wall clock moves from node to node. Then a machine is shifted, mostly that of the controller.
@@ -441,13 +436,12 @@ impl World {
                 Ok(())
             };
         }
-        let level = self.config.level.max(store.known_cluster().level());
         let node = site / self.stores;
         let may_be_wrong = match self.clocks.shifted {
             Some(shifted) => node == shifted || !self.is_member(node),
             None => self.clocks.may_be_wrong,
         };
-        if !is_cluster || level < FormatLevel::CLOCK_REQUESTS || may_be_wrong {
+        if !is_cluster || may_be_wrong {
             return Ok(());
         }
         let error = self.time_error_micros(site);
@@ -533,7 +527,7 @@ impl World {
 
     /// In a healed world with right clocks, every running store of the cluster gets the true time.
     pub(super) fn await_true_time(&mut self) -> Result<(), String> {
-        if !self.synchronizes_clocks() {
+        if !self.is_cluster() {
             return Ok(());
         }
         let is_right = |world: &World, site: usize| {
@@ -561,7 +555,7 @@ mod tests {
 
     /// Runs only the phase with clock faults, in this many clusters.
     fn shift_machines(worlds: usize) {
-        let fits = |world: &World| world.synchronizes_clocks() && !world.is_slow() && !world.levels.is_upgrading();
+        let fits = |world: &World| world.is_cluster() && !world.is_slow() && !world.levels.is_upgrading();
         for mut world in (0..).map(|seed| World::new(seed, Sabotage::None, None)).filter(fits).take(worlds) {
             let mut run = || {
                 world.repair_clocks();
@@ -585,7 +579,7 @@ mod tests {
     /// The node of client 0 sleeps while client 1 counts. Its first request after that is a local read.
     fn read_after_a_suspension() {
         let fits = |world: &World| {
-            let is_plain = world.synchronizes_clocks() && !world.is_slow() && !world.levels.is_upgrading();
+            let is_plain = world.is_cluster() && !world.is_slow() && !world.levels.is_upgrading();
             is_plain && world.sites() == 3 && world.config.founding_map.meta.len() == 3 && world.raw_clients.len() > 1
         };
         let mut world = (0..).map(|seed| World::new(seed, Sabotage::None, None)).find(fits).expect("there is one");

@@ -330,7 +330,7 @@ impl World {
             trace_to,
         };
         world.config.founders = (0..founders).map(|node| world.description(node)).collect();
-        world.clocks = Clocks::new(&mut world.prng, copies, copies + spare, levels.last);
+        world.clocks = Clocks::new(&mut world.prng, copies, copies + spare);
         world.mistakes_disks = copies > 1 && world.prng.chance(1, 4);
         world.applications_first = world.prng.chance(1, 2);
         world.disk_pace = 1 + world.prng.below(3);

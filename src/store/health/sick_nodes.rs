@@ -9,7 +9,7 @@ use crate::mutant::mutant;
 use crate::raft::Timing;
 use crate::store::meta::cluster_view::{ClusterView, Outgoing};
 use crate::store::replica::Replica;
-use crate::types::ids::{FormatLevel, Micros};
+use crate::types::ids::Micros;
 
 /// The shortest interval of large probes.
 const PROBE_MICROS: u64 = 1_000_000;
@@ -44,7 +44,7 @@ impl NodeHealth {
         self.probe_at = now.plus(PROBE_MICROS);
         self.links.expire(now);
 
-        if cluster.level() < FormatLevel::SICK_NODES || mutant!("stalled-links-not-probed") {
+        if mutant!("stalled-links-not-probed") {
             return Vec::new();
         }
         let is_marked = |node| self.marks.of(now, node) == Some(Sickness::StalledLinks);
@@ -69,7 +69,7 @@ impl NodeHealth {
         };
 
         let (_, controller) = cluster.controller?;
-        let is_wanted = cluster.level() >= FormatLevel::SICK_NODES && !cluster.is_single_server();
+        let is_wanted = !cluster.is_single_server();
         (is_wanted && report != HealthReport::default()).then(|| (controller, ControlMessage::Health(Box::new(report))))
     }
 }

@@ -48,8 +48,6 @@ pub(crate) struct ClusterView {
     pub(crate) here: StoreLocation,
     /// The format level that the cluster was founded with.
     pub(crate) founding_level: FormatLevel,
-    /// The format level that the node had adopted at its start.
-    pub(crate) adopted_level: FormatLevel,
     /// The controller's poll interval.
     pub(crate) poll_micros: u64,
     has_founders: bool,
@@ -79,7 +77,6 @@ impl ClusterView {
         ClusterView {
             here: config.location(),
             founding_level: config.level,
-            adopted_level: config.adopted_level,
             poll_micros: config.controller_poll_micros,
             has_founders: !config.founders.is_empty(),
             state,

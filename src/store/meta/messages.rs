@@ -58,8 +58,6 @@ impl Store {
             ControlMessage::Describe(_) => {}
 
             // The cluster's clock.
-            ControlMessage::Clock(unix_micros) => self.clock.note_clock(self.now, from.node, unix_micros),
-            ControlMessage::Time(unix_micros) => self.clock.set_time(self.now, &self.cluster, from, unix_micros),
             ControlMessage::ClockRequest(probe) => {
                 let meta = MetaLeader::find(&self.replicas);
                 let messages = self.clock.reply(self.now, &self.cluster, meta, from, probe);

@@ -16,7 +16,7 @@ use dkc::raft::{
 use dkc::types::ids::{
     AppendNumber, CheckpointNumber, EntryId, Index, Micros, ReadNumber, ReadToken, ReplicaId, Round, ShardId, Term,
 };
-use dkc::types::limits::{AGE_QUESTION_MICROS_MAX, GROUP_UNCOMMITTED_BYTES_MAX, RAFT_HEARTBEAT_MICROS};
+use dkc::types::limits::GROUP_UNCOMMITTED_BYTES_MAX;
 use dkc::types::location::StoreLocation;
 
 use super::cluster::configuration;
@@ -309,29 +309,6 @@ fn a_follower_that_has_less_than_it_acknowledged_counts_no_more() {
         one.receive(2, 1, appended(2));
         assert_eq!(one.group.commit(), Index(1), "replica 2 counts for nothing");
     });
-}
-
-/// Rule D8: a leader of an older version ignores the questions that come with answers to heartbeats.
-#[test]
-fn a_leader_of_an_earlier_version_is_asked_for_a_read_index() {
-    let mut one = One::new(&[1, 2, 3], &[1]);
-    let mut asked = Vec::new();
-    let beat = Message::Heartbeat { round: Round(0), commit: Index(0), answered: ReadNumber(0), is_idle: false };
-    while asked.len() < 2 {
-        assert!(one.now < START.plus(10 * AGE_QUESTION_MICROS_MAX), "it never asks");
-        one.now = one.now.plus(RAFT_HEARTBEAT_MICROS);
-        one.group.tick(one.now, Conditions::default(), &mut one.effects);
-        one.receive(2, 1, beat.clone());
-        asked.extend(one.effects.send_now.drain(..).filter_map(|envelope| match envelope.message {
-            Message::ReadRequest { number } => Some((one.now, number)),
-            _ => None,
-        }));
-    }
-    assert!(asked[0].0.plus(AGE_QUESTION_MICROS_MAX) <= asked[1].0, "not with every heartbeat: {asked:?}");
-    let (at, number) = asked[1];
-    one.now = one.now.plus(RAFT_HEARTBEAT_MICROS);
-    one.receive(2, 1, Message::ReadReply { number, index: Some(Index(0)) });
-    assert_eq!(one.group.caught_up_at(one.now), Some(at));
 }
 
 /// Rule L3: leader stickiness.

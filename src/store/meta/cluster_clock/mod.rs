@@ -26,9 +26,6 @@
 //! - **Nothing is deleted by a new time** until it has held for a while ([`ClusterTime::retention_time`]). A single
 //!   server cannot tell a wrong clock from a long stop, so it keeps older data until that has also expired by the
 //!   monotonic clock (`jumps.rs`).
-//!
-//! Below [`FormatLevel::CLOCK_REQUESTS`] other nodes may know only one-way messages, `Clock` and `Time`. Then the
-//! controller announces the median of the reported clocks, and a store uses its own clock until it is told.
 
 #[cfg(test)]
 mod cluster_tests;
@@ -44,13 +41,12 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::control::{ClockProbe, ClockReading, ControlMessage};
-use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::store::meta::cluster_view::{ClusterView, MetaLeader, Outgoing};
 use crate::types::clock::{ClockBounds, WallClock};
-use crate::types::cluster::{NodeState, since};
+use crate::types::cluster::since;
 use crate::types::holds::{ClockRecord, Holds};
-use crate::types::ids::{FormatLevel, Micros, NodeId, ShardId, Term};
+use crate::types::ids::{Micros, NodeId, ShardId, Term};
 use crate::types::limits::{CLOCK_HOLD_MICROS, CLOCK_SKEW_MICROS_MAX};
 use crate::types::location::StoreLocation;
 use crate::types::prng::mix;
@@ -92,10 +88,6 @@ pub(crate) struct ClusterClock {
     confirmation: Confirmation,
     /// [`CLOCK_HOLD_MICROS`], except in simulations.
     pub(crate) hold_micros: u64,
-    /// Below [`FormatLevel::CLOCK_REQUESTS`]: what the controller has announced last.
-    announced: Option<WallClock>,
-    /// Below [`FormatLevel::CLOCK_REQUESTS`], as the controller: what the nodes have reported.
-    reported: BTreeMap<NodeId, WallClock>,
 }
 
 /// What the controller knows of a node's own clock.
@@ -144,8 +136,6 @@ impl Default for ClusterClock {
             led: None,
             confirmation: Confirmation::default(),
             hold_micros: CLOCK_HOLD_MICROS,
-            announced: None,
-            reported: BTreeMap::new(),
         }
     }
 }
@@ -202,15 +192,9 @@ impl ClusterClock {
         }
         if cluster.is_single_server() {
             self.jumps.note_reading(now, before, own);
+            self.correct(ClockBounds::exactly(own), 0);
         } else {
             self.jumps = Jumps::default();
-        }
-        if cluster.is_single_server() {
-            self.correct(ClockBounds::exactly(own), 0);
-        } else if cluster.level() < FormatLevel::CLOCK_REQUESTS && self.synchronized().is_some() {
-            // Nodes have joined. Nothing would correct this clock until the level rises, and then it would be passed
-            // on.
-            self.state = Synchronization::Searching(Search::default());
         }
         has_stepped
     }
@@ -260,7 +244,7 @@ impl ClusterClock {
     }
 
     fn probes_clocks(&self, cluster: &ClusterView) -> bool {
-        self.own.is_some() && cluster.level() >= FormatLevel::CLOCK_REQUESTS && !cluster.is_single_server()
+        self.own.is_some() && !cluster.is_single_server()
     }
 
     /// When [`ClusterClock::tick`] has something to do.
@@ -318,14 +302,7 @@ impl ClusterClock {
         cluster: &ClusterView,
         controller: StoreLocation,
     ) -> Option<Outgoing> {
-        if self.probes_clocks(cluster) {
-            return (controller != cluster.here).then(|| self.request(now, controller));
-        }
-        let own = self.own?;
-        if cluster.level() != FormatLevel::TIMES {
-            return None;
-        }
-        Some((controller, ControlMessage::Clock(own.unix_micros(now))))
+        (self.probes_clocks(cluster) && controller != cluster.here).then(|| self.request(now, controller))
     }
 
     /// The term in which this store last acted as the controller, unless all samples from then have expired.
@@ -357,9 +334,6 @@ impl ClusterClock {
         meta: MetaLeader<'_>,
         is_poll: bool,
     ) -> Vec<Outgoing> {
-        if cluster.level() == FormatLevel::TIMES && is_poll {
-            return self.announce_time(now, meta.state);
-        }
         if !self.probes_clocks(cluster) {
             return Vec::new();
         }
@@ -532,35 +506,6 @@ impl ClusterClock {
                     self.correct(bounds, 0);
                 }
             }
-        }
-    }
-
-    /// As the controller at [`FormatLevel::TIMES`]: a node says what its clock shows.
-    pub(crate) fn note_clock(&mut self, now: Micros, node: NodeId, unix_micros: u64) {
-        self.reported.insert(node, WallClock::showing(now, unix_micros));
-    }
-
-    /// As the controller at [`FormatLevel::TIMES`]: tells all stores the median, once most nodes have reported their
-    /// clocks.
-    fn announce_time(&mut self, now: Micros, state: &ClusterState) -> Vec<Outgoing> {
-        let reported = std::mem::take(&mut self.reported);
-        let nodes = state.nodes().filter(|(_, node)| node.state != NodeState::Removed);
-        let clocks: Vec<Option<WallClock>> =
-            nodes.map(|(_, node)| reported.get(&node.description.node).copied()).collect();
-        let known: Vec<WallClock> = clocks.iter().flatten().copied().collect();
-        let is_majority = 2 * known.len() > clocks.len();
-        if !is_majority {
-            return Vec::new();
-        }
-
-        let Some(median) = WallClock::median(known) else { return Vec::new() };
-        state.stores().into_iter().map(|to| (to, ControlMessage::Time(median.unix_micros(now)))).collect()
-    }
-
-    /// At [`FormatLevel::TIMES`]: the controller says what time it is.
-    pub(crate) fn set_time(&mut self, now: Micros, cluster: &ClusterView, from: StoreLocation, unix_micros: u64) {
-        if cluster.controller.is_some_and(|(_, controller)| controller == from) {
-            self.announced = Some(WallClock::showing(now, unix_micros));
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::store::meta::cluster_clock::*;
 use crate::store::meta::cluster_view::MetaLeader;
 use crate::store::peer::PeerMessage;
 use crate::store::tests::fixtures::{NOW, clock_of, view_of};
-use crate::types::ids::{StoreId, Term, UnixSeconds};
+use crate::types::ids::{FormatLevel, StoreId, Term, UnixSeconds};
 use crate::types::namespace::Periods;
 
 const SECOND: u64 = 1_000_000;

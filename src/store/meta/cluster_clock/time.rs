@@ -17,7 +17,7 @@ const SEARCH_POLLS_MAX: u64 = 2;
 /// A single server warns of a jump that is at least this long. Shorter holds end before an operator would act.
 const WARNED_JUMP_MILLIS_MIN: u64 = 3_600_000;
 
-/// The cluster's clock at one moment. The cluster's format level and size decide which readings are valid.
+/// The cluster's clock at one moment.
 #[derive(Clone, Copy)]
 pub(crate) struct ClusterTime<'a> {
     /// The monotonic clock.
@@ -32,13 +32,8 @@ impl<'a> ClusterTime<'a> {
         if mutant!("every-node-has-its-own-time") {
             return self.clock.own;
         }
-        if self.cluster.level() >= FormatLevel::CLOCK_REQUESTS || self.cluster.is_single_server() {
-            let fallback = if mutant!("own-clock-used-after-a-start") { self.clock.own } else { None };
-            return self.clock.synchronized().or(fallback);
-        }
-        // A node that has adopted the level may not have saved yet that the cluster has reached it.
-        let fallback = if self.cluster.adopted_level < FormatLevel::CLOCK_REQUESTS { self.clock.own } else { None };
-        self.clock.announced.or(fallback)
+        let fallback = if mutant!("own-clock-used-after-a-start") { self.clock.own } else { None };
+        self.clock.synchronized().or(fallback)
     }
 
     /// The clock of this node, which may be wrong.
@@ -46,27 +41,21 @@ impl<'a> ClusterTime<'a> {
         self.clock.own
     }
 
-    /// The time for new log entries, if it is known and the cluster's format level allows for one.
+    /// The time for new log entries, if it is known.
     pub(crate) fn entry_time(self) -> Option<UnixSeconds> {
-        let clock = self.clock()?;
-        (self.cluster.level() >= FormatLevel::TIMES).then(|| clock.seconds(self.now))
+        Some(self.clock()?.seconds(self.now))
     }
 
-    /// The time by which keys expire, if it is known and the cluster's format level allows for deadlines.
+    /// The time by which keys expire, if it is known.
     pub(crate) fn entry_millis(self) -> Option<UnixMillis> {
         let fallback = || if mutant!("keys-expire-by-the-own-clock") { self.own_clock() } else { None };
-        let clock = self.clock().or_else(fallback)?;
-        (self.cluster.level() >= FormatLevel::DEADLINES).then(|| clock.millis(self.now))
+        Some(self.clock().or_else(fallback)?.millis(self.now))
     }
 
     /// The time by which periods of this kind may be deleted. `None` until the clock has run without a step for
     /// `CLOCK_HOLD_MICROS`, or for as long as such periods are kept: then all from before the step have expired by any
     /// clock.
     pub(crate) fn retention_time(self, periods: Periods) -> Option<UnixSeconds> {
-        if self.cluster.level() < FormatLevel::CLOCK_REQUESTS && !self.cluster.is_single_server() {
-            // Any entry deletes periods at this level, so nothing is gained by waiting.
-            return self.clock.announced.map(|clock| clock.seconds(self.now));
-        }
         let kept_micros = (u64::from(periods.kept) + 1).saturating_mul(u64::from(periods.seconds) * 1_000_000);
         self.trusted_time(if mutant!("new-time-deletes") { 0 } else { kept_micros })
     }
