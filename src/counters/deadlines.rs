@@ -8,7 +8,7 @@
 //! them. Setting a deadline lowers both. A search visits only blocks whose bounds are reached, and makes these bounds
 //! exact. They include the due keys, because the entry that is to delete them may be lost. So a page or block whose
 //! bound is in the future has no due key. Bounds differ between replicas. They only save work, and decide no outcome.
-//! A key that is held back counts at its release time ([`super::held`]).
+//! A key that is held back counts at its release time (`table/held.rs`).
 //!
 //! A separate index of deadlines would not match the pages of a fuzzy checkpoint.
 
@@ -306,7 +306,8 @@ impl Counters {
         self.table.deadlines().bounds.first_key_value().map(|(bound, _)| *bound)
     }
 
-    /// Whether a key that is not held back may be due. If none is, [`Counters::find_due`] makes this false by going through all pages.
+    /// Whether a key that is not held back may be due. If none is, [`Counters::find_due`] makes this false
+    /// by going through all pages.
     #[must_use]
     pub fn may_have_due(&self, now: UnixMillis) -> bool {
         self.earliest_deadline().is_some_and(|earliest| earliest <= now || self.table.needs_survey())

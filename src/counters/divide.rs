@@ -12,7 +12,7 @@
 //!
 //! The result depends only on the replicated state, so all replicas get the same children.
 
-use super::held::Held;
+use super::table::Held;
 use super::{Counters, CountersConfig, candidates_per_large_table, candidates_per_shard, trending};
 use crate::types::holds::Holds;
 use crate::types::ids::{HashRange, KeyHash};

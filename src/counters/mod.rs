@@ -63,7 +63,6 @@ mod divide;
 mod entry_state;
 pub mod event_ids;
 mod hashing;
-mod held;
 mod index_memory;
 mod long_keys;
 mod page;

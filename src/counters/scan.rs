@@ -53,7 +53,7 @@ pub(super) struct Scan {
     deleted: BTreeMap<(Cursor, Box<[u8]>), KeyState>,
     bytes: usize,
     bytes_max: usize,
-    /// Keys with a deadline up to this time were hidden when it began ([`super::held`]).
+    /// Keys with a deadline up to this time were hidden when it began (`table/held.rs`).
     hidden_until: Option<UnixMillis>,
 }
 

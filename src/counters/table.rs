@@ -43,9 +43,12 @@ pub(super) mod checkpoint;
 mod defragment;
 mod divide;
 pub(super) mod dropped;
+mod held;
 #[cfg(test)]
 mod tests;
 mod upkeep;
+
+pub(super) use held::Held;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -54,7 +57,6 @@ use super::arena::{AddResult, TableEntry};
 use super::compression::{Compression, Compressor, KeyRef};
 use super::deadlines::{PageDeadlines, TableDeadlines};
 use super::hashing::{Hashing, index_hash};
-use super::held::Held;
 use super::page::{NearlyFull, Page, TableContext, end};
 use super::pool::Pool;
 use super::work::{INSERT_WORK, Meter};

@@ -26,5 +26,7 @@ pub mod viewer;
 pub mod warning;
 pub(crate) mod window;
 
-pub use counting::{calendar, consistency, event, event_time, holds, keys, namespace, operation, throttle, totals, update};
+pub use counting::{
+    calendar, consistency, event, event_time, holds, keys, namespace, operation, throttle, totals, update,
+};
 pub use text::{escape, plural, units};

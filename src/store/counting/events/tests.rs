@@ -253,7 +253,12 @@ fn an_event_that_is_dated_ahead_keeps_its_id_until_it_is_too_old() {
 #[test]
 fn a_clear_forgets_the_times_of_events() {
     let (mut shard, event) = (Shard::new(), at(50, &part(OTHER, QUOTA, None, &hot_key(1))));
-    let sweep = IdSweep { time: UnixSeconds(200), table: key_of(OTHER), range: IdKey::FIRST..=IdKey::LAST };
+    let sweep = IdSweep {
+        time: UnixSeconds(200),
+        table: key_of(OTHER),
+        range: IdKey::FIRST..=IdKey::LAST,
+        hold: Hold::default(),
+    };
     shard.send(100, &event);
     shard.apply(&sweep.entry());
     assert_eq!(shard.send(200, &event).2, ErrorCode::TooOld);

@@ -10,18 +10,18 @@
 //! When the holds change, a *survey* visits all pages. It counts the hidden keys, takes them out of the candidate set,
 //! offers it the others, and sets the bounds anew. Until it ends, any key may be due, and top-k reads continue it.
 
-use super::Counters;
-use super::table::{Cursor, EntryRef, Table};
-use super::work::VISITED_KEYS_PER_WORK;
+use super::{Cursor, EntryRef, Table};
+use crate::counters::Counters;
+use crate::counters::work::VISITED_KEYS_PER_WORK;
 use crate::mutant::mutant;
 use crate::types::holds::Holds;
 use crate::types::ids::{KeyHash, UnixMillis};
 use crate::types::totals::Totals;
 
 /// The holds of a table, and its hidden keys.
-pub(super) struct Held {
+pub(in crate::counters) struct Held {
     /// Empty during the survey that follows their end.
-    pub(super) holds: Holds,
+    pub(in crate::counters) holds: Holds,
     /// The next page of the survey. `None` after the last.
     survey: Option<Cursor>,
     /// The hidden keys in the pages before that.
@@ -29,7 +29,7 @@ pub(super) struct Held {
 }
 
 impl Held {
-    pub(super) fn new(holds: Holds) -> Box<Held> {
+    pub(in crate::counters) fn new(holds: Holds) -> Box<Held> {
         Box::new(Held { holds, survey: Some(Cursor::START), hidden: Totals::default() })
     }
 }
@@ -37,29 +37,29 @@ impl Held {
 impl Table {
     /// Keys with a deadline up to this time are hidden.
     #[inline]
-    pub(super) fn hidden_until(&self) -> Option<UnixMillis> {
+    pub(in crate::counters) fn hidden_until(&self) -> Option<UnixMillis> {
         self.held.as_ref().filter(|held| !held.holds.is_empty()).map(|held| held.holds.until())
     }
 
     #[inline]
-    pub(super) fn is_hidden(&self, deadline: Option<UnixMillis>) -> bool {
+    pub(in crate::counters) fn is_hidden(&self, deadline: Option<UnixMillis>) -> bool {
         deadline.zip(self.hidden_until()).is_some_and(|(deadline, until)| deadline <= until)
     }
 
     #[inline]
-    pub(super) fn needs_survey(&self) -> bool {
+    pub(in crate::counters) fn needs_survey(&self) -> bool {
         self.held.as_ref().is_some_and(|held| held.survey.is_some())
     }
 
     /// The totals without the hidden keys. They are exact once the survey has ended.
-    pub(super) fn visible_totals(&self) -> Totals {
+    pub(in crate::counters) fn visible_totals(&self) -> Totals {
         let (all, hidden) = (self.totals(), self.held.as_ref().map(|held| held.hidden).unwrap_or_default());
         Totals { keys: all.keys - hidden.keys, sum: all.sum - hidden.sum }
     }
 
     /// A key is about to be deleted, in a table with holds.
     #[cold]
-    pub(super) fn note_deleted_if_hidden(&mut self, entry_ref: EntryRef, hash: KeyHash, key: &[u8]) {
+    pub(in crate::counters) fn note_deleted_if_hidden(&mut self, entry_ref: EntryRef, hash: KeyHash, key: &[u8]) {
         let state = self.entry(entry_ref).state();
         let (is_hidden, at) = (self.is_hidden(state.deadline), self.cursor_of(hash, key));
         if let Some(held) = self.held.as_mut().filter(|held| is_hidden && held.survey.is_none_or(|next| at < next)) {
@@ -91,7 +91,7 @@ impl Counters {
     }
 
     /// Visits the next page of the survey, and returns its number of keys. `None` if there is no survey.
-    pub(super) fn continue_survey(&mut self) -> Option<usize> {
+    pub(in crate::counters) fn continue_survey(&mut self) -> Option<usize> {
         let cursor = self.table.held.as_ref()?.survey?;
         let visited = self.table.page_at(cursor).len();
         // A key that was hidden may have lost its deadline since.
