@@ -194,7 +194,7 @@ impl AnyControl {
                 Spec::read(Access::AllNamespaces(Read), Route::Meta).reply_bytes(CatalogReply::BYTES_MAX)
             }
 
-            CallRef::AcceptTime(_) => Spec::write(Access::Cluster(Admin), Route::OwnStores),
+            AnyControl::AcceptTime(_) => Spec::write(Access::Cluster(Admin), Route::OwnStores),
 
             // Memory quotas.
             AnyControl::ListQuotas(_) => {
