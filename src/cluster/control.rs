@@ -9,7 +9,7 @@ use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::health::{HealthReport, Mark};
 use super::state::ClusterState;
 use crate::types::cluster::{LoadReport, NodeDescription, Placement};
-use crate::types::ids::{EntryId, FormatLevel, NodeId, Revision, SessionId, ShardId, Term};
+use crate::types::ids::{EntryId, NodeId, Revision, SessionId, ShardId, Term};
 use crate::types::location::StoreLocation;
 
 /// The size of [`ControlMessage::LargeProbe`]: more than a jumbo frame.
@@ -24,8 +24,7 @@ pub enum ControlMessage {
     Cluster(Arc<ClusterState>),
     /// A store reports to the controller.
     Report(Arc<LoadReport>),
-    /// A store tells the controller which list of namespaces the shards know that it leads. Needs
-    /// [`FormatLevel::NAMESPACE_SETTINGS`].
+    /// A store tells the controller which list of namespaces the shards know that it leads.
     NamespacesKnown(Vec<(ShardId, Revision)>),
     /// Where the replicas of a shard should be. For its leader.
     Place(ShardId, Placement),
@@ -36,20 +35,20 @@ pub enum ControlMessage {
     ClockRequest(ClockProbe),
     /// The reply to `ClockRequest`.
     ClockReply(ClockReading),
-    /// A store tells the controller that it has no disk space for replicas. Needs [`FormatLevel::DISK_FULL_REPORTS`].
+    /// A store tells the controller that it has no disk space for replicas.
     DiskFull,
-    /// The controller orders a shard's leader to split it. Needs [`FormatLevel::SPLITS`], like the next one.
+    /// The controller orders a shard's leader to split it.
     Split(ShardId),
     /// These shards were split, each by this committed entry; parents come before their children. A store tells the
     /// controller, and also the stores that may still have a replica of such a shard.
     Splits(Vec<(ShardId, EntryId)>),
-    /// A new leader asks the controller to announce it. Needs [`FormatLevel::SPLITS`], like the next one.
+    /// A new leader asks the controller to announce it.
     Announce(Announcement),
     /// The controller tells a node the new leaders of shards that have no replica there, each with its term.
     Leaders(Vec<(ShardId, (StoreLocation, Term))>),
-    /// A store asks the controller to evict these sessions. Needs [`FormatLevel::IDLE_SESSIONS`].
+    /// A store asks the controller to evict these sessions.
     IdleSessions(Vec<SessionId>),
-    /// A store tells the controller what it has observed. Needs [`FormatLevel::SICK_NODES`], like the next two.
+    /// A store tells the controller what it has observed.
     Health(Box<HealthReport>),
     /// The controller tells a store all sick nodes.
     Marks(Vec<Mark>),
@@ -98,29 +97,6 @@ encode_structs! {
     Announcement { shard term leader nodes }
     ClockProbe { epoch sent }
     ClockReading { probe own is_synchronized cluster held_micros }
-}
-
-impl ControlMessage {
-    /// The lowest format level that has such a message.
-    #[must_use]
-    pub fn level(&self) -> FormatLevel {
-        match self {
-            ControlMessage::ClockRequest(_) | ControlMessage::ClockReply(_) => FormatLevel::CLOCK_REQUESTS,
-            ControlMessage::DiskFull => FormatLevel::DISK_FULL_REPORTS,
-            ControlMessage::NamespacesKnown(_) => FormatLevel::NAMESPACE_SETTINGS,
-            ControlMessage::Split(_) | ControlMessage::Splits(_) => FormatLevel::SPLITS,
-            ControlMessage::Announce(_) | ControlMessage::Leaders(_) => FormatLevel::SPLITS,
-            ControlMessage::IdleSessions(_) => FormatLevel::IDLE_SESSIONS,
-            ControlMessage::Health(_) | ControlMessage::Marks(_) | ControlMessage::LargeProbe => {
-                FormatLevel::SICK_NODES
-            }
-            ControlMessage::Poll(_)
-            | ControlMessage::Cluster(_)
-            | ControlMessage::Report(_)
-            | ControlMessage::Place(..)
-            | ControlMessage::Describe(_) => FormatLevel::CLUSTERS,
-        }
-    }
 }
 
 const POLL: u8 = 0;

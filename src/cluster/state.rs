@@ -78,7 +78,7 @@ pub struct ClusterState {
     splits: BTreeMap<ShardId, EntryId>,
     /// 0 below [`FormatLevel::SPLITS`].
     min_shards: u32,
-    /// Empty below [`FormatLevel::QUOTAS`].
+    /// Empty below format level 10.
     quotas: QuotaList,
     /// The namespaces that only Redis clients have created. Empty below [`FormatLevel::REDIS_SETS`].
     redis_sets: BTreeSet<NamespaceId>,

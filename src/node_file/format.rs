@@ -46,13 +46,13 @@ struct Content {
     /// Zero if the node has no secrets.
     #[serde(with = "hex")]
     session_secret: u128,
-    /// Zero if it is the session secret. From [`FormatLevel::CALLS`] on, like the next field.
+    /// Zero if it is the session secret.
     #[serde(with = "hex", default, skip_serializing_if = "is_default")]
     signing_secret: u128,
     /// Zero except during a rotation.
     #[serde(with = "hex", default, skip_serializing_if = "is_default")]
     other_secret: u128,
-    /// Repeats the secret that the rotation has added. From [`FormatLevel::NEW_SECRET`] on.
+    /// Repeats the secret that the rotation has added.
     #[serde(with = "hex", default, skip_serializing_if = "is_default")]
     new_secret: u128,
     stores: u16,
@@ -256,7 +256,7 @@ mod tests {
     fn the_new_secret_is_marked_only_if_no_older_release_reads_the_file() {
         let mut secrets = Secrets::new(SessionSecret([1; 16]));
         secrets.add(&SessionSecret([2; 16])).expect("the first rotation");
-        let node = Node { secrets: Some(secrets), level: FormatLevel::NEW_SECRET, ..single_server() };
+        let node = Node { secrets: Some(secrets), level: FormatLevel::OLDEST, ..single_server() };
         assert_eq!(Node::parse(&node.to_text()).as_ref(), Ok(&node));
     }
 

@@ -164,57 +164,17 @@ impl FormatLevel {
     /// From this level on, log entries of counting shards have a time, so that clients can ask what is rising, and
     /// there are namespaces.
     pub const TIMES: FormatLevel = FormatLevel(3);
-    /// From this level on, log entries delete expired periods. Commit 2b067a5 knows the levels below.
-    pub const RETENTION: FormatLevel = FormatLevel(4);
     /// The limits and the retention of a namespace can change, and plain namespaces can be dropped.
     pub const NAMESPACE_SETTINGS: FormatLevel = FormatLevel(4);
-    /// A part says whose bounds apply, and its shard records them for retries.
-    pub const RECORDED_BOUNDS: FormatLevel = FormatLevel(4);
-    /// Stores ask each other what their clocks show.
-    pub const CLOCK_REQUESTS: FormatLevel = FormatLevel(4);
-    /// A store tells the controller that it has no disk space for replicas.
-    pub const DISK_FULL_REPORTS: FormatLevel = FormatLevel(4);
-    /// A new leader announces itself to other nodes.
-    pub const LEADER_ANNOUNCEMENTS: FormatLevel = FormatLevel(4);
-    /// Nodes relay messages around a broken link.
-    pub const RELAYS: FormatLevel = FormatLevel(4);
     /// From this level on, control requests travel as calls. They bring users, range reads, replica checks and
     /// invitations without the cluster's secret.
     pub const CALLS: FormatLevel = FormatLevel(5);
     /// From this level on, shards can split, and idle Raft groups send fewer heartbeats.
     pub const SPLITS: FormatLevel = FormatLevel(6);
-    /// From this level on, keys can have deadlines, and there are conditional operations. It is the level of splits.
-    pub const DEADLINES: FormatLevel = FormatLevel::SPLITS;
-    /// Entries without a time may have operations, if these touch no deadline.
-    pub const UNTIMED_OPERATIONS: FormatLevel = FormatLevel(7);
-    /// A request can keep the namespace's bound where it names none of its own.
-    pub const INHERITED_BOUNDS: FormatLevel = FormatLevel(7);
-    /// Increments can have event ids.
-    pub const EVENT_IDS: FormatLevel = FormatLevel(7);
-    /// Namespaces can have calendar periods.
-    pub const CALENDARS: FormatLevel = FormatLevel(7);
     /// Clearing a namespace ends the names of its sessions.
     pub const CLEAR_ENDS_NAMES: FormatLevel = FormatLevel(7);
-    /// Checkpoints store compressed pages as they are in memory.
-    pub const PAGE_IMAGES: FormatLevel = FormatLevel(7);
-    /// The node file says which secret of a rotation is the new secret.
-    pub const NEW_SECRET: FormatLevel = FormatLevel(7);
-    /// Stores report idle sessions that hold much memory, and the meta shard evicts them.
-    pub const IDLE_SESSIONS: FormatLevel = FormatLevel(8);
     /// Dropping a namespace forgets the names of its sessions.
     pub const DROP_ENDS_NAMES: FormatLevel = FormatLevel(8);
-    /// The controller marks sick nodes, so that other nodes lead.
-    pub const SICK_NODES: FormatLevel = FormatLevel(8);
-    /// A TopK can wait only for the due keys that would be in its reply.
-    pub const TOP_FLOORS: FormatLevel = FormatLevel(8);
-    /// An invitation has the number of stores of the inviting node.
-    pub const INVITER_STORES: FormatLevel = FormatLevel(8);
-    /// Every node of a large cluster forwards its parts, so no node connects each pair of stores.
-    pub const FORWARDERS: FormatLevel = FormatLevel(8);
-    /// An operation can be a throttle, which takes tokens from a bucket.
-    pub const THROTTLES: FormatLevel = FormatLevel(9);
-    /// The cluster state can have memory quotas.
-    pub const QUOTAS: FormatLevel = FormatLevel(10);
     /// The log reuses segment files without zero-filling them.
     pub const LOG_REUSE: FormatLevel = FormatLevel(11);
     /// The lowest level at which a cluster serves. Older data is migrated to it when it is opened, so only decoders and

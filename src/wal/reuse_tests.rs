@@ -314,7 +314,7 @@ fn a_purge_clears_the_spare_segments_and_frees_nothing_that_is_needed() {
     for (has_clean_spare, steps) in [false, true].into_iter().flat_map(|clean| (0..6).map(move |steps| (clean, steps)))
     {
         let mut rig = Rig::starting_at(1);
-        rig.log.wal.set_level(if has_clean_spare { FormatLevel::QUOTAS } else { FormatLevel::NEWEST });
+        rig.log.wal.set_level(if has_clean_spare { FormatLevel::FIRST } else { FormatLevel::NEWEST });
         rig.write_until(7, ONE_BLOCK);
         rig.log.wal.set_level(FormatLevel::NEWEST);
         rig.write(WRITES_PER_SEGMENT - 1, ONE_BLOCK);

@@ -342,8 +342,7 @@ fn update_of(view: &GatewayView, request: &IncrementRequest<'_>, bounds: Bounds)
 
     // The default namespace has no bounds of its own.
     if request.scope.namespace == NamespaceId::DEFAULT {
-        let records_bounds = || view.level() >= FormatLevel::RECORDED_BOUNDS;
-        let reports_overflows = matches!(update, Update::Saturate(_)) && records_bounds();
+        let reports_overflows = matches!(update, Update::Saturate(_));
         return (update, if reports_overflows { BoundsFrom::Request } else { BoundsFrom::Gateway });
     }
 

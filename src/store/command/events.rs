@@ -185,7 +185,7 @@ mod tests {
     #[test]
     fn each_increment_needs_one_id_and_a_valid_ttl() {
         let valid = part(EVENT_TTL_SECONDS_MAX, b"1", Update::Add, b"a");
-        assert!(is_increment_part(&valid, 1, None) && level_of_part(&valid) == FormatLevel::EVENT_IDS);
+        assert!(is_increment_part(&valid, 1, None) && level_of_part(&valid) == FormatLevel::OLDEST);
         for invalid in [
             part(0, b"1", Update::Add, b"a"),
             part(EVENT_TTL_SECONDS_MAX + 1, b"1", Update::Add, b"a"),

@@ -258,22 +258,21 @@ pub fn ended(ranges: &[SessionRange]) -> Vec<u8> {
     entry
 }
 
-/// Starts the entry of a batch, to which encoded parts are appended. A time needs [`FormatLevel::TIMES`].
+/// Starts the entry of a batch, to which encoded parts are appended.
 pub fn begin_batch(entry: &mut Vec<u8>, epoch: ShardEpoch, time: Option<UnixSeconds>) {
     entry.extend_from_slice(&[COMMAND_FORMAT, if time.is_some() { KIND_TIMED } else { KIND_BATCH }]);
     time.into_iter().for_each(|time| push_varint(entry, time.0));
     push_varint(entry, epoch.0);
 }
 
-/// Starts the entry of a batch whose time has milliseconds. Only such an entry deletes due keys. Needs
-/// [`FormatLevel::DEADLINES`].
+/// Starts the entry of a batch whose time has milliseconds. Only such an entry deletes due keys.
 pub fn begin_batch_at(entry: &mut Vec<u8>, epoch: ShardEpoch, time: UnixMillis) {
     entry.extend_from_slice(&[COMMAND_FORMAT, KIND_MILLIS]);
     push_varint(entry, time.0);
     push_varint(entry, epoch.0);
 }
 
-/// Starts the entry of a batch that has operations and no time. Needs [`FormatLevel::UNTIMED_OPERATIONS`].
+/// Starts the entry of a batch that has operations and no time.
 pub fn begin_untimed_batch(entry: &mut Vec<u8>, epoch: ShardEpoch) {
     entry.extend_from_slice(&[COMMAND_FORMAT, KIND_UNTIMED]);
     push_varint(entry, epoch.0);
@@ -351,7 +350,7 @@ pub fn namespaces_part(list: &NamespaceList) -> Vec<u8> {
     part
 }
 
-/// A part or a meta part with an encoded call. Needs [`FormatLevel::CALLS`].
+/// A part or a meta part with an encoded call.
 #[must_use]
 pub fn call_part(encoded: &[u8]) -> Vec<u8> {
     let mut part = vec![PART_CALL];
@@ -405,24 +404,10 @@ pub fn push_increment(encoded: &mut Vec<u8>, key: &[u8], delta: i64) {
 #[must_use]
 pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
     match encoded.first() {
-        Some(&PART_UPDATE) => FormatLevel::UPDATES,
-        Some(&(PART_SCOPED | PART_NAMESPACES)) => FormatLevel::TIMES,
-        Some(&PART_NAMESPACE_BOUNDS) if is_update(&encoded[1..]) => FormatLevel::INHERITED_BOUNDS,
-        Some(&(PART_REQUEST_BOUNDS | PART_NAMESPACE_BOUNDS)) => FormatLevel::RECORDED_BOUNDS,
         Some(&PART_BOUNDS_PER_KEY) => FormatLevel::BOUNDS_PER_KEY,
         Some(&PART_OPERATIONS) => operations::level_of_part(&encoded[1..]),
-        Some(&PART_EVENTS) => FormatLevel::EVENT_IDS,
         Some(&PART_EVENT_TIMES) => FormatLevel::EVENT_TIMES,
-        _ => FormatLevel::FIRST,
-    }
-}
-
-/// Whether a part is an update, with or without a scope.
-fn is_update(encoded: &[u8]) -> bool {
-    let mut reader = CommandReader(encoded);
-    match reader.byte() {
-        Some(PART_SCOPED) => reader.scope().is_ok() && reader.byte() == Some(PART_UPDATE),
-        kind => kind == Some(PART_UPDATE),
+        _ => FormatLevel::OLDEST,
     }
 }
 

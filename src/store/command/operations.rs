@@ -184,8 +184,7 @@ pub(super) fn level_of_part(rest: &[u8]) -> FormatLevel {
     match rest.byte() {
         Some(PART_BOUNDS_PER_KEY) => FormatLevel::BOUNDS_PER_KEY,
         _ if lists.stores_rates() => FormatLevel::BUCKET_RATES,
-        _ if lists.has_throttles() => FormatLevel::THROTTLES,
-        _ => FormatLevel::DEADLINES,
+        _ => FormatLevel::OLDEST,
     }
 }
 

@@ -40,8 +40,7 @@ fn encode(entry: &mut Vec<u8>, (numbers, placed, update, increments): &Model) {
     let before = entry.len();
     let update = update_of(*update);
     begin_part(entry, update, increments.len() as u32, stamp.as_ref().map(|stamp| (stamp, original)));
-    let level = if update == Update::Add { FormatLevel::FIRST } else { FormatLevel::UPDATES };
-    assert_eq!(level_of_part(&entry[before..]), level);
+    assert_eq!(level_of_part(&entry[before..]), FormatLevel::OLDEST);
     assert!(entry.len() - before <= part_bytes_max(increments.len()));
     for (key, delta) in increments {
         let before = entry.len();

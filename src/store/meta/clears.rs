@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn entries_of_an_earlier_level_keep_their_effect() {
-        let names = apply(&mut after_a_job(FormatLevel::DEADLINES), &[clear(), open("new in namespace 1", 2)]);
+        let names = apply(&mut after_a_job(FormatLevel::SPLITS), &[clear(), open("new in namespace 1", 2)]);
         assert_eq!(names, ["done in namespace 1: Closed", "new in namespace 1: Open"]);
     }
 }

@@ -136,8 +136,8 @@ impl PeerMessage {
             | PeerMessage::Removed { .. }
             | PeerMessage::SessionsEnded(_)
             | PeerMessage::Leads { .. }
-            | PeerMessage::Checksum { .. } => FormatLevel::OLDEST,
-            PeerMessage::Control(message) => message.level(),
+            | PeerMessage::Checksum { .. }
+            | PeerMessage::Control(_) => FormatLevel::OLDEST,
         }
     }
 }

@@ -292,10 +292,10 @@ fn no_namespace_gets_the_name_of_another_after_a_lost_entry() {
     });
     let part = |change: &ClusterCommand| command::cluster_part(&change.encode());
     let mut log = Log::new(1);
-    log.meta(1, &[command::level_part(FormatLevel::RETENTION), part(&found), part(&first)]);
+    log.meta(1, &[command::level_part(FormatLevel::NAMESPACE_SETTINGS), part(&found), part(&first)]);
     log.meta(2, &[part(&lost)]).damage().meta(3, &[part(&third)]);
     assert_eq!(log.salvage().namespaces(), [(1, "first")]);
-    log.saved_state.raise_level(FormatLevel::RETENTION);
+    log.saved_state.raise_level(FormatLevel::NAMESPACE_SETTINGS);
     [found, first, lost, third].iter().for_each(|change| _ = log.saved_state.apply(change).unwrap());
     assert_eq!(log.salvage().namespaces(), [(1, "first"), (2, "lost"), (3, "third")]);
 }
@@ -305,7 +305,7 @@ fn session_names_that_changed_after_a_lost_entry_are_in_doubt() {
     let open = |name: &str| command::open_part(name.as_bytes(), OpeningId(0), false);
     let close = |session| command::leave_part(SessionId(session), SessionEpoch(1), Sequence(5), None);
     let mut log = Log::new(1);
-    log.meta(1, &[command::level_part(FormatLevel::RETENTION), open("done"), close(1)]);
+    log.meta(1, &[command::level_part(FormatLevel::NAMESPACE_SETTINGS), open("done"), close(1)]);
     // Without entry 2, the close of the unnamed session 2 would be applied to the running job.
     log.meta(2, &[open("")]).damage().meta(3, &[open("running"), close(2)]);
     let names = log.salvage().catalog.unwrap().names;
