@@ -82,8 +82,8 @@ impl IdSender {
         count_known(client, self.counted_events(table, block, |key| keys.contains(key)).into_keys().collect())
     }
 
-    /// Reports the events of these keys that a client has delivered before their ids were restored. Such an id has another
-    /// deadline than in the backup.
+    /// Reports the events of these keys that a client has delivered before their ids were restored. Such an id has
+    /// another deadline than in the backup.
     pub(super) fn report_doubled(
         &mut self,
         client: &mut Client,
