@@ -114,7 +114,10 @@ fn write_text(out: &mut impl Write, row: &Row<'_>) -> io::Result<()> {
 }
 
 fn write_csv(out: &mut impl Write, row: &Row<'_>) -> io::Result<()> {
-    out.write_all(csv_key(row.key).as_bytes())?;
+    // Such a key needs neither quotes nor escapes.
+    let is_simple = row.key.first().is_some_and(u8::is_ascii_alphanumeric)
+        && row.key.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b':' | b'.' | b'/' | b'-'));
+    if is_simple { out.write_all(row.key) } else { out.write_all(csv_key(row.key).as_bytes()) }?;
     end_row(out, b',', row)
 }
 
@@ -241,10 +244,12 @@ mod tests {
 
     #[test]
     fn a_line_is_the_same_whether_or_not_its_key_is_plain() {
-        for key in (0..0x7f).map(|byte| [b'k', byte]) {
+        for key in (0..0x7f).flat_map(|byte| [[b'k', byte], [byte, b'1']]) {
             let row = Row { key: &key, count: Some(i64::MIN) };
             let text = format!("{}\t{}\n", escape(&key), i64::MIN);
-            for (format, expected) in [(Format::Text, text), (Format::Json, format!("{}\n", json_of(&row)))] {
+            let csv = format!("{},{}\n", csv_key(&key), i64::MIN);
+            let json = format!("{}\n", json_of(&row));
+            for (format, expected) in [(Format::Text, text), (Format::Csv, csv), (Format::Json, json)] {
                 let mut line = Vec::new();
                 write_line(&mut line, format, &key, i64::MIN.into()).expect("memory");
                 assert_eq!(String::from_utf8_lossy(&line), expected);

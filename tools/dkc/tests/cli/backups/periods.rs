@@ -3,7 +3,7 @@
 use dkc::sim::host::Server;
 use dkc::types::ids::UnixSeconds;
 
-use super::{DAY, START, Site};
+use super::{START, Site};
 
 #[test]
 fn a_date_is_refused_if_it_has_several_periods() {
@@ -28,22 +28,24 @@ fn a_date_is_refused_if_it_has_several_periods() {
 
 #[test]
 fn a_longer_retention_breaks_neither_erasing_nor_exporting() {
+    let [deleted, earlier, later] = [10, 11, 12].map(|minute| format!("-n m --at 2020-06-15T12:{minute}:30Z"));
     let site = Site::of(Server::start_cluster(1, 3));
-    site.run_all(&["namespace create m --every month", "-n m incr acme:1 500"]);
-    site.server.set_time(UnixSeconds(START + 120 * DAY));
-    // Shards delete periods only after their clock has run steadily for a while.
-    site.server.expire_sessions();
-    site.run_all(&["-n m incr acme:1", "-n m --at 31d incr acme:2 2", "-n m incr other 3", "-n m incr last 4"]);
-    site.printed("namespace set m --keep 12");
-    site.assert_says(4, "-n m --at 2020-06 get acme:1", "no longer kept");
+    site.run_all(&["namespace create m --every 1m --keep 0", &format!("{deleted} incr acme:1 500")]);
+    site.server.pass(180);
+    site.printed("namespace set m --keep 30");
+    site.assert_says(4, &format!("{deleted} get acme:1"), "no longer kept");
+    site.printed(&format!("{earlier} incr acme:2 2"));
+    for increment in ["acme:1", "other 3", "last 4"] {
+        site.printed(&format!("{later} incr {increment}"));
+    }
 
     site.printed("export --all all");
     let to = Site::start();
-    to.server.set_time(UnixSeconds(START + 120 * DAY));
+    to.server.set_time(UnixSeconds(START + 900));
     to.printed(&format!("import --all {}", site.path("all")));
-    assert_eq!(to.printed("-n m --at 31d list"), "acme:2\t2\n");
+    assert_eq!(to.printed(&format!("{earlier} list")), "acme:2\t2\n");
 
     site.assert_says(0, "-n m delete --prefix acme: --all-periods", "2 keys deleted");
     assert!(site.printed("-n m delete acme:1 a b c d other --all-periods").contains("other\t3"));
-    assert_eq!([site.printed("-n m list"), site.printed("-n m --at 31d list")], ["last\t4\n", ""]);
+    assert_eq!([earlier, later].map(|period| site.printed(&format!("{period} list"))), ["", "last\t4\n"]);
 }

@@ -190,7 +190,9 @@ fn an_interrupted_restore_resumes_after_a_period_has_expired() {
     to.assert_says(0, &restore, "is no longer kept: 1 key left out");
     assert_eq!(to.counts()[..2], from.counts()[..2]);
     assert_eq!(to.printed("-n daily --at 1d list"), "present\t700\n");
-    to.assert_says(0, "status", "");
+    // The jump of the clock has a warning of its own.
+    let (_, status, _) = to.try_run("status");
+    assert!(status.contains("health") && !status.contains("a restore is unfinished"), "{status}");
 }
 
 #[test]
