@@ -1,7 +1,8 @@
 //! Resident memory against the limit of a container. The limit is shown to the server as LXC does it, and not enforced,
 //! so an excess is measured instead of ending the process.
 //!
-//! `cargo test --workspace --test it memory_limit:: -- --ignored --nocapture` prints the peak after each load.
+//! `cargo test --workspace --test it memory_limit:: -- --ignored --nocapture --test-threads 1` prints the peak after each
+//! load.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -146,12 +147,32 @@ fn the_default_limit_follows_the_memory_that_a_container_shows() {
     assert_eq!(counted_bytes(&server).1 >> 20, 409);
 }
 
+fn stays_within(mebibytes: u64, stores: u16) {
+    println!("{mebibytes} MiB, --stores={stores}");
+    small_tables(mebibytes, stores);
+    buffers(mebibytes, stores);
+}
+
 #[test]
-#[ignore = "it fills eight servers, and sends each of four some 700 MB"]
-fn resident_memory_stays_within_the_limit() {
-    for (mebibytes, stores) in [(256, 1), (256, 4), (512, 1), (512, 4)] {
-        println!("{mebibytes} MiB, --stores={stores}");
-        small_tables(mebibytes, stores);
-        buffers(mebibytes, stores);
-    }
+#[ignore = "it fills two servers, and sends some 700 MB"]
+fn one_store_stays_within_256_mib() {
+    stays_within(256, 1);
+}
+
+#[test]
+#[ignore = "it fills two servers, and sends some 700 MB"]
+fn four_stores_stay_within_256_mib() {
+    stays_within(256, 4);
+}
+
+#[test]
+#[ignore = "it fills two servers, and sends some 700 MB"]
+fn one_store_stays_within_512_mib() {
+    stays_within(512, 1);
+}
+
+#[test]
+#[ignore = "it fills two servers, and sends some 700 MB"]
+fn four_stores_stay_within_512_mib() {
+    stays_within(512, 4);
 }
