@@ -592,15 +592,23 @@ mod tests {
             world.connect_raw_clients();
             world.let_pass(3_000_000)?;
             world.suspend_machine(0, 8_000_000);
-            world.let_pass(4_000_000)?;
-            let items = vec![(b"late".to_vec(), 1)];
-            let increment = ClientRequest::Increment { items, update: Update::Add, want_values: false };
-            world.ask(1, CountersAsked::default(), increment);
-            world.let_pass(3_900_000)?;
+            // The read makes the gateway find the new leaders, because an increment is not sent twice.
+            let keys: Vec<Vec<u8>> = (b'a'..b'g').map(|key| vec![key]).collect();
+            world.ask(1, CountersAsked::default(), ClientRequest::Get { keys: keys.clone(), local: false });
+            world.let_pass(5_000_000)?;
+            for key in &keys {
+                let items = vec![(key.clone(), 1)];
+                let increment = ClientRequest::Increment { items, update: Update::Add, want_values: false };
+                world.ask(1, CountersAsked::default(), increment);
+            }
+            world.let_pass(2_900_000)?;
             world.advance_clock(200_000);
-            world.ask(0, CountersAsked::default(), ClientRequest::Get { keys: vec![b"late".to_vec()], local: true });
+
+            // The request overtakes the entries that have arrived meanwhile.
+            world.ask(0, CountersAsked::default(), ClientRequest::Get { keys, local: true });
             while world.deliver_frame_to(0) {}
-            world.turn_with(0, usize::MAX, 1)?;
+            world.core(0).expect("it runs").inbox.rotate_right(1);
+            world.turn_with(0, 1, 1)?;
             world.let_pass(3_000_000)?;
             world.check_at_end()
         };
