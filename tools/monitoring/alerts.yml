@@ -307,7 +307,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Clients of {{ $labels.instance }} keep failing their TLS handshakes'
-          description: 'A client may have an outdated CA. See "Failed TLS handshakes" in docs/operating/troubleshooting.md.'
+          description: 'Their CA may differ from that of `dkc-server ca`. See "Failed TLS handshakes" in docs/operating/troubleshooting.md.'
 
       - alert: DkcOpenFilesHigh
         expr: process_open_fds{job=~".*dkc.*"} / process_max_fds > 0.9

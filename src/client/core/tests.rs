@@ -978,7 +978,7 @@ fn a_cancelled_operation_reports_whether_it_may_have_been_applied() {
         [
             "an increment was sent but got no reply, and may have been applied: cancelled before the reply arrived",
             "cancelled",
-            "refused: cancelled; the last reply was: busy",
+            "unavailable: cancelled; the last reply was: busy",
             "cancelled before it was sent; nothing was applied",
         ]
     );
