@@ -74,7 +74,7 @@ fn metrics_health_checks_and_status_are_served() {
     let value = |name: &str| of_one(name, "");
     assert_eq!(value("dkc_stores_silent"), 0.0);
     assert_eq!(value("dkc_shard_keys{"), 2.0, "{metrics}");
-    assert_eq!(of_one("dkc_keys_total", "kind=\"increment\""), 2.0, "{metrics}");
+    assert_eq!(of_one("dkc_request_keys_total", "kind=\"increment\""), 2.0, "{metrics}");
     assert_eq!(of_one("dkc_requests_total", "kind=\"get\",code=\"Ok\""), 1.0, "{metrics}");
     assert_eq!(of_one("dkc_request_duration_seconds_count", "kind=\"increment\""), 1.0);
     assert!(value("dkc_log_write_duration_seconds_count") >= 1.0, "an increment was written");
