@@ -92,7 +92,7 @@ fn five_tables_go_from_one_node_to_three_and_back(keys: u64) {
 
     let (three, file) = (cluster.node(0).unwrap(), folder.path().join("backup.dkc"));
     for (from, to) in [(&first, three), (three, &last)] {
-        run(from, &format!("backup {}", file.display()));
+        run(from, &format!("backup --overwrite {}", file.display()));
         run(to, &format!("restore {}", file.display()));
         assert!(content(to) == expected);
         assert_eq!(["top --last 5m", "-n stock top --last 5m"].map(|line| run(to, line)), ["", ""]);
