@@ -72,7 +72,7 @@ fn metrics_health_checks_and_status_are_served() {
         found.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum::<f64>()
     };
     let value = |name: &str| of_one(name, "");
-    assert_eq!(value("dkc_stores_silent"), 0.0);
+    assert_eq!(value("dkc_stores_unresponsive"), 0.0);
     assert_eq!(value("dkc_shard_keys{"), 2.0, "{metrics}");
     assert_eq!(of_one("dkc_request_keys_total", "kind=\"increment\""), 2.0, "{metrics}");
     assert_eq!(of_one("dkc_requests_total", "kind=\"get\",code=\"Ok\""), 1.0, "{metrics}");

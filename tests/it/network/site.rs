@@ -147,7 +147,7 @@ impl Site {
                     None => get(self.admin(node), "/metrics").1,
                 };
                 metrics.lines().any(|line| line.starts_with(LEADERSHIPS))
-                    && metrics.lines().any(|line| line == "dkc_stores_silent 0")
+                    && metrics.lines().any(|line| line == "dkc_stores_unresponsive 0")
             });
             scraped.expect("the stores report their metrics");
             let value = |name| {
