@@ -28,7 +28,10 @@ const CLIENT: &[&str] = &["--package", "distributed-key-counter", "--no-default-
 /// The features that clients may turn on in their dependencies. Cargo turns them on for all crates of an application,
 /// so they must only add to an API. For example, `rustix/linux_5_11` makes other crates fail on older kernels.
 const CLIENT_FEATURES: &[(&str, &[&str])] = &[
+    // The `aws_lc_rs` feature of rustls turns these on anyway.
+    ("aws-lc-rs", &["aws-lc-sys", "prebuilt-nasm"]),
     ("hashbrown", &["inline-more"]),
+    ("ml-kem", &["zeroize"]),
     ("rustix", &["event", "fs", "mm", "net", "param", "process", "rand", "system", "thread", "time"]),
     // It chooses a crypto provider, which is why the feature `tls` is off by default.
     ("rustls", &["aws_lc_rs", "aws-lc-rs"]),
