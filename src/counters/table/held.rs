@@ -8,7 +8,7 @@
 //! holds before an entry whose time is before their end.
 //!
 //! When the holds change, a *survey* visits all pages. It counts the hidden keys, takes them out of the candidate set,
-//! offers it the others, and sets the bounds anew. Until it ends, any key may be due, and top-k reads continue it.
+//! offers it the others, and resets the bounds. Until it ends, any key may be due, and top-k reads continue it.
 
 use super::{Cursor, EntryRef, Table};
 use crate::counters::Counters;

@@ -94,7 +94,7 @@ fn keys_that_a_wrong_clock_has_hidden_come_back_and_later_keys_go_on_time() {
 }
 
 #[test]
-fn a_write_to_a_held_key_begins_anew() {
+fn a_write_to_a_held_key_replaces_it() {
     let check = || {
         let mut rig = Rig::trusting();
         rig.set("quota", 100, HOUR_MILLIS);
