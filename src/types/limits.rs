@@ -138,6 +138,8 @@ pub const CONNECTION_REQUEST_BYTES_MAX: usize = 32 << 20;
 /// Backpressure: when this many bytes of replies are queued for a connection, the server stops reading from it.
 /// Requests that it has already read still get their replies.
 pub const CONNECTION_REPLY_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of the replies that a Redis client has not read, bytes.
+pub const REDIS_REPLY_BYTES_MAX: usize = 64 << 20;
 /// A partial frame of at most this many bytes is copied to a small buffer until the rest arrives. A larger one keeps
 /// its receive buffer.
 pub const PARTIAL_FRAME_BYTES_COPIED: usize = 4 << 10;

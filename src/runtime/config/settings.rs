@@ -11,9 +11,9 @@ use super::monitoring::MonitoringSettings;
 use super::security::SecuritySettings;
 use super::values::{Advertise, Listen};
 use crate::node_file::Shape;
-use crate::runtime::os::buffer_budget::BufferBudget;
 use crate::runtime::os::executors::IoMode;
 use crate::runtime::os::memory;
+use crate::runtime::os::memory::buffer_budget::BufferBudget;
 use crate::store::checkpoint::CheckpointConfig;
 use crate::types::limits::{
     CHECKPOINT_RATE_DEFAULT, NODE_CHECKPOINT_RATE_DEFAULT, WAL_SEGMENT_BYTES_DEFAULT, WAL_SEGMENTS_AHEAD,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::{io, mem};
 
 use super::buffered_socket::BufferedSocket;
-use super::connection::{Connection, ConnectionPhase, Protocol, REDIS_REPLY_BYTES_MAX};
+use super::connection::{Connection, ConnectionPhase, Protocol};
 use super::last_pipeline::RoundTripMeter;
 use super::lingering::Lingering;
 use super::listen::Listener;
@@ -28,7 +28,7 @@ use super::turn_budget::{TurnBudget, VISIT_BYTES_MAX};
 use super::unread_replies::{ReplyMemory, UnreadReplies};
 use crate::gateway::{ConnectionId, Gateway, GatewayOutput};
 use crate::runtime::config::ClientLimits;
-use crate::runtime::os::buffer_budget::BufferBudget;
+use crate::runtime::os::memory::buffer_budget::BufferBudget;
 use crate::runtime::os::tcp::round_trip_micros;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::MovedSocket;
@@ -38,7 +38,8 @@ use crate::runtime::reactor::source::Source;
 use crate::store::peer::handshake::PortSecurity;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::{
-    CONNECTION_SEND_BYTES_MAX, LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, STORE_PARTIAL_FRAME_BYTES_MAX,
+    CONNECTION_SEND_BYTES_MAX, LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, REDIS_REPLY_BYTES_MAX,
+    STORE_PARTIAL_FRAME_BYTES_MAX,
 };
 use intake::{Intake, take_requests};
 

@@ -16,12 +16,10 @@ use crate::tls::Acceptor;
 use crate::types::ids::Micros;
 use crate::types::limits::{
     BEFORE_LOGIN_BYTES_MAX, CONNECTION_REPLY_BYTES_MAX, CONNECTION_REQUEST_BYTES_MAX, CONNECTION_REQUESTS_MAX,
-    CONNECTION_SEND_BYTES_MAX,
+    CONNECTION_SEND_BYTES_MAX, REDIS_REPLY_BYTES_MAX,
 };
 use crate::wire::frame::Decoder;
 
-/// Maximum size of the replies that a Redis client has not read.
-pub(super) const REDIS_REPLY_BYTES_MAX: usize = 64 << 20;
 /// How long a refused connection without TLS may take for a request, if the reserve for such connections is low.
 const LOW_RESERVE_TIMEOUT_MICROS: u64 = 1_000_000;
 /// A node that is cut off closes a Redis connection after this pause. Before that, more of a pipeline may come, and

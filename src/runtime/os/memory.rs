@@ -19,13 +19,15 @@
 //! Addresses are mapped `RESERVE_BYTES` at a time, which costs nothing until they are touched. They are never unmapped.
 //! When the pool shrinks, the kernel gets the memory behind them back (`MADV_DONTNEED`).
 
+pub mod buffer_budget;
+
 use std::path::{Path, PathBuf};
 
 use memmap2::{Advice, MmapMut};
 use rustix::mm;
 
 use crate::counters::{FRAME_BYTES, Frame, FrameSource, Pool};
-use crate::runtime::os::buffer_budget::counter_bytes_max;
+use crate::runtime::os::memory::buffer_budget::counter_bytes_max;
 use crate::runtime::os::prefault::{Chunk, Prefaulter};
 use crate::types::limits::{STORE_CACHE_BYTES_MAX, STORE_REPLY_BYTES_MAX, STORE_REQUEST_BYTES_MAX};
 
@@ -246,7 +248,7 @@ mod tests {
         assert_eq!(share(8_192, 4), (8_192 - 4 * 320 - 512) * 80 / 100);
         assert_eq!(share(131_072, 64), (131_072 - 64 * 320 - 512) * 80 / 100);
         assert_eq!((share(512, 1), share(1_024, 4)), (205, 410), "a small one has some keys, too");
-        assert_eq!([share(256, 1), share(256, 4), share(256, 8)], [103, 72, 64]);
+        assert_eq!([share(256, 1), share(256, 2), share(256, 4)], [103, 85, 64]);
         assert_eq!(default_for_counters(0, 1), 0);
     }
 

@@ -1,7 +1,6 @@
 //! Thin layers over the operating system: clocks, threads, memory, signals, systemd and file systems.
 
 pub mod affinity;
-pub mod buffer_budget;
 pub(crate) mod c_library;
 pub mod clock;
 pub mod cores;

@@ -9,10 +9,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 
 use crate::runtime::disk::back_end::BackEnd;
-use crate::runtime::os::buffer_budget::needed_bytes;
 use crate::runtime::os::cores::Cores;
 use crate::runtime::os::executors::IoMode;
 use crate::runtime::os::helper_thread::RAISE_THREAD_LIMIT;
+use crate::runtime::os::memory::buffer_budget::needed_bytes;
 use crate::types::disk_io::DiskIo;
 use crate::types::limits::{EXECUTOR_IO_BYTES, EXECUTOR_MEMLOCK_BYTES_MIN};
 
@@ -233,8 +233,8 @@ mod tests {
         let warns = |limit, stores| {
             memory_warning(limit, crate::runtime::os::memory::default_for_counters(limit, stores), stores).is_some()
         };
-        assert!(warns(96 << 20, 1) && warns(256 << 20, 8));
-        assert!(!warns(256 << 20, 1) && !warns(256 << 20, 4) && !warns(4 << 30, 16));
+        assert!(warns(128 << 20, 1) && warns(256 << 20, 4));
+        assert!(!warns(256 << 20, 1) && !warns(256 << 20, 2) && !warns(4 << 30, 16));
         assert!(memory_warning(1 << 30, u64::MAX, 1).is_some_and(|text| text.contains("lower --memory-max")));
     }
 }

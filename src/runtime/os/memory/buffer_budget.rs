@@ -9,8 +9,8 @@
 //! largest request or reply, even if the node then needs more memory than it has.
 
 use crate::types::limits::{
-    REPLY_BYTES_MAX, REQUEST_BYTES_MAX, STORE_CACHE_BYTES_MAX, STORE_PARTIAL_FRAME_BYTES_MAX, STORE_REPLY_BYTES_MAX,
-    STORE_REQUEST_BYTES_MAX,
+    REDIS_REPLY_BYTES_MAX, REPLY_BYTES_MAX, REQUEST_BYTES_MAX, STORE_CACHE_BYTES_MAX, STORE_PARTIAL_FRAME_BYTES_MAX,
+    STORE_REPLY_BYTES_MAX, STORE_REQUEST_BYTES_MAX,
 };
 
 /// What no budget covers: the program, and for each store its log writes, checkpoints and sessions.
@@ -33,12 +33,13 @@ pub struct BufferBudget {
 }
 
 impl BufferBudget {
-    /// A partial frame takes up to twice its size.
+    /// A partial frame takes up to twice its size. The replies have room for one Redis pipeline at its limit, and for the
+    /// longest reply behind that.
     const MIN: BufferBudget = BufferBudget {
         request_bytes: REQUEST_BYTES_MAX + REPLY_BYTES_MAX,
         partial_frame_bytes: 6 * REQUEST_BYTES_MAX,
         cache_bytes: 2 * REQUEST_BYTES_MAX,
-        reply_bytes: REPLY_BYTES_MAX + 4 * REQUEST_BYTES_MAX,
+        reply_bytes: REDIS_REPLY_BYTES_MAX + (12 << 20),
     };
 
     /// The budgets of a process with this memory limit, of which the counters may use `counter_bytes`.
@@ -111,7 +112,7 @@ mod tests {
             [budget.request_bytes, budget.partial_frame_bytes, budget.cache_bytes, budget.reply_bytes]
                 .map(|bytes| bytes >> 20)
         };
-        assert_eq!(mebibytes(256, 1), [29, 29, 14, 43]);
+        assert_eq!(mebibytes(256, 1), [29, 9, 2, 76]);
         assert_eq!(mebibytes(1 << 20, 2), [256, 128, 64, 1_024]);
         assert_eq!(BufferBudget::new(256 * MIB, u64::MAX, 4), BufferBudget::MIN);
     }
