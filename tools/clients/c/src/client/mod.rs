@@ -564,14 +564,14 @@ mod tests {
             (by_date().get(&KEY), true),
             (within("c").create_namespace(0, 0), false),
             (within("c").get(&KEY), true),
-            (by_date().get(&KEY), false),
+            (within("days").report(crate::work::Work::Series { key: b"a".to_vec(), periods: 1 }), false),
         ];
         for (tag, (request, looks_up)) in (0..).zip(requests) {
             let submitted = submit(&mut client, request, tag);
             assert_eq!(client.lookup.is_some(), looks_up, "request {tag}");
             let result = if submitted == Status::Ok { next(&mut client) } else { Some((tag, submitted)) };
             // Without a calendar, a date has 96 of these periods.
-            assert_eq!(result, Some((tag, if [6, 9].contains(&tag) { Status::Usage } else { Status::Ok })));
+            assert_eq!(result, Some((tag, if tag == 6 { Status::Usage } else { Status::Ok })));
         }
     }
 
