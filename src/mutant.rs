@@ -425,10 +425,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "bounds-not-in-the-digest",
         what: "a request with other bounds is taken for a retry of the one without, and the other way round",
     },
-    Mutant {
-        name: "updates-below-their-level",
-        what: "bounds and deletes are accepted although a node might run a program that does not know them",
-    },
+    Mutant { name: "updates-below-their-level", what: "requests are accepted before old data has been migrated" },
     Mutant { name: "deleted-keys-stay-candidates", what: "a deleted key stays among the candidates of a TopK" },
     Mutant { name: "falls-not-noted-in-slices", what: "a window does not know that a count was lower in it" },
     Mutant {

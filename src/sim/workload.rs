@@ -337,7 +337,7 @@ impl Workload {
                 ClientRequest::Get { keys, local: prng.chance(1, 6) }
             }
             17 => top_recent(prng),
-            17..=18 => ClientRequest::TopK { k: 1 + prng.below(30) as u32, local: prng.chance(1, 6) },
+            18 => ClientRequest::TopK { k: 1 + prng.below(30) as u32, local: prng.chance(1, 6) },
             _ => ClientRequest::Status,
         }
     }

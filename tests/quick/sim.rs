@@ -83,7 +83,6 @@ fn bugs_of_windows_upgrades_and_old_disks_are_caught() {
         "falls-not-noted-in-slices",
         "slices-forget-what-they-missed",
         "floors-without-dropped-members",
-        "updates-below-their-level",
         "level-shown-is-enough",
         "positions-compared-as-they-are",
         "positions-told-too-early",

@@ -67,7 +67,6 @@ impl Polled {
     ///
     /// # Errors
     /// As for [`Polled::submit`].
-    #[expect(clippy::result_large_err, reason = "the caller gets its operation back")]
     pub fn submit_any(&mut self, op: AnyOp, scope: Scope, deadline: Micros) -> Result<OpId, Rejected> {
         self.queue(op, scope, deadline).inspect(|_| self.flush())
     }
@@ -77,7 +76,6 @@ impl Polled {
     ///
     /// # Errors
     /// As for [`Polled::submit`].
-    #[expect(clippy::result_large_err, reason = "the caller gets its operation back")]
     pub fn queue(&mut self, op: AnyOp, scope: Scope, deadline: Micros) -> Result<OpId, Rejected> {
         self.start(scope, deadline, |core, now, deadline| core.submit_any(now, op, deadline))
     }

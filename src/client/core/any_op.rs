@@ -83,7 +83,6 @@ impl Client {
     ///
     /// # Errors
     /// Too much is in flight, or the operation is invalid. It was not sent.
-    #[expect(clippy::result_large_err, reason = "the caller gets its operation back")]
     pub fn submit_any(&mut self, now: Micros, op: AnyOp, deadline: Micros) -> Result<OpId, Rejected> {
         match op {
             AnyOp::Op(op) => self.submit(now, op, deadline).map_err(|error| match error {

@@ -529,7 +529,7 @@ impl Client {
             | ClientError::Unknown { reason, .. }
             | ClientError::InDoubt { reason, .. } => cancellation.clone_into(reason),
             ClientError::Refused { text, .. } | ClientError::Unavailable { text, .. } => {
-                text.insert_str(0, "cancelled; the last reply was: ")
+                text.insert_str(0, "cancelled; the last reply was: ");
             }
             _ => {}
         }

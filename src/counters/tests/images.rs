@@ -105,7 +105,7 @@ fn buckets_are_saved() {
     for (config, key_bytes) in [(compressed(), 0), (config(None), 0), (config(None), 200)] {
         let key = |number| [NUMBERS(number, 0), vec![b'x'; key_bytes]].concat();
         let state = |number: u64| {
-            let deadline = (number % 5 > 0).then_some(UnixMillis(number));
+            let deadline = (!number.is_multiple_of(5)).then_some(UnixMillis(number));
             let rate = Rate::of_numbers([(number % 3) * (mix(number) >> 3), 1 + (mix(number) >> 17)]);
             EntryState::new(KeyState { count: 1 << 20, deadline }, rate)
         };

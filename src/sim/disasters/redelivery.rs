@@ -262,7 +262,7 @@ fn old_events_stay_refused_after_splits_a_restart_and_a_restore() {
 
     // A late copy of the request does not survive a clear.
     to.cluster.ask_gateway(0, |encoder, out| {
-        encoder.namespaces(out, 1, &NamespacesRequest::Clear { id: namespace, after: cleared })
+        encoder.namespaces(out, 1, &NamespacesRequest::Clear { id: namespace, after: cleared });
     });
     to.call(restore).unwrap();
     assert_eq!(deliver(&mut to), [ErrorCode::Ok; 30]);

@@ -19,6 +19,7 @@ use crate::types::location::StoreLocation;
 use crate::types::prng::{Prng, mix};
 use crate::wal::WalConfig;
 
+#[derive(Clone, Copy)]
 pub(super) struct Shape {
     /// The replication factor, and the number of founders.
     pub(super) copies: usize,

@@ -163,7 +163,7 @@ impl CaseListsReader<'_> {
         self.throttle = None;
         match rest.byte() {
             Some(tag @ (THROTTLE | RATED_THROTTLE)) if self.lists.0.first() == Some(&tag) => {
-                self.throttle = Some(rest.throttle()?)
+                self.throttle = Some(rest.throttle()?);
             }
             Some(count) if usize::from(count) <= OPERATION_CASES_MAX => {
                 for _ in 0..count {

@@ -27,7 +27,7 @@ impl Rig {
     fn event(&mut self, id: &str, ttl_seconds: u32) -> ErrorCode {
         let (keys, ids) = (packed("billed"), packed(id));
         let reply = self.ask(|encoder, out, request| {
-            encoder.events(out, request, (&keys, &[1]), (&ids, ttl_seconds), Update::Add, None)
+            encoder.events(out, request, (&keys, &[1]), (&ids, ttl_seconds), Update::Add, None);
         });
         incremented(reply).expect("it is applied").outcome(0)
     }

@@ -94,8 +94,8 @@ impl Table {
             let is_table = self.header.is_some() || (self.dialect.has_quotes && !has_spaces);
             let is_shifted = row.filled > width || (is_short && (has_spaces || row.width() == 1));
             let is_directive = !is_table && options.has_header.is_none() && is_w3c_directive(&row.text);
-            let fits = has_key && !is_broken && !is_directive && !(is_table && is_shifted);
-            return if fits { Found::Data(key(), b"") } else { Found::Misfit };
+            let is_misfit = !has_key || is_broken || is_directive || (is_table && is_shifted);
+            return if is_misfit { Found::Misfit } else { Found::Data(key(), b"") };
         };
         let fits = has_key && !is_broken && row.filled <= width && !(is_short && has_spaces);
         let has_count = count.first().is_some_and(u8::is_ascii_digit) || looks_like_number(count);
