@@ -83,7 +83,7 @@ const COMMANDS: &[(&str, &str, Effect, Prints)] = &[
     ("node drain", "4 --end", Unrelated, Results),
     ("node decommission", "4 --no-wait", Unrelated, Results),
     ("node cancel", "4", Unrelated, Results),
-    ("cluster accept-time", "", Unrelated, Results),
+    ("cluster accept-time", "", Unrelated, Nothing),
     ("cluster finalize", "", Unrelated, Results),
     ("cluster set", "--balance off", Unrelated, Results),
     ("cluster plan", "", Unrelated, Results),
