@@ -24,8 +24,7 @@ impl Encoder {
     /// Changes the cluster.
     ///
     /// # Panics
-    /// If the change is a new node, which needs an invitation ([`Encoder::join_cluster`]), or about a namespace
-    /// ([`Encoder::namespaces`]).
+    /// If the change is a new node, which needs an invitation, or about a namespace ([`Encoder::namespaces`]).
     pub fn change_cluster(&mut self, out: &mut Vec<u8>, request_id: u64, key: OperatorKey, change: &ClusterChange) {
         let (key_low, key_high) = words(key.0);
         let of_node =
