@@ -24,14 +24,16 @@ pub(in crate::reader) enum Label {
 impl Label {
     #[inline]
     pub(in crate::reader) fn of(cell: &[u8]) -> Option<Label> {
-        if !matches!(cell.first()?.to_ascii_lowercase(), b'a' | b'g' | b's' | b't') {
+        if !matches!(cell.first()?.to_ascii_lowercase(), b'a' | b'g' | b's' | b't' | b'z') {
             return None;
         }
         let word = cell.strip_suffix(b":").unwrap_or(cell);
         let is_one_of = |names: &[&str]| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
         let begins_with =
             |start: &str| cell.get(..start.len()).is_some_and(|it| it.eq_ignore_ascii_case(start.as_bytes()));
-        if is_one_of(&["total", "totals", "grand total", "gesamt", "summe", "somme", "suma"]) {
+        if is_one_of(&["total", "totals", "grand total", "gesamt", "summe", "somme", "suma"])
+            || is_one_of(&["subtotal", "sub-total", "sub total", "zwischensumme", "sous-total"])
+        {
             Some(Label::Exact)
         } else if ["total ", "totals ", "total: "].into_iter().any(begins_with) {
             Some(Label::Start)

@@ -81,6 +81,10 @@ fn a_total_needs_an_option() {
     }
     let subtotals = "key,count\na,1\nTotal east,1\nb,2\nc,3\nTotal west,5\nTotal,6\nGrand total,6\n";
     assert_doubted("t.csv", subtotals, &[("--totals skip", &[("a", 1), ("b", 2), ("c", 3)])]);
+    for label in ["Subtotal", "Sub-total:", "Zwischensumme"] {
+        let report = format!("tea,cups\na,1\nb,2\n{label},3\nc,4\n{label},4\nTotal,7\n");
+        assert_doubted("t.csv", &report, &[("--totals skip", &[("a", 1), ("b", 2), ("c", 4)])]);
+    }
     let joined = "key,count\na,1\nTotal,1\nkey,count\na,2\nTotal,2\n";
     assert_doubted("t.csv", joined, &[("--totals skip", &[("a", 1), ("a", 2)])]);
 
@@ -92,6 +96,7 @@ fn a_total_needs_an_option() {
         let file = format!("{option}t.csv");
         assert_exact(&file, "Total,9\n", &[("Total", 9)]);
         assert_exact(&file, "a,1\nTotal,9\nb,2\n", &[("a", 1), ("Total", 9), ("b", 2)]);
+        assert_exact(&file, "a,1\nsubtotal,5\nb,2\n", &[("a", 1), ("subtotal", 5), ("b", 2)]);
         assert_exact(&file, "key,count\na,5\ntotal,2\n", &[("a", 5), ("total", 2)]);
         let (mut found, _) = import(&file, "key,count\nTotal Recall,2\na,5\n").expect("a table");
         found.sort();
