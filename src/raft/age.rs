@@ -101,8 +101,8 @@ impl Group {
         if self.applied >= self.consistent_from { self.age.at(self.applied) } else { None }
     }
 
-    /// The monotonic clock may have stood still at `last_seen`. The age is unknown until a round trip that begins later
-    /// has ended: questions, leadership checks and requests for a read index that are under way do not count.
+    /// The machine may have been suspended at `last_seen`, which the monotonic clock does not count. The age is unknown
+    /// until a new round trip completes. Questions, leadership checks and read index requests in flight do not count.
     pub fn forget_age(&mut self, last_seen: Micros) {
         self.age = Age { valid_from: last_seen.plus(1), ..Age::default() };
     }

@@ -607,7 +607,7 @@ impl Store {
 
     /// Sets the clock of this node. It may jump.
     pub fn set_wall_clock(&mut self, own: WallClock) {
-        // After a step, the machine may have been suspended while the monotonic clock stood still.
+        // A wall clock step may mean that the machine was suspended, which the monotonic clock does not count.
         if self.clock.set_own(self.now, &self.cluster, own) && !mutant!("ages-outlast-a-clock-step") {
             self.replicas.iter_mut().for_each(|replica| replica.group.forget_age(self.now));
         }

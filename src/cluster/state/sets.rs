@@ -1,7 +1,7 @@
 //! Tells the sorted sets of Redis clients from the namespaces that somebody has set up.
 //!
-//! `DEL` drops a set, because applications create and delete sets without end, and a cluster has room for only so many
-//! namespaces. It only clears any other namespace, because the clients that use it would fail without it.
+//! `DEL` drops a set, because applications keep creating and deleting sets, and the number of namespaces is limited.
+//! It only clears any other namespace, because the clients that use it would fail without it.
 
 use super::{ChangeError, ClusterState};
 use crate::mutant::mutant;

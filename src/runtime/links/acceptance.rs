@@ -16,7 +16,7 @@ impl Links {
         self.awaits_acceptance
     }
 
-    /// Connects to the stores that have yet to welcome this one, or ends the wait.
+    /// Connects to the peers that have not accepted this store's handshake. Stops waiting once all have.
     pub(super) fn seek_acceptance(&mut self, now: Micros) {
         let store = self.greeter.handshake.here.from.store;
         let awaited = self.greeter.identities.with(|known| known.awaits_acceptance().then(|| known.awaited_by(store)));

@@ -141,8 +141,8 @@ const COUNTERS_PERCENT: u64 = 80;
 
 /// Default memory for the counters of a node with this many stores. What the stores may use for caches and requests
 /// under load is subtracted first, and so are the unread replies of one store. On a small machine that reserve is
-/// half of the memory, and the buffers shrink to fit it. If even the smallest ones do not fit, the counters give way,
-/// down to a quarter of the memory.
+/// half of the memory, and the buffers shrink to fit it. If even the smallest ones do not fit, the limit is lowered,
+/// but not below a quarter of the memory.
 #[must_use]
 pub fn default_for_counters(process_limit: u64, stores: u16) -> u64 {
     let a_store = (STORE_CACHE_BYTES_MAX + STORE_REQUEST_BYTES_MAX) as u64;

@@ -241,7 +241,7 @@ impl World {
         self.note(&format!("both clocks of node {node}: {shift:?}"));
     }
 
-    /// A machine sleeps. Its monotonic clock stands still, and its wall clock goes on.
+    /// Suspends a machine. Its monotonic clock pauses, while its wall clock keeps running.
     fn suspend_machine(&mut self, node: usize, micros: u64) {
         let Some(process) = &mut self.nodes[node].process else { return };
         process.clocks.stopped_until = process.clocks.stopped_until.max(self.now).plus(micros);

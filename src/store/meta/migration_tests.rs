@@ -9,7 +9,7 @@ use crate::store::StoreConfig;
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{FormatLevel, NodeId, ShardId};
 
-/// A cluster that an older program has founded, and whose nodes have all just started with this one.
+/// A cluster that was created at an older format level, just after all its nodes have restarted with this version.
 fn restarted(level: FormatLevel, nodes: usize) -> ClusterHost {
     let describe = |node| NodeDescription { node: NodeId(node), stores: 1, ..NodeDescription::default() };
     let founders: Arc<[NodeDescription]> = (1..=nodes as u64).map(describe).collect();

@@ -49,7 +49,7 @@ impl<'a> From<(&'a PackedKeys, u32)> for EventIds<'a> {
 }
 
 impl EventColumn<'_> {
-    /// The time of each event. There are none if all have the time of the request.
+    /// The timestamp of each event. Empty if all events use the request's timestamp.
     #[must_use]
     pub fn times(&self) -> impl ExactSizeIterator<Item = UnixSeconds> {
         self.times.iter().map(|time| UnixSeconds(u64::from_le_bytes(*time)))

@@ -1,5 +1,4 @@
-//! Nodes of an older version and of this one send each other snapshots under load. The cluster stays at its format
-//! level.
+//! Snapshot transfers under load in a mixed-version cluster, before `finalize`.
 
 use dkc::types::cluster::ClusterChange;
 use dkc::types::prng::Prng;
