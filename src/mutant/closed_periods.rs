@@ -4,14 +4,13 @@ use super::Mutant;
 
 /// The simulator must find them in the worlds that close periods.
 pub const CLOSED_PERIODS: &[Mutant] = &[
+    Mutant { name: "backups-trust-the-newest-shard", what: "a backup saves a closing that some shards lack" },
     Mutant { name: "closing-returns-before-shards-know", what: "a closing succeeds while shards still count" },
+    Mutant { name: "closings-restored-over-any-counts", what: "a restore closes a period whose counts are not final" },
     Mutant { name: "events-change-closed-periods", what: "a new event is counted in a closed period" },
     Mutant { name: "operations-change-closed-periods", what: "a conditional operation changes a closed period" },
 ];
 
 /// Each is named in the test that finds it.
-pub const CLOSED_PERIODS_CAUGHT_BY_TESTS: &[Mutant] = &[
-    Mutant { name: "backups-trust-the-newest-shard", what: "a backup saves a closing that some shards lack" },
-    Mutant { name: "closings-restored-over-any-counts", what: "a restore closes a period whose counts are not final" },
-    Mutant { name: "late-reopenings-applied", what: "a late attempt to reopen a period undoes a later closing" },
-];
+pub const CLOSED_PERIODS_CAUGHT_BY_TESTS: &[Mutant] =
+    &[Mutant { name: "late-reopenings-applied", what: "a late attempt to reopen a period undoes a later closing" }];

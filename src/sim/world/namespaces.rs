@@ -3,6 +3,7 @@
 pub(super) mod closing;
 
 use super::World;
+use super::peers::Lag;
 use crate::client::core::{Answer, AnyOp, Op};
 use crate::client::{CalendarUnit, CreateCalendar, SetZone, UtcOffsets};
 use crate::sim::workload::{ClientRequest, CountersAsked};
@@ -93,7 +94,7 @@ impl World {
         let is_current = last_clear(self) == Some(cleared);
         let leader = |shard| self.leader_of(shard).map(|(store, _)| store.location().node);
         let lagging = self.shards().filter_map(leader).find(|node| Some(*node) != leader(ShardId::META));
-        self.peers.lagging = lagging;
+        self.peers.lagging = lagging.map(|node| (node, Lag::Meta));
         let clear = ClientRequest::Namespaces(NamespacesRequest::Clear { id, after: cleared });
         self.ask(0, CountersAsked::default(), clear);
         let counters = CountersAsked { namespace: id, period: Some(0), scope: Scope { namespace: id, at: None } };

@@ -4,6 +4,7 @@
 use super::{DAYS, day_start};
 use crate::sim::workload::{ClientRequest, CountersAsked};
 use crate::sim::world::World;
+use crate::sim::world::peers::Lag;
 use crate::sim::world::raw_clients::WAITING_MAX;
 use crate::types::closing::ClosingChange;
 use crate::types::ids::{Revision, ShardId, UnixSeconds};
@@ -48,8 +49,9 @@ impl World {
         self.ask_about(client, counters, ask);
     }
 
-    /// In a healed world, a period is closed while a node that leads a shard hears nothing of the meta shard. A client
-    /// writes and takes backups before, meanwhile and afterwards. Then the nodes are salvaged.
+    /// In a healed world, a period is closed while a node lags. Either it leads a shard and does not learn of the
+    /// closing, or it learns of the closing and lacks the last counts. A client writes and takes backups before,
+    /// meanwhile and afterwards. The node is salvaged alone while it lags, and at the end with all others.
     pub(in crate::sim::world) fn close_while_a_node_lags(&mut self) -> Result<(), String> {
         if !has_closings(self.seed) {
             return Ok(());
@@ -57,15 +59,21 @@ impl World {
         let prng = &mut Prng::new(mix(!self.seed));
         self.ask_briefly(CountersAsked::default(), ClientRequest::Namespaces(NamespacesRequest::List))?;
         let Some((counters, at, after)) = self.choose_past_period(prng) else { return Ok(()) };
-        self.write_and_back_up(counters, prng)?;
 
         let leader = |shard| self.leader_of(shard).map(|(store, _)| store.location().node);
         let informed = [leader(ShardId::META), Some(self.nodes[self.raw_clients[0].store / self.stores].id)];
-        let lagging = self.shards().filter_map(leader).find(|node| !informed.contains(&Some(*node)));
-        self.peers.lagging = lagging;
+        let leaders = Vec::from_iter(self.shards().filter_map(leader));
+        let lag = [Lag::Meta, Lag::Namespaces, Lag::Counts][prng.below(3) as usize];
+        let others = (0..self.nodes.len()).filter(|node| !informed.contains(&Some(self.nodes[*node].id)));
+        let lagging = others.min_by_key(|node| leaders.contains(&self.nodes[*node].id) == (lag == Lag::Counts));
+        self.peers.lagging = lagging.map(|node| (self.nodes[node].id, lag));
+        self.write_and_back_up(counters, prng)?;
         let close = NamespacesRequest::Closing { id: counters.namespace, change: ClosingChange::Close(at), after };
         self.ask_briefly(counters, ClientRequest::Namespaces(close))?;
         self.write_and_back_up(counters, prng)?;
+        if self.can_drill() {
+            self.drill(Vec::from_iter(lagging), false, Prng::new(prng.bits()))?;
+        }
 
         self.peers.lagging = None;
         for _ in 0..2 {

@@ -18,7 +18,7 @@ use crate::sim::physics::LinkSpeed;
 use crate::sim::sabotage::Sabotage;
 use crate::store::input::Input;
 use crate::store::output::ReplicaEvent as StoreEvent;
-use crate::store::part::{PartReply, PartRequest};
+use crate::store::part::{PartBody, PartReply, PartRequest};
 use crate::store::peer::relay_paths::{Path, RelayPaths};
 use crate::store::peer::{Lane, PeerMessage, unknown_there, unsent};
 use crate::types::cluster::Placement;
@@ -34,6 +34,17 @@ const PACKETS_MAX: usize = 4_096;
 /// Old messages that are kept to be delivered again, at most.
 const OLD_MAX: usize = 64;
 
+/// What does not reach a node that lags.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lag {
+    /// Entries of the meta shard, and the cluster state.
+    Meta,
+    /// Those, and the lists of namespaces that gateways send to shards.
+    Namespaces,
+    /// Entries of all other shards.
+    Counts,
+}
+
 /// The network between nodes.
 pub(super) struct Peers {
     wires: Wires,
@@ -47,8 +58,7 @@ pub(super) struct Peers {
     prng: Prng,
     /// Directions in which nothing arrives.
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// A node that gets no entries of the meta shard, and no cluster state.
-    pub(super) lagging: Option<NodeId>,
+    pub(super) lagging: Option<(NodeId, Lag)>,
     /// The paths of each store's connections.
     relay_paths: BTreeMap<StoreLocation, RelayPaths>,
     /// Of a hundred messages.
@@ -168,11 +178,11 @@ impl World {
     pub(super) fn send_to_peer(&mut self, site: usize, to: StoreLocation, message: PeerMessage) {
         let from = self.location(site);
         let is_sabotaged = self.sabotage == Sabotage::RemovalsLost && matches!(message, PeerMessage::Removed { .. });
-        let is_withheld = self.peers.lagging == Some(to.node)
-            && match &message {
-                PeerMessage::Raft(envelope) => envelope.shard == ShardId::META,
-                message => matches!(message, PeerMessage::Control(ControlMessage::Cluster(_))),
-            };
+        let is_withheld = self.peers.lagging.is_some_and(|(node, lag)| match &message {
+            _ if node != to.node => false,
+            PeerMessage::Raft(envelope) => (envelope.shard == ShardId::META) != (lag == Lag::Counts),
+            message => lag != Lag::Counts && matches!(message, PeerMessage::Control(ControlMessage::Cluster(_))),
+        });
         if is_sabotaged || is_withheld || !self.has_address(site, to) {
             return;
         }
@@ -317,7 +327,10 @@ impl World {
             }
             return;
         }
+        let is_withheld =
+            self.peers.lagging == Some((to.node, Lag::Namespaces)) && matches!(part.body, PartBody::LearnNamespaces(_));
         let is_there = self.nodes[to_site / self.stores].process.is_some()
+            && !is_withheld
             && self.has_address(site, to)
             && !self.is_kept_apart(from, to)
             && !self.choose_path(from, to)
