@@ -63,7 +63,8 @@ impl Answer<'_> {
             Answer::Written(reply) if matches!(call, Call::Operate(_)) => match reply.outcome(position) {
                 ErrorCode::Ok => reply.operation(position).map(|outcome| {
                     let KeyState { count, deadline } = outcome.before.unwrap_or_default();
-                    KeyResult { deadline, time: outcome.time, ..KeyResult::of(found(outcome.before.is_some()), count) }
+                    let result = KeyResult::of(found(outcome.before.is_some()), count);
+                    KeyResult { deadline, time: outcome.time, held: reply.held(position), ..result }
                 }),
                 code => {
                     let before = reply.operation(position).and_then(|outcome| outcome.before);

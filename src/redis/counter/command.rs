@@ -247,6 +247,9 @@ fn add_within(key: &mut Key, delta: i64, bounds: Bounds, saturates: bool, renewa
         }
     };
 
+    if delta > 0 && bounds.maximum < i64::MAX {
+        key.stays_within(bounds.maximum);
+    }
     let after = count_or_zero(key)?;
     renewal.apply(key)?;
     Ok(pair(after, added))

@@ -209,6 +209,8 @@ pub(in crate::redis) struct Key {
     pub(super) is_written: bool,
     /// Whether the run has set its count, and not only added to it.
     is_set: bool,
+    /// The highest sum of its present count and its holds that the bounds of the run's increments allow.
+    pub(super) maximum: Option<i64>,
     /// Whether the run has read a deadline that it has set from the time of the log entry.
     pub(super) has_read_time: bool,
     /// The work of the run so far.
@@ -219,7 +221,7 @@ impl Key {
     /// A key in any state of the region.
     pub(super) fn within(region: Region) -> Key {
         let state = region.exists.then_some(State { count: Count::Before(0), deadline: Deadline::Before });
-        Key { region, state, is_written: false, is_set: false, has_read_time: false, steps: 0 }
+        Key { region, state, is_written: false, is_set: false, maximum: None, has_read_time: false, steps: 0 }
     }
 
     /// A key whose state is known. Its runs are never split.
@@ -342,12 +344,19 @@ impl Key {
             Count::Before(offset) => Count::Before(offset.checked_add(delta).ok_or_else(overflow)?),
             Count::Is(count) => Count::Is(count.checked_add(delta).ok_or_else(overflow)?),
         };
+        self.maximum = self.state.and(self.maximum).map(|maximum| maximum.saturating_add(delta));
         self.write(count)
+    }
+
+    /// Notes the maximum of the increment that has produced its present count.
+    pub(super) fn stays_within(&mut self, maximum: i64) {
+        self.maximum = Some(self.maximum.map_or(maximum, |earlier| earlier.min(maximum)));
     }
 
     /// Sets its count, and creates it if it is missing. The deadline stays.
     pub(super) fn set(&mut self, count: i64) -> Result<(), Stop> {
         self.is_set = true;
+        self.maximum = None;
         self.write(Count::Is(count))
     }
 

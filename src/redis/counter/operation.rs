@@ -46,6 +46,7 @@ impl Paths {
     ) -> Result<Paths, Refusal> {
         let mut paths = Paths::default();
         let mut regions = vec![Region::EXISTS, Region::MISSING];
+        let mut maximum = None;
         while let Some(region) = regions.pop() {
             let mut key = Key::within(region);
             let result = run(&mut key);
@@ -53,9 +54,12 @@ impl Paths {
             paths.steps += RUN_STEPS + key.steps;
 
             match result {
-                Ok(returned) => paths.add(&key, &returned),
+                Ok(returned) => paths.add(&key, &returned, &mut maximum),
                 Err(Stop::Split(halves)) => regions.extend([halves[1], halves[0]]),
                 Err(Stop::Refused(why)) => return Err(why),
+            }
+            if regions.is_empty() {
+                paths.cases.extend(maximum.map(Case::own_maximum));
             }
 
             if paths.cases.len() > OPERATION_CASES_MAX {
@@ -68,9 +72,16 @@ impl Paths {
         Ok(paths)
     }
 
-    /// Adds the path of a complete run.
-    fn add(&mut self, key: &Key, returned: &Returned) {
-        self.cases.extend(key.case());
+    /// Adds the path of a complete run. `maximum` is that of the last cases, and is not declared yet.
+    fn add(&mut self, key: &Key, returned: &Returned, maximum: &mut Option<i64>) {
+        if let Some(case) = key.case() {
+            // The guards see only the count. A declared maximum lets the shard keep the count out of what is held.
+            if !self.cases.is_empty() && key.maximum != *maximum {
+                self.cases.push(Case::own_maximum(maximum.unwrap_or(i64::MAX)));
+            }
+            *maximum = key.maximum;
+            self.cases.push(case);
+        }
         if key.has_read_time && !self.cases.iter().any(Case::needs_time) {
             // This case never holds. It makes the shard report the time, which the reply needs.
             let keep = Case::new(Guard::Always, CountEffect::Keep, DeadlineEffect::Keep);
@@ -99,11 +110,11 @@ impl Operation {
     pub(super) fn command(command: KeyCommand, steps: &mut usize) -> Operation {
         let mut paths = Paths::explore(steps, |key| command.run(key))
             .expect("one command has a few paths, and each decides by one range");
-        // The guards see only the count. This lets the shard keep the count out of what is held.
-        if let KeyCommand::AddWithin { delta: 1.., bounds, .. } = command
-            && bounds.maximum < i64::MAX
+        // A script cannot be capped, because it may have used the new count.
+        if let KeyCommand::AddWithin { saturates: true, bounds, .. } = command
+            && let Some(last) = paths.cases.last_mut().filter(|last| **last == Case::own_maximum(bounds.maximum))
         {
-            paths.cases.push(Case::own_maximum(bounds.maximum));
+            *last = Case::own_cap(bounds.maximum);
         }
         Operation { program: Program::Command(command), paths }
     }

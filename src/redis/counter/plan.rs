@@ -142,7 +142,8 @@ impl Plan {
         for (operation, result) in self.body.operations().iter().zip(results) {
             if let Program::Command(KeyCommand::AddWithin { delta, bounds, .. }) = operation.program
                 && result.was_taken()
-                && !result.value.checked_add(delta).is_some_and(|count| bounds.contains(count))
+                && (!result.value.checked_add(delta).is_some_and(|count| bounds.contains(count))
+                    || limited_by_holds(operation, result).is_some())
             {
                 load.refuse(RefusalReason::Bound, 1);
             }
@@ -163,8 +164,8 @@ impl Plan {
         }
         for (operation, result) in self.body.operations().iter().zip(results.iter().cycle()) {
             match result.state() {
-                _ if is_refused_by_holds(operation, result) => {
-                    Returned::List(vec![Returned::number(result.value), Returned::number(0)]).write(replies);
+                _ if let Some(new) = limited_by_holds(operation, result) => {
+                    Returned::List(vec![Returned::number(new), Returned::number(new - result.value)]).write(replies);
                 }
                 _ if result.code == ErrorCode::OutOfBounds => replies.error(&refused_count(result, None, limit)),
                 None if self.names_set && operation.applies_to_sets() => replies.refusal(NAMES_A_SET),
@@ -177,9 +178,17 @@ impl Plan {
     }
 }
 
-/// Whether it is an `INCREX` whose own maximum has no room left because of holds.
-fn is_refused_by_holds(operation: &Operation, result: &KeyResult) -> bool {
-    let Program::Command(KeyCommand::AddWithin { delta, bounds, .. }) = operation.program else { return false };
-    let total = i128::from(result.value) + i128::from(result.held) + i128::from(delta);
-    result.code == ErrorCode::OutOfBounds && result.held > 0 && total > bounds.maximum.into()
+/// The new count of an `INCREX` that its own maximum has refused or capped because of holds.
+fn limited_by_holds(operation: &Operation, result: &KeyResult) -> Option<i64> {
+    let Program::Command(KeyCommand::AddWithin { delta: delta @ 1.., bounds, saturates, .. }) = operation.program
+    else {
+        return None;
+    };
+    let KeyResult { code, value: count, held: held @ 1.., .. } = *result else { return None };
+    let (sum, highest) = (count.saturating_add(delta), bounds.beside_held(count, held).maximum);
+    if !saturates {
+        return (code == ErrorCode::OutOfBounds && sum > highest).then_some(count);
+    }
+    let wanted = sum.max(bounds.minimum).min(bounds.maximum);
+    (result.was_taken() && wanted > highest && wanted.checked_sub(count).is_some()).then_some(highest)
 }

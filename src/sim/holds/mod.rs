@@ -101,11 +101,14 @@ impl<'a> ModelHolds<'a> {
                     CountEffect::Set(new) => (new, i64::MAX),
                     CountEffect::Keep | CountEffect::Delete => (count, i64::MAX),
                 };
-                let maximum = own_maximum(cases).min(inherited);
+                let (own, is_cap) = own_maximum(cases, chosen.into());
+                let is_capped = held > 0 && is_cap && exceeds(new, own);
+                let new = if is_capped { own.saturating_sub(held).max(count) } else { new };
+                let maximum = own.min(inherited);
                 if held > 0 && maximum < i64::MAX && exceeds(new, maximum) {
                     return (before, KeyOutcome::Operation(Outcome { verdict: Verdict::OutOfBounds, ..outcome }));
                 }
-                (after, KeyOutcome::Operation(outcome))
+                (after.map(|state| KeyState { count: new, ..state }), KeyOutcome::Operation(outcome))
             }
             (KeyOutcome::Increment(_), _) if held > 0 => {
                 let update = item.update_of(count);
@@ -130,18 +133,25 @@ impl<'a> ModelHolds<'a> {
     }
 }
 
-/// The maximum that an operation declares, or that of an increment with a TTL.
-fn own_maximum(cases: &[Case]) -> i64 {
+/// The maximum that an operation declares for a case, or that of an increment with a TTL; and whether it is a cap.
+fn own_maximum(cases: &[Case], chosen: usize) -> (i64, bool) {
+    for case in &cases[chosen..] {
+        if let Guard::Exists(counts, _) = case.guard
+            && counts.minimum == i64::MAX
+            && counts.maximum < i64::MAX
+        {
+            return (counts.maximum, matches!(case.count, CountEffect::Set(_)));
+        }
+    }
     let only_add = cases.iter().all(|case| matches!(case.count, CountEffect::Add(_)) && case.until.is_none());
     let mut guards = cases.iter().rev().map(|case| (case.guard, case.count));
     match (guards.next(), guards.next()) {
-        (Some((Guard::Exists(counts, _), _)), _) if counts.minimum > counts.maximum => counts.maximum,
         (Some((Guard::Exists(counts, DeadlineGuard::Any), CountEffect::Add(delta))), Some((before, _)))
             if only_add && counts.maximum < i64::MAX && before == Guard::Exists(counts, DeadlineGuard::Never) =>
         {
-            counts.maximum.saturating_add(delta)
+            (counts.maximum.saturating_add(delta), false)
         }
-        _ => i64::MAX,
+        _ => (i64::MAX, false),
     }
 }
 

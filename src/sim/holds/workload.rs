@@ -118,13 +118,20 @@ fn update(prng: &mut Prng, maximum: i64) -> Update {
     pick(prng, &updates)
 }
 
-/// An increment with a TTL, one without any condition, or a set with or without a maximum.
+/// An increment with a TTL, one without any condition, a set with or without a maximum, a capped increment,
+/// or one whose maximum depends on the case.
 fn operation(prng: &mut Prng, job: &Job, maximum: i64) -> ClientRequest {
     let always = |count| vec![Case::new(Guard::Always, count, DeadlineEffect::Keep)];
-    let cases = match prng.below(5) {
+    let cases = match prng.below(7) {
         0 => always(CountEffect::Add(job.cost)),
         1 => always(CountEffect::Set(job.cost)),
         2 => [always(CountEffect::Set(maximum - job.cost)), vec![Case::own_maximum(maximum)]].concat(),
+        3 => [always(CountEffect::Add(job.cost)), vec![Case::own_cap(maximum)]].concat(),
+        4 => {
+            let create = Case::new(Guard::Missing, CountEffect::Add(job.cost), DeadlineEffect::Keep);
+            let add = Case { guard: Guard::Always, ..create };
+            vec![create, Case::own_maximum(maximum / 2), add, Case::own_maximum(maximum)]
+        }
         _ => {
             let ttl = DeadlineEffect::In(1_000 * u64::from(pick(prng, &TTLS_SECONDS)));
             ExpiringIncrement::with_deadline(job.cost, (..=maximum).into(), ttl).cases().to_vec()

@@ -10,7 +10,7 @@ use crate::store::counting::tables::{Table, key_of};
 use crate::store::machine::PartOutcome;
 use crate::types::ids::{Index, UnixMillis};
 use crate::types::namespace::PartScope;
-use crate::types::operation::{KeyState, Operation, Outcome, Verdict, evaluate, exceeds_beside_held};
+use crate::types::operation::{KeyState, Operation, Outcome, Verdict, beside_held, evaluate};
 use crate::types::throttle::Throttle;
 use crate::types::update::{Bounds, Update};
 
@@ -73,14 +73,12 @@ impl CountingShard {
                 });
             } else {
                 counters.operate(hash, key, |stored| {
-                    let after;
+                    let mut after;
                     (outcome, after) = evaluate_with_mutants(operation, stored, time, bounds);
                     if let (Some(held @ 1..), Operation::Cases(cases)) = (held, operation)
-                        && exceeds_beside_held(cases, outcome, bounds, held)
                         && !mutant!("operations-ignore-holds")
                     {
-                        outcome.verdict = Verdict::OutOfBounds;
-                        return outcome.before;
+                        (outcome, after) = beside_held(cases, (outcome, after), bounds, held);
                     }
                     after
                 });

@@ -117,12 +117,25 @@ impl Case {
         Case { guard, until: None, count, deadline }
     }
 
-    /// Declares the maximum that the other cases of an operation keep, so that it sees holds. It must be the last
-    /// case, and never applies itself. A case that would raise the count into what is held gets [`Verdict::OutOfBounds`].
+    /// Declares the maximum of the cases before it, back to the previous declaration, so that it sees holds. It never
+    /// applies itself. A case that would raise the count into what is held gets [`Verdict::OutOfBounds`].
     #[must_use]
     pub fn own_maximum(maximum: i64) -> Case {
-        let never = Guard::Exists(Bounds { minimum: i64::MAX, maximum }, DeadlineGuard::Any);
-        Case::new(never, CountEffect::Keep, DeadlineEffect::Keep)
+        // No count is within these bounds.
+        let never = Bounds { minimum: i64::MAX, maximum: maximum.min(i64::MAX - 1) };
+        Case::new(Guard::Exists(never, DeadlineGuard::Any), CountEffect::Keep, DeadlineEffect::Keep)
+    }
+
+    /// Like [`Case::own_maximum`], but the count stops short of what is held. The new count then follows from the held
+    /// amount, which [`Outcome::after`] does not know.
+    pub(crate) fn own_cap(maximum: i64) -> Case {
+        Case { count: CountEffect::Set(maximum), ..Case::own_maximum(maximum) }
+    }
+
+    /// The maximum that it declares, and whether that is a cap.
+    fn declaration(&self) -> Option<(i64, bool)> {
+        let Guard::Exists(Bounds { minimum: i64::MAX, maximum }, _) = self.guard else { return None };
+        (maximum < i64::MAX).then_some((maximum, self.count != CountEffect::Keep))
     }
 
     /// Whether it leaves every key as it is.
@@ -212,24 +225,34 @@ pub fn bounded_increment(cases: &[Case]) -> Option<(i64, Bounds)> {
     }
 }
 
-/// Whether an operation that was applied with this outcome raises its count into the amount that is `held`, and has to
-/// be refused instead. An addition sees the maximum in `bounds`, which are the namespace's. Any case sees the operation's
-/// own maximum.
+/// Refuses or caps the result of [`evaluate`] if it raises the count into the amount that is `held`. An addition sees
+/// the maximum in `bounds`, which are the namespace's. Any case sees its own maximum.
 #[must_use]
-pub fn exceeds_beside_held(cases: &[Case], outcome: Outcome, bounds: Bounds, held: i64) -> bool {
-    let Verdict::Applied(position) = outcome.verdict else { return false };
+pub fn beside_held(
+    cases: &[Case],
+    (outcome, after): (Outcome, Option<KeyState>),
+    bounds: Bounds,
+    held: i64,
+) -> (Outcome, Option<KeyState>) {
+    let Verdict::Applied(position) = outcome.verdict else { return (outcome, after) };
+    let mut rest = cases.iter().skip(position.into());
     let count = outcome.before.map_or(0, |state| state.count);
-    let (new, inherited) = match cases.get(usize::from(position)).map(|case| case.count) {
+    let (wanted, inherited) = match rest.next().map(|case| case.count) {
         Some(CountEffect::Add(delta)) => (count.saturating_add(delta), bounds.maximum),
         Some(CountEffect::Set(new)) => (new, i64::MAX),
-        _ => return false,
+        _ => return (outcome, after),
     };
-    let own = match (cases.last().map(|last| last.guard), bounded_increment(cases)) {
-        (_, Some((delta, counts))) if counts.maximum < i64::MAX => counts.maximum.saturating_add(delta),
-        (Some(Guard::Exists(Bounds { minimum: i64::MAX, maximum }, _)), None) => maximum,
-        _ => i64::MAX,
+    let (own, is_cap) = match bounded_increment(cases) {
+        Some((delta, counts)) if counts.maximum < i64::MAX => (counts.maximum.saturating_add(delta), false),
+        _ => rest.find_map(Case::declaration).unwrap_or((i64::MAX, false)),
     };
-    new > count && !Bounds::from(..=own.min(inherited)).beside_held(count, held).contains(new)
+
+    let highest = |maximum| Bounds::from(..=maximum).beside_held(count, held).maximum.max(count);
+    let new = if is_cap { wanted.min(highest(own)) } else { wanted };
+    if new > highest(own.min(inherited)) {
+        return (Outcome { verdict: Verdict::OutOfBounds, ..outcome }, outcome.before);
+    }
+    (outcome, after.map(|state| KeyState { count: new, ..state }))
 }
 
 /// What became of an operation.

@@ -69,8 +69,14 @@ fn every_maximum_sees_holds() {
             ("INCREX a BYINT 11 UBOUND 610", "*2 :0 :0"),
             ("INCREX a BYINT 10 UBOUND 610 EX 900", "*2 :10 :10"),
             ("INCREX a UBOUND 610", "*2 :10 :0"),
-            ("INCREX a BYINT 999 UBOUND 650 SATURATE", "*2 :10 :0"),
-            ("INCRBY a 90", ":100"),
+            ("INCREX a BYINT 999 UBOUND 650 SATURATE", "*2 :50 :40"),
+            ("INCREX a BYINT 5 UBOUND 653 SATURATE", "*2 :53 :3"),
+            ("INCREX a BYINT 5 UBOUND 600 SATURATE", "*2 :53 :0"),
+            ("INCREX a BYINT 2 UBOUND 700 SATURATE", "*2 :55 :2"),
+            ("INCREX a BYINT 1 LBOUND 90 UBOUND 660 SATURATE", "*2 :60 :5"),
+            // The namespace's maximum refuses, and does not cap.
+            ("INCREX a BYINT 500 UBOUND 800 SATURATE", OVER),
+            ("INCRBY a 40", ":100"),
             ("INCR a", OVER),
             ("DECR a", ":99"),
             ("SET a 700", "+OK"),
@@ -78,6 +84,37 @@ fn every_maximum_sees_holds() {
             ("DKC.LOOKUP a ID r", "*3 :0 :600 $4 held"),
             ("DKC.RELEASE a ID r", ":1"),
             ("INCREX a BYINT 999 UBOUND 650 SATURATE", "*2 :650 :650"),
+        ],
+    );
+}
+
+#[test]
+fn a_script_fails_if_the_maximum_on_its_path_has_no_room() {
+    let eval = |script: &str| format!("EVAL \"{}\" 1 a", script.replace(',', r"\x2c"));
+    let add = |delta, rest| format!("redis.call('increx', KEYS[1], 'BYINT', {delta}, {rest})");
+    let get = "return redis.call('get', KEYS[1])";
+    let within = |delta, rest| eval(&format!("{} {get}", add(delta, rest)));
+    let (low, plain) = (add(5, "'UBOUND', 604"), "redis.call('incrby', KEYS[1], 5)");
+    let if_missing = |then: &str, other: &str| {
+        eval(&format!("if redis.call('exists', KEYS[1]) == 0 then {then} else {other} end {get}"))
+    };
+    check(
+        with_maximum,
+        &[
+            ("DKC.RESERVE a 600 ID r TTL 300", "*3 :0 :600"),
+            (&within(11, "'UBOUND', 610"), OVER),
+            (&within(11, "'UBOUND', 610, 'SATURATE'"), OVER),
+            (&if_missing(&low, plain), OVER),
+            // The maximum of one path does not bind another.
+            (&if_missing(plain, &low), "$1 5"),
+            (&if_missing(plain, &low), OVER),
+            (&if_missing(&low, plain), "$2 10"),
+            // Nor does it bind what the script does afterwards.
+            (&eval(&format!("{} {plain} {get}", add(2, "'UBOUND', 611"))), OVER),
+            (&eval(&format!("{} {plain} {get}", add(1, "'UBOUND', 611"))), "$2 16"),
+            (&eval(&format!("{} redis.call('set', KEYS[1], 20) {get}", add(1, "'UBOUND', 611"))), "$2 20"),
+            ("DKC.RELEASE a ID r", ":1"),
+            (&within(11, "'UBOUND', 610"), "$2 31"),
         ],
     );
 }
