@@ -209,7 +209,7 @@ pub(in crate::redis) struct Key {
     pub(super) is_written: bool,
     /// Whether the run has set its count, and not only added to it.
     is_set: bool,
-    /// The highest sum of its present count and its holds that the bounds of the run's increments allow.
+    /// The limit on its count plus its holds, from the `UBOUND`s of the run. Later additions shift it.
     pub(super) maximum: Option<i64>,
     /// Whether the run has read a deadline that it has set from the time of the log entry.
     pub(super) has_read_time: bool,
@@ -344,6 +344,7 @@ impl Key {
             Count::Before(offset) => Count::Before(offset.checked_add(delta).ok_or_else(overflow)?),
             Count::Is(count) => Count::Is(count.checked_add(delta).ok_or_else(overflow)?),
         };
+        // A key that was deleted or has expired during the run begins without a maximum.
         self.maximum = self.state.and(self.maximum).map(|maximum| maximum.saturating_add(delta));
         self.write(count)
     }

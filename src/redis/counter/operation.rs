@@ -112,9 +112,10 @@ impl Operation {
             .expect("one command has a few paths, and each decides by one range");
         // A script cannot be capped, because it may have used the new count.
         if let KeyCommand::AddWithin { saturates: true, bounds, .. } = command
-            && let Some(last) = paths.cases.last_mut().filter(|last| **last == Case::own_maximum(bounds.maximum))
+            && bounds != Bounds::NONE
         {
-            *last = Case::own_cap(bounds.maximum);
+            paths.cases.retain(|case| case.declaration().is_none());
+            paths.cases.push(Case::own_cap(bounds.maximum));
         }
         Operation { program: Program::Command(command), paths }
     }

@@ -180,8 +180,7 @@ impl Plan {
 
 /// The new count of an `INCREX` that its own maximum has refused or capped because of holds.
 fn limited_by_holds(operation: &Operation, result: &KeyResult) -> Option<i64> {
-    let Program::Command(KeyCommand::AddWithin { delta: delta @ 1.., bounds, saturates, .. }) = operation.program
-    else {
+    let Program::Command(KeyCommand::AddWithin { delta, bounds, saturates, .. }) = operation.program else {
         return None;
     };
     let KeyResult { code, value: count, held: held @ 1.., .. } = *result else { return None };

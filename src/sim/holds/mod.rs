@@ -96,12 +96,13 @@ impl<'a> ModelHolds<'a> {
 
         match (outcome, &item.cases) {
             (KeyOutcome::Operation(outcome @ Outcome { verdict: Verdict::Applied(chosen), .. }), Some(cases)) => {
+                let (own, is_cap) = own_maximum(cases, chosen.into());
                 let (new, inherited) = match cases[usize::from(chosen)].count {
                     CountEffect::Add(delta) => (count + delta, item.bounds.maximum),
+                    CountEffect::Set(new) if is_cap => (new, item.bounds.maximum),
                     CountEffect::Set(new) => (new, i64::MAX),
                     CountEffect::Keep | CountEffect::Delete => (count, i64::MAX),
                 };
-                let (own, is_cap) = own_maximum(cases, chosen.into());
                 let is_capped = held > 0 && is_cap && exceeds(new, own);
                 let new = if is_capped { own.saturating_sub(held).max(count) } else { new };
                 let maximum = own.min(inherited);

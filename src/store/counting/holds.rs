@@ -19,8 +19,8 @@ use crate::types::namespace::PartScope;
 use crate::types::reservation::{EventAction, IdState};
 use crate::wal::record::RECORD_HEADER_BYTES;
 
-/// A sweep ends this many holds, unless clients add holds faster than that. The sweeps of a store's shards are applied in
-/// the same turn, and other requests wait for all of them.
+/// A sweep ends this many holds, unless clients add holds faster than that. The sweeps of a store's shards are applied
+/// in the same turn, and other requests wait for all of them.
 const SWEEP_HOLDS: u64 = 64;
 /// It never ends more than this many.
 const SWEEP_HOLDS_MAX: u64 = 16_384;

@@ -16,6 +16,9 @@ use crate::types::limits::{DEADLINE_MILLIS_MAX, OPERATION_CASE_BYTES};
 use crate::types::throttle::Throttle;
 use crate::types::update::Bounds;
 
+/// In the guard of a declaration: there is no maximum. The usual form would match the highest count.
+const NO_MAXIMUM: Bounds = Bounds { minimum: i64::MAX - 1, maximum: i64::MIN };
+
 /// What is stored for a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyState {
@@ -121,21 +124,24 @@ impl Case {
     /// applies itself. A case that would raise the count into what is held gets [`Verdict::OutOfBounds`].
     #[must_use]
     pub fn own_maximum(maximum: i64) -> Case {
-        // No count is within these bounds.
-        let never = Bounds { minimum: i64::MAX, maximum: maximum.min(i64::MAX - 1) };
+        let never = if maximum == i64::MAX { NO_MAXIMUM } else { Bounds { minimum: i64::MAX, maximum } };
         Case::new(Guard::Exists(never, DeadlineGuard::Any), CountEffect::Keep, DeadlineEffect::Keep)
     }
 
-    /// Like [`Case::own_maximum`], but the count stops short of what is held. The new count then follows from the held
-    /// amount, which [`Outcome::after`] does not know.
+    /// Like [`Case::own_maximum`] for a capped increment: the count stops short of what is held. The new count then
+    /// follows from the held amount, which [`Outcome::after`] does not know.
     pub(crate) fn own_cap(maximum: i64) -> Case {
         Case { count: CountEffect::Set(maximum), ..Case::own_maximum(maximum) }
     }
 
     /// The maximum that it declares, and whether that is a cap.
-    fn declaration(&self) -> Option<(i64, bool)> {
-        let Guard::Exists(Bounds { minimum: i64::MAX, maximum }, _) = self.guard else { return None };
-        (maximum < i64::MAX).then_some((maximum, self.count != CountEffect::Keep))
+    pub(crate) fn declaration(&self) -> Option<(i64, bool)> {
+        let maximum = match self.guard {
+            Guard::Exists(NO_MAXIMUM, _) => i64::MAX,
+            Guard::Exists(Bounds { minimum: i64::MAX, maximum }, _) if maximum < i64::MAX => maximum,
+            _ => return None,
+        };
+        Some((maximum, matches!(self.count, CountEffect::Set(_))))
     }
 
     /// Whether it leaves every key as it is.
@@ -225,8 +231,8 @@ pub fn bounded_increment(cases: &[Case]) -> Option<(i64, Bounds)> {
     }
 }
 
-/// Refuses or caps the result of [`evaluate`] if it raises the count into the amount that is `held`. An addition sees
-/// the maximum in `bounds`, which are the namespace's. Any case sees its own maximum.
+/// Refuses or caps the result of [`evaluate`] if it raises the count into the amount that is `held`. Any case sees its
+/// own maximum. An addition or a capped increment also sees the maximum in `bounds`, which are the namespace's.
 #[must_use]
 pub fn beside_held(
     cases: &[Case],
@@ -235,16 +241,18 @@ pub fn beside_held(
     held: i64,
 ) -> (Outcome, Option<KeyState>) {
     let Verdict::Applied(position) = outcome.verdict else { return (outcome, after) };
-    let mut rest = cases.iter().skip(position.into());
-    let count = outcome.before.map_or(0, |state| state.count);
-    let (wanted, inherited) = match rest.next().map(|case| case.count) {
-        Some(CountEffect::Add(delta)) => (count.saturating_add(delta), bounds.maximum),
-        Some(CountEffect::Set(new)) => (new, i64::MAX),
-        _ => return (outcome, after),
+    let Some((case, later)) = cases.get(position.into()..).and_then(<[Case]>::split_first) else {
+        return (outcome, after);
     };
     let (own, is_cap) = match bounded_increment(cases) {
         Some((delta, counts)) if counts.maximum < i64::MAX => (counts.maximum.saturating_add(delta), false),
-        _ => rest.find_map(Case::declaration).unwrap_or((i64::MAX, false)),
+        _ => later.iter().find_map(Case::declaration).unwrap_or((i64::MAX, false)),
+    };
+    let count = outcome.before.map_or(0, |state| state.count);
+    let (wanted, inherited) = match case.count {
+        CountEffect::Add(delta) => (count.saturating_add(delta), bounds.maximum),
+        CountEffect::Set(new) => (new, if is_cap { bounds.maximum } else { i64::MAX }),
+        CountEffect::Keep | CountEffect::Delete => return (outcome, after),
     };
 
     let highest = |maximum| Bounds::from(..=maximum).beside_held(count, held).maximum.max(count);

@@ -65,14 +65,15 @@ impl World {
         let leaders = Vec::from_iter(self.shards().filter_map(leader));
         let lag = [Lag::Meta, Lag::Namespaces, Lag::Counts][prng.below(3) as usize];
         let others = (0..self.nodes.len()).filter(|node| !informed.contains(&Some(self.nodes[*node].id)));
+        // A follower is best for missing counts, and a leader for missing the closing.
         let lagging = others.min_by_key(|node| leaders.contains(&self.nodes[*node].id) == (lag == Lag::Counts));
         self.peers.lagging = lagging.map(|node| (self.nodes[node].id, lag));
         self.write_and_back_up(counters, prng)?;
         let close = NamespacesRequest::Closing { id: counters.namespace, change: ClosingChange::Close(at), after };
         self.ask_briefly(counters, ClientRequest::Namespaces(close))?;
         self.write_and_back_up(counters, prng)?;
-        if self.can_drill() {
-            self.drill(Vec::from_iter(lagging), false, Prng::new(prng.bits()))?;
+        if let Some(node) = lagging.filter(|_| self.can_drill()) {
+            self.drill(vec![node], false, Prng::new(prng.bits()))?;
         }
 
         self.peers.lagging = None;

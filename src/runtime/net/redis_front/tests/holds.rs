@@ -76,7 +76,12 @@ fn every_maximum_sees_holds() {
             ("INCREX a BYINT 1 LBOUND 90 UBOUND 660 SATURATE", "*2 :60 :5"),
             // The namespace's maximum refuses, and does not cap.
             ("INCREX a BYINT 500 UBOUND 800 SATURATE", OVER),
-            ("INCRBY a 40", ":100"),
+            ("INCREX a BYINT 1 LBOUND 101 SATURATE", OVER),
+            ("INCREX a BYINT -1 LBOUND 101 SATURATE", OVER),
+            ("INCREX a BYINT -1 LBOUND 90 UBOUND 670 SATURATE", "*2 :70 :10"),
+            ("INCREX a BYINT 1 LBOUND 80 SATURATE", "*2 :80 :10"),
+            ("INCREX a BYINT -9 LBOUND 75 SATURATE", "*2 :75 :-5"),
+            ("INCRBY a 25", ":100"),
             ("INCR a", OVER),
             ("DECR a", ":99"),
             ("SET a 700", "+OK"),
