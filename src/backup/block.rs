@@ -36,26 +36,35 @@ pub(super) fn encode(block: &Block, out: &mut Vec<u8>) {
     put_table(out, block.table);
     out.extend((block.keys.len() as u32).to_le_bytes());
 
-    let mut rows: Vec<(&[u8], KeyState)> = block.rows().collect();
-    rows.sort_unstable_by_key(|(key, _)| *key);
+    let rows = sorted_rows(block);
     let mut previous: &[u8] = &[];
     let mut shared = Vec::with_capacity(rows.len());
     for &(key, _) in &rows {
-        shared.push(previous.iter().zip(key).take_while(|(one, other)| one == other).count());
+        shared.push(shared_bytes(previous, key));
         previous = key;
     }
 
-    put_planes(out, LENGTH_PLANES, &shared.iter().map(|shared| *shared as u64));
-    put_planes(out, LENGTH_PLANES, &rows.iter().map(|(key, _)| key.len() as u64));
-    put_planes(
-        out,
-        COUNT_PLANES,
-        &rows.iter().map(|(_, KeyState { count, .. })| ((count << 1) ^ (count >> 63)) as u64),
-    );
+    put_planes(out, LENGTH_PLANES, shared.iter().map(|shared| *shared as u64));
+    put_planes(out, LENGTH_PLANES, rows.iter().map(|(key, _)| key.len() as u64));
+    put_planes(out, COUNT_PLANES, rows.iter().map(|(_, KeyState { count, .. })| ((count << 1) ^ (count >> 63)) as u64));
     if !block.deadlines.is_empty() {
-        put_planes(out, DEADLINE_PLANES, &rows.iter().map(|(_, state)| state.deadline.map_or(0, |at| at.0.max(1))));
+        put_planes(out, DEADLINE_PLANES, rows.iter().map(|(_, state)| state.deadline.map_or(0, |at| at.0.max(1))));
     }
     rows.iter().zip(shared).for_each(|((key, _), shared)| out.extend_from_slice(&key[shared..]));
+}
+
+/// Most comparisons need only the eight bytes after the prefix that all keys share, as one number.
+fn sorted_rows(block: &Block) -> Vec<(&[u8], KeyState)> {
+    let keys = &block.keys;
+    let common = keys.iter().reduce(|common, key| &common[..shared_bytes(common, key)]).map_or(0, <[u8]>::len);
+    let head = |key: &[u8]| u64::from_be_bytes(std::array::from_fn(|at| key.get(common + at).copied().unwrap_or(0)));
+    let mut order: Vec<(u64, usize)> = keys.iter().map(head).zip(0..).collect();
+    order.sort_unstable_by(|one, other| one.0.cmp(&other.0).then_with(|| keys.key(one.1).cmp(keys.key(other.1))));
+    order.into_iter().map(|(_, position)| block.row(position)).collect()
+}
+
+fn shared_bytes(one: &[u8], other: &[u8]) -> usize {
+    one.iter().zip(other).take_while(|(one, other)| one == other).count()
 }
 
 pub(super) fn put_table(out: &mut Vec<u8>, Table { scope, cleared }: Table) {
@@ -75,9 +84,10 @@ pub(super) fn take_table(rest: &mut &[u8]) -> Result<Table, &'static str> {
     Ok(table)
 }
 
-fn put_planes(out: &mut Vec<u8>, planes: usize, numbers: &(impl Iterator<Item = u64> + Clone)) {
+fn put_planes(out: &mut Vec<u8>, planes: usize, numbers: impl Iterator<Item = u64>) {
+    let numbers = Vec::from_iter(numbers);
     for plane in 0..planes {
-        out.extend(numbers.clone().map(|number| (number >> (8 * plane)) as u8));
+        out.extend(numbers.iter().map(|number| (number >> (8 * plane)) as u8));
     }
 }
 
@@ -133,4 +143,23 @@ fn take_planes(rest: &mut &[u8], planes: usize, count: usize) -> Result<Vec<u64>
         }
     }
     Ok(numbers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_sorted_whatever_they_share() {
+        for prefix in ["", "user:"] {
+            let endings = ["b", "a\0", "a", "12345678z", "12345678", "12345678a", "\u{ff}", "a\0\0"];
+            let mut block = Block::default();
+            (0_i64..)
+                .zip(endings)
+                .for_each(|(count, end)| block.push(format!("{prefix}{end}").as_bytes(), count.into()));
+            let mut expected = Vec::from_iter(block.rows());
+            expected.sort_by_key(|(key, _)| *key);
+            assert_eq!(sorted_rows(&block), expected);
+        }
+    }
 }
