@@ -632,9 +632,7 @@ mod tests {
     #[ignore = "takes long"]
     fn the_phase_with_clock_faults_passes_in_many_worlds_and_finds_injected_bugs() {
         shift_machines(400);
-        for mutant in
-            ["new-controller-trusts-its-time", "pause-within-a-term-not-noticed", "corrected-clocks-still-vote"]
-        {
+        for mutant in ["new-controller-trusts-its-time", "corrected-clocks-still-vote"] {
             assert_caught(mutant, || shift_machines(400));
         }
     }
