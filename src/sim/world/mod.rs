@@ -259,7 +259,7 @@ impl World {
         let Shape { copies, spare, stores, shards, faults, levels } = shape;
         let ids: Vec<_> = (1..=copies as u64).map(|node| (NodeId(node), stores as u16)).collect();
         let map = Arc::new(FoundingMap::formatted(prng.bits(), &ids, shards, copies));
-        let nodes = (1..)
+        let nodes: Vec<_> = (1..)
             .zip(memory_limits(&mut prng, copies + spare))
             .zip(hardware(seed, copies + spare))
             .map(|((id, memory_bytes_max), hardware)| SimNode {
@@ -297,6 +297,7 @@ impl World {
         }
         let (raw, real) = (prng.below(4), if is_slow(seed) { 2 } else { 1 + prng.below(4) });
         let age = config.session_age_micros;
+        let quota_admin = QuotaAdmin::new(Prng::new(mix(seed ^ 0x9074)), &nodes);
         let mut world = World {
             seed,
             prng,
@@ -311,7 +312,7 @@ impl World {
             raw_clients: Vec::new(),
             rows_prng: rows_prng(seed),
             admins: Admins::new(seed),
-            quota_admin: QuotaAdmin::new(Prng::new(mix(seed ^ 0x9074))),
+            quota_admin,
             applications: Vec::new(),
             openings: BTreeMap::new(),
             network: Network::default(),

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::node::SimNode;
 use super::users::SECRET;
 use super::{AMPLE_MEMORY_BYTES, World};
 use crate::gateway::ConnectionId;
@@ -45,13 +46,14 @@ pub(super) struct QuotaAdmin {
 
 impl QuotaAdmin {
     /// A quarter of the worlds have quotas, if they `may_have` any.
-    pub(super) fn new(mut prng: Prng) -> QuotaAdmin {
+    pub(super) fn new(mut prng: Prng, nodes: &[SimNode]) -> QuotaAdmin {
+        let is_short = |node: &SimNode| node.memory_bytes_max.is_some_and(|bytes| bytes < AMPLE_MEMORY_BYTES);
         let count = if prng.chance(1, 4) { 2 } else { 0 };
         let choose = |_| PATTERNS[prng.below(PATTERNS.len() as u64) as usize].parse().expect("a pattern");
         QuotaAdmin {
             patterns: (0..count).map(choose).collect(),
             prng,
-            has_short_nodes: false,
+            has_short_nodes: nodes.iter().any(is_short),
             sent: Vec::new(),
             connections: BTreeSet::new(),
             asked: BTreeMap::new(),
@@ -97,9 +99,6 @@ impl World {
             return Ok(());
         }
         let admin = &mut self.quota_admin;
-        let is_short = |bytes_max: u64| bytes_max < AMPLE_MEMORY_BYTES;
-        admin.has_short_nodes |= self.nodes.iter().any(|node| node.memory_bytes_max.is_some_and(is_short));
-
         let may_act = !self.is_healed && !self.roster.is_empty();
         match admin.prng.below(256) {
             0 | 1 if may_act => {
@@ -226,6 +225,13 @@ mod tests {
     fn quotas_are_set_and_reached_during_faults() {
         let refusals = |seed| run(seed).unwrap_or_else(|violation| panic!("{violation}")).quota_refusals;
         assert!(seeds().take(20).any(|seed| refusals(seed) > 0));
+    }
+
+    #[test]
+    fn a_node_with_little_memory_may_refuse_the_first_write_of_a_world() {
+        let world = World::new(183_296_628, Sabotage::None, None);
+        assert!(world.has_quota_admin() && world.nodes[0].memory_bytes_max.is_some_and(|bytes| bytes < 1 << 18));
+        assert_eq!(world.run().err().map(|violation| violation.what), None);
     }
 
     #[test]
