@@ -263,7 +263,7 @@ pub(in crate::reader) fn advice(text: &[u8], options: &Options) -> String {
         advice = format!("; {IF_ESCAPED}");
     }
 
-    let lines = || text.split(|&byte| byte == b'\n').filter(|line| !line.is_empty());
+    let lines = || text.split(|byte| matches!(byte, b'\n' | b'\r')).filter(|line| !line.is_empty());
     let pipes = || lines().map(|line| memchr_iter(b'|', line).count());
     let has_pipes = 2 * pipes().filter(|pipes| *pipes > 0).count() > lines().count();
     if has_pipes && (text.contains(&b'"') || pipes().min() != pipes().max()) {

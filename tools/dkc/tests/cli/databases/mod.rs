@@ -54,12 +54,14 @@ fn the_advice_of_a_refusal_gives_the_correct_counts() {
 }
 
 #[test]
-fn quotes_that_a_database_has_not_escaped_get_the_advice_to_export_json() {
-    let said = Site::with_files(&[]).pipe("\"Low\" remastered|4\n", 1, "import --dry-run -");
-    assert!(
-        said.contains("like psql -At and sqlite3, export the data as JSON") && !said.contains("--unescape"),
-        "{said}"
-    );
+fn keys_that_a_database_has_not_escaped_get_the_advice_to_export_json() {
+    for text in ["\"Low\" remastered|4\n", "bolt|4\ntwo\nlines|1\nnut|2\n", "bolt|4\ncarriage\rreturn|1\nnut|2\n"] {
+        let said = Site::with_files(&[]).pipe(text, 1, "import --dry-run -");
+        assert!(
+            said.contains("like psql -At and sqlite3, export the data as JSON") && !said.contains("--unescape"),
+            "{said}"
+        );
+    }
 }
 
 #[test]

@@ -128,7 +128,9 @@ fn follow_advice(site: &Site, file: &str, backslashes: Backslashes) -> Option<St
         let for_nulls = [("with --key-column", "--key-column 1"), ("with --count-column", "--count-column 2")];
         let for_nulls = for_nulls.into_iter().find(|(words, _)| said.contains(&format!("{words}, such rows")));
         let for_spaces = said.contains("use --no-trim").then_some("--no-trim");
-        match for_backslashes.or(for_nulls.map(|(_, option)| option)).or(for_spaces) {
+        let quoting = if file == "t.csv" { "--format csv" } else { "--no-quotes" };
+        let for_quotes = said.contains(&format!("use {quoting}")).then_some(quoting);
+        match for_backslashes.or(for_nulls.map(|(_, option)| option)).or(for_spaces).or(for_quotes) {
             Some(option) => {
                 assert!(!options.contains(option), "{option} is advised again: {said}");
                 options += &format!("{option} ");
