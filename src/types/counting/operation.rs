@@ -130,7 +130,8 @@ impl Case {
 
     /// Like [`Case::own_maximum`] for a capped increment: the count stops short of what is held. The new count then
     /// follows from the held amount, which [`Outcome::after`] does not know.
-    pub(crate) fn own_cap(maximum: i64) -> Case {
+    #[must_use]
+    pub fn own_cap(maximum: i64) -> Case {
         Case { count: CountEffect::Set(maximum), ..Case::own_maximum(maximum) }
     }
 

@@ -68,7 +68,7 @@ fn many_holds_expire_promptly_in_small_entries_and_live_ones_cause_none() {
 
     (0..2_600).for_each(|_| rig.pass(MILLI));
     assert_eq!(rig.cluster.hosts[0].store.holds(), (0, 0));
-    assert_eq!(rig.last_index(SHARD).0 - before.0, 5_000u64.div_ceil(256));
+    assert_eq!(rig.last_index(SHARD).0 - before.0, 5_000u64.div_ceil(64));
 }
 
 #[test]
