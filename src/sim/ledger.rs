@@ -6,7 +6,7 @@
 //!
 //! The log of a child begins with the entries of its parent, which keep the parent's shard id.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::lineage::is_split_entry;
@@ -14,7 +14,7 @@ use crate::cluster::FoundingMap;
 use crate::raft::Group;
 use crate::raft::configuration::Configuration;
 use crate::store::Store;
-use crate::types::ids::{EntryId, Index, ShardId};
+use crate::types::ids::{EntryId, Index, ShardId, Term};
 use crate::wal::{GroupState, Record};
 
 /// By shard: the entries from index 1 on.
@@ -26,11 +26,19 @@ pub(super) struct Ledger {
     splits: BTreeMap<ShardId, EntryId>,
     /// The highest commit index of each shard that a replica knew when it crashed.
     commits_at_crashes: BTreeMap<ShardId, Index>,
+    /// Entries that a replica had committed and not applied, when it crashed or at a drill. `logs` may lack them.
+    unapplied: BTreeSet<(ShardId, Index, Term)>,
 }
 
 impl Ledger {
     pub(super) fn new(map: Arc<FoundingMap>) -> Ledger {
-        Ledger { map, logs: BTreeMap::new(), splits: BTreeMap::new(), commits_at_crashes: BTreeMap::new() }
+        Ledger {
+            map,
+            logs: BTreeMap::new(),
+            splits: BTreeMap::new(),
+            commits_at_crashes: BTreeMap::new(),
+            unapplied: BTreeSet::new(),
+        }
     }
 
     /// Adds the records of a log. Entries that are known already must be the same. Entries behind a split entry are left
@@ -72,6 +80,23 @@ impl Ledger {
             let known = self.commits_at_crashes.entry(shard).or_default();
             *known = group.commit().max(*known);
         }
+        self.note_unapplied(store);
+    }
+
+    pub(super) fn note_unapplied(&mut self, store: &Store) {
+        for (shard, group) in groups(store) {
+            let indexes = (group.applied().0 + 1..=group.commit().0).map(Index);
+            self.unapplied.extend(indexes.filter_map(|index| Some((shard, index, group.term_at(index)?))));
+        }
+    }
+
+    /// The beginning of a log, up to its last entry that was noted as committed and not applied.
+    pub(super) fn through_unapplied<'a>(&self, log: &'a [Record]) -> &'a [Record] {
+        let is_noted = |record: &Record| match *record {
+            Record::Entry { shard, index, term, .. } => self.unapplied.contains(&(shard, index, term)),
+            _ => false,
+        };
+        &log[..log.iter().rposition(is_noted).map_or(0, |last| last + 1)]
     }
 
     /// A store of a cluster has started with these records. Adds the entries that it is the first to apply, if they were

@@ -46,6 +46,12 @@ fn a_restart_may_apply_entries_that_no_replica_has_applied() {
     run_seeds([586]);
 }
 
+/// Applying has paused, and a salvage reports the time of an entry that is committed.
+#[test]
+fn salvage_may_apply_entries_that_no_replica_has_applied() {
+    run_seeds([183_299_930]);
+}
+
 /// Damage destroys the records that remove a replica and add its replacement. The first one's log lacks its beginning.
 #[test]
 fn salvage_skips_no_intact_entry_of_a_replica_that_was_added_again() {

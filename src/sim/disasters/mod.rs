@@ -109,8 +109,8 @@ impl Drill<'_> {
             for replica in &store.replicas {
                 let counts = (replica.shard != ShardId::META)
                     .then(|| ranges.by_ref().take(replica.pieces.len()).flatten().collect::<Counts>());
-                let committed = (!self.is_single).then(|| self.ledger.entries(replica.shard));
-                let compared = truth.check(founding_map, replica, counts.as_ref(), committed).map_err(located)?;
+                let ledger = (!self.is_single).then_some(self.ledger);
+                let compared = truth.check(founding_map, replica, counts.as_ref(), ledger).map_err(located)?;
                 let has_lost = replica.freshness.entries_lost > 0;
                 self.report.salvages_compared += u64::from(compared);
                 self.report.lossy_salvages_compared += u64::from(compared && has_lost);

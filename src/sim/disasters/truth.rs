@@ -115,14 +115,14 @@ impl TrueStore {
         if is_equal { Ok(()) } else { Err(format!("the logs end with {expected:?}")) }
     }
 
-    /// Checks a replica's report and its counts; the meta shard has none. Without `committed`, all entries are. Returns
-    /// whether the counts could be compared.
+    /// Checks a replica's report and its counts; the meta shard has none. Without a `ledger`, all entries are
+    /// committed. Returns whether the counts could be compared.
     pub(super) fn check(
         &self,
         map: &FoundingMap,
         replica: &SalvagedReplica,
         counts: Option<&Counts>,
-        committed: Option<&[Record]>,
+        ledger: Option<&Ledger>,
     ) -> Result<bool, String> {
         let SalvagedReplica { shard, freshness, checkpoint, .. } = *replica;
         let (from, to) = checkpoint.map_or_else(Default::default, |one| (one.from.index, one.to.index));
@@ -133,7 +133,7 @@ impl TrueStore {
         let log = self.logs.get(&shard).or(parent).unwrap_or(&removed);
         // If the record of a split is destroyed, salvage finds the parent. The logs of its children begin with its entries.
         let child = self.logs.iter().find(|(child, _)| map.ancestors_of(**child).any(|parent| parent == shard));
-        let committed = committed.unwrap_or(&child.map_or(log, |(_, log)| log).entries);
+        let committed = ledger.map_or(&child.map_or(log, |(_, log)| log).entries[..], |ledger| ledger.entries(shard));
         let last = freshness.last;
         let after_checkpoint = (from.0 + 1..=last.index.0).map(Index);
         let missing: BTreeSet<Index> = after_checkpoint.filter(|index| !log.on_disk.contains_key(index)).collect();
@@ -141,7 +141,9 @@ impl TrueStore {
         let lacks_all_missing = freshness.entries_lost >= missing.len() as u64;
         if let Some(time) = freshness.complete_before {
             let intact = missing.first().filter(|_| lacks_all_missing).map_or(last.index.0, |first| first.0 - 1);
-            let times = replay_shard(map, shard, &committed[..committed.len().min(intact as usize)])?.times;
+            let own = ledger.map_or(committed, |ledger| ledger.through_unapplied(&log.entries));
+            let known = if own.len() > committed.len() { own } else { committed };
+            let times = replay_shard(map, shard, &known[..known.len().min(intact as usize)])?.times;
             if !times.values().any(|other| *other == time) {
                 return Err(format!("shard {shard}: no committed entry up to {intact} has the time {time}"));
             }

@@ -47,6 +47,8 @@ impl World {
         damages_files: bool,
         mut prng: Prng,
     ) -> Result<(), String> {
+        let running = self.nodes.iter().filter_map(|node| node.process.as_ref()).flat_map(|process| &process.stores);
+        running.for_each(|core| self.ledger.note_unapplied(&core.store));
         let (is_single, all_survive) = (!self.is_cluster(), nodes.len() == self.nodes.len());
         let survivors = nodes.into_iter().map(|node| &self.nodes[node]).map(|node| {
             let stores = node.disks.iter().map(|disk| disk.image(prng.chance(1, 2))).collect();
