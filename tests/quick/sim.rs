@@ -52,6 +52,12 @@ fn salvage_may_apply_entries_that_no_replica_has_applied() {
     run_seeds([183_299_930]);
 }
 
+/// Only the forged leader and one follower send checksums.
+#[test]
+fn a_forgery_is_not_found_while_the_third_replica_waits_for_a_snapshot() {
+    run_seeds([183_314_357]);
+}
+
 /// Damage destroys the records that remove a replica and add its replacement. The first one's log lacks its beginning.
 #[test]
 fn salvage_skips_no_intact_entry_of_a_replica_that_was_added_again() {
