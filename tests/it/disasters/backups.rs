@@ -277,8 +277,9 @@ fn a_backup_costs_little_at_full_size() {
     println!("backup {bytes} bytes, {:.2} for each key; export {csv_bytes} bytes", bytes as f64 / keys as f64);
     assert!(bytes <= 9 * keys);
     let is_debug_build = cfg!(debug_assertions) && std::env::var_os("DKC_PROGRAMS").is_none();
-    for (new, old) in [(&written[0], &written[1]), (&restored[0], &imported[0])] {
+    // Unlike an export, a backup sorts and compresses its keys.
+    for (new, old, factor) in [(&written[0], &written[1], 3.0), (&restored[0], &imported[0], 2.0)] {
         assert!(new.peak_bytes < 64 << 20);
-        assert!(is_debug_build || new.cpu_seconds <= 2.0 * old.cpu_seconds);
+        assert!(is_debug_build || new.cpu_seconds <= factor * old.cpu_seconds);
     }
 }
