@@ -230,13 +230,14 @@ fn add_within(key: &mut Key, delta: i64, bounds: Bounds, saturates: bool, renewa
     let pair = |count, added| Returned::List(vec![Returned::Integer(count), Returned::Integer(added)]);
     let before = count_or_zero(key)?;
 
-    let added = match place_of_sum(key, delta, bounds)? {
+    let place = place_of_sum(key, delta, bounds)?;
+    let added = match place {
         Ordering::Equal => {
             key.add(delta)?;
             Integer::Known(delta)
         }
         _ if !saturates => return Ok(pair(before, Integer::Known(0))),
-        place => {
+        _ => {
             let bound = if place == Ordering::Less { bounds.minimum } else { bounds.maximum };
             let overflows = |count| bound.checked_sub(count).is_none().then_some(count < 0);
             if key.classify(before, overflows)?.is_some() {
@@ -247,7 +248,7 @@ fn add_within(key: &mut Key, delta: i64, bounds: Bounds, saturates: bool, renewa
         }
     };
 
-    if delta > 0 && bounds.maximum < i64::MAX {
+    if (delta > 0 || place == Ordering::Less) && bounds.maximum < i64::MAX {
         key.stays_within(bounds.maximum);
     }
     let after = count_or_zero(key)?;

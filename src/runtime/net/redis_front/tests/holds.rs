@@ -109,6 +109,7 @@ fn a_script_fails_if_the_maximum_on_its_path_has_no_room() {
             ("DKC.RESERVE a 600 ID r TTL 300", "*3 :0 :600"),
             (&within(11, "'UBOUND', 610"), OVER),
             (&within(11, "'UBOUND', 610, 'SATURATE'"), OVER),
+            (&within(-1, "'LBOUND', 11, 'UBOUND', 610, 'SATURATE'"), OVER),
             (&if_missing(&low, plain), OVER),
             // The maximum of one path does not bind another.
             (&if_missing(plain, &low), "$1 5"),
