@@ -54,7 +54,7 @@ fn salvage_may_apply_entries_that_no_replica_has_applied() {
 
 /// Only the forged leader and one follower send checksums.
 #[test]
-fn a_forgery_is_not_found_while_the_third_replica_waits_for_a_snapshot() {
+fn the_search_for_a_forgery_outlasts_a_replica_that_waits_for_a_snapshot() {
     run_seeds([183_314_357]);
 }
 

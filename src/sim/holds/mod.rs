@@ -103,7 +103,7 @@ impl<'a> ModelHolds<'a> {
                     CountEffect::Set(new) => (new, i64::MAX),
                     CountEffect::Keep | CountEffect::Delete => (count, i64::MAX),
                 };
-                let is_capped = held > 0 && is_cap && exceeds(new, own);
+                let is_capped = held > 0 && is_cap && own < i64::MAX && exceeds(new, own);
                 let new = if is_capped { own.saturating_sub(held).max(count) } else { new };
                 let maximum = own.min(inherited);
                 if held > 0 && maximum < i64::MAX && exceeds(new, maximum) {
@@ -137,12 +137,12 @@ impl<'a> ModelHolds<'a> {
 /// The maximum that an operation declares for a case, or that of an increment with a TTL; and whether it is a cap.
 fn own_maximum(cases: &[Case], chosen: usize) -> (i64, bool) {
     for case in &cases[chosen..] {
-        if let Guard::Exists(counts, _) = case.guard
-            && counts.minimum == i64::MAX
-            && counts.maximum < i64::MAX
-        {
-            return (counts.maximum, matches!(case.count, CountEffect::Set(_)));
-        }
+        let maximum = match case.guard {
+            Guard::Exists(Bounds { minimum, maximum: i64::MIN }, _) if minimum == i64::MAX - 1 => i64::MAX,
+            Guard::Exists(Bounds { minimum: i64::MAX, maximum }, _) if maximum < i64::MAX => maximum,
+            _ => continue,
+        };
+        return (maximum, matches!(case.count, CountEffect::Set(_)));
     }
     let only_add = cases.iter().all(|case| matches!(case.count, CountEffect::Add(_)) && case.until.is_none());
     let mut guards = cases.iter().rev().map(|case| (case.guard, case.count));

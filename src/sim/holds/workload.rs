@@ -126,11 +126,14 @@ fn operation(prng: &mut Prng, job: &Job, maximum: i64) -> ClientRequest {
         0 => always(CountEffect::Add(job.cost)),
         1 => always(CountEffect::Set(job.cost)),
         2 => [always(CountEffect::Set(maximum - job.cost)), vec![Case::own_maximum(maximum)]].concat(),
-        3 => [always(CountEffect::Add(job.cost)), vec![Case::own_cap(maximum)]].concat(),
+        3 => {
+            let effect = pick(prng, &[CountEffect::Add(job.cost), CountEffect::Set(maximum - job.cost)]);
+            [always(effect), vec![Case::own_cap(pick(prng, &[maximum, i64::MAX]))]].concat()
+        }
         4 => {
             let create = Case::new(Guard::Missing, CountEffect::Add(job.cost), DeadlineEffect::Keep);
             let add = Case { guard: Guard::Always, ..create };
-            vec![create, Case::own_maximum(maximum / 2), add, Case::own_maximum(maximum)]
+            vec![create, Case::own_maximum(pick(prng, &[maximum / 2, i64::MAX])), add, Case::own_maximum(maximum)]
         }
         _ => {
             let ttl = DeadlineEffect::In(1_000 * u64::from(pick(prng, &TTLS_SECONDS)));

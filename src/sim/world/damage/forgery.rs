@@ -39,7 +39,7 @@ pub(in crate::sim::world) struct Forgery {
     has_spread: bool,
     /// Whether its leader has named it as diverged.
     is_named: bool,
-    /// The passes that have ended while no replica was catching up.
+    /// The passes that have ended with at least three replicas taking part.
     passes: BTreeMap<ShardId, u64>,
 }
 
@@ -80,9 +80,10 @@ impl World {
         match (event, self.forgery.forged) {
             (ReplicaEvent::CheckPassEnded { shard }, _) => {
                 self.report.check_passes += 1;
-                // A replica that waits for a snapshot sends no checksums, so the others may be tied.
-                let lags = self.leader_of(shard).is_some_and(|(_, group)| group.peers().any(|one| one.is_catching_up));
-                *self.forgery.passes.entry(shard).or_default() += u64::from(!lags);
+                // A replica that waits for a snapshot sends no checksums, and two replicas are tied.
+                let leader = self.leader_of(shard).map(|(_, group)| group);
+                let is_tied = leader.is_some_and(|group| group.peers().filter(|one| !one.is_catching_up).count() < 2);
+                *self.forgery.passes.entry(shard).or_default() += u64::from(!is_tied);
             }
             (ReplicaEvent::Mismatch { shard, diverged }, Some(forged))
                 if forged == (shard, diverged.filter(|_| !self.forgery.has_spread).unwrap_or(forged.1)) =>
