@@ -15,6 +15,7 @@
 
 use super::content::{Block, Table};
 use crate::types::ids::{NamespaceId, Revision, UnixMillis};
+use crate::types::keys::{first_bytes, shared_bytes};
 use crate::types::limits::{DEADLINE_MILLIS_MAX, KEY_BYTES_MAX};
 use crate::types::namespace::{PartScope, Periods};
 use crate::types::operation::KeyState;
@@ -57,14 +58,9 @@ pub(super) fn encode(block: &Block, out: &mut Vec<u8>) {
 fn sorted_rows(block: &Block) -> Vec<(&[u8], KeyState)> {
     let keys = &block.keys;
     let common = keys.iter().reduce(|common, key| &common[..shared_bytes(common, key)]).map_or(0, <[u8]>::len);
-    let head = |key: &[u8]| u64::from_be_bytes(std::array::from_fn(|at| key.get(common + at).copied().unwrap_or(0)));
-    let mut order: Vec<(u64, usize)> = keys.iter().map(head).zip(0..).collect();
+    let mut order: Vec<(u64, usize)> = keys.iter().map(|key| first_bytes(&key[common..])).zip(0..).collect();
     order.sort_unstable_by(|one, other| one.0.cmp(&other.0).then_with(|| keys.key(one.1).cmp(keys.key(other.1))));
     order.into_iter().map(|(_, position)| block.row(position)).collect()
-}
-
-fn shared_bytes(one: &[u8], other: &[u8]) -> usize {
-    one.iter().zip(other).take_while(|(one, other)| one == other).count()
 }
 
 pub(super) fn put_table(out: &mut Vec<u8>, Table { scope, cleared }: Table) {

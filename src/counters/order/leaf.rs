@@ -11,6 +11,7 @@
 use std::ops::{ControlFlow, Range};
 
 use crate::counters::pool::{Piece, Pool, UNIT_BYTES};
+use crate::types::keys::shared_bytes;
 use crate::types::limits::KEY_BYTES_MAX;
 
 /// The longest string: a count and a key.
@@ -110,7 +111,7 @@ impl Leaf {
             }
             if shared == place.with_previous {
                 let (rest, stored) = (&string[shared..], &self.bytes[suffix.clone()]);
-                let common = rest.iter().zip(stored).take_while(|(one, other)| one == other).count();
+                let common = shared_bytes(rest, stored);
                 if rest.get(common) <= stored.get(common) {
                     return Place { is_found: common == stored.len(), with_next: shared + common, ..place };
                 }

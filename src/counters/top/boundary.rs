@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use crate::counters::compression::KeyRef;
+use crate::types::keys::first_bytes;
 
 /// A pair that other pairs are compared with. Without a key it is minus infinity.
 #[derive(Clone)]
@@ -48,15 +49,6 @@ impl Boundary {
 
     pub(super) fn heap_bytes(&self) -> usize {
         self.key.as_ref().map_or(0, |key| key.len())
-    }
-}
-
-/// The first eight bytes of a key as a number with the same order. Shorter keys are padded with zeros.
-#[inline]
-pub(super) fn first_bytes(key: &[u8]) -> u64 {
-    match key.first_chunk() {
-        Some(first) => u64::from_be_bytes(*first),
-        None => key.iter().rev().fold(0, |number, &byte| number >> 8 | u64::from(byte) << 56),
     }
 }
 

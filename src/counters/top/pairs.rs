@@ -3,8 +3,8 @@
 
 use std::cmp::{Ordering, Reverse};
 
-use super::boundary::first_bytes;
 use crate::types::keys::PackedKeys;
+use crate::types::keys::first_bytes;
 
 /// Copies of (count, key) pairs. A pair is identified by its position.
 #[derive(Default)]
