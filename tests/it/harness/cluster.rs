@@ -596,13 +596,21 @@ impl Cluster {
         shards.filter(|shard| shard.role == "leader").map(|shard| shard.shard).collect()
     }
 
-    /// Kills the node that leads most shards, and starts it again when others lead them. Repeats that until `is_done`, and
-    /// returns how often it has.
+    /// The shards that have a replica on a running node, but no leader there. A split replaces a shard by its children.
+    fn leaderless_shards(&self) -> BTreeSet<ShardId> {
+        let running = (0..self.len()).filter(|number| self.node(*number).is_some());
+        let stores = running.flat_map(|number| self.connect(number).status().expect("it answers").stores);
+        let (leaders, others): (Vec<_>, Vec<_>) =
+            stores.flat_map(|store| store.shards).partition(|shard| shard.role == "leader");
+        others.iter().map(|other| other.shard).filter(|shard| leaders.iter().all(|one| one.shard != *shard)).collect()
+    }
+
+    /// Kills the node that leads most shards, and starts it again when others lead all shards. Repeats that until
+    /// `is_done`, and returns how often it has.
     pub(crate) fn kill_leaders_until(&mut self, is_done: impl Fn() -> bool) -> u32 {
         let mut kills = 0;
         while !is_done() {
             let leader = (0..self.len()).max_by_key(|&number| self.led_by(number).len()).expect("there are nodes");
-            let led = self.led_by(leader);
             self.kill(leader);
             kills += 1;
             let since = Instant::now();
@@ -612,8 +620,7 @@ impl Cluster {
                     std::thread::sleep(Duration::from_millis(20));
                 }
             };
-            let others: Vec<usize> = (0..self.len()).filter(|number| *number != leader).collect();
-            await_that(&|| led.iter().all(|shard| others.iter().any(|&other| self.led_by(other).contains(shard))));
+            await_that(&|| self.leaderless_shards().is_empty());
             self.start_node(leader);
             await_that(&|| is_done() || self.replica_lag(leader) < 1_000);
         }
