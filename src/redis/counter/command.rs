@@ -248,7 +248,7 @@ fn add_within(key: &mut Key, delta: i64, bounds: Bounds, saturates: bool, renewa
         }
     };
 
-    if (delta > 0 || place == Ordering::Less) && bounds.maximum < i64::MAX {
+    if (delta > 0 || place != Ordering::Equal) && bounds.maximum < i64::MAX {
         key.stays_within(bounds.maximum);
     }
     let after = count_or_zero(key)?;

@@ -110,6 +110,7 @@ fn a_script_fails_if_the_maximum_on_its_path_has_no_room() {
             (&within(11, "'UBOUND', 610"), OVER),
             (&within(11, "'UBOUND', 610, 'SATURATE'"), OVER),
             (&within(-1, "'LBOUND', 11, 'UBOUND', 610, 'SATURATE'"), OVER),
+            (&eval(&format!("redis.call('incrby', KEYS[1], 1000) {}", add(0, "'UBOUND', 610, 'SATURATE'"))), OVER),
             (&if_missing(&low, plain), OVER),
             // The maximum of one path does not bind another.
             (&if_missing(plain, &low), "$1 5"),
@@ -119,8 +120,10 @@ fn a_script_fails_if_the_maximum_on_its_path_has_no_room() {
             (&eval(&format!("{} {plain} {get}", add(2, "'UBOUND', 611"))), OVER),
             (&eval(&format!("{} {plain} {get}", add(1, "'UBOUND', 611"))), "$2 16"),
             (&eval(&format!("{} redis.call('set', KEYS[1], 20) {get}", add(1, "'UBOUND', 611"))), "$2 20"),
+            // Saturation may always lower the count.
+            (&within(0, "'UBOUND', 19, 'SATURATE'"), "$2 19"),
             ("DKC.RELEASE a ID r", ":1"),
-            (&within(11, "'UBOUND', 610"), "$2 31"),
+            (&within(11, "'UBOUND', 610"), "$2 30"),
         ],
     );
 }
