@@ -63,7 +63,9 @@ impl Paths {
             }
 
             if paths.cases.len() > OPERATION_CASES_MAX {
-                return Err(format!("it has more than {OPERATION_CASES_MAX} paths that write").into());
+                let has_maximum = paths.cases.iter().any(|case| case.declaration().is_some());
+                let rule = if has_maximum { "; one with an UBOUND may count as three" } else { "" };
+                return Err(format!("it has more than {OPERATION_CASES_MAX} paths that write{rule}").into());
             }
             if paths.steps > STEPS_MAX {
                 return Err(script::too_long().into());

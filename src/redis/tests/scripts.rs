@@ -175,6 +175,20 @@ fn a_call_is_refused_if_any_path_is_impossible() {
 }
 
 #[test]
+fn a_path_with_a_maximum_counts_as_three() {
+    for (plain_paths, expected) in [(61, "$-1"), (62, "more than 64 paths that write; one with an UBOUND may count")] {
+        let write = |count| match count {
+            30 => "redis.call('increx', KEYS[1], 'UBOUND', 100)",
+            _ => "redis.call('del', KEYS[1])",
+        };
+        let paths =
+            String::from_iter((0..=plain_paths).map(|count| format!("if n == {count} then {} end ", write(count))));
+        let reply = Subject::new().eval(&format!("local n = tonumber(redis.call('get', KEYS[1])) {paths}"), &[]);
+        assert!(reply.contains(expected), "{plain_paths}: {reply}");
+    }
+}
+
+#[test]
 fn scripts_are_known_by_name_until_others_take_their_place() {
     const NAME: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
     let mut subject = Subject::new();
