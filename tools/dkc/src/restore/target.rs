@@ -218,10 +218,10 @@ impl Target {
     }
 
     /// Leaves out the periods that are closed in the cluster, with --partial or --missing. Otherwise a new restore is
-    /// refused. One that resumes may have closed them itself.
+    /// refused, and so is one of a single period.
     pub(super) fn check_closed(
         &mut self,
-        tables: impl Iterator<Item = PartScope>,
+        tables: impl IntoIterator<Item = PartScope>,
         args: &RestoreArgs,
         is_new: bool,
     ) -> Result<(), ClientError> {
@@ -234,9 +234,8 @@ impl Target {
                 self.leave_out(table, "is closed");
             } else if is_new {
                 let table = self.describe(table);
-                let text = format!(
-                    "{table}, is closed; reopen it with `dkc namespace reopen`, or leave closed periods out with --partial"
-                );
+                let or_skip = if self.period.is_none() { ", or leave closed periods out with --partial" } else { "" };
+                let text = format!("{table}, is closed; reopen it with `dkc namespace reopen`{or_skip}");
                 return Err(ClientError::Refused { code: ErrorCode::PeriodClosed, text });
             }
         }

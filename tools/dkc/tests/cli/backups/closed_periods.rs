@@ -3,6 +3,7 @@
 use dkc::client::Scope;
 use dkc::sim::host::Server;
 use dkc::types::ids::UnixSeconds;
+use dkc::wire::frame::FrameKind;
 
 use super::{DAY, START, Site};
 
@@ -123,6 +124,42 @@ fn a_restore_fails_if_a_client_changes_a_period_before_it_is_closed_again() {
         assert_eq!(said.contains(&format!("2020-{month}-01 in UTC, is closed again")), code == 4, "{said}");
         site.assert_says(4, "-n shop --at 2020-05 incr acme", "the period is closed");
     }
+}
+
+#[test]
+fn a_partial_restore_that_is_killed_after_its_closing_still_compares_the_counts() {
+    for (is_changed, code, message) in [(false, 0, "2 keys and"), (true, 4, "is closed again")] {
+        let (site, restore) = (billed(), "restore night -n usage --partial");
+        site.run_all(&["backup night", "namespace drop usage"]);
+        let mut client = site.client();
+        client.increment("outside", 1).unwrap();
+        site.server.hold_answers_after(FrameKind::OpenSession, 0);
+        let mut first = site.restore_until(restore, || site.printed("session list").contains("dkc-restore-"));
+        let may = client.namespace("usage").unwrap().at(START - 30 * DAY);
+        client.select(may);
+        if is_changed {
+            client.increment("late", 1).unwrap();
+        }
+
+        // The restore lists the namespaces once more, and then closes the periods.
+        site.server.hold_answers_after(FrameKind::Namespaces, 1);
+        while client.delete(&["missing"]).is_ok() {
+            assert_eq!(first.try_wait().unwrap(), None);
+        }
+        first.kill().and_then(|()| first.wait()).unwrap();
+        site.server.hold_answers(false);
+        let (ended_with, _, said) = site.try_run(restore);
+        assert!(ended_with == Some(code) && said.contains(message) && !said.contains("left out"), "{said}");
+    }
+}
+
+#[test]
+fn a_partial_restore_that_has_left_out_a_closed_period_can_be_repeated() {
+    let site = billed();
+    site.run_all(&["backup night", "namespace clear usage", "namespace close usage --through 2020-04"]);
+    site.assert_says(0, "restore night -n usage --add --partial", "is closed: 1 key left out");
+    site.assert_says(0, "restore night -n usage --add --partial", "has finished before, so nothing was added");
+    assert_eq!(site.printed("-n usage --at 2020-05 list"), "acme\t5\n");
 }
 
 #[test]

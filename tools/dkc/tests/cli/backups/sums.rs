@@ -25,7 +25,7 @@ impl Site {
     }
 
     /// Starts a restore, and waits until it has come far enough.
-    fn restore_until(&self, line: &str, mut has_come: impl FnMut() -> bool) -> Child {
+    pub(super) fn restore_until(&self, line: &str, mut has_come: impl FnMut() -> bool) -> Child {
         let mut restore = self.command(line).stderr(Stdio::piped()).spawn().unwrap();
         while !has_come() {
             assert_eq!(restore.try_wait().unwrap(), None, "{line}");
