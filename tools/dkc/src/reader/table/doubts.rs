@@ -242,8 +242,11 @@ pub(in crate::reader) fn joins_rows(text: &[u8], separator: Separator, width: us
             && !cells().any(|cell| cell.starts_with(b" "))
             && count.and_then(|index| cells().nth(index)).is_none_or(is_count)
     };
-    let lines = || text.split(|byte| matches!(byte, b'\n' | b'\r')).filter(|line| !line.is_empty());
-    memchr2(b'\n', b'\r', text).is_some() && 2 * lines().filter(is_row).count() > lines().count().max(2)
+    memchr2(b'\n', b'\r', text).is_some() && 2 * lines(text).filter(is_row).count() > lines(text).count().max(2)
+}
+
+fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    text.split(|byte| matches!(byte, b'\n' | b'\r')).filter(|line| !line.is_empty())
 }
 
 /// Advice for a text that does not split into the expected cells, if the way in which databases write would explain
@@ -263,9 +266,8 @@ pub(in crate::reader) fn advice(text: &[u8], options: &Options) -> String {
         advice = format!("; {IF_ESCAPED}");
     }
 
-    let lines = || text.split(|byte| matches!(byte, b'\n' | b'\r')).filter(|line| !line.is_empty());
-    let pipes = || lines().map(|line| memchr_iter(b'|', line).count());
-    let has_pipes = 2 * pipes().filter(|pipes| *pipes > 0).count() > lines().count();
+    let pipes = || lines(text).map(|line| memchr_iter(b'|', line).count());
+    let has_pipes = 2 * pipes().filter(|pipes| *pipes > 0).count() > lines(text).count();
     if has_pipes && (text.contains(&b'"') || pipes().min() != pipes().max()) {
         advice += &format!("; {IF_UNESCAPED}");
     }
