@@ -23,13 +23,14 @@ use dkc::sim::host::{MemoryDir, StoreHost, Turn, gateway_config, location, store
 use dkc::store::StoreConfig;
 use dkc::store::input::Input;
 use dkc::store::part::{PartBody, PartReply, PartRequest, PartResult};
+use dkc::types::clock::WallClock;
 use dkc::types::cluster::NodeDescription;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{FormatLevel, Micros};
 use dkc::types::limits::{LEADER_WAIT_MICROS_MAX, REPLY_BYTES_MAX, REQUEST_WAIT_MICROS_MAX};
 use dkc::types::location::{StoreAddress, StoreLocation};
 use dkc::wal::WalConfig;
-use dkc::wire::client::{Encoder, Hello, decode_reply};
+use dkc::wire::client::{Encoder, Hello, Reply, decode_reply};
 use dkc::wire::frame::{Decoder, Frame, FrameKind};
 
 use crate::script::Script;
@@ -42,14 +43,19 @@ pub(crate) const SECRET: [u8; 16] = dkc::sim::host::SECRET.0;
 /// Sessions expire after a few steps of time.
 const SESSION_AGE_MICROS: u64 = 2 * STEP_MICROS;
 const STEP_MICROS: u64 = REQUEST_WAIT_MICROS_MAX / 3;
+/// The time at the start, in microseconds since 1970. Without a clock, ids, TTLs and holds would be refused.
+const START_MICROS: u64 = 1_800_000_000_000_000;
 /// Large enough for the entry that the largest input can become.
 const WAL: WalConfig = WalConfig { segment_bytes: 512 << 10, write_bytes_max: 64 << 10, keeps_all: false };
 
 /// Runs the target; the module documentation describes the input.
 pub fn gateway(input: &[u8], fault: Fault) {
-    if input.len() > INPUT_BYTES_MAX {
-        return;
+    if input.len() <= INPUT_BYTES_MAX {
+        run(input, fault);
     }
+}
+
+fn run(input: &[u8], fault: Fault) -> Node {
     let mut node = Node::new(fault);
     node.greet();
     let mut script = Script::new(input);
@@ -77,13 +83,14 @@ pub fn gateway(input: &[u8], fault: Fault) {
         }
     }
     node.finish();
+    node
 }
 
 /// A request. Its position in `Node::asked` is its id.
 struct SentRequest {
     connection: ConnectionId,
     kind: u8,
-    answered: bool,
+    reply: Option<Reply>,
 }
 
 struct Node {
@@ -121,8 +128,10 @@ impl Node {
         let connections = [0, 1, 2].map(ConnectionId);
         let (parts, answers, asked) = (Vec::new(), Vec::new(), Vec::new());
         let mut node = Node { gateway, host, connections, next_connection: 3, asked, parts, answers, fault };
+        node.host.store.set_wall_clock(WallClock::showing(now, START_MICROS));
         node.settle();
         assert!(node.host.store.is_ready(), "a lone store is ready once its log is");
+        node.gateway.set_clock(node.host.store.clock());
         node
     }
 
@@ -139,7 +148,7 @@ impl Node {
     fn request(&mut self, who: usize, kind: u8, payload: &[u8]) {
         let connection = self.connections[who];
         let request_id = self.asked.len() as u64;
-        self.asked.push(SentRequest { connection, kind, answered: false });
+        self.asked.push(SentRequest { connection, kind, reply: None });
         let taken = self.gateway.request(self.host.now, connection, Frame { kind, request_id, payload });
         assert!(taken.bytes >= payload.len(), "a request counts its own bytes at least");
         if taken.close {
@@ -222,10 +231,10 @@ impl Node {
             end = frame.range.end;
             let mut decoder = decoder_of(&output.bytes[frame.range.clone()]);
             let reply = decoder.next_frame().expect("intact").expect("complete");
-            decode_reply(reply.kind, reply.payload).expect("what a gateway answers can be read");
+            let decoded = decode_reply(reply.kind, reply.payload).expect("what a gateway answers can be read");
             let asked = &mut self.asked[reply.request_id as usize];
             assert_eq!(asked.connection, frame.connection, "an answer goes to who asked");
-            assert!(frame.answers && !asked.answered, "a request is answered once");
+            assert!(frame.answers && asked.reply.is_none(), "a request is answered once");
             let is_update =
                 [FrameKind::Update, FrameKind::Operate, FrameKind::Events, FrameKind::Reserve, FrameKind::Release]
                     .map(|kind| kind as u8)
@@ -234,7 +243,7 @@ impl Node {
             let answer = if is_update { FrameKind::Increment as u8 } else { read };
             let kinds = [FrameKind::Error as u8, answer.wrapping_add(128)];
             assert!(kinds.contains(&reply.kind), "request kind {}, reply kind {}", asked.kind, reply.kind);
-            asked.answered = true;
+            asked.reply = Some(decoded);
             assert!(decoder.is_empty(), "one frame, one answer");
         }
         assert_eq!(end, output.bytes.len(), "all bytes are of frames");
@@ -262,7 +271,7 @@ impl Node {
             }
         }
         assert_eq!(self.gateway.in_flight(), 0, "nothing stays in flight");
-        assert!(self.asked.iter().all(|asked| asked.answered), "every request is answered");
+        assert!(self.asked.iter().all(|asked| asked.reply.is_some()), "every request is answered");
         assert!(self.host.store.is_quiet(), "the store has finished");
         self.time_passes(2 * REQUEST_WAIT_MICROS_MAX);
         assert_eq!(self.gateway.take_output().deadline, None, "nothing is waited for");
@@ -283,4 +292,19 @@ fn decoder_of(bytes: &[u8]) -> Decoder {
     decoder.space(bytes.len())[..bytes.len()].copy_from_slice(bytes);
     decoder.filled(bytes.len());
     decoder
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_seeds_of_holds_reach_the_store() {
+        let (_, seed) = crate::seeds::of("gateway").into_iter().find(|(name, _)| name == "holds").expect("a seed");
+        let held = run(&seed, Fault::None).asked.into_iter().filter_map(|asked| match asked.reply {
+            Some(Reply::Get(lookup)) => Some(lookup.held),
+            _ => None,
+        });
+        assert_eq!(Vec::from_iter(held), [[6, 3, 6], [0, 0, 0]]);
+    }
 }

@@ -14,6 +14,8 @@ use crate::Fault;
 
 /// Bytes that the client sends at once.
 const SLICES: [usize; 2] = [1, 7];
+/// These requests gather several commands, so one invalid command would fail the others.
+const WITH_IDS: [FrameKind; 4] = [FrameKind::Events, FrameKind::Reserve, FrameKind::Release, FrameKind::Lookup];
 
 /// Sends the bytes to a session whose requests are all refused.
 ///
@@ -91,8 +93,8 @@ fn talk(input: &[u8], slice: usize) -> (Vec<u8>, bool) {
             out.append(&mut written);
             match next {
                 Next::Request(frame) => {
-                    if frame.kind == FrameKind::Events as u8 {
-                        decode_request(frame.kind, frame.payload).expect("the events were checked");
+                    if WITH_IDS.iter().any(|kind| *kind as u8 == frame.kind) {
+                        decode_request(frame.kind, frame.payload).expect("the commands were checked");
                     }
                     requests.push(frame.request_id);
                 }
@@ -130,6 +132,8 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         seed("greeting", b"hello 3 auth default x setname y\r\nclient setinfo lib-name z\r\nconfig get save\r\ninfo\r\n"),
         seed("numbered", b"dkc.session\r\nincrby a 1 idmp 1-1-5 7\r\ndkc.resolve 1-1-5 7\r\n"),
         seed("events", b"dkc.incr a 5 id x idttl 60 ubound 700\r\ndkc.incr a -1 in views lbound 0 id y\r\ndkc.incr a 1 id z at 9\r\n"),
+        seed("holds", b"dkc.reserve a 5 id x ttl 60 ubound 700\r\ndkc.lookup a id x\r\ndkc.settle a 3 id x idttl 60\r\ndkc.release a id y in views at 9\r\n"),
+        seed("ranks", b"zrevrank views a withscore\r\nzrank views a\r\nzrange views -20000 -19990 rev withscores\r\n"),
         seed("transaction", b"multi\r\nexec\r\nselect 1\r\nreset\r\ndkc.top 3\r\ndbsize\r\n"),
         seed("sorted-sets", b"zincrby views 2 a\r\nzincrby new 1 a\r\nzscore views a\r\nzmscore new a b\r\nzrevrange views 0 -1 withscores\r\nzcard new\r\nzrem views a\r\n"),
         seed("scores", b"zadd views gt ch 5 a 7 b\r\nzadd new xx 1 a\r\nzscore views a at 5\r\nzrevrange views 0 9 at 5\r\n"),

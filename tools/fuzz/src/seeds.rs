@@ -13,11 +13,11 @@ use dkc::store::command::{self, BoundsFrom, ExpiredPeriods, Original};
 use dkc::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
 use dkc::store::peer::PeerMessage;
 use dkc::store::peer::starts::Start;
-use dkc::types::closing::Closing;
+use dkc::types::closing::{Closing, ClosingChange};
 use dkc::types::cluster::{ClusterChange, ClusterStatus, NodeDescription, NodeStatus};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
-use dkc::types::event::EventRecord;
+use dkc::types::event::{EventDigest, EventRecord};
 use dkc::types::ids::{
     AppendNumber, ClusterId, EntryId, FormatLevel, Index, KeyHash, Lsn, NamespaceId, NodeId, NodeNumber, OpeningId,
     ReadNumber, ReplicaId, Revision, Round, SegmentEpoch, Sequence, SessionEpoch, SessionId, ShardEpoch, ShardId,
@@ -29,21 +29,24 @@ use dkc::types::location::{ShardRange, StoreAddress, StoreLocation};
 use dkc::types::namespace::{NamespaceChange, NamespaceList, NamespaceSettings, PartScope, Periods, TableKey};
 use dkc::types::operation::{Operation, Operations};
 use dkc::types::operator::{ClusterPlan, PlannedNode};
-use dkc::types::ranking::TieOrder;
+use dkc::types::ranking::{Anchor, RankQuery, TieOrder};
+use dkc::types::reservation::{EventAction, IdState};
 use dkc::types::session::{Credentials, Opened};
 use dkc::types::status::{ShardStatus, StoreStatus};
 use dkc::types::throttle::Throttle;
 use dkc::types::totals::Totals;
-use dkc::types::update::{Bounds, Update};
+use dkc::types::update::{Bounds, OwnBound, Update};
 use dkc::types::user::{NamespaceFilter, Right, Rights, User};
 use dkc::wal::GroupState;
 use dkc::wal::record::{Chain, RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use dkc::wal::segment::{SegmentEnd, SegmentHeader};
+use dkc::wire::calls::closings::ReadClosings;
 use dkc::wire::calls::event_ids::{ReadEventIds, RestoreEventIds};
-use dkc::wire::calls::users::CreateUser;
+use dkc::wire::calls::rows::{ReadRows, WantedRows};
+use dkc::wire::calls::users::{CreateUser, SetUser};
 use dkc::wire::client::{
-    AttachReply, Encoder, GetReply, Hello, IncrementReply, NamespacesRequest, OperateOptions, Part, Resolution,
-    ResolveReply, ResolvedPart, ScanReply, ScanRequest, SessionStamp, Status, TopKReply, Welcome,
+    AttachReply, Encoder, EventIds, GetReply, Hello, IncrementReply, NamespacesRequest, OperateOptions, Part,
+    Resolution, ResolveReply, ResolvedPart, ScanReply, ScanRequest, SessionStamp, Status, TopKReply, Welcome,
 };
 use dkc::wire::frame::Decoder;
 use std::rc::Rc;
@@ -137,6 +140,14 @@ fn peer_frame() -> Vec<(String, Vec<u8>)> {
                 }),
             );
         }),
+        frame("lookup", &|encoder, out| {
+            let digests = [EventDigest::of(b"a", b"id")].into();
+            encoder.part(out, &part(PartBody::Lookup { keys: keys(&["a"]), digests }));
+        }),
+        frame("rank", &|encoder, out| {
+            let query = RankQuery { anchor: Anchor::Pair(5, b"a".to_vec()), ties: TieOrder::Descending, after: 3 };
+            encoder.part(out, &part(PartBody::Rank(Box::new(query))));
+        }),
         frame("elsewhere", &|encoder, out| encoder.reply(out, &PartReply { ticket, shard, body: elsewhere.clone() })),
         frame("learn-namespaces", &|encoder, out| encoder.part(out, &part(PartBody::LearnNamespaces(namespaces())))),
         frame("set-namespace", &|encoder, out| {
@@ -204,6 +215,10 @@ fn requests() -> Vec<Message> {
     let hello = |cluster_id| Hello { protocol_max: 3, cluster_id, ..Hello::new("seed") };
     let (few, many) = (keys(&["a", "bb", "a"]), keys(&["k1", "k2", "k3", "k4", "k5", "k6", "k7", "k8"]));
     let deltas = [1, -2, i64::MAX];
+    let ids = keys(&["x", "y", "z"]);
+    let action = |action| EventIds { action, ..(&ids, 60).into() };
+    let rows = |wanted| ReadRows { scope: Default::default(), ties: TieOrder::Ascending, wanted }.into();
+    let closing = |change| NamespacesRequest::Closing { id: NamespaceId(1), change, after: Revision(2) };
     vec![
         message("hello", |e, out| e.hello(out, 1, &hello(None))),
         message("hello-cluster", |e, out| e.hello(out, 1, &hello(Some(ClusterId(1))))),
@@ -266,6 +281,26 @@ fn requests() -> Vec<Message> {
             e.control(out, 40, &RestoreEventIds { ids, ..RestoreEventIds::default() }.into());
         }),
         message("read-event-ids", |e, out| e.control(out, 41, &ReadEventIds::default().into())),
+        message("reserve", |e, out| {
+            let reserve = action(EventAction::Reserve { ttl_seconds: 1 });
+            e.events(out, 42, (&few, &[3; 3]), reserve, Update::AddInheriting(OwnBound::Maximum(7)), None);
+        }),
+        message("release", |e, out| {
+            e.events(out, 43, (&few, &[0; 3]), action(EventAction::Release), Update::Add, None);
+        }),
+        message("lookup", |e, out| e.lookup(out, 44, &few, &ids)),
+        message("close", |e, out| e.namespaces(out, 45, &closing(ClosingChange::Close(UnixSeconds(86_400))))),
+        message("reopen", |e, out| e.namespaces(out, 46, &closing(ClosingChange::Reopen(UnixSeconds(86_400))))),
+        message("read-closings", |e, out| e.control(out, 47, &ReadClosings.into())),
+        message("set-user", |e, out| {
+            let rights = Rights { may: vec![Right::Increment], namespaces: None };
+            let user = User { name: "web".into(), rights, ..User::default() };
+            e.control(out, 48, &SetUser { user, revision: Revision(1) }.into());
+        }),
+        message("series", |e, out| e.series(out, 49, &few, ReadConsistency::Linearizable, 2)),
+        message("rank", |e, out| e.control(out, 50, &rows(WantedRows::Key(b"a".to_vec())))),
+        message("range", |e, out| e.control(out, 51, &rows(WantedRows::Range { start: -2, rows: 2 }))),
+        message("prefix", |e, out| e.control(out, 52, &rows(WantedRows::Prefix(b"k".to_vec())))),
     ]
 }
 
@@ -289,8 +324,8 @@ fn replies() -> Vec<Message> {
         values: vec![3, 0, 5],
         limit: Some(dkc::client::Limit::of_numbers([0, 5, 60])),
         operations: Vec::new(),
-        capped_counts: Vec::new(),
-        held: Vec::new(),
+        capped_counts: vec![3, 0, 0],
+        held: vec![0, 2, 0],
     };
     let get = GetReply {
         parts: parts.clone(),
@@ -298,8 +333,10 @@ fn replies() -> Vec<Message> {
         counts: vec![3, 0, -5],
         found: vec![1, 0, 1],
         age_micros: 0,
-        period: None,
-        time: None,
+        earlier_periods: vec![UnixSeconds(60)],
+        earlier_counts: vec![1, 0, 2],
+        held: vec![0, 2, 0],
+        states: vec![IdState::Counted, IdState::Held, IdState::Unknown],
         ..GetReply::default()
     };
     let top = TopKReply {
@@ -399,6 +436,11 @@ fn gateway() -> Vec<(String, Vec<u8>)> {
     let mut all: Vec<u8> = requests.iter().flat_map(|(_, frame)| [&[8][..], &scripted(frame)].concat()).collect();
     all.extend_from_slice(&[4, 2, 5, 1, 2, 0x87, 6, 1, 4, 0, 0x87, 0x87, 0x87, 4, 1, 6, 0, 7, 6, 0]);
     seeds.push(("all".to_owned(), all));
+
+    let named = |wanted| requests.iter().find(|(name, _)| *name == wanted).expect("it is a request");
+    let holds = ["reserve", "lookup", "events", "release", "lookup"].map(named);
+    let holds = holds.iter().flat_map(|(_, frame)| [&[0][..], &scripted(frame), &arrive].concat());
+    seeds.push(("holds".to_owned(), open.iter().copied().chain(holds).collect()));
     seeds
 }
 

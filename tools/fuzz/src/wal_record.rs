@@ -21,6 +21,7 @@ use dkc::types::event::EventDigest;
 use dkc::types::ids::{NamespaceId, SegmentEpoch, ShardEpoch, ShardId, StoreId, UnixMillis, UnixSeconds};
 use dkc::types::namespace::{NamespaceList, PartScope, TableKey};
 use dkc::types::operation::Operation;
+use dkc::types::reservation::EventAction;
 use dkc::types::session::RequestSeq;
 use dkc::types::update::{Bounds, Update};
 use dkc::wal::record::{Chain, RECORD_HEADER_BYTES, RecordKind};
@@ -141,18 +142,29 @@ fn check_entry(entry: &[u8]) {
     }
 }
 
-/// Seeds: the entries about event ids.
-pub(crate) fn event_entries() -> [(&'static str, Vec<u8>); 3] {
-    let (mut batch, digest, time) = (Vec::new(), EventDigest::of(b"key", b"id"), UnixSeconds(86_400));
-    command::begin_batch(&mut batch, ShardEpoch(1), Some(time));
-    command::push_events(&mut batch, 60, [digest].into_iter());
-    command::begin_part(&mut batch, Update::Add, 1, None);
-    command::push_increment(&mut batch, b"key", 5);
+/// Seeds: the entries about event ids and holds.
+pub(crate) fn event_entries() -> [(&'static str, Vec<u8>); 5] {
+    let (digest, time) = (EventDigest::of(b"key", b"id"), UnixSeconds(86_400));
+    let batch = |action| {
+        let mut batch = Vec::new();
+        command::begin_batch(&mut batch, ShardEpoch(1), Some(time));
+        command::push_action(&mut batch, action);
+        command::push_events(&mut batch, 60, [digest].into_iter());
+        command::begin_part(&mut batch, Update::Add, 1, None);
+        command::push_increment(&mut batch, b"key", 5);
+        batch
+    };
     let table = TableKey { namespace: NamespaceId(1), period: 300 };
     let (first, last) = (IdKey::FIRST, IdKey::LAST);
     let sweep = command::IdSweep { time, table, range: first..=last, hold: dkc::types::holds::Hold::default() };
     let check = command::CheckedRange { table, first: first.hash, last: last.hash, ids: Some([digest; 2]) };
-    [("events", batch), ("id-sweep", sweep.entry()), ("id-check", command::CheckEntry::Range(check).encode())]
+    [
+        ("events", batch(EventAction::Count)),
+        ("reserve", batch(EventAction::Reserve { ttl_seconds: 30 })),
+        ("hold-sweep", command::HoldSweep { time, limit: 64 }.entry()),
+        ("id-sweep", sweep.entry()),
+        ("id-check", command::CheckEntry::Range(check).encode()),
+    ]
 }
 
 /// A decoded part of a batch.
