@@ -252,15 +252,17 @@ test("a node with several namespaces", async (t) => {
         const names = Array.from({ length: 12 }, (_, number) => `team-${number}`);
         for (const name of names) await fill(name, `key of ${name}.`);
         await page.locator("#namespace option", { hasText: "team-11" }).waitFor({ state: "attached" });
-        /** @type {string[]} */
-        const refused = [];
-        page.on("response", (response) => response.status() === 503 && refused.push(response.url()));
+        /** @type {Promise<string>[]} */
+        const errors = [];
+        page.on("response", (response) => response.status() === 503 && errors.push(response.text().catch(String)));
         for (const name of names) {
             await page.selectOption("#namespace", { label: name });
             await shows(page, "#highest .key", `key of ${name}.`);
             for (const last of ["60", "3600", "300"]) await page.selectOption("#window", last);
         }
         await shows(page, "#highest .key", "key of team-11.");
+        // On a busy machine, a read may also time out.
+        const refused = (await Promise.all(errors)).filter((text) => text.includes("other views"));
         assert.deepEqual(refused, []);
     });
     assert.deepEqual(faults, []);

@@ -138,6 +138,7 @@ fn redis_clients_are_refused_and_the_closing_survives_a_kill_and_salvage() {
     let mut client = cluster.client(TEST_TIMEOUT);
     let (usage, time) = create_minutes(&mut client);
     let event = |id: &str| format!("DKC.INCR k0 5 ID {id} IN usage AT {time}");
+    cluster.await_leaders();
     let mut redis = RedisClient::connect(&cluster.endpoints()[0]);
     assert_eq!(redis.ask(&event("a")), "*2 :5 :1");
     client.close_periods(&usage, time).expect("closed");

@@ -148,6 +148,7 @@ fn an_old_event_is_refused_after_its_id_is_swept_whichever_client_sends_it() {
     let cluster = Cluster::start(Setup::default());
     let server = cluster.servers()[0];
     stdout(&run_dkc(server, &["namespace", "create", "usage", "--every", "366d", "--keep", "100"]));
+    cluster.await_leaders();
     let (mut redis, mut client) = (RedisClient::connect(&server.address), cluster.client(TEST_TIMEOUT));
     let event = |id: &str, at: u64| format!("DKC.INCR acme 5 ID {id} IDTTL 1 IN usage AT {at}");
 

@@ -596,13 +596,15 @@ impl Cluster {
         shards.filter(|shard| shard.role == "leader").map(|shard| shard.shard).collect()
     }
 
-    /// The shards that have a replica on a running node, but no leader there. A split replaces a shard by its children.
-    fn leaderless_shards(&self) -> BTreeSet<ShardId> {
-        let running = (0..self.len()).filter(|number| self.node(*number).is_some());
-        let stores = running.flat_map(|number| self.connect(number).status().expect("it answers").stores);
-        let (leaders, others): (Vec<_>, Vec<_>) =
-            stores.flat_map(|store| store.shards).partition(|shard| shard.role == "leader");
-        others.iter().map(|other| other.shard).filter(|shard| leaders.iter().all(|one| one.shard != *shard)).collect()
+    /// Waits until each shard of the running nodes has a leader among them. A split may replace shards meanwhile.
+    pub(crate) fn await_leaders(&self) {
+        await_that("all shards have leaders", || {
+            let running = (0..self.len()).filter(|number| self.node(*number).is_some());
+            let stores = running.flat_map(|number| self.connect(number).status().expect("it answers").stores);
+            let (leaders, others): (Vec<_>, Vec<_>) =
+                stores.flat_map(|store| store.shards).partition(|shard| shard.role == "leader");
+            others.iter().all(|other| leaders.iter().any(|leader| leader.shard == other.shard))
+        });
     }
 
     /// Kills the node that leads most shards, and starts it again when others lead all shards. Repeats that until
@@ -613,16 +615,9 @@ impl Cluster {
             let leader = (0..self.len()).max_by_key(|&number| self.led_by(number).len()).expect("there are nodes");
             self.kill(leader);
             kills += 1;
-            let since = Instant::now();
-            let await_that = |is_so: &dyn Fn() -> bool| {
-                while !is_so() {
-                    assert!(since.elapsed() < TEST_TIMEOUT, "node {leader} was killed, and nothing goes on");
-                    std::thread::sleep(Duration::from_millis(20));
-                }
-            };
-            await_that(&|| self.leaderless_shards().is_empty());
+            self.await_leaders();
             self.start_node(leader);
-            await_that(&|| is_done() || self.replica_lag(leader) < 1_000);
+            await_that("the node has caught up", || is_done() || self.replica_lag(leader) < 1_000);
         }
         kills
     }

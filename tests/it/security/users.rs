@@ -96,6 +96,8 @@ fn a_changed_user_keeps_its_token_its_home_and_its_connections() {
     admin("namespace create usage");
     fs::write(cluster.path("web.pem"), admin("user create web --may count --namespace usage")).unwrap();
     let (keys, web) = (Keys::of(&cluster.data_dir(0)), Credentials::read(cluster.path("web.pem")).unwrap());
+    // Unlike a Redis command, this waits until the key's shard has a leader.
+    admin("-n usage get k");
     let mut connections: Vec<_> = cluster.servers().into_iter().map(|server| redis(server, &keys)).collect();
     for (nth, client) in (1..).zip(&mut connections) {
         assert_eq!(client.ask(&format!("AUTH {}", web.token.unwrap())), "+OK");
