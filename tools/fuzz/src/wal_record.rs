@@ -18,7 +18,8 @@ use dkc::store::command::{
     self, Batch, Command, CommandError, CommandPart, ExpiredPeriods, MetaBatch, MetaPart, Original, Stamped,
 };
 use dkc::types::event::EventDigest;
-use dkc::types::ids::{NamespaceId, SegmentEpoch, ShardEpoch, ShardId, StoreId, UnixMillis, UnixSeconds};
+use dkc::types::ids::{NamespaceId, SegmentEpoch, SessionId, ShardEpoch, ShardId, StoreId, UnixMillis, UnixSeconds};
+use dkc::types::limits::SESSION_RANGES_MAX;
 use dkc::types::namespace::{NamespaceList, PartScope, TableKey};
 use dkc::types::operation::Operation;
 use dkc::types::reservation::EventAction;
@@ -111,11 +112,12 @@ fn check_records(chain: Chain, stream: &[u8], fault: Fault) {
 
 fn check_entry(entry: &[u8]) {
     let (command, peak) = peak_of(|| command::decode(entry));
-    // Only the few members of a configuration are collected, to check them, and the periods that an entry deletes.
+    // Only the few members of a configuration are collected, to check them, and the periods and sessions that end.
     let no_periods = ExpiredPeriods { time: Default::default(), revision: Default::default(), periods: Vec::new() };
     let allowed = match Configuration::decode(entry) {
         Some(_) => 1_024,
         None if entry.starts_with(&no_periods.entry()[..2]) => 32 * ExpiredPeriods::PERIODS_MAX,
+        None if entry.starts_with(&command::ended(&[])[..2]) => SESSION_RANGES_MAX * size_of::<[SessionId; 2]>(),
         None => 0,
     };
     assert!(peak <= allowed, "an entry is read in place");
