@@ -100,9 +100,13 @@ impl Server {
         self.run(move |server| server.faults.held = hold.then_some((FrameKind::Increment, 0)));
     }
 
-    /// Sends `replies` more replies to requests of this kind, and holds all later ones back.
+    /// Sends `replies` more replies to requests of this kind, and holds all later ones back. Releases those that were
+    /// held so far.
     pub fn hold_answers_after(&self, kind: FrameKind, replies: u64) {
-        self.run(move |server| server.faults.held = Some((kind, replies)));
+        self.run(move |server| {
+            server.connections.values_mut().for_each(|connection| connection.unsent.append(&mut connection.held));
+            server.faults.held = Some((kind, replies));
+        });
     }
 
     /// Serves `requests` more requests of this kind, and splits all shards before the next one.

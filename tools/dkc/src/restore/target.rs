@@ -1,6 +1,7 @@
 //! The cluster that a restore writes to: what it must not have yet, and where each table of the backup goes.
 
 use super::part::Part;
+use super::tally::Mode;
 use crate::args::RestoreArgs;
 use crate::commands::namespace::create_saved;
 use crate::output::backups;
@@ -136,14 +137,7 @@ impl Target {
 
     /// Whether the cluster has keys in the part that is restored.
     pub(super) fn has_keys(&self, client: &mut Client, part: &Part) -> anyhow::Result<bool> {
-        let walk = Walk::new(self.tables(part), part.prefix.clone().unwrap_or_default());
-        let mut walk = ReadAhead::new(walk, Wanted::Keys);
-        while let Some(piece) = ranges::next(client, &mut walk)? {
-            if matches!(piece, Piece::Keys(step) if !step.block.keys.is_empty()) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        has_keys(client, part, self.tables(part))
     }
 
     /// Refuses a cluster that has keys in the part that is restored.
@@ -221,22 +215,28 @@ impl Target {
     /// refused, and so is one of a single period.
     pub(super) fn check_closed(
         &mut self,
-        tables: impl IntoIterator<Item = PartScope>,
+        client: &mut Client,
+        part: &Part,
+        tables: impl Iterator<Item = PartScope>,
         args: &RestoreArgs,
         is_new: bool,
-    ) -> Result<(), ClientError> {
+    ) -> anyhow::Result<()> {
         for table in tables {
             let start = self.scope(table).and_then(|scope| scope.at).filter(|_| !self.is_left_out(table));
             if !start.is_some_and(|start| self.namespaces[&table.namespace].closing.covers(start)) {
                 continue;
             }
             if (args.partial || args.missing) && self.period.is_none() {
-                self.leave_out(table, "is closed");
+                // A plain restore begins without keys. So a period that has some was closed after the restore reached it.
+                let own = TableKey { namespace: self.namespaces[&table.namespace].id, period: table.period };
+                if is_new || Mode::of(args) != Mode::Empty || !has_keys(client, part, own..=own)? {
+                    self.leave_out(table, "is closed");
+                }
             } else if is_new {
                 let table = self.describe(table);
                 let or_skip = if self.period.is_none() { ", or leave closed periods out with --partial" } else { "" };
                 let text = format!("{table}, is closed; reopen it with `dkc namespace reopen`{or_skip}");
-                return Err(ClientError::Refused { code: ErrorCode::PeriodClosed, text });
+                bail!(ClientError::Refused { code: ErrorCode::PeriodClosed, text });
             }
         }
         Ok(())
@@ -330,6 +330,17 @@ impl Target {
     fn describe(&self, table: PartScope) -> String {
         backups::table(Some(&self.namespaces[&table.namespace].name), table, self.calendars.get(&table.namespace))
     }
+}
+
+/// Whether these tables of the cluster have keys with the prefix of the part.
+fn has_keys(client: &mut Client, part: &Part, tables: RangeInclusive<TableKey>) -> anyhow::Result<bool> {
+    let mut walk = ReadAhead::new(Walk::new(tables, part.prefix.clone().unwrap_or_default()), Wanted::Keys);
+    while let Some(piece) = ranges::next(client, &mut walk)? {
+        if matches!(piece, Piece::Keys(step) if !step.block.keys.is_empty()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The name of a namespace, as the last argument of a command.

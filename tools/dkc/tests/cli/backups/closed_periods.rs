@@ -154,6 +154,21 @@ fn a_partial_restore_that_is_killed_after_its_closing_still_compares_the_counts(
 }
 
 #[test]
+fn a_partial_restore_that_resumes_leaves_out_the_periods_that_were_closed_before_it() {
+    for restore in ["restore night -n usage --partial", "restore night -n usage --partial --prefix acme"] {
+        let site = billed();
+        site.run_all(&["-n usage incr acme 6", "backup night", "namespace clear usage"]);
+        site.printed("namespace close usage --through 2020-05");
+        site.server.hold_answers_after(FrameKind::OpenSession, 0);
+        let mut first = site.restore_until(restore, || site.printed("session list").contains("dkc-restore-"));
+        first.kill().and_then(|()| first.wait()).unwrap();
+        site.server.hold_answers(false);
+        site.assert_says(0, restore, "is closed: 1 key left out");
+        assert_eq!(site.printed("-n usage list"), "acme\t6\n");
+    }
+}
+
+#[test]
 fn a_partial_restore_that_has_left_out_a_closed_period_can_be_repeated() {
     let site = billed();
     site.run_all(&["backup night", "namespace clear usage", "namespace close usage --through 2020-04"]);
