@@ -27,6 +27,7 @@ impl Site {
     pub(crate) fn pipe(&self, input: &str, code: i32, line: &str) -> String {
         let mut command = Command::new(env!("CARGO_BIN_EXE_dkc"));
         command.args(line.split(' ')).env("DKC_ENDPOINTS", self.server.endpoint()).current_dir(&self.folder);
+        command.env("DKC_TIMEOUT", "120");
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("dkc runs");
         child.stdin.take().expect("piped").write_all(input.as_bytes()).expect("dkc reads its input");

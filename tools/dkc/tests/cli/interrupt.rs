@@ -490,7 +490,8 @@ fn the_first_process_of_a_container_ends_at_a_signal() {
             let status = read(format!("/proc/{pid}/status")).filter(|status| status.starts_with("Name:\tdkc\n"))?;
             let caught =
                 u64::from_str_radix(status.lines().find_map(|line| line.strip_prefix("SigCgt:\t"))?, 16).ok()?;
-            Pid::from_raw(pid).filter(|_| caught & 1 << (signal.as_raw() - 1) != 0)
+            // A handler is installed just before it can be used. That of SIGHUP is the last one.
+            Pid::from_raw(pid).filter(|_| caught & 1 << (Signal::HUP.as_raw() - 1) != 0)
         };
         let deadline = Instant::now() + PATIENCE;
         let first = std::iter::repeat_with(catching).take_while(|_| Instant::now() < deadline).flatten().next();
