@@ -56,9 +56,9 @@ impl CommitCoalescer {
     }
 
     /// All updates, if it is time to send them.
-    pub fn take_due(&mut self, now: Micros) -> impl Iterator<Item = (StoreLocation, Envelope)> + use<> {
-        let due = self.due.take_if(|due| *due <= now).map(|_| std::mem::take(&mut self.waiting));
-        due.into_iter().flatten().map(|((to, ..), envelope)| (to, envelope))
+    pub fn take_due(&mut self, now: Micros) -> Option<impl Iterator<Item = (StoreLocation, Envelope)> + use<>> {
+        self.due.take_if(|due| *due <= now)?;
+        Some(std::mem::take(&mut self.waiting).into_iter().map(|((to, ..), envelope)| (to, envelope)))
     }
 }
 
@@ -95,8 +95,8 @@ mod tests {
         assert_eq!(coalescer.coalesce(start.plus(1), TO, append(2, 6, 0)), [None, None]);
         let due = start.plus(COMMIT_UPDATE_DELAY_MICROS_MAX);
         assert_eq!(coalescer.deadline(), Some(due));
-        assert_eq!(coalescer.take_due(Micros(due.0 - 1)).count(), 0);
-        assert_eq!(coalescer.take_due(due).collect::<Vec<_>>(), [(TO, append(2, 6, 0))]);
+        assert!(coalescer.take_due(Micros(due.0 - 1)).is_none());
+        assert_eq!(coalescer.take_due(due).unwrap().collect::<Vec<_>>(), [(TO, append(2, 6, 0))]);
         assert_eq!(coalescer.deadline(), None);
     }
 
@@ -125,7 +125,7 @@ mod tests {
         let replacement = Envelope { to: ReplicaId(9), ..append(1, 5, 0) };
         coalescer.coalesce(Micros(0), TO, append(1, 5, 0));
         coalescer.coalesce(Micros(0), TO, replacement.clone());
-        let sent: Vec<_> = coalescer.take_due(Micros(COMMIT_UPDATE_DELAY_MICROS_MAX)).collect();
+        let sent: Vec<_> = coalescer.take_due(Micros(COMMIT_UPDATE_DELAY_MICROS_MAX)).unwrap().collect();
         assert_eq!(sent, [(TO, append(1, 5, 0)), (TO, replacement)]);
     }
 }

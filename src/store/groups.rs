@@ -375,7 +375,9 @@ impl Store {
         for record in records.drain(..) {
             self.wal.append(record);
         }
-        self.outbox.hold(self.wal.appended(), send_after.drain(..));
+        if !send_after.is_empty() {
+            self.outbox.hold(self.wal.appended(), send_after.drain(..));
+        }
         send_now.drain(..).for_each(|envelope| self.send(position, envelope));
         reads.drain(..).for_each(|answer| self.read_confirmed(position, answer));
         self.effects = effects;

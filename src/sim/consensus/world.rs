@@ -307,7 +307,7 @@ impl World {
     /// Sends the commit updates that are due, and the gathered heartbeats of all groups.
     fn send_bundle(&mut self, from: usize) {
         let store = &mut self.stores[from];
-        let due = (!store.clock_stopped).then(|| store.commit_updates.take_due(self.now));
+        let due = (!store.clock_stopped).then(|| store.commit_updates.take_due(self.now)).flatten();
         for (to, envelope) in due.into_iter().flatten() {
             let to = to.node.0 as usize - 1;
             self.network.send(Packet { from, to, content: PacketContent::One(envelope) });

@@ -54,7 +54,8 @@ impl Outbox {
         out: &mut Vec<(StoreLocation, PeerMessage)>,
     ) {
         let Err(envelope) = self.heartbeats.gather(to, envelope) else { return };
-        let sent = self.commit_updates.coalesce(now, to, envelope).into_iter().flatten();
+        let [waited, sent] = self.commit_updates.coalesce(now, to, envelope);
+        out.extend(waited.map(|envelope| (to, PeerMessage::Raft(envelope))));
         out.extend(sent.map(|envelope| (to, PeerMessage::Raft(envelope))));
     }
 
@@ -71,8 +72,9 @@ impl Outbox {
         Shortages { disk_full, memory_full, reached_quotas }: Shortages<'_>,
         out: &mut Vec<(StoreLocation, PeerMessage)>,
     ) {
-        let updates = self.commit_updates.take_due(now);
-        out.extend(updates.map(|(to, envelope)| (to, PeerMessage::Raft(envelope))));
+        if let Some(updates) = self.commit_updates.take_due(now) {
+            out.extend(updates.map(|(to, envelope)| (to, PeerMessage::Raft(envelope))));
+        }
 
         self.backlog.take_receivers().for_each(|to| self.heartbeats.add_receiver(to));
         for HeartbeatFrame { to, beats } in self.heartbeats.take() {
