@@ -287,7 +287,9 @@ impl Client {
     }
 
     async fn update(&self, batch: Batch) -> Result<IncrementReply, ClientError> {
-        self.call(Op::Increment { batch, want_values: true, delivery: Delivery::ExactlyOnce }).await?.into_increments()
+        // Not through `call`, whose future would hold and copy the operation once more.
+        let op = Op::Increment { batch, want_values: true, delivery: Delivery::ExactlyOnce };
+        self.run(op.into(), None).await?.into_increments()
     }
 
     /// Reads counts; `None` for a key that does not exist.

@@ -54,8 +54,11 @@ impl Gathering {
         self.requests.push_back(gathered);
     }
 
+    #[inline]
     fn remove(&mut self, index: usize) -> Pending {
-        let gathered = self.requests.remove(index).expect("it was found");
+        // `pop_front` copies the large entry less often.
+        let gathered = if index == 0 { self.requests.pop_front() } else { self.requests.remove(index) };
+        let gathered = gathered.expect("it was found");
         self.bytes -= gathered.pending.bytes;
         self.limited_per_client -= usize::from(gathered.limit == GatheringLimit::PerClient);
         gathered.pending

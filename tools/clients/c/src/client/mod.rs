@@ -92,12 +92,20 @@ struct Pending {
 /// A result that C may be reading.
 struct Exposed {
     view: DkcResult,
-    _owner: Outcome,
+    owner: Outcome,
 }
 
 impl Exposed {
-    fn new(tag: u64, outcome: Outcome) -> Exposed {
-        Exposed { view: outcome.view(tag), _owner: outcome }
+    fn empty() -> Exposed {
+        let owner = Outcome::default();
+        Exposed { view: owner.view(0), owner }
+    }
+
+    /// In place, because both fields are large.
+    #[inline]
+    fn replace(&mut self, tag: u64, outcome: Outcome) {
+        self.owner = outcome;
+        self.view = self.owner.view(tag);
     }
 }
 
@@ -119,8 +127,8 @@ impl Client {
             local_namespaces: BTreeMap::new(),
             broken: None,
             wake: false,
-            result: Exposed::new(0, Outcome::default()),
-            error: Exposed::new(0, Outcome::default()),
+            result: Exposed::empty(),
+            error: Exposed::empty(),
         }
     }
 
@@ -197,7 +205,7 @@ impl Client {
 
     /// Keeps the details of a failed call for `dkc_error`.
     pub(crate) fn report(&mut self, outcome: Outcome) {
-        self.error = Exposed::new(0, outcome);
+        self.error.replace(0, outcome);
     }
 
     pub(crate) fn error(&self) -> &DkcResult {
@@ -258,7 +266,7 @@ impl Client {
     /// Takes the oldest result that is ready. This cannot panic.
     pub(crate) fn take_result(&mut self) -> Option<&DkcResult> {
         let (tag, outcome) = self.ready.pop_front()?;
-        self.result = Exposed::new(tag, outcome);
+        self.result.replace(tag, outcome);
         Some(&self.result.view)
     }
 
