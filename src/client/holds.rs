@@ -319,10 +319,9 @@ impl Lookup {
     /// # Errors
     /// The reply has no such lookup.
     pub fn of(reply: &GetReply, position: usize) -> Result<Lookup, ClientError> {
-        match (reply.counts.get(position), reply.held.get(position), reply.states.get(position)) {
-            (Some(&count), Some(&held), Some(&state)) => Ok(Lookup { count, held, state }),
-            _ => Err(unexpected_reply()),
-        }
+        let (&count, (held, state)) =
+            reply.counts.get(position).zip(reply.lookup(position)).ok_or_else(unexpected_reply)?;
+        Ok(Lookup { count, held, state })
     }
 
     pub(super) fn all_of(reply: &GetReply) -> Result<Vec<Lookup>, ClientError> {

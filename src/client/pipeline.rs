@@ -71,7 +71,7 @@ impl Expected {
             }
             (Expected::Operations { count }, Reply::Increment(reply)) => reply.operations.len() == count,
             (Expected::Counts { count }, Reply::Get(reply)) => reply.counts.len() == count,
-            (Expected::Lookups { count }, Reply::Get(reply)) => reply.states.len() == count,
+            (Expected::Lookups { count }, Reply::Get(reply)) => reply.extra().states.len() == count,
             (Expected::Top { k }, Reply::TopK(reply)) => reply.keys.len() <= k as usize && reply.window.is_none(),
             (Expected::Recent { k }, Reply::TopK(reply)) => reply.keys.len() <= k as usize && reply.window.is_some(),
             (Expected::Piece(asked), Reply::Scan(reply)) => reply.shard == asked.shard,

@@ -35,7 +35,6 @@ use crate::types::keys::PackedKeys;
 use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, REDIS_REPLY_MICROS_MAX, REQUEST_BYTES_MAX};
 use crate::types::load::Load;
 use crate::types::operation::KeyState;
-use crate::types::reservation::IdState;
 use crate::types::user::Right;
 use crate::wire::client::{IncrementReply, Reply};
 use crate::wire::resp::{Replies, RespVersion};
@@ -90,8 +89,7 @@ impl Answer<'_> {
                         Some(deadline) => deadline.0.saturating_sub(left),
                         None => reply.time.unwrap_or_default().0.saturating_mul(1_000),
                     });
-                    let held = reply.held.get(position).copied().unwrap_or(0);
-                    let id_state = reply.states.get(position).copied().unwrap_or(IdState::Unknown);
+                    let (held, id_state) = reply.lookup(position).unwrap_or_default();
                     KeyResult { code: found(*is_found != 0), value: *count, held, id_state, deadline, time }
                 })
             }

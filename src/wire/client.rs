@@ -32,8 +32,8 @@ pub use lookups::LookupIds;
 pub use operations::{OperateOptions, OperateRequest};
 pub(crate) use reply::StatusExtras;
 pub use reply::{
-    AttachReply, FinalizeReply, GetReply, IncrementReply, NodeReadiness, Part, Readiness, Reply, Resolution,
-    ResolveReply, ResolvedPart, ScanReply, SessionList, Status, TopKReply, Welcome, decode_reply,
+    AttachReply, ExtraColumns, FinalizeReply, GetReply, IncrementReply, NodeReadiness, Part, Readiness, Reply,
+    Resolution, ResolveReply, ResolvedPart, ScanReply, SessionList, Status, TopKReply, Welcome, decode_reply,
 };
 
 use crate::mutant::mutant;

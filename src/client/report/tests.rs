@@ -8,7 +8,7 @@ use crate::types::ids::UnixSeconds;
 use crate::types::limits::{KEY_BYTES_MAX, LIST_PAGE_BYTES};
 use crate::types::prng::Prng;
 use crate::types::totals::Totals;
-use crate::wire::client::{GetReply, ScanReply};
+use crate::wire::client::{ExtraColumns, GetReply, ScanReply};
 use crate::wire::frame::FrameKind;
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -78,7 +78,8 @@ fn run_counting_scans<R: Report>(
                 let earlier = (1..number).rev().take(earlier.min(EARLIER_MAX.get()) as usize);
                 let earlier_periods = earlier.clone().map(|number| UnixSeconds(number * number)).collect();
                 let (counts, earlier_counts) = (counts_in(number).collect(), earlier.flat_map(counts_in).collect());
-                Ok(Answer::Counts(GetReply { counts, period, earlier_periods, earlier_counts, ..GetReply::default() }))
+                let extra = Some(Box::new(ExtraColumns { earlier_periods, earlier_counts, ..Default::default() }));
+                Ok(Answer::Counts(GetReply { counts, period, extra, ..GetReply::default() }))
             }
             Op::TopK { k, .. } => {
                 let totals = Some(Totals { keys: table.len() as u64, sum: 0 });

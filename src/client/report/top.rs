@@ -151,7 +151,7 @@ impl Round {
         }
 
         // An older cluster reads one period at a time.
-        if reply.earlier_periods.len() < earlier as usize {
+        if reply.extra().earlier_periods.len() < earlier as usize {
             self.earlier_max = 0;
         }
         self.batch = (self.batch + 1) % self.batches.len();

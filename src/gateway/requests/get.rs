@@ -17,13 +17,11 @@ use crate::types::event::EventDigest;
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::PartScope;
 use crate::types::reservation::IdState;
-use crate::wire::client::{GetReply, GetRequest, Reply};
+use crate::wire::client::{ExtraColumns, GetReply, GetRequest, Reply};
 
 pub(crate) struct PendingGet {
     reply: GetReply,
     ends: PartEnds,
-    /// Whether its parts ask for earlier periods.
-    is_series: bool,
     pub(super) refused: Refusals,
 }
 
@@ -59,6 +57,14 @@ impl PendingGet {
 
         // Answers arrive in any order, so the reply has a place for each key from the start.
         let (order, ends) = sender.split().order();
+        let extra = (lookups > 0 || !earlier.is_empty()).then(|| {
+            Box::new(ExtraColumns {
+                earlier_periods: earlier.iter().filter_map(|one| Some(scope.periods?.start(*one))).collect(),
+                earlier_counts: vec![0; earlier.len() * keys.len()],
+                held: vec![0; lookups],
+                states: vec![IdState::Unknown; lookups],
+            })
+        });
         let reply = GetReply {
             parts: sender.reply_parts(),
             order,
@@ -69,18 +75,13 @@ impl PendingGet {
             time,
             deadlines: Vec::new(),
             millis_left: Vec::new(),
-            earlier_periods: scope
-                .periods
-                .map_or(Vec::new(), |periods| earlier.iter().map(|one| periods.start(*one)).collect()),
-            earlier_counts: vec![0; earlier.len() * keys.len()],
-            held: vec![0; lookups],
-            states: vec![IdState::Unknown; lookups],
+            extra,
         };
-        PendingGet { reply, ends, is_series: !earlier.is_empty(), refused: Refusals::default() }
+        PendingGet { reply, ends, refused: Refusals::default() }
     }
 
     pub(crate) fn merge(&mut self, part: usize, answer: PartResult) {
-        let PendingGet { reply, ends, is_series, refused } = self;
+        let PendingGet { reply, ends, refused } = self;
         let PartResult::Counts { index, age_micros, counts, deadlines, time } = answer else {
             return refused.note_answer(&answer);
         };
@@ -90,11 +91,11 @@ impl PendingGet {
         let Some((counts, more)) = counts.split_at_checked(keys).filter(|_| deadlines.len() <= keys) else {
             return refused.note(ErrorCode::Unknown);
         };
-        let is_lookup = !reply.states.is_empty();
+        let is_lookup = !reply.extra().states.is_empty();
         let fits = if is_lookup {
             more.len() == 2 * keys
         } else {
-            more.is_empty() || (*is_series && more.len().is_multiple_of(keys))
+            more.is_empty() || (reply.extra.is_some() && more.len().is_multiple_of(keys))
         };
         if !fits {
             return refused.note(ErrorCode::Unknown);
@@ -106,13 +107,6 @@ impl PendingGet {
 
         // Put each count at the position of its key in the request.
         let order = ends.positions(&reply.parts, &reply.order, part);
-        if is_lookup {
-            for (offset, (held, state)) in more.iter().zip(&more[keys..]).enumerate() {
-                let position = order.position(offset);
-                reply.held[position] = held.unwrap_or(0);
-                reply.states[position] = state.and_then(|state| IdState::of_number(state as u8)).unwrap_or_default();
-            }
-        }
         for (offset, count) in counts.iter().enumerate() {
             let position = order.position(offset);
             reply.counts[position] = count.unwrap_or(0);
@@ -128,8 +122,15 @@ impl PendingGet {
             reply.millis_left[position] = deadline.map_or(0, |at| at.0.saturating_sub(time.0).max(1));
         }
 
-        if *is_series {
-            series::merge(&mut reply.earlier_periods, &mut reply.earlier_counts, &order, keys, more);
+        let Some(extra) = &mut reply.extra else { return };
+        if is_lookup {
+            for (offset, (held, state)) in more.iter().zip(&more[keys..]).enumerate() {
+                let position = order.position(offset);
+                extra.held[position] = held.unwrap_or(0);
+                extra.states[position] = state.and_then(|state| IdState::of_number(state as u8)).unwrap_or_default();
+            }
+        } else {
+            series::merge(&mut extra.earlier_periods, &mut extra.earlier_counts, &order, keys, more);
         }
     }
 

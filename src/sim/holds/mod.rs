@@ -204,6 +204,6 @@ pub(super) fn check_lookup(
         IdState::Unknown if ids.holds.has(key, digest) => IdState::Held,
         state => state,
     };
-    let (shown, logged) = (reply.held.get(position).zip(reply.states.get(position)), (&ids.holds.held(key), &state));
+    let (shown, logged) = (reply.lookup(position), (ids.holds.held(key), state));
     if shown == Some(logged) { Ok(()) } else { Err(format!("a lookup shows {shown:?}, the log says {logged:?}")) }
 }

@@ -23,7 +23,7 @@ pub(super) fn check(
     tables: &BTreeMap<TableKey, ModelTable<'_>>,
 ) -> Result<(), String> {
     let (ClientRequest::Get { keys, .. }, Some(Reply::Get(reply))) = (&op.ask, &op.reply) else { return Ok(()) };
-    if reply.earlier_periods.len() > earlier_wanted(op.counters.scope) as usize {
+    if reply.extra().earlier_periods.len() > earlier_wanted(op.counters.scope) as usize {
         return Err("a series has more periods than were asked for".into());
     }
     let Some((mut later, number)) = reply.period.zip(op.counters.period) else { return Ok(()) };

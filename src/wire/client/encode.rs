@@ -424,7 +424,7 @@ impl Encoder {
 
     /// Encodes the reply to a batch of keys to read.
     pub fn get_reply(&mut self, out: &mut Vec<u8>, request_id: u64, reply: &GetReply) {
-        let args = fb::GetReplyArgs {
+        let mut args = fb::GetReplyArgs {
             parts: self.parts(&reply.parts),
             order: self.column(&reply.order),
             counts: Some(self.builder.create_vector(&reply.counts)),
@@ -434,12 +434,14 @@ impl Encoder {
             time: reply.time.unwrap_or_default().0,
             deadlines: create_deadlines(&mut self.builder, &reply.deadlines),
             millis_left: self.column(&reply.millis_left),
-            earlier_periods: (!reply.earlier_periods.is_empty())
-                .then(|| self.builder.create_vector_from_iter(reply.earlier_periods.iter().map(|start| start.0))),
-            earlier_counts: self.column(&reply.earlier_counts),
-            held: self.column(&reply.held),
-            states: self.column(&reply.states.iter().map(|state| *state as u8).collect::<Vec<_>>()),
+            ..Default::default()
         };
+        if let Some(extra) = &reply.extra {
+            args.earlier_periods = self.column(&Vec::from_iter(extra.earlier_periods.iter().map(|start| start.0)));
+            args.earlier_counts = self.column(&extra.earlier_counts);
+            args.held = self.column(&extra.held);
+            args.states = self.column(&Vec::from_iter(extra.states.iter().map(|state| *state as u8)));
+        }
         let root = fb::GetReply::create(&mut self.builder, &args);
         self.finish(out, FrameKind::GetReply, request_id, root);
     }

@@ -182,6 +182,13 @@ pub struct GetReply {
     pub deadlines: Vec<Option<UnixMillis>>,
     /// The milliseconds until each of these deadlines, at least 1; 0 for a key without a deadline.
     pub millis_left: Vec<u64>,
+    /// Only after a series or a lookup. Boxed, because every call moves its reply several times.
+    pub extra: Option<Box<ExtraColumns>>,
+}
+
+/// What a series or a lookup adds to a [`GetReply`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExtraColumns {
     /// When each of the earlier periods of a series began, newest first. There may be fewer than were asked for.
     pub earlier_periods: Vec<UnixSeconds>,
     /// For each of these periods, the count of each key; 0 if the key does not exist.
@@ -193,9 +200,29 @@ pub struct GetReply {
 }
 
 impl GetReply {
+    /// The columns of a series or a lookup. After other reads, they are empty.
+    #[must_use]
+    pub fn extra(&self) -> &ExtraColumns {
+        static EMPTY: ExtraColumns = ExtraColumns {
+            earlier_periods: Vec::new(),
+            earlier_counts: Vec::new(),
+            held: Vec::new(),
+            states: Vec::new(),
+        };
+        self.extra.as_deref().unwrap_or(&EMPTY)
+    }
+
+    /// After a lookup: the held amount and the state of the id at a position of the request.
+    #[must_use]
+    pub fn lookup(&self, position: usize) -> Option<(i64, IdState)> {
+        let extra = self.extra.as_deref()?;
+        Some((*extra.held.get(position)?, *extra.states.get(position)?))
+    }
+
     /// The earlier periods of a series, newest first: the start of each, and the count of each key in it.
     pub fn earlier(&self) -> impl Iterator<Item = (UnixSeconds, &[i64])> {
-        self.earlier_periods.iter().copied().zip(self.earlier_counts.chunks_exact(self.counts.len().max(1)))
+        let ExtraColumns { earlier_periods, earlier_counts, .. } = self.extra();
+        earlier_periods.iter().copied().zip(earlier_counts.chunks_exact(self.counts.len().max(1)))
     }
 
     /// The deadline of the key at a position of the request, if it has one.
@@ -562,6 +589,11 @@ fn decode_get(table: fb::GetReply<'_>) -> Result<GetReply, PayloadError> {
     expect_length("millis_left", millis_left.len(), deadlines.len())?;
     let period = time(table.period());
     let time = time(table.time());
+    let extra = decode_extra(table, keys)?;
+    Ok(GetReply { parts, order, counts, found, age_micros, period, time, deadlines, millis_left, extra })
+}
+
+fn decode_extra(table: fb::GetReply<'_>, keys: usize) -> Result<Option<Box<ExtraColumns>>, PayloadError> {
     let earlier_periods: Vec<_> = table.earlier_periods().unwrap_or_default().iter().map(UnixSeconds).collect();
     let earlier_counts = table.earlier_counts().map_or(Vec::new(), integers);
     expect_length("earlier_counts", earlier_counts.len(), earlier_periods.len().saturating_mul(keys))?;
@@ -571,21 +603,8 @@ fn decode_get(table: fb::GetReply<'_>) -> Result<GetReply, PayloadError> {
     let states: Vec<IdState> = states.map(|state| IdState::of_number(state).unwrap_or_default()).collect();
     expect_length("held", held.len(), if states.is_empty() { 0 } else { keys })?;
     expect_length("states", states.len(), held.len())?;
-    Ok(GetReply {
-        parts,
-        order,
-        counts,
-        found,
-        age_micros,
-        period,
-        time,
-        deadlines,
-        millis_left,
-        earlier_periods,
-        earlier_counts,
-        held,
-        states,
-    })
+    let is_plain = earlier_periods.is_empty() && states.is_empty();
+    Ok((!is_plain).then(|| Box::new(ExtraColumns { earlier_periods, earlier_counts, held, states })))
 }
 
 fn time(seconds: u64) -> Option<UnixSeconds> {

@@ -542,10 +542,12 @@ fn replies_with_inconsistent_columns_are_refused() {
     };
     let decoded = |reply: &GetReply| reply_of(|encoder, out| encoder.get_reply(out, 77, reply));
     assert_eq!(decoded(&good), Ok(Reply::Get(good.clone())));
+    let short_series =
+        ExtraColumns { earlier_periods: vec![UnixSeconds(0)], earlier_counts: vec![1], ..Default::default() };
     for bad in [
         GetReply { counts: vec![5], ..good.clone() },
         GetReply { found: vec![1], ..good.clone() },
-        GetReply { earlier_periods: vec![UnixSeconds(0)], earlier_counts: vec![1], ..good.clone() },
+        GetReply { extra: Some(Box::new(short_series)), ..good.clone() },
         GetReply { found: vec![1, 2], ..good.clone() },
     ] {
         assert!(decoded(&bad).is_err(), "{bad:?}");

@@ -188,6 +188,7 @@ impl Node {
     fn settle(&mut self) {
         loop {
             self.host.step(Input::RunLongReads);
+            self.host.step(Input::Idle);
             let Turn { output, had_work, had_files } = self.host.turn();
             assert!(output.poisoned.is_none(), "a healthy disk never stops a store");
             self.answers.extend(output.replies);
@@ -302,7 +303,7 @@ mod tests {
     fn the_seeds_of_holds_reach_the_store() {
         let (_, seed) = crate::seeds::of("gateway").into_iter().find(|(name, _)| name == "holds").expect("a seed");
         let held = run(&seed, Fault::None).asked.into_iter().filter_map(|asked| match asked.reply {
-            Some(Reply::Get(lookup)) => Some(lookup.held),
+            Some(Reply::Get(lookup)) => Some(lookup.extra?.held),
             _ => None,
         });
         assert_eq!(Vec::from_iter(held), [[6, 3, 6], [0, 0, 0]]);

@@ -45,8 +45,8 @@ use dkc::wire::calls::event_ids::{ReadEventIds, RestoreEventIds};
 use dkc::wire::calls::rows::{ReadRows, WantedRows};
 use dkc::wire::calls::users::{CreateUser, SetUser};
 use dkc::wire::client::{
-    AttachReply, Encoder, EventIds, GetReply, Hello, IncrementReply, NamespacesRequest, OperateOptions, Part,
-    Resolution, ResolveReply, ResolvedPart, ScanReply, ScanRequest, SessionStamp, Status, TopKReply, Welcome,
+    AttachReply, Encoder, EventIds, ExtraColumns, GetReply, Hello, IncrementReply, NamespacesRequest, OperateOptions,
+    Part, Resolution, ResolveReply, ResolvedPart, ScanReply, ScanRequest, SessionStamp, Status, TopKReply, Welcome,
 };
 use dkc::wire::frame::Decoder;
 use std::rc::Rc;
@@ -333,10 +333,12 @@ fn replies() -> Vec<Message> {
         counts: vec![3, 0, -5],
         found: vec![1, 0, 1],
         age_micros: 0,
-        earlier_periods: vec![UnixSeconds(60)],
-        earlier_counts: vec![1, 0, 2],
-        held: vec![0, 2, 0],
-        states: vec![IdState::Counted, IdState::Held, IdState::Unknown],
+        extra: Some(Box::new(ExtraColumns {
+            earlier_periods: vec![UnixSeconds(60)],
+            earlier_counts: vec![1, 0, 2],
+            held: vec![0, 2, 0],
+            states: vec![IdState::Counted, IdState::Held, IdState::Unknown],
+        })),
         ..GetReply::default()
     };
     let top = TopKReply {

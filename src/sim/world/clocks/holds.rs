@@ -33,7 +33,8 @@ impl World {
         })?;
         let lookup = ClientRequest::Lookup { keys, ids };
         for _ in 0..LOOKUPS_MAX {
-            if matches!(self.reply_to(lookup.clone())?, Some(Reply::Get(reply)) if reply.states == [IdState::Unknown]) {
+            if matches!(self.reply_to(lookup.clone())?, Some(Reply::Get(reply)) if reply.extra().states == [IdState::Unknown])
+            {
                 return Ok(());
             }
             let until = self.now.plus(PAUSE_MICROS);

@@ -4,7 +4,7 @@ use super::{Failure, NO_LIMIT, Outcome, row_code};
 use crate::abi::Status;
 use dkc::client::{IdState, ReleaseBatch, ReserveOptions};
 use dkc::types::error::ErrorCode;
-use dkc::wire::client::{GetReply, IncrementReply};
+use dkc::wire::client::{ExtraColumns, GetReply, IncrementReply};
 
 /// The columns about holds. They are boxed, because most outcomes lack them.
 #[derive(Debug, Default)]
@@ -53,7 +53,8 @@ impl Outcome {
         Ok(outcome)
     }
 
-    pub(super) fn of_lookups(GetReply { counts, held, states, period, .. }: GetReply) -> Result<Outcome, Failure> {
+    pub(super) fn of_lookups(GetReply { counts, extra, period, .. }: GetReply) -> Result<Outcome, Failure> {
+        let ExtraColumns { held, states, .. } = *extra.unwrap_or_default();
         if states.len() != counts.len() {
             return Err(Failure::new(
                 Status::Failed,
