@@ -236,13 +236,7 @@ impl Node {
             let asked = &mut self.asked[reply.request_id as usize];
             assert_eq!(asked.connection, frame.connection, "an answer goes to who asked");
             assert!(frame.answers && asked.reply.is_none(), "a request is answered once");
-            let is_update =
-                [FrameKind::Update, FrameKind::Operate, FrameKind::Events, FrameKind::Reserve, FrameKind::Release]
-                    .map(|kind| kind as u8)
-                    .contains(&asked.kind);
-            let read = if asked.kind == FrameKind::Lookup as u8 { FrameKind::Get as u8 } else { asked.kind };
-            let answer = if is_update { FrameKind::Increment as u8 } else { read };
-            let kinds = [FrameKind::Error as u8, answer.wrapping_add(128)];
+            let kinds = [FrameKind::Error as u8, reply_kind(asked.kind)];
             assert!(kinds.contains(&reply.kind), "request kind {}, reply kind {}", asked.kind, reply.kind);
             asked.reply = Some(decoded);
             assert!(decoder.is_empty(), "one frame, one answer");
@@ -273,9 +267,22 @@ impl Node {
         }
         assert_eq!(self.gateway.in_flight(), 0, "nothing stays in flight");
         assert!(self.asked.iter().all(|asked| asked.reply.is_some()), "every request is answered");
-        assert!(self.host.store.is_quiet(), "the store has finished");
+        // A read that the gateway has given up may still wait for the next sweep of expired keys.
         self.time_passes(2 * REQUEST_WAIT_MICROS_MAX);
+        self.settle();
+        assert!(self.host.store.is_quiet(), "the store has finished");
         assert_eq!(self.gateway.take_output().deadline, None, "nothing is waited for");
+    }
+}
+
+/// The kind of the reply to a request that succeeds.
+fn reply_kind(request: u8) -> u8 {
+    use FrameKind::{Events, Lookup, Operate, Release, Reserve, TopRecent, Update};
+    match FrameKind::from_u8(request) {
+        Some(Update | Operate | Events | Reserve | Release) => FrameKind::IncrementReply as u8,
+        Some(Lookup) => FrameKind::GetReply as u8,
+        Some(TopRecent) => FrameKind::TopKReply as u8,
+        _ => request.wrapping_add(128),
     }
 }
 

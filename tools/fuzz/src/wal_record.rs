@@ -219,6 +219,8 @@ fn read_batch(mut batch: Batch<'_>) -> Result<Vec<DecodedPart<'_>>, CommandError
         }
         assert_eq!(skipping.skip_increments(count), Ok(()), "what can be read can be passed over");
         assert_eq!(skipping, batch, "passing over ends where reading does");
+        // Shards ignore periods in the default namespace, and no encoder writes them.
+        let scope = if scope.is_default() { PartScope::default() } else { scope };
         said.push(DecodedPart::Increments(cases, events, scope, update, bounds_from, request, increments));
     }
     Ok(said)
@@ -259,7 +261,10 @@ fn check_batch(batch: Batch<'_>) {
                 again.extend(command::attach_part(*session, *epoch));
             }
             DecodedPart::Other(CommandPart::Namespaces(encoded)) => {
-                let Ok(list) = NamespaceList::decode(encoded) else { return };
+                // A list with overlong numbers would get shorter.
+                let Some(list) = NamespaceList::decode(encoded).ok().filter(|list| list.encode() == *encoded) else {
+                    return;
+                };
                 again.extend(command::namespaces_part(&list));
             }
             DecodedPart::Other(CommandPart::Call(call)) => again.extend(command::call_part(call)),
