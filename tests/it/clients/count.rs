@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::harness::cluster::{Cluster, Setup};
-use crate::harness::server::{ReservedAddress, Server, TEST_TIMEOUT, dkc, run_dkc, stdout};
+use crate::harness::server::{ReservedAddress, Server, TEST_TIMEOUT, await_that, dkc, run_dkc, stdout};
 use rustix::process::Signal;
 
 /// The first 25 chapters of Genesis in the King James Version: in the public domain, and with many equal counts.
@@ -164,6 +164,11 @@ fn an_export_during_increments_is_consistent_and_can_be_imported() {
 /// resolved when the server is back, and the total is right.
 #[test]
 fn unknown_outcomes_after_a_server_crash_are_reported_and_resolved() {
+    await_that("the server dies with requests in flight", count_until_a_crash_and_resolve);
+}
+
+/// Checks the total. Returns whether any outcome was unknown: the crash may come between two requests.
+fn count_until_a_crash_and_resolve() -> bool {
     let (folder, claim) = (tempfile::tempdir().unwrap(), ReservedAddress::new());
     let address = claim.address.to_string();
     let mut server = Server::start_again(folder.path(), &address, &["--stores", "2", "--shards", "3"]);
@@ -174,10 +179,14 @@ fn unknown_outcomes_after_a_server_crash_are_reported_and_resolved() {
         .spawn()
         .expect("dkc runs");
     let mut input = dkc.stdin.take().expect("piped");
-    // The input never ends, so many increments are under way when the server dies.
     let feeder = std::thread::spawn(move || while input.write_all(&b"a\nb\nc\nd\n".repeat(1_000)).is_ok() {});
     let mut connection = server.connect();
-    while connection.get(&["a"]).unwrap() == [None] {}
+    while connection.get(&["a"]).unwrap() == [None] {
+        if dkc.try_wait().expect("it can be asked").is_some() {
+            // On a busy machine, its first request has timed out.
+            return false;
+        }
+    }
     server.kill();
     let output = dkc.wait_with_output().expect("dkc ends");
     feeder.join().expect("it ends with its reader");
@@ -187,9 +196,10 @@ fn unknown_outcomes_after_a_server_crash_are_reported_and_resolved() {
     // The lines before that one say that the server cannot be reached.
     let counted = said.lines().find(|line| line.contains(" counted")).and_then(|line| line.strip_prefix("dkc: "));
     let counted = number(counted.and_then(|line| line.split(' ').next()).expect("how many"));
-    let ids = ids_to_resolve(&said).expect("ids");
+    let ids = ids_to_resolve(&said);
     let server = Server::start_again(folder.path(), &address, &[]);
-    let resolved = stdout(&run_dkc(&server, &["resolve", &ids, "-o", "json"]));
+    let resolved =
+        ids.as_ref().map_or_else(String::new, |ids| stdout(&run_dkc(&server, &["resolve", ids, "-o", "json"])));
     let applied = |line: &str| -> i64 {
         let object: serde_json::Value = serde_json::from_str(line).expect("JSON");
         object["decided"].as_i64().expect("a number")
@@ -197,6 +207,7 @@ fn unknown_outcomes_after_a_server_crash_are_reported_and_resolved() {
     let found: i64 = resolved.lines().map(applied).sum();
     let total: i64 = top_csv(&server, 10).iter().map(|(_, count)| count).sum();
     assert_eq!(total, counted + found, "{said}\n{resolved}");
+    ids.is_some()
 }
 
 /// Counts a file, and suspends the server meanwhile until `dkc` has given up. Returns what that said, or `None` if it was
