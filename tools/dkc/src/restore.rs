@@ -284,7 +284,7 @@ impl Restore<'_> {
 
         target.create_namespaces(client, &self.part)?;
         target.check_periods(client, &self.part, self.tables(), self.args)?;
-        target.check_closed(client, &self.part, self.tables(), self.args, state.is_none())?;
+        target.check_closed(client, (&self.sources, &self.part), self.tables(), self.args, state.is_none())?;
 
         // The earlier session is forgotten only after all checks have passed.
         if begins_again {
@@ -333,7 +333,7 @@ impl Restore<'_> {
     ) -> anyhow::Result<u8> {
         if self.args.partial {
             target.check_periods(client, &self.part, self.tables(), self.args)?;
-            target.check_closed(client, &self.part, self.tables(), self.args, false)?;
+            target.check_closed(client, (&self.sources, &self.part), self.tables(), self.args, false)?;
         }
         let (records, job) = (self.records(earlier), names::job(name));
         let heads = records.heads().filter(|(_, head)| head.job == job).map(|(id, head)| id.head_name(head));

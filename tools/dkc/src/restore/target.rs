@@ -1,6 +1,7 @@
 //! The cluster that a restore writes to: what it must not have yet, and where each table of the backup goes.
 
 use super::part::Part;
+use super::sources::Sources;
 use super::tally::Mode;
 use crate::args::RestoreArgs;
 use crate::commands::namespace::create_saved;
@@ -216,7 +217,7 @@ impl Target {
     pub(super) fn check_closed(
         &mut self,
         client: &mut Client,
-        part: &Part,
+        (sources, part): (&Sources<'_>, &Part),
         tables: impl Iterator<Item = PartScope>,
         args: &RestoreArgs,
         is_new: bool,
@@ -227,9 +228,11 @@ impl Target {
                 continue;
             }
             if (args.partial || args.missing) && self.period.is_none() {
-                // A plain restore begins without keys. So a period that has some was closed after the restore reached it.
-                let own = TableKey { namespace: self.namespaces[&table.namespace].id, period: table.period };
-                if is_new || Mode::of(args) != Mode::Empty || !has_keys(client, part, own..=own)? {
+                // A plain restore begins without keys, and ends with the saved closing. With both, it has closed the period.
+                let Namespace { id, closing, .. } = self.namespaces[&table.namespace];
+                let is_saved = closing.through == sources.selection.closing(table.namespace).through;
+                let here = TableKey { namespace: id, period: table.period };
+                if is_new || Mode::of(args) != Mode::Empty || !is_saved || !has_keys(client, part, here..=here)? {
                     self.leave_out(table, "is closed");
                 }
             } else if is_new {

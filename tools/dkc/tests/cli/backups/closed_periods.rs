@@ -154,15 +154,18 @@ fn a_partial_restore_that_is_killed_after_its_closing_still_compares_the_counts(
 }
 
 #[test]
-fn a_partial_restore_that_resumes_leaves_out_the_periods_that_were_closed_before_it() {
-    for restore in ["restore night -n usage --partial", "restore night -n usage --partial --prefix acme"] {
-        let site = billed();
+fn a_partial_restore_that_resumes_leaves_out_the_periods_that_others_have_closed() {
+    let before = (&["namespace close usage --through 2020-05"][..], &[][..]);
+    let meanwhile = (&[][..], &["-n usage --at 2020-04 incr acme2", "namespace close usage --through 2020-04"][..]);
+    for (options, (before, meanwhile)) in [("", before), (" --prefix acme", before), ("", meanwhile)] {
+        let (site, restore) = (billed(), &format!("restore night -n usage --partial{options}"));
         site.run_all(&["-n usage incr acme 6", "backup night", "namespace clear usage"]);
-        site.printed("namespace close usage --through 2020-05");
+        site.run_all(before);
         site.server.hold_answers_after(FrameKind::OpenSession, 0);
         let mut first = site.restore_until(restore, || site.printed("session list").contains("dkc-restore-"));
         first.kill().and_then(|()| first.wait()).unwrap();
         site.server.hold_answers(false);
+        site.run_all(meanwhile);
         site.assert_says(0, restore, "is closed: 1 key left out");
         assert_eq!(site.printed("-n usage list"), "acme\t6\n");
     }
