@@ -137,11 +137,14 @@ fn sums_are_exact_through_kills_while_checkpoints_are_written() {
         move || work(client, &stop, &acknowledged)
     });
     let mut hits = 0;
-    for kill in 0..kills {
+    // On a busy machine, a checkpoint may end just before its kill.
+    let mut kill = 0;
+    while kill < kills + if hits == 0 { 20 } else { 0 } {
         if !wait_for_checkpoint(&server, &mut prng, || worker.is_finished()) {
             break;
         }
         server.kill();
+        kill += 1;
         let hit = has_unnamed_checkpoint(folder.path());
         hits += u64::from(hit);
         let look = command(folder.path()).args(SETTINGS).arg("--verify").output().expect("the server's binary runs");
@@ -156,6 +159,6 @@ fn sums_are_exact_through_kills_while_checkpoints_are_written() {
     }
     let acknowledged = acknowledged.load(Ordering::SeqCst);
     assert_eq!(acknowledged, batches);
-    println!("{kills} kills, {hits} of them while a checkpoint was under way: {batches} batches, each counted once");
+    println!("{kill} kills, {hits} of them while a checkpoint was under way: {batches} batches, each counted once");
     assert!(hits > 0, "kills are aimed at checkpoints");
 }
