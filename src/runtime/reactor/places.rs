@@ -27,7 +27,7 @@ impl Pool {
 
     /// Returns false if `change` declines.
     fn update(&self, change: impl FnMut(usize) -> Option<usize>) -> bool {
-        self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok()
+        self.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok()
     }
 
     fn take(&self) -> bool {

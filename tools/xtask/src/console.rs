@@ -2,7 +2,7 @@
 //!
 //! The script, the style and the files in `tools/console` are copied to `target/console`, where npm installs the tools.
 
-use crate::process::{cargo, install_packages, run as run_program};
+use crate::process::{cargo, install_packages, require_node, run as run_program};
 use anyhow::{Context, Result};
 use clap::Args;
 use std::fs;
@@ -13,17 +13,13 @@ const TESTS: &str = "tools/console";
 const FOLDER: &str = "target/console";
 const SCREENSHOT: &str = "tools/console/screenshot.png";
 /// Programs and files that have to be there, and the Debian packages that have them.
-const DEBIAN: [(&str, &str); 4] = [
-    ("chromium", "chromium"),
-    ("/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf", "fonts-dejavu-core"),
-    ("node", "nodejs"),
-    ("npm", "npm"),
-];
+const DEBIAN: [(&str, &str); 2] =
+    [("chromium", "chromium"), ("/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf", "fonts-dejavu-core")];
 /// The unit test that writes the view of a large cluster.
 const LARGE_VIEW_TEST: &str = "the_view_of_100_nodes_and_1000_shards";
 
 /// Type-check and lint the console's script, and test the page in Chromium against real clusters. On Debian, this
-/// installs Chromium and Node. Screenshots are saved in target/console/screenshots.
+/// installs Chromium. It needs Node.js 26. Screenshots are saved in target/console/screenshots.
 #[derive(Args)]
 pub(crate) struct Flags {
     /// Take the README's screenshot instead, using a release build. This generates load for two and a half minutes.
@@ -35,6 +31,7 @@ pub(crate) struct Flags {
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
+    require_node()?;
     install_packages(&DEBIAN)?;
     let (root, sources) = (absolute(".")?, copy_sources()?);
     npm(&["install", "--no-audit", "--no-fund", "--no-package-lock", "--ignore-scripts"], &[])?;

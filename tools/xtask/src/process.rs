@@ -60,6 +60,19 @@ pub(crate) fn install_packages(needed: &[(&str, &str)]) -> Result<()> {
     apt_get(&[&["install", "--yes", "--no-install-recommends", wait_for_lock], &missing[..]].concat())
 }
 
+/// Fails unless a recent Node.js is installed. Debian's package is too old.
+pub(crate) fn require_node() -> Result<()> {
+    const OLDEST: u32 = 26;
+    let version = output("node", &["--version"]).unwrap_or_else(|_| "none".to_owned());
+    let major = version.strip_prefix('v').and_then(|version| version.split('.').next()?.parse().ok());
+    ensure!(
+        major >= Some(OLDEST),
+        "this task needs Node.js {OLDEST} or later, but found {}; install it from https://nodejs.org",
+        version.trim()
+    );
+    Ok(())
+}
+
 /// The command line as it could be typed. Only the values of variables may contain spaces here.
 fn command_line(program: &str, args: &[&str], environment: &[(&str, &str)]) -> String {
     let variables = environment.iter().map(|(name, value)| format!("{name}=\"{value}\" "));

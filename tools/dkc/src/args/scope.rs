@@ -317,7 +317,7 @@ fn parse_time(text: &str) -> Result<At, String> {
     let pieces = Pieces::parse(text).map_err(|_| EXPECTED)?;
     let unix = |seconds: i64| UnixSeconds(seconds.try_into().unwrap_or(0));
     if pieces.time_zone_annotation().is_some() {
-        let zoned = DateTimeParser::new().disambiguation(Disambiguation::Reject).parse_zoned(text);
+        let zoned = DateTimeParser::new().disambiguation(Disambiguation::Reject).parse_zoned_datetime(text);
         let zoned = zoned.map_err(|error| format!("{error}; give only an offset, as in 2026-12-24T18:30:00-08:00"))?;
         let time = unix(zoned.timestamp().as_second());
         if pieces.time().is_some() {

@@ -8,7 +8,7 @@ use crate::output::{Row, json_of};
 use dkc::types::units::show_micros;
 use dkc::wire::client::TopKReply;
 use indicatif::HumanCount;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::io::{self, Write};
@@ -150,7 +150,7 @@ impl CountsScreen {
         let (width, height) = terminal::size().unwrap_or(SIZE_DEFAULT);
         let rows_max = height.saturating_sub(OTHER_LINES);
 
-        let time = Zoned::now().strftime("%H:%M:%S");
+        let time = ZonedDateTime::now().strftime("%H:%M:%S");
         let interval = show_micros(self.interval.as_micros() as u64);
         let mut lines = vec![format!("{time}, every {interval}; Ctrl-C ends")];
         lines.extend(reading.table(self.shown.as_ref().map(|(before, at)| (before, at.elapsed())), rows_max));

@@ -13,7 +13,7 @@ pub(super) const PYTEST: &str = "pytest==9.2.0";
 pub(super) const BROKER: (&str, &str) = ("redis-check-rdb", "redis-tools");
 /// The checkers, and what the tests and the build hook import.
 const TOOLS: [&str; 8] = [
-    "ruff==0.17.8",
+    "ruff==0.17.9",
     "mypy==2.5.0",
     PYTEST,
     "gunicorn==27.0.1",

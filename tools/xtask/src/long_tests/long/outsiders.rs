@@ -3,7 +3,7 @@
 //! What Debian has is installed with `apt-get`, the libraries for Python and JavaScript in `target/outsiders`. The
 //! programs in `tests/outsiders` are copied there, checked, compiled, and run by `tests/it/clients/outsiders.rs`.
 
-use crate::process::{install_packages, run as run_program};
+use crate::process::{install_packages, require_node, run as run_program};
 use anyhow::{Context, Result};
 use std::fs;
 use std::path::Path;
@@ -11,13 +11,11 @@ use std::path::Path;
 const SOURCES: &str = "tests/outsiders";
 const FOLDER: &str = "target/outsiders";
 /// Programs and folders that have to be there, and the Debian packages that have them.
-const DEBIAN: [(&str, &str); 17] = [
+const DEBIAN: [(&str, &str); 15] = [
     ("redis-server", "redis-server"),
     ("redis-benchmark", "redis-tools"),
     ("go", "golang-go"),
     ("/usr/share/gocode/src/github.com/gomodule/redigo", "golang-github-gomodule-redigo-dev"),
-    ("node", "nodejs"),
-    ("npm", "npm"),
     ("javac", "default-jdk-headless"),
     ("curl", "curl"),
     ("openssl", "openssl"),
@@ -47,18 +45,19 @@ const NODE_PACKAGES: [&str; 11] = [
     "ioredis@6.2.0",
     "redis@6.4.0",
     "typescript@7.1.2",
-    "@types/node@20",
-    "rate-limiter-flexible@11.7.1",
+    "@types/node@26",
+    "rate-limiter-flexible@11.10.0",
     "express@5.3.0",
     "@types/express@5",
     "express-rate-limit@8.7.6",
-    "rate-limit-redis@6.0.1",
+    "rate-limit-redis@6.0.2",
     "fastify@5.12.10",
-    "@fastify/rate-limit@11.3.0",
+    "@fastify/rate-limit@11.3.1",
 ];
 
 /// Installs the clients, and compiles the programs that use them. Returns their folder.
 pub(super) fn install() -> Result<String> {
+    require_node()?;
     install_packages(&DEBIAN)?;
     fs::create_dir_all(FOLDER).with_context(|| format!("cannot make {FOLDER}"))?;
     let folder = fs::canonicalize(FOLDER)?.to_string_lossy().into_owned();
