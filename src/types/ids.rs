@@ -209,7 +209,7 @@ impl FormatLevel {
     /// Amounts can be reserved against the maximum of a key.
     pub const HOLDS: FormatLevel = FormatLevel(12);
     /// The highest level that this version knows.
-    pub const NEWEST: FormatLevel = FormatLevel(12);
+    pub const NEWEST: FormatLevel = FormatLevel(13);
 }
 
 impl NamespaceId {

@@ -161,6 +161,7 @@ fn first_release_with(level: FormatLevel) -> Option<&'static str> {
     Some(match level.0 {
         11 => "0.9.0",
         12 => "0.11.0",
+        13 => "0.12.0",
         _ => return None,
     })
 }
