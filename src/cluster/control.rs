@@ -90,13 +90,13 @@ pub struct ClockReading {
     /// The cluster's time, if it is known.
     pub cluster: u64,
     /// For how long the cluster's clock has run without a step.
-    pub held_micros: u64,
+    pub steady_micros: u64,
 }
 
 encode_structs! {
     Announcement { shard term leader nodes }
     ClockProbe { epoch sent }
-    ClockReading { probe own is_synchronized cluster held_micros }
+    ClockReading { probe own is_synchronized cluster steady_micros }
 }
 
 const POLL: u8 = 0;

@@ -8,7 +8,7 @@
 //! them. Setting a deadline lowers both. A search visits only blocks whose bounds are reached, and makes these bounds
 //! exact. They include the due keys, because the entry that is to delete them may be lost. So a page or block whose
 //! bound is in the future has no due key. Bounds differ between replicas. They only save work, and decide no outcome.
-//! A key that is held back counts at its release time (`table/held.rs`).
+//! A key that is held back counts at its release time (`table/held_back.rs`).
 //!
 //! A separate index of deadlines would not match the pages of a fuzzy checkpoint.
 
@@ -19,7 +19,7 @@ use super::arena::{Arena, TableEntry};
 use super::table::{EntryRef, Lookups};
 use super::{Counters, EntryState, Increment, PageCursor};
 use crate::mutant::mutant;
-use crate::types::holds::Holds;
+use crate::types::held_back::Jumps;
 use crate::types::ids::{KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::operation::KeyState;
@@ -52,14 +52,14 @@ impl BlockDeadlines {
     }
 
     /// Appends the due keys, and makes the bounds up to `now` exact. Returns how many keys it has visited.
-    pub(super) fn visit(&mut self, arena: &Arena, now: UnixMillis, holds: &Holds, due: &mut PackedKeys) -> usize {
+    pub(super) fn visit(&mut self, arena: &Arena, now: UnixMillis, jumps: &Jumps, due: &mut PackedKeys) -> usize {
         let mut visited = 0;
         for (block, bound) in self.bounds.iter_mut().enumerate().filter(|(_, bound)| **bound <= now) {
             *bound = NEVER;
             for entry in arena.offsets_in(block).map(|offset| arena.entry(offset)) {
                 visited += 1;
                 let Some(deadline) = entry.deadline else { continue };
-                let deadline = holds.release_time(deadline);
+                let deadline = jumps.release_time(deadline);
                 if deadline <= now {
                     entry.key.with(|key| due.push(key));
                 }
@@ -269,8 +269,8 @@ impl Counters {
     #[inline(never)]
     fn look_for_due(&mut self, batch: &[Increment<'_>]) {
         // The bounds do not show held keys, but an entry deletes them like any due key.
-        let has_held = self.table.held.is_some() && !mutant!("held-keys-are-incremented");
-        if !self.entry_millis.is_some_and(|now| has_held || self.may_have_due(now)) {
+        let has_held_back = self.table.held_back.is_some() && !mutant!("held-keys-are-incremented");
+        if !self.entry_millis.is_some_and(|now| has_held_back || self.may_have_due(now)) {
             return;
         }
         self.table.charge(batch.len());

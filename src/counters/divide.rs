@@ -12,9 +12,9 @@
 //!
 //! The result depends only on the replicated state, so all replicas get the same children.
 
-use super::table::Held;
+use super::table::HeldBack;
 use super::{Counters, CountersConfig, candidates_per_large_table, candidates_per_shard, trending};
-use crate::types::holds::Holds;
+use crate::types::held_back::Jumps;
 use crate::types::ids::{HashRange, KeyHash};
 
 impl CountersConfig {
@@ -61,10 +61,10 @@ impl Counters {
     pub fn divide(mut self, children: &[CountersConfig; 2]) -> [Counters; 2] {
         debug_assert!(self.trending_at_end.is_none(), "the replay over a checkpoint has ended");
         self.trending.prepare_division(&self.table);
-        let was_held = self.table.held.is_some();
+        let was_held_back = self.table.held_back.is_some();
         let mut tables = self.table.divide(children);
-        // The pages and the candidates are as the parent's holds have left them.
-        tables.iter_mut().for_each(|table| table.held = was_held.then(|| Held::new(Holds::default())));
+        // The pages and the candidates are as the parent's clock jumps have left them.
+        tables.iter_mut().for_each(|table| table.held_back = was_held_back.then(|| HeldBack::new(Jumps::default())));
         let [lower, upper] = self.trending.divide(children, tables[1].totals().sum);
         let child = |table, trending, config| Counters {
             table,

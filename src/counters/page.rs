@@ -24,7 +24,7 @@ use super::prefetch::{CACHE_LINE_BYTES, prefetch};
 use super::work::{COPIED_KEYS_PER_WORK, Meter};
 use crate::counters::EntryState;
 use crate::mutant::mutant;
-use crate::types::holds::Holds;
+use crate::types::held_back::Jumps;
 use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::PAGE_BLOCKS_MAX;
@@ -186,18 +186,18 @@ impl Page {
 
     /// Appends the keys that are due, and returns how many keys it has visited. Without due keys, the bound of the
     /// deadlines is then after `now`.
-    pub(super) fn visit_deadlines(&mut self, now: UnixMillis, holds: &Holds, due: &mut PackedKeys) -> usize {
+    pub(super) fn visit_deadlines(&mut self, now: UnixMillis, jumps: &Jumps, due: &mut PackedKeys) -> usize {
         let Some(blocks) = &mut self.block_deadlines else { return 0 };
-        let visited = blocks.visit(&self.arena, now, holds, due);
+        let visited = blocks.visit(&self.arena, now, jumps, due);
         self.deadlines.set_bound(blocks.earliest());
         visited
     }
 
     /// Makes all bounds exact, whatever they were.
-    pub(super) fn renew_deadline_bounds(&mut self, holds: &Holds) {
+    pub(super) fn renew_deadline_bounds(&mut self, jumps: &Jumps) {
         if let Some(blocks) = &mut self.block_deadlines {
             blocks.lower_all();
-            self.visit_deadlines(UnixMillis(0), holds, &mut PackedKeys::default());
+            self.visit_deadlines(UnixMillis(0), jumps, &mut PackedKeys::default());
         }
     }
 
@@ -577,8 +577,8 @@ impl Page {
     }
 
     /// Checks that the index and the arena agree, and panics if they do not.
-    /// The bounds of deadlines are checked only if their `holds` are known.
-    pub(super) fn invariants(&self, shared: &TableContext, holds: Option<&Holds>) {
+    /// The bounds of deadlines are checked only if their `jumps` are known.
+    pub(super) fn invariants(&self, shared: &TableContext, jumps: Option<&Jumps>) {
         self.arena.invariants();
         assert_eq!(self.index.len(), self.offsets().count(), "every entry is in the index once");
         let mut sum = 0;
@@ -588,7 +588,7 @@ impl Page {
             let TableEntry { key, count, deadline, .. } = self.entry(offset);
             let key = key.decode(&mut buffer);
             sum += i128::from(count);
-            let release_time = |deadline| holds.map_or(UnixMillis(u64::MAX), |holds| holds.release_time(deadline));
+            let release_time = |deadline| jumps.map_or(UnixMillis(u64::MAX), |jumps| jumps.release_time(deadline));
             let deadline = deadline.map(release_time);
             deadlines.add(deadline);
             let is_covered =

@@ -61,7 +61,7 @@ pub(super) struct Scan {
     deleted: BTreeMap<(Cursor, Box<[u8]>), KeyState>,
     bytes: usize,
     bytes_max: usize,
-    /// Keys with a deadline up to this time were hidden when it began (`table/held.rs`).
+    /// Keys with a deadline up to this time were hidden when it began (`table/held_back.rs`).
     hidden_until: Option<UnixMillis>,
     wanted: Wanted,
     /// How many keys it has returned, and whether it has visited a page.

@@ -44,12 +44,12 @@ pub(super) mod checkpoint;
 mod defragment;
 mod divide;
 pub(super) mod dropped;
-mod held;
+mod held_back;
 #[cfg(test)]
 mod tests;
 mod upkeep;
 
-pub(super) use held::Held;
+pub(super) use held_back::HeldBack;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -62,7 +62,7 @@ use super::page::{NearlyFull, Page, TableContext, end};
 use super::pool::Pool;
 use super::work::{INSERT_WORK, Meter};
 use crate::counters::EntryState;
-use crate::types::holds::Holds;
+use crate::types::held_back::Jumps;
 use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::DIRECTORY_DEPTH_SLACK;
@@ -265,7 +265,7 @@ pub(super) struct Table {
     applying: Index,
     upkeep: Upkeep,
     /// Set while expired keys are held back.
-    pub(super) held: Option<Box<Held>>,
+    pub(super) held_back: Option<Box<HeldBack>>,
 }
 
 impl Table {
@@ -290,7 +290,7 @@ impl Table {
             layout_version: 0,
             applying: Index(0),
             upkeep: Upkeep::default(),
-            held: None,
+            held_back: None,
         }
     }
 
@@ -670,7 +670,7 @@ impl Table {
     pub(super) fn remove(&mut self, entry_ref: EntryRef, hash: KeyHash, key: &[u8]) {
         let (number, index_hash) = self.locate(hash, || self.shared.hashing.secret_hash(key));
         debug_assert_eq!(number, entry_ref.page, "the place is that of the key");
-        if self.held.is_some() {
+        if self.held_back.is_some() {
             self.note_deleted_if_hidden(entry_ref, hash, key);
         }
         self.totals.keys -= 1;
@@ -709,18 +709,18 @@ impl Table {
 
     /// Appends the due keys of the page at a cursor, raises its bound, and returns how many keys it has visited.
     pub(super) fn visit_deadlines(&mut self, cursor: Cursor, now: UnixMillis, due: &mut PackedKeys) -> usize {
-        let holds = self.holds();
-        self.change_page(self.page_number(cursor), |page, _| page.visit_deadlines(now, &holds, due))
+        let jumps = self.jumps();
+        self.change_page(self.page_number(cursor), |page, _| page.visit_deadlines(now, &jumps, due))
     }
 
-    /// Makes the bounds of the page at a cursor exact, after the holds have changed.
+    /// Makes the bounds of the page at a cursor exact, after the jumps have changed.
     pub(super) fn renew_deadline_bounds(&mut self, cursor: Cursor) {
-        let holds = self.holds();
-        self.change_page(self.page_number(cursor), |page, _| page.renew_deadline_bounds(&holds));
+        let jumps = self.jumps();
+        self.change_page(self.page_number(cursor), |page, _| page.renew_deadline_bounds(&jumps));
     }
 
-    fn holds(&self) -> Holds {
-        self.held.as_ref().map(|held| held.holds.clone()).unwrap_or_default()
+    fn jumps(&self) -> Jumps {
+        self.held_back.as_ref().map(|held_back| held_back.jumps.clone()).unwrap_or_default()
     }
 
     /// Makes room in a page, by repacking or splitting it.
@@ -836,7 +836,7 @@ impl Table {
         let mut cursor = Some(Cursor::START);
         while let Some(start) = cursor {
             let page = self.page_at(start);
-            page.invariants(&self.shared, Some(&self.holds()).filter(|_| !self.needs_survey()));
+            page.invariants(&self.shared, Some(&self.jumps()).filter(|_| !self.needs_survey()));
             assert_eq!(self.start_of(page), start, "pages tile the positions");
             let directory =
                 page.subtable().map_or(&self.directory, |subtable| &self.subtables[subtable as usize].directory);

@@ -18,7 +18,7 @@
 //! - `heads`: caches of the best members, for reads of different sizes. Each has a boundary of its own.
 //! - `last_answer`: a cache of the last answer.
 //!
-//! **Invariants.** They do not concern hidden keys (`table/held.rs`).
+//! **Invariants.** They do not concern hidden keys (`table/held_back.rs`).
 //! - A: every non-member is below `certification`.
 //! - B: every non-member is below `admission`. During a rebuild this holds only for keys before its cursor.
 //! - C: `admission` ≤ `certification`, and they are equal unless a rebuild is running. A rebuild runs only if

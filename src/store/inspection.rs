@@ -116,21 +116,21 @@ impl Store {
             .any(|shard| shard.windows.keeps_any(sessions))
     }
 
-    /// Replaces `CLOCK_HOLD_MICROS`.
-    pub fn set_clock_hold(&mut self, micros: u64) {
-        self.clock.hold_micros = micros;
+    /// Replaces `CLOCK_STEADY_MICROS`.
+    pub fn set_clock_steady_micros(&mut self, micros: u64) {
+        self.clock.steady_micros_min = micros;
     }
 
     /// Releases what a single server holds back since a jump of its clock.
-    pub fn end_clock_holds(&mut self) {
-        self.clock.end_holds();
+    pub fn forget_clock_jumps(&mut self) {
+        self.clock.forget_jumps();
     }
 
     /// Keys with a deadline up to this time are hidden, if any are.
     #[must_use]
     pub fn hidden_until(&self) -> Option<UnixMillis> {
-        let holds = self.clock.at(self.now, &self.cluster).holds();
-        (!holds.is_empty()).then(|| holds.until())
+        let jumps = self.clock.at(self.now, &self.cluster).jumps();
+        (!jumps.is_empty()).then(|| jumps.until())
     }
 
     /// For each table of a period here: when it can no longer be read, and its namespace.

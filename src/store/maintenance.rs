@@ -189,7 +189,7 @@ impl Store {
     /// Runs one slice of each sweep of a replica that is due.
     fn run_sweep(&mut self, position: usize) {
         let replica = &mut self.replicas[position];
-        replica.update_holds(self.clock.at(self.now, &self.cluster));
+        replica.update_jumps(self.clock.at(self.now, &self.cluster));
         let is_over_quota = |namespace| self.quotas.is_over(self.now, replica, namespace);
         let conditions = SweepConditions {
             time: self.clock.at(self.now, &self.cluster),

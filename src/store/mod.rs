@@ -111,7 +111,7 @@ pub use crate::store::replica::SessionLimits;
 use crate::types::clock::WallClock;
 use crate::types::cluster::NodeDescription;
 use crate::types::error::ErrorCode;
-use crate::types::holds::ClockRecord;
+use crate::types::held_back::ClockRecord;
 use crate::types::ids::{ClusterId, FormatLevel, Index, Lsn, Micros, NodeId, ShardId, StoreId};
 use crate::types::limits::STORE_SCANS_BYTES_MAX;
 use crate::types::location::StoreLocation;

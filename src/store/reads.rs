@@ -236,7 +236,7 @@ impl Store {
                 return self.output.replies.push(PartReply { ticket, shard, body });
             }
             PartBody::Get { .. } | PartBody::Lookup { .. } => {
-                self.replicas[position].update_holds(self.clock.at(self.now, &self.cluster));
+                self.replicas[position].update_jumps(self.clock.at(self.now, &self.cluster));
                 // A linearizable Get of a due key waits for a sweep. Then `resume_reads` brings the Get back here.
                 let read = ConfirmedRead::new(ticket, scope, body, time);
                 let read = if reading == ReadConsistency::Local { Some(read) } else { self.admit_read(position, read) };
@@ -388,7 +388,7 @@ impl Store {
     /// Returns a long read if the present state can serve it. The state may have changed while the read was queued.
     fn check_long_read(&mut self, position: usize, read: LongRead) -> Option<LongRead> {
         let LongRead { shard, scope, ticket, time, .. } = read;
-        self.replicas[position].update_holds(self.clock.at(self.now, &self.cluster));
+        self.replicas[position].update_jumps(self.clock.at(self.now, &self.cluster));
         let replica = &self.replicas[position];
 
         // A snapshot has replaced the state, and is not consistent yet.

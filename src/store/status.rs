@@ -37,7 +37,7 @@ impl Store {
         }
         warnings.extend(self.quotas.warning(viewer));
         let time = self.clock.at(self.now, &self.cluster);
-        let clock_warning = time.warning().or_else(|| time.hold_warning().filter(|_| self.has_expiring_data()));
+        let clock_warning = time.warning().or_else(|| time.jump_warning().filter(|_| self.has_expiring_data()));
         warnings.extend(clock_warning.map(|text| Warning { kind: WarningKind::ClockSkew, text }));
         if self.checkpoints.transfers.lacks_disk_space(self.now) {
             let text = "not enough disk space to receive replicas: free or add space";

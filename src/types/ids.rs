@@ -199,7 +199,7 @@ impl FormatLevel {
     /// A token bucket stores its rate.
     pub const BUCKET_RATES: FormatLevel = FormatLevel(12);
     /// Sweeps of event ids can spare those that a single server holds back after a jump of its clock.
-    pub const CLOCK_HOLDS: FormatLevel = FormatLevel(12);
+    pub const HELD_BACK_IDS: FormatLevel = FormatLevel(12);
     /// Shards answer reads by rank and by prefix, and can order ties as Redis does.
     pub const RANKS: FormatLevel = FormatLevel(12);
     /// Past periods of a namespace can be closed.

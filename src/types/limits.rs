@@ -281,7 +281,7 @@ const _: () = assert!(
 /// it is known this exactly.
 pub const CLOCK_SKEW_MICROS_MAX: u64 = 1_000_000;
 /// After a restart or a step of the clock, no period is deleted until the new time has held for this long.
-pub const CLOCK_HOLD_MICROS: u64 = 15 * 60 * 1_000_000;
+pub const CLOCK_STEADY_MICROS: u64 = 15 * 60 * 1_000_000;
 /// When a leader has replied to none of a gateway's parts for this long, the gateway asks another replica who leads.
 pub const LEADER_SILENCE_MICROS_MAX: u64 = 1_000_000;
 /// Fairness: for how long after a light request a store limits heavy clients.

@@ -270,7 +270,7 @@ fn a_backup_file_with_deadlines_is_restored() {
 
 /// Repeats the events and the session of `5ab3e40/make.sh`. None may count again.
 ///
-/// The ids expired in 2020. A server keeps such ids for `CLOCK_HOLD_MICROS` after its start, on any date.
+/// The ids expired in 2020. A server keeps such ids for `CLOCK_STEADY_MICROS` after its start, on any date.
 fn assert_state_of_fourth_release(server: &Server) {
     let run = |line: &str| run_dkc(server, &line.split(' ').collect::<Vec<_>>());
     let printed = |line: &str| stdout(&run(line));

@@ -26,7 +26,7 @@ use std::ops::{Range, RangeInclusive};
 use super::work::VISITED_KEYS_PER_WORK;
 use super::{CountersConfig, Pool};
 use crate::types::event::EventDigest;
-use crate::types::holds::Hold;
+use crate::types::held_back::Jump;
 use crate::types::ids::{HashRange, KeyHash, UnixSeconds};
 use page::{IdPage, LEAF_IDS_MAX, LeafSearch, Slot};
 use stored::{SortKey, is_due, release_time, sort_key};
@@ -218,7 +218,7 @@ impl IdMap {
     /// One slice of the search for due ids. Returns the range that it has visited, if any, and where the search
     /// continues.
     #[must_use]
-    pub fn find_due(&self, from: IdKey, time: UnixSeconds, hold: Hold) -> (Option<DueIds>, Option<IdKey>) {
+    pub fn find_due(&self, from: IdKey, time: UnixSeconds, jump: Jump) -> (Option<DueIds>, Option<IdKey>) {
         let (_, rest) = self.skip_pages(from, time);
         let mut len = 0;
         let fits = |page: &&IdPage| {
@@ -230,8 +230,8 @@ impl IdMap {
         let found = ids().next().zip(ids().next_back()).map(|(first, last)| DueIds {
             range: IdKey::of(first)..=IdKey::of(last),
             len: pages.iter().map(|page| page.len).sum(),
-            due: ids().filter(|id| is_due(release_time(id, hold), time)).count(),
-            earliest: UnixSeconds(ids().map(|id| release_time(id, hold)).fold(u32::MAX, u32::min).into()),
+            due: ids().filter(|id| is_due(release_time(id, jump), time)).count(),
+            earliest: UnixSeconds(ids().map(|id| release_time(id, jump)).fold(u32::MAX, u32::min).into()),
         });
         (found, rest.first().and_then(|page| page.ids().next()).map(IdKey::of))
     }
@@ -250,7 +250,7 @@ impl IdMap {
 
     /// Forgets the ids of a range that are due and not held back.
     /// Returns its work, as [`Counters::take_work`](super::Counters::take_work) counts it.
-    pub fn sweep(&mut self, range: &RangeInclusive<IdKey>, time: UnixSeconds, hold: Hold) -> usize {
+    pub fn sweep(&mut self, range: &RangeInclusive<IdKey>, time: UnixSeconds, jump: Jump) -> usize {
         if self.is_empty() || range.is_empty() {
             return 0;
         }
@@ -258,7 +258,7 @@ impl IdMap {
         let pages = self.page_of(first)..self.page_of(last) + 1;
         let visited: usize = self.pages[pages.clone()].iter().map(|page| page.len).sum();
         let kept = self
-            .copy(pages.clone(), |id| !is_due(release_time(id, hold), time) || !(first..=last).contains(&sort_key(id)));
+            .copy(pages.clone(), |id| !is_due(release_time(id, jump), time) || !(first..=last).contains(&sort_key(id)));
         self.replace(pages, kept);
         visited.div_ceil(VISITED_KEYS_PER_WORK)
     }

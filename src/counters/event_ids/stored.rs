@@ -7,7 +7,7 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::types::event::{EventDigest, EventRecord};
-use crate::types::holds::Hold;
+use crate::types::held_back::Jump;
 use crate::types::ids::{Index, KeyHash, UnixMillis, UnixSeconds};
 
 /// An encoded [`StoredId`].
@@ -131,8 +131,8 @@ pub(super) fn deadline(bytes: &IdBytes) -> u32 {
 }
 
 /// The deadline of an id, or a later time if the id is held back.
-pub(super) fn release_time(bytes: &IdBytes, hold: Hold) -> u32 {
-    let time = hold.release_time(UnixMillis(u64::from(deadline(bytes)) * 1_000));
+pub(super) fn release_time(bytes: &IdBytes, jump: Jump) -> u32 {
+    let time = jump.release_time(UnixMillis(u64::from(deadline(bytes)) * 1_000));
     time.0.div_ceil(1_000).try_into().unwrap_or(u32::MAX)
 }
 

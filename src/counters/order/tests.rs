@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::counters::tests::compression_of;
 use crate::counters::*;
 use crate::mutant::assert_caught;
-use crate::types::holds::{Hold, Holds};
+use crate::types::held_back::{Jump, Jumps};
 use crate::types::ids::{HashRange, Micros};
 use crate::types::limits::{INDEX_IDLE_MICROS_MAX, PREFIX_KEYS_MAX, SCANS_BEFORE_INDEX};
 use crate::types::prng::Prng;
@@ -54,7 +54,7 @@ struct Subject {
     model: Rows,
     /// Keys with a deadline up to this time are hidden. It is also the time of the entries.
     now: u64,
-    is_holding: bool,
+    is_holding_back: bool,
     key_count: u64,
     count_spread: u64,
     readers: Vec<Reader>,
@@ -80,7 +80,7 @@ impl Subject {
             count_spread: [1, 4, 1_000][prng.below(3) as usize],
             model: Rows::new(),
             now: 1,
-            is_holding: false,
+            is_holding_back: false,
             readers: Vec::new(),
             listings: Vec::new(),
             config,
@@ -109,7 +109,7 @@ impl Subject {
     }
 
     fn visible(&self) -> impl Iterator<Item = (&Vec<u8>, &KeyState)> {
-        self.model.iter().filter(|(_, state)| !(self.is_holding && state.is_due(UnixMillis(self.now))))
+        self.model.iter().filter(|(_, state)| !(self.is_holding_back && state.is_due(UnixMillis(self.now))))
     }
 
     fn with_prefix(&self, prefix: &[u8]) -> Rows {
@@ -280,9 +280,9 @@ impl Subject {
     /// Time passes, and the keys that are due by then are hidden or not.
     fn pass_time(&mut self) {
         self.now += 1;
-        self.is_holding = self.prng.chance(1, 2);
-        let hold = self.is_holding.then_some(Hold { until: UnixMillis(self.now), delay_millis: 1_000 });
-        self.counters.hold(&hold.into_iter().collect::<Holds>());
+        self.is_holding_back = self.prng.chance(1, 2);
+        let jump = self.is_holding_back.then_some(Jump { until: UnixMillis(self.now), delay_millis: 1_000 });
+        self.counters.hold_back(&jump.into_iter().collect::<Jumps>());
         self.observe();
     }
 
@@ -291,7 +291,7 @@ impl Subject {
         let empty = Counters::with_hash(self.config.clone(), self.route);
         let old = std::mem::replace(&mut self.counters, empty);
         self.listings.clear();
-        self.is_holding = false;
+        self.is_holding_back = false;
         if self.config.hashes == HashRange::ALL && self.prng.chance(2, 3) {
             let children = self.config.of_children(KeyHash(1 << 63));
             ([self.counters, _], [self.config, _]) = (old.divide(&children), children);
@@ -366,7 +366,7 @@ fn an_index_or_a_pass_that_loses_track_of_its_table_is_noticed() {
         "index-read-below-its-floor",
         "index-cuts-ties-descending",
         "passes-miss-changes",
-        "indexes-outlast-a-hold",
+        "indexes-outlast-a-jump",
         "listed-keys-are-scanned-again",
     ] {
         assert_caught(mutant, every_answer_is_that_of_a_sorted_model);

@@ -5,7 +5,7 @@ use crate::counters::checkpoint::{AppliedUpTo, CountersRestore, Extent};
 use crate::counters::simple::SimpleStates;
 use crate::counters::*;
 use crate::mutant;
-use crate::types::holds::Holds;
+use crate::types::held_back::Jumps;
 use crate::types::ids::HashRange;
 use crate::types::limits::DEADLINE_MILLIS_MAX;
 use crate::types::prng::Prng;
@@ -359,8 +359,8 @@ fn a_key_of_16_bytes_with_a_deadline_takes_at_most_38_bytes() {
 }
 
 /// Compares the reads of counters that have these holds with the reference.
-fn check_held(pair: &mut Pair, holds: &Holds, now: UnixMillis) {
-    let is_visible = |state: &KeyState| holds.is_empty() || !state.is_due(holds.until());
+fn check_held(pair: &mut Pair, jumps: &Jumps, now: UnixMillis) {
+    let is_visible = |state: &KeyState| jumps.is_empty() || !state.is_due(jumps.until());
     let visible: Vec<_> = pair.expected().into_iter().filter(|(_, state)| is_visible(state)).collect();
     let mut ranked: Vec<_> = visible.iter().map(|(key, state)| (std::cmp::Reverse(state.count), &key[..])).collect();
     ranked.sort_unstable();
@@ -386,7 +386,7 @@ fn check_held(pair: &mut Pair, holds: &Holds, now: UnixMillis) {
     }
     let mut found: Vec<&[u8]> = keys.iter().collect();
     found.sort_unstable();
-    let is_released = |state: &KeyState| state.deadline.is_some_and(|deadline| holds.release_time(deadline) <= now);
+    let is_released = |state: &KeyState| state.deadline.is_some_and(|deadline| jumps.release_time(deadline) <= now);
     assert!(pair.simple.states().filter(|(_, state)| is_released(state)).map(|(key, _)| key).eq(found));
     assert_eq!(pair.counters.may_have_due(now), !keys.is_empty(), "held keys keep no read waiting");
 }
@@ -396,26 +396,26 @@ fn held_keys_are_hidden_from_reads_and_change_no_outcome() {
     for seed in 0..40 {
         let (mut pair, prng) = (Pair::new(seed, HashRange::ALL), &mut Prng::new(seed));
         let keys: Vec<_> = (0..=prng.below(150)).map(key).collect();
-        let (mut now, mut holds) = (UnixMillis(1 << 40), Holds::default());
+        let (mut now, mut jumps) = (UnixMillis(1 << 40), Jumps::default());
         for index in 1..600 {
-            let before = holds.clone();
+            let before = jumps.clone();
             now.0 += prng.below(3);
             if prng.chance(1, 60) {
                 // A jump back mostly undoes the jumps so far.
-                let back = -(holds.widest().delay_millis.max(100) as i64);
+                let back = -(jumps.widest().delay_millis.max(100) as i64);
                 let millis = if prng.chance(1, 2) { 1_000 + prng.below(300) as i64 } else { back };
                 now.0 = now.0.saturating_add_signed(millis);
-                holds.note_jump(now, millis);
+                jumps.note_jump(now, millis);
             }
-            holds.advance(now);
-            if holds != before {
-                pair.counters.hold(&holds);
+            jumps.advance(now);
+            if jumps != before {
+                pair.counters.hold_back(&jumps);
             }
 
             // Entries come between the steps of a survey.
             pair.apply(Index(index), now, &change(prng, &keys, now));
             match prng.below(24) {
-                0 => check_held(&mut pair, &holds, now),
+                0 => check_held(&mut pair, &jumps, now),
                 1..8 => drop(pair.counters.top_step(3)),
                 _ => {}
             }

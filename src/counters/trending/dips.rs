@@ -13,10 +13,10 @@ use std::ops::RangeInclusive;
 
 use super::Ring;
 use crate::types::ids::UnixSeconds;
-use crate::types::limits::CLOCK_HOLD_MICROS;
+use crate::types::limits::CLOCK_STEADY_MICROS;
 
 /// The longest dip. An earlier time that holds for longer is taken for the right one.
-const DIP_SECONDS_MAX: u64 = CLOCK_HOLD_MICROS / 1_000_000;
+const DIP_SECONDS_MAX: u64 = CLOCK_STEADY_MICROS / 1_000_000;
 
 /// The beginning of a window, for a walk from the newest slice to the oldest.
 #[derive(Clone)]

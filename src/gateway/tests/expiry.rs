@@ -2,7 +2,7 @@
 
 mod buckets;
 mod clocks;
-mod holds;
+mod held_back;
 mod quotas;
 mod reads;
 mod reservations;

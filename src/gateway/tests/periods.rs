@@ -248,7 +248,7 @@ fn a_large_period_is_freed_in_the_background() {
 #[test]
 fn a_period_goes_within_a_minute_even_if_nobody_counts() {
     let mut node = Node::new();
-    node.cluster.hosts[0].store.set_clock_hold(0);
+    node.cluster.hosts[0].store.set_clock_steady_micros(0);
     node.increment(PRESENT, &keys(9), None);
     let mut keys_at = |seconds| {
         node.set_clocks(seconds, seconds);

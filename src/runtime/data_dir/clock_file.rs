@@ -1,5 +1,5 @@
-//! The file `clock.toml` in the data directory of a single server: the last time that it knew, and its holds
-//! ([`crate::types::holds`]). An outdated file only makes the next start hold expired data for longer.
+//! The file `clock.toml` in the data directory of a single server: the last time that it knew, and its jumps
+//! ([`crate::types::held_back`]). An outdated file only makes the next start hold expired data back for longer.
 
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::runtime::data_dir::checksummed_file::{FileError, read_optional, replace};
 use crate::runtime::os::helper_thread;
-use crate::types::holds::{ClockRecord, Hold};
+use crate::types::held_back::{ClockRecord, Jump};
 use crate::types::ids::UnixMillis;
 
 const FILE: &str = "clock.toml";
@@ -19,14 +19,15 @@ const HEADING: &str =
 struct Content {
     time: u64,
     /// The end and the delay of each.
-    holds: Vec<(u64, u64)>,
+    #[serde(rename = "holds")]
+    jumps: Vec<(u64, u64)>,
 }
 
 /// The saved record, if there is one.
 pub(crate) fn read(data_directory: &Path) -> Option<ClockRecord> {
-    let Content { time, holds } = read_optional(&data_directory.join(FILE))?;
-    let holds = holds.into_iter().map(|(until, delay_millis)| Hold { until: UnixMillis(until), delay_millis });
-    Some(ClockRecord { time: UnixMillis(time), holds: holds.collect() })
+    let Content { time, jumps } = read_optional(&data_directory.join(FILE))?;
+    let jumps = jumps.into_iter().map(|(until, delay_millis)| Jump { until: UnixMillis(until), delay_millis });
+    Some(ClockRecord { time: UnixMillis(time), jumps: jumps.collect() })
 }
 
 /// Saves records on a helper thread, so that the store does not wait for the disk.
@@ -56,9 +57,9 @@ impl ClockFile {
         }
         self.unsaved = newer().or(self.unsaved.take());
 
-        let Some(ClockRecord { time, holds }) = &self.unsaved else { return };
+        let Some(ClockRecord { time, jumps }) = &self.unsaved else { return };
         let content =
-            Content { time: time.0, holds: holds.iter().map(|one| (one.until.0, one.delay_millis)).collect() };
+            Content { time: time.0, jumps: jumps.iter().map(|one| (one.until.0, one.delay_millis)).collect() };
         let (directory, has_failed) = (self.data_directory.clone(), self.has_failed);
         // If no thread can be started, the next call tries again.
         self.writer = helper_thread::spawn("clock", move || write(&directory, &content, has_failed)).ok();
@@ -95,8 +96,8 @@ mod tests {
     fn a_record_is_read_as_it_was_saved_and_a_failed_write_is_repeated() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let (mut file, obstacle) = (ClockFile::new(folder.path()), folder.path().join("clock.toml.tmp"));
-        let holds = [Hold { until: UnixMillis(7), delay_millis: 5 }].into_iter().collect();
-        let record = ClockRecord { time: UnixMillis(9), holds };
+        let jumps = [Jump { until: UnixMillis(7), delay_millis: 5 }].into_iter().collect();
+        let record = ClockRecord { time: UnixMillis(9), jumps };
         std::fs::create_dir(&obstacle).expect("created");
         save(&mut file, Some(record.clone()));
         assert_eq!(read(folder.path()), None);

@@ -155,8 +155,8 @@ impl<'a> ModelIds<'a> {
     pub(super) fn sweep(&mut self, map: &FoundingMap, sweep: &IdSweep) {
         let seed = sweep.table.namespace.routing_seed(map.routing_seed);
         let swept = self.known.extract_if(.., |&(key, digest), first| {
-            let is_held = first.kept_until_seconds <= sweep.hold.until.0 / 1_000;
-            let delay_seconds = if is_held { sweep.hold.delay_millis.div_ceil(1_000) } else { 0 };
+            let is_held = first.kept_until_seconds <= sweep.jump.until.0 / 1_000;
+            let delay_seconds = if is_held { sweep.jump.delay_millis.div_ceil(1_000) } else { 0 };
             first.kept_until_seconds + delay_seconds < sweep.time.0.min(u32::MAX.into())
                 && sweep.range.contains(&IdKey { hash: KeyHash::of(seed, key), digest })
         });

@@ -26,7 +26,7 @@ use crate::sim::workload::CountersAsked;
 use crate::store::part::{PartReply, PartResult};
 use crate::types::clock::WallClock;
 use crate::types::cluster::NodeState;
-use crate::types::holds::ClockRecord;
+use crate::types::held_back::ClockRecord;
 use crate::types::ids::{FormatLevel, Micros, ShardId, UnixMillis};
 use crate::types::limits::{CLOCK_SKEW_MICROS_MAX, DRIVER_SLEEP_MICROS_MAX};
 use crate::types::namespace::Periods;
@@ -68,10 +68,10 @@ pub(super) struct Clocks {
     /// The node that was shifted in a healed world. Only its stores may have a wrong time.
     shifted: Option<usize>,
     /// For how long a new time must hold before periods are deleted by it.
-    pub(super) hold_micros: u64,
+    pub(super) steady_micros_min: u64,
     /// Whether a single server holds data back after a jump. Otherwise its operator accepts each jump at once: at a
     /// faster pace, every turn is one.
-    pub(super) keeps_holds: bool,
+    pub(super) keeps_jumps: bool,
     /// What a single server has saved about its clock.
     pub(super) saved: Option<ClockRecord>,
     /// How far the clocks that are not faulty are ahead.
@@ -120,7 +120,7 @@ impl Clocks {
         let first = prng.below(nodes as u64) as usize;
         // Stores that synchronize would take a faster time of day for a step in each loop iteration.
         let leaps = nodes > 1;
-        let hold_micros = if prng.chance(1, 2) { 0 } else { 10_000 << prng.below(8) };
+        let steady_micros_min = if prng.chance(1, 2) { 0 } else { 10_000 << prng.below(8) };
         Clocks {
             pace: if leaps { 1 } else { pace },
             leap_micros_max: if leaps { (pace - 1) * 1_000_000 } else { 0 },
@@ -128,8 +128,8 @@ impl Clocks {
             faulty: (first..first + faulty).map(|node| node % nodes).collect(),
             may_be_wrong: false,
             shifted: None,
-            hold_micros,
-            keeps_holds: pace == 1 && hold_micros > 0,
+            steady_micros_min,
+            keeps_jumps: pace == 1 && steady_micros_min > 0,
             saved: None,
             ahead_micros: 0,
         }
@@ -428,7 +428,7 @@ impl World {
         let Some(process) = &mut self.nodes[site / self.stores].process else { return Ok(()) };
         let stepped_at = process.clocks.note_reading(site % self.stores, self.now);
         let store = &process.stores[site % self.stores].store;
-        if !is_cluster && self.now < stepped_at.plus(self.clocks.hold_micros) {
+        if !is_cluster && self.now < stepped_at.plus(self.clocks.steady_micros_min) {
             let is_trusted =
                 stepped_at > Micros(0) && store.retention_time(DAILY).or(store.id_sweep_time(DAILY.seconds)).is_some();
             return if is_trusted {
@@ -463,7 +463,7 @@ impl World {
             return Err(format!("store {site} sweeps event ids by {swept_by}, but its time is {time:?}"));
         }
         let stepped_at = process.clocks.seen[store].stepped_at;
-        let held_at = stepped_at.plus(self.clocks.hold_micros.min(ID_TTL_MICROS_MIN));
+        let held_at = stepped_at.plus(self.clocks.steady_micros_min.min(ID_TTL_MICROS_MIN));
         if !is_cluster && stepped_at > Micros(0) && self.now < held_at {
             return Err(format!("store {site} sweeps event ids by a time that has not held"));
         }
@@ -513,10 +513,10 @@ impl World {
     /// In a healed world with right clocks, leaders delete due keys, event ids and holds by themselves.
     pub(super) fn await_sweeps(&mut self) -> Result<(), String> {
         // The operator of a single server accepts its time.
-        self.clocks.keeps_holds = false;
+        self.clocks.keeps_jumps = false;
         // A single server takes a faster time of day for one jump after another, and pauses its sweep.
         let has_ttls = self.workload.has_deadlines() || self.workload.has_events();
-        if !has_ttls || (self.clocks.pace > 1 && self.clocks.hold_micros > 0) {
+        if !has_ttls || (self.clocks.pace > 1 && self.clocks.steady_micros_min > 0) {
             return Ok(());
         }
         let due_at = UnixMillis(self.clocks.true_micros(self.now.plus(QUIET_MICROS)) / 1_000);

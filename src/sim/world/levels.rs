@@ -179,7 +179,7 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
     let mut level = FormatLevel::OLDEST;
     let of_call = |call| calls::Payload::decode(call).map_or(FormatLevel::OLDEST, |call: AnyControl| call.spec().level);
     match command::decode(payload)? {
-        Command::IdSweep(sweep) if sweep.hold.delay_millis > 0 => level = FormatLevel::CLOCK_HOLDS,
+        Command::IdSweep(sweep) if sweep.jump.delay_millis > 0 => level = FormatLevel::HELD_BACK_IDS,
         Command::HoldSweep(_) => level = FormatLevel::HOLDS,
         Command::NoOp
         | Command::Map(_)

@@ -298,8 +298,8 @@ impl World {
         let (segment, indexes_before) = (core.store.segment(), core.store.index_totals());
         core.store.set_scrub_every(pass_micros);
         core.begin_turn(now, Some(wall_clock));
-        if !self.clocks.keeps_holds {
-            core.store.end_clock_holds();
+        if !self.clocks.keeps_jumps {
+            core.store.forget_clock_jumps();
         }
         self.model.clocks.note(core.store.clock(), now);
         let mut latest_clock = core.store.clock();
@@ -754,7 +754,7 @@ impl World {
                 records.len() - before,
                 "the copy and the disk hold the same records"
             );
-            store.set_clock_hold(self.clocks.hold_micros);
+            store.set_clock_steady_micros(self.clocks.steady_micros_min);
             self.clocks.saved.iter().for_each(|record| store.restore_clock(record.clone()));
             let flipped = disk.has_flipped_bit();
             disk.restore_flipped_bit();

@@ -16,7 +16,7 @@ use super::{
 use crate::counters::event_ids::IdKey;
 use crate::types::event::EventDigest;
 use crate::types::event_time::EventTime;
-use crate::types::holds::Hold;
+use crate::types::held_back::Jump;
 use crate::types::ids::{KeyHash, NamespaceId, UnixMillis, UnixSeconds};
 use crate::types::limits::EVENT_TTL_SECONDS_MAX;
 use crate::types::namespace::TableKey;
@@ -108,8 +108,8 @@ pub struct IdSweep {
     pub table: TableKey,
     /// About one page of the table's ids.
     pub range: RangeInclusive<IdKey>,
-    /// The ids that it holds back stay. Only written if there are any, from `FormatLevel::CLOCK_HOLDS` on.
-    pub hold: Hold,
+    /// The ids that it holds back stay. Only written if there are any, from `FormatLevel::HELD_BACK_IDS` on.
+    pub jump: Jump,
 }
 
 impl IdSweep {
@@ -123,8 +123,8 @@ impl IdSweep {
             push_varint(&mut entry, key.hash.0);
             entry.extend_from_slice(&key.digest.0);
         }
-        if self.hold != Hold::default() {
-            [self.hold.until.0, self.hold.delay_millis].into_iter().for_each(|number| push_varint(&mut entry, number));
+        if self.jump != Jump::default() {
+            [self.jump.until.0, self.jump.delay_millis].into_iter().for_each(|number| push_varint(&mut entry, number));
         }
         entry
     }
@@ -132,9 +132,9 @@ impl IdSweep {
     pub(super) fn read(mut rest: CommandReader<'_>) -> Result<IdSweep, CommandError> {
         let time = UnixSeconds(rest.varint()?);
         let table = TableKey { namespace: NamespaceId(rest.count()?), period: rest.varint()? };
-        let mut sweep = IdSweep { time, table, range: rest.id_key()?..=rest.id_key()?, hold: Hold::default() };
+        let mut sweep = IdSweep { time, table, range: rest.id_key()?..=rest.id_key()?, jump: Jump::default() };
         if !rest.0.is_empty() {
-            sweep.hold = Hold { until: UnixMillis(rest.varint()?), delay_millis: rest.varint()? };
+            sweep.jump = Jump { until: UnixMillis(rest.varint()?), delay_millis: rest.varint()? };
         }
         if rest.0.is_empty() { Ok(sweep) } else { Err(CommandError("extra bytes after a sweep of event ids")) }
     }

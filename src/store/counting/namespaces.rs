@@ -264,7 +264,7 @@ impl NamespaceProposals {
                 (clock.now.0 - since.0) / 1_000_000 > periods.start(u64::from(periods.kept) + 1).0
             };
             let mut periods =
-                shard.tables.due(time, clock.holds(), |periods| clock.retention_time(periods), has_outlived);
+                shard.tables.due(time, clock.jumps(), |periods| clock.retention_time(periods), has_outlived);
             periods.retain(|key| !has_newer_retention(clock.cluster.state.namespaces(), shard, key.namespace));
             if !periods.is_empty() {
                 entry = ExpiredPeriods { time, revision: shard.tables.list.revision, periods }.entry();

@@ -30,7 +30,7 @@ use crate::mutant::mutant;
 use crate::store::command::{BoundsFrom, IdSweep};
 use crate::store::counting::events::{EarliestDeadline, IdMap, ShardTimes};
 use crate::types::error::ErrorCode;
-use crate::types::holds::Holds;
+use crate::types::held_back::Jumps;
 use crate::types::ids::{HashRange, Index, NamespaceId, UnixMillis, UnixSeconds};
 use crate::types::limits::{NAMESPACE_PERIODS_MAX, NAMESPACES_MAX};
 use crate::types::namespace::{NamespaceList, PartScope, Periods, TableKey};
@@ -74,8 +74,8 @@ pub(crate) struct Tables {
     none_expired_at: Option<UnixSeconds>,
     /// The time by which the present entry deletes due keys.
     entry_millis: Option<UnixMillis>,
-    /// The clock holds (`types::holds`) that the counters have. Not part of the replicated state.
-    holds: Holds,
+    /// The clock jumps (`types::held_back`) that the counters have. Not part of the replicated state.
+    jumps: Jumps,
     /// The event ids that the sweep has not been told of. Not part of the replicated state.
     pub(crate) new_ids: EarliestDeadline,
     /// The work since it was last taken, without that of table 0. [`Tables::account`] collects it from `others`.
@@ -177,7 +177,7 @@ impl Tables {
             others_sizes: Sizes::default(),
             marks: Marks::default(),
             entry_millis: None,
-            holds: Holds::default(),
+            jumps: Jumps::default(),
             new_ids: EarliestDeadline::default(),
             others: BTreeMap::new(),
             dropped: DroppedTables::default(),
@@ -190,7 +190,7 @@ impl Tables {
 
     /// Adds a table other than table 0.
     fn insert(&mut self, key: TableKey, mut table: Table) {
-        table.counters.hold(&self.holds);
+        table.counters.hold_back(&self.jumps);
         self.others_sizes.replace(Sizes::default(), table.sizes);
         self.marks.note(key, Some(&table));
         self.others.insert(key, Box::new(table));
@@ -268,19 +268,19 @@ impl Tables {
     #[inline]
     pub(crate) fn set_entry_millis(&mut self, time: Option<UnixMillis>) {
         // For an entry from before the jump, the hidden keys have not expired. The next read or sweep hides them again.
-        if time.is_some_and(|time| time < self.holds.until()) {
-            self.hold(&Holds::default());
+        if time.is_some_and(|time| time < self.jumps.until()) {
+            self.hold_back(&Jumps::default());
         }
         self.entry_millis = time;
         self.default.counters.set_entry_millis(time);
     }
 
-    /// Gives all counters the store's holds, if they have changed. Comes before each read and each sweep of keys.
+    /// Gives all counters the store's clock jumps, if they have changed. Comes before each read and each sweep of keys.
     #[inline]
-    pub(crate) fn hold(&mut self, holds: &Holds) {
-        if self.holds != *holds {
-            self.holds = holds.clone();
-            self.values_mut().for_each(|table| table.counters.hold(holds));
+    pub(crate) fn hold_back(&mut self, jumps: &Jumps) {
+        if self.jumps != *jumps {
+            self.jumps = jumps.clone();
+            self.values_mut().for_each(|table| table.counters.hold_back(jumps));
         }
     }
 
@@ -336,7 +336,7 @@ impl Tables {
     pub(crate) fn sweep_ids(&mut self, sweep: &IdSweep) {
         self.event_times.change(sweep.table.namespace, |times| times.sweep(sweep.time));
         if let Some(table) = self.get_mut(sweep.table) {
-            let work = table.ids.sweep(&sweep.range, sweep.time, sweep.hold);
+            let work = table.ids.sweep(&sweep.range, sweep.time, sweep.jump);
             self.charge(work);
             self.account(sweep.table);
         }

@@ -10,7 +10,7 @@ use crate::store::input::Input;
 use crate::store::part::{PartBody, PartResult};
 use crate::types::clock::WallClock;
 use crate::types::ids::{FormatLevel, Micros};
-use crate::types::limits::CLOCK_HOLD_MICROS;
+use crate::types::limits::CLOCK_STEADY_MICROS;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard};
 use crate::types::prng::Prng;
 use crate::types::session::RequestSeq;
@@ -103,7 +103,7 @@ fn a_single_server_sweeps_after_a_short_stop_but_not_after_a_long_one() {
     let mut subject = open(MemoryDir::default(), Micros(0), u64::MAX, 0);
     let set = vec![Case::new(Guard::Always, CountEffect::Set(1), DeadlineEffect::In(1_000))];
     answer(&mut subject, operations(&[("quota".into(), set)], None));
-    for (stopped_micros, keys) in [(CLOCK_HOLD_MICROS / 2, 0), (2 * CLOCK_HOLD_MICROS, 1)] {
+    for (stopped_micros, keys) in [(CLOCK_STEADY_MICROS / 2, 0), (2 * CLOCK_STEADY_MICROS, 1)] {
         let mut again = open(subject.dir.clone(), Micros(0), u64::MAX, stopped_micros);
         (0..10).for_each(|_| again.pass(200_000));
         assert_eq!(again.store.status().shards[1].keys, keys);

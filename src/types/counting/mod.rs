@@ -5,7 +5,7 @@ pub mod closing;
 pub mod consistency;
 pub mod event;
 pub mod event_time;
-pub mod holds;
+pub mod held_back;
 pub mod keys;
 pub mod namespace;
 pub mod operation;

@@ -158,7 +158,7 @@ pub(crate) fn event_entries() -> [(&'static str, Vec<u8>); 5] {
     };
     let table = TableKey { namespace: NamespaceId(1), period: 300 };
     let (first, last) = (IdKey::FIRST, IdKey::LAST);
-    let sweep = command::IdSweep { time, table, range: first..=last, hold: dkc::types::holds::Hold::default() };
+    let sweep = command::IdSweep { time, table, range: first..=last, jump: dkc::types::held_back::Jump::default() };
     let check = command::CheckedRange { table, first: first.hash, last: last.hash, ids: Some([digest; 2]) };
     [
         ("events", batch(EventAction::Count)),

@@ -35,7 +35,7 @@ fn a_jump_of_the_clock_neither_starts_a_sweep_nor_postpones_later_deadlines() {
 #[test]
 fn the_sweep_goes_on_when_the_new_time_has_held() {
     let mut rig = Rig::new(1, 1);
-    rig.cluster.hosts[0].store.set_clock_hold(3 * SECOND);
+    rig.cluster.hosts[0].store.set_clock_steady_micros(3 * SECOND);
     rig.set("quota", 100, (FIVE_YEARS + SECOND) / MILLI);
     rig.cluster.wall_clock = Some(clock_ahead(FIVE_YEARS));
     rig.pass(2 * SECOND);

@@ -418,7 +418,7 @@ fn a_quota_hastens_the_sweep_of_its_own_ids_only() {
         (0..10_000).step_by(500).for_each(|first| assert_eq!(rig.events(team, first..first + 500, 3_600), Ok(())));
         assert_eq!(rig.events(team, 10_000..10_020, 1), Ok(()));
     }
-    rig.cluster.hosts[0].store.set_clock_hold(SECOND);
+    rig.cluster.hosts[0].store.set_clock_steady_micros(SECOND);
     rig.set_quota("ads=1B");
     rig.pass(3 * SECOND);
     assert_eq!(rig.cluster.hosts[0].store.event_ids().0, 10_000 + 10_020);

@@ -1,7 +1,7 @@
 //! Reads of several periods at once.
 
 use super::*;
-use crate::types::limits::{BATCH_KEYS_MAX, CLOCK_HOLD_MICROS};
+use crate::types::limits::{BATCH_KEYS_MAX, CLOCK_STEADY_MICROS};
 
 /// An earlier period: its start, and the count of each key.
 type Row = (u64, Vec<i64>);
@@ -55,7 +55,7 @@ fn a_series_ends_before_a_period_that_is_no_longer_kept() {
     let mut server = Server::with_days();
     server.set(1, None, Some(1));
     assert_eq!(server.earlier(STALE, 20, 4), [row(1)], "the gateway knows only the old retention");
-    server.pass(CLOCK_HOLD_MICROS / 1_000_000 + 60);
+    server.pass(CLOCK_STEADY_MICROS / 1_000_000 + 60);
     server.set(2, None, Some(4));
     assert_eq!(server.earlier(OPERATOR, 20, 4), [1, 2].map(row), "the older periods were deleted");
 }

@@ -16,7 +16,7 @@ const TTL_SECONDS: u32 = 86_400;
 impl World {
     /// Runs the phase, if this world is a single server whose time passes at the true pace.
     pub(in crate::sim::world) fn run_with_a_wrong_clock(&mut self) -> Result<(), String> {
-        if !self.can_hold() {
+        if !self.can_hold_back() {
             return Ok(());
         }
         let keys: Vec<Vec<u8>> = (0..6).map(|number| format!("held {number}").into_bytes()).collect();
@@ -35,10 +35,10 @@ impl World {
         let counts = self.counts_of(&keys)?;
         let periods = self.unexpired_periods();
 
-        self.clocks.keeps_holds = true;
+        self.clocks.keeps_jumps = true;
         self.set_clock_ahead(AHEAD_MICROS)?;
         for _ in 0..2 {
-            self.let_pass(self.clocks.hold_micros + 3 * MAINTENANCE_MICROS)?;
+            self.let_pass(self.clocks.steady_micros_min + 3 * MAINTENANCE_MICROS)?;
             self.reply_to(ClientRequest::TopK { k: 1_000, local: false })?;
             if self.counts_of(&keys)?.iter().any(Option::is_some) {
                 return Err("a read shows a key that has expired by the server's clock".into());
@@ -64,8 +64,8 @@ impl World {
         }
     }
 
-    fn can_hold(&self) -> bool {
-        !self.is_cluster() && self.clocks.pace == 1 && self.levels.present >= FormatLevel::CLOCK_HOLDS
+    fn can_hold_back(&self) -> bool {
+        !self.is_cluster() && self.clocks.pace == 1 && self.levels.present >= FormatLevel::HELD_BACK_IDS
     }
 
     /// The clock steps while the server runs, or while it is down.
@@ -117,7 +117,7 @@ mod tests {
     /// Runs the first worlds that have the phase from their start.
     fn run_worlds() {
         let worlds = (0..).step_by(4).map(|seed| World::new(seed, Sabotage::None, None));
-        for world in worlds.filter(|world| world.can_hold() && !world.is_slow()).take(8) {
+        for world in worlds.filter(|world| world.can_hold_back() && !world.is_slow()).take(8) {
             assert_eq!(world.run().map(|_| ()), Ok(()));
         }
     }

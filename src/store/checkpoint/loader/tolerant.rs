@@ -18,7 +18,7 @@ use crate::store::checkpoint::envelope::{
 };
 use crate::store::checkpoint::files::CheckpointDir;
 use crate::store::counting::events::IdKey;
-use crate::types::holds::Hold;
+use crate::types::held_back::Jump;
 use crate::types::ids::{HashRange, NamespaceId, UnixSeconds};
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::types::namespace::TableKey;
@@ -152,7 +152,7 @@ fn forget_ids(assembly: &mut Assembly, lost: &[(TableKey, HashRange)]) {
             ids.sweep(
                 &(IdKey::first_of(range.first)..=IdKey::last_of(range.last)),
                 UnixSeconds(u64::MAX),
-                Hold::default(),
+                Jump::default(),
             );
         }
     }

@@ -12,7 +12,7 @@ use crate::store::command::IdSweep;
 use crate::store::counting::expiry::{SweepConditions, SweepTotals};
 use crate::store::counting::tables::Tables;
 use crate::store::meta::cluster_clock::ClusterTime;
-use crate::types::holds::Hold;
+use crate::types::held_back::Jump;
 use crate::types::ids::{Index, Micros, NamespaceId, UnixSeconds};
 use crate::types::namespace::TableKey;
 use crate::wal::record::RECORD_HEADER_BYTES;
@@ -47,15 +47,15 @@ pub(crate) struct IdSweeper {
     entries: Vec<Index>,
     /// Of the ids that the last pass has found, and of newer ids. Swept ids count too: their entry may be lost.
     earliest: EarliestDeadline,
-    /// The hold by which `earliest` was found.
-    hold: Hold,
+    /// The jump by which `earliest` was found.
+    jump: Jump,
 }
 
 impl IdSweeper {
     /// Begins a pass if an id may be due, unless one is under way. Resumes a pass that had to stop.
     pub(crate) fn tick(&mut self, time: ClusterTime<'_>, tables: &mut Tables) {
         self.earliest.note(std::mem::replace(&mut tables.new_ids, EarliestDeadline::NO_IDS).0);
-        if std::mem::replace(&mut self.hold, time.id_hold()) != self.hold {
+        if std::mem::replace(&mut self.jump, time.id_jump()) != self.jump {
             self.earliest = EarliestDeadline::default();
         }
         if self.run_at.is_some() || !self.entries.is_empty() {
@@ -105,19 +105,19 @@ impl IdSweeper {
 
         let mut run_at = conditions.time.now;
         let mut next = None;
-        let hold = conditions.time.id_hold();
+        let jump = conditions.time.id_jump();
         // Full memory is no reason to trust the clock: an id that goes early lets its event count twice.
         if let Some(ids) = tables.get(table).map(|table| &table.ids)
             && let ttl_seconds = if mutant!("id-sweeps-ignore-ttls") { 0 } else { ids.ttl_seconds_max() }
             // Without a trusted time nothing is due, and the pass only finds the earliest deadline.
             && let time = conditions.time.id_sweep_time(ttl_seconds).unwrap_or_default()
             && let time = UnixSeconds(time.0 + u64::from(mutant!("ids-swept-a-second-early")))
-            && let (Some(DueIds { range, len, due, earliest }), after) = self.find_due(ids, from, time, hold)
+            && let (Some(DueIds { range, len, due, earliest }), after) = self.find_due(ids, from, time, jump)
         {
             let is_dense = due * DUE_DIVISOR >= len;
             let has_waited = earliest.0 + ids.page_count() as u64 / SPARSE_ENTRIES_PER_SECOND < time.0;
             if due > 0 && (is_dense || has_waited || conditions.is_memory_full || conditions.are_ids_over_quota) {
-                let entry = IdSweep { time, table, range, hold }.entry();
+                let entry = IdSweep { time, table, range, jump }.entry();
                 let has_room = (conditions.log_accepts)(entry.len() + RECORD_HEADER_BYTES);
                 let Some(Ok(index)) = has_room.then(|| group.propose(entry, effects)) else { return };
                 self.entries.push(index);
@@ -140,8 +140,8 @@ impl IdSweeper {
     }
 
     /// As [`IdMap::find_due`], and notes the deadlines on the way.
-    fn find_due(&mut self, ids: &IdMap, from: IdKey, time: UnixSeconds, hold: Hold) -> (Option<DueIds>, Option<IdKey>) {
-        let (found, after) = ids.find_due(from, time, hold);
+    fn find_due(&mut self, ids: &IdMap, from: IdKey, time: UnixSeconds, jump: Jump) -> (Option<DueIds>, Option<IdKey>) {
+        let (found, after) = ids.find_due(from, time, jump);
         for deadline in found.iter().map(|found| found.earliest).chain(ids.earliest_skipped(from, time)) {
             self.earliest.note(deadline);
         }

@@ -16,7 +16,7 @@ use crate::store::counting::memory_use::SessionRoom;
 use crate::store::machine::{EntryResults, StateMachine};
 use crate::store::replica::Replica;
 use crate::store::tests::fixtures::{NOW, TestGroup, clock_of, node_at, view_of};
-use crate::types::holds::Hold;
+use crate::types::held_back::Jump;
 use crate::types::ids::HashRange;
 use crate::types::ids::*;
 use crate::types::namespace::{NamespaceList, PartScope, TableKey};
@@ -73,7 +73,7 @@ fn sweep(seconds: u64) -> Vec<u8> {
         time: UnixSeconds(seconds),
         table: TableKey::DEFAULT,
         range: IdKey::FIRST..=IdKey::LAST,
-        hold: Hold::default(),
+        jump: Jump::default(),
     }
     .entry()
 }
@@ -259,7 +259,7 @@ fn a_clear_forgets_the_times_of_events() {
         time: UnixSeconds(200),
         table: key_of(OTHER),
         range: IdKey::FIRST..=IdKey::LAST,
-        hold: Hold::default(),
+        jump: Jump::default(),
     };
     shard.send(100, &event);
     shard.apply(&sweep.entry());

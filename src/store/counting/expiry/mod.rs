@@ -24,8 +24,8 @@
 //! **A backup needs no log write.** While disks keep sweeps from being committed, scans and range reads return due keys
 //! with their deadlines. Other reads of due keys are refused.
 //!
-//! **Held keys are the exception.** After a jump of its clock, a single server keeps the keys that the jump has made
-//! expire ([`crate::types::holds`]). All reads omit them and none waits for them, because they are meant to come back if the
+//! **Held-back keys are the exception.** After a jump of its clock, a single server keeps the keys that the jump has made
+//! expire ([`crate::types::held_back`]). All reads omit them and none waits for them, because they are meant to come back if the
 //! clock is corrected. An entry that names such a key still deletes it.
 //!
 //! **Only the cluster's time counts.** A store that does not know it sets no deadline, and serves a key that has one
@@ -231,9 +231,9 @@ impl Replica {
 
     /// Comes before each read and each sweep of keys.
     #[inline]
-    pub(crate) fn update_holds(&mut self, time: ClusterTime<'_>) {
+    pub(crate) fn update_jumps(&mut self, time: ClusterTime<'_>) {
         if let Some(shard) = self.machine.counting_mut().filter(|_| !mutant!("keys-not-held")) {
-            shard.tables.hold(time.holds());
+            shard.tables.hold_back(time.jumps());
         }
     }
 }

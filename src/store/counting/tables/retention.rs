@@ -20,7 +20,7 @@ use std::ops::RangeInclusive;
 use super::{Tables, key_of};
 use crate::mutant::mutant;
 use crate::store::command::ExpiredPeriods;
-use crate::types::holds::Holds;
+use crate::types::held_back::Jumps;
 use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::namespace::{NamespaceList, PartScope, Periods, TableKey};
 use crate::wire::calls::history::History;
@@ -58,11 +58,11 @@ fn has_expired(periods: Periods, period: u64, time: UnixSeconds) -> bool {
 
 /// Whether a period has expired by `time` only because the clock has jumped. That is so if it has begun by the old
 /// clock, or had expired right after the jump.
-fn is_held(periods: Periods, period: u64, time: UnixSeconds, holds: &Holds) -> bool {
-    holds.iter().any(|hold| {
-        let old_time = UnixSeconds(time.0.saturating_sub(hold.delay_millis.div_ceil(1_000)));
+fn is_held_back(periods: Periods, period: u64, time: UnixSeconds, jumps: &Jumps) -> bool {
+    jumps.iter().any(|jump| {
+        let old_time = UnixSeconds(time.0.saturating_sub(jump.delay_millis.div_ceil(1_000)));
         let is_older =
-            period <= periods.number(old_time) || has_expired(periods, period, UnixSeconds(hold.until.0 / 1_000));
+            period <= periods.number(old_time) || has_expired(periods, period, UnixSeconds(jump.until.0 / 1_000));
         is_older && !has_expired(periods, period, old_time) && !mutant!("periods-not-held")
     })
 }
@@ -110,7 +110,7 @@ impl Tables {
     pub(in crate::store) fn due(
         &self,
         time: UnixSeconds,
-        holds: &Holds,
+        jumps: &Jumps,
         trusted: impl Fn(Periods) -> Option<UnixSeconds>,
         mut has_outlived: impl FnMut(TableKey, Periods) -> bool,
     ) -> Vec<TableKey> {
@@ -122,7 +122,7 @@ impl Tables {
             for (&key, table) in self.others.range(all_periods(namespace)) {
                 let is_ahead = key.period > newest_period(periods, time);
                 let is_expired = |time| has_expired(periods, key.period, time);
-                let may_go = |time| is_expired(time) && !is_held(periods, key.period, time, holds);
+                let may_go = |time| is_expired(time) && !is_held_back(periods, key.period, time, jumps);
                 if trusted.is_some_and(may_go) || (is_ahead && has_outlived(key, periods)) {
                     due.push(key);
                 } else if is_ahead || is_expired(time) {

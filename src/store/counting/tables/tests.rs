@@ -158,7 +158,7 @@ fn three_days() -> Tables {
 /// What a leader would delete.
 fn due(tables: &Tables, time: Option<UnixSeconds>, is_trusted: bool) -> ExpiredPeriods {
     let time = time.expect("a time");
-    let periods = tables.due(time, &Holds::default(), |_| is_trusted.then_some(time), |_, _| false);
+    let periods = tables.due(time, &Jumps::default(), |_| is_trusted.then_some(time), |_, _| false);
     ExpiredPeriods { time, revision: tables.list.revision, periods }
 }
 
@@ -196,7 +196,7 @@ fn a_wrong_clock_that_is_not_trusted_deletes_no_true_period() {
         tables.expire(&due(&tables, noon(100), true));
         assert!((98..=100).all(|day| periods(&tables).contains(&day)), "{:?}", periods(&tables));
         assert_eq!([refusal_on(&tables, 100, 100), refusal_on(&tables, 101, 101)], [None, None]);
-        let outlived = tables.due(UnixSeconds(100 * 86_400), &Holds::default(), |_| None, |_, _| true);
+        let outlived = tables.due(UnixSeconds(100 * 86_400), &Jumps::default(), |_| None, |_, _| true);
         let ahead: Vec<TableKey> = tables.iter().map(|(key, _)| key).filter(|key| key.period > 100).collect();
         assert_eq!(outlived, ahead);
     }

@@ -45,13 +45,13 @@ use crate::mutant::mutant;
 use crate::store::meta::cluster_view::{ClusterView, MetaLeader, Outgoing};
 use crate::types::clock::{ClockBounds, WallClock};
 use crate::types::cluster::since;
-use crate::types::holds::{ClockRecord, Holds};
+use crate::types::held_back::{ClockRecord, Jumps};
 use crate::types::ids::{Micros, NodeId, ShardId, Term};
-use crate::types::limits::{CLOCK_HOLD_MICROS, CLOCK_SKEW_MICROS_MAX};
+use crate::types::limits::{CLOCK_SKEW_MICROS_MAX, CLOCK_STEADY_MICROS};
 use crate::types::location::StoreLocation;
 use crate::types::prng::mix;
 use confirmation::Confirmation;
-use jumps::Jumps;
+use jumps::JumpTracker;
 
 /// The node's own clock has stepped if it has moved by more than this against the monotonic clock. NTP slews both
 /// alike.
@@ -78,7 +78,7 @@ pub(crate) struct ClusterClock {
     /// Whether the own clock has ever stepped by more than [`CLOCK_SKEW_MICROS_MAX`] in this process.
     has_jumped: bool,
     /// Empty unless this is a single server.
-    jumps: Jumps,
+    tracker: JumpTracker,
     /// Differs after each start and each step of the own clock, so that earlier requests are not mistaken for new ones.
     epoch: u64,
     /// As the controller: the clocks of other nodes.
@@ -86,8 +86,8 @@ pub(crate) struct ClusterClock {
     /// The term in which this store last acted as the controller, and when.
     led: Option<(Term, Micros)>,
     confirmation: Confirmation,
-    /// [`CLOCK_HOLD_MICROS`], except in simulations.
-    pub(crate) hold_micros: u64,
+    /// [`CLOCK_STEADY_MICROS`], except in simulations.
+    pub(crate) steady_micros_min: u64,
 }
 
 /// What the controller knows of a node's own clock.
@@ -107,9 +107,9 @@ enum Synchronization {
     Searching(Search),
     Synchronized {
         clock: WallClock,
-        /// At the time `at`, the clock had run for `held_micros` without a step. `None` until the next tick.
+        /// At the time `at`, the clock had run for `steady_micros` without a step. `None` until the next tick.
         at: Option<Micros>,
-        held_micros: u64,
+        steady_micros: u64,
     },
 }
 
@@ -130,12 +130,12 @@ impl Default for ClusterClock {
             own: None,
             state: Synchronization::Searching(Search::default()),
             has_jumped: false,
-            jumps: Jumps::default(),
+            tracker: JumpTracker::default(),
             epoch: 0,
             samples: BTreeMap::new(),
             led: None,
             confirmation: Confirmation::default(),
-            hold_micros: CLOCK_HOLD_MICROS,
+            steady_micros_min: CLOCK_STEADY_MICROS,
         }
     }
 }
@@ -149,18 +149,18 @@ impl ClusterClock {
     }
 
     /// For how long the clock has run without a step.
-    fn held_micros(&self, now: Micros) -> u64 {
+    fn steady_micros(&self, now: Micros) -> u64 {
         match self.state {
             Synchronization::Searching(_) => 0,
-            Synchronization::Synchronized { at, held_micros, .. } => {
-                held_micros.saturating_add(at.map_or(0, |at| since(now, at)))
+            Synchronization::Synchronized { at, steady_micros, .. } => {
+                steady_micros.saturating_add(at.map_or(0, |at| since(now, at)))
             }
         }
     }
 
-    /// Brings the clock within bounds, or sets the first time if the bounds are narrow. `held_micros` is how long
+    /// Brings the clock within bounds, or sets the first time if the bounds are narrow. `steady_micros` is how long
     /// their source has run without a step.
-    fn correct(&mut self, bounds: ClockBounds, held_micros: u64) {
+    fn correct(&mut self, bounds: ClockBounds, steady_micros: u64) {
         let corrected = match &mut self.state {
             Synchronization::Searching(_) => bounds.middle(CLOCK_SKEW_MICROS_MAX),
             Synchronization::Synchronized { clock, .. } => {
@@ -169,7 +169,7 @@ impl ClusterClock {
             }
         };
         if let Some(clock) = corrected {
-            self.state = Synchronization::Synchronized { clock, at: None, held_micros };
+            self.state = Synchronization::Synchronized { clock, at: None, steady_micros };
         }
     }
 
@@ -191,34 +191,34 @@ impl ClusterClock {
             self.confirmation.begin_round(now);
         }
         if cluster.is_single_server() {
-            self.jumps.note_reading(now, before, own);
+            self.tracker.note_reading(now, before, own);
             self.correct(ClockBounds::exactly(own), 0);
         } else {
-            self.jumps = Jumps::default();
+            self.tracker = JumpTracker::default();
         }
         has_stepped
     }
 
     /// Takes what the last process has saved. Comes before the clock is first set.
     pub(crate) fn restore(&mut self, record: ClockRecord) {
-        self.jumps.restored = Some(record);
+        self.tracker.restored = Some(record);
     }
 
     /// What a single server has to save, if that is due.
     pub(crate) fn take_record(&mut self, now: Micros, cluster: &ClusterView) -> Option<ClockRecord> {
-        self.jumps.take_record(now, self.own.filter(|_| cluster.is_single_server())?)
+        self.tracker.take_record(now, self.own.filter(|_| cluster.is_single_server())?)
     }
 
     /// Releases all that is held back since a jump.
-    pub(crate) fn end_holds(&mut self) {
-        self.jumps.holds = Holds::default();
+    pub(crate) fn forget_jumps(&mut self) {
+        self.tracker.jumps = Jumps::default();
     }
 
     /// An operator confirms the time, so everything may be deleted by it.
     pub(crate) fn accept(&mut self) {
-        self.end_holds();
-        if let Synchronization::Synchronized { held_micros, .. } = &mut self.state {
-            *held_micros = self.hold_micros.max(*held_micros);
+        self.forget_jumps();
+        if let Synchronization::Synchronized { steady_micros, .. } = &mut self.state {
+            *steady_micros = self.steady_micros_min.max(*steady_micros);
         }
     }
 
@@ -377,7 +377,7 @@ impl ClusterClock {
             own: own.unix_micros(now),
             is_synchronized: shared.is_some(),
             cluster: shared.map_or(0, |clock| clock.unix_micros(now)),
-            held_micros: self.held_micros(now),
+            steady_micros: self.steady_micros(now),
         };
         messages.push((from, ControlMessage::ClockReply(reading)));
         messages
@@ -415,7 +415,7 @@ impl ClusterClock {
             Synchronization::Synchronized { .. } => is_from_controller,
         };
         if let Some(time) = offered.filter(is_accepted) {
-            self.correct(time, reading.held_micros);
+            self.correct(time, reading.steady_micros);
             // A first time ends all doubts, and so does the controller's reply to a request that was sent after they
             // arose.
             let is_first = was_searching && meta.is_none() && self.synchronized().is_some();

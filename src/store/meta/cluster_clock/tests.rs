@@ -60,7 +60,7 @@ fn reply_to_poll(host: &mut StoreHost) -> ControlMessage {
         own: time,
         is_synchronized: true,
         cluster: time,
-        held_micros: HOUR,
+        steady_micros: HOUR,
     })
 }
 
@@ -129,7 +129,7 @@ fn a_single_server_deletes_no_period_after_a_clock_jump_until_the_time_is_stable
         assert_eq!(may_delete(&host), [false, false]);
         wait(&mut host, SECOND);
         assert_eq!(may_delete(&host), [false, true], "short periods from before the step have expired by any clock");
-        wait(&mut host, CLOCK_HOLD_MICROS - 20 * SECOND);
+        wait(&mut host, CLOCK_STEADY_MICROS - 20 * SECOND);
         assert_eq!(may_delete(&host), [true, true]);
     }
 }
@@ -171,7 +171,7 @@ fn hours_off(nodes: u64, polls: &[&[(u64, i64)]]) -> Vec<Option<i64>> {
         for &(node, off) in *replies {
             now = now.plus(1_000);
             let own = right.unix_micros(now).saturating_add_signed(off * HOUR as i64);
-            let reading = ClockReading { probe, own, is_synchronized: false, cluster: 0, held_micros: 0 };
+            let reading = ClockReading { probe, own, is_synchronized: false, cluster: 0, steady_micros: 0 };
             clock.take_reply(now, &cluster, Some(meta), StoreLocation { node: NodeId(node), ..CONTROLLER }, reading);
             clock.sample(now, &cluster, meta, false);
         }
@@ -212,7 +212,7 @@ fn a_late_reply_gives_no_majority_for_the_first_time() {
         let (mut clock, meta) =
             (clock_of(&cluster, BOOT / SECOND), MetaLeader { term: Term(4), state: &cluster.state });
         let probe = ClockProbe { epoch: clock.epoch, sent: NOW.0 };
-        let reading = ClockReading { probe, own: BOOT + delay, is_synchronized: false, cluster: 0, held_micros: 0 };
+        let reading = ClockReading { probe, own: BOOT + delay, is_synchronized: false, cluster: 0, steady_micros: 0 };
         clock.take_reply(NOW.plus(delay), &cluster, Some(meta), CONTROLLER, reading);
         assert_eq!(clock.synchronized().is_some(), has_time);
     }
@@ -223,7 +223,7 @@ fn a_former_controller_withholds_its_time_from_a_store_whose_clock_ran_on() {
     let cluster = view_of(3);
     let (mut clock, meta) = (clock_of(&cluster, BOOT / SECOND), MetaLeader { term: Term(4), state: &cluster.state });
     let probe = ClockProbe { epoch: clock.epoch, sent: NOW.0 };
-    let reading = ClockReading { probe, own: BOOT, is_synchronized: false, cluster: 0, held_micros: 0 };
+    let reading = ClockReading { probe, own: BOOT, is_synchronized: false, cluster: 0, steady_micros: 0 };
     clock.take_reply(NOW, &cluster, Some(meta), CONTROLLER, reading);
 
     let asker = StoreLocation { node: NodeId(3), ..CONTROLLER };
@@ -249,7 +249,7 @@ fn shares_time(clock: &mut ClusterClock, cluster: &ClusterView, micros: u64) -> 
 fn new_controller(cluster: &ClusterView) -> ClusterClock {
     let (mut clock, meta) = (clock_of(cluster, BOOT / SECOND), MetaLeader { term: Term(4), state: &cluster.state });
     let probe = ClockProbe { epoch: clock.epoch, sent: NOW.0 };
-    let reading = ClockReading { probe, own: BOOT, is_synchronized: false, cluster: 0, held_micros: 0 };
+    let reading = ClockReading { probe, own: BOOT, is_synchronized: false, cluster: 0, steady_micros: 0 };
     clock.take_reply(NOW, cluster, Some(meta), CONTROLLER, reading);
     clock
 }
@@ -266,7 +266,7 @@ fn a_controller_that_steps_down_in_a_jump_shares_no_time_until_its_successor_con
         cluster.controller = Some((Term(5), CONTROLLER));
         let shared = [NOW, NOW.plus(HOUR)].map(|sent| {
             let probe = ClockProbe { epoch: clock.epoch, sent: sent.0 };
-            let reading = ClockReading { probe, own: BOOT, is_synchronized: true, cluster: BOOT, held_micros: 0 };
+            let reading = ClockReading { probe, own: BOOT, is_synchronized: true, cluster: BOOT, steady_micros: 0 };
             clock.take_reply(NOW.plus(HOUR), &cluster, None, CONTROLLER, reading);
             shares_time(&mut clock, &cluster, HOUR)
         });

@@ -6,7 +6,7 @@ use crate::mutant::mutant;
 use crate::store::meta::cluster_view::ClusterView;
 use crate::types::clock::WallClock;
 use crate::types::cluster::since;
-use crate::types::holds::{Hold, Holds};
+use crate::types::held_back::{Jump, Jumps};
 use crate::types::ids::{FormatLevel, Micros, StoreId, UnixMillis, UnixSeconds};
 use crate::types::limits::CLOCK_SKEW_MICROS_MAX;
 use crate::types::namespace::Periods;
@@ -14,7 +14,7 @@ use crate::types::namespace::Periods;
 /// A store warns once it has had no time for this number of poll intervals.
 const SEARCH_POLLS_MAX: u64 = 2;
 
-/// A single server warns of a jump that is at least this long. Shorter holds end before an operator would act.
+/// A single server warns of a jump that is at least this long. Shorter ones are over before an operator would act.
 const WARNED_JUMP_MILLIS_MIN: u64 = 3_600_000;
 
 /// The cluster's clock at one moment.
@@ -53,7 +53,7 @@ impl<'a> ClusterTime<'a> {
     }
 
     /// The time by which periods of this kind may be deleted. `None` until the clock has run without a step for
-    /// `CLOCK_HOLD_MICROS`, or for as long as such periods are kept: then all from before the step have expired by any
+    /// `CLOCK_STEADY_MICROS`, or for as long as such periods are kept: then all from before the step have expired by any
     /// clock.
     pub(crate) fn retention_time(self, periods: Periods) -> Option<UnixSeconds> {
         let kept_micros = (u64::from(periods.kept) + 1).saturating_mul(u64::from(periods.seconds) * 1_000_000);
@@ -66,19 +66,19 @@ impl<'a> ClusterTime<'a> {
     }
 
     /// What a single server holds back because its clock has jumped.
-    pub(crate) fn holds(self) -> &'a Holds {
-        &self.clock.jumps.holds
+    pub(crate) fn jumps(self) -> &'a Jumps {
+        &self.clock.tracker.jumps
     }
 
     /// The same for event ids, if the cluster's format level allows for it.
-    pub(crate) fn id_hold(self) -> Hold {
-        let has_level = self.cluster.level() >= FormatLevel::CLOCK_HOLDS && !mutant!("ids-not-held");
-        if has_level { self.holds().widest() } else { Hold::default() }
+    pub(crate) fn id_jump(self) -> Jump {
+        let has_level = self.cluster.level() >= FormatLevel::HELD_BACK_IDS && !mutant!("ids-not-held");
+        if has_level { self.jumps().widest() } else { Jump::default() }
     }
 
-    /// A warning while a long hold lasts. Only the node's first store reports it.
-    pub(crate) fn hold_warning(self) -> Option<String> {
-        let millis = self.holds().widest().delay_millis;
+    /// A warning while data is held back after a long jump. Only the node's first store reports it.
+    pub(crate) fn jump_warning(self) -> Option<String> {
+        let millis = self.jumps().widest().delay_millis;
         (millis >= WARNED_JUMP_MILLIS_MIN && self.cluster.here.store == StoreId(0)).then(|| {
             let hours = millis / 3_600_000;
             let length = if hours < 48 { format!("{hours} h") } else { format!("{} days", hours / 24) };
@@ -91,18 +91,19 @@ impl<'a> ClusterTime<'a> {
     }
 
     fn trusted_time(self, kept_micros: u64) -> Option<UnixSeconds> {
-        let has_held = self.clock.held_micros(self.now) >= kept_micros.min(self.clock.hold_micros);
+        let is_steady = self.clock.steady_micros(self.now) >= kept_micros.min(self.clock.steady_micros_min);
         let clock = self.clock.synchronized()?;
-        has_held.then(|| clock.seconds(self.now))
+        is_steady.then(|| clock.seconds(self.now))
     }
 
-    /// Whether a single server must pause background expiry, because its clock has jumped and not held since. That
-    /// protects the keys that no hold covers. It assumes a jump before its start if a key is overdue by more than `CLOCK_HOLD_MICROS`.
+    /// Whether a single server must pause background expiry, because its clock has jumped and not been steady since.
+    /// That protects the keys that are not held back. It assumes a jump before its start if a key is overdue by more
+    /// than `CLOCK_STEADY_MICROS`.
     pub(crate) fn pauses_expiry(self, overdue_millis: impl FnOnce() -> u64) -> bool {
-        let hold_micros = self.clock.hold_micros;
+        let steady_micros_min = self.clock.steady_micros_min;
         self.cluster.is_single_server()
-            && self.clock.held_micros(self.now) < hold_micros
-            && (self.clock.has_jumped || overdue_millis() > hold_micros / 1_000)
+            && self.clock.steady_micros(self.now) < steady_micros_min
+            && (self.clock.has_jumped || overdue_millis() > steady_micros_min / 1_000)
             && !mutant!("sweeps-right-after-a-jump")
     }
 

@@ -1,13 +1,13 @@
-//! Keys that have expired, but are held back after a jump of the clock ([`crate::types::holds`]).
+//! Keys that have expired, but are held back after a jump of the clock ([`crate::types::held_back`]).
 //!
-//! A key is *hidden* if its deadline is not after [`Holds::until`]. It stays in its page, in checkpoints and in replica
+//! A key is *hidden* if its deadline is not after [`Jumps::until`]. It stays in its page, in checkpoints and in replica
 //! checks, but top-k reads, totals and scans omit it. The bounds of deadlines count it at its release time, so searches
 //! for due keys pass it until then. Log entries treat it like any due key, so nothing here is replicated.
 //!
-//! No key becomes hidden while the holds stay the same, and a hidden key can only be deleted. The caller has to end the
-//! holds before an entry whose time is before their end.
+//! No key becomes hidden while the jumps stay the same, and a hidden key can only be deleted. The caller has to end the
+//! jumps before an entry whose time is before their end.
 //!
-//! When the holds change, a *survey* visits all pages. It counts the hidden keys, takes them out of the candidate set,
+//! When the jumps change, a *survey* visits all pages. It counts the hidden keys, takes them out of the candidate set,
 //! offers it the others, and resets the bounds. Until it ends, any key may be due, and top-k reads continue it.
 
 use super::{Cursor, EntryRef, Table};
@@ -15,23 +15,23 @@ use crate::counters::Counters;
 use crate::counters::arena::TableEntry;
 use crate::counters::work::VISITED_KEYS_PER_WORK;
 use crate::mutant::mutant;
-use crate::types::holds::Holds;
+use crate::types::held_back::Jumps;
 use crate::types::ids::{KeyHash, UnixMillis};
 use crate::types::totals::Totals;
 
-/// The holds of a table, and its hidden keys.
-pub(in crate::counters) struct Held {
+/// The clock jumps that a table knows, and its hidden keys.
+pub(in crate::counters) struct HeldBack {
     /// Empty during the survey that follows their end.
-    pub(in crate::counters) holds: Holds,
+    pub(in crate::counters) jumps: Jumps,
     /// The next page of the survey. `None` after the last.
     survey: Option<Cursor>,
     /// The hidden keys in the pages before that.
     hidden: Totals,
 }
 
-impl Held {
-    pub(in crate::counters) fn new(holds: Holds) -> Box<Held> {
-        Box::new(Held { holds, survey: Some(Cursor::START), hidden: Totals::default() })
+impl HeldBack {
+    pub(in crate::counters) fn new(jumps: Jumps) -> Box<HeldBack> {
+        Box::new(HeldBack { jumps, survey: Some(Cursor::START), hidden: Totals::default() })
     }
 }
 
@@ -39,7 +39,7 @@ impl Table {
     /// Keys with a deadline up to this time are hidden.
     #[inline]
     pub(in crate::counters) fn hidden_until(&self) -> Option<UnixMillis> {
-        self.held.as_ref().filter(|held| !held.holds.is_empty()).map(|held| held.holds.until())
+        self.held_back.as_ref().filter(|held_back| !held_back.jumps.is_empty()).map(|held_back| held_back.jumps.until())
     }
 
     #[inline]
@@ -49,7 +49,7 @@ impl Table {
 
     #[inline]
     pub(in crate::counters) fn needs_survey(&self) -> bool {
-        self.held.as_ref().is_some_and(|held| held.survey.is_some())
+        self.held_back.as_ref().is_some_and(|held_back| held_back.survey.is_some())
     }
 
     /// The entries of the page at a cursor, without the hidden keys.
@@ -62,28 +62,31 @@ impl Table {
 
     /// The totals without the hidden keys. They are exact once the survey has ended.
     pub(in crate::counters) fn visible_totals(&self) -> Totals {
-        let (all, hidden) = (self.totals(), self.held.as_ref().map(|held| held.hidden).unwrap_or_default());
+        let (all, hidden) =
+            (self.totals(), self.held_back.as_ref().map(|held_back| held_back.hidden).unwrap_or_default());
         Totals { keys: all.keys - hidden.keys, sum: all.sum - hidden.sum }
     }
 
-    /// A key is about to be deleted, in a table with holds.
+    /// A key is about to be deleted, in a table with jumps.
     #[cold]
     pub(in crate::counters) fn note_deleted_if_hidden(&mut self, entry_ref: EntryRef, hash: KeyHash, key: &[u8]) {
         let state = self.entry(entry_ref).state();
         let (is_hidden, at) = (self.is_hidden(state.deadline), self.cursor_of(hash, key));
-        if let Some(held) = self.held.as_mut().filter(|held| is_hidden && held.survey.is_none_or(|next| at < next)) {
-            held.hidden.keys -= 1;
-            held.hidden.sum -= i128::from(state.count);
+        if let Some(held_back) =
+            self.held_back.as_mut().filter(|held_back| is_hidden && held_back.survey.is_none_or(|next| at < next))
+        {
+            held_back.hidden.keys -= 1;
+            held_back.hidden.sum -= i128::from(state.count);
         }
     }
 }
 
 impl Counters {
-    /// Replaces the holds.
-    pub fn hold(&mut self, holds: &Holds) {
-        if self.table.held.is_some() || (self.deadline_count() > 0 && !holds.is_empty()) {
-            self.table.held = Some(Held::new(holds.clone()));
-            if !mutant!("indexes-outlast-a-hold") {
+    /// Replaces the jumps.
+    pub fn hold_back(&mut self, jumps: &Jumps) {
+        if self.table.held_back.is_some() || (self.deadline_count() > 0 && !jumps.is_empty()) {
+            self.table.held_back = Some(HeldBack::new(jumps.clone()));
+            if !mutant!("indexes-outlast-a-jump") {
                 self.forget_order();
             }
         }
@@ -104,7 +107,7 @@ impl Counters {
 
     /// Visits the next page of the survey, and returns its number of keys. `None` if there is no survey.
     pub(in crate::counters) fn continue_survey(&mut self) -> Option<usize> {
-        let cursor = self.table.held.as_ref()?.survey?;
+        let cursor = self.table.held_back.as_ref()?.survey?;
         let visited = self.table.page_at(cursor).len();
         // A key that was hidden may have lost its deadline since.
         let entries: Vec<EntryRef> = self.table.entries_at(cursor).map(|(entry_ref, _)| entry_ref).collect();
@@ -129,10 +132,10 @@ impl Counters {
         self.table.renew_deadline_bounds(cursor);
 
         let next = self.table.end_of(self.table.page_at(cursor));
-        let held = self.table.held.as_mut()?;
-        held.hidden = held.hidden + hidden;
-        held.survey = next;
-        self.table.held.take_if(|held| held.survey.is_none() && held.holds.is_empty());
+        let held_back = self.table.held_back.as_mut()?;
+        held_back.hidden = held_back.hidden + hidden;
+        held_back.survey = next;
+        self.table.held_back.take_if(|held_back| held_back.survey.is_none() && held_back.jumps.is_empty());
         Some(visited)
     }
 }

@@ -14,7 +14,7 @@ impl Rig {
     /// A single server that trusts a new time after a second.
     fn trusting() -> Rig {
         let mut rig = Rig::new(1, 1);
-        rig.cluster.hosts[0].store.set_clock_hold(SECOND);
+        rig.cluster.hosts[0].store.set_clock_steady_micros(SECOND);
         rig
     }
 
