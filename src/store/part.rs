@@ -347,16 +347,13 @@ impl PartBody {
         match self {
             PartBody::Increment { encoded, .. } => write(Counting, level_of_part(encoded)),
             PartBody::Attach { .. } | PartBody::Resolve(_) | PartBody::LearnNamespaces(_) => write(Counting, oldest),
-            PartBody::Get { earlier, .. } if !earlier.is_empty() => {
-                PartSpec { level: FormatLevel::SERIES, ..read(Counting) }
-            }
-            PartBody::Lookup { .. } => PartSpec { level: FormatLevel::HOLDS, ..read(Counting) },
-            PartBody::Rank(_) | PartBody::Prefix { .. } | PartBody::TopK { ties: TieOrder::Descending, .. } => {
-                PartSpec { level: FormatLevel::RANKS, ..read(Counting) }
-            }
-            PartBody::Get { .. } | PartBody::TopK { .. } | PartBody::TopRecent { .. } | PartBody::Scan(..) => {
-                read(Counting)
-            }
+            PartBody::Get { .. }
+            | PartBody::Lookup { .. }
+            | PartBody::Rank(_)
+            | PartBody::Prefix { .. }
+            | PartBody::TopK { .. }
+            | PartBody::TopRecent { .. }
+            | PartBody::Scan(..) => read(Counting),
             PartBody::Scoped(_, body) => body.spec(),
             PartBody::OpenSession { .. } | PartBody::CloseSession { .. } | PartBody::ForgetSession { .. } => {
                 write(Meta, oldest)

@@ -179,17 +179,9 @@ impl FormatLevel {
     pub const LOG_REUSE: FormatLevel = FormatLevel(11);
     /// The lowest level at which a cluster serves. Older data is migrated to it when it is opened, so only decoders and
     /// the replay of old entries need the levels below.
-    pub const OLDEST: FormatLevel = FormatLevel(11);
+    pub const OLDEST: FormatLevel = FormatLevel(12);
     /// Events carry their times into the log, and shards refuse those whose ids they may have forgotten.
     pub const EVENT_TIMES: FormatLevel = FormatLevel(12);
-    /// Backups keep what a namespace has forgotten, and shards can have event ids without a key.
-    pub const HISTORIES: FormatLevel = FormatLevel(12);
-    /// A node probes the address of a copy that waits to be accepted, so the copy may tell it its own address.
-    pub const COPY_CHECKS: FormatLevel = FormatLevel(12);
-    /// A user's home namespace can differ from the one that its permissions imply.
-    pub const HOMES: FormatLevel = FormatLevel(12);
-    /// A user's permissions can change, and can include `increment`.
-    pub const USER_CHANGES: FormatLevel = FormatLevel(12);
     /// The cluster state records which namespaces Redis clients have created.
     pub const REDIS_SETS: FormatLevel = FormatLevel(12);
     /// Settings can change one by one, and a replication factor that nobody has chosen grows with the cluster.
@@ -198,14 +190,10 @@ impl FormatLevel {
     pub const BOUNDS_PER_KEY: FormatLevel = FormatLevel(12);
     /// A token bucket stores its rate.
     pub const BUCKET_RATES: FormatLevel = FormatLevel(12);
-    /// Sweeps of event ids can spare those that a single server holds back after a jump of its clock.
-    pub const HELD_BACK_IDS: FormatLevel = FormatLevel(12);
     /// Shards answer reads by rank and by prefix, and can order ties as Redis does.
     pub const RANKS: FormatLevel = FormatLevel(12);
     /// Past periods of a namespace can be closed.
     pub const CLOSED_PERIODS: FormatLevel = FormatLevel(12);
-    /// One read returns the counts of several periods.
-    pub const SERIES: FormatLevel = FormatLevel(12);
     /// Amounts can be reserved against the maximum of a key.
     pub const HOLDS: FormatLevel = FormatLevel(12);
     /// The highest level that this version knows.

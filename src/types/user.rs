@@ -248,19 +248,6 @@ impl User {
         self.chosen_home.as_deref().or_else(|| self.rights.sole_namespace())
     }
 
-    /// The format level that a cluster needs to store this user.
-    #[must_use]
-    pub fn level(&self) -> FormatLevel {
-        // Older servers also refuse a list that is longer than their number of permissions.
-        if self.rights.may.contains(&Right::Increment) || self.rights.may.len() == Right::ALL.len() {
-            FormatLevel::USER_CHANGES
-        } else if self.chosen_home.is_some() {
-            FormatLevel::HOMES
-        } else {
-            FormatLevel::OLDEST
-        }
-    }
-
     /// Checks the permissions, and that they cover the home.
     ///
     /// # Errors

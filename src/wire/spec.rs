@@ -158,13 +158,14 @@ impl AnyControl {
 
             // Users.
             AnyControl::ListUsers(_) => Spec::read(Access::Operator, Route::Meta).reply_bytes(USERS_BYTES_MAX),
-            AnyControl::CreateUser(call) => change_of_users(std::slice::from_ref(&call.user)),
-            AnyControl::SetUser(_) => change_of_users(&[]).needs(FormatLevel::USER_CHANGES),
-            AnyControl::DropUser(_) => change_of_users(&[]),
-            AnyControl::RestoreUsers(call) => change_of_users(&call.users),
+            AnyControl::CreateUser(_)
+            | AnyControl::SetUser(_)
+            | AnyControl::DropUser(_)
+            | AnyControl::RestoreUsers(_) => {
+                Spec::write(Access::Operator, Route::MetaThenAllStores).reply_bytes(USERS_BYTES_MAX)
+            }
 
             AnyControl::ReadRows(call) => Spec::read(Access::Namespace(Read, call.scope.namespace), Route::AllShards)
-                .needs(FormatLevel::RANKS)
                 .long()
                 .reply_bytes(call.reply_bytes())
                 .shard_bytes(TOP_PART_BYTES),
@@ -177,14 +178,14 @@ impl AnyControl {
             AnyControl::ReadCatalog(_) => {
                 Spec::read(Access::AllNamespaces(Read), Route::Meta).reply_bytes(CatalogReply::BYTES_MAX)
             }
-            AnyControl::ReadHistory(_) => Spec::read(Access::AllNamespaces(Read), Route::AllShards)
-                .needs(FormatLevel::HISTORIES)
-                .reply_bytes(History::BYTES_MAX),
-            AnyControl::ReadClosings(_) => Spec::read(Access::AllNamespaces(Read), Route::AllShards)
-                .needs(FormatLevel::CLOSED_PERIODS)
-                .reply_bytes(ClosingList::BYTES_MAX),
+            AnyControl::ReadHistory(_) => {
+                Spec::read(Access::AllNamespaces(Read), Route::AllShards).reply_bytes(History::BYTES_MAX)
+            }
+            AnyControl::ReadClosings(_) => {
+                Spec::read(Access::AllNamespaces(Read), Route::AllShards).reply_bytes(ClosingList::BYTES_MAX)
+            }
             AnyControl::RestoreKeylessIds(_) | AnyControl::RestoreHistory(_) => {
-                Spec::write(Access::Cluster(Admin), Route::AllShards).needs(FormatLevel::HISTORIES)
+                Spec::write(Access::Cluster(Admin), Route::AllShards)
             }
             AnyControl::RestoreNames(_) => Spec::write(Access::Cluster(Admin), Route::Meta),
             AnyControl::ResetWindows(_) => Spec::write(Access::Cluster(Admin), Route::AllShards),
@@ -251,7 +252,7 @@ impl Request<'_> {
                 let spec =
                     |columns| Spec::write(access, Route::Keys).reply_bytes(request.keys.len() * (4 + 8 * columns));
                 match request.events {
-                    Some(events) if events.action != EventAction::Count => spec(columns + 1).needs(FormatLevel::HOLDS),
+                    Some(events) if events.action != EventAction::Count => spec(columns + 1),
                     _ => spec(columns),
                 }
             }
@@ -262,12 +263,7 @@ impl Request<'_> {
             }
             Request::Get(request) => {
                 let earlier_bytes = request.earlier as usize * (1 + request.keys.len()) * size_of::<i64>();
-                let spec =
-                    read(request.scope, Route::Keys).reply_bytes(request.keys.len() * GET_REPLY_BYTES + earlier_bytes);
-                if request.ids.is_some() { spec.needs(FormatLevel::HOLDS) } else { spec }
-            }
-            Request::TopK { k, scope, ties: TieOrder::Descending, .. } => {
-                top(read(*scope, Route::AllShards), *k, 12).needs(FormatLevel::RANKS)
+                read(request.scope, Route::Keys).reply_bytes(request.keys.len() * GET_REPLY_BYTES + earlier_bytes)
             }
             Request::TopK { k, scope, .. } => top(read(*scope, Route::AllShards), *k, 12),
             Request::TopRecent { k, namespace, .. } => {
@@ -329,8 +325,8 @@ impl NamespacesRequest {
             | NamespacesRequest::Drop(id)
             | NamespacesRequest::DropPlain(id)
             | NamespacesRequest::DeleteSet { id, .. }
-            | NamespacesRequest::Set { id, .. } => manage(id),
-            NamespacesRequest::Closing { id, .. } => manage(id).needs(FormatLevel::CLOSED_PERIODS),
+            | NamespacesRequest::Set { id, .. }
+            | NamespacesRequest::Closing { id, .. } => manage(id),
         }
     }
 }
@@ -349,12 +345,6 @@ fn right_for(operations: &Operations) -> Right {
         Operation::Throttle(_) => false,
     };
     if only_reads { Read } else { Right::to_write(operations.all().all(only_adds)) }
-}
-
-/// The row of a change of the users that adds these.
-fn change_of_users(added: &[User]) -> Spec<'static> {
-    let spec = Spec::write(Access::Operator, Route::MetaThenAllStores).reply_bytes(USERS_BYTES_MAX);
-    added.iter().map(User::level).fold(spec, Spec::needs)
 }
 
 /// The row of a backup's read that begins at this hash.

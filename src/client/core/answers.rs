@@ -19,8 +19,6 @@ use crate::wire::client::{IncrementReply, Opened, Reply};
 
 /// Highest sequence number that is accepted from a server: more than a session can ever use, and far from overflow.
 const SEQUENCE_MAX: u64 = 1 << 62;
-/// How servers begin their refusal of a request that they do not know.
-const UNKNOWN_FRAME: &str = "frame kind ";
 
 impl Client {
     /// Handles received bytes.
@@ -147,15 +145,6 @@ impl Client {
             }
             Reply::Error { code: ErrorCode::NoPeriod, text } if pending.may_be_early() => {
                 self.send_probe(now, id, attempt, text);
-                Ok(())
-            }
-            // An older server can only say that it does not know the frame.
-            Reply::Error { code: code @ ErrorCode::Unsupported, text }
-                if pending.needs_holds() && text.starts_with(UNKNOWN_FRAME) =>
-            {
-                let text =
-                    "holds need servers of version 0.11.0 or later; upgrade them, and run `dkc cluster finalize`";
-                self.refused(now, id, code, text.to_owned());
                 Ok(())
             }
             Reply::Error { code, text } => {

@@ -69,7 +69,7 @@ pub enum Op {
         reading: ReadConsistency,
     },
     /// Read counts, linearizably, also in the periods before the selected one. Returns [`Answer::Counts`], which may
-    /// have fewer periods: none from an older cluster, none beyond the retention, and no more counts than a batch.
+    /// have fewer periods: none beyond the retention, and no more counts than a batch.
     Series {
         /// At least one key, within the limits of a batch.
         keys: PackedKeys,

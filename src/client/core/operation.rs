@@ -282,14 +282,6 @@ impl Pending {
             && (self.may_be_hedged() || self.is_local() || matches!(self.request, Request::OpenSession))
     }
 
-    /// Whether it is a reservation, a release or a lookup.
-    pub(super) fn needs_holds(&self) -> bool {
-        match &self.request {
-            Request::Increment { batch, .. } => batch.changes_holds(),
-            request => matches!(request, Request::Lookup(_)),
-        }
-    }
-
     pub(super) fn is_top(&self) -> bool {
         matches!(self.request, Request::TopK { .. } | Request::TopRecent { .. })
     }

@@ -1,6 +1,6 @@
 //! A key's count in each of several periods.
 //!
-//! One request asks for all of them. If the reply has fewer, as that of an older cluster does, the next asks for the rest.
+//! One request asks for all of them. If the reply has fewer, the next asks for the rest.
 
 use super::periods::PeriodWalk;
 use super::{Report, ShardStarts};

@@ -30,7 +30,7 @@ impl Client {
 
     /// Closes the period that contains the time `through`, in seconds since 1970, and all earlier periods. Once this
     /// succeeds, linearizable reads of them are final, and writes fail with [`ErrorCode::PeriodClosed`]. It is safe to
-    /// repeat. Needs a cluster of format level 12.
+    /// repeat.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: the namespace has no periods, or the period has not ended.

@@ -1,4 +1,4 @@
-//! The calls of the tokio client for holds. They need a cluster of format level 12.
+//! The calls of the tokio client for holds.
 
 use super::Client;
 #[cfg(doc)]

@@ -23,14 +23,12 @@ use crate::mutant::mutant;
 use crate::store::part::{PartBody, PartResult};
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, NamespaceId, UnixSeconds};
-use crate::types::namespace::Namespace;
+use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::user::Right;
 use crate::wire::client::NamespacesRequest;
 
 /// The change that a request asks for, if any.
-fn change_of(request: &NamespacesRequest, level: FormatLevel, now: UnixSeconds) -> Option<ClusterChange> {
-    let knows_sets = level >= FormatLevel::REDIS_SETS;
+fn change_of(request: &NamespacesRequest, now: UnixSeconds) -> Option<ClusterChange> {
     Some(match *request {
         NamespacesRequest::List => return None,
         NamespacesRequest::Create(ref namespace) => ClusterChange::CreateNamespace(namespace.clone()),
@@ -39,12 +37,8 @@ fn change_of(request: &NamespacesRequest, level: FormatLevel, now: UnixSeconds) 
         NamespacesRequest::DropPlain(id) => ClusterChange::DropPlainNamespace(id),
         NamespacesRequest::Set { id, change, nonce } => ClusterChange::SetNamespace { id, change, nonce },
         NamespacesRequest::Closing { id, change, after } => ClusterChange::ChangeClosing { id, change, after, now },
-        NamespacesRequest::CreateSet(ref name) if knows_sets => ClusterChange::CreateSet(name.clone()),
-        NamespacesRequest::DeleteSet { id, after } if knows_sets => ClusterChange::DeleteSet { id, after },
-        NamespacesRequest::CreateSet(ref name) => {
-            ClusterChange::CreateNamespace(Namespace { name: name.clone(), ..Namespace::default() })
-        }
-        NamespacesRequest::DeleteSet { id, .. } => ClusterChange::DropPlainNamespace(id),
+        NamespacesRequest::CreateSet(ref name) => ClusterChange::CreateSet(name.clone()),
+        NamespacesRequest::DeleteSet { id, after } => ClusterChange::DeleteSet { id, after },
     })
 }
 
@@ -85,7 +79,7 @@ impl PendingNamespaces {
             NamespacesRequest::Closing { .. } => !mutant!("closing-returns-before-shards-know"),
             _ => true,
         };
-        let change = change_of(request, view.level(), view.unix_time(sender.now));
+        let change = change_of(request, view.unix_time(sender.now));
         let list = PartBody::ListNamespaces { known: view.namespaces.all().revision() };
         sender.send_to_meta(change.map_or(list, PartBody::ChangeCluster));
         let dropped = match *request {

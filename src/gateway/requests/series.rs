@@ -7,13 +7,13 @@
 use crate::gateway::routing::key_order::Positions;
 use crate::gateway::view::GatewayView;
 use crate::mutant::mutant;
-use crate::types::ids::{FormatLevel, UnixSeconds};
+use crate::types::ids::UnixSeconds;
 use crate::types::namespace::PartScope;
 
 /// The numbers of up to `wanted` periods before that of `scope`, newest first. They end with the retention that this
 /// gateway knows.
 pub(super) fn earlier_periods(view: &GatewayView, scope: PartScope, wanted: u32, now: UnixSeconds) -> Box<[u64]> {
-    if wanted == 0 || view.level() < FormatLevel::SERIES {
+    if wanted == 0 {
         return Box::default();
     }
     let Some(periods) = view.namespaces.all().find(scope.namespace).and_then(|namespace| namespace.periods) else {

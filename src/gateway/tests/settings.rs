@@ -224,20 +224,16 @@ fn an_inherited_cap_never_pulls_back_a_count_that_is_beyond_it() {
 }
 
 #[test]
-fn a_capped_batch_reports_each_count_and_entries_before_level_12_cap_as_they_did() {
-    for (level, first) in [(FormatLevel::OLDEST, 100), (FormatLevel::BOUNDS_PER_KEY, 600)] {
-        let mut server = Server::start_at(level);
-        server.gateways[OPERATOR].gateway.view.config.level = level;
-        let namespace = Namespace { name: "a".into(), bounds: (0..=100).into(), ..Namespace::default() };
-        server.change(&NamespacesRequest::Create(namespace));
-        server.update(Update::AddWithin(Bounds::NONE), 600, None);
-        let cap = Update::SaturateInheriting(crate::types::update::OwnBound::Neither);
-        let deltas = [5, 500, 7, -3];
-        let reply =
-            server.ask(OPERATOR, |encoder, out| encoder.update(out, 1, (&packed(&keys(4)), &deltas), cap, None));
-        let Reply::Increment(reply) = reply else { panic!("{reply:?}") };
-        assert_eq!((reply.values, reply.capped_counts), (vec![first - 600, 100, 7, 0], vec![first, 100, 0, 0]));
-    }
+fn a_capped_batch_reports_each_count() {
+    let mut server = Server::start();
+    let namespace = Namespace { name: "a".into(), bounds: (0..=100).into(), ..Namespace::default() };
+    server.change(&NamespacesRequest::Create(namespace));
+    server.update(Update::AddWithin(Bounds::NONE), 600, None);
+    let cap = Update::SaturateInheriting(crate::types::update::OwnBound::Neither);
+    let deltas = [5, 500, 7, -3];
+    let reply = server.ask(OPERATOR, |encoder, out| encoder.update(out, 1, (&packed(&keys(4)), &deltas), cap, None));
+    let Reply::Increment(reply) = reply else { panic!("{reply:?}") };
+    assert_eq!((reply.values, reply.capped_counts), (vec![0, 100, 7, 0], vec![600, 100, 0, 0]));
 }
 
 #[test]

@@ -137,18 +137,6 @@ fn open_connections_follow_a_change_of_their_user() {
     mutant::assert_caught("connections-keep-their-permissions", check);
 }
 
-#[test]
-fn only_changed_users_and_the_increment_permission_need_their_level() {
-    let state = cluster(Rights::of(Right::Read));
-    let create = |may: &[Right]| {
-        let user = User { rights: Rights { may: may.to_vec(), namespaces: None }, ..User::default() };
-        AnyControl::from(CreateUser { user, last_drop: Revision(0) }).spec().level
-    };
-    assert_eq!(create(&[Right::Count; 5]), FormatLevel::OLDEST);
-    assert_eq!([create(&[Right::Increment]), create(&[Right::Count; 6])], [FormatLevel::USER_CHANGES; 2]);
-    assert_eq!(AnyControl::from(set_of(&state, Right::Read)).spec().level, FormatLevel::USER_CHANGES);
-}
-
 /// An admin drops its own user. Every store confirms that, except one that cannot be reached. Returns the reply.
 fn drop_own_user(unreachable: Option<StoreLocation>) -> UsersChanged {
     let state = cluster(Rights::of(Right::Admin));

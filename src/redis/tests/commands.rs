@@ -97,7 +97,7 @@ fn scores_are_floats_in_resp_3() {
 #[test]
 fn below_level_12_a_rank_is_the_position_in_the_range() {
     let mut subject = Subject::new();
-    subject.view.level = FormatLevel::OLDEST;
+    subject.view.level = FormatLevel(11);
     *subject.create(named("s")) =
         (0..10_001).map(|number| (format!("{number:05}").into_bytes(), -(number / 3))).collect();
     let mut ask = |command: &str| subject.ask(format!("{command}\n")).replace("\r\n", " ");
@@ -115,7 +115,7 @@ fn below_level_12_a_rank_is_the_position_in_the_range() {
 #[test]
 fn below_level_12_equal_scores_are_read_to_their_end() {
     let mut subject = Subject::new();
-    subject.view.level = FormatLevel::OLDEST;
+    subject.view.level = FormatLevel(11);
     let member = |number: usize| format!("{number:05}").into_bytes();
     let mut views: Table = (0..500).map(|number| (member(number), 1)).collect();
     views.insert(b"first".to_vec(), 2);

@@ -497,9 +497,7 @@ impl Links {
     fn introduce(&mut self, route: Route) {
         let nodes = self.greeter.identities.cluster();
         let Some(link) = self.outgoing.get_mut(&route) else { return };
-        // Without a probe, a copy could take over the address of a node that still runs.
-        let is_probed = !self.awaits_acceptance || link.level() >= FormatLevel::COPY_CHECKS;
-        let here = Some(&self.description).filter(|here| is_probed && !here.peers.is_empty());
+        let here = Some(&self.description).filter(|here| !here.peers.is_empty());
         let here = here.map(|here| ControlMessage::Describe(here.clone()));
         let is_newer = !nodes.is_empty() && nodes.nodes_revision() > link.revision();
         let others = is_newer.then_some(ControlMessage::Cluster(nodes));

@@ -179,8 +179,6 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
     let mut level = FormatLevel::OLDEST;
     let of_call = |call| calls::Payload::decode(call).map_or(FormatLevel::OLDEST, |call: AnyControl| call.spec().level);
     match command::decode(payload)? {
-        Command::IdSweep(sweep) if sweep.jump.delay_millis > 0 => level = FormatLevel::HELD_BACK_IDS,
-        Command::HoldSweep(_) => level = FormatLevel::HOLDS,
         Command::NoOp
         | Command::Map(_)
         | Command::Expire(_)
@@ -188,6 +186,7 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
         | Command::Ended(_)
         | Command::Periods(_)
         | Command::IdSweep(_)
+        | Command::HoldSweep(_)
         | Command::Check(_)
         | Command::Split => {}
         Command::Batch(mut batch) => {

@@ -101,7 +101,7 @@ impl World {
     pub(super) fn notice_file_copy(&mut self, node: usize, process: &mut Process) {
         let Some(old) = self.old_disks.as_mut().filter(|old| old.is_in_use && old.node == node) else { return };
         old.members.clear();
-        if old.is_file_copy && self.nodes[node].levels.program >= FormatLevel::COPY_CHECKS {
+        if old.is_file_copy {
             process.peers.known.begin_copy_check(self.nodes[node].id, self.stores as u16);
             for core in &process.stores {
                 old.members.push(core.store.group_members());

@@ -21,7 +21,7 @@ pub(crate) fn list(meta: &MetaShard, call: &ListUsers) -> Handled<ListUsers> {
         let text = "a user has the `increment` permission, which this version of dkc does not know; upgrade dkc";
         return Err(CallError::Refused(ErrorCode::Refused, text.to_owned()));
     }
-    list.accepts_homes = meta.cluster.level() >= FormatLevel::HOMES;
+    list.accepts_homes = true;
     if !call.with_hashes {
         list.users.iter_mut().for_each(|user| user.hash = TokenHash::default());
     }

@@ -108,7 +108,6 @@ fn homes_outlive_a_restart_and_are_not_lost_by_the_backup_of_an_older_client() {
 
     let user = User { name: "app".into(), hash: TokenHash([2; 32]), chosen_home: Some("views".into()), ..web().user };
     let create = CreateUser { user, ..web() };
-    assert_eq!(AnyControl::from(create.clone()).spec().level, FormatLevel::HOMES);
     call(&mut host, create).expect("created");
     let mut host = start(host.dir);
     assert_eq!(call(&mut host, older), Err(ErrorCode::Refused));

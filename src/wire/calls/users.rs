@@ -72,8 +72,7 @@ pub struct UserList {
     pub last_drop: Revision,
     /// The last change that replaced the token of the built-in user.
     pub operator_revision: Revision,
-    /// In the reply to [`ListUsers`]: whether the cluster can store [`User::chosen_home`], which older servers would
-    /// ignore. Then it also knows [`Right::Increment`] and [`SetUser`].
+    /// True in the reply to [`ListUsers`], because clients of 0.11.0 require that.
     pub accepts_homes: bool,
 }
 

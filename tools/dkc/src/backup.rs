@@ -87,7 +87,7 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
     let start = before.time.or(local_time.map(|time| UnixSeconds(time.as_secs())));
     let header = Header { cluster: before.cluster, routing_seed: before.routing_seed, salvaged: None };
     let mut writer = Writer::new(output, &header)?;
-    let closings = read_closings(client)?;
+    let closings = client.control(ReadClosings)?;
     let progress = backups::progress("{wide_bar} {msg}, {elapsed}", u64::MAX);
     let periods = write_keys(client, &mut writer, header.routing_seed, start, &progress);
     progress.finish_and_clear();
@@ -157,14 +157,6 @@ fn read_calendars(client: &mut Client, namespaces: &mut Vec<Namespace>) -> Resul
     Ok(calendars)
 }
 
-/// The closings that all shards have applied. A cluster below their format level has none.
-fn read_closings(client: &mut Client) -> Result<ClosingList, ClientError> {
-    match client.control(ReadClosings) {
-        Err(error) if error.code() == Some(ErrorCode::Unsupported) => Ok(ClosingList::default()),
-        result => result,
-    }
-}
-
 /// Leaves open the periods whose counts may have changed after they were read.
 fn keep_lasting_closings(namespaces: &mut [Namespace], before: &ClosingList) {
     for namespace in namespaces {
@@ -225,10 +217,7 @@ fn write_keys(
 fn write_histories(client: &mut Client, writer: &mut Writer<&File>, namespaces: &[Namespace]) -> anyhow::Result<()> {
     let periodic = namespaces.iter().filter(|namespace| namespace.periods.is_some());
     for result in call_all(client, periodic.map(|namespace| (Scope::default(), ReadHistory(namespace.id).into()))) {
-        match result.and_then(Answer::into_reply::<ReadHistory>) {
-            Err(error) if error.code() == Some(ErrorCode::Unsupported) => break,
-            history => writer.add_history(&history?)?,
-        }
+        writer.add_history(&result.and_then(Answer::into_reply::<ReadHistory>)?)?;
     }
     Ok(())
 }

@@ -7,7 +7,6 @@ pub(crate) mod ranges;
 #[cfg(test)]
 mod round_trip_tests;
 pub(crate) mod scan;
-pub(crate) mod settings;
 pub(crate) mod users;
 
 use dkc::client::batch::{Batch, BatchError};

@@ -147,13 +147,11 @@ fn a_new_rate_applies_to_the_tokens_that_a_bucket_lacks() {
 }
 
 #[test]
-fn a_bucket_keeps_its_rate_in_a_split_and_stores_none_below_level_12() {
-    for (level, allowed) in [(FormatLevel::OLDEST, false), (FormatLevel::BUCKET_RATES, true)] {
-        let mut rig = Rig::with(1, 1, &|config| StoreConfig { level, adopted_level: level, ..config });
-        rig.throttle("a", hourly().cost(3)).expect("decided");
-        rig.cluster.split_all();
-        assert_eq!(rig.throttle("a", per_second(100, 100)).map(|decision| decision.allowed), Ok(allowed));
-    }
+fn a_bucket_keeps_its_rate_in_a_split() {
+    let mut rig = Rig::new(1, 1);
+    rig.throttle("a", hourly().cost(3)).expect("decided");
+    rig.cluster.split_all();
+    assert_eq!(rig.throttle("a", per_second(100, 100)).map(|decision| decision.allowed), Ok(true));
 }
 
 fn namespaces_have_settings() {

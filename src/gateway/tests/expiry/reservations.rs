@@ -70,17 +70,3 @@ fn many_holds_expire_promptly_in_small_entries_and_live_ones_cause_none() {
     assert_eq!(rig.cluster.hosts[0].store.holds(), (0, 0));
     assert_eq!(rig.last_index(SHARD).0 - before.0, 5_000u64.div_ceil(64));
 }
-
-#[test]
-fn holds_need_their_format_level() {
-    let mut rig = Rig::with(1, 1, &|config| StoreConfig {
-        level: FormatLevel::OLDEST,
-        adopted_level: FormatLevel::OLDEST,
-        ..config
-    });
-    for action in [MINUTE, EventAction::Release] {
-        assert_eq!(rig.act(action, 0..1).map(drop), Err(ErrorCode::Unsupported));
-    }
-    assert_eq!(rig.look_up(), Err(ErrorCode::Unsupported));
-    assert!(rig.act(EventAction::Count, 0..1).is_ok());
-}

@@ -351,18 +351,6 @@ fn a_refusal_in_any_step_ends_the_read() {
 }
 
 #[test]
-fn reads_that_older_nodes_cannot_answer_wait_for_level_12() {
-    let mut subject = Subject::greeted(2);
-    subject.gateway.view.config.level = FormatLevel::OLDEST;
-    let call = read(NamespaceId::DEFAULT, TieOrder::Ascending, WantedRows::Prefix(Vec::new())).into();
-    subject.send(|encoder, out| encoder.control(out, 1, &call));
-    subject.send(|encoder, out| encoder.top_descending(out, 2, 10, true));
-    let (replies, parts) = subject.output();
-    let is_unsupported = |(_, reply): &(u64, Reply)| matches!(reply, Reply::Error { code: ErrorCode::Unsupported, .. });
-    assert!(parts.is_empty() && replies.len() == 2 && replies.iter().all(is_unsupported), "{replies:?}");
-}
-
-#[test]
 fn wrong_merges_are_noticed() {
     let tests: [(&str, fn()); 7] = [
         ("rank-ignores-the-order-of-ties", a_rank_is_the_position_in_the_sorted_table),

@@ -50,7 +50,6 @@ fn a_series_has_the_months_that_are_kept() {
     server.at = Some(OCTOBER + DAY);
     server.add(OPERATOR, 7, None);
     server.at = None;
-    server.gateways[OPERATOR].gateway.view.config.level = FormatLevel::SERIES;
     assert_eq!(server.earlier(OPERATOR, 1, 5), [(OCTOBER, vec![7])]);
 }
 

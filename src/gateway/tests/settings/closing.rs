@@ -23,7 +23,6 @@ impl Server {
     }
 
     fn change_closing(&mut self, change: ClosingChange) -> ErrorCode {
-        self.gateways[OPERATOR].gateway.view.config.level = FormatLevel::CLOSED_PERIODS;
         let after = self.list(OPERATOR)[0].closing.revision;
         code_of(&self.change(&NamespacesRequest::Closing { id: ID, change, after }))
     }
@@ -165,12 +164,4 @@ fn an_older_client_gets_a_refusal_that_it_knows_and_cannot_take_a_backup() {
     let refusal = Reply::Error { code: ErrorCode::Refused, text: PeriodClosed.advice().to_owned() };
     assert_eq!(server.add(STALE, 1, None), refusal);
     assert_eq!(server.send_events(&[("a", 1), ("b", 1)]), [Duplicate, ErrorCode::Refused]);
-}
-
-#[test]
-fn closing_needs_its_format_level() {
-    let mut server = Server::start_at(FormatLevel::OLDEST);
-    server.gateways[OPERATOR].gateway.view.config.level = FormatLevel::OLDEST;
-    let request = NamespacesRequest::Closing { id: ID, change: CLOSE, after: Revision(0) };
-    assert_eq!(code_of(&server.change(&request)), ErrorCode::Unsupported);
 }

@@ -66,9 +66,6 @@ fn deleted_periods_in_a_series_are_noticed() {
 }
 
 #[test]
-fn without_periods_or_before_finalize_a_series_is_a_plain_read() {
+fn without_periods_a_series_is_a_plain_read() {
     assert_eq!(Server::with(None, Bounds::NONE).earlier(OPERATOR, 1, 3), []);
-    let mut server = Server::with_days();
-    server.gateways[STALE].gateway.view.config.level = FormatLevel::OLDEST;
-    assert_eq!(server.earlier(STALE, 20, 3), []);
 }

@@ -65,7 +65,7 @@ impl World {
     }
 
     fn can_hold_back(&self) -> bool {
-        !self.is_cluster() && self.clocks.pace == 1 && self.levels.present >= FormatLevel::HELD_BACK_IDS
+        !self.is_cluster() && self.clocks.pace == 1
     }
 
     /// The clock steps while the server runs, or while it is down.

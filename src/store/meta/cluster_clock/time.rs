@@ -70,10 +70,9 @@ impl<'a> ClusterTime<'a> {
         &self.clock.tracker.jumps
     }
 
-    /// The same for event ids, if the cluster's format level allows for it.
+    /// The same for event ids.
     pub(crate) fn id_jump(self) -> Jump {
-        let has_level = self.cluster.level() >= FormatLevel::HELD_BACK_IDS && !mutant!("ids-not-held");
-        if has_level { self.jumps().widest() } else { Jump::default() }
+        if mutant!("ids-not-held") { Jump::default() } else { self.jumps().widest() }
     }
 
     /// A warning while data is held back after a long jump. Only the node's first store reports it.

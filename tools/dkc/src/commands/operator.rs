@@ -10,7 +10,6 @@ use crate::connect::operator_key;
 use crate::interrupt::{self, Interrupt};
 use crate::output::csv_field;
 use crate::output::nodes::{self, Progress, name_of, short_time};
-use crate::requests::settings;
 use crate::{EXIT_OTHER, endpoints, warn};
 use anyhow::{Context, anyhow, bail, ensure};
 use dkc::client::ClientError;
@@ -125,7 +124,7 @@ fn configure(
         balance: new.balance.map(|balance| balance == Switch::On),
     };
     if wanted != SettingsChange::default() {
-        settings::change(client, key, wanted).map_err(explain_doubt)?;
+        change(client, key, ClusterChange::ChangeSettings(wanted))?;
         status.settings = wanted.applied_to(status.settings);
     }
 

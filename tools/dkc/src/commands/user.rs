@@ -6,7 +6,6 @@ mod set;
 use crate::args::{Format, UsageError, UserCommand};
 use crate::output::csv_field;
 use crate::output::keys::escape;
-use crate::requests::users;
 use crate::{EXIT_OTHER, EXIT_UNKNOWN, warn};
 use anyhow::Context;
 use dkc::client::Credentials;
@@ -79,7 +78,6 @@ fn create(
     let user = User { hash: token.hash(), ..user };
 
     let existing = client.call(ListUsers::default())?;
-    users::check_level(&existing, std::slice::from_ref(&user))?;
     // A name that is taken has a better error.
     if !names_home && existing.revision_of(name).is_none() {
         home::refuse_if_ambiguous(client, &user, &existing.users)?;

@@ -4,8 +4,7 @@ use crate::commands::rates::SURVEY_TIMEOUT;
 use dkc::client::ClientError;
 use dkc::client::blocking::{Client, Connection};
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::FormatLevel;
-use dkc::types::user::{Right, User};
+use dkc::types::user::Right;
 use dkc::wire::calls::users::{ListUsers, UserList};
 
 /// The users. `None` unless the client has logged in as an admin.
@@ -21,24 +20,6 @@ pub(crate) fn list_if_admin(client: &mut Client, request: ListUsers) -> Result<O
         Err(error) if error.code() == Some(ErrorCode::Forbidden) => Ok(None),
         result => result.map(Some),
     }
-}
-
-/// Checks that the cluster which sent `existing` can store these new users.
-///
-/// # Errors
-/// It cannot.
-pub(crate) fn check_level(existing: &UserList, added: &[User]) -> Result<(), ClientError> {
-    let Some(user) = added.iter().find(|user| user.level() > FormatLevel::OLDEST && !existing.accepts_homes) else {
-        return Ok(());
-    };
-    let part = if user.chosen_home.is_some() { "home namespace" } else { "`increment` permission" };
-    Err(needs_upgrade(&format!("store the {part} of user {}", user.name)))
-}
-
-/// The error for something that the cluster can do only at a higher format level.
-pub(crate) fn needs_upgrade(action: &str) -> ClientError {
-    let text = format!("the cluster cannot {action} yet; upgrade all nodes, and run `dkc cluster finalize`");
-    ClientError::Refused { code: ErrorCode::Unsupported, text }
 }
 
 /// False if no node tells in time.

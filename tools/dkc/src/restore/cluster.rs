@@ -1,13 +1,13 @@
 //! What only a full restore brings back: the settings of the cluster, its memory quotas, and its users.
 
 use crate::output::quotas::{argument, change_of};
-use crate::requests::{quotas, settings, users};
+use crate::requests::{quotas, users};
 use crate::{STATUS_TIMEOUT, warn};
 use anyhow::{Context, bail};
 use dkc::backup::Catalog;
 use dkc::client::blocking::{Client, Surveyor};
 use dkc::client::{ClientError, Quota};
-use dkc::types::cluster::{ClusterSettings, SettingsChange};
+use dkc::types::cluster::{ClusterChange, ClusterSettings, SettingsChange};
 use dkc::types::error::ErrorCode;
 use dkc::types::operator::OperatorKey;
 use dkc::types::plural::counted;
@@ -16,15 +16,10 @@ use indicatif::HumanCount;
 
 /// Refuses to begin if the users could not be restored at the end, unless `is_partial`.
 pub(super) fn check_login(client: &mut Client, catalog: &Catalog, is_partial: bool) -> anyhow::Result<()> {
-    let Some(saved) = catalog.users.as_ref().filter(|users| !users.is_empty()) else { return Ok(()) };
-    match users::list_if_admin(client, ListUsers::default())? {
-        Some(existing) => users::check_level(&existing, saved)?,
-        None if is_partial => {}
-        None => {
-            let text =
-                "the backup has users: log in as an admin, give --operator-key, or leave them out with --partial";
-            bail!(ClientError::Refused { code: ErrorCode::Forbidden, text: text.to_owned() });
-        }
+    let has_users = catalog.users.as_ref().is_some_and(|users| !users.is_empty());
+    if has_users && !is_partial && users::list_if_admin(client, ListUsers::default())?.is_none() {
+        let text = "the backup has users: log in as an admin, give --operator-key, or leave them out with --partial";
+        bail!(ClientError::Refused { code: ErrorCode::Forbidden, text: text.to_owned() });
     }
     Ok(())
 }
@@ -46,7 +41,9 @@ pub(super) fn restore_settings(client: &mut Client, saved: ClusterSettings) -> a
         return Ok(());
     }
     // An admin needs no key.
-    settings::change(client, OperatorKey(0), wanted).context("the settings were not restored")?;
+    client
+        .change_cluster(OperatorKey(0), ClusterChange::ChangeSettings(wanted))
+        .context("the settings were not restored")?;
     warn(&format!("settings restored: {options}"));
     Ok(())
 }

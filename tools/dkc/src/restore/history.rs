@@ -33,11 +33,6 @@ pub(super) fn restore(
 ) -> anyhow::Result<()> {
     const RISK: &str = "so a replay may count their events again";
     match restore_ids(client, sources, part, target) {
-        Err(error) if code_of(&error) == Some(ErrorCode::Unsupported) => {
-            warn(&format!(
-                "the event ids of deleted keys are left out until the cluster is upgraded and finalized, {RISK}"
-            ));
-        }
         Err(error) if code_of(&error) == Some(ErrorCode::MemoryFull) && is_partial => {
             warn(&format!("memory is full, so some event ids of deleted keys are left out, {RISK}"));
         }
@@ -47,15 +42,7 @@ pub(super) fn restore(
         result => result.context("cannot restore the event ids of deleted keys")?,
     }
 
-    match restore_histories(client, sources, part, target) {
-        Err(error) if code_of(&error) == Some(ErrorCode::Unsupported) => {
-            warn(
-                "until the cluster is upgraded and finalized, it cannot refuse old events or deleted periods of a backup",
-            );
-            Ok(())
-        }
-        result => result,
-    }
+    restore_histories(client, sources, part, target)
 }
 
 /// Also for a call that only some shards have refused.

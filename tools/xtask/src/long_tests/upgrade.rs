@@ -9,13 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The released commits from which a rolling upgrade is supported, oldest first.
-pub(super) const RELEASES: [&str; 5] = [
-    "db92dc24f286e15cd2321f2bf6873afa062bb00d",
-    "53743efedd4715513772b45c59bc1ed6b37b0fd0",
-    "223312cd56b2ea607f14f68481e20bd355661b7d",
-    "a84c679c9475abdd2086480f7f74540ed6639e01",
-    "83dbbd4b82715e3668261a07eee90d8c86094319",
-];
+pub(super) const RELEASES: [&str; 1] = ["c6f80d72954165b329ccfaa9b4353bc336780f23"];
 
 /// It needs the `dkc` of every release, so only `cargo xtask long` runs it.
 pub(super) const GROWTH_TEST: &str = "upgrade::growth::";

@@ -3,7 +3,6 @@
 use super::{home, nodes, rights_of, unmatched_patterns, warn_of_home, warn_of_unmatched};
 use crate::args::{SetUserArgs, UsageError};
 use crate::output::keys::escape;
-use crate::requests::users;
 use crate::{EXIT_OTHER, EXIT_UNKNOWN, warn};
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
@@ -19,10 +18,6 @@ pub(super) fn run(client: &mut Client, args: &SetUserArgs) -> anyhow::Result<u8>
     check(args)?;
     let name = &args.name;
     let mut list = client.call(ListUsers::default())?;
-    if !list.accepts_homes {
-        return Err(users::needs_upgrade("change users").into());
-    }
-
     let mut restarts = 0;
     let (user, has_moved, changed) = loop {
         let Some(old) = list.named(name) else {
