@@ -220,21 +220,12 @@ impl Responder<'_> {
         unencoded.push((self.context.id, reply));
     }
 
-    /// What the client gets for a closed period. It would take a code that it does not know for an unknown outcome, and
-    /// retry until its deadline.
-    #[cold]
-    pub(crate) fn code_of_closed_periods(&mut self) -> ErrorCode {
-        let is_older = self.connection().is_some_and(|state| !state.knows_closed_periods);
-        if is_older { ErrorCode::Refused } else { ErrorCode::PeriodClosed }
-    }
-
     pub(crate) fn error(&mut self, code: ErrorCode, text: &str) {
         let keys = self.context.info.keys as usize;
         if let Some(load) = self.load() {
             load.note(code, keys);
         }
-        let known = if code == ErrorCode::PeriodClosed { self.code_of_closed_periods() } else { code };
-        self.send(|encoder, out, id| encoder.error(out, id, known, text));
+        self.send(|encoder, out, id| encoder.error(out, id, code, text));
         self.connections.frames.last_mut().expect("just sent").refused = Some(code);
     }
 
@@ -257,8 +248,6 @@ fn frame(context: &ReplyContext, range: Range<usize>) -> ReplyFrame {
 pub(crate) struct ConnectionState {
     /// Whether the client speaks the Redis protocol.
     pub(crate) is_translated: bool,
-    /// Whether the client knows [`ErrorCode::PeriodClosed`].
-    pub(crate) knows_closed_periods: bool,
     /// The weight of its requests in flight (`classes.rs`).
     weight: u32,
     /// The value of `Routes::changes` when the client last got the map of shards, or was told to fetch it again.

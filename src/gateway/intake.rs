@@ -434,7 +434,6 @@ impl Gateway {
         let config = &self.view.config;
         let state = self.connections.open(connection);
         state.routes_seen = self.router.routes.changes;
-        state.knows_closed_periods = hello.knows_closed_periods;
         let mut welcome = Welcome {
             protocol: PROTOCOL_VERSION,
             server_version: env!("CARGO_PKG_VERSION").to_string(),

@@ -15,7 +15,7 @@ use crate::store::counting::CountingShard;
 use crate::store::counting::backups::{read_closings, read_history, reset_windows, restore_history};
 use crate::store::counting::id_backups::{read_ids, read_keys, restore_ids, restore_keyless_ids};
 use crate::store::machine::ApplyError;
-use crate::store::meta::backups::{read_catalog, read_catalog_without_calendars, restore_names};
+use crate::store::meta::backups::{read_catalog, restore_names};
 use crate::store::meta::{MetaShard, calendars, quotas, users};
 use crate::store::part::{PartBody, PartResult};
 use crate::store::replica::Replica;
@@ -48,8 +48,7 @@ fn handler(call: &AnyControl) -> Handler<'_> {
         AnyControl::ConfirmUsers(call) => Handler::Local(Box::new(|store| encoded(users::confirm(store, call)))),
 
         // Backup and restore.
-        AnyControl::ReadCatalog(call) => store_read(call, read_catalog_without_calendars),
-        AnyControl::ReadFullCatalog(call) => store_read(&call.0, read_catalog),
+        AnyControl::ReadFullCatalog(call) => store_read(call, read_catalog),
         AnyControl::ReadRange(call) => Handler::Read(Box::new(|store, at| {
             store.output.events.extend(store.older_backups.check(store.now, &store.replicas[at], call));
             encoded(read_keys(&store.replicas[at], call))

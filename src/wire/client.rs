@@ -239,8 +239,6 @@ pub struct Hello<'a> {
     pub cluster_id: Option<ClusterId>,
     /// The client's name for itself, at most [`CLIENT_NAME_BYTES_MAX`] bytes.
     pub client_name: &'a str,
-    /// Whether the client knows [`ErrorCode::PeriodClosed`].
-    pub knows_closed_periods: bool,
 }
 
 impl<'a> Hello<'a> {
@@ -248,7 +246,7 @@ impl<'a> Hello<'a> {
     #[must_use]
     pub fn new(client_name: &'a str) -> Hello<'a> {
         let (protocol_min, protocol_max) = (PROTOCOL_VERSION, PROTOCOL_VERSION);
-        Hello { protocol_min, protocol_max, cluster_id: None, client_name, knows_closed_periods: true }
+        Hello { protocol_min, protocol_max, cluster_id: None, client_name }
     }
 }
 
@@ -572,7 +570,6 @@ fn decode_hello(table: fb::Hello<'_>) -> Result<Request<'_>, PayloadError> {
         protocol_max: table.protocol_max(),
         cluster_id: (cluster_id != ClusterId(0)).then_some(cluster_id),
         client_name,
-        knows_closed_periods: table.knows_closed_periods(),
     };
     match table.token().map(str::parse) {
         None => Ok(Request::Hello(hello)),

@@ -175,9 +175,6 @@ impl AnyControl {
             AnyControl::ReadKeys(ReadKeys(call)) => backup(call.from.hash, RangeReply::BYTES_MAX),
             AnyControl::ReadEventIds(call) => backup(call.from.0, EventIdsReply::BYTES_MAX),
             AnyControl::RestoreEventIds(call) => Spec::write(Access::Cluster(Admin), Route::Owner(call.first_hash())),
-            AnyControl::ReadCatalog(_) => {
-                Spec::read(Access::AllNamespaces(Read), Route::Meta).reply_bytes(CatalogReply::BYTES_MAX)
-            }
             AnyControl::ReadHistory(_) => {
                 Spec::read(Access::AllNamespaces(Read), Route::AllShards).reply_bytes(History::BYTES_MAX)
             }

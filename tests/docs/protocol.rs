@@ -47,7 +47,7 @@ fn the_example_frame_is_a_hello() {
     let byte = |text: &str| u8::from_str_radix(text, 16).expect("two digits");
     let frame: Vec<u8> = ["14", "00"].into_iter().chain(block.split_whitespace()).map(byte).collect();
     let payload = &frame[limits::FRAME_HEADER_BYTES..];
-    let hello = Hello { knows_closed_periods: false, ..Hello::new("") };
+    let hello = Hello::new("");
     match decode_request(FrameKind::Hello as u8, payload) {
         Ok(Request::Hello(decoded)) => assert_eq!(decoded, hello),
         other => panic!("the payload is {other:?}"),

@@ -10,12 +10,6 @@ use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
 use crate::types::namespace::Periods;
 
 impl Namespaces {
-    /// Whether any namespace has closed periods.
-    #[must_use]
-    pub fn has_closed_periods(&self) -> bool {
-        self.staying().any(|namespace| namespace.closing.through.is_some())
-    }
-
     /// The closing of a namespace after a change with this `revision`. The client has read the revision `after`.
     pub(super) fn changed_closing(
         &self,

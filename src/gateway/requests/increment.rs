@@ -37,8 +37,6 @@ pub(crate) struct PendingIncrement {
     throttles: Vec<(u32, Throttle)>,
     /// Whether its operations are increments with bounds and a TTL. Then a failed guard means a bound.
     guards_are_bounds: bool,
-    /// The outcome of an event that is too old. A client would resend it after a code that it does not know.
-    too_old: ErrorCode,
     values: Values,
     refused: Refusals,
 }
@@ -111,10 +109,6 @@ impl PendingIncrement {
             deltas,
             throttles: Vec::new(),
             guards_are_bounds: false,
-            too_old: match &request.events {
-                Some(events) if !events.knows_too_old => ErrorCode::Refused,
-                _ => ErrorCode::TooOld,
-            },
             values,
             refused: Refusals::default(),
         }
@@ -182,7 +176,6 @@ impl PendingIncrement {
             deltas: Vec::new(),
             throttles: request.operations.into_throttles(),
             guards_are_bounds,
-            too_old: ErrorCode::TooOld,
             values: Values::Operations,
             refused: Refusals::default(),
         }
@@ -263,7 +256,7 @@ impl PendingIncrement {
         if self.values == Values::Events {
             reply.values.resize(positions.total, 0);
             for (offset, words) in words.as_chunks().0.iter().enumerate() {
-                note_event(reply, positions.position(offset), EventOutcome::of_words(*words), self.too_old);
+                note_event(reply, positions.position(offset), EventOutcome::of_words(*words));
             }
         } else {
             for (offset, words) in words.as_chunks().0.iter().enumerate() {
@@ -295,10 +288,6 @@ impl PendingIncrement {
             && let Some(load) = to.load()
         {
             self.count_refusals(load);
-        }
-
-        for outcome in self.reply.outcomes.iter_mut().filter(|outcome| **outcome == ErrorCode::PeriodClosed as u8) {
-            *outcome = to.code_of_closed_periods() as u8;
         }
 
         // Of a calendar period, a shard knows only the first slot. The gateway has the calendar.
@@ -467,7 +456,7 @@ fn note_operation(reply: &mut IncrementReply, position: usize, outcome: Outcome)
 }
 
 /// Puts the outcome of the event at a position of the request into the reply.
-fn note_event(reply: &mut IncrementReply, position: usize, outcome: EventOutcome, too_old: ErrorCode) {
+fn note_event(reply: &mut IncrementReply, position: usize, outcome: EventOutcome) {
     reply.values[position] = outcome.count;
     let code = match (outcome.code, outcome.is_new) {
         (ErrorCode::Ok, true) => return,
@@ -475,7 +464,6 @@ fn note_event(reply: &mut IncrementReply, position: usize, outcome: EventOutcome
         (ErrorCode::OutOfBounds, false) => ErrorCode::RefusedBefore,
         // In a reply, `OtherContent` is a session's refusal of one attempt, and settles nothing.
         (ErrorCode::OtherContent, _) => ErrorCode::OtherDelta,
-        (ErrorCode::TooOld, _) => too_old,
         (code, _) => code,
     };
     reply.outcomes.resize(reply.values.len(), ErrorCode::Ok as u8);

@@ -89,22 +89,7 @@ impl PendingScan {
             Some(_) => tracker.track(to.context.connection, scan, reply.last),
             None => tracker.cancel(router, &scan),
         }
-        keep_prefix(&mut reply, &self.prefix);
         to.send(|encoder, out, id| encoder.scan_reply(out, id, &reply));
-    }
-}
-
-/// Leaves out keys without the prefix, which a shard on an older node ignores.
-fn keep_prefix(reply: &mut ScanReply, prefix: &[u8]) {
-    if !prefix.is_empty() {
-        let keys = std::mem::take(&mut reply.keys);
-        let counts = std::mem::take(&mut reply.counts);
-        let deadlines = std::mem::take(&mut reply.deadlines);
-        for (position, key) in keys.iter().enumerate().filter(|(_, key)| key.starts_with(prefix)) {
-            reply.keys.push(key);
-            reply.counts.push(counts[position]);
-            reply.deadlines.extend(deadlines.get(position));
-        }
     }
 }
 

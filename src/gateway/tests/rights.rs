@@ -14,7 +14,7 @@ use crate::types::reservation::EventAction;
 use crate::types::throttle::Throttle;
 use crate::types::update::OwnBound;
 use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
-use crate::wire::calls::backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
+use crate::wire::calls::backups::{ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use crate::wire::calls::event_ids::{ReadEventIds, ReadKeys, RestoreEventIds, RestoreKeylessIds};
 use crate::wire::calls::history::{ReadHistory, RestoreHistory};
@@ -186,7 +186,7 @@ fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyControl)> {
     vec![
         (Needs::Anywhere(Right::Monitor), PlanCluster::default().into()),
         (Needs::Anywhere(Right::Monitor), crate::wire::calls::LocateShards.into()),
-        (Needs::AdminLogin, ListUsers { with_hashes: true, ..ListUsers::default() }.into()),
+        (Needs::AdminLogin, ListUsers { with_hashes: true }.into()),
         (Needs::AdminLogin, SetUser { user: user.clone(), revision: Revision(1) }.into()),
         (Needs::AdminLogin, CreateUser { user, last_drop: Revision(0) }.into()),
         (Needs::AdminLogin, DropUser { name: "web".into(), revision: Revision(1) }.into()),
@@ -201,7 +201,6 @@ fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyControl)> {
         (Needs::Everywhere(Right::Read), ReadHistory::default().into()),
         (Needs::Everywhere(Right::Read), crate::wire::calls::closings::ReadClosings.into()),
         (Needs::Anywhere(Right::Admin), RestoreHistory::default().into()),
-        (Needs::Everywhere(Right::Read), ReadCatalog::default().into()),
         (Needs::Everywhere(Right::Read), ReadFullCatalog::default().into()),
         (Needs::ByName(Right::Manage), CreateCalendar::new(name, CalendarUnit::Day, "UTC").into()),
         (Needs::InNamespace(Right::Manage), SetZone { nonce: 1, ..SetZone::new(id, "UTC") }.into()),

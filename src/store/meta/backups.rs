@@ -8,15 +8,11 @@ use crate::types::error::ErrorCode;
 use crate::types::limits::{SESSION_NAMES_MAX, SESSIONS_LISTED_MAX};
 use crate::types::session::RESTORE_NAME_PREFIX;
 use crate::types::warning::{Warning, WarningKind};
-use crate::wire::calls::backups::{CatalogReply, ReadCatalog, RestoreNames};
+use crate::wire::calls::backups::{CatalogReply, ReadFullCatalog, RestoreNames};
 
-pub(crate) fn read_catalog(store: &mut Store, position: usize, call: &ReadCatalog) -> Handled<ReadCatalog> {
+pub(crate) fn read_catalog(store: &mut Store, position: usize, call: &ReadFullCatalog) -> Handled<ReadFullCatalog> {
     let replica = &store.replicas[position];
     let MetaShard { registry, cluster, .. } = replica.machine.meta().ok_or(ErrorCode::WrongShard)?;
-    if call.omits_closings && cluster.namespaces().has_closed_periods() {
-        let text = "this version of dkc cannot back up or restore a cluster with closed periods; upgrade dkc";
-        return Err(CallError::Refused(ErrorCode::Refused, text.to_owned()));
-    }
     let mut rest = registry.saved_names(&call.after);
     let names = rest.by_ref().take(SESSIONS_LISTED_MAX).collect();
     let is_last = rest.next().is_none();
@@ -32,20 +28,6 @@ pub(crate) fn read_catalog(store: &mut Store, position: usize, call: &ReadCatalo
         names,
         is_last,
     })
-}
-
-/// An older client would save a calendar namespace as if it reset every quarter hour.
-pub(crate) fn read_catalog_without_calendars(
-    store: &mut Store,
-    position: usize,
-    call: &ReadCatalog,
-) -> Handled<ReadCatalog> {
-    let cluster = store.replicas[position].machine.cluster();
-    if cluster.is_some_and(|cluster| !cluster.namespaces().calendars().is_empty()) {
-        let text = "this version of dkc cannot back up namespaces with calendar periods; upgrade dkc";
-        return Err(CallError::Refused(ErrorCode::Refused, text.to_owned()));
-    }
-    read_catalog(store, position, call)
 }
 
 pub(crate) fn restore_names(meta: &mut MetaShard, call: &RestoreNames) -> Handled<RestoreNames> {

@@ -13,14 +13,6 @@ use crate::wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, R
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "the signature of a handler")]
 pub(crate) fn list(meta: &MetaShard, call: &ListUsers) -> Handled<ListUsers> {
     let mut list = meta.cluster.users().list().clone();
-    if call.with_hashes && call.ignores_homes && list.users.iter().any(|user| user.chosen_home.is_some()) {
-        let text = "this version of dkc cannot back up the home namespaces of users; upgrade dkc";
-        return Err(CallError::Refused(ErrorCode::Refused, text.to_owned()));
-    }
-    if call.ignores_homes && list.users.iter().any(|user| user.rights.may.contains(&Right::Increment)) {
-        let text = "a user has the `increment` permission, which this version of dkc does not know; upgrade dkc";
-        return Err(CallError::Refused(ErrorCode::Refused, text.to_owned()));
-    }
     list.accepts_homes = true;
     if !call.with_hashes {
         list.users.iter_mut().for_each(|user| user.hash = TokenHash::default());

@@ -92,40 +92,34 @@ fn users_outlive_a_restart_and_hashes_are_listed_only_on_request() {
     let twin = CreateUser { user: User { hash: TokenHash([2; 32]), ..web().user }, ..web() };
     assert_eq!(call(&mut host, twin), Err(ErrorCode::Refused));
     let mut host = start(host.dir);
-    let mut users = |with_hashes| {
-        call(&mut host, ListUsers { with_hashes, ..ListUsers::default() }).map(|UserList { users, .. }| users)
-    };
+    let mut users = |with_hashes| call(&mut host, ListUsers { with_hashes }).map(|UserList { users, .. }| users);
     assert_eq!(users(true), Ok(vec![web().user]));
     assert_eq!(users(false), Ok(vec![User { hash: TokenHash::default(), ..web().user }]));
 }
 
 #[test]
-fn homes_outlive_a_restart_and_are_not_lost_by_the_backup_of_an_older_client() {
-    let older = ListUsers { with_hashes: true, ignores_homes: true };
+fn homes_outlive_a_restart() {
     let mut host = start(MemoryDir::default());
     call(&mut host, web()).expect("created");
-    assert_eq!(call(&mut host, older).map(|list| list.accepts_homes), Ok(true));
+    assert_eq!(call(&mut host, ListUsers::default()).map(|list| list.accepts_homes), Ok(true));
 
     let user = User { name: "app".into(), hash: TokenHash([2; 32]), chosen_home: Some("views".into()), ..web().user };
     let create = CreateUser { user, ..web() };
     call(&mut host, create).expect("created");
     let mut host = start(host.dir);
-    assert_eq!(call(&mut host, older), Err(ErrorCode::Refused));
-    let list = call(&mut host, ListUsers { with_hashes: false, ..older }).expect("listed");
+    let list = call(&mut host, ListUsers::default()).expect("listed");
     assert_eq!(list.users.iter().map(User::home).collect::<Vec<_>>(), [Some("views"), None]);
 }
 
 #[test]
-fn a_changed_user_outlives_a_restart_and_an_older_client_is_told_to_upgrade() {
-    let older = ListUsers { with_hashes: false, ignores_homes: true };
+fn a_changed_user_outlives_a_restart() {
     let mut host = start(MemoryDir::default());
     let revision = call(&mut host, web()).expect("created").revision;
     let user = User { rights: Rights::of(Right::Increment), ..web().user };
     call(&mut host, SetUser { user: user.clone(), revision }).expect("changed");
     let mut host = start(host.dir);
-    let saved = call(&mut host, ListUsers { with_hashes: true, ..ListUsers::default() });
+    let saved = call(&mut host, ListUsers { with_hashes: true });
     assert_eq!(saved.map(|list| list.users), Ok(vec![user]));
-    assert_eq!(call(&mut host, older), Err(ErrorCode::Refused));
 }
 
 #[test]

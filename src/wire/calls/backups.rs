@@ -93,18 +93,12 @@ impl RangeReply {
 
 /// Reads what a backup needs from the meta shard, with some of the session names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReadCatalog {
+pub struct ReadFullCatalog {
     /// Only names after this name.
     pub after: Vec<u8>,
-    /// Whether the client is from before closed periods, and would leave them out of its backup.
-    pub omits_closings: bool,
 }
 
-/// [`ReadCatalog`] from a client that also saves calendars. Only this call works in a cluster that has any.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReadFullCatalog(pub ReadCatalog);
-
-/// The reply to [`ReadCatalog`].
+/// The reply to [`ReadFullCatalog`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CatalogReply {
     /// The cluster.
@@ -152,10 +146,6 @@ pub struct ResetWindows {
 
 impl Control for ReadRange {
     type Reply = RangeReply;
-}
-
-impl Control for ReadCatalog {
-    type Reply = CatalogReply;
 }
 
 impl Control for ReadFullCatalog {
@@ -239,29 +229,19 @@ impl Payload for RangeReply {
     }
 }
 
-impl Payload for ReadCatalog {
+impl Payload for ReadFullCatalog {
     fn encode(&self) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::new();
         let after = Some(create_bytes(&mut builder, &self.after));
-        let args = fb::ReadCatalogArgs { after, knows_closed_periods: !self.omits_closings };
+        let args = fb::ReadCatalogArgs { after, knows_closed_periods: true };
         let table = fb::ReadCatalog::create(&mut builder, &args);
         finish(builder, table)
     }
 
-    fn decode(bytes: &[u8]) -> Result<ReadCatalog, PayloadError> {
+    fn decode(bytes: &[u8]) -> Result<ReadFullCatalog, PayloadError> {
         let table: fb::ReadCatalog<'_> = root(bytes, 1)?;
         let after = limited(table.after(), "bytes of a session name", SESSION_NAME_BYTES_MAX)?;
-        Ok(ReadCatalog { after, omits_closings: !table.knows_closed_periods() })
-    }
-}
-
-impl Payload for ReadFullCatalog {
-    fn encode(&self) -> Vec<u8> {
-        self.0.encode()
-    }
-
-    fn decode(bytes: &[u8]) -> Result<ReadFullCatalog, PayloadError> {
-        ReadCatalog::decode(bytes).map(ReadFullCatalog)
+        Ok(ReadFullCatalog { after })
     }
 }
 

@@ -39,7 +39,7 @@ use crate::wire::frame::{FrameKind, push_frame};
 use crate::wire::generated::dkc::wire as fb;
 use crate::wire::payload::{PayloadError, create_bytes, root};
 use admission::Admit;
-use backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
+use backups::{ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use closings::ReadClosings;
 use event_ids::{ReadEventIds, ReadKeys, RestoreEventIds, RestoreKeylessIds};
@@ -141,7 +141,7 @@ macro_rules! calls {
     };
 }
 
-// The numbers are on the wire and in logs, so none is ever used again.
+// The numbers are on the wire and in logs, so none is ever used again, such as 11.
 calls! {
     1 => PlanCluster,
     2 => ListUsers,
@@ -151,7 +151,6 @@ calls! {
     6 => ConfirmUsers,
     7 => SetUser,
     10 => ReadRange,
-    11 => ReadCatalog,
     12 => RestoreNames,
     13 => ResetWindows,
     14 => ReadKeys,

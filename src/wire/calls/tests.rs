@@ -42,7 +42,7 @@ fn check<P: Payload + PartialEq + Debug>(payload: &P) {
 fn calls_round_trip_and_survive_damage() {
     let joining = vec![PlannedNode { stores: 2, memory_bytes_max: 1 << 33 }];
     check(&AnyControl::from(PlanCluster { leaving: vec![NodeNumber(2)], joining }));
-    check(&AnyControl::from(ListUsers { with_hashes: true, ..ListUsers::default() }));
+    check(&AnyControl::from(ListUsers { with_hashes: true }));
     check(&AnyControl::from(CreateUser { user: user(), last_drop: Revision(2) }));
     let incrementer = User { rights: Rights::of(Right::Increment), ..user() };
     check(&AnyControl::from(SetUser { user: incrementer, revision: Revision(4) }));
@@ -109,7 +109,7 @@ fn the_calls_of_backups_round_trip_and_survive_damage() {
     let input = Some(InputProgress { digest: 8, is_complete: true });
     let saved = |closed| SavedName { name: b"job".to_vec(), session: SessionId(3), closed };
     let names = vec![saved(None), saved(Some(ClosedSession { progress: Sequence(4), input }))];
-    check(&AnyControl::from(ReadCatalog { after: b"a".to_vec(), omits_closings: true }));
+    check(&AnyControl::from(ReadFullCatalog { after: b"a".to_vec() }));
     let closing = Closing { through: Some(UnixSeconds(0)), reopened: None, revision: Revision(3), opened: Revision(2) };
     check(&closings::ClosingList { revision: Revision(4), closings: [(NamespaceId(1), closing)].into() });
     check(&NamespaceInfo::from(Namespace { closing, ..Namespace::default() }));

@@ -16,8 +16,6 @@ use crate::wire::payload::{PayloadError, number, root};
 pub struct ListUsers {
     /// Whether the reply has the hashes of their tokens, for a backup.
     pub with_hashes: bool,
-    /// Whether the client is too old to read [`User::chosen_home`] and [`Right::Increment`].
-    pub ignores_homes: bool,
 }
 
 /// Creates a user. The client draws the token, and sends only its hash.
@@ -114,14 +112,14 @@ impl Control for ConfirmUsers {
 impl Payload for ListUsers {
     fn encode(&self) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::new();
-        let args = fb::ListUsersArgs { with_hashes: self.with_hashes, knows_homes: !self.ignores_homes };
+        let args = fb::ListUsersArgs { with_hashes: self.with_hashes, knows_homes: true };
         let table = fb::ListUsers::create(&mut builder, &args);
         finish(builder, table)
     }
 
     fn decode(bytes: &[u8]) -> Result<ListUsers, PayloadError> {
         let table: fb::ListUsers<'_> = root(bytes, 1)?;
-        Ok(ListUsers { with_hashes: table.with_hashes(), ignores_homes: !table.knows_homes() })
+        Ok(ListUsers { with_hashes: table.with_hashes() })
     }
 }
 

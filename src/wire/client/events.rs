@@ -26,8 +26,6 @@ pub struct EventColumn<'a> {
     pub precision: TimePrecision,
     /// The time of each event. Empty if all have the time of the request.
     times: &'a [[u8; 8]],
-    /// Whether the client knows [`ErrorCode::TooOld`].
-    pub knows_too_old: bool,
     /// What is done with the ids.
     pub action: EventAction,
 }
@@ -60,8 +58,8 @@ impl EventColumn<'_> {
         self.times.iter().map(|time| UnixSeconds(u64::from_le_bytes(*time)))
     }
 
-    /// Continues the digest of the request's other columns. It leaves out the precision and the times, because a retry
-    /// may reach a server of 0.10.3.
+    /// Continues the digest of the request's other columns. It leaves out the precision and the times, as do the
+    /// digests that sessions have stored.
     pub(super) fn digest(&self, seed: u64) -> u64 {
         let seed = match self.action {
             EventAction::Count => seed,
@@ -162,8 +160,7 @@ pub(super) fn decode_request(kind: FrameKind, table: fb::EventsRequest<'_>) -> R
 
     let scope = scope(table.namespace(), table.at());
     let action = action(kind, &table, request.deltas())?;
-    let knows_too_old = table.knows_too_old() || action != EventAction::Count;
-    let events = Some(EventColumn { ids, ttl_seconds, precision, times, knows_too_old, action });
+    let events = Some(EventColumn { ids, ttl_seconds, precision, times, action });
     Ok(Request::Increment(IncrementRequest { update, want_values: true, scope, events, ..request }))
 }
 
@@ -277,7 +274,7 @@ mod tests {
         let Ok(Request::Increment(IncrementRequest { events: Some(events), .. })) = request else {
             panic!("no events")
         };
-        assert_eq!((events.precision, events.times().len(), events.knows_too_old), (TimePrecision::Inferred, 0, false));
+        assert_eq!((events.precision, events.times().len()), (TimePrecision::Inferred, 0));
     }
 
     #[test]

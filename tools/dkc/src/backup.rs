@@ -25,7 +25,7 @@ use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::SESSION_NAMES_MAX;
 use dkc::types::namespace::{PartScope, TableKey};
 use dkc::types::plural::counted;
-use dkc::wire::calls::backups::{CatalogReply, ReadCatalog, ReadFullCatalog};
+use dkc::wire::calls::backups::{CatalogReply, ReadFullCatalog};
 use dkc::wire::calls::closings::{ClosingList, ReadClosings};
 use dkc::wire::calls::history::ReadHistory;
 use dkc::wire::calls::users::ListUsers;
@@ -106,8 +106,7 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
 
     let freshness = Freshness::of_applied(applied, start);
     let last_session = before.last_session;
-    let users =
-        users::list_if_admin(client, ListUsers { with_hashes: true, ..ListUsers::default() })?.map(|list| list.users);
+    let users = users::list_if_admin(client, ListUsers { with_hashes: true })?.map(|list| list.users);
     if users.is_none() {
         warn("the backup has no users: that needs the login of an admin");
     }
@@ -129,8 +128,7 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
 
 /// Reads the catalog with all session names. Its time and its last session are from before the first name was read.
 fn read_catalog(client: &mut Client) -> anyhow::Result<(CatalogReply, Calendars)> {
-    let mut read =
-        |after: &[u8]| client.control(ReadFullCatalog(ReadCatalog { after: after.to_vec(), omits_closings: false }));
+    let mut read = |after: &[u8]| client.control(ReadFullCatalog { after: after.to_vec() });
     let mut all = read(&[])?;
     while !all.is_last {
         let after = all.names.last().map(|last| last.name.clone()).unwrap_or_default();

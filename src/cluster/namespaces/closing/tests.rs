@@ -55,12 +55,10 @@ fn within(minute: u64) -> UnixSeconds {
 #[test]
 fn a_closing_covers_all_earlier_periods_and_never_shrinks() {
     let mut all = Minutes::new();
-    assert!(!all.0.has_closed_periods());
     for (minute, closed) in [(0, 1), (3, 4), (1, 4), (9, 10)] {
         assert_eq!(all.change(Close(within(minute))), Ok(true));
         assert_eq!(all.closed(), Vec::from_iter(0..closed));
     }
-    assert!(all.0.has_closed_periods());
 }
 
 #[test]

@@ -3,7 +3,6 @@
 use super::*;
 use crate::types::calendar::{Calendar, CalendarUnit, UtcOffsets};
 use crate::wire::calls::AnyControl;
-use crate::wire::calls::backups::{ReadCatalog, ReadFullCatalog};
 use crate::wire::calls::calendars::{CreateCalendar, SetZone};
 
 /// Months begin at UTC+1.
@@ -101,10 +100,8 @@ fn a_new_zone_applies_after_the_next_period() {
 }
 
 #[test]
-fn older_clients_cannot_save_slots() {
+fn a_scan_must_name_the_start_of_a_calendar_period() {
     let mut server = Server::with_months();
-    assert_eq!(server.call(ReadCatalog::default()), ErrorCode::Refused);
-    assert_eq!(server.call(ReadFullCatalog::default()), ErrorCode::Ok);
     let scan = ScanRequest { shard: ShardId(1), scan: 1, piece: 0, cursor: 0 };
     for (at, code) in [(NOVEMBER + 900, ErrorCode::Unsupported), (NOVEMBER, ErrorCode::Ok)] {
         server.at = Some(at);

@@ -4,7 +4,6 @@ use super::*;
 use crate::types::closing::ClosingChange;
 use crate::types::keys::PackedKeys;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
-use crate::wire::calls::backups::{ReadCatalog, ReadFullCatalog};
 use crate::wire::calls::closings::{ClosingList, ReadClosings};
 use crate::wire::calls::{Control, Payload};
 use crate::wire::client::OperateOptions;
@@ -146,22 +145,4 @@ fn a_clear_reopens_all_periods() {
     server.change_closing(CLOSE);
     server.change(&NamespacesRequest::Clear { id: ID, after: Revision(0) });
     assert_eq!((code_of(&server.add(STALE, 1, None)), server.count(STALE)), (ErrorCode::Ok, Ok(1)));
-}
-
-#[test]
-fn an_older_client_gets_a_refusal_that_it_knows_and_cannot_take_a_backup() {
-    let mut server = Server::with_yesterday();
-    let read_catalog = |server: &mut Server, omits_closings| {
-        let call = ReadFullCatalog(ReadCatalog { omits_closings, ..ReadCatalog::default() }).into();
-        code_of(&server.ask(OPERATOR, |encoder, out| encoder.control(out, 1, &call)))
-    };
-    server.send_events(&[("a", 1)]);
-    assert_eq!(read_catalog(&mut server, true), ErrorCode::Ok);
-    server.change_closing(CLOSE);
-    assert_eq!([true, false].map(|omits| read_catalog(&mut server, omits)), [ErrorCode::Refused, ErrorCode::Ok]);
-
-    server.ask(STALE, |encoder, out| encoder.hello(out, 1, &Hello { knows_closed_periods: false, ..Hello::new("") }));
-    let refusal = Reply::Error { code: ErrorCode::Refused, text: PeriodClosed.advice().to_owned() };
-    assert_eq!(server.add(STALE, 1, None), refusal);
-    assert_eq!(server.send_events(&[("a", 1), ("b", 1)]), [Duplicate, ErrorCode::Refused]);
 }
