@@ -382,9 +382,6 @@ pub const SESSIONS_MAX: usize = 1 << 20;
 pub const SESSION_NAMES_MAX: usize = 1 << 20;
 /// Default age at which sessions expire. Native clients open a new one each minute.
 pub const SESSION_AGE_MICROS_DEFAULT: u64 = 24 * 3_600 * 1_000_000;
-/// Limits nothing. The constant remains because releases have exported it.
-#[doc(hidden)]
-pub const SESSIONS_NAMED_MAX: usize = SESSIONS_MAX / 2;
 /// Age from which a session without a name may be ended to make room for others. Clients open the next one sooner. To
 /// be ended for its memory, it must also have been idle for this time.
 pub const SESSION_EVICTABLE_MICROS: u64 = 120_000_000;

@@ -121,7 +121,7 @@ fn the_doctor_changes_nothing_and_works_beside_a_server() {
     };
     assert!(doctor("--member").contains("FAIL  data directory"), "a node of a cluster needs a formatted one");
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "no file is left");
-    let server = Server::start(folder.path(), &["--stores", "2", "--old-metric-names=false"]);
+    let server = Server::start(folder.path(), &["--stores", "2"]);
     assert!(doctor("--stores=2").contains("is formatted; stores: 2"));
     server.connect().increment(&[("a", 1)]).unwrap();
     let (_, metrics) = get(server.admin.as_ref().unwrap(), "/metrics");

@@ -18,13 +18,6 @@ pub struct MonitoringSettings {
     /// one every 5 seconds
     #[arg(long, value_name = "TIME", default_value = "250ms", value_parser = parse_slow_request)]
     pub slow_request: u64,
-
-    /// Has no effect
-    #[arg(
-        long, value_name = "BOOL", default_value = "false", hide = true, default_missing_value = "true", num_args = 0..=1,
-        require_equals = true, action = clap::ArgAction::Set
-    )]
-    pub old_metric_names: bool,
 }
 
 fn parse_slow_request(text: &str) -> Result<u64, String> {

@@ -712,9 +712,6 @@ pub struct ImportArgs {
     /// Skip this many lines at the start of the file
     #[arg(long, value_name = "LINES", default_value_t = 0, hide_default_value = true)]
     pub skip_lines: u64,
-    /// Has no effect: an import asks no questions
-    #[arg(long, hide = true)]
-    pub yes: bool,
     /// File to read; `-` means standard input. A pipe is first copied to a temporary file, and must end with a line end
     #[arg(value_name = "FILE")]
     pub file: PathBuf,

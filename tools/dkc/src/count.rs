@@ -28,7 +28,7 @@ use dkc::types::limits::KEY_BYTES_MAX;
 use dkc_cli::reader::decode::refuse_brotli;
 use dkc_cli::reader::{self, Error, Event, Options, Unit};
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
-use named::{Tracked, Untracked};
+use named::{Tracked, count_nothing};
 use report::{InputStats, Report, Rest, field_options};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::cell::RefCell;
@@ -67,7 +67,10 @@ pub(crate) fn run(client: &mut Client, args: &CountArgs) -> anyhow::Result<u8> {
         (Some(Err(error)), _) => return Ok(report.write_failure(&error)),
         (Some(Ok(Answer::Opened(named))), Some(name)) => match named.input {
             Some(known) => input.count(args, files, sources, Tracked::new(client, name, &named, known)),
-            None => input.count(args, files, sources, Untracked::new(client, name, &named)),
+            None => {
+                input.finish();
+                return Ok(count_nothing(client, name, &named, &report));
+            }
         },
         (Some(Ok(_)), _) => input.count(args, files, sources, Unnamed::new(client, has_maximum())),
     };

@@ -12,7 +12,7 @@ mod undo;
 pub(crate) use file::{CheckedFile, Content};
 
 use crate::args::{Format, ImportArgs};
-use crate::count::named::{Tracked, Untracked};
+use crate::count::named::{Tracked, count_nothing};
 use crate::count::report::Report;
 use crate::count::{Input, call, progress};
 use crate::input::sink::{ClusterSink, EndReason, InputPosition, Outcome};
@@ -153,11 +153,9 @@ fn send(
         Some(Err(error)) => return report.write_failure(&error),
         None => return report.write_stopped(),
     };
+    let Some(known) = named.input else { return count_nothing(client, name, &named, &report) };
     let mut input = Input::new(progress(Some(file.content.bytes)), interrupt);
-    let mut outcome = match named.input {
-        Some(known) => add_rows(file, &args.file, &mut input, Tracked::new(client, name, &named, known).restoring()),
-        None => add_rows(file, &args.file, &mut input, Untracked::new(client, name, &named)),
-    };
+    let mut outcome = add_rows(file, &args.file, &mut input, Tracked::new(client, name, &named, known).restoring());
     input.finish();
 
     let undo_advice = undo::explain(client, &mut outcome, name, args);

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `blocks` | compares the input with that of earlier runs, without I/O |
 //! | `tracked` | counts under a session that tracks its input |
-//! | `untracked` | counts nothing under a session of a version before 0.1, which does not |
+//! | `untracked` | counts nothing under a session that does not |
 
 mod blocks;
 #[cfg(test)]
@@ -17,7 +17,7 @@ mod tracked;
 mod untracked;
 
 pub(crate) use tracked::Tracked;
-pub(crate) use untracked::Untracked;
+pub(crate) use untracked::count_nothing;
 
 #[cfg(doc)]
 use crate::input::sink::REQUEST_KEYS;

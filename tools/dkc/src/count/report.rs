@@ -173,18 +173,10 @@ impl Report<'_> {
         if let Some(name) = self.session
             && outcome.was_counted_before()
         {
-            let forget = forget_command(name);
             let name = escape(name.as_bytes());
-            warn(&match outcome.is_input_unknown {
-                false => format!(
-                    "nothing was counted: session {name} has counted all of this; to count it again, use another \
-                     --session"
-                ),
-                true => format!(
-                    "nothing was counted: session {name} has ended, and an older version of dkc did not note what it \
-                     counted; if this is other input, use another --session, or free the name: {forget}"
-                ),
-            });
+            warn(&format!(
+                "nothing was counted: session {name} has counted all of this; to count it again, use another --session"
+            ));
         }
 
         self.write_skipped(&stats.keys);
@@ -334,18 +326,11 @@ impl Report<'_> {
                     position(up_to)
                 )
             }
-            Difference::Longer => "that was shorter".to_owned(),
             Difference::Shorter => "that was longer".to_owned(),
             Difference::SameFile => {
                 return format!(
                     "session {name} has counted this file, but has read other keys or counts in it; this run is \
                      refused, so that nothing is counted twice"
-                );
-            }
-            Difference::Unfinished => {
-                return format!(
-                    "session {name} is unfinished, and was begun by an earlier version of dkc that did not note its \
-                     input; finish it with dkc 0.10.3, or give it up and keep its counts: {forget}"
                 );
             }
         };

@@ -20,7 +20,7 @@ const AS_WRITTEN: &str = "--no-quotes --totals keep";
 /// The advice that follows the report, if earlier runs may have read the same input in another way. If that is certain,
 /// it also becomes the difference of the outcome.
 pub(super) fn explain(client: &Client, outcome: &mut Outcome, name: &str, args: &ImportArgs) -> Option<String> {
-    let difference = outcome.difference.as_mut().filter(|difference| **difference != Difference::Unfinished)?;
+    let difference = outcome.difference.as_mut()?;
     let condition = match args.session {
         None => {
             *difference = Difference::SameFile;

@@ -83,8 +83,6 @@ pub(crate) struct Outcome {
     pub(crate) tally: Tally,
     /// Increments that an earlier run of the session has counted.
     pub(crate) counted_before: u64,
-    /// That run was of a version that did not note its input, so this may be another one.
-    pub(crate) is_input_unknown: bool,
     /// Increments under a named session that were read but never sent.
     pub(crate) unsent: u64,
     /// Without a named session: where a later run has to continue, if a request has failed. The other results are those
@@ -112,12 +110,8 @@ pub(crate) enum Difference {
     Changed { up_to: InputPosition },
     /// The input has grown: it is the same before this line. If `is_cut`, a part of the line was counted, too.
     Grown { from: InputPosition, is_cut: bool },
-    /// It has more requests.
-    Longer,
     /// It has fewer requests.
     Shorter,
-    /// It cannot be compared: a version before 0.1 began the session, and it is unfinished.
-    Unfinished,
     /// The name of the session proves that the file is the same. So earlier runs have read it in another way.
     SameFile,
 }

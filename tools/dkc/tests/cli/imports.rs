@@ -130,7 +130,7 @@ fn nothing_is_sent_under_a_session_without_a_digest() {
     let text = b"tea,5\n";
     let name = format!("import-{:032x}", xxh3_128(text));
     let given = format!("--session {name} t.csv");
-    for (is_closed, code, expected) in [(false, 4, "finish it with dkc 0.10.3"), (true, 0, "nothing was counted")] {
+    for (is_closed, code, expected) in [(false, 4, "finish it with the program"), (true, 0, "nothing was counted")] {
         let site = files::Site::with_files(&[("t.csv", text), ("long", "a\n".repeat(5_000).as_bytes())]);
         let mut old = client(site.server.endpoint());
         old.open(name.as_bytes()).expect("it opens");
@@ -143,7 +143,7 @@ fn nothing_is_sent_under_a_session_without_a_digest() {
         for line in ["import t.csv", "import --add t.csv", &format!("import {given}"), &format!("count {given}")] {
             site.assert_says(code, line, expected);
         }
-        site.assert_says(4, &format!("count --session {name} long"), &name);
+        site.assert_says(code, &format!("count --session {name} long"), expected);
         site.assert_counts("tea,5\n");
     }
 }
