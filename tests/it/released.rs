@@ -14,6 +14,8 @@ use dkc::client::Options;
 use dkc::client::blocking::Client;
 use serde_json::Value;
 
+use crate::admin::metric;
+use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, dkc, run_dkc, stdout};
 
 pub(crate) const FIRST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0bcafbb");
@@ -24,6 +26,7 @@ const FOURTH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/5ab3e4
 const FIFTH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/bd21012");
 const SIXTH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/80da000");
 const SEVENTH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/ec31171");
+const WITH_HOLDS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.11.0");
 /// The address of the first node of the second release. Nodes find each other at their stored addresses, so the cluster
 /// has a loopback address of its own, where no other test or program takes its ports.
 const FIRST_NODE: &str = "127.43.6.7:26100";
@@ -442,4 +445,54 @@ fn a_log_that_ends_among_stale_sectors_opens_without_a_warning() {
     let expected = fs::read_to_string(format!("{release}/one.csv")).expect("the export");
     assert_eq!(exported(&server), sorted_lines(&expected));
     assert!(!server.into_log().contains("damaged"));
+}
+
+/// Checks the closed months, settles and user that `0.11.0/make.sh` has stored, and repeats its sessions.
+fn assert_state_of_0_11(server: &Server) {
+    let run = |line: &str| run_dkc(server, &line.split(' ').collect::<Vec<_>>());
+    let printed = |line: &str| stdout(&run(line));
+    for (key, month) in [("early", "2020-04"), ("late", "2020-05")] {
+        stdout(&run_dkc(server, &["count", "--session", key, &format!("{WITH_HOLDS}/lines.txt")]));
+        assert_eq!(run(&format!("-n usage --at {month} incr {key} -1")).status.code(), Some(4), "it is closed");
+        assert_eq!(run(&format!("-n usage --at {month} settle {key} 7 --id open")).status.code(), Some(4));
+        assert_eq!(printed(&format!("-n usage --at {month} list")), format!("{key}\t500\n"));
+        assert_eq!(printed(&format!("-n cleared --at {month} list")), "");
+    }
+    assert_eq!(printed("list"), "line\t4\n");
+    assert_eq!(printed("-n quotas list --sorted"), "early\t100\nlate\t100\n");
+    let listed = printed("namespace list");
+    assert!(
+        listed.contains("at most 700\tclosed through 2020-05\n") && listed.matches("closed").count() == 1,
+        "{listed}"
+    );
+
+    let user = fs::read_to_string(format!("{WITH_HOLDS}/user.csv")).expect("the user and its token");
+    let mut web = RedisClient::connect(&server.address);
+    assert_eq!(web.ask(&format!("AUTH {}", user.trim().replace(',', " "))), "+OK");
+    assert_eq!(web.ask("INCRBY late 0"), ":100", "its home is selected");
+    assert!(web.ask("DEL late").starts_with("-NOPERM"), "it may only increment");
+}
+
+#[test]
+fn data_of_0_11_opens_with_its_closed_months_holds_and_user() {
+    let folder = unpack(&format!("{WITH_HOLDS}/one.tar.gz"));
+    let mut server = Server::start(folder.path(), &[]);
+    assert_state_of_0_11(&server);
+    // One open hold is in a checkpoint, and one in the log. Both were due in 2020.
+    let admin = server.admin.as_ref().expect("an admin port");
+    await_that("both holds have expired", || metric(admin, "dkc_holds_expired_total") as u64 == 2);
+    stdout(&run_dkc(&server, &["cluster", "finalize"]));
+    server.kill();
+    assert_state_of_0_11(&Server::start(folder.path(), &[]));
+}
+
+#[test]
+fn a_backup_of_0_11_is_restored_with_its_closed_months_and_user() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let (data, key) = (folder.path().join("data"), folder.path().join("key").display().to_string());
+    let server = Server::start(&data, &[]);
+    let printed = bare_command().arg("operator-key").arg("--data-dir").arg(&data).output().expect("it runs");
+    fs::write(&key, stdout(&printed)).expect("written");
+    stdout(&run_dkc(&server, &["restore", "--operator-key", &key, &format!("{WITH_HOLDS}/backup.dkc")]));
+    assert_state_of_0_11(&server);
 }
