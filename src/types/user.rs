@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use sha2::{Digest as _, Sha256};
 
-use super::ids::{FormatLevel, Revision};
+use super::ids::Revision;
 use super::limits::{NAMESPACE_NAME_BYTES_MAX, NUMBER_MAX, USER_NAME_BYTES_MAX, USER_PATTERNS_MAX};
 use super::operator::OperatorKey;
 

@@ -14,10 +14,8 @@ use crate::types::limits::{
 use crate::types::namespace::{Namespace, Scope};
 use crate::types::operation::{Case, CountEffect, Operation, Operations};
 use crate::types::operator::OperatorKey;
-use crate::types::ranking::TieOrder;
 use crate::types::reservation::EventAction;
 use crate::types::user::Right::{self, Admin, Count, Increment, Manage, Monitor, Read};
-use crate::types::user::User;
 use crate::wire::calls::AnyControl;
 use crate::wire::calls::admission::Admit;
 use crate::wire::calls::backups::{CatalogReply, RangeReply};

@@ -82,7 +82,7 @@ impl PendingScan {
     }
 
     pub(crate) fn reply(self, to: &mut Responder<'_>, tracker: &mut ScanTracker, router: &mut Router) {
-        let mut reply = self.reply.expect("without a refusal there is an answer");
+        let reply = self.reply.expect("without a refusal there is an answer");
         let cancel = ScanRequest { piece: ABANDONED, cursor: reply.cursor, ..self.request };
         let scan = OpenScan { location: self.location, scope: self.scope, cancel };
         match to.connection() {

@@ -8,9 +8,9 @@ use crate::gateway::tests::*;
 use crate::types::ids::{NodeNumber, Revision};
 use crate::types::limits::USERS_CONFIRM_MICROS_MAX;
 use crate::types::user::{OPERATOR, Right, Rights, Token, User};
+use crate::wire::calls::Payload;
 use crate::wire::calls::event_ids::{IdsRestored, RestoreEventIds};
-use crate::wire::calls::users::{CreateUser, DropUser, SetUser, UsersChanged};
-use crate::wire::calls::{AnyControl, Payload};
+use crate::wire::calls::users::{DropUser, SetUser, UsersChanged};
 
 fn code_of(reply: &Reply) -> Option<ErrorCode> {
     if let Reply::Error { code, .. } = reply { Some(*code) } else { None }

@@ -88,7 +88,7 @@ use crate::store::peer::handshake::{RefusalKind, TlsChoice};
 use crate::store::peer::relay_paths::{Path, RelayPaths};
 use crate::store::peer::{Lane, PeerMessage, RemoteParts, deferred, unknown_there, unsent};
 use crate::types::cluster::NodeDescription;
-use crate::types::ids::{FormatLevel, Lsn, Micros, NodeId, StoreId};
+use crate::types::ids::{Lsn, Micros, NodeId, StoreId};
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 use crate::types::location::StoreLocation;
 use crate::wire::frame::Decoder;

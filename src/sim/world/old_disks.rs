@@ -15,7 +15,7 @@ use super::node::{Process, SimNode};
 use super::operators::is_removed;
 use crate::cluster::state::ClusterState;
 use crate::sim::disk::{Faults, SimDisk};
-use crate::types::ids::{FormatLevel, Lsn};
+use crate::types::ids::Lsn;
 use crate::types::location::StoreLocation;
 
 /// A data directory that is not in use.

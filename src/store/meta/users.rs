@@ -6,8 +6,7 @@ use crate::store::Store;
 use crate::store::calls::{CallError, Handled};
 use crate::store::meta::MetaShard;
 use crate::types::error::ErrorCode;
-use crate::types::ids::FormatLevel;
-use crate::types::user::{Right, TokenHash};
+use crate::types::user::TokenHash;
 use crate::wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers, SetUser, UsersChanged};
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "the signature of a handler")]

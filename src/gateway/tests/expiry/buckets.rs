@@ -2,7 +2,6 @@
 
 use super::clocks::clock_ahead;
 use super::*;
-use crate::types::ids::FormatLevel;
 use crate::types::limits::{MEMORY_BYTES_MIN, PAGE_KEYS_MAX};
 use crate::types::operation::Operation;
 use crate::types::throttle::{DecisionMillis, Throttle};

@@ -1,11 +1,8 @@
 //! Holds in a cluster: failovers, restarts, the pace of their sweep, quotas and format levels.
 
 use super::*;
-use crate::types::ids::FormatLevel;
 use crate::types::reservation::{EventAction, IdState};
 use crate::wire::client::EventIds;
-
-const MINUTE: EventAction = EventAction::Reserve { ttl_seconds: 60 };
 
 impl Rig {
     /// Sends the key `a` with these ids, and amounts of 1 up to a maximum of 5,000.

@@ -4,7 +4,7 @@
 use crate::sim::workload::{ClientRequest, CountersAsked};
 use crate::sim::world::World;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, UnixSeconds};
+use crate::types::ids::UnixSeconds;
 use crate::types::limits::MAINTENANCE_MICROS;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard};
 use crate::types::update::Update;

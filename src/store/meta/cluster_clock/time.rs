@@ -7,7 +7,7 @@ use crate::store::meta::cluster_view::ClusterView;
 use crate::types::clock::WallClock;
 use crate::types::cluster::since;
 use crate::types::held_back::{Jump, Jumps};
-use crate::types::ids::{FormatLevel, Micros, StoreId, UnixMillis, UnixSeconds};
+use crate::types::ids::{Micros, StoreId, UnixMillis, UnixSeconds};
 use crate::types::limits::CLOCK_SKEW_MICROS_MAX;
 use crate::types::namespace::Periods;
 
