@@ -129,8 +129,7 @@ impl ErrorCode {
   /// An outcome of EventsRequest only: the event is older than its TTL, and its id may have been forgotten. Nothing was
   /// changed.
   pub const TooOld: Self = Self(30);
-  /// The period is closed, so its counts cannot change. Only clients that set `knows_closed_periods` in Hello get this
-  /// code; the others get Refused.
+  /// The period is closed, so its counts cannot change.
   pub const PeriodClosed: Self = Self(31);
 
   pub const ENUM_MIN: u8 = 0;

@@ -129,8 +129,7 @@ impl ErrorCode {
   /// An outcome of EventsRequest only: the event is older than its TTL, and its id may have been forgotten. Nothing was
   /// changed.
   pub const TooOld: Self = Self(30);
-  /// The period is closed, so its counts cannot change. Only clients that set `knows_closed_periods` in Hello get this
-  /// code; the others get Refused.
+  /// The period is closed, so its counts cannot change.
   pub const PeriodClosed: Self = Self(31);
 
   pub const ENUM_MIN: u8 = 0;
@@ -1271,11 +1270,10 @@ impl NamespacesVerb {
   /// Like Create without periods and bounds, but a new namespace becomes a sorted set, which DeleteSet may drop. A later
   /// Create or Set makes it permanent.
   pub const CreateSet: Self = Self(6);
-  /// Like DropPlain for a sorted set that is no user's home, and for any namespace below format level 12. Any other
+  /// Like DropPlain for a sorted set that is no user's home. Any other
   /// namespace without periods and bounds is only cleared, as by Clear.
   pub const DeleteSet: Self = Self(7);
-  /// Close the period of `namespace` that contains `at`, and all earlier periods. The period must have ended. This verb
-  /// and the next two need format level 12.
+  /// Close the period of `namespace` that contains `at`, and all earlier periods. The period must have ended.
   pub const Close: Self = Self(8);
   /// Reopen the period that contains `at`. Only one period can be reopened at a time.
   pub const Reopen: Self = Self(9);
@@ -1676,7 +1674,7 @@ impl ClusterChangeKind {
   /// Split all shards until there are at least `min_shards`. 0 removes the setting.
   pub const SetMinShards: Self = Self(4);
   /// Change only the settings that `new_copies`, `new_dead_after_micros` and `new_balance` give. A replication factor
-  /// that is given no longer grows with the cluster. Requires format level 12.
+  /// that is given no longer grows with the cluster.
   pub const ChangeSettings: Self = Self(5);
 
   pub const ENUM_MIN: u8 = 0;
@@ -1779,7 +1777,7 @@ impl Right {
   pub const Count: Self = Self(2);
   pub const Manage: Self = Self(3);
   pub const Admin: Self = Self(4);
-  /// Allows sessions, and writes that cannot lower, set, expire or delete a count. Requires format level 12.
+  /// Allows sessions, and writes that cannot lower, set, expire or delete a count.
   pub const Increment: Self = Self(5);
 
   pub const ENUM_MIN: u8 = 0;
@@ -5641,7 +5639,7 @@ impl<'a> Hello<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Hello::VT_TOKEN, None)}
   }
-  /// Whether the client knows the error code PeriodClosed. Otherwise it gets Refused instead.
+  /// Clients set it, because servers of 0.11.0 otherwise reply Refused for PeriodClosed. Later servers ignore it.
   #[inline]
   pub fn knows_closed_periods(&self) -> bool {
     // Safety:
@@ -6625,7 +6623,7 @@ pub enum EventsRequestOffset {}
 /// Duplicate, RefusedBefore or OtherDelta, or Overflow if the original event overflowed. Each event first ends the hold
 /// with its id.
 ///
-/// Two more requests use this table, and require format level 12:
+/// Two more requests use this table:
 /// - Kind 25 reserves: it holds each delta, which must be positive. It has no `minimum`. The outcome is Ok if the id has
 ///   a hold now, OutOfBounds if the delta does not fit, OtherDelta if the id holds another amount, and Duplicate or
 ///   RefusedBefore if the id belongs to an event.
@@ -6786,7 +6784,7 @@ impl<'a> EventsRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(EventsRequest::VT_TIMES, None)}
   }
-  /// Whether the client knows the outcome TooOld. Otherwise such an event gets Refused.
+  /// Clients set it, because servers of 0.11.0 otherwise reply Refused for TooOld. Later servers ignore it.
   #[inline]
   pub fn knows_too_old(&self) -> bool {
     // Safety:
@@ -6979,8 +6977,8 @@ impl ::core::fmt::Debug for EventsRequest<'_> {
 pub enum LookupRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Reads counts together with their held amounts, and the states of event ids. Kind 27. It is linearizable, and
-/// requires format level 12. The reply is a GetReply with `held` and `states`, and without deadlines.
+/// Reads counts together with their held amounts, and the states of event ids. Kind 27. It is linearizable.
+/// The reply is a GetReply with `held` and `states`, and without deadlines.
 pub struct LookupRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -7288,7 +7286,7 @@ impl<'a> OperateRequest<'a> {
     unsafe { self._tab.get::<bool>(OperateRequest::VT_UNBOUNDED, Some(false)).unwrap()}
   }
   /// With `unbounded`: the side on which the cases check a bound of their own. The namespace's other bound then still
-  /// applies. Ignored below format level 12.
+  /// applies.
   #[inline]
   pub fn own_bound(&self) -> OwnBound {
     // Safety:
@@ -7778,9 +7776,9 @@ impl<'a> GetRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(GetRequest::VT_AT, Some(0)).unwrap()}
   }
-  /// How many of the periods before the selected one to read as well. The reply may have fewer: none from a server
-  /// before 0.11.0 or below format level 12, none beyond the retention, and at most 16,384 counts in all. To get the
-  /// rest, or the reason why it cannot be read, ask again with `at` one second before the oldest period in the reply.
+  /// How many of the periods before the selected one to read as well. The reply may have fewer: none beyond the
+  /// retention, and at most 16,384 counts in all. To get the rest, or the reason why it cannot be read, ask again with
+  /// `at` one second before the oldest period in the reply.
   #[inline]
   pub fn earlier(&self) -> u32 {
     // Safety:
@@ -8313,7 +8311,7 @@ impl<'a> TopKRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(TopKRequest::VT_WITHOUT_PARTS, Some(false)).unwrap()}
   }
-  /// If `k` is 0, this many keys are read, with ties in descending byte order, as in Redis. Requires format level 12.
+  /// If `k` is 0, this many keys are read, with ties in descending byte order, as in Redis.
   #[inline]
   pub fn descending_k(&self) -> u32 {
     // Safety:
@@ -15638,7 +15636,7 @@ impl<'a> User<'a> {
     unsafe { self._tab.get::<u64>(User::VT_REVISION, Some(0)).unwrap()}
   }
   /// The namespace that holds the user's Redis counters. If absent, that is the only namespace that the user is limited
-  /// to, or else the default namespace. Send it only if UserList.accepts_homes is true.
+  /// to, or else the default namespace.
   #[inline]
   pub fn home(&self) -> Option<&'a str> {
     // Safety:
@@ -15798,8 +15796,7 @@ impl<'a> ListUsers<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(ListUsers::VT_WITH_HASHES, Some(false)).unwrap()}
   }
-  /// Whether the client reads User.home. If not, `with_hashes` is refused once a user has that field, because a backup
-  /// would lose it. Such a client does not know Right.Increment either, so the call is refused once a user has that.
+  /// Clients set it, because servers of 0.11.0 otherwise may refuse the call. Later servers ignore it.
   #[inline]
   pub fn knows_homes(&self) -> bool {
     // Safety:
@@ -15945,7 +15942,7 @@ impl<'a> UserList<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(UserList::VT_OPERATOR_REVISION, Some(0)).unwrap()}
   }
-  /// Whether the cluster stores User.home, which requires format level 12. Set only in the reply to ListUsers.
+  /// True in the reply to ListUsers, because clients of 0.11.0 require that.
   #[inline]
   pub fn accepts_homes(&self) -> bool {
     // Safety:
@@ -16630,7 +16627,7 @@ impl ::core::fmt::Debug for ConfirmUsers<'_> {
 pub enum SetUserOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 7. Replaces the permissions and the home of a user, and keeps its token. Requires format level 12. The reply is
+/// Call 7. Replaces the permissions and the home of a user, and keeps its token. The reply is
 /// a UsersChanged.
 pub struct SetUser<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
@@ -19277,7 +19274,7 @@ impl<'a> ReadCatalog<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(ReadCatalog::VT_AFTER, None)}
   }
-  /// Whether the client backs up closed periods. Otherwise the call is refused if any namespace has them.
+  /// Clients set it, because servers of 0.11.0 otherwise may refuse the call. Later servers ignore it.
   #[inline]
   pub fn knows_closed_periods(&self) -> bool {
     // Safety:
@@ -20724,7 +20721,7 @@ impl ::core::fmt::Debug for IdsRestored<'_> {
 pub enum NamespaceHistoryOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// What the shards have forgotten of a namespace with periods. Requires format level 12. Call 18 reads it, and uses
+/// What the shards have forgotten of a namespace with periods. Call 18 reads it, and uses
 /// only `namespace` of its request. Call 19 adds it to every shard, unless the namespace was cleared after `cleared`.
 pub struct NamespaceHistory<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
@@ -22369,7 +22366,7 @@ pub enum ReadRowsOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
 /// Call 90. Reads rows, which are keys with their counts, by rank or by prefix. Rows are ranked by descending count,
-/// and ties by key. Requires format level 12.
+/// and ties by key.
 pub struct ReadRows<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
