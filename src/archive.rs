@@ -196,6 +196,13 @@ pub struct ClusterPiece {
     pub bytes: Vec<u8>,
 }
 
+/// Some records of restores in the meta shard, from format level 13 on.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct RestoresPiece {
+    /// A `RestoreList` of schema/client.fbs.
+    pub page: Vec<u8>,
+}
+
 /// Which namespaces exist, as the shard knew it at A. From format level 3 on.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct NamespacesPiece {
@@ -374,6 +381,7 @@ macro_rules! archived {
 }
 
 archived! {
+    RestoresPiece
     CheckpointHeader DedupPiece PagePiece PageImage RegistryPiece EndedPiece InputsPiece ClusterPiece SlicePiece
     NamespacesPiece TablePiece ChecksPiece DeadlinePagePiece SplitPiece CheckpointFooter
     EventIdsPiece VerdictsPiece EventTimesPiece HoldsPiece

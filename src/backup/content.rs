@@ -1,10 +1,13 @@
 //! What a backup file holds, as plain values, and how they are encoded.
 
+use std::collections::BTreeMap;
+
 use crate::cluster::codec::{DecodeError, Encode, Reader};
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::sessions::registry::SessionRegistry;
 use crate::types::calendar::Calendars;
+use crate::types::closing::Closing;
 use crate::types::cluster::ClusterSettings;
 use crate::types::ids::{
     ClusterId, EntryId, Index, KeyHash, NamespaceId, NodeId, Revision, Sequence, SessionId, ShardId, Term, UnixMillis,
@@ -16,6 +19,7 @@ use crate::types::operation::KeyState;
 use crate::types::quota::Quota;
 use crate::types::session::{ClosedSession, InputProgress, SavedName};
 use crate::types::user::User;
+use crate::wire::calls::restores::RestoreRecord;
 
 /// Where a file comes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -89,6 +93,11 @@ pub struct Range {
     pub namespaces: NamespaceList,
     /// The newest list that a salvaged shard knew to be committed. A file has it only if the shard knew a closing.
     pub committed_list: Revision,
+    /// The closings in that list. A file has them under the same condition.
+    pub committed_closings: BTreeMap<NamespaceId, Closing>,
+    /// How many replicas of a salvaged shard are a majority of its voters; 0 if this replica was not one of them, or
+    /// that is unknown. A file has it under the same condition.
+    pub quorum: u8,
 }
 
 /// The counters of one namespace and period.
@@ -163,6 +172,23 @@ pub struct Catalog {
     pub names: Vec<SavedName>,
     /// The users, with the hashes of their tokens. `None` if the writer was not allowed to read them.
     pub users: Option<Vec<User>>,
+    /// The restores that the cluster had records of.
+    pub restores: Vec<SavedRestore>,
+}
+
+/// What a backup keeps of the record of a restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SavedRestore {
+    /// Its id.
+    pub id: u64,
+    /// Hashes of the ids of the clusters whose counts it has brought.
+    pub clusters: Vec<u64>,
+}
+
+impl From<&RestoreRecord> for SavedRestore {
+    fn from(record: &RestoreRecord) -> SavedRestore {
+        SavedRestore { id: record.id, clusters: record.clusters.iter().copied().collect() }
+    }
 }
 
 impl Catalog {
@@ -181,6 +207,7 @@ impl Catalog {
             last_session: registry.last_session(),
             names: registry.saved_names(&[]).collect(),
             users: Some(cluster.users().all().to_vec()),
+            restores: Vec::new(),
         }
     }
 }
@@ -233,7 +260,7 @@ impl Encode for Freshness {
     }
 }
 
-/// Without `committed_list`, which only one kind of envelope has.
+/// Without what is known to be committed, which only some kinds of envelopes have.
 impl Encode for Range {
     fn put(&self, out: &mut Vec<u8>) {
         (self.first.0, self.last.0).put(out);
@@ -251,12 +278,12 @@ impl Encode for Range {
             freshness: Encode::take(rest)?,
             last_session: SessionId(Encode::take(rest)?),
             namespaces: Encode::take(rest)?,
-            committed_list: Revision(0),
+            ..Range::default()
         })
     }
 }
 
-/// Without the quotas, the calendars, the names and the users, which have envelopes of their own.
+/// Without the quotas, the calendars, the names, the users and the restores, which have envelopes of their own.
 impl Encode for Catalog {
     fn put(&self, out: &mut Vec<u8>) {
         self.freshness.put(out);
@@ -297,5 +324,16 @@ impl Encode for SavedName {
                 input: input.map(|(digest, is_complete)| InputProgress { digest, is_complete }),
             });
         Ok(SavedName { name, session, closed })
+    }
+}
+
+impl Encode for SavedRestore {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.id.put(out);
+        self.clusters.put(out);
+    }
+
+    fn take(rest: &mut Reader<'_>) -> Result<SavedRestore, DecodeError> {
+        Ok(SavedRestore { id: Encode::take(rest)?, clusters: Encode::take(rest)? })
     }
 }

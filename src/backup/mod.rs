@@ -44,6 +44,8 @@
 //! 14 range   revision of the newest committed list │ a range whose list has a namespace that was ever closed
 //! 15 catalog a catalog with such a namespace
 //! 16 users   as 6, if a user has the `increment` permission
+//! 140 range  list: namespace, and its closing in the newest committed list │ quorum │ as 14
+//! 141 restores  list: id │ list: hashes of cluster ids; after the catalog, if the cluster has records of restores
 //!
 //! freshness  term │ index │ committed index │ entries lost │ whether more may be lost │ option: complete before
 //! ```
@@ -68,7 +70,7 @@ mod walk;
 mod writer;
 
 pub use block::BLOCK_KEYS_MAX;
-pub use content::{Block, Catalog, Freshness, Header, Range, Table, Totals};
+pub use content::{Block, Catalog, Freshness, Header, Range, SavedRestore, Table, Totals};
 pub use envelope::{EnvelopeWriter, ReadError};
 pub use ids::{HASH_KEYS_MAX, IdBlock, IdQueue, IdWalk, IdsLeftOut, KeylessIds, Row};
 pub use read_ahead::{Piece, Read, ReadAhead, Reply, Wanted};

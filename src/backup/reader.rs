@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use super::block;
-use super::content::{Block, Catalog, Header, Range, Totals};
+use super::content::{Block, Catalog, Header, Range, SavedRestore, Totals};
 use super::envelope::{self, EnvelopeReader, ReadError};
 use super::ids::{IdBlock, KeylessIds};
 use crate::cluster::codec::Encode;
@@ -16,6 +16,7 @@ use crate::types::quota::QuotaList;
 use crate::types::session::SavedName;
 use crate::wire::calls::Payload;
 use crate::wire::calls::history::History;
+use crate::wire::calls::restores::RestoreRecord;
 use crate::wire::calls::users::UserList;
 
 /// The next thing in a file.
@@ -85,6 +86,12 @@ impl<R: Read> Reader<R> {
                 let (committed_list, range) = self.decode()?;
                 self.begin_range(Range { committed_list, ..range })
             }
+            envelope::RANGE_WITH_COMMITS => {
+                let ((closings, quorum), (committed_list, range)): ((Vec<_>, _), _) = self.decode()?;
+                self.require(closings.len() <= NAMESPACES_MAX, "a range has too many closings")?;
+                let committed_closings = closings.into_iter().collect();
+                self.begin_range(Range { committed_list, committed_closings, quorum, ..range })
+            }
             envelope::BLOCK => self.block(false).map(Item::Block),
             envelope::BLOCK_WITH_DEADLINES => self.block(true).map(Item::Block),
             envelope::EVENT_IDS => self.ids().map(Item::Ids),
@@ -143,7 +150,7 @@ impl<R: Read> Reader<R> {
             && namespaces.iter().all(|one| one.periods.is_none_or(|periods| periods.seconds > 0));
         self.require(is_valid, "the list of namespaces is invalid")?;
 
-        // The other parts of the catalog have their own envelopes. Only the names may fill several.
+        // The other parts of the catalog have their own envelopes. Only the names and the restores may fill several.
         loop {
             match self.envelopes.read()? {
                 envelope::CALENDARS if catalog.calendars.is_empty() => {
@@ -154,6 +161,12 @@ impl<R: Read> Reader<R> {
                     catalog.quotas = list.map_err(|_| self.envelopes.damaged("a memory quota is invalid"))?.quotas;
                 }
                 envelope::NAMES => self.add_names(&mut catalog.names)?,
+                envelope::RESTORES => {
+                    let restores: Vec<SavedRestore> = self.decode()?;
+                    let is_valid = restores.iter().all(|one| one.clusters.len() <= RestoreRecord::CLUSTERS_MAX);
+                    self.require(is_valid && catalog.restores.len() < SESSION_NAMES_MAX, "the restores are invalid")?;
+                    catalog.restores.extend(restores);
+                }
                 envelope::USERS | envelope::USERS_WITH_INCREMENT if catalog.users.is_none() => {
                     let list: Result<UserList, _> = Payload::decode(&self.envelopes.content);
                     catalog.users =
@@ -204,6 +217,7 @@ impl<R: Read> Reader<R> {
     fn unexpected(&self, kind: u8) -> ReadError {
         match kind {
             envelope::HEADER..=envelope::USERS_WITH_INCREMENT => self.envelopes.damaged("an envelope is out of order"),
+            envelope::RANGE_WITH_COMMITS | envelope::RESTORES => self.envelopes.damaged("an envelope is out of order"),
             _ => ReadError::Newer,
         }
     }

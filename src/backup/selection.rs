@@ -16,11 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::content::{Block, Catalog, Freshness, Range, Table};
 use super::ids::KeylessIds;
-use super::summary::Summary;
+use super::summary::{RangeSummary, Summary};
 use crate::mutant::mutant;
 use crate::types::calendar::{Calendar, Calendars};
 use crate::types::closing::Closing;
-use crate::types::ids::{KeyHash, NamespaceId};
+use crate::types::ids::{KeyHash, NamespaceId, Revision, UnixSeconds};
 use crate::types::limits::NAMESPACE_PERIODS_MAX;
 use crate::types::namespace::{Namespace, NamespaceList};
 use crate::types::session::{SavedName, namespace_of_session};
@@ -197,20 +197,46 @@ impl<'a> Selection<'a> {
         let newest = self.newest_closing(id);
         let of_source = |source: SourceId| {
             let file = &self.files[source.file];
-            let Range { freshness, committed_list, .. } = self.range(source);
-            let is_intact = freshness.is_complete() && !freshness.may_lack_more;
+            let range = self.range(source);
             match file.header.salvaged {
                 _ if mutant!("closings-restored-over-any-counts") => newest,
                 // The writer has checked that its closing held while it read the counts.
                 None => newest.held_since(closing_in_catalog(file, id)),
-                Some(_) if is_intact && *committed_list >= newest.revision => newest,
-                Some(_) => newest.without_periods(),
+                Some(_) if !is_intact(range) => newest.without_periods(),
+                Some(_) if range.committed_list >= newest.revision || self.majority_has(range, newest.revision) => {
+                    newest
+                }
+                Some(_) => newest.held_since(range.committed_closings.get(&id).copied().unwrap_or_default()),
             }
         };
 
         // Without a reopening between them, the closings are nested. So the one with the fewest periods holds for all.
         let all = self.spans.iter().map(|span| span.source.map_or(newest.without_periods(), of_source));
         all.min_by_key(|closing| (closing.through, closing.reopened.is_none())).unwrap_or_default()
+    }
+
+    /// Whether a majority of a shard's voters have a list of namespaces, in logs that the log of `source` continues.
+    /// Then no write that the shard has acknowledged is missing before that list. A log learns of a commit only with its
+    /// next record, so the last list of an idle shard has no other proof.
+    fn majority_has(&self, source: &Range, list: Revision) -> bool {
+        let agrees = |other: &RangeSummary| {
+            let (last, Range { shard, quorum, freshness, .. }) = (source.freshness.last, &other.range);
+            (*shard, *quorum, freshness.last.term) == (source.shard, source.quorum, last.term)
+                && freshness.last.index <= last.index
+                && is_intact(&other.range)
+                && other.list >= list
+        };
+        let files = self.files.iter().filter(|file| file.ranges.iter().any(agrees));
+        let nodes: BTreeSet<_> = files.filter_map(|file| file.header.salvaged).collect();
+        source.quorum > 0 && nodes.len() >= source.quorum.into()
+    }
+
+    /// Up to when a source has all that was acknowledged. An idle shard may not know; then the newest time in its file
+    /// stands in.
+    #[must_use]
+    pub fn saved_at(&self, source: SourceId) -> Option<UnixSeconds> {
+        let in_file = || self.files[source.file].ranges.iter().map(|one| one.range.freshness.complete_before).max();
+        self.range(source).freshness.complete_before.or_else(|| in_file()?)
     }
 
     fn span_of(&self, hash: KeyHash) -> &Span {
@@ -225,6 +251,10 @@ impl Block {
         self.rows().filter(|(key, _)| keep(key)).for_each(|(key, state)| kept.push(key, state));
         *self = kept;
     }
+}
+
+fn is_intact(range: &Range) -> bool {
+    range.freshness.is_complete() && !range.freshness.may_lack_more
 }
 
 fn closing_in_catalog(file: &Summary, id: NamespaceId) -> Closing {

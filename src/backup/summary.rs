@@ -6,7 +6,7 @@ use std::io::Read;
 use super::content::{Catalog, Header, Range, Table, Totals};
 use super::envelope::ReadError;
 use super::reader::{Item, Reader};
-use crate::types::ids::NamespaceId;
+use crate::types::ids::{NamespaceId, Revision};
 use crate::types::limits::NAMESPACES_MAX;
 use crate::types::namespace::NamespaceList;
 use crate::wire::calls::history::History;
@@ -46,6 +46,8 @@ pub struct Summary {
 pub struct RangeSummary {
     /// The range, without its list of namespaces.
     pub range: Range,
+    /// The revision of that list.
+    pub list: Revision,
     /// Number of its keys.
     pub keys: u64,
 }
@@ -66,10 +68,11 @@ impl Summary {
                 Item::Range(mut range) => {
                     // Only the newest list is kept.
                     let namespaces = std::mem::take(&mut range.namespaces);
+                    let list = namespaces.revision;
                     if namespaces.version() > summary.namespaces.version() {
                         summary.namespaces = namespaces;
                     }
-                    summary.ranges.push(RangeSummary { range, keys: 0 });
+                    summary.ranges.push(RangeSummary { range, list, keys: 0 });
                     reader.require(summary.ranges.len() <= RANGES_MAX, "there are too many ranges")?;
                 }
                 Item::Block(block) => {

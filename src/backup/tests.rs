@@ -109,6 +109,7 @@ fn catalog() -> Catalog {
         last_namespace: NamespaceId(2),
         namespaces: vec![namespace(2, "views", 5)],
         last_session: SessionId(8),
+        restores: vec![SavedRestore { id: u64::MAX, clusters: vec![3, 4] }],
         names: names.map(|(closed, byte)| SavedName { name: vec![byte; 3], session: SessionId(7), closed }).collect(),
         users: Some(vec![User {
             name: "web".to_owned(),
@@ -141,7 +142,7 @@ fn binary_keys_extreme_counts_and_the_catalog_are_read_as_written() {
     let bytes = file(&[(whole.clone(), all.clone())], Some(&catalog));
     let summary = Summary::read(&bytes[..]).unwrap();
     assert_eq!((summary.header, summary.catalog), (HEADER, Some(catalog)));
-    assert_eq!(summary.ranges, [RangeSummary { range: whole, keys: all.len() as u64 }]);
+    assert_eq!(summary.ranges, [RangeSummary { range: whole, list: Revision(0), keys: all.len() as u64 }]);
     assert!(summary.totals.blocks > 2);
     assert!(restored(&[&bytes]) == all);
 }

@@ -17,7 +17,7 @@ use crate::wire::calls::event_ids::{CALL_IDS_MAX, HashedId};
 use crate::wire::calls::history::History;
 use crate::wire::calls::users::UserList;
 
-/// Session names in one envelope.
+/// Session names, or restores, in one envelope.
 const ENVELOPE_NAMES_MAX: usize = 1_024;
 
 /// Writes a backup file from front to back. It holds one block in memory. All errors are those of the output.
@@ -61,7 +61,9 @@ impl<W: Write> Writer<W> {
         let has_closings = range.namespaces.settings.iter().flatten().any(|one| one.closing != Closing::default());
         match has_closings {
             true => {
-                self.envelopes.write(envelope::RANGE_WITH_CLOSINGS, &(range.committed_list, range.clone()).encode())
+                let commits = (Vec::from_iter(range.committed_closings.clone()), range.quorum);
+                let content = (commits, (range.committed_list, range.clone())).encode();
+                self.envelopes.write(envelope::RANGE_WITH_COMMITS, &content)
             }
             false => self.envelopes.write(envelope::RANGE, &range.encode()),
         }
@@ -148,6 +150,9 @@ impl<W: Write> Writer<W> {
             }
             for names in catalog.names.chunks(ENVELOPE_NAMES_MAX) {
                 self.envelopes.write(envelope::NAMES, &names.to_vec().encode())?;
+            }
+            for restores in catalog.restores.chunks(ENVELOPE_NAMES_MAX) {
+                self.envelopes.write(envelope::RESTORES, &restores.to_vec().encode())?;
             }
             if let Some(users) = &catalog.users {
                 let has_increment = users.iter().any(|user| user.rights.may.contains(&Right::Increment));

@@ -36,6 +36,7 @@ use crate::types::quota::QuotaList;
 use crate::wire::calls::Payload;
 use crate::wire::calls::extension::ClusterExtension;
 use crate::wire::calls::quotas::SetQuotas;
+use crate::wire::calls::restores::EventBlock;
 
 /// A node in the cluster state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,6 +84,8 @@ pub struct ClusterState {
     quotas: Arc<QuotaList>,
     /// The namespaces that only Redis clients have created. Empty below [`FormatLevel::REDIS_SETS`].
     redis_sets: BTreeSet<NamespaceId>,
+    /// Empty below [`FormatLevel::RESTORE_RECORDS`].
+    event_blocks: Vec<EventBlock>,
 }
 
 encode_structs! {
@@ -224,6 +227,7 @@ impl ClusterState {
             splits: self.splits.clone(),
             quotas: Arc::clone(&self.quotas),
             redis_sets: self.redis_sets.clone(),
+            event_blocks: self.event_blocks.clone(),
             ..*self
         }
     }
@@ -321,6 +325,24 @@ impl ClusterState {
             self.nodes_revision = self.revision;
         }
         Ok(())
+    }
+
+    /// The restores that block events. Some blocks may have lapsed.
+    #[inline]
+    #[must_use]
+    pub fn event_blocks(&self) -> &[EventBlock] {
+        &self.event_blocks
+    }
+
+    /// Sets or removes the block of the restore with this number. If that changes anything, all nodes learn the new
+    /// state.
+    pub fn set_event_block(&mut self, restore: u64, block: Option<EventBlock>) {
+        if self.event_blocks.iter().find(|old| old.restore == restore) != block.as_ref() {
+            self.event_blocks.retain(|old| old.restore != restore);
+            self.event_blocks.extend(block);
+            self.revision = Revision(self.revision.0 + 1);
+            self.nodes_revision = self.revision;
+        }
     }
 
     /// The settings.
@@ -718,6 +740,7 @@ impl Encode for ClusterState {
                 calendars: self.namespaces.calendars.clone(),
                 quotas: self.quotas().clone(),
                 redis_sets: self.redis_sets.clone(),
+                event_blocks: self.event_blocks.clone(),
                 is_factor_automatic: self.is_factor_automatic,
             }));
         }
@@ -750,6 +773,7 @@ impl Encode for ClusterState {
             calendars,
             quotas,
             redis_sets,
+            event_blocks,
             is_factor_automatic,
         } = extension.map_err(|_| DecodeError("its extension is invalid"))?;
         namespaces.calendars = calendars;
@@ -769,6 +793,7 @@ impl Encode for ClusterState {
             min_shards,
             quotas: Arc::new(quotas),
             redis_sets,
+            event_blocks,
         })
     }
 }

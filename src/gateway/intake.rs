@@ -289,6 +289,13 @@ impl Gateway {
             }
         };
 
+        if !self.view.state.event_blocks().is_empty()
+            && let Some(text) = self.view.block_on_events(self.now, &request, scope)
+        {
+            self.reply_to(context).error(ErrorCode::Unavailable, &text);
+            return false;
+        }
+
         // Each part carries the ticket, by which its answer finds the request.
         let ticket = self.in_flight.open(now);
         let window_bytes = if writes_keys(&request) { context.payload_bytes } else { 0 };

@@ -11,7 +11,9 @@ use crate::types::clock::WallClock;
 use crate::types::cluster::NodeState;
 use crate::types::ids::{FormatLevel, Micros, NodeId, UnixSeconds};
 use crate::types::location::StoreAddress;
+use crate::types::namespace::PartScope;
 use crate::types::user::{LoginError, Token};
+use crate::wire::client::{IncrementRequest, Request};
 
 /// Configuration, nodes, users, namespaces and time.
 pub(crate) struct GatewayView {
@@ -55,6 +57,20 @@ impl GatewayView {
     /// The cluster's time. Requests that depend on it get here only if it is known.
     pub(crate) fn unix_time(&self, now: Micros) -> UnixSeconds {
         self.clock.map_or(UnixSeconds(0), |clock| clock.seconds(now))
+    }
+
+    /// Why a request has to wait, if it has events and a restore is filling their counters.
+    #[cold]
+    pub(crate) fn block_on_events(&self, now: Micros, request: &Request<'_>, scope: PartScope) -> Option<String> {
+        let Request::Increment(IncrementRequest { events: Some(_), .. }) = request else { return None };
+        let name = if scope.is_default() { "" } else { self.namespaces.all().find(scope.namespace)?.name.as_str() };
+        let time = self.clock.map(|clock| clock.seconds(now));
+        let block = self.state.event_blocks().iter().find(|block| block.refuses(name, scope.period, time))?;
+        Some(format!(
+            "restore {} is filling this namespace, and an event could be counted twice until its ids are back; send \
+             the event again later, or see `dkc restore --list`",
+            block.restore
+        ))
     }
 
     pub(crate) fn authenticate(&self, token: Token) -> Result<Identity, LoginError> {

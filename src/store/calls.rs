@@ -16,7 +16,7 @@ use crate::store::counting::backups::{read_closings, read_history, reset_windows
 use crate::store::counting::id_backups::{read_ids, read_keys, restore_ids, restore_keyless_ids};
 use crate::store::machine::ApplyError;
 use crate::store::meta::backups::{read_catalog, restore_names};
-use crate::store::meta::{MetaShard, calendars, quotas, users};
+use crate::store::meta::{MetaShard, calendars, quotas, restores, users};
 use crate::store::part::{PartBody, PartResult};
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
@@ -61,6 +61,9 @@ fn handler(call: &AnyControl) -> Handler<'_> {
         AnyControl::ReadClosings(call) => store_read(call, |store, at, _| read_closings(&store.replicas[at])),
         AnyControl::RestoreHistory(call) => shard_write(call, restore_history),
         AnyControl::RestoreNames(call) => meta_write(call, restore_names),
+        AnyControl::ListRestores(call) => meta_read(call, restores::list),
+        AnyControl::BeginRestore(call) => meta_write(call, restores::begin),
+        AnyControl::ChangeRestore(call) => meta_write(call, restores::change),
         AnyControl::ResetWindows(call) => shard_write(call, reset_windows),
 
         // Memory quotas.

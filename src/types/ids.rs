@@ -192,6 +192,8 @@ impl FormatLevel {
     pub const BUCKET_RATES: FormatLevel = FormatLevel(12);
     /// Shards answer reads by rank and by prefix, and can order ties as Redis does.
     pub const RANKS: FormatLevel = FormatLevel(12);
+    /// The meta shard keeps a record of each restore, and a restore can block events.
+    pub const RESTORE_RECORDS: FormatLevel = FormatLevel(13);
     /// Past periods of a namespace can be closed.
     pub const CLOSED_PERIODS: FormatLevel = FormatLevel(12);
     /// Amounts can be reserved against the maximum of a key.

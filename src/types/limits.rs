@@ -380,6 +380,8 @@ pub const SESSION_RESERVE_BYTES_MIN: u64 = 16 << 20;
 pub const SESSIONS_MAX: usize = 1 << 20;
 /// Maximum number of session names that a cluster remembers. Further ones are refused with `Overloaded`.
 pub const SESSION_NAMES_MAX: usize = 1 << 20;
+/// Maximum size of the records of all restores, when encoded.
+pub const RESTORE_RECORDS_BYTES_MAX: usize = 32 << 20;
 /// Default age at which sessions expire. Native clients open a new one each minute.
 pub const SESSION_AGE_MICROS_DEFAULT: u64 = 24 * 3_600 * 1_000_000;
 /// Age from which a session without a name may be ended to make room for others. Clients open the next one sooner. To
@@ -599,12 +601,14 @@ pub const TOP_LARGER_INCREMENTS: u64 = 1 << 20;
 
 const _: () = {
     // All nodes with the longest names, the placements of all shards, and all calendars, users, namespaces and quotas.
+    // A restore may block events in each namespace.
     assert!(
         NODES_MAX * (2 * ADDRESS_BYTES_MAX + ZONE_BYTES_MAX + 128)
             + SHARDS_MAX * (GROUP_VOTERS_MAX * 13 + 16)
             + CALENDARS_MAX * CALENDAR_BYTES_MAX
             + USERS_BYTES_MAX
             + NAMESPACES_MAX * (NAMESPACE_NAME_BYTES_MAX + 96)
+            + (NAMESPACES_MAX + 1) * (NAMESPACE_NAME_BYTES_MAX + 72)
             + QUOTAS_MAX * QUOTA_BYTES_MAX
             <= CLUSTER_STATE_BYTES_MAX
     );

@@ -89,6 +89,18 @@ pub struct NamedSession {
 /// How the name of a restore's session begins. While such a session is not complete, the cluster has a warning.
 pub const RESTORE_NAME_PREFIX: &str = "dkc-restore-";
 
+/// The input digest that the session of a restore begins with. A session that was forgotten and opened again has 0.
+pub const RESTORE_FIRST_DIGEST: u64 = 1;
+
+/// The number in the name of a restore's session, and the rest of that name. `None` for any other name.
+#[must_use]
+pub fn restore_of_session(name: &[u8]) -> Option<(u64, &str)> {
+    let (digits, rest) = str::from_utf8(name).ok()?.strip_prefix(RESTORE_NAME_PREFIX)?.split_at_checked(16)?;
+    let number = u64::from_str_radix(digits, 16).ok().filter(|number| format!("{number:016x}") == digits)?;
+    let after_mode = rest.strip_prefix("-missing").unwrap_or(rest);
+    (after_mode.is_empty() || after_mode.starts_with(' ')).then_some((number, rest))
+}
+
 /// A session name, as a backup has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SavedName {

@@ -1943,6 +1943,288 @@ impl<'a> ::flatbuffers::Verifiable for CalendarUnit {
 
 impl ::flatbuffers::SimpleToVerifyInSlice for CalendarUnit {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_RESTORE_MODE: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_RESTORE_MODE: u8 = 2;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_RESTORE_MODE: [RestoreMode; 3] = [
+  RestoreMode::Empty,
+  RestoreMode::Add,
+  RestoreMode::Missing,
+];
+
+/// What a restore does with keys that exist: it does not begin, it adds to them, or it skips them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct RestoreMode(pub u8);
+#[allow(non_upper_case_globals)]
+impl RestoreMode {
+  pub const Empty: Self = Self(0);
+  pub const Add: Self = Self(1);
+  pub const Missing: Self = Self(2);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 2;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Empty,
+    Self::Add,
+    Self::Missing,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Empty => Some("Empty"),
+      Self::Add => Some("Add"),
+      Self::Missing => Some("Missing"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for RestoreMode {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for RestoreMode {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for RestoreMode {
+    type Output = RestoreMode;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for RestoreMode {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for RestoreMode {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for RestoreMode {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_RESTORE_STATE: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_RESTORE_STATE: u8 = 3;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_RESTORE_STATE: [RestoreState; 4] = [
+  RestoreState::Unfinished,
+  RestoreState::Stranded,
+  RestoreState::Finished,
+  RestoreState::Abandoned,
+];
+
+/// A stranded restore is unfinished, and cannot resume.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct RestoreState(pub u8);
+#[allow(non_upper_case_globals)]
+impl RestoreState {
+  pub const Unfinished: Self = Self(0);
+  pub const Stranded: Self = Self(1);
+  pub const Finished: Self = Self(2);
+  pub const Abandoned: Self = Self(3);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 3;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Unfinished,
+    Self::Stranded,
+    Self::Finished,
+    Self::Abandoned,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Unfinished => Some("Unfinished"),
+      Self::Stranded => Some("Stranded"),
+      Self::Finished => Some("Finished"),
+      Self::Abandoned => Some("Abandoned"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for RestoreState {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for RestoreState {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for RestoreState {
+    type Output = RestoreState;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for RestoreState {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for RestoreState {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for RestoreState {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_RESTORE_CHANGE_KIND: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_RESTORE_CHANGE_KIND: u8 = 5;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_RESTORE_CHANGE_KIND: [RestoreChangeKind; 6] = [
+  RestoreChangeKind::Progress,
+  RestoreChangeKind::Skip,
+  RestoreChangeKind::Doubled,
+  RestoreChangeKind::Finish,
+  RestoreChangeKind::Abandon,
+  RestoreChangeKind::Forget,
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct RestoreChangeKind(pub u8);
+#[allow(non_upper_case_globals)]
+impl RestoreChangeKind {
+  pub const Progress: Self = Self(0);
+  pub const Skip: Self = Self(1);
+  pub const Doubled: Self = Self(2);
+  pub const Finish: Self = Self(3);
+  pub const Abandon: Self = Self(4);
+  pub const Forget: Self = Self(5);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 5;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Progress,
+    Self::Skip,
+    Self::Doubled,
+    Self::Finish,
+    Self::Abandon,
+    Self::Forget,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Progress => Some("Progress"),
+      Self::Skip => Some("Skip"),
+      Self::Doubled => Some("Doubled"),
+      Self::Finish => Some("Finish"),
+      Self::Abandon => Some("Abandon"),
+      Self::Forget => Some("Forget"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for RestoreChangeKind {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for RestoreChangeKind {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for RestoreChangeKind {
+    type Output = RestoreChangeKind;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for RestoreChangeKind {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for RestoreChangeKind {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for RestoreChangeKind {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ROWS_KIND: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MAX_ROWS_KIND: u8 = 2;
@@ -18132,6 +18414,7 @@ impl<'a> ClusterExtension<'a> {
   pub const VT_QUOTAS: ::flatbuffers::VOffsetT = 14;
   pub const VT_REDIS_SETS: ::flatbuffers::VOffsetT = 16;
   pub const VT_FACTOR_IS_AUTOMATIC: ::flatbuffers::VOffsetT = 18;
+  pub const VT_EVENT_BLOCKS: ::flatbuffers::VOffsetT = 20;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -18143,6 +18426,7 @@ impl<'a> ClusterExtension<'a> {
     args: &'args ClusterExtensionArgs<'args>
   ) -> ::flatbuffers::WIPOffset<ClusterExtension<'bldr>> {
     let mut builder = ClusterExtensionBuilder::new(_fbb);
+    if let Some(x) = args.event_blocks { builder.add_event_blocks(x); }
     if let Some(x) = args.redis_sets { builder.add_redis_sets(x); }
     if let Some(x) = args.quotas { builder.add_quotas(x); }
     if let Some(x) = args.calendars { builder.add_calendars(x); }
@@ -18216,6 +18500,14 @@ impl<'a> ClusterExtension<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(ClusterExtension::VT_FACTOR_IS_AUTOMATIC, Some(false)).unwrap()}
   }
+  /// Absent unless a restore blocks events, which needs format level 13.
+  #[inline]
+  pub fn event_blocks(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<EventBlock<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<EventBlock>>>>(ClusterExtension::VT_EVENT_BLOCKS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
@@ -18233,6 +18525,7 @@ impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<QuotaList>>("quotas", Self::VT_QUOTAS, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("redis_sets", Self::VT_REDIS_SETS, false)?
      .verify_field::<bool>("factor_is_automatic", Self::VT_FACTOR_IS_AUTOMATIC, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<EventBlock>>>>("event_blocks", Self::VT_EVENT_BLOCKS, false)?
      .finish();
     Ok(())
   }
@@ -18246,6 +18539,7 @@ pub struct ClusterExtensionArgs<'a> {
     pub quotas: Option<::flatbuffers::WIPOffset<QuotaList<'a>>>,
     pub redis_sets: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
     pub factor_is_automatic: bool,
+    pub event_blocks: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<EventBlock<'a>>>>>,
 }
 impl<'a> Default for ClusterExtensionArgs<'a> {
   #[inline]
@@ -18259,6 +18553,7 @@ impl<'a> Default for ClusterExtensionArgs<'a> {
       quotas: None,
       redis_sets: None,
       factor_is_automatic: false,
+      event_blocks: None,
     }
   }
 }
@@ -18301,6 +18596,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClusterExtensionBuilder<'a, '
     self.fbb_.push_slot::<bool>(ClusterExtension::VT_FACTOR_IS_AUTOMATIC, factor_is_automatic, false);
   }
   #[inline]
+  pub fn add_event_blocks(&mut self, event_blocks: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<EventBlock<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterExtension::VT_EVENT_BLOCKS, event_blocks);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterExtensionBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     ClusterExtensionBuilder {
@@ -18326,6 +18625,7 @@ impl ::core::fmt::Debug for ClusterExtension<'_> {
       ds.field("quotas", &self.quotas());
       ds.field("redis_sets", &self.redis_sets());
       ds.field("factor_is_automatic", &self.factor_is_automatic());
+      ds.field("event_blocks", &self.event_blocks());
       ds.finish()
   }
 }
@@ -19975,6 +20275,1225 @@ impl ::core::fmt::Debug for ResetWindows<'_> {
   fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
     let mut ds = f.debug_struct("ResetWindows");
       ds.field("namespaces", &self.namespaces());
+      ds.finish()
+  }
+}
+pub enum RestoreRecordOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// What a restore has selected, and what has become of it. The hash of a key is the XXH3-64 of its namespace's name,
+/// XOR the XXH3-64 of the key with the period's number as the seed. The seed 2^64 - 1 stands for all periods.
+pub struct RestoreRecord<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for RestoreRecord<'a> {
+  type Inner = RestoreRecord<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> RestoreRecord<'a> {
+  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+  pub const VT_NUMBER: ::flatbuffers::VOffsetT = 6;
+  pub const VT_STATE: ::flatbuffers::VOffsetT = 8;
+  pub const VT_MODE: ::flatbuffers::VOffsetT = 10;
+  pub const VT_BEGAN: ::flatbuffers::VOffsetT = 12;
+  pub const VT_COMMAND: ::flatbuffers::VOffsetT = 14;
+  pub const VT_FILES: ::flatbuffers::VOffsetT = 16;
+  pub const VT_JOB: ::flatbuffers::VOffsetT = 18;
+  pub const VT_CLUSTERS: ::flatbuffers::VOffsetT = 20;
+  pub const VT_NAMESPACES: ::flatbuffers::VOffsetT = 22;
+  pub const VT_PERIOD: ::flatbuffers::VOffsetT = 24;
+  pub const VT_PREFIX_BYTES: ::flatbuffers::VOffsetT = 26;
+  pub const VT_PREFIX_HASH: ::flatbuffers::VOffsetT = 28;
+  pub const VT_ONLY: ::flatbuffers::VOffsetT = 30;
+  pub const VT_KEPT: ::flatbuffers::VOffsetT = 32;
+  pub const VT_SKIPPED: ::flatbuffers::VOffsetT = 34;
+  pub const VT_FILLS: ::flatbuffers::VOffsetT = 36;
+  pub const VT_HAS_IDS: ::flatbuffers::VOffsetT = 38;
+  pub const VT_OMITS_COPIES: ::flatbuffers::VOffsetT = 40;
+  pub const VT_HAS_DOUBLED: ::flatbuffers::VOffsetT = 42;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    RestoreRecord { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args RestoreRecordArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<RestoreRecord<'bldr>> {
+    let mut builder = RestoreRecordBuilder::new(_fbb);
+    builder.add_prefix_hash(args.prefix_hash);
+    if let Some(x) = args.period { builder.add_period(x); }
+    builder.add_job(args.job);
+    builder.add_files(args.files);
+    builder.add_began(args.began);
+    builder.add_number(args.number);
+    builder.add_id(args.id);
+    if let Some(x) = args.skipped { builder.add_skipped(x); }
+    if let Some(x) = args.kept { builder.add_kept(x); }
+    if let Some(x) = args.only { builder.add_only(x); }
+    builder.add_prefix_bytes(args.prefix_bytes);
+    if let Some(x) = args.namespaces { builder.add_namespaces(x); }
+    if let Some(x) = args.clusters { builder.add_clusters(x); }
+    if let Some(x) = args.command { builder.add_command(x); }
+    builder.add_has_doubled(args.has_doubled);
+    builder.add_omits_copies(args.omits_copies);
+    builder.add_has_ids(args.has_ids);
+    builder.add_fills(args.fills);
+    builder.add_mode(args.mode);
+    builder.add_state(args.state);
+    builder.finish()
+  }
+
+
+  /// A random number. The restore's session is called "dkc-restore-" and this id in 16 hexadecimal digits.
+  #[inline]
+  pub fn id(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RestoreRecord::VT_ID, Some(0)).unwrap()}
+  }
+  /// Later restores have higher numbers.
+  #[inline]
+  pub fn number(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RestoreRecord::VT_NUMBER, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn state(&self) -> RestoreState {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<RestoreState>(RestoreRecord::VT_STATE, Some(RestoreState::Unfinished)).unwrap()}
+  }
+  #[inline]
+  pub fn mode(&self) -> RestoreMode {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<RestoreMode>(RestoreRecord::VT_MODE, Some(RestoreMode::Empty)).unwrap()}
+  }
+  /// The cluster's time in seconds since 1970.
+  #[inline]
+  pub fn began(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RestoreRecord::VT_BEGAN, Some(0)).unwrap()}
+  }
+  /// The command that resumes it, for messages. Up to 4,096 bytes.
+  #[inline]
+  pub fn command(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(RestoreRecord::VT_COMMAND, None)}
+  }
+  /// Fingerprints of the files, and of the files and the selected keys.
+  #[inline]
+  pub fn files(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RestoreRecord::VT_FILES, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn job(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RestoreRecord::VT_JOB, Some(0)).unwrap()}
+  }
+  /// Hashes of the ids of up to 256 clusters whose counts are in the files.
+  #[inline]
+  pub fn clusters(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(RestoreRecord::VT_CLUSTERS, None)}
+  }
+  /// The name of the default namespace is empty.
+  #[inline]
+  pub fn namespaces(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(RestoreRecord::VT_NAMESPACES, None)}
+  }
+  #[inline]
+  pub fn period(&self) -> Option<u64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RestoreRecord::VT_PERIOD, None)}
+  }
+  /// The length and the XXH3-64 of the prefix of its keys.
+  #[inline]
+  pub fn prefix_bytes(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(RestoreRecord::VT_PREFIX_BYTES, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn prefix_hash(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RestoreRecord::VT_PREFIX_HASH, Some(0)).unwrap()}
+  }
+  /// Hashes of keys, up to 262,144 together: the only ones that it covers, those that it has left alone in the mode
+  /// Missing, and those that clients had written first in the mode Empty.
+  #[inline]
+  pub fn only(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(RestoreRecord::VT_ONLY, None)}
+  }
+  #[inline]
+  pub fn kept(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(RestoreRecord::VT_KEPT, None)}
+  }
+  #[inline]
+  pub fn skipped(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(RestoreRecord::VT_SKIPPED, None)}
+  }
+  /// Whether it restores all keys of namespaces, or of a period, that were empty.
+  #[inline]
+  pub fn fills(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(RestoreRecord::VT_FILLS, Some(false)).unwrap()}
+  }
+  /// Whether it restores event ids. Together with `fills`, it blocks events.
+  #[inline]
+  pub fn has_ids(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(RestoreRecord::VT_HAS_IDS, Some(false)).unwrap()}
+  }
+  /// Whether it leaves out the event ids that every shard would need a copy of.
+  #[inline]
+  pub fn omits_copies(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(RestoreRecord::VT_OMITS_COPIES, Some(false)).unwrap()}
+  }
+  /// Whether it has found events that were counted twice.
+  #[inline]
+  pub fn has_doubled(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(RestoreRecord::VT_HAS_DOUBLED, Some(false)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for RestoreRecord<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<u64>("id", Self::VT_ID, false)?
+     .verify_field::<u64>("number", Self::VT_NUMBER, false)?
+     .verify_field::<RestoreState>("state", Self::VT_STATE, false)?
+     .verify_field::<RestoreMode>("mode", Self::VT_MODE, false)?
+     .verify_field::<u64>("began", Self::VT_BEGAN, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("command", Self::VT_COMMAND, false)?
+     .verify_field::<u64>("files", Self::VT_FILES, false)?
+     .verify_field::<u64>("job", Self::VT_JOB, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("clusters", Self::VT_CLUSTERS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("namespaces", Self::VT_NAMESPACES, false)?
+     .verify_field::<u64>("period", Self::VT_PERIOD, false)?
+     .verify_field::<u32>("prefix_bytes", Self::VT_PREFIX_BYTES, false)?
+     .verify_field::<u64>("prefix_hash", Self::VT_PREFIX_HASH, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("only", Self::VT_ONLY, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("kept", Self::VT_KEPT, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("skipped", Self::VT_SKIPPED, false)?
+     .verify_field::<bool>("fills", Self::VT_FILLS, false)?
+     .verify_field::<bool>("has_ids", Self::VT_HAS_IDS, false)?
+     .verify_field::<bool>("omits_copies", Self::VT_OMITS_COPIES, false)?
+     .verify_field::<bool>("has_doubled", Self::VT_HAS_DOUBLED, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct RestoreRecordArgs<'a> {
+    pub id: u64,
+    pub number: u64,
+    pub state: RestoreState,
+    pub mode: RestoreMode,
+    pub began: u64,
+    pub command: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub files: u64,
+    pub job: u64,
+    pub clusters: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub namespaces: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>,
+    pub period: Option<u64>,
+    pub prefix_bytes: u32,
+    pub prefix_hash: u64,
+    pub only: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub kept: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub skipped: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub fills: bool,
+    pub has_ids: bool,
+    pub omits_copies: bool,
+    pub has_doubled: bool,
+}
+impl<'a> Default for RestoreRecordArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    RestoreRecordArgs {
+      id: 0,
+      number: 0,
+      state: RestoreState::Unfinished,
+      mode: RestoreMode::Empty,
+      began: 0,
+      command: None,
+      files: 0,
+      job: 0,
+      clusters: None,
+      namespaces: None,
+      period: None,
+      prefix_bytes: 0,
+      prefix_hash: 0,
+      only: None,
+      kept: None,
+      skipped: None,
+      fills: false,
+      has_ids: false,
+      omits_copies: false,
+      has_doubled: false,
+    }
+  }
+}
+
+pub struct RestoreRecordBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RestoreRecordBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_id(&mut self, id: u64) {
+    self.fbb_.push_slot::<u64>(RestoreRecord::VT_ID, id, 0);
+  }
+  #[inline]
+  pub fn add_number(&mut self, number: u64) {
+    self.fbb_.push_slot::<u64>(RestoreRecord::VT_NUMBER, number, 0);
+  }
+  #[inline]
+  pub fn add_state(&mut self, state: RestoreState) {
+    self.fbb_.push_slot::<RestoreState>(RestoreRecord::VT_STATE, state, RestoreState::Unfinished);
+  }
+  #[inline]
+  pub fn add_mode(&mut self, mode: RestoreMode) {
+    self.fbb_.push_slot::<RestoreMode>(RestoreRecord::VT_MODE, mode, RestoreMode::Empty);
+  }
+  #[inline]
+  pub fn add_began(&mut self, began: u64) {
+    self.fbb_.push_slot::<u64>(RestoreRecord::VT_BEGAN, began, 0);
+  }
+  #[inline]
+  pub fn add_command(&mut self, command: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RestoreRecord::VT_COMMAND, command);
+  }
+  #[inline]
+  pub fn add_files(&mut self, files: u64) {
+    self.fbb_.push_slot::<u64>(RestoreRecord::VT_FILES, files, 0);
+  }
+  #[inline]
+  pub fn add_job(&mut self, job: u64) {
+    self.fbb_.push_slot::<u64>(RestoreRecord::VT_JOB, job, 0);
+  }
+  #[inline]
+  pub fn add_clusters(&mut self, clusters: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RestoreRecord::VT_CLUSTERS, clusters);
+  }
+  #[inline]
+  pub fn add_namespaces(&mut self, namespaces: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RestoreRecord::VT_NAMESPACES, namespaces);
+  }
+  #[inline]
+  pub fn add_period(&mut self, period: u64) {
+    self.fbb_.push_slot_always::<u64>(RestoreRecord::VT_PERIOD, period);
+  }
+  #[inline]
+  pub fn add_prefix_bytes(&mut self, prefix_bytes: u32) {
+    self.fbb_.push_slot::<u32>(RestoreRecord::VT_PREFIX_BYTES, prefix_bytes, 0);
+  }
+  #[inline]
+  pub fn add_prefix_hash(&mut self, prefix_hash: u64) {
+    self.fbb_.push_slot::<u64>(RestoreRecord::VT_PREFIX_HASH, prefix_hash, 0);
+  }
+  #[inline]
+  pub fn add_only(&mut self, only: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RestoreRecord::VT_ONLY, only);
+  }
+  #[inline]
+  pub fn add_kept(&mut self, kept: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RestoreRecord::VT_KEPT, kept);
+  }
+  #[inline]
+  pub fn add_skipped(&mut self, skipped: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RestoreRecord::VT_SKIPPED, skipped);
+  }
+  #[inline]
+  pub fn add_fills(&mut self, fills: bool) {
+    self.fbb_.push_slot::<bool>(RestoreRecord::VT_FILLS, fills, false);
+  }
+  #[inline]
+  pub fn add_has_ids(&mut self, has_ids: bool) {
+    self.fbb_.push_slot::<bool>(RestoreRecord::VT_HAS_IDS, has_ids, false);
+  }
+  #[inline]
+  pub fn add_omits_copies(&mut self, omits_copies: bool) {
+    self.fbb_.push_slot::<bool>(RestoreRecord::VT_OMITS_COPIES, omits_copies, false);
+  }
+  #[inline]
+  pub fn add_has_doubled(&mut self, has_doubled: bool) {
+    self.fbb_.push_slot::<bool>(RestoreRecord::VT_HAS_DOUBLED, has_doubled, false);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RestoreRecordBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    RestoreRecordBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<RestoreRecord<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for RestoreRecord<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("RestoreRecord");
+      ds.field("id", &self.id());
+      ds.field("number", &self.number());
+      ds.field("state", &self.state());
+      ds.field("mode", &self.mode());
+      ds.field("began", &self.began());
+      ds.field("command", &self.command());
+      ds.field("files", &self.files());
+      ds.field("job", &self.job());
+      ds.field("clusters", &self.clusters());
+      ds.field("namespaces", &self.namespaces());
+      ds.field("period", &self.period());
+      ds.field("prefix_bytes", &self.prefix_bytes());
+      ds.field("prefix_hash", &self.prefix_hash());
+      ds.field("only", &self.only());
+      ds.field("kept", &self.kept());
+      ds.field("skipped", &self.skipped());
+      ds.field("fills", &self.fills());
+      ds.field("has_ids", &self.has_ids());
+      ds.field("omits_copies", &self.omits_copies());
+      ds.field("has_doubled", &self.has_doubled());
+      ds.finish()
+  }
+}
+pub enum EventBlockOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Events in these namespaces get Unavailable for 60 seconds after `renewed`.
+pub struct EventBlock<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for EventBlock<'a> {
+  type Inner = EventBlock<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> EventBlock<'a> {
+  pub const VT_RESTORE: ::flatbuffers::VOffsetT = 4;
+  pub const VT_NAMESPACES: ::flatbuffers::VOffsetT = 6;
+  pub const VT_PERIOD: ::flatbuffers::VOffsetT = 8;
+  pub const VT_RENEWED: ::flatbuffers::VOffsetT = 10;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    EventBlock { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args EventBlockArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<EventBlock<'bldr>> {
+    let mut builder = EventBlockBuilder::new(_fbb);
+    builder.add_renewed(args.renewed);
+    if let Some(x) = args.period { builder.add_period(x); }
+    builder.add_restore(args.restore);
+    if let Some(x) = args.namespaces { builder.add_namespaces(x); }
+    builder.finish()
+  }
+
+
+  /// The number of the restore.
+  #[inline]
+  pub fn restore(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(EventBlock::VT_RESTORE, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn namespaces(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(EventBlock::VT_NAMESPACES, None)}
+  }
+  #[inline]
+  pub fn period(&self) -> Option<u64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(EventBlock::VT_PERIOD, None)}
+  }
+  #[inline]
+  pub fn renewed(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(EventBlock::VT_RENEWED, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for EventBlock<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<u64>("restore", Self::VT_RESTORE, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("namespaces", Self::VT_NAMESPACES, false)?
+     .verify_field::<u64>("period", Self::VT_PERIOD, false)?
+     .verify_field::<u64>("renewed", Self::VT_RENEWED, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct EventBlockArgs<'a> {
+    pub restore: u64,
+    pub namespaces: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>,
+    pub period: Option<u64>,
+    pub renewed: u64,
+}
+impl<'a> Default for EventBlockArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    EventBlockArgs {
+      restore: 0,
+      namespaces: None,
+      period: None,
+      renewed: 0,
+    }
+  }
+}
+
+pub struct EventBlockBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> EventBlockBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_restore(&mut self, restore: u64) {
+    self.fbb_.push_slot::<u64>(EventBlock::VT_RESTORE, restore, 0);
+  }
+  #[inline]
+  pub fn add_namespaces(&mut self, namespaces: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(EventBlock::VT_NAMESPACES, namespaces);
+  }
+  #[inline]
+  pub fn add_period(&mut self, period: u64) {
+    self.fbb_.push_slot_always::<u64>(EventBlock::VT_PERIOD, period);
+  }
+  #[inline]
+  pub fn add_renewed(&mut self, renewed: u64) {
+    self.fbb_.push_slot::<u64>(EventBlock::VT_RENEWED, renewed, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> EventBlockBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    EventBlockBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<EventBlock<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for EventBlock<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("EventBlock");
+      ds.field("restore", &self.restore());
+      ds.field("namespaces", &self.namespaces());
+      ds.field("period", &self.period());
+      ds.field("renewed", &self.renewed());
+      ds.finish()
+  }
+}
+pub enum ListRestoresOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 140. Reads the next records after a number. Calls 140 to 142 require format level 13.
+pub struct ListRestores<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for ListRestores<'a> {
+  type Inner = ListRestores<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> ListRestores<'a> {
+  pub const VT_AFTER: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    ListRestores { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ListRestoresArgs
+  ) -> ::flatbuffers::WIPOffset<ListRestores<'bldr>> {
+    let mut builder = ListRestoresBuilder::new(_fbb);
+    builder.add_after(args.after);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn after(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ListRestores::VT_AFTER, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for ListRestores<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<u64>("after", Self::VT_AFTER, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ListRestoresArgs {
+    pub after: u64,
+}
+impl<'a> Default for ListRestoresArgs {
+  #[inline]
+  fn default() -> Self {
+    ListRestoresArgs {
+      after: 0,
+    }
+  }
+}
+
+pub struct ListRestoresBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ListRestoresBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_after(&mut self, after: u64) {
+    self.fbb_.push_slot::<u64>(ListRestores::VT_AFTER, after, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ListRestoresBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ListRestoresBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<ListRestores<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for ListRestores<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("ListRestores");
+      ds.field("after", &self.after());
+      ds.finish()
+  }
+}
+pub enum RestoreListOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct RestoreList<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for RestoreList<'a> {
+  type Inner = RestoreList<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> RestoreList<'a> {
+  pub const VT_RECORDS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_LAST: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    RestoreList { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args RestoreListArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<RestoreList<'bldr>> {
+    let mut builder = RestoreListBuilder::new(_fbb);
+    builder.add_last(args.last);
+    if let Some(x) = args.records { builder.add_records(x); }
+    builder.finish()
+  }
+
+
+  /// Empty if there are no more.
+  #[inline]
+  pub fn records(&self) -> ::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<RestoreRecord<'a>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<RestoreRecord>>>>(RestoreList::VT_RECORDS, None).unwrap()}
+  }
+  /// The number of the last restore that has begun.
+  #[inline]
+  pub fn last(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RestoreList::VT_LAST, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for RestoreList<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<RestoreRecord>>>>("records", Self::VT_RECORDS, true)?
+     .verify_field::<u64>("last", Self::VT_LAST, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct RestoreListArgs<'a> {
+    pub records: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<RestoreRecord<'a>>>>>,
+    pub last: u64,
+}
+impl<'a> Default for RestoreListArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    RestoreListArgs {
+      records: None, // required field
+      last: 0,
+    }
+  }
+}
+
+pub struct RestoreListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RestoreListBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_records(&mut self, records: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<RestoreRecord<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RestoreList::VT_RECORDS, records);
+  }
+  #[inline]
+  pub fn add_last(&mut self, last: u64) {
+    self.fbb_.push_slot::<u64>(RestoreList::VT_LAST, last, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RestoreListBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    RestoreListBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<RestoreList<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, RestoreList::VT_RECORDS,"records");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for RestoreList<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("RestoreList");
+      ds.field("records", &self.records());
+      ds.field("last", &self.last());
+      ds.finish()
+  }
+}
+pub enum BeginRestoreOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 141. Adds a record and the name of its session, if its number follows that of the last restore.
+pub struct BeginRestore<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for BeginRestore<'a> {
+  type Inner = BeginRestore<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> BeginRestore<'a> {
+  pub const VT_RECORD: ::flatbuffers::VOffsetT = 4;
+  pub const VT_REPLACES: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    BeginRestore { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args BeginRestoreArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<BeginRestore<'bldr>> {
+    let mut builder = BeginRestoreBuilder::new(_fbb);
+    if let Some(x) = args.replaces { builder.add_replaces(x); }
+    if let Some(x) = args.record { builder.add_record(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn record(&self) -> RestoreRecord<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<RestoreRecord>>(BeginRestore::VT_RECORD, None).unwrap()}
+  }
+  /// The id of an unfinished restore that is abandoned in the same step.
+  #[inline]
+  pub fn replaces(&self) -> Option<u64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(BeginRestore::VT_REPLACES, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for BeginRestore<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<RestoreRecord>>("record", Self::VT_RECORD, true)?
+     .verify_field::<u64>("replaces", Self::VT_REPLACES, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct BeginRestoreArgs<'a> {
+    pub record: Option<::flatbuffers::WIPOffset<RestoreRecord<'a>>>,
+    pub replaces: Option<u64>,
+}
+impl<'a> Default for BeginRestoreArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    BeginRestoreArgs {
+      record: None, // required field
+      replaces: None,
+    }
+  }
+}
+
+pub struct BeginRestoreBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> BeginRestoreBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_record(&mut self, record: ::flatbuffers::WIPOffset<RestoreRecord<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<RestoreRecord>>(BeginRestore::VT_RECORD, record);
+  }
+  #[inline]
+  pub fn add_replaces(&mut self, replaces: u64) {
+    self.fbb_.push_slot_always::<u64>(BeginRestore::VT_REPLACES, replaces);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BeginRestoreBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    BeginRestoreBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<BeginRestore<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, BeginRestore::VT_RECORD,"record");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for BeginRestore<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("BeginRestore");
+      ds.field("record", &self.record());
+      ds.field("replaces", &self.replaces());
+      ds.finish()
+  }
+}
+pub enum RestoreBegunOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct RestoreBegun<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for RestoreBegun<'a> {
+  type Inner = RestoreBegun<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> RestoreBegun<'a> {
+  pub const VT_HAS_BEGUN: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    RestoreBegun { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args RestoreBegunArgs
+  ) -> ::flatbuffers::WIPOffset<RestoreBegun<'bldr>> {
+    let mut builder = RestoreBegunBuilder::new(_fbb);
+    builder.add_has_begun(args.has_begun);
+    builder.finish()
+  }
+
+
+  /// False if another restore has taken the number.
+  #[inline]
+  pub fn has_begun(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(RestoreBegun::VT_HAS_BEGUN, Some(false)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for RestoreBegun<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<bool>("has_begun", Self::VT_HAS_BEGUN, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct RestoreBegunArgs {
+    pub has_begun: bool,
+}
+impl<'a> Default for RestoreBegunArgs {
+  #[inline]
+  fn default() -> Self {
+    RestoreBegunArgs {
+      has_begun: false,
+    }
+  }
+}
+
+pub struct RestoreBegunBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RestoreBegunBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_has_begun(&mut self, has_begun: bool) {
+    self.fbb_.push_slot::<bool>(RestoreBegun::VT_HAS_BEGUN, has_begun, false);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RestoreBegunBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    RestoreBegunBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<RestoreBegun<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for RestoreBegun<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("RestoreBegun");
+      ds.field("has_begun", &self.has_begun());
+      ds.finish()
+  }
+}
+pub enum ChangeRestoreOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 142. Changes a record. The reply is empty.
+pub struct ChangeRestore<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for ChangeRestore<'a> {
+  type Inner = ChangeRestore<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> ChangeRestore<'a> {
+  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+  pub const VT_KIND: ::flatbuffers::VOffsetT = 6;
+  pub const VT_TIME: ::flatbuffers::VOffsetT = 8;
+  pub const VT_SKIPPED: ::flatbuffers::VOffsetT = 10;
+  pub const VT_UNTOUCHED: ::flatbuffers::VOffsetT = 12;
+  pub const VT_ONLY: ::flatbuffers::VOffsetT = 14;
+  pub const VT_KEPT: ::flatbuffers::VOffsetT = 16;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    ChangeRestore { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ChangeRestoreArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<ChangeRestore<'bldr>> {
+    let mut builder = ChangeRestoreBuilder::new(_fbb);
+    builder.add_time(args.time);
+    builder.add_id(args.id);
+    if let Some(x) = args.kept { builder.add_kept(x); }
+    if let Some(x) = args.only { builder.add_only(x); }
+    if let Some(x) = args.untouched { builder.add_untouched(x); }
+    if let Some(x) = args.skipped { builder.add_skipped(x); }
+    builder.add_kind(args.kind);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn id(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ChangeRestore::VT_ID, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn kind(&self) -> RestoreChangeKind {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<RestoreChangeKind>(ChangeRestore::VT_KIND, Some(RestoreChangeKind::Progress)).unwrap()}
+  }
+  /// For Progress: the cluster's time, which renews the block on events.
+  #[inline]
+  pub fn time(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ChangeRestore::VT_TIME, Some(0)).unwrap()}
+  }
+  /// For Skip: the keys to add.
+  #[inline]
+  pub fn skipped(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(ChangeRestore::VT_SKIPPED, None)}
+  }
+  /// For Finish: the namespaces in which no key was restored, and lists that replace those of the record.
+  #[inline]
+  pub fn untouched(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(ChangeRestore::VT_UNTOUCHED, None)}
+  }
+  #[inline]
+  pub fn only(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(ChangeRestore::VT_ONLY, None)}
+  }
+  #[inline]
+  pub fn kept(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(ChangeRestore::VT_KEPT, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for ChangeRestore<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<u64>("id", Self::VT_ID, false)?
+     .verify_field::<RestoreChangeKind>("kind", Self::VT_KIND, false)?
+     .verify_field::<u64>("time", Self::VT_TIME, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("skipped", Self::VT_SKIPPED, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("untouched", Self::VT_UNTOUCHED, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("only", Self::VT_ONLY, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("kept", Self::VT_KEPT, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ChangeRestoreArgs<'a> {
+    pub id: u64,
+    pub kind: RestoreChangeKind,
+    pub time: u64,
+    pub skipped: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub untouched: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>,
+    pub only: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub kept: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+}
+impl<'a> Default for ChangeRestoreArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    ChangeRestoreArgs {
+      id: 0,
+      kind: RestoreChangeKind::Progress,
+      time: 0,
+      skipped: None,
+      untouched: None,
+      only: None,
+      kept: None,
+    }
+  }
+}
+
+pub struct ChangeRestoreBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ChangeRestoreBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_id(&mut self, id: u64) {
+    self.fbb_.push_slot::<u64>(ChangeRestore::VT_ID, id, 0);
+  }
+  #[inline]
+  pub fn add_kind(&mut self, kind: RestoreChangeKind) {
+    self.fbb_.push_slot::<RestoreChangeKind>(ChangeRestore::VT_KIND, kind, RestoreChangeKind::Progress);
+  }
+  #[inline]
+  pub fn add_time(&mut self, time: u64) {
+    self.fbb_.push_slot::<u64>(ChangeRestore::VT_TIME, time, 0);
+  }
+  #[inline]
+  pub fn add_skipped(&mut self, skipped: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ChangeRestore::VT_SKIPPED, skipped);
+  }
+  #[inline]
+  pub fn add_untouched(&mut self, untouched: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ChangeRestore::VT_UNTOUCHED, untouched);
+  }
+  #[inline]
+  pub fn add_only(&mut self, only: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ChangeRestore::VT_ONLY, only);
+  }
+  #[inline]
+  pub fn add_kept(&mut self, kept: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ChangeRestore::VT_KEPT, kept);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ChangeRestoreBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ChangeRestoreBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<ChangeRestore<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for ChangeRestore<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("ChangeRestore");
+      ds.field("id", &self.id());
+      ds.field("kind", &self.kind());
+      ds.field("time", &self.time());
+      ds.field("skipped", &self.skipped());
+      ds.field("untouched", &self.untouched());
+      ds.field("only", &self.only());
+      ds.field("kept", &self.kept());
       ds.finish()
   }
 }

@@ -26,6 +26,7 @@ use crate::wire::calls::history::History;
 use crate::wire::calls::hot_keys::HotKeyList;
 use crate::wire::calls::local_state::LocalState;
 use crate::wire::calls::quotas;
+use crate::wire::calls::restores::RestoreList;
 use crate::wire::calls::user_load::UserLoadList;
 use crate::wire::client::{NamespacesRequest, NodeReadiness, Request};
 
@@ -183,6 +184,12 @@ impl AnyControl {
                 Spec::write(Access::Cluster(Admin), Route::AllShards)
             }
             AnyControl::RestoreNames(_) => Spec::write(Access::Cluster(Admin), Route::Meta),
+            AnyControl::ListRestores(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta)
+                .needs(FormatLevel::RESTORE_RECORDS)
+                .reply_bytes(RestoreList::PAGE_BYTES_MAX),
+            AnyControl::BeginRestore(_) | AnyControl::ChangeRestore(_) => {
+                Spec::write(Access::Cluster(Admin), Route::Meta).needs(FormatLevel::RESTORE_RECORDS)
+            }
             AnyControl::ResetWindows(_) => Spec::write(Access::Cluster(Admin), Route::AllShards),
 
             AnyControl::Admit(call) => {

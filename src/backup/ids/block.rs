@@ -34,6 +34,11 @@ impl IdBlock {
         self.ids.len() as u64
     }
 
+    /// Makes the deadlines of all ids later.
+    pub fn delay(&mut self, seconds: u32) {
+        self.ids.iter_mut().for_each(|id| id.deadline = id.deadline.saturating_add(seconds));
+    }
+
     pub(in crate::backup) fn is_full(&self) -> bool {
         self.ids.len() == BLOCK_IDS_MAX
     }

@@ -20,6 +20,11 @@ pub struct KeylessIds {
 }
 
 impl KeylessIds {
+    /// Makes the deadlines of all ids later.
+    pub fn delay(&mut self, seconds: u32) {
+        self.ids.iter_mut().for_each(|(_, id)| id.deadline = id.deadline.saturating_add(seconds));
+    }
+
     /// Replaces `out` by the encoded block.
     pub(in crate::backup) fn encode(&self, out: &mut Vec<u8>) {
         out.clear();

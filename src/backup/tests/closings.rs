@@ -59,6 +59,32 @@ fn a_period_is_closed_only_if_every_source_has_its_final_counts() {
     assert_caught("closings-restored-over-any-counts", test);
 }
 
+/// The salvage of one of three voters. Its last entry closes minute 5, and it knows only that of minute 4 as committed.
+fn voter(node: u64, freshness: Freshness) -> Vec<u8> {
+    let closing = closed(5, 8, 0);
+    let settings = NamespaceSettings { id: ID, periods: MINUTES, bounds: Bounds::NONE, first_kept: None, closing };
+    let existing = vec![(ID, Revision(0))];
+    let namespaces = NamespaceList { revision: closing.revision, last: ID, existing, settings: Some(vec![settings]) };
+    let committed_closings = [(ID, closed(4, 7, 0))].into();
+    let whole = range(0, u64::MAX, freshness);
+    let mut bytes = Vec::new();
+    let mut writer = Writer::new(&mut bytes, &Header { salvaged: Some(NodeId(node)), ..HEADER }).unwrap();
+    writer
+        .begin_range(&Range { namespaces, committed_list: Revision(7), committed_closings, quorum: 2, ..whole })
+        .unwrap();
+    writer.finish(None).unwrap();
+    bytes
+}
+
+#[test]
+fn a_closing_in_doubt_needs_a_majority_of_the_voters_and_leaves_the_one_before() {
+    let first = voter(1, freshness(2, 9));
+    assert_eq!(last_closed_minute(&[&first, &voter(2, freshness(2, 8))]), Some(5));
+    assert_eq!(last_closed_minute(&[&first]), Some(4));
+    assert_eq!(last_closed_minute(&[&first, &first]), Some(4), "one node is not a majority");
+    assert_eq!(last_closed_minute(&[&first, &voter(2, freshness(1, 9))]), Some(4), "the logs may differ");
+}
+
 #[test]
 fn the_closing_of_a_backup_holds_until_a_newer_file_knows_of_a_reopening() {
     let night = backup(closed(4, 7, 0));

@@ -18,6 +18,7 @@ use crate::types::ids::{Micros, NamespaceId, Revision};
 use crate::types::namespace::NamespaceChange;
 use crate::types::user::{Right, Rights, User};
 use crate::wire::calls::AnyControl;
+use crate::wire::calls::restores::{ChangeRestore, RestoreChange};
 use crate::wire::client::{NamespacesRequest, Request};
 use crate::wire::spec::{Access, Spec};
 
@@ -213,6 +214,16 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
         }
         Request::Call(AnyControl::DropUser(call)) => format!("drop user {}", call.name),
         Request::Call(AnyControl::RestoreEventIds(call)) => format!("restore event ids in {}", namespace(call.table.0)),
+        Request::Call(AnyControl::BeginRestore(call)) => format!("begin restore {}", call.record.number),
+        Request::Call(AnyControl::ChangeRestore(ChangeRestore(id, change))) => {
+            let verb = match change {
+                RestoreChange::Progress(_) | RestoreChange::Skip(_) | RestoreChange::Doubled => "continue",
+                RestoreChange::Finish(_) => "finish",
+                RestoreChange::Abandon => "abandon",
+                RestoreChange::Forget => "forget",
+            };
+            format!("{verb} the restore with id {id:016x}")
+        }
         Request::Call(call) => call.name().into(),
     }
 }

@@ -21,6 +21,7 @@ use crate::wire::calls::history::{ReadHistory, RestoreHistory};
 use crate::wire::calls::hot_keys::SampleKeys;
 use crate::wire::calls::local_state::{LocalState, ReadLocalState};
 use crate::wire::calls::quotas::{ListQuotas, QuotaUseList, ReadQuotaUse, SetQuotas};
+use crate::wire::calls::restores::{BeginRestore, ChangeRestore, ListRestores, RestoreChange};
 use crate::wire::calls::rows::WantedRows;
 use crate::wire::calls::user_load::ReadUserLoad;
 use crate::wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers, SetUser};
@@ -211,6 +212,9 @@ fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyControl)> {
         ),
         (Needs::Anywhere(Right::Admin), RestoreNames { session: SessionId(1), names: Vec::new() }.into()),
         (Needs::Anywhere(Right::Admin), ResetWindows { namespaces: vec![OWN] }.into()),
+        (Needs::Everywhere(Right::Read), ListRestores::default().into()),
+        (Needs::Anywhere(Right::Admin), BeginRestore::default().into()),
+        (Needs::Anywhere(Right::Admin), ChangeRestore(1, RestoreChange::Forget).into()),
         (Needs::Everywhere(Right::Read), ListQuotas.into()),
         (Needs::AdminLogin, SetQuotas::new(Vec::new(), Revision(0)).into()),
         (Needs::Login, ReadQuotaUse.into()),

@@ -3,7 +3,7 @@
 use super::{NameRecord, SessionRegistry};
 use crate::mutant::mutant;
 use crate::types::ids::{Sequence, SessionEpoch, SessionId};
-use crate::types::session::{ClosedSession, RESTORE_NAME_PREFIX, SavedName};
+use crate::types::session::{ClosedSession, RESTORE_NAME_PREFIX, SavedName, restore_of_session};
 
 /// How many names of restores are searched for an unfinished one.
 const RESTORES_SEARCHED_MAX: usize = 4_096;
@@ -46,7 +46,7 @@ impl SessionRegistry {
         let prefix = RESTORE_NAME_PREFIX.as_bytes();
         let names = self.names.at_or_after(prefix);
         let mut restores = names.take_while(|(name, _)| name.starts_with(prefix)).take(RESTORES_SEARCHED_MAX);
-        restores.any(|(_, record)| record.complete_answer().is_none())
+        restores.any(|(name, record)| record.complete_answer().is_none() && restore_of_session(name).is_some())
     }
 
     /// The names after this name, in ascending order.

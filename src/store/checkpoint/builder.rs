@@ -13,7 +13,7 @@ use super::envelope::{EnvelopeCursor, EnvelopeKind, Preamble};
 use crate::archive::{
     CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DeadlinePagePiece, DedupPiece, EndedPiece,
     EnvelopeContent, EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, PageImage,
-    RegistryPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
+    RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
 };
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
@@ -27,10 +27,12 @@ use crate::store::counting::CountingShard;
 use crate::store::counting::events::{IdKey, Recording};
 use crate::store::counting::tables::Table;
 use crate::store::machine::StateMachine;
+use crate::store::meta::restores;
 use crate::types::ids::{CheckpointNumber, EntryId, FormatLevel, HashRange, Index, Revision};
 use crate::types::limits::{ARCHIVE_PIECE_BYTES, CHECKPOINT_WRITE_BYTES, WAL_BLOCK_BYTES};
 use crate::types::namespace::{Periods, TableKey};
 use crate::wal::{AlignedBuffer, CheckpointRef};
+use crate::wire::calls::Payload;
 
 /// A write has at most this many times [`CHECKPOINT_WRITE_BYTES`].
 const WRITE_UNITS_MAX: usize = 4;
@@ -95,6 +97,7 @@ enum SessionPiece {
     Ended(EndedPiece),
     Inputs(InputsPiece),
     Cluster(ClusterPiece),
+    Restores(RestoresPiece),
     Slice(SlicePiece),
     Namespaces(NamespacesPiece),
     Checks(ChecksPiece),
@@ -198,7 +201,9 @@ impl CheckpointBuilder {
                 let registry = meta.registry.pieces().map(SessionPiece::SessionRegistry);
                 let ended = meta.registry.ended_pieces().map(SessionPiece::Ended);
                 let inputs = meta.registry.inputs_pieces().map(SessionPiece::Inputs);
-                Box::new(registry.chain(ended).chain(inputs).chain(cluster_pieces(&meta.cluster)))
+                let restores = restores::pages(&meta.restores)
+                    .map(|page| SessionPiece::Restores(RestoresPiece { page: Payload::encode(&page) }));
+                Box::new(registry.chain(ended).chain(inputs).chain(cluster_pieces(&meta.cluster)).chain(restores))
             }
         };
 
@@ -403,6 +408,7 @@ impl CheckpointBuilder {
             SessionPiece::Ended(piece) => self.seal(EnvelopeKind::Ended, piece),
             SessionPiece::Inputs(piece) => self.seal(EnvelopeKind::Inputs, piece),
             SessionPiece::Cluster(piece) => self.seal(EnvelopeKind::Cluster, piece),
+            SessionPiece::Restores(piece) => self.seal(EnvelopeKind::Restores, piece),
             SessionPiece::Checks(piece) => self.seal(EnvelopeKind::Checks, piece),
             SessionPiece::Split(piece) => self.seal(EnvelopeKind::Split, piece),
             SessionPiece::Verdicts(piece) => self.seal(EnvelopeKind::Verdicts, piece),

@@ -84,6 +84,8 @@ pub enum EnvelopeKind {
     Holds = 18,
     /// [`PageImage`](crate::archive::PageImage), in the place of a page. Only from format level 7 on.
     PageImage = 20,
+    /// [`RestoresPiece`](crate::archive::RestoresPiece). Only from format level 13 on.
+    Restores = 140,
 }
 
 impl EnvelopeKind {
@@ -98,6 +100,7 @@ impl EnvelopeKind {
             EnvelopeKind::Ended,
             EnvelopeKind::Inputs,
             EnvelopeKind::Cluster,
+            EnvelopeKind::Restores,
             EnvelopeKind::Slice,
             EnvelopeKind::Namespaces,
             EnvelopeKind::Table,

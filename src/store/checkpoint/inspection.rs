@@ -12,8 +12,8 @@ use super::files::CheckpointDir;
 use super::loader::{CheckpointStream, Envelopes, LoadError};
 use crate::archive::{
     self, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent,
-    EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, SplitPiece,
-    TablePiece, VerdictsPiece,
+    EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, RegistryPiece, RestoresPiece, SlicePiece,
+    SplitPiece, TablePiece, VerdictsPiece,
 };
 use crate::counters::event_ids::IdBytes;
 use crate::types::ids::{EntryId, Index, Term};
@@ -170,6 +170,7 @@ impl Contents {
             EnvelopeKind::Ended => drop(EndedPiece::restore(archive)?),
             EnvelopeKind::Inputs => drop(InputsPiece::restore(archive)?),
             EnvelopeKind::Cluster => drop(ClusterPiece::restore(archive)?),
+            EnvelopeKind::Restores => drop(RestoresPiece::restore(archive)?),
             EnvelopeKind::Slice => drop(SlicePiece::restore(archive)?),
             EnvelopeKind::Namespaces => drop(NamespacesPiece::restore(archive)?),
             EnvelopeKind::Checks => drop(ChecksPiece::restore(archive)?),

@@ -15,7 +15,7 @@ use super::files::{CheckpointDir, OpenProgress};
 use crate::archive::{
     self, ArchivedPagePiece, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece,
     EnvelopeContent, EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, RegistryPiece,
-    SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
+    RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
 };
 use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
@@ -33,6 +33,8 @@ use crate::types::ids::{EntryId, HashRange, Index, NamespaceId, SessionId, Shard
 use crate::types::limits::{CHECKPOINT_READ_BYTES, WAL_BLOCK_BYTES};
 use crate::types::namespace::{Periods, TableKey};
 use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointRef, DiskError};
+use crate::wire::calls::Payload;
+use crate::wire::calls::restores::RestoreList;
 
 /// Why recovery cannot start from a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -72,6 +74,8 @@ pub struct LoadedMeta {
     pub map: FoundingMap,
     /// The cluster state.
     pub cluster: ClusterState,
+    /// The records of restores.
+    pub restores: RestoreList,
 }
 
 /// The state of a counting shard. Its pages are as of different entries, its session state as of A and of B.
@@ -193,6 +197,7 @@ pub(super) struct Assembly {
     inputs: Vec<InputsPiece>,
     /// The cluster state, encoded.
     cluster: Vec<u8>,
+    restores: RestoreList,
     pages: u64,
     keys: u64,
 }
@@ -221,6 +226,7 @@ impl Assembly {
             ended: Vec::new(),
             inputs: Vec::new(),
             cluster: Vec::new(),
+            restores: RestoreList::default(),
             pages: 0,
             keys: 0,
         }
@@ -360,6 +366,10 @@ impl Assembly {
             (EnvelopeKind::Ended, None) => self.ended.push(EndedPiece::restore(archive)?),
             (EnvelopeKind::Inputs, None) => self.inputs.push(InputsPiece::restore(archive)?),
             (EnvelopeKind::Cluster, None) => self.cluster.extend(ClusterPiece::restore(archive)?.bytes),
+            (EnvelopeKind::Restores, None) => {
+                let page = Payload::decode(&RestoresPiece::restore(archive)?.page);
+                self.restores.add_page(page.map_err(|_| "the record of a restore is invalid")?)?;
+            }
             _ => return Err("an envelope is at a position that is not valid for its type"),
         }
         Ok(())
@@ -411,7 +421,8 @@ impl Assembly {
                     [] => ClusterState::default(),
                     bytes => ClusterState::decode(bytes).map_err(|error| error.to_string())?,
                 };
-                LoadedState::Meta(Box::new(LoadedMeta { registry, map: FoundingMap::decode(&head.map)?, cluster }))
+                let map = FoundingMap::decode(&head.map)?;
+                LoadedState::Meta(Box::new(LoadedMeta { registry, map, cluster, restores: self.restores }))
             }
 
             // A counting shard.

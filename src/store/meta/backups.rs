@@ -6,7 +6,6 @@ use crate::store::calls::{CallError, Handled};
 use crate::store::meta::MetaShard;
 use crate::types::error::ErrorCode;
 use crate::types::limits::{SESSION_NAMES_MAX, SESSIONS_LISTED_MAX};
-use crate::types::session::RESTORE_NAME_PREFIX;
 use crate::types::warning::{Warning, WarningKind};
 use crate::wire::calls::backups::{CatalogReply, ReadFullCatalog, RestoreNames};
 
@@ -52,10 +51,9 @@ impl MetaShard {
     pub(crate) fn restore_warning(&self) -> Option<Warning> {
         self.registry.has_unfinished_restore().then(|| Warning {
             kind: WarningKind::RestoreUnfinished,
-            text: format!(
-                "a restore is unfinished, so counts may be missing: if it has stopped, run the same `dkc restore` \
-                 again; to give it up, forget its session, {RESTORE_NAME_PREFIX}... in `dkc session list`"
-            ),
+            text: "a restore is unfinished, so counts may be missing: `dkc restore --list` shows how to resume or \
+                   abandon it"
+                .to_owned(),
         })
     }
 }
@@ -72,7 +70,7 @@ mod tests {
     fn names_are_restored_once_survive_a_checkpoint_and_stay_forgotten() {
         let mut meta = MetaShard::default();
         meta.registry.raise_level(FormatLevel::NEWEST);
-        meta.registry.open_named(b"dkc-restore-1", OpeningId(1), true);
+        meta.registry.open_named(b"dkc-restore-0123456789abcdef", OpeningId(1), true);
         let input = Some(InputProgress { digest: 7, is_complete: true });
         let closed = Some(ClosedSession { progress: Sequence(4), input });
         let saved = |name: &[u8], closed| SavedName { name: name.to_vec(), session: SessionId(90), closed };
@@ -97,6 +95,7 @@ mod tests {
 
         assert!(registry.has_unfinished_restore());
         registry.close_and_free_slot(SessionId(1), SessionEpoch(1), Sequence(1), input);
+        registry.open_named(b"dkc-restore-x", OpeningId(4), true);
         assert!(!registry.has_unfinished_restore());
         let Registered::NameVersion(version) = registry.forget(b"open", NameVersion(0)) else { panic!("it exists") };
         registry.forget(b"open", version);

@@ -10,18 +10,31 @@
 //!
 //! From [`FormatLevel::DROP_ENDS_NAMES`] on, a settled drop forgets the names of all dropped namespaces.
 
-use super::MetaShard;
+use super::{MetaShard, restores};
 use crate::cluster::state::{ChangeError, ClusterCommand};
 use crate::mutant::mutant;
 use crate::types::cluster::ClusterChange;
 use crate::types::ids::{FormatLevel, NodeNumber};
 use crate::types::session::namespace_of_session;
 
-/// Changes the cluster state. A clear also ends session names, but a repeated attempt of it does not.
+/// Changes the cluster state. A clear also ends session names and the records of restores, but a repeated attempt of it
+/// does not.
 pub(super) fn change_cluster(meta: &mut MetaShard, command: &ClusterCommand) -> Result<NodeNumber, ChangeError> {
     let before = meta.cluster.namespaces().revision();
     let namespaces_before = meta.cluster.namespaces().all().len();
+    let deleted_name = match *command {
+        ClusterCommand::Change(
+            ClusterChange::ClearNamespace { id, .. }
+            | ClusterChange::DeleteSet { id, .. }
+            | ClusterChange::DropNamespace(id)
+            | ClusterChange::DropPlainNamespace(id),
+        ) => meta.cluster.namespaces().find(id).map(|namespace| namespace.name.clone()),
+        _ => None,
+    };
     let result = meta.cluster.apply(command);
+    if let Some(name) = deleted_name.filter(|_| meta.cluster.namespaces().revision() != before) {
+        restores::end_in_namespace(meta, &name);
+    }
 
     let namespaces = meta.cluster.namespaces();
     if namespaces.all().len() < namespaces_before && meta.registry.level() >= FormatLevel::DROP_ENDS_NAMES {

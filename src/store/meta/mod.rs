@@ -12,6 +12,7 @@
 //! | `calendars` | what the calls about calendar namespaces do |
 //! | `clears` | what the clear of a namespace does to session names |
 //! | `quotas` | what the calls about memory quotas do |
+//! | `restores` | how the records of restores begin, change and end |
 //! | `sessions` | how all shards learn which sessions have expired or ended |
 //! | `users` | what the calls about users do |
 
@@ -26,18 +27,22 @@ mod messages;
 #[cfg(test)]
 mod migration_tests;
 pub(super) mod quotas;
+pub(super) mod restores;
 pub(super) mod sessions;
 pub(super) mod users;
+
+use std::sync::Arc;
 
 use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::{ClusterCommand, ClusterState};
-use crate::sessions::registry::SessionRegistry;
+use crate::sessions::registry::{Registered, SessionRegistry};
 use crate::store::checkpoint::loader::LoadedMeta;
 use crate::store::command::{Command, MetaBatch, MetaPart};
 use crate::store::machine::{ApplyError, EntryResults, PartOutcome};
 use crate::types::error::ErrorCode;
 use crate::types::ids::FormatLevel;
+use crate::wire::calls::restores::RestoreList;
 
 /// The replicated state of the meta shard.
 #[derive(Debug, Default)]
@@ -47,15 +52,17 @@ pub(crate) struct MetaShard {
     pub(crate) registry: SessionRegistry,
     /// Empty at format level 0.
     pub(crate) cluster: ClusterState,
+    /// A checkpoint that is being written shares them.
+    pub(crate) restores: Arc<RestoreList>,
 }
 
 impl MetaShard {
     /// The state of a checkpoint.
     pub(crate) fn of_checkpoint(loaded: LoadedMeta) -> MetaShard {
-        let LoadedMeta { registry, map, mut cluster } = loaded;
+        let LoadedMeta { registry, map, mut cluster, restores } = loaded;
         // A cluster state without nodes is not in the checkpoint.
         cluster.note_level(registry.level());
-        MetaShard { map: Some(map), registry, cluster }
+        MetaShard { map: Some(map), registry, cluster, restores: Arc::new(restores) }
     }
 
     /// Applies one committed entry.
@@ -98,7 +105,13 @@ impl MetaShard {
                 MetaPart::Leave { session, epoch, progress, input } => {
                     self.registry.close_and_free_slot(session, epoch, progress, input)
                 }
-                MetaPart::Forget { name, version } => self.registry.forget(name, version),
+                MetaPart::Forget { name, version } => {
+                    let registered = self.registry.forget(name, version);
+                    if registered == (Registered::Forgotten { was_known: true }) {
+                        restores::note_forgotten_name(self, name);
+                    }
+                    registered
+                }
 
                 // The leader proposes these by itself, so they have no outcome.
                 MetaPart::Expire(expired_up_to) => {

@@ -4,7 +4,7 @@
 //! wrong, and counts would be restored under the name of another namespace. So the cluster state is taken from before
 //! the loss, or from the node's saved copy if that is newer. Session names that changed after the loss are in doubt.
 
-use crate::backup::{Catalog, Freshness};
+use crate::backup::{Catalog, Freshness, SavedRestore};
 use crate::cluster::state::ClusterState;
 use crate::sessions::registry::SessionRegistry;
 use crate::store::meta::MetaShard;
@@ -39,6 +39,7 @@ pub(super) struct CatalogSources {
 struct MetaReplica {
     freshness: Freshness,
     registry: SessionRegistry,
+    restores: Vec<SavedRestore>,
     before_loss: Option<MetaBeforeLoss>,
 }
 
@@ -56,7 +57,8 @@ impl CatalogSources {
             is_newer || freshness.certainly_has_more_than(best)
         };
         if self.replica.as_ref().is_none_or(is_better) {
-            self.replica = Some(MetaReplica { freshness, registry: meta.registry, before_loss });
+            let restores = meta.restores.records.iter().map(SavedRestore::from).collect();
+            self.replica = Some(MetaReplica { freshness, registry: meta.registry, restores, before_loss });
         }
     }
 
@@ -65,8 +67,8 @@ impl CatalogSources {
         if self.replica.is_none() && self.cluster.is_empty() {
             return None;
         }
-        let MetaReplica { freshness, registry, before_loss } = self.replica.unwrap_or_default();
-        let mut catalog = Catalog::of_replica(freshness, &self.cluster, &registry);
+        let MetaReplica { freshness, registry, restores, before_loss } = self.replica.unwrap_or_default();
+        let mut catalog = Catalog { restores, ..Catalog::of_replica(freshness, &self.cluster, &registry) };
         if let Some(before_loss) = before_loss {
             catalog.names.iter_mut().filter(|name| !before_loss.has(name)).for_each(|name| name.closed = None);
         }

@@ -37,7 +37,7 @@ use crate::store::checkpoint::{CheckpointDir, StoreDir};
 use crate::store::counting::CountingShard;
 use crate::store::counting::events::IdKey;
 use crate::store::machine::StateMachine;
-use crate::types::ids::{EntryId, HashRange, Index, KeyHash, Lsn, ReplicaId, Revision, ShardId};
+use crate::types::ids::{EntryId, HashRange, Index, KeyHash, Lsn, ReplicaId, ShardId};
 use crate::types::limits::{PAGE_KEYS_MAX, WAL_BLOCK_BYTES};
 use crate::types::location::StoreLocation;
 use crate::types::namespace::{PartScope, TableKey};
@@ -142,7 +142,7 @@ impl<W: Write> Salvage<W> {
 
         // Counting shards are written now. The meta shard goes into the catalog, which ends the file.
         for (shard, replay) in replays.finish() {
-            let Replayed { machine, checkpoint, lost_hashes, range, freshness, committed_list, meta_before_loss } =
+            let Replayed { machine, checkpoint, lost_hashes, range, freshness, commits, meta_before_loss } =
                 replay.finish();
             // A replica without entries knows nothing, not even that its shard is empty.
             if freshness.last.index.0 <= freshness.entries_lost {
@@ -164,8 +164,18 @@ impl<W: Write> Salvage<W> {
                     namespaces
                         .map(|(id, _)| state.tables.history(*id))
                         .try_for_each(|one| self.writer.add_history(&one))?;
+                    let whole = Range {
+                        shard,
+                        last_session: state.windows.newest(),
+                        namespaces: state.tables.list.clone(),
+                        committed_list: commits.list,
+                        quorum: commits.quorum(id),
+                        committed_closings: commits.closings,
+                        ..Range::default()
+                    };
                     let write = |piece: &Piece| {
-                        self.write_counters(shard, *piece, piece.freshness(freshness, start), committed_list, &state)
+                        let (first, last, freshness) = (piece.first, piece.last, piece.freshness(freshness, start));
+                        self.write_counters(&Range { first, last, freshness, ..whole.clone() }, &state)
                     };
                     pieces.iter().map(write).sum::<io::Result<u64>>()?
                 }
@@ -194,25 +204,9 @@ impl<W: Write> Salvage<W> {
 
     /// Writes a piece of a counting shard as one range of the file: the keys of all tables, each with its event ids.
     /// Returns the number of keys.
-    fn write_counters(
-        &mut self,
-        shard: ShardId,
-        Piece { first, last, .. }: Piece,
-        freshness: Freshness,
-        committed_list: Revision,
-        state: &CountingShard,
-    ) -> io::Result<u64> {
-        let namespaces = &state.tables.list;
-        let last_session = state.windows.newest();
-        self.writer.begin_range(&Range {
-            first,
-            last,
-            shard,
-            freshness,
-            last_session,
-            namespaces: namespaces.clone(),
-            committed_list,
-        })?;
+    fn write_counters(&mut self, range: &Range, state: &CountingShard) -> io::Result<u64> {
+        let (namespaces, first, last) = (&state.tables.list, range.first, range.last);
+        self.writer.begin_range(range)?;
 
         let mut keys = 0;
         for (TableKey { namespace, period }, table) in state.tables.iter() {
@@ -398,7 +392,8 @@ fn begin_replay(
             Ok(loaded) => {
                 let has_peers = loaded.configuration.1.members().len() != 1;
                 let machine = StateMachine::of_checkpoint(loaded.state, reference.to.index);
-                return Some(Replay::new(machine, Some(reference), range, map.routing_seed, replica.since, has_peers));
+                let replay = Replay::new(machine, Some(reference), range, map.routing_seed, replica.since, has_peers);
+                return Some(replay.with_configuration(loaded.configuration.1));
             }
             Err(error) => report.rejected.push(error),
         }

@@ -10,7 +10,7 @@
 //! | the term has changed | uncommitted entries from before the gap may have been replaced: more may be lost |
 //! | nothing | more may be lost |
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::catalog::MetaBeforeLoss;
 use super::rewinds::Rewinds;
@@ -18,11 +18,11 @@ use crate::backup::Freshness;
 use crate::cluster::FoundingMap;
 use crate::mutant::mutant;
 use crate::raft::Entry;
-use crate::raft::configuration::SPLIT;
+use crate::raft::configuration::{Configuration, SPLIT};
 use crate::store::command::{self, Batch, BoundsFrom, Command, CommandError, CommandPart};
 use crate::store::machine::{EntryResults, StateMachine};
 use crate::types::closing::Closing;
-use crate::types::ids::{EntryId, HashRange, Index, Lsn, Revision, ShardId, Term};
+use crate::types::ids::{EntryId, HashRange, Index, Lsn, NamespaceId, ReplicaId, Revision, ShardId, Term};
 use crate::types::namespace::{NamespaceList, NamespaceSettings};
 use crate::types::update::Bounds;
 use crate::wal::{CheckpointRef, GroupState, Record};
@@ -50,8 +50,7 @@ pub(super) struct Replay {
     is_split: bool,
     /// `last` is the last entry of the log so far.
     freshness: Freshness,
-    /// The newest list of namespaces from an entry that no other replica can have replaced.
-    committed_list: Revision,
+    commits: Commits,
     meta_before_loss: Option<MetaBeforeLoss>,
     results: EntryResults,
 }
@@ -63,9 +62,35 @@ pub(super) struct Replayed {
     pub(super) lost_hashes: Vec<HashRange>,
     pub(super) range: HashRange,
     pub(super) freshness: Freshness,
-    pub(super) committed_list: Revision,
+    pub(super) commits: Commits,
     /// For the meta shard, if entries after a lost one were applied.
     pub(super) meta_before_loss: Option<MetaBeforeLoss>,
+}
+
+/// What a restore needs to tell which closings were committed.
+#[derive(Clone, Default)]
+pub(super) struct Commits {
+    /// The newest list of namespaces from an entry that no other replica can have replaced.
+    pub(super) list: Revision,
+    /// The closings in that list.
+    pub(super) closings: BTreeMap<NamespaceId, Closing>,
+    /// The last configuration of the group.
+    configuration: Option<Configuration>,
+}
+
+impl Commits {
+    fn note_list(&mut self, list: &NamespaceList) {
+        if list.revision != self.list {
+            let closed = list.settings.iter().flatten().filter(|one| one.closing != Closing::default());
+            (self.list, self.closings) = (list.revision, closed.map(|one| (one.id, one.closing)).collect());
+        }
+    }
+
+    /// How many voters are a majority; 0 if the replica is not a voter, or if the voters are unknown or changing.
+    pub(super) fn quorum(&self, replica: ReplicaId) -> u8 {
+        let stable = self.configuration.as_ref().filter(|voters| voters.votes(replica) && !voters.is_joint());
+        stable.map_or(0, |voters| (voters.incoming().count() / 2 + 1) as u8)
+    }
 }
 
 impl Replay {
@@ -78,8 +103,12 @@ impl Replay {
         since: Lsn,
         has_peers: bool,
     ) -> Replay {
+        let mut commits = Commits::default();
+        if let Some(shard) = machine.counting() {
+            commits.note_list(&shard.tables.list);
+        }
         Replay {
-            committed_list: machine.counting().map(|shard| shard.tables.list.revision).unwrap_or_default(),
+            commits,
             machine,
             range,
             routing_seed,
@@ -101,6 +130,12 @@ impl Replay {
     /// Its checkpoint has lost the pages of these hashes, and perhaps more than pages.
     pub(super) fn with_losses(self, lost_hashes: Vec<HashRange>, may_lack_more: bool) -> Replay {
         Replay { lost_hashes, freshness: Freshness { may_lack_more, ..self.freshness }, ..self }
+    }
+
+    /// Its checkpoint has this configuration.
+    pub(super) fn with_configuration(mut self, configuration: Configuration) -> Replay {
+        self.commits.configuration = Some(configuration);
+        self
     }
 
     /// Its log goes back to earlier entries at these positions.
@@ -172,7 +207,7 @@ impl Replay {
         // Whatever a gap has cost the children shows at their next records.
         self.is_after_gap &= !(self.is_split || self.pending.iter().any(Entry::is_split));
 
-        let Replayed { mut machine, checkpoint, lost_hashes, freshness, committed_list, .. } = self.finish();
+        let Replayed { mut machine, checkpoint, lost_hashes, freshness, commits, .. } = self.finish();
         if let Some(EntryId { index, term }) = checkpoint.map(|one| one.to)
             && !machine.is_consistent()
         {
@@ -187,11 +222,8 @@ impl Replay {
         let child = |shard, machine| {
             let begun =
                 Replay::new(machine, checkpoint, map.range_of(shard)?, routing_seed, since, may_replace_entries);
-            let lost_hashes = lost_hashes.clone();
-            Some((
-                shard,
-                Replay { applied: freshness.last, lost_hashes, freshness, committed_list, is_after_gap, ..begun },
-            ))
+            let (lost_hashes, commits) = (lost_hashes.clone(), commits.clone());
+            Some((shard, Replay { applied: freshness.last, lost_hashes, freshness, commits, is_after_gap, ..begun }))
         };
         Some([child(lower, lower_half)?, child(upper, upper_half)?])
     }
@@ -231,8 +263,8 @@ impl Replay {
             ..self.freshness
         };
 
-        let Replay { machine, checkpoint, lost_hashes, range, committed_list, meta_before_loss, .. } = self;
-        Replayed { machine, checkpoint, lost_hashes, range, freshness, committed_list, meta_before_loss }
+        let Replay { machine, checkpoint, lost_hashes, range, commits, meta_before_loss, .. } = self;
+        Replayed { machine, checkpoint, lost_hashes, range, freshness, commits, meta_before_loss }
     }
 
     /// The last entry before the replay.
@@ -309,8 +341,11 @@ impl Replay {
         if let Some(shard) = self.machine.counting_mut() {
             shard.tables.free_dropped();
             if entry.index <= self.freshness.committed || !self.may_replace_entries {
-                self.committed_list = shard.tables.list.revision;
+                self.commits.note_list(&shard.tables.list);
             }
+        }
+        if let Some(configuration) = Configuration::decode(&entry.payload) {
+            self.commits.configuration = configuration.ok();
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Calls in a store: the controller's example, and the users.
 
+mod restores;
+
 use std::rc::Rc;
 use std::sync::Arc;
 

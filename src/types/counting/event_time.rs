@@ -190,6 +190,17 @@ impl EventTimes {
         self.spans[self.group(FORGOTTEN)].iter().any(|span| span.first <= last && first <= span.last)
     }
 
+    /// The same times, for ids whose deadlines are later by at least `seconds`. What is forgotten stays so.
+    #[must_use]
+    pub fn delayed(&self, seconds: u32) -> EventTimes {
+        let mut times = EventTimes::default();
+        for span in &self.spans {
+            let deadline = if span.deadline == FORGOTTEN { FORGOTTEN } else { span.deadline.saturating_add(seconds) };
+            times.insert(Span { deadline, ..*span });
+        }
+        times
+    }
+
     /// Adds the times of another shard.
     pub fn merge(&mut self, other: &EventTimes) {
         other.spans.iter().for_each(|span| self.insert(*span));

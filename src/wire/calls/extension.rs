@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flatbuffers::FlatBufferBuilder;
 
+use super::restores::EventBlock;
 use super::users::UserList;
 use super::{Payload, calendars, fb, finish, quotas};
 use crate::types::calendar::Calendars;
@@ -32,6 +33,8 @@ pub struct ClusterExtension {
     pub redis_sets: BTreeSet<NamespaceId>,
     /// Whether the replication factor grows with the cluster.
     pub is_factor_automatic: bool,
+    /// The restores that block events.
+    pub event_blocks: Vec<EventBlock>,
 }
 
 impl Payload for ClusterExtension {
@@ -46,6 +49,8 @@ impl Payload for ClusterExtension {
         let quotas = (self.quotas != QuotaList::default()).then(|| quotas::create_list(&mut builder, &self.quotas));
         let redis_sets = self.redis_sets.iter().map(|id| id.0);
         let redis_sets = (!self.redis_sets.is_empty()).then(|| builder.create_vector_from_iter(redis_sets));
+        let blocks: Vec<_> = self.event_blocks.iter().map(|block| block.create(&mut builder)).collect();
+        let event_blocks = (!blocks.is_empty()).then(|| builder.create_vector(&blocks));
         let args = fb::ClusterExtensionArgs {
             users,
             further_invitations,
@@ -54,6 +59,7 @@ impl Payload for ClusterExtension {
             calendars,
             quotas,
             redis_sets,
+            event_blocks,
             factor_is_automatic: self.is_factor_automatic,
         };
         let table = fb::ClusterExtension::create(&mut builder, &args);
@@ -68,7 +74,9 @@ impl Payload for ClusterExtension {
             return Err(PayloadError::too_large("split shards", splits.len(), SHARDS_MAX));
         }
         let entry = |split: &fb::SplitShard| EntryId { index: Index(split.index()), term: Term(split.term()) };
+        let blocks = table.event_blocks().into_iter().flatten().map(EventBlock::of_table);
         Ok(ClusterExtension {
+            event_blocks: blocks.collect::<Result<_, _>>()?,
             splits: splits.iter().map(|split| (ShardId(split.shard()), entry(split))).collect(),
             min_shards: table.min_shards(),
             is_factor_automatic: table.factor_is_automatic(),

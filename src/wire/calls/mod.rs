@@ -21,6 +21,7 @@ pub mod local_state;
 mod locate;
 mod plan;
 pub mod quotas;
+pub mod restores;
 pub mod rows;
 #[cfg(test)]
 mod tests;
@@ -47,6 +48,7 @@ use history::{ReadHistory, RestoreHistory};
 use hot_keys::SampleKeys;
 use local_state::ReadLocalState;
 use quotas::{ListQuotas, ReadQuotaUse, SetQuotas};
+use restores::{BeginRestore, ChangeRestore, ListRestores};
 use rows::ReadRows;
 use user_load::ReadUserLoad;
 use users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers, SetUser};
@@ -174,6 +176,9 @@ calls! {
     72 => SampleKeys,
     80 => AcceptTime,
     90 => ReadRows,
+    140 => ListRestores,
+    141 => BeginRestore,
+    142 => ChangeRestore,
 }
 
 /// A call has this one encoding in the frame of a client, between nodes, and in the log.

@@ -119,6 +119,32 @@ fn the_calls_of_backups_round_trip_and_survive_damage() {
 }
 
 #[test]
+fn the_records_of_restores_round_trip_and_survive_damage() {
+    use restores::{EventBlock, Narrowing, RestoreBegun, RestoreChange, RestoreList, RestoreMode, RestoreRecord};
+    let namespaces = std::collections::BTreeSet::from([String::new(), "shop".to_owned()]);
+    let record = RestoreRecord {
+        id: 9,
+        mode: RestoreMode::Missing,
+        command: "dkc restore b".into(),
+        namespaces: namespaces.clone(),
+        period: Some(0),
+        only: [1].into(),
+        kept: [2].into(),
+        skipped: [3].into(),
+        ..RestoreRecord::default()
+    };
+    check(&RestoreList { records: vec![record.clone()], last: 4 });
+    check(&BeginRestore { record, replaces: Some(0) });
+    check(&RestoreBegun(true));
+    let finish = RestoreChange::Finish(Narrowing { untouched: namespaces.clone(), only: [1].into(), kept: [2].into() });
+    for change in [RestoreChange::Progress(UnixSeconds(5)), RestoreChange::Skip([7].into()), finish] {
+        check(&AnyControl::from(ChangeRestore(9, change)));
+    }
+    let event_blocks = vec![EventBlock { restore: 1, namespaces, period: Some(3), renewed: UnixSeconds(8) }];
+    check(&extension::ClusterExtension { event_blocks, ..Default::default() });
+}
+
+#[test]
 fn calendars_round_trip_and_survive_damage() {
     let calendar = Calendar::new(CalendarUnit::Week, 3, "Etc/GMT+1", UtcOffsets::new([(0, -4), (9, 8)]).unwrap());
     check(&AnyControl::from(CreateCalendar::restoring("a", (..=7).into(), &calendar)));

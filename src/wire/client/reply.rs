@@ -147,6 +147,19 @@ impl IncrementReply {
         }
     }
 
+    /// For each increment, in the order of the request: the index of the log entry that applied it.
+    #[must_use]
+    pub fn applied_indexes(&self) -> Vec<Index> {
+        let by_part = self.parts.iter().flat_map(|part| std::iter::repeat_n(part.applied_index, part.keys as usize));
+        let mut indexes = vec![Index(0); self.len()];
+        for (nth, index) in by_part.enumerate() {
+            if let Some(slot) = indexes.get_mut(self.order.get(nth).map_or(nth, |position| *position as usize)) {
+                *slot = index;
+            }
+        }
+        indexes
+    }
+
     /// Number of increments in the reply.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -209,7 +209,7 @@ fn a_killed_restore_resumes(keys: u64, kills: u64) {
         interrupted += u64::from(!is_healthy);
     }
     // The last runs may finish before they are killed.
-    assert!(interrupted + 5 >= kills, "only {interrupted} runs were interrupted");
+    assert!(interrupted >= kills.saturating_sub(5).max(1), "only {interrupted} runs were interrupted");
     for _ in 0..2 {
         run(&to, &restore);
         assert!(run(&to, "list --sorted") == run(&from, "list --sorted"));

@@ -55,6 +55,33 @@ fn count_keys(cluster: &Cluster, keys: std::ops::Range<u32>) {
     cluster.client(TEST_TIMEOUT).increment_many(&increments).expect("counted");
 }
 
+/// Closes two months, the second with the last entry of each log. Returns what `namespace list` then prints.
+fn close_two_months(server: &Server) -> String {
+    let run = |line: &str| super::backups::run(server, line);
+    run("namespace create usage --every month");
+    run("-n usage --at 31d incr acme 5");
+    run("namespace close usage --through 62d");
+    run("namespace close usage --through 31d")
+}
+
+#[test]
+fn closed_periods_stay_closed_after_the_salvage_of_a_single_server_or_of_a_majority() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let [data, single, first, second] = ["data", "single", "first", "second"].map(|name| folder.path().join(name));
+    let listed = close_two_months(&Server::start(&data, &[]));
+    salvaged(&data, &single);
+
+    let mut cluster = Cluster::start(Setup::default());
+    close_two_months(cluster.node(0).expect("it runs"));
+    cluster.await_agreement();
+    (0..3).for_each(|node| cluster.kill(node));
+    salvaged(&cluster.data_dir(1), &first);
+    salvaged(&cluster.data_dir(2), &second);
+    for files in [&[&*single][..], &[&*first, &*second]] {
+        assert_eq!(super::backups::run(&restored(files).0, "namespace list"), listed);
+    }
+}
+
 #[test]
 fn one_survivor_of_three_has_every_count() {
     let mut cluster = Cluster::start(Setup::default());

@@ -9,11 +9,12 @@ use crate::input::source::shown;
 use crate::output::keys::escape;
 use crate::output::{backups, overwrite};
 use crate::requests::periods::{Retention, in_scope};
-use crate::requests::{call_all, quotas, ranges, users};
+use crate::requests::{call_all, quotas, ranges, restores, users};
 use crate::warn;
 use anyhow::{Context, anyhow, bail, ensure};
 use dkc::backup::{
-    Block, Catalog, Freshness, Header, Piece, ReadAhead, Totals, Walk, Wanted, Writer, mark_names_in_doubt,
+    Block, Catalog, Freshness, Header, Piece, ReadAhead, SavedRestore, Totals, Walk, Wanted, Writer,
+    mark_names_in_doubt,
 };
 use dkc::client::blocking::Client;
 use dkc::client::core::Answer;
@@ -97,9 +98,9 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
     let CatalogReply { cluster, applied, settings, last_namespace, mut namespaces, mut names, .. } = after;
     ensure!(cluster == header.cluster, "another cluster replied; check --endpoints");
     write_histories(client, &mut writer, &namespaces)?;
-    keep_lasting_closings(&mut namespaces, &closings);
+    keep_lasting_closings(&mut namespaces, &closings, "backup");
     mark_names_in_doubt(&before.names, &mut names);
-    let in_doubt = backups::warn_of_names_in_doubt(&names);
+    let in_doubt = backups::warn_of_names_in_doubt(&names, &namespaces);
     if args.strict && in_doubt > 0 {
         bail!("--strict allows no session in doubt; let these jobs finish, or use `dkc session forget NAME`");
     }
@@ -111,7 +112,12 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
         warn("the backup has no users: that needs the login of an admin");
     }
     let quotas = quotas::list(client)?;
+    let restores = match restores::list(client) {
+        Err(error) if error.code() == Some(ErrorCode::Unsupported) => Vec::new(),
+        list => list?.records.iter().map(SavedRestore::from).collect(),
+    };
     let catalog = Catalog {
+        restores,
         freshness,
         settings,
         quotas,
@@ -155,14 +161,14 @@ fn read_calendars(client: &mut Client, namespaces: &mut Vec<Namespace>) -> Resul
     Ok(calendars)
 }
 
-/// Leaves open the periods whose counts may have changed after they were read.
-fn keep_lasting_closings(namespaces: &mut [Namespace], before: &ClosingList) {
+/// Leaves open the periods whose counts may have changed after they were read. `copy` is the word for the result.
+pub(crate) fn keep_lasting_closings(namespaces: &mut [Namespace], before: &ClosingList, copy: &str) {
     for namespace in namespaces {
         let lasting = namespace.closing.held_since(before.of(namespace.id));
         if !lasting.has_periods_of(namespace.closing) {
             warn(&format!(
-                "namespace {} was being closed or reopened during the backup, so some of its closed periods are saved \
-                 as open; repeat that command if it has failed, and take another backup",
+                "namespace {} was being closed or reopened during the {copy}, so some of its closed periods are saved \
+                 as open; repeat that command if it has failed, and take another {copy}",
                 escape(namespace.name.as_bytes())
             ));
         }

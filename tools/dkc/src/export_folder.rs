@@ -1,6 +1,7 @@
 //! Exports of all namespaces: `dkc export --all` writes each namespace and period to a file in a folder, and then a
 //! [`manifest`]. `dkc import --all` reads such a folder.
 
+mod closings;
 mod import_all;
 mod manifest;
 
@@ -47,6 +48,7 @@ pub(crate) fn export_all(client: &mut Client, args: &ExportArgs) -> anyhow::Resu
     }
 
     let namespaces = client.namespaces()?;
+    let closings = closings::read(client, &namespaces)?;
     let mut all = FolderExport { folder, args, files: Vec::new() };
     in_scope(client, Scope::default(), |client| all.add(client, Table::default()))?;
     for namespace in &namespaces {
@@ -63,6 +65,7 @@ pub(crate) fn export_all(client: &mut Client, args: &ExportArgs) -> anyhow::Resu
         }
     }
 
+    closings::keep_lasting(client, all.files.iter_mut().map(|(table, _)| table), &closings)?;
     let omits_event_ids = warn_of_event_ids(client, all.files.iter().map(|(table, _)| table));
 
     // The manifest comes last, so a folder that has one is complete.

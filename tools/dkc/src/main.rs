@@ -272,7 +272,7 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
             return run(client, format, args);
         }
         Command::Backup(args) => return backup::run(client, args),
-        Command::Restore(args) => return restore::run(client, args),
+        Command::Restore(args) => return restore::run(client, &mut out, format, args),
         Command::Inspect(what) => {
             drop(out);
             return inspect::run(format, what);

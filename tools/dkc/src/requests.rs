@@ -4,6 +4,7 @@ pub(crate) mod event_ids;
 pub(crate) mod periods;
 pub(crate) mod quotas;
 pub(crate) mod ranges;
+pub(crate) mod restores;
 #[cfg(test)]
 mod round_trip_tests;
 pub(crate) mod scan;

@@ -192,7 +192,7 @@ fn blank_head() -> CheckpointHeader {
     CheckpointHeader { configuration: alone.encode(), ..CheckpointHeader::default() }
 }
 
-fn check_meta(preamble: &Preamble, LoadedMeta { registry, map, cluster }: &LoadedMeta) {
+fn check_meta(preamble: &Preamble, LoadedMeta { registry, map, cluster, .. }: &LoadedMeta) {
     let mut head = CheckpointHeader { map: map.encode(), ..blank_head() };
     registry.put_into(&mut head);
     let mut file = preamble.encode().to_vec();
@@ -213,7 +213,7 @@ fn check_meta(preamble: &Preamble, LoadedMeta { registry, map, cluster }: &Loade
     let manifest = dir.manifest().expect("it was just made");
     let restored = restored(&mut dir, preamble, &manifest.reference).map(|loaded| loaded.state);
     let Ok(LoadedState::Meta(loaded)) = restored else { panic!("a saved registry cannot be loaded") };
-    let LoadedMeta { registry: again, map: same, cluster: state } = *loaded;
+    let LoadedMeta { registry: again, map: same, cluster: state, .. } = *loaded;
     let mut said = CheckpointHeader { map: same.encode(), ..blank_head() };
     again.put_into(&mut said);
     assert!(again.pieces().eq(registry.pieces()) && said == head, "the registry changes by being saved");

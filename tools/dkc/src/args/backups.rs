@@ -17,7 +17,8 @@ Examples:
   dkc restore night.dkc -n shop                   after a mistaken drop or clear
   dkc restore night.dkc --prefix user: --missing  after a mistaken delete
   dkc restore night.dkc --key user:7 --add        if it was incremented since
-  dkc restore db1.dkc db4.dkc night.dkc           the newest of several sources";
+  dkc restore db1.dkc db4.dkc night.dkc           the newest of several sources
+  dkc restore --list                              what has run, and what is unfinished";
 
 #[derive(clap::Args, Debug)]
 pub struct BackupArgs {
@@ -64,18 +65,37 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "SOURCE", value_parser = preference())]
     pub prefer: Option<Prefer>,
     /// Skip anything that cannot be restored, instead of refusing the restore. This applies to hash ranges that no file
-    /// covers, future periods, periods that are too old because retention was lowered, and users (unless you are logged
-    /// in as an admin)
+    /// covers, future periods, periods that are too old because retention was lowered, event ids of deleted keys that would
+    /// take too much memory, and users (unless you are logged in as an admin)
     #[arg(long)]
     pub partial: bool,
+    /// Instead of restoring, list the restores that the cluster has records of: number, state and command
+    #[arg(long, group = "record")]
+    pub list: bool,
+    /// Instead of restoring, give up the unfinished restore with this number. The keys that it has restored stay
+    #[arg(long, value_name = "NUMBER", group = "record")]
+    pub abandon: Option<u64>,
+    /// Instead of restoring, remove the record with this number, so that the same counts can be restored again. Can be
+    /// repeated
+    #[arg(long, value_name = "NUMBER", group = "record")]
+    pub forget: Vec<u64>,
     #[command(flatten)]
     pub key: KeyArgs,
     /// The values of --namespace and --at. The namespace need not exist in the cluster.
     #[arg(skip)]
     pub scope: ScopeArgs,
     /// Backup files of a single cluster, from `dkc backup` or `dkc-server salvage`; `-` means standard input
-    #[arg(required = true, value_name = "FILE")]
+    #[arg(required_unless_present = "record", conflicts_with = "record", value_name = "FILE")]
     pub files: Vec<PathBuf>,
+}
+
+impl RestoreArgs {
+    /// The option that says what happens to existing keys, after a space. Empty if there is none.
+    #[must_use]
+    pub fn mode_option(&self) -> &'static str {
+        let options = [(self.missing, " --missing"), (self.add, " --add"), (self.add_skipped, " --add-skipped")];
+        options.into_iter().find(|(is_given, _)| *is_given).map_or("", |(_, option)| option)
+    }
 }
 
 #[derive(clap::Args, Debug)]

@@ -81,7 +81,7 @@ pub(crate) fn select(client: &mut Client, args: &ScopeArgs, reading: ReadConsist
     };
     // A printed command may be run much later, when `--at 1d` would mean another period.
     let at = scope.at.map_or_else(String::new, |time| format!(" {}", at_option(time)));
-    let _ = OPTIONS.set(format!(" -n{}{}{at}", if name.starts_with('-') { '=' } else { ' ' }, shell::quote(name)));
+    let _ = OPTIONS.set(format!(" {}{at}", shell::namespace_option(name)));
     let _ = AT.set(args.at);
     let _ = HAS_MAXIMUM.set(namespace.bounds.maximum != Bounds::NONE.maximum);
     *CALENDAR.lock().unwrap_or_else(PoisonError::into_inner) = calendar;

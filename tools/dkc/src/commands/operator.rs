@@ -2,6 +2,7 @@
 
 pub(crate) mod majority;
 pub(crate) mod node_list;
+pub(crate) mod restores;
 
 use crate::args::{Format, KeyArgs, NodeCommand, PlanArgs, SettingArgs, Switch, UsageError};
 use crate::commands::quotas;

@@ -4,17 +4,19 @@
 use crate::args::{Format, UsageError};
 use crate::commands::change::failed_after;
 use crate::output::keys::{escape, unescape};
-use crate::output::{add_bytes, csv_field};
+use crate::output::{add_bytes, csv_field, shell};
 use crate::{EXIT_OTHER, warn};
 use anyhow::bail;
-use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Op};
+use dkc::client::{ClientError, Namespace};
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::{SESSION_NAME_BYTES_MAX, SESSIONS_LISTED_MAX};
+use dkc::types::session::{SESSION_NAMESPACE_MARK, namespace_of_session};
 use dkc::wire::client::{NamedSession, NamedState};
 use indicatif::{HumanCount, HumanDuration};
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -29,6 +31,35 @@ pub(crate) fn name_of(argument: &OsStr, escaped: bool) -> Result<Vec<u8>, UsageE
             Err(UsageError(format!("a session name must have 1 to {SESSION_NAME_BYTES_MAX} bytes, not {length}")))
         }
     }
+}
+
+/// Splits a session name into what its user has chosen, and the name of its namespace if that is among `namespaces`.
+fn split<'a>(name: &'a [u8], namespaces: &'a [Namespace]) -> (&'a [u8], Option<&'a str>) {
+    let own = namespaces.iter().find(|one| one.id == namespace_of_session(name));
+    let stem = |one: &'a Namespace| {
+        Some((name.strip_suffix(format!("{SESSION_NAMESPACE_MARK}{}", one.id).as_bytes())?, Some(&*one.name)))
+    };
+    own.and_then(stem).unwrap_or((name, None))
+}
+
+/// A session name for messages: with the name of its namespace instead of the number.
+pub(crate) fn describe(name: &[u8], namespaces: &[Namespace]) -> String {
+    match split(name, namespaces) {
+        (stem, Some(namespace)) => format!("{} in namespace {}", escape(stem), escape(namespace.as_bytes())),
+        (name, None) => escape(name).to_string(),
+    }
+}
+
+/// The commands that forget names, for messages: one for each namespace, in backticks.
+pub(crate) fn forget_command<'a>(names: impl Iterator<Item = &'a [u8]>, namespaces: &'a [Namespace]) -> String {
+    let mut commands = BTreeMap::<_, String>::new();
+    for (stem, namespace) in names.map(|name| split(name, namespaces)) {
+        let option = namespace.map(|name| format!(" {}", shell::namespace_option(name))).unwrap_or_default();
+        let dashes = if stem.starts_with(b"-") { " --" } else { "" };
+        let command = commands.entry(namespace).or_insert_with(|| format!("dkc{option} session forget{dashes}"));
+        *command += &format!(" {}", shell::quote(&String::from_utf8_lossy(stem)));
+    }
+    format!("`{}`", Vec::from_iter(commands.into_values()).join("; "))
 }
 
 /// Prints all names after `after`.

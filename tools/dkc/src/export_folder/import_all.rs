@@ -1,7 +1,7 @@
 //! `dkc import --all`: checks a whole export, and then adds its counts.
 
 use super::manifest::{self, Summary, Table};
-use super::note_unused_scope;
+use super::{closings, note_unused_scope};
 use crate::args::{FileFormat, Format, ImportArgs, UsageError};
 use crate::commands::change::failed_after;
 use crate::commands::namespace::{create_saved, settings_of};
@@ -135,8 +135,14 @@ fn load(
         // Refused rows do not concern other files. A signal or an outage does.
         if ![0, EXIT_REFUSED].contains(&result) {
             warn(&format!("stopped at {name}: run it again to resume; nothing is counted twice"));
-            break;
+            return Ok(code);
         }
+    }
+
+    for files in files.chunk_by(|one, next| one.table.namespace == next.table.namespace) {
+        let rows: Vec<_> = files.iter().map(|file| (&file.table, file.summary.rows)).collect();
+        let closed = closings::restore(client, &rows, files[0].args.add);
+        code = code.max(closed.map_err(|error| failed_after(has_imported, error))?);
     }
     Ok(code)
 }

@@ -6,6 +6,7 @@
 //! | `file` | the name of the file |
 //! | `name`, `every_seconds`, `keep`, `min`, `max` | its namespace; missing for the default one |
 //! | `at` | the start of its period, in seconds since 1970 |
+//! | `closed_through`, `reopened` | the starts of the newest closed period of its namespace, and of a reopened one |
 //! | `every`, `zone` | its calendar, if it has one; then `every_seconds` is too large, so older versions refuse it |
 //! | `offsets` | in the first line of a calendar: each change of the UTC offset, as Unix time and quarter hours |
 //! | `rows`, `bytes`, `xxh128` | its content; `xxhsum -H2` prints the same hash |
@@ -27,6 +28,8 @@ use serde_json::{Value, json};
 /// The name of the manifest. It is written last, so a folder that has one is complete.
 pub(super) const FILE: &str = "namespaces.json";
 const OMITS_IDS: &str = "omits_event_ids";
+const CLOSED_THROUGH: &str = "closed_through";
+const REOPENED: &str = "reopened";
 const LINE_CHECKSUM: &str = "line_crc32";
 /// The fields that release 2b067a5 did not write.
 const CHECK_FIELDS: [&str; 5] = ["rows", "bytes", "xxh128", "files", LINE_CHECKSUM];
@@ -83,6 +86,10 @@ pub(super) fn encode(files: &[(Table, Summary)], omits_event_ids: bool) -> Strin
             if files[..number].last().is_none_or(|(before, _)| before.namespace != table.namespace) {
                 object["offsets"] = json!(calendar.offsets.changes());
             }
+        }
+        let closing = table.namespace.as_ref().map(|namespace| namespace.closing).unwrap_or_default();
+        for (field, start) in [(CLOSED_THROUGH, closing.through), (REOPENED, closing.reopened)] {
+            start.into_iter().for_each(|start| object[field] = json!(start.0));
         }
         if omits_event_ids && number == 0 {
             object[OMITS_IDS] = json!(true);
@@ -158,8 +165,11 @@ fn decode_table(object: &Value, number: usize, offsets: &mut Option<UtcOffsets>)
     let is_json = object["file"] == format!("{number}.jsonl");
     let calendar = decode_calendar(object, offsets);
     ensure!(calendar.is_some() == object.get("every").is_some(), "its calendar is invalid");
-    let table =
-        Table { namespace: of_settings(object), calendar, period: object["at"].as_u64().map(UnixSeconds), is_json };
+    let (time, mut namespace) = (|field: &str| object[field].as_u64().map(UnixSeconds), of_settings(object));
+    if let Some(Namespace { closing, .. }) = &mut namespace {
+        (closing.through, closing.reopened) = (time(CLOSED_THROUGH), time(REOPENED));
+    }
+    let table = Table { namespace, calendar, period: time("at"), is_json };
     let file = table.file_name(number);
     ensure!(object["file"] == file, "it should name {file}");
     ensure!(table.namespace.is_some() == (number > 0), "only the first line has no namespace");

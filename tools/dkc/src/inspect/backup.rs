@@ -140,7 +140,7 @@ fn json_of(summary: &Summary, selection: &Selection<'_>, tables: &[TableSize<'_>
         let period = scope.period_start();
         json!({"namespace": name, "period": period, "keys": keys})
     };
-    let range = |RangeSummary { range, keys }: &RangeSummary| {
+    let range = |RangeSummary { range, keys, .. }: &RangeSummary| {
         let Freshness { last, entries_lost, may_lack_more, complete_before, .. } = range.freshness;
         json!({
             "shard": range.shard,

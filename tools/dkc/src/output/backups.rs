@@ -1,11 +1,12 @@
 //! Describes backups for people: their sources, their tables, and what may be missing.
 
+use crate::commands::session;
 use crate::output::keys::escape;
 use crate::output::periods;
 use crate::output::recent::utc;
 use crate::warn;
 use dkc::backup::{Freshness, Header};
-use dkc::client::Calendar;
+use dkc::client::{Calendar, Namespace};
 use dkc::types::ids::KeyHash;
 use dkc::types::namespace::PartScope;
 use dkc::types::session::SavedName;
@@ -65,10 +66,10 @@ pub(crate) fn table(name: Option<&str>, scope: PartScope, calendar: Option<&Cale
 }
 
 /// Prints the names that are in doubt. Returns their number.
-pub(crate) fn warn_of_names_in_doubt(names: &[SavedName]) -> usize {
+pub(crate) fn warn_of_names_in_doubt(names: &[SavedName], namespaces: &[Namespace]) -> usize {
     let in_doubt = || names.iter().filter(|saved| saved.closed.is_none());
     for saved in in_doubt().take(NAMES_SHOWN_MAX) {
-        warn(&format!("session in doubt: {}", escape(&saved.name)));
+        warn(&format!("session in doubt: {}", session::describe(&saved.name, namespaces)));
     }
     let count = in_doubt().count();
     if count > NAMES_SHOWN_MAX {

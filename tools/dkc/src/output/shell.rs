@@ -9,6 +9,11 @@ pub(crate) fn quote_path(text: &str) -> Cow<'_, str> {
     if text.starts_with('-') { quote(&format!("./{text}")).into_owned().into() } else { quote(text) }
 }
 
+/// The option that selects a namespace.
+pub(crate) fn namespace_option(name: &str) -> String {
+    format!("-n{}{}", if name.starts_with('-') { '=' } else { ' ' }, quote(name))
+}
+
 /// Quotes an argument. Characters that would disturb a terminal are escaped, in the quotes `$'...'`.
 pub(crate) fn quote(text: &str) -> Cow<'_, str> {
     if text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_./+,:=@%-".contains(&byte)) {

@@ -5,7 +5,7 @@ use crate::output::periods;
 use crate::warn;
 use anyhow::{Context, bail};
 use dkc::client::blocking::Client;
-use dkc::client::{Calendar, ClientError, Namespace, Periods, Scope};
+use dkc::client::{Calendar, ClientError, Closing, Namespace, Periods, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{NamespaceId, UnixSeconds};
 use dkc::wire::client::GetReply;
@@ -32,6 +32,12 @@ impl Retention {
         let start = named_period(&probe(client, namespace.id)?)?;
         let calendar = client.describe_namespace(namespace)?.calendar;
         Ok(Some(Retention { periods, calendar, present: periods.number(start) }))
+    }
+
+    /// The periods that can be read at a time.
+    pub(crate) fn at(now: UnixSeconds, periods: Periods, calendar: Option<Calendar>) -> Retention {
+        let present = periods.number(calendar.as_ref().map_or(now, |calendar| calendar.start(now, 0)));
+        Retention { periods, calendar, present }
     }
 
     /// The start of the period that a time belongs to.
@@ -91,9 +97,18 @@ pub(crate) fn time_of_option(
     id: NamespaceId,
     periods: Periods,
     calendar: Option<&Calendar>,
+    option: (&str, At),
+) -> anyhow::Result<u64> {
+    time_at(|| cluster_time(&probe(client, id)?), periods, calendar, option)
+}
+
+/// [`time_of_option`] for a namespace that need not exist. `now` reads the cluster's time.
+pub(crate) fn time_at(
+    mut now: impl FnMut() -> Result<UnixSeconds, ClientError>,
+    periods: Periods,
+    calendar: Option<&Calendar>,
     (option, at): (&str, At),
 ) -> anyhow::Result<u64> {
-    let mut now = || cluster_time(&probe(client, id)?);
     let days = |seconds: u64| (seconds / DAY_SECONDS) as i64;
     let offsets = calendar.map(|calendar| &calendar.offsets);
     let day_start = |day: i64| {
@@ -135,6 +150,24 @@ pub(crate) fn time_of_option(
 
 fn cluster_time(reply: &GetReply) -> Result<UnixSeconds, ClientError> {
     reply.time.ok_or_else(|| ClientError::Protocol { reason: "the reply does not have the cluster's time".to_owned() })
+}
+
+/// Closes the periods of a saved closing. Returns why the cluster refuses that, if it does.
+///
+/// # Errors
+/// The other errors of the cluster.
+pub(crate) fn restore_closing(
+    client: &mut Client,
+    namespace: &Namespace,
+    closing: Closing,
+) -> Result<Option<String>, ClientError> {
+    let closed = closing.through.iter().try_for_each(|through| client.close_periods(namespace, through.0).map(drop));
+    match closed
+        .and_then(|()| closing.reopened.iter().try_for_each(|at| client.reopen_period(namespace, at.0).map(drop)))
+    {
+        Err(ClientError::Refused { code: ErrorCode::Refused | ErrorCode::Unsupported, text }) => Ok(Some(text)),
+        result => result.map(|()| None),
+    }
 }
 
 /// Runs `call` with a scope selected, and then selects the previous one again.

@@ -2,10 +2,12 @@
 //! restarts, any load, and pauses of any length.
 
 use super::call_all;
-use dkc::backup::{Piece, Read, ReadAhead, Reply};
+use dkc::backup::{Block, Piece, Read, ReadAhead, Reply, Walk, Wanted};
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
+use dkc::types::namespace::TableKey;
 use dkc::wire::calls::event_ids::{ReadEventIds, ReadKeys};
+use std::ops::RangeInclusive;
 
 /// The next result of a walk. `None` at the end. No request is in flight between two calls.
 ///
@@ -22,6 +24,25 @@ pub(crate) fn next(client: &mut Client, walk: &mut ReadAhead) -> anyhow::Result<
         }
         walk.end_round(read_all(client, &reads)?)?;
     }
+}
+
+/// Calls `each` for the blocks of the keys with a prefix, as long as it returns true. Returns whether it always did.
+///
+/// # Errors
+/// Those of the cluster.
+pub(crate) fn for_each_block(
+    client: &mut Client,
+    tables: RangeInclusive<TableKey>,
+    prefix: Vec<u8>,
+    mut each: impl FnMut(&Block) -> bool,
+) -> anyhow::Result<bool> {
+    let mut walk = ReadAhead::new(Walk::new(tables, prefix), Wanted::Keys);
+    while let Some(piece) = next(client, &mut walk)? {
+        if matches!(piece, Piece::Keys(step) if !step.block.keys.is_empty() && !each(&step.block)) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Runs a round of reads.

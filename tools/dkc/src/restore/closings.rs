@@ -3,141 +3,172 @@
 //! A closed period promises final counts. So it stays open, with a warning, unless it has received exactly the saved
 //! ones. Clients can write until it is closed, so its keys are compared with the files afterwards.
 
-use super::part::Part;
-use super::sources::{Content, Sources};
+use super::Restore;
+use super::sources::Content;
 use super::target::Target;
 use crate::output::keys::escape;
-use crate::output::{backups, periods};
-use crate::requests::periods::Retention;
+use crate::output::periods;
+use crate::requests::periods::{Retention, restore_closing};
 use crate::requests::ranges;
 use crate::{EXIT_REFUSED, warn};
 use anyhow::Context;
-use dkc::backup::{Block, Piece, ReadAhead, Walk, Wanted};
+use dkc::backup::Block;
 use dkc::client::blocking::Client;
-use dkc::client::{ClientError, Closing, Namespace};
-use dkc::types::error::ErrorCode;
+use dkc::client::{Closing, Namespace};
 use dkc::types::ids::NamespaceId;
 use dkc::types::namespace::{PartScope, TableKey};
+use dkc::wire::calls::restores::RestoreMode;
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Closes periods. `is_exact` says that whole namespaces were restored, and that no key had a count already. `tables`
-/// are those of the backup. Every call is idempotent. Returns the exit code.
-pub(super) fn restore(
-    client: &mut Client,
-    sources: &Sources<'_>,
-    (part, target): (&Part, &Target),
-    tables: &[PartScope],
-    is_exact: bool,
-) -> anyhow::Result<u8> {
-    let mut closed = BTreeMap::new();
-    for saved in &part.namespaces {
-        let newest = sources.selection.newest_closing(saved.id);
-        let Some(wanted) = periods::closed(newest, part.calendars.get(&saved.id)) else { continue };
-        let Some(to) = target.namespaces.get(&saved.id) else { continue };
-        let closing = sources.selection.closing(saved.id);
-        if to.closing.has_periods_of(newest) {
-            // An interrupted run may have closed them.
-            closed.extend(is_exact.then_some((saved.id, closing)));
-            continue;
-        }
+/// Closings by the numbers that their namespaces have in the backup.
+type Closings = BTreeMap<NamespaceId, Closing>;
 
-        let name = escape(saved.name.as_bytes());
-        let left_out = tables.iter().filter(|table| table.namespace == saved.id && target.is_left_out(**table));
-        let obstacle = if !is_exact {
-            Some("the cluster's counts may differ from the saved ones".to_owned())
-        } else if !has_same_periods(client, to, closing, left_out)? {
-            Some("some of its periods were left out, or begin at other times".to_owned())
-        } else {
-            match close(client, to, closing) {
-                Err(ClientError::Refused { code: ErrorCode::Refused | ErrorCode::Unsupported, text }) => Some(text),
-                result => {
-                    result.with_context(|| format!("cannot close the periods of namespace {name}"))?;
-                    closed.insert(saved.id, closing);
-                    (!closing.has_periods_of(newest)).then(|| "the files may lack some of its final counts".to_owned())
+impl Restore<'_> {
+    /// Whether the restore brings whole periods, with exactly their saved counts.
+    fn closes_periods(&self) -> bool {
+        self.mode == RestoreMode::Empty && self.part.prefix.is_none()
+    }
+
+    /// Closes periods. Every call is idempotent. Returns the exit code.
+    pub(super) fn restore_closings(&self, client: &mut Client, target: &Target) -> anyhow::Result<u8> {
+        let (mut closed, mut code) = (Closings::new(), 0);
+        for (&id, to) in &target.namespaces {
+            let newest = selected(target, to, self.sources.selection.newest_closing(id));
+            let closing = selected(target, to, self.sources.selection.closing(id));
+            let is_in_force =
+                if target.period.is_some() { has_all(to, newest) } else { to.closing.has_periods_of(newest) };
+            let obstacle = if newest.through.is_none() {
+                continue;
+            } else if is_in_force {
+                // An interrupted run may have closed them.
+                closed.extend(self.closes_periods().then_some((id, closing)));
+                continue;
+            } else if let Some(obstacle) = self.obstacle(client, target, id, closing)? {
+                obstacle.to_owned()
+            } else if let Some(refusal) = restore_closing(client, to, closing)
+                .with_context(|| format!("cannot close the periods of namespace {}", escape(to.name.as_bytes())))?
+            {
+                refusal
+            } else {
+                closed.insert(id, closing);
+                if closing.has_periods_of(newest) {
+                    continue;
                 }
-            }
-        };
-        if let Some(why) = obstacle {
-            warn(&format!(
-                "namespace {name} was {wanted}, which is not restored: {why}; check its counts, and then use \
-                 `dkc namespace close`"
-            ));
+                "the files may lack some of its final counts".to_owned()
+            };
+            code = code.max(self.warn_of_open(target, id, newest, &obstacle));
         }
-    }
-    if closed.is_empty() { Ok(0) } else { report_changed(client, sources, (part, target), &closed) }
-}
 
-/// Warns of each closed period whose counts differ from the saved ones. `closed` has the namespaces by their numbers in
-/// the backup. Returns the exit code.
-fn report_changed(
-    client: &mut Client,
-    sources: &Sources<'_>,
-    (part, target): (&Part, &Target),
-    closed: &BTreeMap<NamespaceId, Closing>,
-) -> anyhow::Result<u8> {
-    // A row that is both in the files and in the cluster cancels out.
-    let mut differences = BTreeMap::<TableKey, (PartScope, u64)>::new();
-    let mut toggle = |table: PartScope, block: &Block| {
-        let is_closed = closed.get(&table.namespace).zip(table.period_start()).is_some_and(|(all, at)| all.covers(at));
-        if is_closed && !target.is_left_out(table) {
-            let (_, digest) = differences.entry(table.table_key()).or_insert((table, 0));
-            block.rows().for_each(|(key, state)| *digest ^= xxh3_64_with_seed(key, state.count.cast_unsigned()));
-        }
-    };
-    sources.read("comparing", part, |content| {
-        if let Content::Keys(block) = content {
-            toggle(block.table.scope, &block);
-        }
-        Ok(())
-    })?;
-    for (&saved, closing) in closed {
-        let to = &target.namespaces[&saved];
-        let Some((periods, through)) = to.periods.zip(closing.through) else { continue };
-        let table = |period| TableKey { namespace: to.id, period };
-        let mut walk = ReadAhead::new(Walk::new(table(0)..=table(periods.number(through)), Vec::new()), Wanted::Keys);
-        while let Some(piece) = ranges::next(client, &mut walk)? {
-            if let Piece::Keys(step) = piece {
-                toggle(PartScope { namespace: saved, ..step.block.table.scope }, &step.block);
-            }
-        }
-    }
-
-    let mut code = 0;
-    for (table, _) in differences.into_values().filter(|(_, digest)| *digest != 0) {
-        let to = &target.namespaces[&table.namespace];
-        if Retention::of(client, to)?.is_some_and(|retention| table.period >= retention.oldest()) {
-            let period = backups::table(Some(&to.name), table, part.calendars.get(&table.namespace));
+        for table in self.differing(client, target, &closed)?.into_iter().filter(|table| target.selects(*table)) {
             warn(&format!(
-                "{period}, is closed again, but clients have changed its counts during the restore; to correct them, \
-                 use `dkc namespace reopen`"
+                "{}, is closed again, but clients have changed its counts during the restore; to correct them, use \
+                 `dkc namespace reopen`",
+                target.describe(table)
             ));
             code = EXIT_REFUSED;
         }
+        Ok(code)
     }
-    Ok(code)
+
+    /// Warns of the periods that a finished restore should have closed. Returns the exit code.
+    pub(super) fn report_open_periods(&self, target: &Target) -> u8 {
+        let open = target.namespaces.iter().filter(|_| self.closes_periods()).filter_map(|(&id, to)| {
+            let newest = selected(target, to, self.sources.selection.newest_closing(id));
+            (!has_all(to, newest))
+                .then(|| self.warn_of_open(target, id, newest, "the periods were left open, or reopened"))
+        });
+        open.fold(0, u8::max)
+    }
+
+    fn warn_of_open(&self, target: &Target, id: NamespaceId, closing: Closing, why: &str) -> u8 {
+        warn(&format!(
+            "namespace {} was {}, which is not restored: {why}; check its counts, and then use `dkc namespace close`",
+            escape(target.namespaces[&id].name.as_bytes()),
+            periods::closed(closing, self.part.calendars.get(&id)).unwrap_or_default()
+        ));
+        if self.closes_periods() { EXIT_REFUSED } else { 0 }
+    }
+
+    /// Why a namespace must not get a closing. Periods that have expired do not matter.
+    fn obstacle(
+        &self,
+        client: &mut Client,
+        target: &Target,
+        id: NamespaceId,
+        closing: Closing,
+    ) -> anyhow::Result<Option<&'static str>> {
+        let to = &target.namespaces[&id];
+        let Some(kept) = Retention::of(client, to)?.filter(|_| self.closes_periods()) else {
+            return Ok(Some("the cluster's counts may differ from the saved ones"));
+        };
+        let left_out = self.sources.tables().filter(|table| table.namespace == id && target.is_left_out(*table));
+        if closing.through.into_iter().chain(closing.reopened).any(|start| kept.start_of(start) != start)
+            || left_out.filter_map(|table| table.period_start()).any(|at| closing.covers(at) && !kept.has_expired(at))
+        {
+            return Ok(Some("some of its periods were left out, or begin at other times"));
+        }
+        let is_open = |table: &PartScope| {
+            !target.selects(*table) && !table.period_start().is_some_and(|at| to.closing.covers(at))
+        };
+        let has_open =
+            target.period.is_some() && self.differing(client, target, &[(id, closing)].into())?.iter().any(is_open);
+        Ok(has_open.then_some("that would also close earlier periods, which do not have their saved counts"))
+    }
+
+    /// The kept periods under these closings whose counts differ from the saved ones.
+    fn differing(&self, client: &mut Client, target: &Target, closed: &Closings) -> anyhow::Result<Vec<PartScope>> {
+        if closed.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        // A row that is both in the files and in the cluster cancels out.
+        let mut differences = BTreeMap::<TableKey, (PartScope, u64)>::new();
+        let mut toggle = |table: PartScope, block: &Block| {
+            let is_closed =
+                closed.get(&table.namespace).zip(table.period_start()).is_some_and(|(all, at)| all.covers(at));
+            if is_closed && !target.is_left_out(table) {
+                let (_, digest) = differences.entry(table.table_key()).or_insert((table, 0));
+                block.rows().for_each(|(key, state)| *digest ^= xxh3_64_with_seed(key, state.count.cast_unsigned()));
+            }
+        };
+        self.sources.read("comparing", &self.part, |content| {
+            if let Content::Keys(block) = content {
+                toggle(block.table.scope, &block);
+            }
+            Ok(())
+        })?;
+        let mut oldest = BTreeMap::new();
+        for (&saved, closing) in closed {
+            let to = &target.namespaces[&saved];
+            let Some((periods, through)) = to.periods.zip(closing.through) else { continue };
+            let [first, last] = [0, periods.number(through)].map(|period| TableKey { namespace: to.id, period });
+            ranges::for_each_block(client, first..=last, Vec::new(), |block| {
+                toggle(PartScope { namespace: saved, ..block.table.scope }, block);
+                true
+            })?;
+            oldest.extend(Retention::of(client, to)?.map(|kept| (saved, kept.oldest())));
+        }
+        let is_kept = |table: &PartScope| oldest.get(&table.namespace).is_some_and(|oldest| table.period >= *oldest);
+        Ok(differences
+            .into_values()
+            .filter(|(table, digest)| *digest != 0 && is_kept(table))
+            .map(|(table, _)| table)
+            .collect())
+    }
 }
 
-/// Whether the cluster has the periods of a closing, with the same starts. Those that have expired do not matter.
-fn has_same_periods<'a>(
-    client: &mut Client,
-    namespace: &Namespace,
-    closing: Closing,
-    left_out: impl Iterator<Item = &'a PartScope>,
-) -> Result<bool, ClientError> {
-    let Some(retention) = Retention::of(client, namespace)? else { return Ok(false) };
-    let mut missing = left_out.filter_map(|table| table.period_start());
-    let mut named = closing.through.into_iter().chain(closing.reopened);
-    Ok(named.all(|start| retention.start_of(start) == start)
-        && !missing.any(|start| closing.covers(start) && !retention.has_expired(start)))
+/// With --at, the part of a closing that ends with that period. It reopens nothing that the cluster has closed.
+fn selected(target: &Target, to: &Namespace, mut closing: Closing) -> Closing {
+    let Some(start) = to.periods.zip(target.period).map(|(periods, period)| periods.start(period)) else {
+        return closing;
+    };
+    closing.through = Some(start).filter(|start| closing.covers(*start));
+    closing.reopened = closing.reopened.filter(|at| Some(*at) < closing.through && !to.closing.covers(*at));
+    closing
 }
 
-fn close(client: &mut Client, namespace: &Namespace, closing: Closing) -> Result<(), ClientError> {
-    if let Some(through) = closing.through {
-        client.close_periods(namespace, through.0)?;
-    }
-    if let Some(reopened) = closing.reopened {
-        client.reopen_period(namespace, reopened.0)?;
-    }
-    Ok(())
+/// Whether a namespace has closed all periods of a closing.
+fn has_all(namespace: &Namespace, closing: Closing) -> bool {
+    namespace.closing.through >= closing.through && namespace.closing.reopened.is_none_or(|at| !closing.covers(at))
 }

@@ -1,287 +1,215 @@
 //! Compares the keys of a backup with the cluster, to find out what earlier restores have left there.
 
 use super::Restore;
-use super::earlier::{Earlier, forget_commands};
-use super::event_ids::IdSender;
-use super::records::{Records, key_hash};
-use super::sender::counts_of;
+use super::earlier::{Earlier, fate};
+use super::event_ids::counted_events;
+use super::sender::{counts_of, read_of};
 use super::sources::Content;
+use super::survey::Survey;
 use super::tally::Tally;
-use super::target::{Target, refused};
+use super::target::Target;
+use crate::import::refusal;
 use crate::output::keys::escape;
-use crate::output::shell;
-use crate::requests::call_all;
-use crate::requests::periods::at_option;
+use crate::requests::event_ids::{self, ALL_ENTRIES};
+use crate::requests::{call_all, restores};
 use crate::{EXIT_REFUSED, warn};
-use anyhow::bail;
-use dkc::backup::{BLOCK_KEYS_MAX, Block, Prefer};
+use dkc::backup::{BLOCK_KEYS_MAX, Block};
 use dkc::client::Scope;
 use dkc::client::blocking::Client;
-use dkc::client::core::Op;
-use dkc::types::consistency::ReadConsistency;
-use dkc::types::ids::{NamespaceId, UnixMillis};
+use dkc::types::ids::UnixMillis;
 use dkc::types::limits::ROUND_REQUESTS_MAX;
 use dkc::types::namespace::PartScope;
 use dkc::types::plural::counted;
-use dkc::types::session::namespace_of_session;
-use dkc::wire::calls::backups::ReadFullCatalog;
+use dkc::wire::calls::restores::{KeyFate, RestoreRecord};
 use indicatif::HumanCount;
 use std::collections::BTreeSet;
 
 /// How many keys a message lists.
 const KEYS_SHOWN_MAX: usize = 10;
 
+/// A key, with the name of its namespace and the number of its period.
+type FullKey<'a> = (&'a str, u64, &'a [u8]);
+
 /// A key of the backup that has not expired.
 struct Compared<'a> {
     table: PartScope,
-    /// The number of its namespace in the cluster.
-    namespace: NamespaceId,
-    key: &'a [u8],
+    key: FullKey<'a>,
     saved: i64,
     /// Its count in the cluster.
     current: Option<i64>,
 }
 
-/// Keys for a message.
+/// Keys for a message, and the commands that forget the restores which have dealt with them.
 #[derive(Default)]
-struct Found {
+struct Found<'a> {
     count: u64,
     lines: String,
+    forget: BTreeSet<&'a str>,
 }
 
-impl Found {
-    fn push(&mut self, target: &Target, Compared { table, key, saved, current, .. }: &Compared<'_>) {
+impl<'a> Found<'a> {
+    fn push(
+        &mut self,
+        target: &Target,
+        Compared { table, key, saved, current }: &Compared<'_>,
+        by: Option<&'a Earlier>,
+    ) {
         self.count += 1;
+        self.forget.extend(by.map(|one| &*one.forget));
         if self.count <= KEYS_SHOWN_MAX as u64 {
             let table = target.distinguish(*table).map(|table| format!(" ({table})")).unwrap_or_default();
             let current = current.map(|current| format!(", now {current}")).unwrap_or_default();
-            self.lines += &format!("  {}{table}: saved {saved}{current}\n", escape(key));
+            self.lines += &format!("  {}{table}: saved {saved}{current}\n", escape(key.2));
         }
     }
 
-    fn describe(&self) -> String {
+    /// The keys and the commands, if there are any keys.
+    fn describe(self) -> Option<(String, String)> {
         let more = if self.count > KEYS_SHOWN_MAX as u64 { "  ...\n" } else { "" };
-        format!("{}:\n{}{more}", counted(HumanCount(self.count), "key"), self.lines)
+        let keys = format!("{}:\n{}{more}", counted(HumanCount(self.count), "key"), self.lines);
+        (self.count > 0).then(|| (keys, Vec::from_iter(self.forget).join(" and ")))
     }
 }
 
 impl Restore<'_> {
-    /// Refuses to add to keys that an earlier restore has given their saved counts.
-    pub(super) fn check_none_applied(
+    /// Describes the keys that exist, and that an earlier restore may have given their saved counts.
+    pub(super) fn find_covered(
         &self,
         client: &mut Client,
         target: &Target,
-        earlier: &Earlier,
-    ) -> anyhow::Result<()> {
-        let (records, unrecorded) = (self.records(earlier), earlier.without_record(self.sources.summaries));
-        if unrecorded.is_empty() && !records.heads().any(|(id, _)| target.ids().contains(&id.namespace)) {
-            return Ok(());
+        survey: &Survey,
+    ) -> anyhow::Result<Option<String>> {
+        let earlier: Vec<_> =
+            survey.earlier.iter().filter(|one| one.concerns_files && one.overlaps(&survey.wanted)).collect();
+        if earlier.is_empty() {
+            return Ok(None);
         }
-        let applied = |namespace, period, key: &[u8]| records.fate(namespace, period, key).filter(|it| !it.is_skipped);
-        // A name without a namespace may be that of a full restore.
-        let unknown = |namespace| {
-            let covers = move |name: &&String| {
-                [namespace, NamespaceId::DEFAULT].contains(&namespace_of_session(name.as_bytes()))
-            };
-            unrecorded.iter().filter(covers)
-        };
-        let is_covered = |namespace, period, key: &[u8]| {
-            applied(namespace, period, key).is_some() || unknown(namespace).next().is_some()
-        };
-        let (mut found, mut to_forget) = (Found::default(), BTreeSet::new());
-        self.compare(client, target, is_covered, |one| {
+        let covering = |key: FullKey<'_>| fate(earlier.iter().copied(), key).filter(|(_, it)| *it == KeyFate::Covered);
+        let mut found = Found::default();
+        self.compare(client, target, &|key| covering(key).is_some(), &mut |one| {
             if one.current.is_some() {
-                found.push(target, &one);
-                let fate = applied(one.namespace, one.table.period, one.key);
-                to_forget.extend(fate.map(|fate| fate.record.head_name(fate.head)));
-                to_forget.extend(unknown(one.namespace).cloned());
+                found.push(target, &one, covering(one.key).map(|(by, _)| by));
             }
             Ok(())
         })?;
-        if found.count > 0 {
-            let cause = match unrecorded.iter().any(|name| to_forget.contains(name)) {
-                true => "may count twice, because an earlier restore has no record of whether it covered",
-                false => "would count twice, because an earlier restore has covered",
-            };
-            to_forget.extend(earlier.recorded_only_by(&to_forget));
-            bail!(refused(format!(
-                "--add {cause} {}select other keys with --key, or use --missing; if you know that these keys lack \
-                 their saved counts, first run {}",
-                found.describe(),
-                forget_commands(to_forget.iter().map(String::as_str))
-            )));
-        }
-        Ok(())
+        Ok(found.describe().map(|(keys, forget)| {
+            format!(
+                "--add would count twice, because an earlier restore has covered {keys}select other keys with --key, or \
+                 use --missing; if you know that these keys lack their saved counts, first run {forget}"
+            )
+        }))
     }
 
     /// Fails if keys of a finished restore do not exist any more. `forget` is the command that allows repeating it.
     pub(super) fn check_none_gone(&self, client: &mut Client, target: &Target, forget: &str) -> anyhow::Result<()> {
-        let advice = format!("--missing restores what was deleted since; to repeat all of it, first run {forget}");
-        if let Some(dropped) = self.part.namespaces.iter().find(|saved| !target.namespaces.contains_key(&saved.id)) {
-            let name = escape(dropped.name.as_bytes());
-            bail!(refused(format!("this restore has finished before, but namespace {name} is gone; {advice}")));
-        }
         let mut found = Found::default();
-        self.compare(
-            client,
-            target,
-            |_, _, _| true,
-            |one| {
-                if one.current.is_none() {
-                    found.push(target, &one);
-                }
-                Ok(())
-            },
-        )?;
-        if found.count > 0 {
-            let keys = found.describe();
-            bail!(refused(format!("this restore has finished before, but the cluster lacks {keys}{advice}")));
-        }
-        Ok(())
+        self.compare(client, target, &|_| true, &mut |one| {
+            if one.current.is_none() {
+                found.push(target, &one, None);
+            }
+            Ok(())
+        })?;
+        let what = match (target.absent.first(), found.describe()) {
+            (Some(id), _) => format!("namespace {} is gone; ", escape(target.namespaces[id].name.as_bytes())),
+            (None, Some((keys, _))) => format!("the cluster lacks {keys}"),
+            (None, None) => return Ok(()),
+        };
+        Err(refusal(format!(
+            "this restore has finished before, but {what}--missing restores what was deleted since; to repeat all of it, \
+             first run {forget}"
+        )))
     }
 
-    /// Reports the keys that a plain restore has skipped, and that still lack their saved counts. Returns the exit
-    /// code.
+    /// Reports the keys that a restore of these files has skipped, and that still lack their saved counts. Returns the
+    /// exit code.
     pub(super) fn report_skipped(
         &self,
         client: &mut Client,
         target: &Target,
-        records: &Records,
-        job: u64,
+        earlier: &[Earlier],
         tally: &mut Tally,
     ) -> anyhow::Result<u8> {
-        let (mut found, mut heads) = (Found::default(), BTreeSet::new());
-        let skipped = |namespace, period, key: &[u8]| {
-            records.fate(namespace, period, key).filter(|fate| fate.is_skipped && fate.head.job == job)
-        };
-        if records.with_skipped_keys().any(|(_, head, _)| head.job == job) {
-            let is_skipped = |namespace, period, key: &[u8]| skipped(namespace, period, key).is_some();
-            self.compare(client, target, is_skipped, |one| {
-                found.push(target, &one);
-                heads.extend(skipped(one.namespace, one.table.period, one.key).map(|it| it.record.head_name(it.head)));
+        let (files, mut found) = (self.sources.hasher().digest(), Found::default());
+        if earlier.iter().any(|one| one.record.files == files && !one.record.skipped.is_empty()) {
+            self.compare(client, target, &|key| skipping(earlier.iter(), files, key).is_some(), &mut |one| {
+                found.push(target, &one, skipping(earlier.iter(), files, one.key));
                 let table = target.distinguish(one.table);
-                tally.list_skipped(one.key, one.saved, one.current.unwrap_or(0), table.as_deref())
+                tally.list_skipped(one.key.2, one.saved, one.current.unwrap_or(0), table.as_deref())
             })?;
         }
         tally.save_skipped()?;
-        if found.count == 0 {
-            return Ok(0);
-        }
+        let Some((keys, forget)) = found.describe() else { return Ok(0) };
         warn(&format!(
-            "clients wrote before the restore did, so it has left out the saved counts of {}if the clients only \
-             increment, add these counts with `{} --add-skipped`; otherwise list the keys with --skipped FILE, correct \
-             them with `dkc set`, and run {}",
-            found.describe(),
-            self.command(target),
-            forget_commands(heads.iter().map(String::as_str))
+            "clients wrote before the restore did, so it has left out the saved counts of {keys}if the clients only \
+             increment, add these counts with `{}`; otherwise list the keys with --skipped FILE, correct them with \
+             `dkc set`, and run {forget}",
+            self.command(target, " --add-skipped")
         ));
         Ok(EXIT_REFUSED)
     }
 
-    /// The keys of --add-skipped, as their namespaces in the backup and their hashes.
-    pub(super) fn find_skipped(
-        &self,
-        target: &Target,
-        records: &Records,
-    ) -> anyhow::Result<BTreeSet<(NamespaceId, u64)>> {
-        let files = self.files_hash();
-        let mut skipped = BTreeSet::new();
+    /// The hashes of the keys of --add-skipped. They stay the same when it resumes.
+    pub(super) fn find_skipped(&self, survey: &Survey, target: &Target) -> anyhow::Result<BTreeSet<u64>> {
+        let (own, mut skipped) = (survey.own().map(|own| own.record.id), BTreeSet::new());
+        let others = || survey.earlier.iter().filter(|one| Some(one.record.id) != own);
         self.sources.read("searching", &self.part, |content| {
-            if let Content::Keys(block) = content
-                && let Some(scope) = target.scope(block.table.scope)
+            if let Content::Keys(Block { table, keys, .. }) = content
+                && target.selects(table.scope)
             {
-                let PartScope { namespace, period, .. } = block.table.scope;
-                let is_skipped = |key: &&[u8]| {
-                    records.fate(scope.namespace, period, key).is_some_and(|it| it.is_skipped && it.head.files == files)
-                };
-                skipped.extend(block.keys.iter().filter(is_skipped).map(|key| (namespace, key_hash(period, key))));
+                let (name, period) = (&*target.namespaces[&table.scope.namespace].name, table.scope.period);
+                let keys =
+                    keys.iter().filter(|key| skipping(others(), survey.wanted.files, (name, period, key)).is_some());
+                skipped.extend(keys.map(|key| RestoreRecord::key_hash(name, period, key)));
             }
             Ok(())
         })?;
         Ok(skipped)
     }
 
-    /// Refuses --add-skipped if clients have counted events that are in the saved counts too.
-    pub(super) fn check_no_event_replayed(
-        &self,
-        client: &mut Client,
-        target: &Target,
-        ids: &IdSender,
-    ) -> anyhow::Result<()> {
+    /// How many events of the selected keys the cluster has counted by itself.
+    pub(super) fn count_replayed(&self, client: &mut Client, target: &Target) -> anyhow::Result<u64> {
         let (mut last, mut known) = (Block::default(), 0);
         self.sources.read("comparing", &self.part, |content| {
             match content {
                 Content::Keys(block) => last = block,
-                Content::KeylessIds(_) => {}
-                Content::Ids(block) => {
-                    if let Some(scope) = target.scope(last.table.scope) {
-                        known +=
-                            ids.count_known(client, (scope.namespace, last.table.scope.period), &last.keys, &block)?;
-                    }
+                Content::Ids(block) if target.scope(last.table.scope).is_some() => {
+                    let keys = BTreeSet::from_iter(last.keys.iter());
+                    let ids = counted_events(target, last.table, &block, |key| keys.contains(key)).map(|(_, id, _)| id);
+                    known += event_ids::find(client, ids.collect(), |_| ALL_ENTRIES)?.len() as u64;
                 }
+                Content::Ids(_) | Content::KeylessIds(_) => {}
             }
             Ok(())
         })?;
-        if known > 0 {
-            bail!(refused(format!(
-                "clients have replayed {} of the backup, which would be counted twice; stop them, clear the namespace \
-                 or use a new cluster, restore again, and then replay",
-                counted(HumanCount(known), "event")
-            )));
-        }
-        Ok(())
+        Ok(known)
     }
 
-    /// A command that selects the same keys, even at a later time.
-    fn command(&self, target: &Target) -> String {
-        let mut words = vec!["dkc restore".to_owned()];
-        for file in &self.args.files {
-            let name = file.display().to_string();
-            words.push(if name == "-" { name } else { shell::quote_path(&name).into_owned() });
-        }
-        if let Some(namespace) = target.only_namespace() {
-            words.push(format!(
-                "-n{}{}",
-                if namespace.name.starts_with('-') { '=' } else { ' ' },
-                shell::quote(&namespace.name)
-            ));
-            words.extend(namespace.periods.zip(target.period).map(|(periods, one)| at_option(periods.start(one))));
-        }
-        if let Some(prefix) = &self.part.prefix {
-            let text = escape(prefix);
-            words.push(format!("--prefix={}", shell::quote(&text)));
-            words.extend((text.as_bytes() != prefix).then(|| "--escaped".to_owned()));
-        }
-        words.extend(self.args.prefer.map(|prefer| match prefer {
-            Prefer::Complete => "--prefer complete".to_owned(),
-            Prefer::Newest => "--prefer newest".to_owned(),
-        }));
-        words.extend(self.args.partial.then(|| "--partial".to_owned()));
-        words.join(" ")
+    /// A command that selects the same keys, even at a later time. It ends with `mode`.
+    pub(super) fn command(&self, target: &Target, mode: &str) -> String {
+        let start = target.only_namespace().and_then(|one| Some(one.periods?.start(target.period?)));
+        crate::commands::operator::restores::command(self.args, start) + mode
     }
 
-    /// Reads the selected keys that are wanted, by their namespace in the cluster and their period. Leaves out the keys
-    /// and the periods that have expired.
+    /// Reads the selected keys that are wanted. Leaves out the keys and the periods that have expired.
     fn compare(
         &self,
         client: &mut Client,
         target: &Target,
-        is_wanted: impl Fn(NamespaceId, u64, &[u8]) -> bool,
-        mut each: impl FnMut(Compared<'_>) -> anyhow::Result<()>,
+        is_wanted: &dyn Fn(FullKey<'_>) -> bool,
+        each: &mut dyn FnMut(Compared<'_>) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
+        let name = |table: PartScope| &*target.namespaces[&table.namespace].name;
         let mut read = |client: &mut Client, blocks: Vec<(Scope, Block)>| {
-            let get = |block: &Block| Op::Get { keys: block.keys.clone(), reading: ReadConsistency::Linearizable };
-            let results = call_all(client, blocks.iter().map(|(scope, block)| (*scope, get(block).into())));
+            let results = call_all(client, blocks.iter().map(|(scope, block)| read_of(*scope, block)));
 
             // The time is read last, so that a key that has just expired does not look deleted.
             let has_deadlines = blocks.iter().any(|(_, block)| !block.deadlines.is_empty());
-            let time = if has_deadlines { client.control(ReadFullCatalog::default())?.time } else { None };
+            let time = if has_deadlines { restores::read_catalog(client, false)?.time } else { None };
             let now = UnixMillis(time.map_or(0, |time| (time.0 + 1) * 1_000));
-            for ((scope, block), result) in blocks.iter().zip(results) {
-                let Some(counts) = counts_of(result)? else { continue };
+            for ((_, block), result) in blocks.iter().zip(results) {
+                let (table, counts) = (block.table.scope, counts_of(result)?.unwrap_or_default());
                 for ((key, saved), current) in block.rows().zip(counts).filter(|((_, saved), _)| !saved.is_due(now)) {
-                    let (table, namespace) = (block.table.scope, scope.namespace);
-                    each(Compared { table, namespace, key, saved: saved.count, current })?;
+                    each(Compared { table, key: (name(table), table.period, key), saved: saved.count, current })?;
                 }
             }
             Ok(())
@@ -292,7 +220,7 @@ impl Restore<'_> {
             let Content::Keys(mut block) = content else { return Ok(()) };
             let table = block.table.scope;
             let Some(scope) = target.scope(table).filter(|_| !target.is_left_out(table)) else { return Ok(()) };
-            block.retain(|key| is_wanted(scope.namespace, table.period, key));
+            block.retain(|key| is_wanted((name(table), table.period, key)));
             round.extend((!block.keys.is_empty()).then_some((scope, block)));
             let keys: usize = round.iter().map(|(_, block)| block.keys.len()).sum();
             let is_full = keys >= 8 * BLOCK_KEYS_MAX || round.len() == ROUND_REQUESTS_MAX;
@@ -300,4 +228,13 @@ impl Restore<'_> {
         })?;
         read(client, round)
     }
+}
+
+/// The restore of these files that has skipped a key, unless a later one has covered it.
+fn skipping<'a>(
+    earlier: impl DoubleEndedIterator<Item = &'a Earlier>,
+    files: u64,
+    key: FullKey<'_>,
+) -> Option<&'a Earlier> {
+    fate(earlier, key).filter(|(by, it)| *it == KeyFate::Skipped && by.record.files == files).map(|(by, _)| by)
 }

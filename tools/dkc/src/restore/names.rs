@@ -1,4 +1,4 @@
-//! Session names in a restore.
+//! Translates the session names of a backup.
 //!
 //! `dkc` puts the number of a namespace into the name of a session, and into names that it makes itself also the last
 //! clear:
@@ -13,94 +13,37 @@
 //! them.
 
 use super::part::Part;
-use super::tally::Mode;
 use super::target::Target;
-use dkc::backup::{Prefer, Summary};
+use dkc::backup::Selection;
 use dkc::client::Namespace;
 use dkc::types::ids::NamespaceId;
 use dkc::types::limits::SESSION_NAME_BYTES_MAX;
-use dkc::types::session::{RESTORE_NAME_PREFIX, SESSION_NAMESPACE_MARK, SESSION_SUCCESSOR_MARK, SavedName};
+use dkc::types::session::{
+    RESTORE_NAME_PREFIX, SESSION_NAMESPACE_MARK, SESSION_SUCCESSOR_MARK, SavedName, restore_of_session,
+};
 use std::collections::BTreeSet;
-use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 const AFTER: &str = " after ";
-/// Follows the hash in the name of a restore of missing keys.
-const MISSING: &str = "-missing";
 /// Ends the names that `count::named::successor` makes.
 const SUCCESSOR: &[u8] = SESSION_SUCCESSOR_MARK.as_bytes();
 /// How the names begin that `dkc` makes, and how many hexadecimal digits follow.
 const GENERATED: [(&str, usize); 2] = [("import-", 32), (RESTORE_NAME_PREFIX, 16)];
 
-/// Hashes the sources of a restore.
-pub(super) fn hash_files(files: &[Summary], preference: Option<Prefer>) -> Xxh3 {
-    let mut hasher = Xxh3::new();
-    hasher.update(&(files.len() as u64).to_le_bytes());
-    files.iter().for_each(|file| hasher.update(&file.totals.digest.to_le_bytes()));
-    match preference {
-        Some(Prefer::Complete) => hasher.update(b"complete "),
-        Some(Prefer::Newest) => hasher.update(b"newest "),
-        None => {}
-    }
-    hasher
-}
-
-/// The name of a restore's session. It has all that decides the content of its requests. Later versions must make the
-/// same names, or they would not resume. `skipping_runs` are those whose skipped keys --add-skipped selects.
-pub(super) fn of_restore(
-    files: Xxh3,
-    part: &Part,
-    target: &Target,
-    mode: Mode,
-    skipping_runs: Option<&BTreeSet<u64>>,
-) -> String {
-    // The files and the selected keys go into a hash. The mode, period and namespace follow it as text.
-    let mut hasher = files;
-    if let Some(runs) = skipping_runs {
-        hasher.update(format!("skipped {} ", runs.len()).as_bytes());
-        runs.iter().for_each(|run| hasher.update(&run.to_le_bytes()));
-    }
-    for key in &part.keys {
-        hasher.update(&[b"key ", &(key.len() as u64).to_le_bytes()[..], key].concat());
-    }
-    if let Some(prefix) = &part.prefix {
-        hasher.update(&[b"prefix ", &prefix[..]].concat());
-    }
-
-    let mut name = format!("{RESTORE_NAME_PREFIX}{:016x}", hasher.digest());
-    if mode == Mode::Missing {
-        name += MISSING;
-    }
-    if let Some(namespace) = target.only_namespace() {
-        if let Some((periods, period)) = namespace.periods.zip(target.period) {
-            name += &format!(" at {}", periods.start(period));
-        }
-        name += &ending(namespace, true);
-    }
-    name
-}
-
-/// How a record names the session of its restore.
-pub(super) fn job(name: &str) -> u64 {
-    xxh3_64(name.as_bytes())
-}
-
-/// Whether the restore with this session name has --missing.
-pub(super) fn is_of_missing_keys(name: &str) -> bool {
-    name.contains(MISSING)
-}
-
-/// The names that belong to the restored namespaces, as the cluster has to have them.
-pub(super) fn translate<'a>(
-    names: impl Iterator<Item = &'a SavedName>,
-    part: &Part,
-    target: &Target,
-) -> Vec<SavedName> {
+/// The names that belong to whole restored namespaces, as the cluster has to have them. The record of this restore
+/// stands for the restores that the backup has records of.
+pub(super) fn translate(selection: &Selection<'_>, part: &Part, target: &Target) -> Vec<SavedName> {
+    let recorded: BTreeSet<_> = selection.catalog.iter().flat_map(|(_, all)| &all.restores).map(|one| one.id).collect();
+    let is_recorded = |name: &[u8]| restore_of_session(name).is_some_and(|(id, _)| recorded.contains(&id));
     let namespaces = |id| Some((part.namespaces.iter().find(|saved| saved.id == id)?, target.namespaces.get(&id)?));
     let translate = |saved: &SavedName| {
         let name = translated(&saved.name, part.has_default, namespaces)?;
         Some(SavedName { name, ..*saved }).filter(|saved| saved.name.len() <= SESSION_NAME_BYTES_MAX)
     };
-    names.filter_map(translate).collect()
+    selection
+        .names()
+        .filter(|saved| part.has_whole_namespaces() && !is_recorded(&saved.name))
+        .filter_map(translate)
+        .collect()
 }
 
 /// `namespaces` finds a namespace as it was saved, and as it is restored. `None` if the name is about counts that are

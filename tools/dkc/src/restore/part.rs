@@ -1,6 +1,5 @@
 //! The part of a backup that the options select.
 
-use super::records::key_hash;
 use crate::args::{At, RestoreArgs, UsageError};
 use crate::output::keys::{self, escape};
 use anyhow::{Context, ensure};
@@ -8,7 +7,9 @@ use dkc::backup::{Block, Selection};
 use dkc::client::Namespace;
 use dkc::types::calendar::Calendars;
 use dkc::types::ids::NamespaceId;
+use dkc::wire::calls::restores::RestoreRecord;
 use std::collections::BTreeSet;
+use xxhash_rust::xxh3::Xxh3;
 
 /// What is restored.
 pub(super) struct Part {
@@ -24,8 +25,8 @@ pub(super) struct Part {
     pub(super) prefix: Option<Vec<u8>>,
     /// Only exactly these keys, if there are any.
     pub(super) keys: BTreeSet<Vec<u8>>,
-    /// With --add-skipped, only the keys with these namespaces and hashes, once they are known.
-    pub(super) skipped: Option<BTreeSet<(NamespaceId, u64)>>,
+    /// With --add-skipped, only the keys with these hashes, once they are known.
+    pub(super) skipped: Option<BTreeSet<u64>>,
 }
 
 impl Part {
@@ -64,7 +65,8 @@ impl Part {
             block.retain(|_| false);
         } else if let Some(skipped) = &self.skipped {
             let table = block.table.scope;
-            block.retain(|key| skipped.contains(&(table.namespace, key_hash(table.period, key))));
+            let name = self.namespaces.iter().find(|one| one.id == table.namespace).map_or("", |one| &one.name);
+            block.retain(|key| skipped.contains(&RestoreRecord::key_hash(name, table.period, key)));
         } else if let Some(prefix) = &self.prefix {
             block.retain(|key| key.starts_with(prefix));
         } else if !self.keys.is_empty() {
@@ -86,6 +88,30 @@ impl Part {
             false => "",
         };
         format!("{prefix}{period} in {namespace}{advice}")
+    }
+
+    /// Adds the selected keys to the hash of the files. `skipping` are the ids of the restores whose skipped keys
+    /// --add-skipped selects. Stored records and session names depend on the result.
+    pub(super) fn fingerprint(&self, mut hasher: Xxh3, skipping: Option<BTreeSet<u64>>) -> u64 {
+        if let Some(ids) = skipping {
+            hasher.update(format!("skipped {} ", ids.len()).as_bytes());
+            ids.iter().for_each(|id| hasher.update(&id.to_le_bytes()));
+        }
+        self.keys.iter().for_each(|key| hasher.update(&[b"key ", &(key.len() as u64).to_le_bytes()[..], key].concat()));
+        self.prefix.iter().for_each(|prefix| hasher.update(&[b"prefix ", &prefix[..]].concat()));
+        hasher.digest()
+    }
+
+    /// The hashes of the keys that --key or --add-skipped select. None if they are too many for a record.
+    pub(super) fn key_hashes(&self, namespaces: &BTreeSet<String>) -> BTreeSet<u64> {
+        let hash = |key: &Vec<u8>| Some(RestoreRecord::key_hash(namespaces.first()?, RestoreRecord::ALL_PERIODS, key));
+        let all = self.skipped.clone().unwrap_or_else(|| self.keys.iter().filter_map(hash).collect());
+        if all.len() <= RestoreRecord::CALL_KEYS_MAX { all } else { BTreeSet::new() }
+    }
+
+    /// Whether all keys of the selected periods are restored.
+    pub(super) fn has_all_keys(&self) -> bool {
+        self.prefix.as_ref().is_none_or(Vec::is_empty) && self.keys.is_empty() && self.skipped.is_none()
     }
 
     /// Whether all keys of the selected namespaces are restored.

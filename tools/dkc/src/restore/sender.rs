@@ -8,19 +8,19 @@
 //! must precede or follow an increment then takes one round trip for the whole group: the reads of --add, and the event
 //! ids.
 //!
-//! A block that is sent again must be the same [`Kind`] of request as before, because shards repeat their first answer.
-//! But restores with and without --add share the name of the session. So each kind has its own input digest. A run that
+//! A block that is sent again must be the same kind of request as before, because shards repeat their first answer.
+//! But a run with --add can continue one without. So each kind has its own input digest. A run that
 //! resumes gets the digest of the last request. It sends the blocks of earlier runs in the same way, and its own in a
 //! new session, so that no session has two kinds.
 //!
 //! The reply to a plain restore is acknowledged only after its skipped keys are recorded. So a crash loses none.
 
-use super::event_ids::IdSender;
-use super::recorder::{LISTED_KEYS_MAX, Recorder};
-use super::records::key_hash;
+use super::event_ids::{IdSender, Written, send_queued};
+use super::journal::{Journal, LISTED_KEYS_MAX};
 use super::sources::Content;
-use super::tally::{self, Mode, Tally};
-use super::target::{Target, refused};
+use super::tally::{self, Tally};
+use super::target::Target;
+use crate::import::refusal;
 use crate::requests::call_all;
 use anyhow::{bail, ensure};
 use dkc::backup::{BLOCK_KEYS_MAX, Block, IdBlock};
@@ -29,16 +29,16 @@ use dkc::client::core::{Answer, AnyOp, Delivery, Named, Op, OpId};
 use dkc::client::{ClientError, Scope};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::{Sequence, SessionId};
+use dkc::types::ids::{Index, Sequence, SessionId};
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::{
     CLIENT_SESSION_MICROS_MIN, CLIENT_WINDOW_BYTES_MAX, ROUND_REQUESTS_MAX, SESSION_AGE_MICROS_MAX,
 };
-use dkc::types::namespace::PartScope;
-use dkc::types::session::InputProgress;
+use dkc::types::session::{InputProgress, RESTORE_FIRST_DIGEST};
+use dkc::wire::calls::restores::{RestoreMode, RestoreRecord};
 use dkc::wire::client::IncrementReply;
 use indicatif::HumanCount;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 /// A group is sent when it has this many event ids. A hot key can have any number.
@@ -51,19 +51,13 @@ const KEPT_BYTES_PER_KEY: usize = 32;
 // The replies to a full window and one more block fit into the session.
 const _: () = assert!((WINDOW + 1) * BLOCK_KEYS_MAX * KEPT_BYTES_PER_KEY < CLIENT_WINDOW_BYTES_MAX);
 
-/// What a request does to its keys.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    /// It creates those that do not exist.
-    Create,
-    Add,
-    /// It adds, and asks for the new counts. Only plain restores of 0.10.3 and earlier begin like this.
-    AddAndAsk,
-}
+/// The input digests of the requests that create the keys that do not exist, and of those that add to all.
+const CREATES: u64 = RESTORE_FIRST_DIGEST;
+const ADDS: u64 = CREATES + 1;
 
 pub(super) struct Sender {
     pub(super) target: Target,
-    pub(super) name: String,
+    pub(super) journal: Journal,
     named: Named,
     /// When to continue in a new session, long before this one expires.
     renew_at: Instant,
@@ -80,8 +74,6 @@ pub(super) struct Sender {
     answered: Option<Request>,
     /// Whether this run sends the last block of the files. Otherwise it does not send its ids either.
     wants_ids: bool,
-    /// `None` if this run only repeats requests of an earlier one.
-    pub(super) recorder: Option<Recorder>,
     /// The replies after this number are still needed for their event ids.
     ids_after: Option<Sequence>,
     /// The first request whose reply has got lost, or could not be recorded.
@@ -99,36 +91,26 @@ struct Request {
     existing: BTreeSet<Vec<u8>>,
     /// The keys that got their counts, once the reply has come.
     restored: PackedKeys,
+    /// The log entry of each key of the block, if event ids are restored.
+    indexes: Vec<Index>,
 }
 
 impl Sender {
     /// Opens the session, or takes it over from an earlier run.
-    pub(super) fn open(
-        client: &mut Client,
-        name: &str,
-        target: Target,
-        tally: Tally,
-        ids: Option<IdSender>,
-    ) -> anyhow::Result<Sender> {
-        let (named, renew_at) = open_session(client, name)?;
-        let digest = named.input.map_or(0, |input| input.digest);
-        if ![0, target.digest(), target.digest_with_counts(), target.digest_of_creations()].contains(&digest) {
-            let text = "a namespace was cleared or dropped since this restore began; begin again in an empty cluster";
-            return Err(ClientError::Refused { code: ErrorCode::OtherContent, text: text.to_owned() }.into());
-        }
+    pub(super) fn open(client: &mut Client, journal: Journal, target: Target, tally: Tally) -> anyhow::Result<Sender> {
+        let (named, renew_at) = open_session(client, &journal.record)?;
         Ok(Sender {
+            ids: journal.record.has_ids.then(|| IdSender::new(&target)),
             target,
-            name: name.to_owned(),
+            journal,
             named,
             renew_at,
             number: Sequence(0),
             group: Vec::new(),
             in_flight: VecDeque::new(),
             tally,
-            ids,
             answered: None,
             wants_ids: false,
-            recorder: None,
             ids_after: None,
             failed: None,
         })
@@ -136,24 +118,6 @@ impl Sender {
 
     pub(super) fn session(&self) -> SessionId {
         self.named.session
-    }
-
-    /// Whether this run has created the session. The same command may have been started twice.
-    pub(super) fn is_first_run(&self) -> bool {
-        !self.named.resumed && !self.continues()
-    }
-
-    /// Whether an earlier run of the session has sent a block.
-    pub(super) fn continues(&self) -> bool {
-        self.named.reached > Sequence(0)
-    }
-
-    pub(super) fn begin_record(&self, client: &mut Client) -> Result<(), ClientError> {
-        self.recorder.iter().try_for_each(|recorder| recorder.begin(client, self.session()))
-    }
-
-    pub(super) fn narrow_record(&self, client: &mut Client) -> Result<(), ClientError> {
-        self.recorder.iter().try_for_each(|recorder| recorder.narrow(client, self.session()))
     }
 
     /// Takes the next content of the files. Call [`Sender::finish`] after the last.
@@ -207,8 +171,8 @@ impl Sender {
         if keys > BLOCK_KEYS_MAX || self.group.len() == ROUND_REQUESTS_MAX {
             self.send_group(client)?;
         }
-        let (ids, existing, restored) = Default::default();
-        self.group.push(Request { number: self.number, scope, block, ids, existing, restored });
+        let (ids, existing, restored, indexes) = Default::default();
+        self.group.push(Request { number: self.number, scope, block, ids, existing, restored, indexes });
         self.wants_ids = self.ids.is_some();
         self.answered = None;
         Ok(())
@@ -232,7 +196,7 @@ impl Sender {
     fn send_group(&mut self, client: &mut Client) -> anyhow::Result<()> {
         let mut group = std::mem::take(&mut self.group);
         let Some(first) = group.first().map(|first| first.number) else { return Ok(()) };
-        if self.tally.mode == Mode::Add {
+        if self.tally.mode == RestoreMode::Add {
             self.find_existing(client, &mut group)?;
         }
 
@@ -264,7 +228,7 @@ impl Sender {
             request.number > self.named.reached && !self.target.is_left_out(request.block.table.scope)
         };
         let new: Vec<_> = group.iter_mut().filter(is_new).collect();
-        let results = call_all(client, new.iter().map(|request| read_of(request)));
+        let results = call_all(client, new.iter().map(|request| read_of(request.scope, &request.block)));
 
         for (request, result) in new.into_iter().zip(results) {
             let Some(counts) = counts_of(result)? else { continue };
@@ -286,39 +250,26 @@ impl Sender {
             self.leave_out(client, &request);
             return Ok(());
         }
-        let skipped = self.recorder.as_ref().map_or(0, |recorder| recorder.skipped);
-        if self.tally.mode == Mode::Empty && request.number > self.named.reached && skipped > LISTED_KEYS_MAX {
-            bail!(refused(format!(
+        let is_new = request.number > self.named.reached;
+        if self.tally.mode == RestoreMode::Empty && is_new && self.journal.record.skipped.len() > LISTED_KEYS_MAX {
+            return Err(refusal(format!(
                 "clients have written more than {} keys first; if they only increment, continue with --add; otherwise \
                  stop them, clear the namespace or use a new cluster, and restore again",
                 HumanCount(LISTED_KEYS_MAX as u64)
             )));
         }
-        let kind = self.kind_of(request.number);
-        let batch = tally::batch(&request.block, kind == Kind::Create)?;
-        let (want_values, input_digest) = match kind {
-            Kind::Create if self.tally.mode != Mode::Missing => (false, self.target.digest_of_creations()),
-            Kind::Create | Kind::Add => (false, self.target.digest()),
-            Kind::AddAndAsk => (true, self.target.digest_with_counts()),
+        // If an earlier run may have sent the request, that run has decided its kind.
+        let adds = if is_new {
+            self.tally.mode == RestoreMode::Add
+        } else {
+            self.named.input.is_some_and(|it| it.digest == ADDS)
         };
+        let (batch, input_digest) = (tally::batch(&request.block, !adds)?, if adds { ADDS } else { CREATES });
         self.keep_outcomes(client, request.number);
         let delivery = Delivery::Tracked { number: request.number, input_digest };
         client.select(request.scope);
-        self.in_flight.push_back((client.submit(Op::Increment { batch, want_values, delivery })?, request));
+        self.in_flight.push_back((client.submit(Op::Increment { batch, want_values: false, delivery })?, request));
         Ok(())
-    }
-
-    /// The kind of the request with this number. If an earlier run may have sent it, that run has decided.
-    fn kind_of(&self, number: Sequence) -> Kind {
-        let digest = self.named.input.map_or(0, |input| input.digest);
-        match self.tally.mode {
-            Mode::Missing => Kind::Create,
-            Mode::Empty if number > self.named.reached => Kind::Create,
-            Mode::Add if number > self.named.reached => Kind::Add,
-            _ if digest == self.target.digest_of_creations() => Kind::Create,
-            _ if digest == self.target.digest_with_counts() => Kind::AddAndAsk,
-            _ => Kind::Add,
-        }
     }
 
     /// Makes the shards keep the replies that a run which resumes would need. `next` is the first number that is not in
@@ -332,24 +283,28 @@ impl Sender {
     /// Restores the event ids of answered requests. More ids of the last block may follow.
     fn send_ids(&mut self, client: &mut Client, mut answered: Vec<Request>) -> anyhow::Result<()> {
         let Some(sender) = &mut self.ids else { return Ok(()) };
-        for Request { block, ids, existing, restored, .. } in &answered {
-            let PartScope { namespace, period, .. } = block.table.scope;
-            ids.iter()
-                .for_each(|ids| sender.push((&self.target.namespaces[&namespace], period), restored, existing, ids));
+        for Request { block, ids, restored, .. } in &answered {
+            ids.iter().for_each(|ids| sender.push(&self.target, block.table, restored, ids));
         }
-        sender.flush(client)?;
+        send_queued(client, &mut sender.queue)?;
 
-        // Only a key that a client has written since its restore can have counted an event twice.
-        let is_checked = |request: &&Request| self.tally.mode != Mode::Add && !request.ids.is_empty();
-        let checked: Vec<_> = answered.iter().filter(is_checked).collect();
-        let results = call_all(client, checked.iter().map(|request| read_of(request)));
-        for (Request { scope, block, ids, restored, .. }, result) in checked.into_iter().zip(results) {
+        // Only a key that a client has written too can have counted an event twice.
+        let checked: Vec<_> = answered.iter().filter(|request| !request.ids.is_empty()).collect();
+        let results = call_all(client, checked.iter().map(|request| read_of(request.scope, &request.block)));
+        for (Request { block, ids, existing, restored, indexes, .. }, result) in checked.into_iter().zip(results) {
             let Some(counts) = counts_of(result)? else { continue };
-            let changed = block.rows().zip(counts).filter(|((_, saved), count)| *count != Some(saved.count));
-            let changed: BTreeSet<_> = changed.map(|((key, _), _)| key).collect();
-            let written = restored.iter().filter(|key| changed.contains(key)).collect();
-            let table = (scope.namespace, block.table.scope.period);
-            ids.iter().try_for_each(|ids| sender.report_doubled(client, table, &written, ids))?;
+            let (is_original, restored) = (self.target.is_origin_of(block.table), BTreeSet::from_iter(restored.iter()));
+            let mut written = BTreeMap::new();
+            for (((key, saved), count), &index) in block.rows().zip(counts).zip(indexes) {
+                let has_existed = existing.contains(key);
+                if (count != Some(saved.count) || has_existed) && restored.contains(key) {
+                    written.insert(key, Written { index, has_existed, is_original });
+                }
+            }
+            ids.iter().for_each(|ids| sender.suspect(&self.target, block.table, &written, ids));
+        }
+        if sender.count_doubled(client)? > 0 {
+            self.journal.note_doubled(client)?;
         }
         self.answered = answered.pop().filter(|last| last.number == self.number);
         Ok(())
@@ -365,17 +320,17 @@ impl Sender {
     }
 
     /// Closes the session. All requests must have been answered.
-    pub(super) fn close(&self, client: &mut Client, is_complete: bool) -> anyhow::Result<()> {
-        client.call(Op::CloseTracked { input: InputProgress { digest: self.target.digest(), is_complete } })?;
+    pub(super) fn close(&self, client: &mut Client) -> anyhow::Result<()> {
+        client.call(Op::CloseTracked { input: InputProgress { digest: CREATES, is_complete: false } })?;
         Ok(())
     }
 
     fn renew(&mut self, client: &mut Client) -> anyhow::Result<()> {
         self.finish(client, Ok(()))?;
-        self.close(client, false)?;
-        (self.named, self.renew_at) = open_session(client, &self.name)?;
-        let is_same = self.named.input.is_some_and(|input| input.digest == self.target.digest());
-        ensure!(is_same, "the session {} was forgotten meanwhile", self.name);
+        self.close(client)?;
+        (self.named, self.renew_at) = open_session(client, &self.journal.record)?;
+        // Between the two calls, another run may have sent blocks.
+        ensure!(!self.named.resumed && self.named.reached == self.number, "another run has taken the restore over");
         Ok(())
     }
 
@@ -394,14 +349,10 @@ impl Sender {
             Ok(Some(reply)) => {
                 let table = self.target.distinguish(request.block.table.scope);
                 let (restored, skipped) = self.tally.note(&request.block, &reply, table.as_deref())?;
-                let (namespace, period) = (request.scope.namespace, request.block.table.scope.period);
-                match &mut self.recorder {
-                    Some(recorder) if self.tally.mode == Mode::Missing => {
-                        recorder.note(namespace, restored.iter().map(|key| key_hash(period, key)), &skipped);
-                    }
-                    Some(recorder) => recorder.skip(client, self.named.session, namespace, &skipped)?,
-                    None => {}
-                }
+                let scope = request.block.table.scope;
+                let table = (&*self.target.namespaces[&scope.namespace].name, scope.period);
+                self.journal.note_keys(client, table, restored.iter(), skipped.iter())?;
+                request.indexes = if self.ids.is_some() { reply.applied_indexes() } else { Vec::new() };
                 request.restored = restored;
             }
             Ok(None) => self.tally.restored += request.block.keys.len() as u64,
@@ -427,12 +378,17 @@ impl Sender {
 }
 
 /// Opens a session. Also returns when to renew it.
-fn open_session(client: &mut Client, name: &str) -> anyhow::Result<(Named, Instant)> {
+fn open_session(client: &mut Client, record: &RestoreRecord) -> anyhow::Result<(Named, Instant)> {
+    let name = RestoreRecord::session_name(record.id);
     let Answer::Opened(named) = client.call(Op::OpenTracked { name: name.into() })? else {
         bail!("unexpected reply to the opening of a session")
     };
-    if named.input.is_none_or(|input| input.is_complete) {
-        bail!("another program has used the session {name}");
+    if named.input.is_none_or(|input| input.is_complete || input.digest == 0) {
+        // A name that was forgotten must not stay, or it would stand for an unfinished restore.
+        if named.input.is_some_and(|input| !input.is_complete) {
+            client.call(Op::ForgetSession { name: RestoreRecord::session_name(record.id).into() })?;
+        }
+        bail!("restore {} was finished by another run, abandoned or forgotten", record.number);
     }
     // A session that is resumed is renewed before the first new block. Its age is unknown, and its requests may differ
     // in kind from those of this run.
@@ -450,9 +406,9 @@ fn accepted(answer: Answer) -> Result<Option<IncrementReply>, ClientError> {
     }
 }
 
-/// The read of a request's keys.
-fn read_of(request: &Request) -> (Scope, AnyOp) {
-    (request.scope, Op::Get { keys: request.block.keys.clone(), reading: ReadConsistency::Linearizable }.into())
+/// The read of a block's keys.
+pub(super) fn read_of(scope: Scope, block: &Block) -> (Scope, AnyOp) {
+    (scope, Op::Get { keys: block.keys.clone(), reading: ReadConsistency::Linearizable }.into())
 }
 
 /// The counts that a read has found. `None` if the period is gone.

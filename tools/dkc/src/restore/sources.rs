@@ -1,17 +1,22 @@
 //! The files of a restore, and which of them each key comes from.
 
 use super::part::Part;
-use super::target::refused;
+use crate::import::refusal;
 use crate::input::backups::{CHUNK_BYTES, Checked};
 use crate::input::source::shown;
 use crate::output::backups;
 use crate::output::keys::escape;
 use crate::warn;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use dkc::backup::{Block, IdBlock, Item, KeylessIds, Prefer, Reader, Selection, SourceId, Summary};
+use dkc::client::Namespace;
+use dkc::types::ids::UnixSeconds;
+use dkc::types::namespace::PartScope;
 use dkc::types::plural::counted;
+use dkc::wire::calls::history::History;
 use indicatif::HumanCount;
 use std::io::{BufReader, Seek};
+use xxhash_rust::xxh3::Xxh3;
 
 /// What a restore reads from its files.
 pub(super) enum Content {
@@ -28,7 +33,9 @@ pub(super) struct Sources<'a> {
     pub(super) summaries: &'a [Summary],
     pub(super) selection: Selection<'a>,
     /// The value of --prefer, if it changes the selection. Otherwise the restore is the same as without it.
-    pub(super) preference: Option<Prefer>,
+    preference: Option<Prefer>,
+    /// When the restore began, if it fills empty namespaces.
+    pub(super) filled_at: Option<UnixSeconds>,
 }
 
 impl<'a> Sources<'a> {
@@ -40,7 +47,42 @@ impl<'a> Sources<'a> {
         let selection = Selection::preferring(summaries, prefer)?;
         let usual = Selection::of(summaries)?;
         let preference = if selection.has_sources_of(&usual) { None } else { prefer };
-        Ok(Sources { files, summaries, selection, preference })
+        Ok(Sources { files, summaries, selection, preference, filled_at: None })
+    }
+
+    /// A hash of the files, and of the choice among them. Stored records and session names depend on it.
+    pub(super) fn hasher(&self) -> Xxh3 {
+        let mut hasher = Xxh3::new();
+        hasher.update(&(self.summaries.len() as u64).to_le_bytes());
+        self.summaries.iter().for_each(|file| hasher.update(&file.totals.digest.to_le_bytes()));
+        hasher.update(match self.preference {
+            Some(Prefer::Complete) => b"complete ",
+            Some(Prefer::Newest) => b"newest ",
+            None => b"",
+        });
+        hasher
+    }
+
+    /// The tables in the files that are not outdated.
+    pub(super) fn tables(&self) -> impl Iterator<Item = PartScope> {
+        self.summaries.iter().enumerate().flat_map(move |(file, summary)| {
+            summary.tables.keys().filter(move |table| self.selection.includes(file, **table)).map(|table| table.scope)
+        })
+    }
+
+    /// How many seconds later the event ids of a source expire. In empty namespaces they get back the time since the
+    /// backup, so that a replay from before the backup finds them. One second tells any restored id from a replayed one.
+    fn delay(&self, source: SourceId) -> u32 {
+        let age =
+            self.filled_at.zip(self.selection.saved_at(source)).map_or(0, |(now, then)| now.0.saturating_sub(then.0));
+        u32::try_from(age).unwrap_or(u32::MAX).max(1)
+    }
+
+    /// What a namespace has forgotten, and when it forgets the delayed ids at the earliest.
+    pub(super) fn history(&self, namespace: &Namespace) -> History {
+        let history = self.selection.history(namespace);
+        let delay = self.selection.spans.iter().filter_map(|span| Some(self.delay(span.source?))).min();
+        History { event_times: history.event_times.delayed(delay.unwrap_or(0)), ..history }
     }
 
     /// Refuses to take a damaged source in the place of a complete one.
@@ -50,7 +92,7 @@ impl<'a> Sources<'a> {
         if complete.selection.has_sources_of(&self.selection) {
             return Ok(());
         }
-        bail!(refused(format!(
+        Err(refusal(format!(
             "the newest source is damaged, and may lack counts that an older, complete source has; choose what to take \
              there:\n  --prefer complete: {}, without the later changes\n  --prefer newest: {}, without what the \
              damage took",
@@ -153,7 +195,7 @@ impl<'a> Sources<'a> {
     }
 
     /// Reads the files again. Calls `each` for every block, with only the keys that are selected and in `part`. Event
-    /// ids are not filtered. Fails if a file has changed since it was checked.
+    /// ids are delayed, but not filtered. Fails if a file has changed since it was checked.
     pub(super) fn read(
         &self,
         activity: &str,
@@ -170,22 +212,27 @@ impl<'a> Sources<'a> {
             file.rewind().with_context(|| shown(path))?;
             let input = BufReader::with_capacity(CHUNK_BYTES, progress.wrap_read(file));
             let mut reader = Reader::new(input).with_context(changed)?;
-            let mut ranges = 0;
+            let (mut ranges, mut delay) = (0, 0);
 
             loop {
                 match reader.next_item().with_context(changed)? {
                     Item::Range(_) => {
                         ranges += 1;
                         ensure!(ranges <= summary.ranges.len(), changed());
+                        delay = self.delay(SourceId { file: position, range: ranges - 1 });
                     }
                     Item::Block(mut block) => {
                         self.selection.filter(SourceId { file: position, range: ranges - 1 }, &mut block);
                         part.filter(&mut block);
                         each(Content::Keys(block))?;
                     }
-                    Item::Ids(ids) => each(Content::Ids(ids))?,
+                    Item::Ids(mut ids) => {
+                        ids.delay(delay);
+                        each(Content::Ids(ids))?;
+                    }
                     Item::KeylessIds(mut block) => {
                         self.selection.filter_keyless(SourceId { file: position, range: ranges - 1 }, &mut block);
+                        block.delay(delay);
                         each(Content::KeylessIds(block))?;
                     }
                     Item::History(_) => {}

@@ -1,7 +1,5 @@
 //! What a restore does to each key, and the report of what has become of the keys.
 
-use super::records::key_hash;
-use crate::args::RestoreArgs;
 use crate::input::sink::push_row;
 use crate::output::keys::escape;
 use crate::{EXIT_REFUSED, warn};
@@ -14,30 +12,11 @@ use dkc::types::keys::PackedKeys;
 use dkc::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Outcome, Verdict};
 use dkc::types::plural::counted;
 use dkc::types::update::{Bounds, Update};
+use dkc::wire::calls::restores::RestoreMode;
 use dkc::wire::client::IncrementReply;
 use indicatif::HumanCount;
 use std::io::{self, BufWriter, Write};
-
-/// What happens to keys that exist.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mode {
-    /// The restore does not begin. Keys that clients write after that are skipped, and the restore fails at its end.
-    Empty,
-    /// They get the saved count added.
-    Add,
-    /// They are skipped. The shard decides that, so no increment can come in between.
-    Missing,
-}
-
-impl Mode {
-    pub(super) fn of(args: &RestoreArgs) -> Mode {
-        match (args.missing, args.add || args.add_skipped) {
-            (true, _) => Mode::Missing,
-            (false, true) => Mode::Add,
-            (false, false) => Mode::Empty,
-        }
-    }
-}
+use std::path::Path;
 
 /// The request that restores a block: it either creates the keys that do not exist, or adds to all.
 pub(super) fn batch(block: &Block, creates: bool) -> Result<Batch, BatchError> {
@@ -58,13 +37,11 @@ pub(super) fn batch(block: &Block, creates: bool) -> Result<Batch, BatchError> {
 
 /// Numbers of keys by their outcome.
 pub(super) struct Tally {
-    pub(super) mode: Mode,
+    pub(super) mode: RestoreMode,
     /// Keys that this run or earlier ones have restored.
     pub(super) restored: u64,
     /// Keys that existed before this run came to them.
     pub(super) existed: u64,
-    /// Keys whose replies show that the saved count was added to another count.
-    summed: u64,
     /// Skipped keys with a lower count than in the backup.
     lower: u64,
     expired: u64,
@@ -74,43 +51,37 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    pub(super) fn new(args: &RestoreArgs) -> anyhow::Result<Tally> {
+    pub(super) fn new(mode: RestoreMode, skipped: Option<&Path>) -> anyhow::Result<Tally> {
         // A forgotten value would make a backup the target.
-        let skipped = args.skipped.as_deref().map(|path| {
+        let create = |path: &Path| {
             OutputFile::create(path, Existing::Refuse).with_context(|| format!("cannot create {}", path.display()))
-        });
-        Ok(Tally { skipped: skipped.transpose()?.map(BufWriter::new), ..Tally::of_mode(Mode::of(args)) })
-    }
-
-    pub(super) fn of_mode(mode: Mode) -> Tally {
-        Tally { mode, restored: 0, existed: 0, summed: 0, lower: 0, expired: 0, overflows: 0, skipped: None }
+        };
+        let skipped = skipped.map(create).transpose()?.map(BufWriter::new);
+        Ok(Tally { mode, restored: 0, existed: 0, lower: 0, expired: 0, overflows: 0, skipped })
     }
 
     /// Notes the reply to a block. Its only refusals are overflows. `table` describes a table that the options do not
-    /// name. Returns the keys that got their saved counts, and the hashes of those that were skipped.
+    /// name. Returns the keys that got their saved counts, and those that were skipped.
     pub(super) fn note(
         &mut self,
         block: &Block,
         reply: &IncrementReply,
         table: Option<&str>,
-    ) -> anyhow::Result<(PackedKeys, Vec<u64>)> {
-        let (mut restored, mut skipped) = (PackedKeys::default(), Vec::new());
+    ) -> anyhow::Result<(PackedKeys, PackedKeys)> {
+        let (mut restored, mut skipped) = (PackedKeys::default(), PackedKeys::default());
         for (position, (key, saved)) in block.rows().enumerate() {
             match reply.operation(position).filter(|outcome| outcome.verdict == Verdict::NoCase) {
                 Some(Outcome { before: Some(present), time, .. }) if !saved.is_due(time) => {
-                    skipped.push(key_hash(block.table.scope.period, key));
+                    skipped.push(key);
                     // A plain restore lists its keys at the end, with those of its earlier runs.
-                    if self.mode == Mode::Missing {
+                    if self.mode == RestoreMode::Missing {
                         self.existed += 1;
                         self.lower += u64::from(present.count < saved.count);
                         self.list_skipped(key, saved.count, present.count, table)?;
                     }
                 }
                 Some(_) => self.expired += 1,
-                None if reply.outcome(position) == ErrorCode::Ok => {
-                    self.summed += u64::from(shows_sum(reply, position, saved.count));
-                    restored.push(key);
-                }
+                None if reply.outcome(position) == ErrorCode::Ok => restored.push(key),
                 None => self.overflows += 1,
             }
         }
@@ -136,34 +107,14 @@ impl Tally {
         written(self.skipped.take().map_or(Ok(()), |file| file.into_inner()?.finish()))
     }
 
-    /// Warns if a plain restore has resumed additions that met the writes of clients. A run that fails has to say it
-    /// too, because the next run does not get the same replies again.
-    pub(super) fn warn_of_sums(&self) {
-        if self.mode != Mode::Empty || self.summed == 0 {
-            return;
-        }
-        warn(&format!(
-            "clients had written at least {} before the restore reached them, and the saved counts were added to \
-             theirs; that is correct for plain increments, but redelivered events are now counted twice, and \
-             set counts and best scores are summed; if you have such clients, stop them, delete the restored keys \
-             (with event ids, clear the namespace or use a new cluster), and restore again",
-            counted(HumanCount(self.summed), "key")
-        ));
-    }
-
-    /// Whether each key that this run has sent now has its saved count.
-    pub(super) fn is_exact(&self) -> bool {
-        self.summed == 0 && self.overflows == 0
-    }
-
     /// Prints all numbers but that of the restored keys. Returns the exit code.
     pub(super) fn report(&self) -> u8 {
         let [existed, lower, expired, overflows] =
             [self.existed, self.lower, self.expired, self.overflows].map(|keys| counted(HumanCount(keys), "key"));
         match self.mode {
-            Mode::Empty => {}
-            Mode::Add => warn(&format!("{existed} existed before this run added the saved counts")),
-            Mode::Missing => warn(&format!("{existed} existed: skipped")),
+            RestoreMode::Empty => {}
+            RestoreMode::Add => warn(&format!("{existed} existed before this run added the saved counts")),
+            RestoreMode::Missing => warn(&format!("{existed} existed: skipped")),
         }
         if self.lower > 0 {
             warn(&format!(
@@ -177,15 +128,7 @@ impl Tally {
         if self.overflows > 0 {
             warn(&format!("{overflows} not changed: the sum would overflow"));
         }
-        if self.overflows > 0 || (self.mode == Mode::Empty && self.summed > 0) { EXIT_REFUSED } else { 0 }
-    }
-}
-
-/// Whether a reply shows that a key existed when it got its `saved` count. New counts cannot show a key that had 0.
-fn shows_sum(reply: &IncrementReply, position: usize, saved: i64) -> bool {
-    match reply.operation(position) {
-        Some(outcome) => outcome.before.is_some(),
-        None => reply.values.get(position).is_some_and(|count| *count != saved),
+        if self.overflows > 0 { EXIT_REFUSED } else { 0 }
     }
 }
 

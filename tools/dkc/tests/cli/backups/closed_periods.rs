@@ -100,10 +100,46 @@ fn a_restore_closes_the_periods_only_if_they_have_exactly_the_saved_counts() {
     whole.assert_says(4, "-n usage --at 2020-05 incr acme", "the period is closed");
     assert_eq!(whole.printed("-n usage --at 2020-05 incr acme 5 --id e"), "5\n");
 
-    for options in ["--add", "--missing", "--prefix acme", "--at 2020-05"] {
+    for options in ["--add", "--missing", "--prefix acme"] {
         let part = Site::start();
         part.assert_says(0, &format!("{restore} -n usage {options}"), "which is not restored");
         assert_eq!(part.printed("namespace list"), format!("{MONTHS}\n"));
+    }
+}
+
+#[test]
+fn the_restore_of_one_period_closes_it_unless_that_would_close_an_earlier_one_without_its_counts() {
+    let (from, to) = (billed(), Site::start());
+    from.printed("backup night");
+    let [april, may] = ["04", "05"].map(|month| format!("restore {} -n usage --at 2020-{month}", from.path("night")));
+    to.assert_says(4, &may, "that would also close earlier periods");
+    to.assert_says(4, &may, "which is not restored");
+    assert_eq!(to.printed("namespace list"), format!("{MONTHS}\n"));
+
+    to.run_all(&["namespace drop usage", &april]);
+    assert_eq!(to.printed("namespace list"), format!("{MONTHS}\tclosed through 2020-04\n"));
+    to.run_all(&[&may, &may, &april]);
+    assert_eq!(to.printed("namespace list"), from.printed("namespace list"));
+}
+
+#[test]
+fn an_import_of_everything_closes_the_periods_that_have_exactly_the_exported_keys() {
+    let from = billed();
+    from.run_all(&["namespace reopen usage --at 2020-04", "export --all all"]);
+    let import = format!("import --all {} --without-event-ids", from.path("all"));
+
+    let whole = Site::start();
+    whole.run_all(&[&import, &import]);
+    assert_eq!(whole.printed("namespace list"), from.printed("namespace list"));
+    assert_eq!(whole.printed("-n usage --at 2020-05 list"), "acme\t5\n");
+    whole.printed("namespace reopen usage --all");
+    whole.assert_says(4, &import, "periods were reopened");
+
+    for (month, option, code) in [("03", "", 4), ("05", "", 4), ("06", " --add", 0)] {
+        let used = Site::start();
+        used.run_all(&["namespace create usage --every month", &format!("-n usage --at 2020-{month} incr other")]);
+        used.assert_says(code, &format!("{import}{option}"), "which is not restored");
+        assert_eq!(used.printed("namespace list"), format!("{MONTHS}\n"));
     }
 }
 
@@ -134,15 +170,15 @@ fn a_partial_restore_that_is_killed_after_its_closing_still_compares_the_counts(
         let mut client = site.client();
         client.increment("outside", 1).unwrap();
         site.server.hold_answers_after(FrameKind::OpenSession, 0);
-        let mut first = site.restore_until(restore, || site.printed("session list").contains("dkc-restore-"));
+        let mut first = site.restore_until(restore, || site.printed("session list").contains("open, since"));
         let may = client.namespace("usage").unwrap().at(START - 30 * DAY);
         client.select(may);
         if is_changed {
             client.increment("late", 1).unwrap();
         }
 
-        // The restore lists the namespaces once more, and then closes the periods.
-        site.server.hold_answers_after(FrameKind::Namespaces, 1);
+        // The restore waits for the reply to its closing.
+        site.server.hold_answers_after(FrameKind::Namespaces, 0);
         while client.delete(&["missing"]).is_ok() {
             assert_eq!(first.try_wait().unwrap(), None);
         }
@@ -157,16 +193,17 @@ fn a_partial_restore_that_is_killed_after_its_closing_still_compares_the_counts(
 fn a_partial_restore_that_resumes_leaves_out_the_periods_that_others_have_closed() {
     let before = (&["namespace close usage --through 2020-05"][..], &[][..]);
     let meanwhile = (&[][..], &["-n usage --at 2020-04 incr acme2", "namespace close usage --through 2020-04"][..]);
-    for (options, (before, meanwhile)) in [("", before), (" --prefix acme", before), ("", meanwhile)] {
+    // In the last case, May stays open.
+    for (options, (before, meanwhile), code) in [("", before, 0), (" --prefix acme", before, 0), ("", meanwhile, 4)] {
         let (site, restore) = (billed(), &format!("restore night -n usage --partial{options}"));
         site.run_all(&["-n usage incr acme 6", "backup night", "namespace clear usage"]);
         site.run_all(before);
         site.server.hold_answers_after(FrameKind::OpenSession, 0);
-        let mut first = site.restore_until(restore, || site.printed("session list").contains("dkc-restore-"));
+        let mut first = site.restore_until(restore, || site.printed("session list").contains("open, since"));
         first.kill().and_then(|()| first.wait()).unwrap();
         site.server.hold_answers(false);
         site.run_all(meanwhile);
-        site.assert_says(0, restore, "is closed: 1 key left out");
+        site.assert_says(code, restore, "is closed: 1 key left out");
         assert_eq!(site.printed("-n usage list"), "acme\t6\n");
     }
 }

@@ -113,6 +113,7 @@ fn an_event_that_is_replayed_between_its_count_and_its_id_fails_the_restore() {
             to.server.refuse_next(100, ErrorCode::Refused);
             assert!(!to.command(&restore).output().unwrap().status.success());
             to.server.refuse_next(0, ErrorCode::Refused);
+            to.server.pass(61);
             assert_eq!(to.printed(write), "10\n");
             assert_eq!(to.run(code, &restore).1.contains("have replayed 1 event"), code != 0, "{option}");
         }
@@ -120,7 +121,7 @@ fn an_event_that_is_replayed_between_its_count_and_its_id_fails_the_restore() {
 }
 
 #[test]
-fn a_restore_of_missing_keys_warns_if_it_cannot_resume() {
+fn a_restore_of_missing_keys_fails_if_it_cannot_resume() {
     let (_from, restore) = Site::with_events();
     let (to, restore) = (Site::start(), format!("{restore} --missing"));
     let hindrances: [fn(&Site); 2] = [|to| to.run_all(&["namespace clear shop"]), |to| to.server.expire_sessions()];
@@ -129,7 +130,7 @@ fn a_restore_of_missing_keys_warns_if_it_cannot_resume() {
         to.server.refuse_next(1, ErrorCode::Refused);
         assert!(!to.command(&restore).output().unwrap().status.success());
         hinder(&to);
-        to.assert_says(0, &restore, "may lack their event ids");
+        to.assert_says(4, &restore, "may lack their event ids");
     }
 }
 
@@ -165,7 +166,7 @@ fn a_refusal_and_the_ids_of_an_expired_key_are_restored() {
     let refusal = from.command(refused).output().unwrap().status.code().filter(|code| *code != 0).unwrap();
     from.printed("backup night.dkc");
     to.server.set_time(UnixSeconds(START + DAY / 2));
-    to.assert_says(0, &format!("restore {}", from.path("night.dkc")), "the TTL has passed for 1 event id");
+    to.assert_says(0, &format!("restore {} --missing", from.path("night.dkc")), "the TTL has passed for 1 event id");
     to.run_all(&["incr a -100", expiring]);
     to.run(refusal, refused);
     assert_eq!(to.printed("list --sorted"), "a\t-99\n");
@@ -202,7 +203,7 @@ fn adding_reports_the_events_that_count_twice() {
     let restore = format!("{restore} --add");
     let to = Site::for_events();
     to.deliver();
-    to.assert_says(0, &restore, "already knew 5 event ids");
+    to.assert_says(4, &restore, "already knew 5 event ids");
     assert_eq!(to.deliver(), [10; 5]);
 
     // A deleted key, another event, and a refused copy.

@@ -3,6 +3,7 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
+use std::time::Duration;
 
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, EventOptions, Scope};
@@ -167,7 +168,7 @@ fn restore_missing_is_blocked_only_by_an_unfinished_additive_restore() {
     let restore = format!("restore {}", from.fill_and_back_up());
     let (to, _) = Site::restore_until_full(Site::with_room_for_two_blocks, &restore, 1);
     to.server.fill_memory_after(None);
-    to.assert_says(4, &format!("{restore} --missing"), "`dkc session forget dkc-restore-");
+    to.assert_says(4, &format!("{restore} --missing"), "`dkc restore --abandon 1`");
     to.printed(&restore);
     to.assert_says(1, &format!("{restore} --missing --skipped /dev/full"), "the restore is unfinished");
     to.run_all(&["delete a", &format!("{restore} --missing --key a")]);
@@ -231,13 +232,24 @@ fn a_restore_reports_a_client_that_was_faster_in_the_namespace_that_it_has_creat
 }
 
 #[test]
-fn events_of_a_faster_client_still_stop_a_restore() {
-    for options in ["", " --prefix a"] {
-        let site = Site::start();
-        let deliver = |client: &mut Client| client.increment_once("a", 5, "old", EventOptions::default()).map(drop);
-        let (code, said) = restore_behind_client(&site, options, deliver);
-        assert!(code == Some(4) && said.contains("--add, but then each event that is also in the backup"), "{said}");
-        site.assert_says(4, &format!("restore b -n shop{options}"), "--add");
-        assert_eq!(site.printed("-n shop get a"), "5\n");
-    }
+fn an_event_of_a_faster_client_waits_unless_only_a_prefix_is_restored() {
+    let site = Site::start();
+    let deliver = |client: &mut Client| {
+        let mut hasty = Client::with_options(&client.options().clone().timeout(Duration::from_millis(200)));
+        hasty.select(client.scope());
+        match hasty.increment_once("a", 5, "old", EventOptions::default()) {
+            Err(error) if error.to_string().contains("is filling this namespace") => Ok(()),
+            result => result.map(drop),
+        }
+    };
+    let (code, said) = restore_behind_client(&site, "", deliver);
+    assert_eq!(code, Some(0), "{said}");
+    assert_eq!(site.printed("-n shop incr a 5 --id old"), "5\n");
+
+    let site = Site::start();
+    let deliver = |client: &mut Client| client.increment_once("a", 5, "old", EventOptions::default()).map(drop);
+    let (code, said) = restore_behind_client(&site, " --prefix a", deliver);
+    assert!(code == Some(4) && said.contains("a: saved 5, now 5"), "{said}");
+    site.assert_says(4, advised(&said, "dkc restore"), "have replayed 1 event");
+    assert_eq!(site.printed("-n shop get a"), "5\n");
 }

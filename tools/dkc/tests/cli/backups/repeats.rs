@@ -1,7 +1,6 @@
 //! No sequence of restores adds a saved count twice.
 
 use std::collections::BTreeMap;
-use std::process::Command;
 
 use dkc::types::ids::UnixSeconds;
 use dkc::types::prng::Prng;
@@ -66,11 +65,10 @@ fn the_printed_command_allows_adding_to_a_key_that_was_deleted_and_incremented_a
         ]);
         site.run_all(&["-n s delete a", "-n s incr a"]);
         let (_, _, said) = site.try_run(&format!("-n s {again}"));
-        let forget = format!("\"$0\" --endpoints {} {}", site.server.endpoint(), advised(&said, "dkc session forget"));
-        assert!(Command::new("sh").args(["-c", &forget, env!("CARGO_BIN_EXE_dkc")]).status().unwrap().success());
+        site.printed(advised(&said, "dkc restore --forget"));
         site.printed(&format!("-n s {again}"));
         assert_eq!(site.printed("-n s get a"), "11\n");
-        assert_eq!(site.printed("session list").matches("dkc-restored-").count(), 1 + again.matches("--key").count());
+        assert_eq!(site.printed("restore --list").lines().count(), 1);
     }
 }
 
@@ -79,18 +77,12 @@ fn the_printed_command_allows_adding_to_a_key_that_was_deleted_and_incremented_a
 fn a_restore_without_a_record_may_have_covered_any_key_that_exists() {
     let site = Site::start();
     site.run_all(&["incr a 10", "incr b 10", "backup old", "restore old --missing", "delete a b", "incr a"]);
-    site.printed("restore old --key a --add");
-    let listed = site.printed("session list");
-    let names = |prefix| listed.split_whitespace().filter(move |word: &&str| word.starts_with::<&str>(prefix));
-    names("dkc-restored-").for_each(|name| _ = site.printed(&format!("session forget {name}")));
+    site.printed("incr a 10");
+    site.add_names(&["dkc-restore-0123456789abcdef"], true);
 
-    let forget = format!("session forget {}", names("dkc-restore-").collect::<Vec<_>>().join(" "));
-    site.assert_says(
-        4,
-        "restore old --prefix a --add",
-        "no record of whether it covered 1 key:\n  a: saved 10, now 11",
-    );
-    site.assert_says(4, "restore old --add", &forget);
+    let forget = "`dkc session forget dkc-restore-0123456789abcdef`";
+    site.assert_says(4, "restore old --prefix a --add", "has covered 1 key:\n  a: saved 10, now 11");
+    site.assert_says(4, "restore old --add", forget);
     site.run_all(&["restore old --key b --add", "backup new", "delete a", "incr a", "restore new --key a --add"]);
     assert_eq!(site.printed("get a b"), "a\t12\nb\t10\n");
 }

@@ -324,7 +324,7 @@ fn repeating_a_restore_with_another_prefer_option_does_not_add_twice() {
         site.assert_says(4, "restore new old --add", "the newest source is damaged");
         site.printed(&format!("restore new old --add --prefer {first}"));
         site.run(code_without, "restore new old --add");
-        site.assert_says(4, &format!("restore new old --add --prefer {second}"), "would add its counts again");
+        site.assert_says(4, &format!("restore new old --add --prefer {second}"), "--add would count twice");
         let expected: Vec<_> = ('a'..='t').map(|key| format!("{key}\t{count}\n")).collect();
         assert_eq!(site.printed("list --sorted"), expected.concat());
     }

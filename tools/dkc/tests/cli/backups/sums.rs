@@ -38,8 +38,10 @@ impl Site {
     pub(super) fn restore_around(&self, client: &mut Client, write: impl FnOnce(&mut Client)) -> (Option<i32>, String) {
         self.run_all(&["backup b", "namespace drop shop"]);
         self.server.hold_answers_after(FrameKind::OpenSession, 0);
-        let restore = self.restore_until("restore b -n shop", || self.printed("session list").contains("dkc-restore-"));
+        let restore = self.restore_until("restore b -n shop", || self.printed("session list").contains("open, since"));
         select_shop(client);
+        // The restore makes no progress, so its block on events lapses.
+        self.server.pass(61);
         write(client);
         self.server.hold_answers(false);
         let output = restore.wait_with_output().unwrap();
