@@ -14,7 +14,7 @@
 //!
 //! **Time.** A command may need many rounds, so the limit is on the time between two replies, not on a request.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::{iter, mem};
@@ -419,13 +419,22 @@ impl Batch {
     fn begin_round(&mut self, node: &impl Node, out: &mut Vec<u8>) {
         let context = Context { node, has_looked_up: self.has_looked_up || node.knows_all_namespaces() };
         let mut shared: BTreeMap<Call, usize> = BTreeMap::new();
+        let mut created = BTreeSet::new();
         for position in self.checked_round(&context) {
+            if !created.is_empty() && self.waits_for_creation(position, &created) {
+                self.continuing.push(position);
+                continue;
+            }
+
             let mut has_keys = false;
             let call = self.step(position, out, |task, arguments, replies, load| {
                 has_keys = arguments.valid_keys().next().is_some();
                 task.call(&arguments, &context, replies, load).map(|call| task.merged_call(call))
             });
             let Some(call) = call else { continue };
+            if let Call::Create(name) = &call {
+                created.insert(name.clone().into_bytes());
+            }
 
             // None of its keys can exist, so they are all missing without a request.
             if call.has_keys() && !has_keys {
@@ -447,6 +456,15 @@ impl Batch {
                 None => self.unsent.push_back(Request { call, commands: vec![position] }),
             }
         }
+    }
+
+    /// Whether a command fails without a set that an earlier command of its round creates. Their keys may differ, so no
+    /// lock keeps them apart. For the commands of sorted sets, a missing set is an empty one.
+    fn waits_for_creation(&self, position: u32, created: &BTreeSet<Vec<u8>>) -> bool {
+        let Entry::Unfinished(command) = &self.entries[position as usize] else { return false };
+        let arguments = command.arguments(&self.words, self.login_namespace.as_deref());
+        let needs_namespace = arguments.set.is_none() || matches!(command.task.work, Work::Event(_) | Work::Lookup(_));
+        needs_namespace && arguments.namespace().is_some_and(|name| created.contains(name))
     }
 
     /// The commands of the next round, in their order.

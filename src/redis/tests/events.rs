@@ -45,6 +45,27 @@ fn other_commands_on_the_key_wait_for_an_event() {
 }
 
 #[test]
+fn a_pipeline_can_use_the_set_that_it_creates() {
+    let commands = [
+        "dkc.incr b 5 id e in s\n",
+        "dkc.reserve b 5 id e ttl 9 in s\n",
+        "dkc.settle b 5 id e in s\n",
+        "dkc.release b id e in s\n",
+        "dkc.lookup b id e in s\n",
+    ];
+    for creation in ["zincrby s 1 a\n", "zadd s 1 a\n"] {
+        for command in commands {
+            for (pipeline, has_error) in [([creation, command, command], false), ([command, creation, command], true)] {
+                let mut subject = Subject::new();
+                let one_at_a_time = pipeline.map(|line| subject.say(line)).concat();
+                assert_eq!(Subject::new().say(pipeline.concat()), one_at_a_time, "{pipeline:?}");
+                assert_eq!(one_at_a_time.contains("no such namespace"), has_error, "{pipeline:?}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_pipeline_of_the_longest_keys_and_ids_makes_valid_requests() {
     let mut subject = subject();
     let command = format!("dkc.incr {} 1 id {}", "k".repeat(KEY_BYTES_MAX), "i".repeat(EVENT_ID_BYTES_MAX));
