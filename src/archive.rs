@@ -271,6 +271,15 @@ pub struct EventTimesPiece {
     pub spans: Vec<u32>,
 }
 
+/// What format level 13 adds to the [`EventTimesPiece`] before it.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct RefinementPiece {
+    /// The namespace.
+    pub namespace: u32,
+    /// As [`EventTimes::refinement_numbers`](crate::types::event_time::EventTimes::refinement_numbers) returns them.
+    pub numbers: Vec<u32>,
+}
+
 /// What the events of some entries between A and B have done. From format level 7 on.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct VerdictsPiece {
@@ -279,7 +288,7 @@ pub struct VerdictsPiece {
     /// For each entry, the number of events in the piece up to its end.
     pub ends: Vec<u32>,
     /// Two bits for each event, the lowest first: its verdict if its id was new, otherwise 0. A reservation has 1 if it
-    /// was granted.
+    /// was granted, and 2 if its new hold is doubted.
     pub codes: Vec<u8>,
 }
 
@@ -384,7 +393,7 @@ archived! {
     RestoresPiece
     CheckpointHeader DedupPiece PagePiece PageImage RegistryPiece EndedPiece InputsPiece ClusterPiece SlicePiece
     NamespacesPiece TablePiece ChecksPiece DeadlinePagePiece SplitPiece CheckpointFooter
-    EventIdsPiece VerdictsPiece EventTimesPiece HoldsPiece
+    EventIdsPiece VerdictsPiece EventTimesPiece RefinementPiece HoldsPiece
 }
 
 const NOT_AN_ARCHIVE: &str = "an envelope's content does not match its type";

@@ -30,7 +30,7 @@ pub use clocks::CLOCKS;
 pub use closed_periods::{CLOSED_PERIODS, CLOSED_PERIODS_CAUGHT_BY_TESTS};
 pub use compression::COMPRESSION;
 pub use connections::CONNECTIONS;
-pub use events::EVENTS;
+pub use events::{EVENTS, EVENTS_CAUGHT_BY_TESTS};
 pub use holds::HOLDS;
 pub use id_backups::ID_BACKUPS;
 pub use indexes::INDEXES;
@@ -836,6 +836,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
         NETWORK,
         SICK_NODES,
         EVENTS,
+        EVENTS_CAUGHT_BY_TESTS,
         HOLDS,
         BUCKETS,
         INCREMENT_USERS,

@@ -30,6 +30,7 @@ pub(super) const HISTORY: u8 = 13;
 pub(super) const RANGE_WITH_CLOSINGS: u8 = 14;
 pub(super) const CATALOG_WITH_CLOSINGS: u8 = 15;
 pub(super) const USERS_WITH_INCREMENT: u8 = 16;
+pub(super) const CATALOG_WITH_ID_TTLS: u8 = 105;
 pub(super) const RANGE_WITH_COMMITS: u8 = 140;
 pub(super) const RESTORES: u8 = 141;
 

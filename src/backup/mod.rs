@@ -44,6 +44,7 @@
 //! 14 range   revision of the newest committed list │ a range whose list has a namespace that was ever closed
 //! 15 catalog a catalog with such a namespace
 //! 16 users   as 6, if a user has the `increment` permission
+//! 105 catalog as 15, if a namespace has an id TTL
 //! 140 range  list: namespace, and its closing in the newest committed list │ quorum │ as 14
 //! 141 restores  list: id │ list: hashes of cluster ids; after the catalog, if the cluster has records of restores
 //!

@@ -99,7 +99,9 @@ impl<R: Read> Reader<R> {
             envelope::HISTORY => Payload::decode(&self.envelopes.content)
                 .map(Item::History)
                 .map_err(|_| self.envelopes.damaged("the history of a namespace is invalid")),
-            envelope::CATALOG | envelope::CATALOG_WITH_CLOSINGS => self.catalog_and_end(),
+            envelope::CATALOG | envelope::CATALOG_WITH_CLOSINGS | envelope::CATALOG_WITH_ID_TTLS => {
+                self.catalog_and_end()
+            }
             envelope::END => self.end(None),
             kind => Err(self.unexpected(kind)),
         }

@@ -360,7 +360,7 @@ fn namespaces(files: &[Summary], catalog: Option<&Catalog>) -> BTreeMap<Namespac
                 let settings = list.settings_of(id);
                 let periods = settings.and_then(|settings| settings.periods).or(scope.periods);
                 let bounds = settings.map_or(Bounds::NONE, |settings| settings.bounds);
-                Namespace { id, name, periods, bounds, cleared, closing: Closing::default() }
+                Namespace { id, name, periods, bounds, cleared, ..Namespace::default() }
             });
         }
         namespaces.entry(id).and_modify(|namespace| namespace.cleared = namespace.cleared.max(cleared));

@@ -9,6 +9,7 @@ use super::ids::{IdBlock, KeylessIds, Row};
 use crate::cluster::codec::Encode;
 use crate::types::closing::Closing;
 use crate::types::event::EventRecord;
+use crate::types::limits::EVENT_TTL_SECONDS_DEFAULT;
 use crate::types::operation::KeyState;
 use crate::types::quota::QuotaList;
 use crate::types::user::Right;
@@ -139,6 +140,8 @@ impl<W: Write> Writer<W> {
             // The kind tells older versions that the file is newer, and not damaged.
             let has_closings = catalog.namespaces.iter().any(|one| one.closing != Closing::default());
             let kind = if has_closings { envelope::CATALOG_WITH_CLOSINGS } else { envelope::CATALOG };
+            let has_id_ttls = catalog.namespaces.iter().any(|one| one.id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT);
+            let kind = if has_id_ttls { envelope::CATALOG_WITH_ID_TTLS } else { kind };
             self.envelopes.write(kind, &catalog.encode())?;
             if !catalog.calendars.is_empty() {
                 self.envelopes.write(envelope::CALENDARS, &Payload::encode(&catalog.calendars))?;

@@ -31,7 +31,7 @@ pub struct Batch {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Events {
     ids: PackedKeys,
-    ttl_seconds: u32,
+    ttl_seconds: Option<u32>,
     precision: TimePrecision,
     action: EventAction,
 }
@@ -64,7 +64,7 @@ impl BatchBuffers {
     }
 
     /// An empty batch for [`Batch::push_event`].
-    pub(crate) fn into_events(mut self, update: Update, ttl_seconds: u32, precision: TimePrecision) -> Batch {
+    pub(crate) fn into_events(mut self, update: Update, ttl_seconds: Option<u32>, precision: TimePrecision) -> Batch {
         let mut events = self.events.take().unwrap_or_default();
         events.ttl_seconds = ttl_seconds;
         events.precision = precision;
@@ -364,7 +364,7 @@ mod tests {
     fn reused_buffers_have_nothing_of_their_last_batch() {
         let used = || {
             let mut events =
-                BatchBuffers::default().into_events(Update::AddWithin(Bounds::NONE), 60, TimePrecision::Day);
+                BatchBuffers::default().into_events(Update::AddWithin(Bounds::NONE), Some(60), TimePrecision::Day);
             events.push_event(b"key", 7, b"id").expect("it fits");
             let mut operations = Batch::new();
             operations.push_operation(b"key", &[addition(7)]).expect("it fits");
@@ -375,7 +375,7 @@ mod tests {
             assert_eq!(buffers.into_batch(Update::Delete), Batch::of(Update::Delete));
         }
         for buffers in used() {
-            let events = |buffers: BatchBuffers| buffers.into_events(Update::Add, 5, TimePrecision::Second);
+            let events = |buffers: BatchBuffers| buffers.into_events(Update::Add, Some(5), TimePrecision::Second);
             assert_eq!(events(buffers), events(BatchBuffers::default()));
         }
     }

@@ -8,7 +8,7 @@ use super::batch::{Batch, BatchBuffers, BatchError};
 use super::{BoundedCount, ClientError, IncrementOptions, Limit, unexpected_reply, whole_seconds};
 use crate::types::error::ErrorCode;
 use crate::types::event_time::TimePrecision;
-use crate::types::limits::{EVENT_ID_BYTES_MAX, EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX};
+use crate::types::limits::EVENT_ID_BYTES_MAX;
 use crate::types::reservation::EventAction;
 use crate::wire::client::IncrementReply;
 use std::time::Duration;
@@ -93,7 +93,8 @@ impl EventOptions {
         EventOptions { settles: true, ..self.minimum(i64::MIN).maximum(i64::MAX) }
     }
 
-    /// Sets how long new ids are kept at least: 24 hours by default, 35 days at most. It is rounded up to seconds.
+    /// Overrides the namespace's id TTL: how long new ids are kept at least. It is rounded up to seconds. The limit is
+    /// 35 days, or the namespace's retention if that is longer.
     #[must_use]
     pub fn id_ttl(self, ttl: impl Into<Option<Duration>>) -> EventOptions {
         EventOptions { id_ttl: ttl.into(), ..self }
@@ -141,7 +142,7 @@ impl EventBatch {
     /// An empty batch.
     ///
     /// # Errors
-    /// The TTL is 0 or too long, or the minimum is above the maximum.
+    /// The TTL is 0, or the minimum is above the maximum.
     pub fn new(options: EventOptions) -> Result<EventBatch, ClientError> {
         EventBatch::in_buffers(options, BatchBuffers::default())
     }
@@ -160,10 +161,9 @@ impl EventBatch {
         options: EventOptions,
         buffers: BatchBuffers,
     ) -> Result<EventBatch, ClientError> {
-        let seconds = options.id_ttl.map_or(EVENT_TTL_SECONDS_DEFAULT, whole_seconds);
-        if !(1..=EVENT_TTL_SECONDS_MAX).contains(&seconds) {
-            let days = EVENT_TTL_SECONDS_MAX / 86_400;
-            let text = format!("the TTL of an event id is from 1 second to {days} days, not {seconds} seconds");
+        let seconds = options.id_ttl.map(whole_seconds);
+        if seconds == Some(0) {
+            let text = "the TTL of an event id is at least 1 second".to_owned();
             return Err(ClientError::Refused { code: ErrorCode::TooLarge, text });
         }
         let update = options.bounds.empty_batch(std::iter::empty())?.update();

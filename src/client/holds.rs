@@ -12,7 +12,7 @@ use super::{ClientError, EventBatch, EventError, EventOptions, Limit, unexpected
 use crate::types::error::ErrorCode;
 use crate::types::event_time::TimePrecision;
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{EVENT_TTL_SECONDS_DEFAULT, HOLD_TTL_SECONDS_MAX};
+use crate::types::limits::HOLD_TTL_SECONDS_MAX;
 use crate::types::reservation::{EventAction, IdState};
 use crate::types::update::Update;
 use crate::wire::client::{GetReply, IncrementReply};
@@ -205,7 +205,7 @@ impl ReleaseBatch {
     #[doc(hidden)]
     #[must_use]
     pub fn in_buffers(buffers: BatchBuffers) -> ReleaseBatch {
-        let batch = buffers.into_events(Update::Add, EVENT_TTL_SECONDS_DEFAULT, TimePrecision::default());
+        let batch = buffers.into_events(Update::Add, None, TimePrecision::default());
         ReleaseBatch(batch.with_action(EventAction::Release))
     }
 

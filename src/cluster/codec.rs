@@ -35,6 +35,11 @@ impl Reader<'_> {
         self.0.is_empty()
     }
 
+    /// Takes the next byte if it is this one.
+    pub(super) fn skip(&mut self, byte: u8) -> bool {
+        self.0.strip_prefix(&[byte]).map(|rest| self.0 = rest).is_some()
+    }
+
     /// Takes all bytes that are left.
     pub(super) fn take_rest(&mut self) -> &[u8] {
         std::mem::take(&mut self.0)

@@ -23,7 +23,8 @@ use crate::types::closing::Closing;
 use crate::types::cluster::ClusterChange;
 use crate::types::ids::{NamespaceId, Revision};
 use crate::types::limits::{
-    NAMESPACE_NAME_BYTES_MAX, NAMESPACE_PERIOD_SECONDS_MAX, NAMESPACE_PERIODS_MAX, NAMESPACES_MAX,
+    EVENT_TTL_SECONDS_DEFAULT, NAMESPACE_NAME_BYTES_MAX, NAMESPACE_PERIOD_SECONDS_MAX, NAMESPACE_PERIODS_MAX,
+    NAMESPACES_MAX,
 };
 use crate::types::namespace::{Namespace, NamespaceChange, NamespaceList, NamespaceSettings, Periods};
 use crate::types::update::Bounds;
@@ -64,21 +65,51 @@ struct Changes {
 
 encode_structs! {
     Changes { settled dropping first_kept first_bounded nonces }
-    NamespaceChange { minimum maximum kept }
     Periods { seconds kept }
     Bounds { minimum maximum }
+}
+
+/// An id TTL, before a value whose first byte is never [`IdTtl::KIND`]. `None` takes no bytes, as below format level 13.
+struct IdTtl(Option<u32>);
+
+impl IdTtl {
+    const KIND: u8 = 105;
+}
+
+impl Encode for IdTtl {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.into_iter().for_each(|seconds| (IdTtl::KIND, seconds).put(out));
+    }
+
+    fn take(rest: &mut Reader<'_>) -> Result<IdTtl, DecodeError> {
+        rest.skip(IdTtl::KIND).then(|| u32::take(rest)).transpose().map(IdTtl)
+    }
+}
+
+impl Encode for NamespaceChange {
+    fn put(&self, out: &mut Vec<u8>) {
+        ((IdTtl(self.id_ttl_seconds), self.minimum), (self.maximum, self.kept)).put(out);
+    }
+
+    fn take(rest: &mut Reader<'_>) -> Result<NamespaceChange, DecodeError> {
+        let ((IdTtl(id_ttl_seconds), minimum), (maximum, kept)) = Encode::take(rest)?;
+        Ok(NamespaceChange { minimum, maximum, kept, id_ttl_seconds })
+    }
 }
 
 impl Encode for Namespace {
     fn put(&self, out: &mut Vec<u8>) {
         self.id.put(out);
         self.name.put(out);
+        IdTtl(Some(self.id_ttl_seconds).filter(|seconds| *seconds != EVENT_TTL_SECONDS_DEFAULT)).put(out);
         (ClosablePeriods(self.periods, self.closing), (self.bounds, self.cleared)).put(out);
     }
 
     fn take(rest: &mut Reader<'_>) -> Result<Namespace, DecodeError> {
-        let ((id, name), (ClosablePeriods(periods, closing), (bounds, cleared))) = Encode::take(rest)?;
-        Ok(Namespace { id, name, periods, bounds, cleared, closing })
+        let (id, name) = Encode::take(rest)?;
+        let id_ttl_seconds = IdTtl::take(rest)?.0.unwrap_or(EVENT_TTL_SECONDS_DEFAULT);
+        let (ClosablePeriods(periods, closing), (bounds, cleared)) = Encode::take(rest)?;
+        Ok(Namespace { id, name, periods, bounds, id_ttl_seconds, cleared, closing })
     }
 }
 
@@ -300,6 +331,7 @@ impl Namespaces {
             }
             // A retry, or somebody was faster.
             let is_same = (known.periods, known.bounds) == (wanted.periods, wanted.bounds)
+                && known.accepts_id_ttl(wanted.id_ttl_seconds)
                 && !self.calendars.contains_key(&known.id);
             return if is_same { Ok(false) } else { Err(ChangeError::NamespaceExists(wanted.name.clone())) };
         }
@@ -384,6 +416,8 @@ impl Namespaces {
             let why = || format!("namespace {:?} has no periods to keep, and cannot get any", wanted.name);
             wanted.periods.as_mut().ok_or_else(|| ChangeError::BadSetting(why()))?.kept = kept;
         }
+        // Ids end with their period, so a lower retention shortens their TTL.
+        wanted.id_ttl_seconds = change.id_ttl_seconds.unwrap_or(wanted.id_ttl_seconds.min(wanted.id_ttl_seconds_max()));
         check(&wanted)?;
         self.check_periods(&wanted, calendar.as_ref())?;
 
@@ -454,7 +488,7 @@ fn period_count(namespace: &Namespace, calendar: Option<&Calendar>) -> usize {
 }
 
 /// Checks a name and settings.
-fn check(Namespace { name, periods, bounds, .. }: &Namespace) -> Result<(), ChangeError> {
+fn check(namespace @ Namespace { name, periods, bounds, id_ttl_seconds, .. }: &Namespace) -> Result<(), ChangeError> {
     let refused = |why: String| Err(ChangeError::BadSetting(why));
     if name.is_empty() || name.len() > NAMESPACE_NAME_BYTES_MAX || name.chars().any(char::is_control) {
         return refused(format!(
@@ -463,6 +497,13 @@ fn check(Namespace { name, periods, bounds, .. }: &Namespace) -> Result<(), Chan
     }
     if bounds.minimum > bounds.maximum {
         return refused(format!("the lowest count, {}, is above the highest one, {}", bounds.minimum, bounds.maximum));
+    }
+    let longest = namespace.id_ttl_seconds_max();
+    if !(1..=longest).contains(id_ttl_seconds) {
+        return refused(format!(
+            "the id TTL of this namespace is from 1 to {longest} seconds, not {id_ttl_seconds}; only a retention of \
+             more than 35 days allows a longer one"
+        ));
     }
     match periods {
         Some(Periods { seconds, .. }) if !(1..=NAMESPACE_PERIOD_SECONDS_MAX).contains(seconds) => {

@@ -9,10 +9,11 @@ use crate::types::calendar::Calendar;
 use crate::types::closing::ClosingChange;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::{NamespaceId, UnixSeconds};
+use crate::types::limits::EVENT_TTL_SECONDS_MAX;
 use crate::types::namespace::{Namespace, PartScope, Periods, Scope};
 use crate::types::operation::Case;
 use crate::types::update::Bounds;
-use crate::wire::client::{NamespacesRequest, Request};
+use crate::wire::client::{IncrementRequest, NamespacesRequest, Request};
 
 /// The namespaces, as far as this node knows: from the cluster state, or from a newer answer of the meta shard.
 #[derive(Default)]
@@ -123,6 +124,14 @@ impl KnownNamespaces {
         {
             let text = "a scan of a calendar period must name the period's start; upgrade the client";
             return Err((ErrorCode::Unsupported, text));
+        }
+
+        if let Request::Increment(IncrementRequest { events: Some(events), .. }) = request
+            && events.ttl_seconds > EVENT_TTL_SECONDS_MAX
+            && self.all.find(scope.namespace).is_none_or(|one| events.ttl_seconds > one.id_ttl_seconds_max())
+        {
+            let text = "the TTL of an event id is at most 35 days, or the namespace's retention if that is longer";
+            return Err((ErrorCode::TooLarge, text));
         }
 
         let has_ids = || match request {

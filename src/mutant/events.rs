@@ -23,3 +23,15 @@ pub const EVENTS: &[Mutant] = &[
     Mutant { name: "backups-forget-refusals", what: "a backup has a refused event as counted" },
     Mutant { name: "backups-forget-deltas", what: "a backup has each event with a delta of 0" },
 ];
+
+/// Each is named in the test that finds it.
+pub const EVENTS_CAUGHT_BY_TESTS: &[Mutant] = &[
+    Mutant { name: "vague-times-expire-from-arrival", what: "an event that is dated by its month loses its id early" },
+    Mutant { name: "sweeps-leave-no-markers", what: "a key loses ids unnoticed, so its old events count again" },
+    Mutant { name: "markers-not-in-checkpoints", what: "a restart forgets which keys have lost ids" },
+    Mutant { name: "keyless-markers-ignored", what: "after a restore, old events of deleted keys count again" },
+    Mutant { name: "unmarked-keys-refused", what: "the first events of a new key are too old" },
+    Mutant { name: "earlier-id-ttls-ignored", what: "raising a namespace's id TTL lets old events count again" },
+    Mutant { name: "doubted-holds-exempt-their-settles", what: "a new reservation lets an old job count again" },
+    Mutant { name: "closed-periods-trust-the-ttl", what: "a counted event is told that its period is closed" },
+];

@@ -17,6 +17,7 @@ use super::request::Call;
 use super::words::Refusal;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, UnixMillis, UnixSeconds};
+use crate::types::limits::EVENT_TTL_SECONDS_MAX;
 use crate::types::namespace::{Limit, Namespace};
 use crate::types::reservation::{EventAction, IdState};
 use crate::types::update::{Bounds, Update};
@@ -41,8 +42,8 @@ pub(super) struct Event {
     pub(super) action: EventAction,
     pub(super) id: Vec<u8>,
     pub(super) delta: i64,
-    /// The TTL of the id.
-    pub(super) ttl_seconds: u32,
+    /// The TTL of the id, if it is not the namespace's.
+    pub(super) ttl_seconds: Option<u32>,
     pub(super) update: Update,
     pub(super) at: Option<UnixSeconds>,
     /// The start of its period, after `NoPeriod`.
@@ -97,6 +98,12 @@ impl Event {
 
     /// Its call. `namespace` is `None` for the default namespace.
     pub(super) fn call(&self, node: &dyn Node, namespace: Option<&Namespace>) -> Result<Call, Refusal> {
+        if let Some(seconds) = self.ttl_seconds
+            && let longest = namespace.map_or(EVENT_TTL_SECONDS_MAX, Namespace::id_ttl_seconds_max)
+            && seconds > longest
+        {
+            return Err(format!("ERR IDTTL takes seconds from 1 to {longest} in this namespace").into());
+        }
         let (namespace, at) = table_of(node, namespace, &self.id, self.at)?;
         if self.refused_period.is_some() {
             return Ok(Call::Read(namespace, None));

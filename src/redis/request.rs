@@ -139,7 +139,7 @@ pub(super) enum Call {
         at: Option<UnixSeconds>,
         action: EventAction,
         update: Update,
-        ttl_seconds: u32,
+        ttl_seconds: Option<u32>,
     },
     Top {
         namespace: NamespaceId,
@@ -296,7 +296,7 @@ impl RequestScratch {
                 encoder.increment(frame, id, &self.keys, &deltas(), true, Some(&stamp));
             }
             Call::Events { action, update, ttl_seconds, .. } => {
-                let ids = EventIds { action, times: &self.times, ..(&self.ids, ttl_seconds).into() };
+                let ids = EventIds { action, times: &self.times, ..EventIds::new(&self.ids, ttl_seconds) };
                 encoder.events(frame, id, (&self.keys, &deltas()), ids, update, None);
             }
             Call::Top { k, last_seconds, keys_only, .. } => {

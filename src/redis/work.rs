@@ -76,7 +76,7 @@ pub(super) enum SharedWrite {
         creates: bool,
     },
     /// Events with this action, these bounds and this TTL. Each period has its own request.
-    Events(EventAction, Update, u32),
+    Events(EventAction, Update, Option<u32>),
 }
 
 impl Work {

@@ -10,6 +10,7 @@ use super::replay::{LoggedChange, Replay};
 use crate::backup::Row;
 use crate::cluster::FoundingMap;
 use crate::counters::event_ids::IdKey;
+use crate::types::event::EventRecord;
 use crate::types::ids::{Index, KeyHash, Revision, ShardId};
 use crate::types::namespace::TableKey;
 use crate::wire::calls::backups::{RangeReply, ReadRange};
@@ -36,19 +37,48 @@ impl RangeAnswer {
         logs: &BTreeMap<ShardId, Replay>,
     ) -> Result<(), String> {
         let RangeAnswer { request, reply, rows: Some(rows), .. } = self else { return Ok(()) };
-        let is_removed = |id: IdKey, deadline: u64| {
+        let hash_of = |key: &[u8]| KeyHash::of(request.table.0.routing_seed(map.routing_seed), key);
+        let later = || {
             let entries = of_relatives(map, reply.shard, logs).flat_map(|log| &log.entries);
-            let mut later = entries.filter(|(index, _)| *index > reply.applied.index).flat_map(|(_, changes)| changes);
-            later.any(|change| match change {
-                LoggedChange::IdsSwept(sweep) => {
-                    sweep.table == request.table.into() && sweep.range.contains(&id) && deadline < sweep.time.0
-                }
-                other => *other == LoggedChange::Emptied(request.table.into()),
-            })
+            entries.filter(|(index, _)| *index > reply.applied.index).flat_map(|(_, changes)| changes)
         };
 
+        // A later sweep may replace ids by a marker, but the backup must have one of the two.
+        let (mut markers, mut hash) = (BTreeSet::new(), KeyHash(0));
+        let mut rows = rows.clone();
+        rows.retain(|row| {
+            match *row {
+                Row::Key(position) => hash = hash_of(reply.keys.key(position)),
+                Row::Id(EventRecord::MARKER) => return !markers.insert(hash),
+                Row::Keyless(hash, EventRecord::MARKER) => return !markers.insert(hash),
+                Row::Id(_) | Row::Keyless(..) => {}
+            }
+            true
+        });
+        let is_removed = |id: IdKey, deadline: u64| {
+            (id == IdKey::last_of(id.hash) && markers.contains(&id.hash))
+                || later().any(|change| match change {
+                    LoggedChange::IdsSwept(sweep) => {
+                        let is_swept = sweep.range.contains(&id) && deadline < sweep.time.0;
+                        let is_replaced = !sweep.leaves_markers || markers.contains(&id.hash);
+                        sweep.table == request.table.into() && is_swept && is_replaced
+                    }
+                    other => *other == LoggedChange::Emptied(request.table.into()),
+                })
+        };
+        for &hash in &markers {
+            let is_marked = |key| hash_of(key) == hash && ids.of_key(key).contains_key(&EventRecord::MARKER.digest);
+            let marks = |change: &LoggedChange| {
+                matches!(change, LoggedChange::IdsSwept(sweep) if sweep.leaves_markers
+                    && sweep.table == request.table.into()
+                    && (sweep.range.start().hash..=sweep.range.end().hash).contains(&hash))
+            };
+            if !ids.keys().any(is_marked) && !later().any(marks) {
+                return Err(format!("a backup has a marker for {hash:?}, which has lost no id: {self:?}"));
+            }
+        }
+
         // The ids of keys that do not exist are saved under their hashes.
-        let hash_of = |key: &[u8]| KeyHash::of(request.table.0.routing_seed(map.routing_seed), key);
         let is_keyless = |hash: &KeyHash| {
             (request.from.hash..=reply.last_hash_read()).contains(hash)
                 && reply.keys.iter().all(|key| hash_of(key) != *hash)

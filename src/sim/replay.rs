@@ -253,6 +253,7 @@ impl Replay {
                             action,
                             digest,
                             ttl_seconds,
+                            rule: events.rule,
                             time: events.time(nth),
                             cleared,
                         };

@@ -43,7 +43,7 @@ pub enum ClientRequest {
         /// Their bounds.
         update: Update,
         /// The TTL of new ids.
-        ttl_seconds: u32,
+        ttl_seconds: Option<u32>,
     },
     /// Reserves or releases.
     Holds {
@@ -54,7 +54,7 @@ pub enum ClientRequest {
         /// Their maximum.
         update: Update,
         /// The TTL that their ids will have.
-        ttl_seconds: u32,
+        ttl_seconds: Option<u32>,
         /// Which of the two they are.
         action: EventAction,
     },

@@ -4,7 +4,7 @@
 //!
 //! Each rule prevents a history in which a count would be lost, counted twice or answered wrongly. C is about
 //! checkpoints, W about the write-ahead log, S and N about sessions, T about top-k, M about shards that are split or
-//! moved, X about expiry. Besides, the simulated nodes and clusters (`dkc-sim`) check every answer and every recovered
+//! moved, X about expiry, V about event ids. Besides, the simulated nodes and clusters (`dkc-sim`) check every answer and every recovered
 //! state against the log, and `tests/it/faults/chaos.rs` does the same with real processes.
 //!
 //! | rule | in short | shown by |
@@ -64,3 +64,8 @@
 //! | X11 | full memory takes sweeps, and operations that create no key | `no-sweeps-when-memory-is-full` `operations-refused-when-memory-is-full` |
 //! | X12 | after a jump, a single server deletes older data only once it has expired by the old clock too | `keys-not-held` `ids-not-held` `periods-not-held` `jumps-forgotten-at-a-restart` `gets-delete-held-keys` |
 //! | X13 | reads omit held keys, and entries treat them as due | `held-keys-stay-candidates` `released-keys-stay-hidden` `held-keys-are-incremented` |
+//! | V1 | an event that is older than its TTL is refused if its id may have been forgotten, and an id is kept until then | `forgotten-events-count-again` `young-events-refused` `ttls-begin-at-arrival` `vague-times-expire-from-arrival` |
+//! | V2 | a key that loses an id gets a marker, which checkpoints, splits and backups keep; without one, only a time that no sweep has left unmarked is safe | `sweeps-leave-no-markers` `keyless-markers-ignored` `markers-not-in-checkpoints` `unmarked-keys-refused` `ids_that_were_forgotten_without_markers_make_the_old_events_of_all_keys_too_old` |
+//! | V3 | an event without a TTL of its own is judged by the shortest setting that its time has had | `earlier-id-ttls-ignored` |
+//! | V4 | a hold vouches for its settle only if its id cannot have been forgotten when it began | `doubted-holds-exempt-their-settles` |
+//! | V5 | `PeriodClosed` is only said of an event that was certainly not counted | `closed-periods-trust-the-ttl` |

@@ -2,6 +2,7 @@
 
 use super::closing::ClosingChange;
 use super::ids::{FormatLevel, Micros, NamespaceId, NodeId, NodeNumber, Revision, ShardId, StoreId, UnixSeconds};
+use super::limits::EVENT_TTL_SECONDS_DEFAULT;
 use super::limits::{DEAD_AFTER_MICROS_DEFAULT, ZONE_BYTES_MAX};
 use super::location::{StoreAddress, StoreLocation};
 use super::namespace::{Namespace, NamespaceChange};
@@ -230,6 +231,10 @@ impl ClusterChange {
     #[must_use]
     pub fn level(&self) -> FormatLevel {
         match self {
+            ClusterChange::CreateNamespace(wanted) if wanted.id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT => {
+                FormatLevel::ID_TTLS
+            }
+            ClusterChange::SetNamespace { change, .. } if change.id_ttl_seconds.is_some() => FormatLevel::ID_TTLS,
             ClusterChange::SetMinShards(_) => FormatLevel::SPLITS,
             ClusterChange::ChangeSettings(_) => FormatLevel::CHOSEN_SETTINGS,
             ClusterChange::ChangeClosing { .. } => FormatLevel::CLOSED_PERIODS,

@@ -287,8 +287,8 @@ impl ErrorCode {
             }
             ErrorCode::TooOld => {
                 "the event is older than the TTL of its id, and may already have been counted; nothing was changed; to \
-                 count it anyway, at the risk of counting it twice, send it with a TTL longer than its age, or without \
-                 an id"
+                 count it anyway in an open period, at the risk of counting it twice, send it with a TTL longer than \
+                 its age; to accept later events in future, raise `dkc namespace set --id-ttl`"
             }
             ErrorCode::PeriodClosed => {
                 "the period is closed, so its counts are final; count in an open period, or reopen this one with \

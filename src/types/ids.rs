@@ -198,6 +198,8 @@ impl FormatLevel {
     pub const CLOSED_PERIODS: FormatLevel = FormatLevel(12);
     /// Amounts can be reserved against the maximum of a key.
     pub const HOLDS: FormatLevel = FormatLevel(12);
+    /// Namespaces have an id TTL, and a key that loses an event id gets a marker.
+    pub const ID_TTLS: FormatLevel = FormatLevel(13);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(13);
 }

@@ -1232,10 +1232,10 @@ impl ::flatbuffers::SimpleToVerifyInSlice for Resolution {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_NAMESPACES_VERB: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_NAMESPACES_VERB: u8 = 10;
+pub const ENUM_MAX_NAMESPACES_VERB: u8 = 106;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 11] = [
+pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 13] = [
   NamespacesVerb::List,
   NamespacesVerb::Create,
   NamespacesVerb::Clear,
@@ -1247,6 +1247,8 @@ pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 11] = [
   NamespacesVerb::Close,
   NamespacesVerb::Reopen,
   NamespacesVerb::ReopenAll,
+  NamespacesVerb::CreateWithIdTtl,
+  NamespacesVerb::SetWithIdTtl,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -1279,9 +1281,12 @@ impl NamespacesVerb {
   pub const Reopen: Self = Self(9);
   /// Reopen all periods.
   pub const ReopenAll: Self = Self(10);
+  /// Like Create and Set, and also set `id_ttl_seconds`. They need format level 13.
+  pub const CreateWithIdTtl: Self = Self(105);
+  pub const SetWithIdTtl: Self = Self(106);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 10;
+  pub const ENUM_MAX: u8 = 106;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::List,
     Self::Create,
@@ -1294,6 +1299,8 @@ impl NamespacesVerb {
     Self::Close,
     Self::Reopen,
     Self::ReopenAll,
+    Self::CreateWithIdTtl,
+    Self::SetWithIdTtl,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -1309,6 +1316,8 @@ impl NamespacesVerb {
       Self::Close => Some("Close"),
       Self::Reopen => Some("Reopen"),
       Self::ReopenAll => Some("ReopenAll"),
+      Self::CreateWithIdTtl => Some("CreateWithIdTtl"),
+      Self::SetWithIdTtl => Some("SetWithIdTtl"),
       _ => None,
     }
   }
@@ -6938,6 +6947,7 @@ impl<'a> EventsRequest<'a> {
   pub const VT_TIMES: ::flatbuffers::VOffsetT = 28;
   pub const VT_KNOWS_TOO_OLD: ::flatbuffers::VOffsetT = 30;
   pub const VT_HOLD_TTL_SECONDS: ::flatbuffers::VOffsetT = 32;
+  pub const VT_INHERITS_ID_TTL: ::flatbuffers::VOffsetT = 34;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -6962,6 +6972,7 @@ impl<'a> EventsRequest<'a> {
     if let Some(x) = args.deltas { builder.add_deltas(x); }
     if let Some(x) = args.key_ends { builder.add_key_ends(x); }
     if let Some(x) = args.keys { builder.add_keys(x); }
+    builder.add_inherits_id_ttl(args.inherits_id_ttl);
     builder.add_knows_too_old(args.knows_too_old);
     builder.add_precision(args.precision);
     builder.finish()
@@ -7004,7 +7015,7 @@ impl<'a> EventsRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(EventsRequest::VT_ID_ENDS, None).unwrap()}
   }
-  /// The minimum time for which new ids are retained, from 1 second to 35 days.
+  /// The minimum time for which new ids are retained: from 1 second to 35 days, or to the retention if that is longer.
   #[inline]
   pub fn id_ttl_seconds(&self) -> u32 {
     // Safety:
@@ -7082,6 +7093,14 @@ impl<'a> EventsRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(EventsRequest::VT_HOLD_TTL_SECONDS, Some(0)).unwrap()}
   }
+  /// Whether the namespace's id TTL applies. Leave `id_ttl_seconds` at its default, which applies below format level 13.
+  #[inline]
+  pub fn inherits_id_ttl(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(EventsRequest::VT_INHERITS_ID_TTL, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for EventsRequest<'_> {
@@ -7106,6 +7125,7 @@ impl ::flatbuffers::Verifiable for EventsRequest<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("times", Self::VT_TIMES, false)?
      .verify_field::<bool>("knows_too_old", Self::VT_KNOWS_TOO_OLD, false)?
      .verify_field::<u32>("hold_ttl_seconds", Self::VT_HOLD_TTL_SECONDS, false)?
+     .verify_field::<bool>("inherits_id_ttl", Self::VT_INHERITS_ID_TTL, false)?
      .finish();
     Ok(())
   }
@@ -7126,6 +7146,7 @@ pub struct EventsRequestArgs<'a> {
     pub times: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
     pub knows_too_old: bool,
     pub hold_ttl_seconds: u32,
+    pub inherits_id_ttl: bool,
 }
 impl<'a> Default for EventsRequestArgs<'a> {
   #[inline]
@@ -7146,6 +7167,7 @@ impl<'a> Default for EventsRequestArgs<'a> {
       times: None,
       knows_too_old: false,
       hold_ttl_seconds: 0,
+      inherits_id_ttl: false,
     }
   }
 }
@@ -7216,6 +7238,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> EventsRequestBuilder<'a, 'b, 
     self.fbb_.push_slot::<u32>(EventsRequest::VT_HOLD_TTL_SECONDS, hold_ttl_seconds, 0);
   }
   #[inline]
+  pub fn add_inherits_id_ttl(&mut self, inherits_id_ttl: bool) {
+    self.fbb_.push_slot::<bool>(EventsRequest::VT_INHERITS_ID_TTL, inherits_id_ttl, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> EventsRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     EventsRequestBuilder {
@@ -7253,6 +7279,7 @@ impl ::core::fmt::Debug for EventsRequest<'_> {
       ds.field("times", &self.times());
       ds.field("knows_too_old", &self.knows_too_old());
       ds.field("hold_ttl_seconds", &self.hold_ttl_seconds());
+      ds.field("inherits_id_ttl", &self.inherits_id_ttl());
       ds.finish()
   }
 }
@@ -11485,6 +11512,7 @@ impl<'a> NamespacesRequest<'a> {
   pub const VT_NONCE: ::flatbuffers::VOffsetT = 26;
   pub const VT_AT: ::flatbuffers::VOffsetT = 28;
   pub const VT_CLOSING_REVISION: ::flatbuffers::VOffsetT = 30;
+  pub const VT_ID_TTL_SECONDS: ::flatbuffers::VOffsetT = 32;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -11502,6 +11530,7 @@ impl<'a> NamespacesRequest<'a> {
     builder.add_cleared(args.cleared);
     builder.add_maximum(args.maximum);
     builder.add_minimum(args.minimum);
+    builder.add_id_ttl_seconds(args.id_ttl_seconds);
     builder.add_namespace(args.namespace);
     builder.add_periods_kept(args.periods_kept);
     builder.add_period_seconds(args.period_seconds);
@@ -11623,6 +11652,14 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(NamespacesRequest::VT_CLOSING_REVISION, Some(0)).unwrap()}
   }
+  /// For CreateWithIdTtl and SetWithIdTtl: the TTL of event ids, unless a request gives its own.
+  #[inline]
+  pub fn id_ttl_seconds(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(NamespacesRequest::VT_ID_TTL_SECONDS, Some(86400)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for NamespacesRequest<'_> {
@@ -11646,6 +11683,7 @@ impl ::flatbuffers::Verifiable for NamespacesRequest<'_> {
      .verify_field::<u64>("nonce", Self::VT_NONCE, false)?
      .verify_field::<u64>("at", Self::VT_AT, false)?
      .verify_field::<u64>("closing_revision", Self::VT_CLOSING_REVISION, false)?
+     .verify_field::<u32>("id_ttl_seconds", Self::VT_ID_TTL_SECONDS, false)?
      .finish();
     Ok(())
   }
@@ -11665,6 +11703,7 @@ pub struct NamespacesRequestArgs<'a> {
     pub nonce: u64,
     pub at: u64,
     pub closing_revision: u64,
+    pub id_ttl_seconds: u32,
 }
 impl<'a> Default for NamespacesRequestArgs<'a> {
   #[inline]
@@ -11684,6 +11723,7 @@ impl<'a> Default for NamespacesRequestArgs<'a> {
       nonce: 0,
       at: 0,
       closing_revision: 0,
+      id_ttl_seconds: 86400,
     }
   }
 }
@@ -11750,6 +11790,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> NamespacesRequestBuilder<'a, 
     self.fbb_.push_slot::<u64>(NamespacesRequest::VT_CLOSING_REVISION, closing_revision, 0);
   }
   #[inline]
+  pub fn add_id_ttl_seconds(&mut self, id_ttl_seconds: u32) {
+    self.fbb_.push_slot::<u32>(NamespacesRequest::VT_ID_TTL_SECONDS, id_ttl_seconds, 86400);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> NamespacesRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     NamespacesRequestBuilder {
@@ -11781,6 +11825,7 @@ impl ::core::fmt::Debug for NamespacesRequest<'_> {
       ds.field("nonce", &self.nonce());
       ds.field("at", &self.at());
       ds.field("closing_revision", &self.closing_revision());
+      ds.field("id_ttl_seconds", &self.id_ttl_seconds());
       ds.finish()
   }
 }
@@ -11808,6 +11853,7 @@ impl<'a> Namespace<'a> {
   pub const VT_MAXIMUM: ::flatbuffers::VOffsetT = 14;
   pub const VT_CLEARED: ::flatbuffers::VOffsetT = 16;
   pub const VT_CLOSING: ::flatbuffers::VOffsetT = 18;
+  pub const VT_ID_TTL_SECONDS: ::flatbuffers::VOffsetT = 20;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -11822,6 +11868,7 @@ impl<'a> Namespace<'a> {
     builder.add_cleared(args.cleared);
     builder.add_maximum(args.maximum);
     builder.add_minimum(args.minimum);
+    builder.add_id_ttl_seconds(args.id_ttl_seconds);
     if let Some(x) = args.closing { builder.add_closing(x); }
     builder.add_periods_kept(args.periods_kept);
     builder.add_period_seconds(args.period_seconds);
@@ -11889,6 +11936,14 @@ impl<'a> Namespace<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<Closing>(Namespace::VT_CLOSING, None)}
   }
+  /// The TTL of event ids, unless a request gives its own.
+  #[inline]
+  pub fn id_ttl_seconds(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(Namespace::VT_ID_TTL_SECONDS, Some(86400)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for Namespace<'_> {
@@ -11906,6 +11961,7 @@ impl ::flatbuffers::Verifiable for Namespace<'_> {
      .verify_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
      .verify_field::<u64>("cleared", Self::VT_CLEARED, false)?
      .verify_field::<Closing>("closing", Self::VT_CLOSING, false)?
+     .verify_field::<u32>("id_ttl_seconds", Self::VT_ID_TTL_SECONDS, false)?
      .finish();
     Ok(())
   }
@@ -11919,6 +11975,7 @@ pub struct NamespaceArgs<'a> {
     pub maximum: i64,
     pub cleared: u64,
     pub closing: Option<&'a Closing>,
+    pub id_ttl_seconds: u32,
 }
 impl<'a> Default for NamespaceArgs<'a> {
   #[inline]
@@ -11932,6 +11989,7 @@ impl<'a> Default for NamespaceArgs<'a> {
       maximum: 0,
       cleared: 0,
       closing: None,
+      id_ttl_seconds: 86400,
     }
   }
 }
@@ -11974,6 +12032,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> NamespaceBuilder<'a, 'b, A> {
     self.fbb_.push_slot_always::<&Closing>(Namespace::VT_CLOSING, closing);
   }
   #[inline]
+  pub fn add_id_ttl_seconds(&mut self, id_ttl_seconds: u32) {
+    self.fbb_.push_slot::<u32>(Namespace::VT_ID_TTL_SECONDS, id_ttl_seconds, 86400);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> NamespaceBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     NamespaceBuilder {
@@ -11999,6 +12061,7 @@ impl ::core::fmt::Debug for Namespace<'_> {
       ds.field("maximum", &self.maximum());
       ds.field("cleared", &self.cleared());
       ds.field("closing", &self.closing());
+      ds.field("id_ttl_seconds", &self.id_ttl_seconds());
       ds.finish()
   }
 }
@@ -17843,6 +17906,7 @@ impl<'a> CreateCalendar<'a> {
   pub const VT_MINIMUM: ::flatbuffers::VOffsetT = 12;
   pub const VT_MAXIMUM: ::flatbuffers::VOffsetT = 14;
   pub const VT_ACCEPTS_CHANGES: ::flatbuffers::VOffsetT = 16;
+  pub const VT_ID_TTL_SECONDS: ::flatbuffers::VOffsetT = 18;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -17856,6 +17920,7 @@ impl<'a> CreateCalendar<'a> {
     let mut builder = CreateCalendarBuilder::new(_fbb);
     builder.add_maximum(args.maximum);
     builder.add_minimum(args.minimum);
+    builder.add_id_ttl_seconds(args.id_ttl_seconds);
     builder.add_kept(args.kept);
     if let Some(x) = args.zone { builder.add_zone(x); }
     if let Some(x) = args.name { builder.add_name(x); }
@@ -17916,6 +17981,14 @@ impl<'a> CreateCalendar<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(CreateCalendar::VT_ACCEPTS_CHANGES, Some(false)).unwrap()}
   }
+  /// The TTL of event ids. With any other value than the default, send it as call 105, which needs format level 13.
+  #[inline]
+  pub fn id_ttl_seconds(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(CreateCalendar::VT_ID_TTL_SECONDS, Some(86400)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for CreateCalendar<'_> {
@@ -17932,6 +18005,7 @@ impl ::flatbuffers::Verifiable for CreateCalendar<'_> {
      .verify_field::<i64>("minimum", Self::VT_MINIMUM, false)?
      .verify_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
      .verify_field::<bool>("accepts_changes", Self::VT_ACCEPTS_CHANGES, false)?
+     .verify_field::<u32>("id_ttl_seconds", Self::VT_ID_TTL_SECONDS, false)?
      .finish();
     Ok(())
   }
@@ -17944,6 +18018,7 @@ pub struct CreateCalendarArgs<'a> {
     pub minimum: i64,
     pub maximum: i64,
     pub accepts_changes: bool,
+    pub id_ttl_seconds: u32,
 }
 impl<'a> Default for CreateCalendarArgs<'a> {
   #[inline]
@@ -17956,6 +18031,7 @@ impl<'a> Default for CreateCalendarArgs<'a> {
       minimum: -9223372036854775808,
       maximum: 9223372036854775807,
       accepts_changes: false,
+      id_ttl_seconds: 86400,
     }
   }
 }
@@ -17994,6 +18070,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> CreateCalendarBuilder<'a, 'b,
     self.fbb_.push_slot::<bool>(CreateCalendar::VT_ACCEPTS_CHANGES, accepts_changes, false);
   }
   #[inline]
+  pub fn add_id_ttl_seconds(&mut self, id_ttl_seconds: u32) {
+    self.fbb_.push_slot::<u32>(CreateCalendar::VT_ID_TTL_SECONDS, id_ttl_seconds, 86400);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> CreateCalendarBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     CreateCalendarBuilder {
@@ -18020,6 +18100,7 @@ impl ::core::fmt::Debug for CreateCalendar<'_> {
       ds.field("minimum", &self.minimum());
       ds.field("maximum", &self.maximum());
       ds.field("accepts_changes", &self.accepts_changes());
+      ds.field("id_ttl_seconds", &self.id_ttl_seconds());
       ds.finish()
   }
 }
@@ -22259,6 +22340,7 @@ impl<'a> NamespaceHistory<'a> {
   pub const VT_CLEARED: ::flatbuffers::VOffsetT = 6;
   pub const VT_DELETED_BELOW: ::flatbuffers::VOffsetT = 8;
   pub const VT_EVENT_TIMES: ::flatbuffers::VOffsetT = 10;
+  pub const VT_REFINEMENT: ::flatbuffers::VOffsetT = 12;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -22272,6 +22354,7 @@ impl<'a> NamespaceHistory<'a> {
     let mut builder = NamespaceHistoryBuilder::new(_fbb);
     builder.add_deleted_below(args.deleted_below);
     builder.add_cleared(args.cleared);
+    if let Some(x) = args.refinement { builder.add_refinement(x); }
     if let Some(x) = args.event_times { builder.add_event_times(x); }
     builder.add_namespace(args.namespace);
     builder.finish()
@@ -22310,6 +22393,15 @@ impl<'a> NamespaceHistory<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(NamespaceHistory::VT_EVENT_TIMES, None)}
   }
+  /// From format level 13 on, pairs of numbers. The first is the range of times whose ids may have been forgotten without
+  /// a marker; it is empty if its first number is higher. Up to 8 others follow: a TTL, and the latest time that had it.
+  #[inline]
+  pub fn refinement(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(NamespaceHistory::VT_REFINEMENT, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for NamespaceHistory<'_> {
@@ -22323,6 +22415,7 @@ impl ::flatbuffers::Verifiable for NamespaceHistory<'_> {
      .verify_field::<u64>("cleared", Self::VT_CLEARED, false)?
      .verify_field::<u64>("deleted_below", Self::VT_DELETED_BELOW, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("event_times", Self::VT_EVENT_TIMES, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("refinement", Self::VT_REFINEMENT, false)?
      .finish();
     Ok(())
   }
@@ -22332,6 +22425,7 @@ pub struct NamespaceHistoryArgs<'a> {
     pub cleared: u64,
     pub deleted_below: u64,
     pub event_times: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+    pub refinement: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
 }
 impl<'a> Default for NamespaceHistoryArgs<'a> {
   #[inline]
@@ -22341,6 +22435,7 @@ impl<'a> Default for NamespaceHistoryArgs<'a> {
       cleared: 0,
       deleted_below: 0,
       event_times: None,
+      refinement: None,
     }
   }
 }
@@ -22367,6 +22462,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> NamespaceHistoryBuilder<'a, '
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(NamespaceHistory::VT_EVENT_TIMES, event_times);
   }
   #[inline]
+  pub fn add_refinement(&mut self, refinement: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(NamespaceHistory::VT_REFINEMENT, refinement);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> NamespaceHistoryBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     NamespaceHistoryBuilder {
@@ -22388,6 +22487,7 @@ impl ::core::fmt::Debug for NamespaceHistory<'_> {
       ds.field("cleared", &self.cleared());
       ds.field("deleted_below", &self.deleted_below());
       ds.field("event_times", &self.event_times());
+      ds.field("refinement", &self.refinement());
       ds.finish()
   }
 }

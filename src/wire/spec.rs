@@ -8,8 +8,9 @@
 use crate::mutant::mutant;
 use crate::types::ids::{FormatLevel, KeyHash, NamespaceId, ShardId};
 use crate::types::limits::{
-    CLUSTER_PROBLEMS_MAX, CLUSTER_STATE_BYTES_MAX, CLUSTER_STORES_MAX, ERROR_TEXT_BYTES_MAX, KEY_BYTES_MAX,
-    NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, SCAN_REPLY_BYTES_MAX, SESSION_NAME_BYTES_MAX, USERS_BYTES_MAX,
+    CLUSTER_PROBLEMS_MAX, CLUSTER_STATE_BYTES_MAX, CLUSTER_STORES_MAX, ERROR_TEXT_BYTES_MAX, EVENT_TTL_SECONDS_DEFAULT,
+    EVENT_TTL_SECONDS_MAX, KEY_BYTES_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, SCAN_REPLY_BYTES_MAX,
+    SESSION_NAME_BYTES_MAX, USERS_BYTES_MAX,
 };
 use crate::types::namespace::{Namespace, Scope};
 use crate::types::operation::{Case, CountEffect, Operation, Operations};
@@ -127,6 +128,10 @@ impl<'a> Spec<'a> {
         Spec { level: self.level.max(level), ..self }
     }
 
+    fn needs_id_ttls_if(self, uses_them: bool) -> Spec<'a> {
+        if uses_them { self.needs(FormatLevel::ID_TTLS) } else { self }
+    }
+
     /// The node can answer it before its cluster has been migrated.
     fn during_migration(self) -> Spec<'a> {
         Spec { level: FormatLevel::FIRST, ..self }
@@ -180,6 +185,9 @@ impl AnyControl {
             AnyControl::ReadClosings(_) => {
                 Spec::read(Access::AllNamespaces(Read), Route::AllShards).reply_bytes(ClosingList::BYTES_MAX)
             }
+            AnyControl::RestoreHistory(call) if call.0.event_times.is_refined() => {
+                Spec::write(Access::Cluster(Admin), Route::AllShards).needs(FormatLevel::ID_TTLS)
+            }
             AnyControl::RestoreKeylessIds(_) | AnyControl::RestoreHistory(_) => {
                 Spec::write(Access::Cluster(Admin), Route::AllShards)
             }
@@ -199,6 +207,7 @@ impl AnyControl {
 
             // Namespaces with calendars.
             AnyControl::CreateCalendar(call) => Spec::write(Access::NamespaceNamed(Manage, &call.name), Route::Meta)
+                .needs_id_ttls_if(call.id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT)
                 .reply_bytes(calendars::REPLY_BYTES_MAX),
             AnyControl::SetZone(call) => {
                 Spec::write(Access::Namespace(Manage, call.id), Route::Meta).reply_bytes(calendars::REPLY_BYTES_MAX)
@@ -254,6 +263,9 @@ impl Request<'_> {
                 let spec =
                     |columns| Spec::write(access, Route::Keys).reply_bytes(request.keys.len() * (4 + 8 * columns));
                 match request.events {
+                    Some(events) if events.ttl_seconds > EVENT_TTL_SECONDS_MAX => {
+                        spec(columns + 1).needs(FormatLevel::ID_TTLS)
+                    }
                     Some(events) if events.action != EventAction::Count => spec(columns + 1),
                     _ => spec(columns),
                 }
@@ -317,17 +329,19 @@ impl Request<'_> {
 impl NamespacesRequest {
     fn spec(&self) -> Spec<'_> {
         let manage = |id: &NamespaceId| Spec::write(Access::Namespace(Manage, *id), Route::Meta);
+        let create = |name| Spec::write(Access::NamespaceNamed(Manage, name), Route::Meta);
         match self {
             // The reply lists only the namespaces that the user may read.
             NamespacesRequest::List => Spec::read(Access::AnyUser, Route::Meta),
-            NamespacesRequest::Create(Namespace { name, .. }) | NamespacesRequest::CreateSet(name) => {
-                Spec::write(Access::NamespaceNamed(Manage, name), Route::Meta)
+            NamespacesRequest::Create(Namespace { name, id_ttl_seconds, .. }) => {
+                create(name).needs_id_ttls_if(*id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT)
             }
+            NamespacesRequest::CreateSet(name) => create(name),
+            NamespacesRequest::Set { id, change, .. } => manage(id).needs_id_ttls_if(change.id_ttl_seconds.is_some()),
             NamespacesRequest::Clear { id, .. }
             | NamespacesRequest::Drop(id)
             | NamespacesRequest::DropPlain(id)
             | NamespacesRequest::DeleteSet { id, .. }
-            | NamespacesRequest::Set { id, .. }
             | NamespacesRequest::Closing { id, .. } => manage(id),
         }
     }

@@ -8,6 +8,9 @@
 //! | restore | ids follow the restored counts. They get the hashes and log indexes of the new cluster | `queue` |
 //! | gone keys | their ids are saved without a key, and every shard of the restored table gets them | `keyless` |
 //!
+//! The marker of a key that has lost ids travels as one of them. It follows the key's ids and is read at any log index, so
+//! an id that is swept during a backup is saved either itself or as the marker.
+//!
 //! A shard knows only the hash of an id's key. So keys with the same hash all get the same ids. That does no harm,
 //! because the digest of an id includes its key.
 

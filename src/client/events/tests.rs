@@ -96,8 +96,8 @@ fn invalid_events_count_nothing() {
     for (id_bytes, options, message) in [
         (0, none, "the event id is empty"),
         (EVENT_ID_BYTES_MAX + 1, none, "the event id has 257 bytes"),
-        (1, none.id_ttl(Duration::ZERO), "from 1 second to 35 days"),
-        (1, none.id_ttl(Duration::MAX), "from 1 second to 35 days"),
+        (1, none.id_ttl(Duration::ZERO), "at least 1 second"),
+        (1, none.id_ttl(Duration::MAX), "at most 35 days"),
         (1, none.minimum(2).maximum(1), "above the maximum"),
     ] {
         let error = client.increment_once("a", 1, vec![0; id_bytes], options).expect_err(message);

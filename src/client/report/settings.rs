@@ -79,9 +79,11 @@ impl CalendarReport {
     }
 
     fn accepts(&self, NamespaceInfo { namespace, calendar }: &NamespaceInfo) -> bool {
-        let CreateCalendar { unit, zone, bounds, accepts_changes, .. } = &self.call;
+        let CreateCalendar { unit, zone, bounds, id_ttl_seconds, accepts_changes, .. } = &self.call;
         calendar.as_ref().is_some_and(|calendar| {
-            calendar.unit == *unit && (*accepts_changes || (&calendar.zone, namespace.bounds) == (zone, *bounds))
+            let is_same =
+                (&calendar.zone, namespace.bounds) == (zone, *bounds) && namespace.accepts_id_ttl(*id_ttl_seconds);
+            calendar.unit == *unit && (*accepts_changes || is_same)
         })
     }
 }

@@ -13,6 +13,9 @@
 //!
 //! A restore cannot tell which shard owns an id whose key was gone. All shards keep such *keyless* ids, at the start of
 //! the map, until they expire. A split copies them.
+//!
+//! A sweep can leave one *marker* for each hash that loses ids ([`EventRecord::MARKER`]). A keyless marker stands for
+//! all keys.
 
 mod page;
 mod stored;
@@ -25,7 +28,8 @@ use std::ops::{Range, RangeInclusive};
 
 use super::work::VISITED_KEYS_PER_WORK;
 use super::{CountersConfig, Pool};
-use crate::types::event::EventDigest;
+use crate::mutant::mutant;
+use crate::types::event::{EventDigest, EventRecord};
 use crate::types::held_back::Jump;
 use crate::types::ids::{HashRange, KeyHash, UnixSeconds};
 use page::{IdPage, LEAF_IDS_MAX, LeafSearch, Slot};
@@ -103,7 +107,7 @@ impl IdMap {
         IdMap::empty(self.pool.clone(), self.page_ids_max, self.ttl_seconds_max)
     }
 
-    /// Number of ids.
+    /// Number of ids and markers.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.len
@@ -152,6 +156,13 @@ impl IdMap {
     pub fn keyless(&self, digest: EventDigest) -> Option<StoredId> {
         let has_any = self.pages.first().is_some_and(|page| page.first.0 == 0);
         if has_any { self.get(IdKey { hash: KeyHash(0), digest }) } else { None }
+    }
+
+    /// Whether a sweep that leaves markers may have forgotten an id of a key with this hash.
+    #[must_use]
+    pub fn is_marked(&self, hash: KeyHash) -> bool {
+        self.get(IdKey::last_of(hash)).is_some()
+            || (self.keyless(EventRecord::MARKER.digest).is_some() && !mutant!("keyless-markers-ignored"))
     }
 
     /// Looks up an id, in order to insert it.
@@ -250,16 +261,42 @@ impl IdMap {
 
     /// Forgets the ids of a range that are due and not held back.
     /// Returns its work, as [`Counters::take_work`](super::Counters::take_work) counts it.
-    pub fn sweep(&mut self, range: &RangeInclusive<IdKey>, time: UnixSeconds, jump: Jump) -> usize {
+    pub fn sweep(
+        &mut self,
+        range: &RangeInclusive<IdKey>,
+        time: UnixSeconds,
+        jump: Jump,
+        leaves_markers: bool,
+    ) -> usize {
         if self.is_empty() || range.is_empty() {
             return 0;
         }
         let (first, last) = (range.start().sort_key(), range.end().sort_key());
         let pages = self.page_of(first)..self.page_of(last) + 1;
         let visited: usize = self.pages[pages.clone()].iter().map(|page| page.len).sum();
-        let kept = self
-            .copy(pages.clone(), |id| !is_due(release_time(id, jump), time) || !(first..=last).contains(&sort_key(id)));
+
+        let mut kept = self.sibling();
+        // The marker of the hash that has lost an id last, until the walk gets to its position.
+        let mut pending: Option<IdKey> = None;
+        for id in self.pages[pages.clone()].iter().flat_map(IdPage::ids) {
+            let key = sort_key(id);
+            if let Some(marker) = pending.take_if(|marker| marker.sort_key() <= key)
+                && marker.sort_key() < key
+            {
+                kept.push(&StoredId::marker(marker.hash).to_bytes());
+            }
+            if !is_due(release_time(id, jump), time) || !(first..=last).contains(&key) {
+                kept.push(id);
+            } else if leaves_markers && !mutant!("sweeps-leave-no-markers") {
+                pending = Some(IdKey::last_of(KeyHash(key.0)));
+            }
+        }
         self.replace(pages, kept);
+
+        // The ids of the last hash may continue in later pages.
+        if let Some(marker) = pending.filter(|marker| self.get(*marker).is_none()) {
+            self.entry(marker).set(StoredId::marker(marker.hash), 0);
+        }
         visited.div_ceil(VISITED_KEYS_PER_WORK)
     }
 

@@ -19,7 +19,7 @@ pub(super) type SortKey = (u64, u64, u32);
 const RECORD_AT: usize = 8;
 const DEADLINE_AT: usize = RECORD_AT + EventDigest::BYTES;
 const INDEX_AT: usize = RECORD_AT + EventRecord::BYTES;
-/// Indexes are compared modulo 2⁴⁰. A shard would need 360,000 entries a second to go round within the longest TTL.
+/// Indexes are compared modulo 2⁴⁰. A shard would need 35,000 entries a second to go round within a year.
 const INDEX_MASK: u64 = (1 << 40) - 1;
 /// No reader of the map is more entries behind than this.
 const READER_LAG_MAX: u64 = 1 << 32;
@@ -83,6 +83,12 @@ impl StoredId {
         StoredId::new(KeyHash(0), record, Index(0))
     }
 
+    /// The marker that a sweep leaves. It has the index 0, so it is the same whichever sweep has come first.
+    #[must_use]
+    pub fn marker(hash: KeyHash) -> StoredId {
+        StoredId::new(hash, EventRecord::MARKER, Index(0))
+    }
+
     pub(super) fn is_keyless(self) -> bool {
         self == StoredId::keyless(self.record)
     }
@@ -93,10 +99,11 @@ impl StoredId {
         IdKey { hash: self.hash, digest: self.record.digest }
     }
 
-    /// Whether an entry after `applied` has decided it.
+    /// Whether an entry after `applied` has decided it. A marker stands for ids of any earlier entry.
     #[must_use]
     pub fn is_after(self, applied: Index) -> bool {
         (1..=READER_LAG_MAX).contains(&(self.index_bits.wrapping_sub(applied.0) & INDEX_MASK))
+            && self != StoredId::marker(self.hash)
     }
 
     /// A hash of all its fields. Replicas of different versions compare sums of these, so it must never change.

@@ -27,7 +27,7 @@ fn sweep_all(map: &mut IdMap, time: UnixSeconds) {
     while let Some((found, next)) = from.map(|from| map.find_due(from, time, Jump::default())) {
         if let Some(DueIds { range, len, due, .. }) = found {
             let before = map.len();
-            map.sweep(&range, time, Jump::default());
+            map.sweep(&range, time, Jump::default(), false);
             assert!(len <= map.slice_ids().next_multiple_of(LEAF_IDS_MAX) && before - map.len() == due as u64);
         }
         from = next;
@@ -56,7 +56,7 @@ fn inserts_sweeps_and_splits_agree_with_an_ordered_map() {
                 above.extend(model.iter().filter(|(_, id)| id.is_keyless()));
                 (map, model) = if prng.chance(1, 2) { (lower, model) } else { (upper, above) };
             } else {
-                map.sweep(&(first..=last), UnixSeconds(time), Jump::default());
+                map.sweep(&(first..=last), UnixSeconds(time), Jump::default(), false);
                 model.retain(|key, id| u64::from(id.record.deadline) >= time || !(first..=last).contains(key));
             }
             for from in [IdKey::FIRST, last] {
@@ -91,7 +91,7 @@ fn an_id_takes_at_most_40_bytes_also_while_others_expire() {
 fn log_indexes_compare_across_40_bit_wraparound_and_the_maximum_deadline_never_expires() {
     let (mut map, id) = (IdMap::new(&config()), id(1 << 40, 1, u64::MAX));
     insert(&mut map, id);
-    map.sweep(&(IdKey::FIRST..=IdKey::LAST), UnixSeconds(u64::MAX), Jump::default());
+    map.sweep(&(IdKey::FIRST..=IdKey::LAST), UnixSeconds(u64::MAX), Jump::default(), false);
     let is_after = |applied| map.get(id.key()).unwrap().is_after(Index(applied));
     assert_eq!([(1 << 40) - 1, 1 << 40, 3 << 39].map(is_after), [true, false, false]);
 }

@@ -95,6 +95,8 @@ fn seconds(time: UnixSeconds) -> u32 {
 pub struct HoldMap {
     holds: Tree<StoredHold>,
     sums: Tree<Sum>,
+    /// Copies of the holds that began when their ids may have been forgotten. There are rarely any.
+    doubted: Tree<StoredHold>,
 }
 
 impl HoldMap {
@@ -116,7 +118,7 @@ impl HoldMap {
     #[inline]
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        (self.holds.memory_bytes() + self.sums.memory_bytes()) as u64
+        (self.holds.memory_bytes() + self.sums.memory_bytes() + self.doubted.memory_bytes()) as u64
     }
 
     /// The sum of a key's holds.
@@ -153,9 +155,31 @@ impl HoldMap {
         held
     }
 
+    /// Notes that the event of a live hold may have been counted before.
+    pub fn doubt(&mut self, id: IdKey) {
+        let hold = self.get(id);
+        self.doubted.edit(id.sort_key(), |_| hold);
+    }
+
+    /// Whether [`HoldMap::doubt`] was called for a live hold.
+    #[inline]
+    #[must_use]
+    pub fn is_doubted(&self, id: IdKey) -> bool {
+        self.doubted.len() > 0 && self.doubted.get(id.sort_key()).is_some()
+    }
+
+    /// The doubted holds alone, for [`HoldMap::into_pieces`].
+    #[must_use]
+    pub fn only_doubted(&self) -> HoldMap {
+        HoldMap { holds: self.doubted.clone(), ..HoldMap::default() }
+    }
+
     /// Ends a hold. Returns its key's sum afterwards, or `None` if there was no such hold.
     pub fn end(&mut self, id: IdKey) -> Option<i64> {
         let StoredHold { owner, amount, .. } = self.holds.edit(id.sort_key(), |_| None)?;
+        if self.is_doubted(id) {
+            self.doubted.edit(id.sort_key(), |_| None);
+        }
         let mut held = 0;
         self.sums.edit(owner, |sum| {
             held = sum.map_or(0, |sum| sum.held - amount);
@@ -180,7 +204,11 @@ impl HoldMap {
     pub fn divide(self, upper_first: KeyHash) -> [HoldMap; 2] {
         let [lower_holds, upper_holds] = self.holds.divide(IdKey::first_of(upper_first).sort_key());
         let [lower_sums, upper_sums] = self.sums.divide(HeldKey { hash: upper_first, second: 0 });
-        [HoldMap { holds: lower_holds, sums: lower_sums }, HoldMap { holds: upper_holds, sums: upper_sums }]
+        let [lower_doubted, upper_doubted] = self.doubted.divide(IdKey::first_of(upper_first).sort_key());
+        [
+            HoldMap { holds: lower_holds, sums: lower_sums, doubted: lower_doubted },
+            HoldMap { holds: upper_holds, sums: upper_sums, doubted: upper_doubted },
+        ]
     }
 
     /// A hash of a hold and its key's sum, which is the same on all replicas. Replicas of different versions compare
@@ -190,7 +218,7 @@ impl HoldMap {
         let StoredHold { owner, digest, deadline, amount } = hold;
         let (high, low) = (xxh3_64(&digest.0), u64::from(deadline));
         let words = [owner.hash.0, high, low, amount.cast_unsigned(), self.held(owner).cast_unsigned()];
-        xxh3_64(words.map(u64::to_le_bytes).as_flattened())
+        xxh3_64(words.map(u64::to_le_bytes).as_flattened()) ^ u64::from(self.is_doubted(hold.id()))
     }
 
     /// A hash of all holds, for comparing replicas. It is 0 for an empty map.
@@ -204,6 +232,7 @@ impl HoldMap {
     pub fn take_slice(&mut self, mut each: impl FnMut(StoredHold)) -> bool {
         let had_any = self.memory_bytes() > 0;
         self.sums.take_slice();
+        self.doubted.take_slice();
         self.holds.take_slice().iter_from(IdKey::FIRST.sort_key()).for_each(&mut each);
         had_any
     }
@@ -242,6 +271,13 @@ impl HoldMap {
             }
         }
         Ok(())
+    }
+
+    /// Adds a piece of a checkpoint that names the doubted holds. It follows the pieces of all holds.
+    pub fn load_doubted(&mut self, piece: &HoldsPiece) {
+        for (hash, digest) in piece.hashes.iter().zip(&piece.digests) {
+            self.doubt(IdKey { hash: KeyHash(*hash), digest: EventDigest(*digest) });
+        }
     }
 
     /// Checks the sums against the holds.

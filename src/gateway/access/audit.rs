@@ -244,7 +244,7 @@ fn describe_closing(namespace: &str, change: ClosingChange) -> String {
     }
 }
 
-fn describe_settings(NamespaceChange { minimum, maximum, kept }: &NamespaceChange) -> String {
+fn describe_settings(NamespaceChange { minimum, maximum, kept, id_ttl_seconds }: &NamespaceChange) -> String {
     let bound = |name: &str, value: i64, none: i64| {
         if value == none { format!("no {name}") } else { format!("{name} {value}") }
     };
@@ -252,6 +252,7 @@ fn describe_settings(NamespaceChange { minimum, maximum, kept }: &NamespaceChang
         minimum.map(|value| bound("minimum", value, i64::MIN)),
         maximum.map(|value| bound("maximum", value, i64::MAX)),
         kept.map(|periods| format!("retention {periods}")),
+        id_ttl_seconds.map(|seconds| format!("id TTL {seconds} s")),
     ];
     list(settings.into_iter().flatten(), "the same settings")
 }
@@ -316,7 +317,7 @@ mod tests {
 
     #[test]
     fn changes_are_described_in_words() {
-        let change = NamespaceChange { minimum: Some(i64::MIN), maximum: Some(500), kept: None };
+        let change = NamespaceChange { minimum: Some(i64::MIN), maximum: Some(500), ..NamespaceChange::default() };
         assert_eq!(describe_settings(&change), "no minimum, maximum 500");
 
         let filter = NamespaceFilter { patterns: vec!["a\n*".into()], has_default: true };

@@ -15,7 +15,7 @@ use crate::store::command::{BoundsFrom, CaseListsWriter, Original};
 use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventOutcome};
-use crate::types::event_time::{EventTime, period_of};
+use crate::types::event_time::{AgeRule, EventTime, period_of};
 use crate::types::ids::{FormatLevel, Index, NamespaceId, ShardId, UnixSeconds};
 use crate::types::load::{Load, RefusalReason};
 use crate::types::namespace::PartScope;
@@ -70,7 +70,8 @@ impl PendingIncrement {
         let digest = if stamp.is_some() { request.digest() } else { 0 };
 
         // Encode each part as the log stores it, so that the leader only has to copy the bytes.
-        let times = request.events.as_ref().map(|events| times_of(view, events, request.scope.at, scope));
+        let times = (request.events.as_ref())
+            .map(|events| (times_of(view, events, request.scope.at, scope), ttl_of(view, events, scope.namespace)));
         let mut rest = &order[..];
         for part in 0..parts {
             let SplitPart { keys: count, key_bytes, .. } = sender.split().parts[part];
@@ -79,8 +80,8 @@ impl PendingIncrement {
 
             let stamped = stamp.as_ref().map(|stamp| (stamp, Original { digest, want_values, positions }));
             let mut encoded = Vec::with_capacity(command::part_bytes_usual(count as usize, key_bytes as usize));
-            if let (Some(events), Some(times)) = (&request.events, &times) {
-                push_events(&mut encoded, &request.keys, events, times, positions);
+            if let (Some(events), Some((times, ttl))) = (&request.events, &times) {
+                push_events(&mut encoded, &request.keys, events, times, *ttl, positions);
             }
             command::push_bounds_from(&mut encoded, bounds_from);
             command::push_scope(&mut encoded, scope);
@@ -411,6 +412,21 @@ fn times_of(view: &GatewayView, events: &EventColumn<'_>, at: Option<UnixSeconds
     }
 }
 
+/// The TTL of a request's ids, and how their age is judged. This node may have an outdated setting. That is safe, because
+/// shards note which TTL each time has had.
+#[inline]
+fn ttl_of(view: &GatewayView, events: &EventColumn<'_>, namespace: NamespaceId) -> (u32, AgeRule) {
+    if view.level() < FormatLevel::ID_TTLS {
+        (events.ttl_seconds, AgeRule::Level12)
+    } else if events.inherits_ttl
+        && let Some(namespace) = view.namespaces.all().find(namespace)
+    {
+        (namespace.id_ttl_seconds, AgeRule::NamespaceTtl)
+    } else {
+        (events.ttl_seconds, AgeRule::RequestTtl)
+    }
+}
+
 /// Encodes the ids at these positions of a request, or all.
 #[inline(never)]
 fn push_events(
@@ -418,20 +434,23 @@ fn push_events(
     keys: &Keys<'_>,
     events: &EventColumn<'_>,
     times: &Times,
+    (ttl_seconds, rule): (u32, AgeRule),
     positions: Option<&[u32]>,
 ) {
     let count = positions.map_or(keys.len(), <[u32]>::len);
     let positions = (0..count).map(|nth| positions.map_or(nth, |positions| positions[nth] as usize));
     command::push_action(encoded, events.action);
     match times {
-        Times::Shared(time) => command::push_event_times(encoded, time.iter().copied()),
-        Times::Each(times) => command::push_event_times(encoded, positions.clone().map(|position| times[position])),
+        Times::Shared(time) => command::push_event_times(encoded, rule, time.iter().copied()),
+        Times::Each(times) => {
+            command::push_event_times(encoded, rule, positions.clone().map(|position| times[position]))
+        }
     }
     let digest = |position: usize| {
         let key = if mutant!("ids-without-their-key") { &[][..] } else { keys.key(position) };
         EventDigest::of(key, events.ids.key(position))
     };
-    command::push_events(encoded, events.ttl_seconds, positions.map(digest));
+    command::push_events(encoded, ttl_seconds, positions.map(digest));
 }
 
 /// The outcome of the increments that a shard has refused because of their keys.

@@ -2,6 +2,7 @@
 
 mod calendars;
 mod closing;
+mod id_ttls;
 mod series;
 
 use crate::gateway::tests::*;
@@ -126,7 +127,7 @@ impl Server {
     }
 
     fn set(&mut self, nonce: u64, maximum: Option<i64>, kept: Option<u32>) {
-        let change = NamespaceChange { minimum: None, maximum, kept };
+        let change = NamespaceChange { maximum, kept, ..NamespaceChange::default() };
         assert_eq!(code_of(&self.change(&NamespacesRequest::Set { id: ID, change, nonce })), ErrorCode::Ok);
     }
 

@@ -14,9 +14,7 @@ use crate::redis::command::Command;
 use crate::redis::event::{Event, Lookup};
 use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, is, key, unix_time};
 use crate::redis::work::Work;
-use crate::types::limits::{
-    EVENT_ID_BYTES_MAX, EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX, HOLD_TTL_SECONDS_MAX,
-};
+use crate::types::limits::{EVENT_ID_BYTES_MAX, HOLD_TTL_SECONDS_MAX};
 use crate::types::reservation::EventAction;
 use crate::types::update::{Bounds, Update};
 use crate::wire::resp::{WordsOf, number};
@@ -86,7 +84,7 @@ fn event(command: &str, id: Value<'_>, id_ttl: Value<'_>, at: Value<'_>) -> Resu
         action: EventAction::Count,
         id: checked_id(id.ok_or_else(|| format!("ERR {command} needs an ID"))?)?,
         delta: 0,
-        ttl_seconds: seconds("IDTTL", id_ttl, EVENT_TTL_SECONDS_MAX)?.unwrap_or(EVENT_TTL_SECONDS_DEFAULT),
+        ttl_seconds: seconds("IDTTL", id_ttl, u32::MAX)?,
         update: Update::Add,
         at: at.map(unix_time).transpose()?,
         refused_period: None,

@@ -253,7 +253,9 @@ fn old_events_stay_refused_after_splits_a_restart_and_a_restore() {
     from.cluster.split_all();
     from.restart();
 
-    let history = from.call(ReadHistory(from.namespace.id)).unwrap();
+    // No markers are restored, so the times have to stand for all keys.
+    let mut history = from.call(ReadHistory(from.namespace.id)).unwrap();
+    history.event_times.coarsen();
     let Namespace { id: namespace, cleared, .. } = to.namespace;
     let restore = RestoreHistory(History { namespace, cleared, ..history });
     to.call(restore.clone()).unwrap();

@@ -5,11 +5,14 @@
 //! 2. in a namespace with periods, no event without a time of its own is applied;
 //! 3. the time of a sweep is one that a store had for the cluster's time. `world::clocks` checks it when it is proposed;
 //! 4. backups and salvage have each id with its deadline, verdict and delta;
-//! 5. an event that is older than its TTL is not applied after its id was swept, and a younger one is never too old.
+//! 5. an event that is older than its TTL is not applied after its id was swept, and a younger one is never too old;
+//! 6. an event is too old only if its own key has lost an id in that period, or a sweep has left no markers;
+//! 7. an event without a TTL of its own is not applied after its id was swept, whatever the setting was before;
+//! 8. neither a hold nor a closed period hides that an id was swept.
 
 mod workload;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::deadlines::KeyOutcome;
 use super::holds::ModelHolds;
@@ -22,11 +25,15 @@ use crate::counters::event_ids::IdKey;
 use crate::store::command::IdSweep;
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventRecord, EventVerdict};
-use crate::types::event_time::{EventTime, EventTimes};
+use crate::types::event_time::{AgeRule, EventTime, EventTimes};
 use crate::types::ids::{KeyHash, NamespaceId, Revision, UnixSeconds};
+use crate::types::limits::EVENT_TTL_SECONDS_DEFAULT;
 use crate::types::operation::KeyState;
 use crate::types::reservation::{EventAction, IdState};
 pub(super) use workload::Broker;
+
+/// The id TTLs that namespaces get.
+pub(super) const ID_TTL_SETTINGS: [u32; 3] = [1, EVENT_TTL_SECONDS_DEFAULT, 60];
 
 /// The id of an increment in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,20 +41,26 @@ pub(super) struct LoggedEvent {
     pub(super) action: EventAction,
     pub(super) digest: EventDigest,
     pub(super) ttl_seconds: u32,
+    pub(super) rule: AgeRule,
     pub(super) time: Option<EventTime>,
     /// The last clear of its namespace.
     pub(super) cleared: Revision,
 }
 
 /// The times of a shard's events, by namespace and last clear. Only the summary of the shard can tell which new events
-/// it takes for too old. The fifth law does not depend on it.
+/// it takes for too old. The laws do not depend on it.
 #[derive(Default)]
-pub(super) struct ModelTimes(BTreeMap<(NamespaceId, Revision), EventTimes>);
+pub(super) struct ModelTimes {
+    summaries: BTreeMap<(NamespaceId, Revision), EventTimes>,
+    /// The namespaces that had a sweep without markers.
+    unmarked: BTreeSet<NamespaceId>,
+}
 
 impl ModelTimes {
     pub(super) fn sweep(&mut self, sweep: &IdSweep) {
-        let own = self.0.iter_mut().filter(|((namespace, _), _)| *namespace == sweep.table.namespace);
-        own.for_each(|(_, times)| times.sweep(sweep.time));
+        let own = self.summaries.iter_mut().filter(|((namespace, _), _)| *namespace == sweep.table.namespace);
+        own.for_each(|(_, times)| times.sweep(sweep.time, sweep.leaves_markers));
+        self.unmarked.extend((!sweep.leaves_markers).then_some(sweep.table.namespace));
     }
 }
 
@@ -59,13 +72,20 @@ struct FirstCopy {
     repeated: ErrorCode,
     kept_until_seconds: u64,
     time: Option<EventTime>,
+    /// Whether the seventh law covers it: it had no TTL of its own, or at least the default, and no entry of level 12
+    /// has cut that short.
+    had_usual_ttl: bool,
 }
 
 /// The ids of one table. The child of a split also keeps the ids of its sibling, whose keys it never sees.
 #[derive(Default)]
 pub(super) struct ModelIds<'a> {
     known: BTreeMap<(&'a [u8], EventDigest), FirstCopy>,
-    swept: Vec<(EventDigest, Option<EventTime>)>,
+    swept: Vec<(EventDigest, FirstCopy)>,
+    /// The keys that have lost an id to a sweep that leaves markers.
+    marked: BTreeSet<&'a [u8]>,
+    /// The ids whose latest hold began when they may have been forgotten.
+    doubted: BTreeSet<EventDigest>,
     pub(super) holds: ModelHolds<'a>,
 }
 
@@ -77,7 +97,7 @@ impl<'a> ModelIds<'a> {
         before: Option<KeyState>,
         times: &mut ModelTimes,
     ) -> (Option<KeyState>, KeyOutcome) {
-        let Some(LoggedEvent { action, digest, ttl_seconds, time, cleared }) = item.event else {
+        let Some(event @ LoggedEvent { action, digest, ttl_seconds, rule, time, cleared }) = item.event else {
             return self.holds.apply(item, before);
         };
         let reply = |state: Option<KeyState>, code| (state, KeyOutcome::Event(code, state.unwrap_or_default().count));
@@ -92,23 +112,34 @@ impl<'a> ModelIds<'a> {
             let is_same = first.delta == item.delta || deadline.is_some();
             return reply(before, if is_same { first.repeated } else { ErrorCode::OtherDelta });
         }
+        let is_unmarked = times.unmarked.contains(&item.table.namespace);
+        let times = times.summaries.entry((item.table.namespace, cleared)).or_default();
+        let is_in_doubt = time.filter(|time| time.latest() < now).is_some_and(|time| {
+            let is_marked = self.marked.contains(&item.key[..]) || (is_unmarked && !times.has_markers(time));
+            self.swept_copies(event).next().is_some() || (times.may_have_forgotten(time) && is_marked)
+        });
+        let has_hold = self.holds.has(&item.key, digest);
+        let is_vouched_for = has_hold && !self.doubted.contains(&digest);
+        let is_too_old = !is_vouched_for && is_in_doubt && self.is_old(event, item.is_closed, times, now);
+
         // A closed period keeps its holds as they are, until they expire or are released.
-        if item.is_closed && (deadline.is_some() || self.holds.has(&item.key, digest)) {
-            return reply(before, ErrorCode::PeriodClosed);
+        if item.is_closed && (deadline.is_some() || has_hold) {
+            let is_too_old = is_too_old && (rule != AgeRule::Level12 || has_hold);
+            return reply(before, if is_too_old { ErrorCode::TooOld } else { ErrorCode::PeriodClosed });
         }
         if let Some(code) = deadline.and_then(|deadline| self.holds.renew(item, digest, deadline)) {
             return reply(before, code);
         }
-        let was_held = self.holds.end(&item.key, digest);
-        let times = times.0.entry((item.table.namespace, cleared)).or_default();
-        let is_in_doubt = |time| self.swept.contains(&(digest, Some(time))) || times.may_have_forgotten(time);
-        if !was_held && time.is_some_and(|time| time.is_older_than(ttl_seconds, now) && is_in_doubt(time)) {
+        self.holds.end(&item.key, digest);
+        if is_too_old {
             return reply(before, ErrorCode::TooOld);
         }
         if item.is_closed {
             return reply(before, ErrorCode::PeriodClosed);
         }
         if let Some(deadline) = deadline {
+            self.doubted.remove(&digest);
+            self.doubted.extend((is_in_doubt && rule != AgeRule::Level12).then_some(digest));
             return reply(before, self.holds.reserve(item, before.unwrap_or_default().count, digest, deadline));
         }
 
@@ -122,11 +153,33 @@ impl<'a> ModelIds<'a> {
             }
             _ => (EventVerdict::OutOfBounds, ErrorCode::OutOfBounds, ErrorCode::RefusedBefore),
         };
-        let kept_until_seconds = time.map_or(now.0 + u64::from(ttl_seconds), |time| time.deadline(ttl_seconds, now).0);
-        time.into_iter().for_each(|time| times.note(time, UnixSeconds(kept_until_seconds), now));
-        self.known
-            .insert((&item.key, digest), FirstCopy { delta: item.delta, verdict, repeated, kept_until_seconds, time });
+        let kept_until_seconds = match time {
+            Some(time) if rule == AgeRule::Level12 => time.deadline(ttl_seconds, rule, now).0,
+            _ => time.map_or(now, |time| time.latest().max(now)).0 + u64::from(ttl_seconds),
+        };
+        time.into_iter().for_each(|time| times.note(time, (ttl_seconds, rule), now));
+        let had_usual_ttl = (rule == AgeRule::NamespaceTtl || ttl_seconds >= EVENT_TTL_SECONDS_DEFAULT)
+            && time.is_some_and(|time| time.is_older_than(ttl_seconds, UnixSeconds(kept_until_seconds + 1)));
+        let first = FirstCopy { delta: item.delta, verdict, repeated, kept_until_seconds, time, had_usual_ttl };
+        self.known.insert((&item.key, digest), first);
         reply(after, code)
+    }
+
+    /// The earlier copies of an event whose ids were swept.
+    fn swept_copies(&self, event: LoggedEvent) -> impl Iterator<Item = &FirstCopy> {
+        let copies =
+            self.swept.iter().filter(move |(digest, first)| (*digest, first.time) == (event.digest, event.time));
+        copies.map(|(_, first)| first)
+    }
+
+    /// Whether an event is refused if its id may have been forgotten.
+    fn is_old(&self, event: LoggedEvent, is_closed: bool, times: &EventTimes, now: UnixSeconds) -> bool {
+        let Some(time) = event.time else { return false };
+        let has_expired = |first: &FirstCopy| first.had_usual_ttl && first.kept_until_seconds < now.0;
+        time.is_older_than(event.ttl_seconds, now)
+            || (is_closed && event.rule != AgeRule::Level12)
+            || (event.rule == AgeRule::NamespaceTtl
+                && (self.swept_copies(event).any(has_expired) || time.is_older_than(times.shortest_ttl(time), now)))
     }
 
     /// What became of the event with an id.
@@ -144,12 +197,13 @@ impl<'a> ModelIds<'a> {
         let record = |digest, first: &FirstCopy| {
             EventRecord::new(digest, first.delta, first.verdict, UnixSeconds(first.kept_until_seconds))
         };
-        ids.map(|(&(_, digest), first)| (digest, record(digest, first))).collect()
+        let marker = self.marked.contains(key).then_some((EventRecord::MARKER.digest, EventRecord::MARKER));
+        ids.map(|(&(_, digest), first)| (digest, record(digest, first))).chain(marker).collect()
     }
 
-    /// The keys that have ids, once for each id.
+    /// The keys that have ids or a marker, once for each.
     pub(super) fn keys(&self) -> impl Iterator<Item = &'a [u8]> {
-        self.known.keys().map(|(key, _)| *key)
+        self.known.keys().map(|(key, _)| *key).chain(self.marked.iter().copied())
     }
 
     pub(super) fn sweep(&mut self, map: &FoundingMap, sweep: &IdSweep) {
@@ -160,7 +214,10 @@ impl<'a> ModelIds<'a> {
             first.kept_until_seconds + delay_seconds < sweep.time.0.min(u32::MAX.into())
                 && sweep.range.contains(&IdKey { hash: KeyHash::of(seed, key), digest })
         });
-        self.swept.extend(swept.map(|((_, digest), first)| (digest, first.time)));
+        for ((key, digest), first) in swept {
+            self.marked.extend(sweep.leaves_markers.then_some(key));
+            self.swept.push((digest, first));
+        }
     }
 }
 
@@ -175,7 +232,14 @@ pub(super) fn check_logged(request: &ModelRequest, position: usize, logged: &App
         }
         _ => None,
     };
-    if asked == logged.event.map(|event| (event.action, event.digest, event.ttl_seconds)) {
+    let fits = |(action, digest, ttl_seconds): (_, _, Option<u32>), event: LoggedEvent| {
+        let has_ttl = match ttl_seconds {
+            Some(seconds) => event.ttl_seconds == seconds && event.rule != AgeRule::NamespaceTtl,
+            None => ID_TTL_SETTINGS.contains(&event.ttl_seconds) && event.rule != AgeRule::RequestTtl,
+        };
+        (action, digest) == (event.action, event.digest) && has_ttl
+    };
+    if asked.zip(logged.event).map_or(asked.is_none() && logged.event.is_none(), |(asked, event)| fits(asked, event)) {
         Ok(())
     } else {
         Err(format!("{asked:?} was requested, the log has {logged:?}"))

@@ -7,7 +7,7 @@ use crate::types::prng::Prng;
 use crate::types::update::Update;
 
 /// Some end within a run even if no clock leaps.
-const TTLS_SECONDS: [u32; 5] = [1, 1, 60, 86_400, EVENT_TTL_SECONDS_MAX];
+const TTLS_SECONDS: [Option<u32>; 5] = [Some(1), Some(1), Some(60), None, Some(EVENT_TTL_SECONDS_MAX)];
 
 /// Key and delta, and the id.
 type Event = ((Vec<u8>, i64), Vec<u8>);

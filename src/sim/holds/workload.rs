@@ -3,7 +3,7 @@
 
 use crate::client::expiry::ExpiringIncrement;
 use crate::sim::workload::ClientRequest;
-use crate::types::limits::{EVENT_TTL_SECONDS_DEFAULT, HOLD_TTL_SECONDS_MAX};
+use crate::types::limits::HOLD_TTL_SECONDS_MAX;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard};
 use crate::types::prng::Prng;
 use crate::types::reservation::EventAction;
@@ -42,7 +42,7 @@ impl Meter {
         let items = |delta: fn(&Job) -> i64| jobs.iter().map(|job| (job.key.clone(), delta(job))).collect();
         let maximum = prng.below(MAXIMUM_MAX) as i64;
         let own_maximum = prng.chance(2, 3).then_some(maximum);
-        let ttl_seconds = if prng.chance(1, 4) { 1 } else { EVENT_TTL_SECONDS_DEFAULT };
+        let ttl_seconds = prng.chance(1, 4).then_some(1);
 
         match kind {
             _ if is_reserve => {

@@ -6,8 +6,9 @@ use super::World;
 use super::peers::Lag;
 use crate::client::core::{Answer, AnyOp, Op};
 use crate::client::{CalendarUnit, CreateCalendar, SetZone, UtcOffsets};
+use crate::sim::events::ID_TTL_SETTINGS;
 use crate::sim::workload::{ClientRequest, CountersAsked};
-use crate::types::ids::{NamespaceId, ShardId, UnixSeconds};
+use crate::types::ids::{FormatLevel, NamespaceId, ShardId, UnixSeconds};
 use crate::types::namespace::{Namespace, NamespaceChange, Periods, Scope};
 use crate::types::session::SESSION_NAMESPACE_MARK;
 use crate::types::update::Update;
@@ -138,6 +139,8 @@ impl World {
                     minimum: self.prng.chance(1, 2).then(|| [i64::MIN, -200, maximum / 2][self.prng.below(3) as usize]),
                     maximum: Some(maximum),
                     kept: one.periods.filter(|_| self.prng.chance(1, 2)).map(|_| self.prng.below(6) as u32),
+                    id_ttl_seconds: (self.levels.present >= FormatLevel::ID_TTLS)
+                        .then(|| ID_TTL_SETTINGS[nonce as usize % ID_TTL_SETTINGS.len()]),
                 };
                 NamespacesRequest::Set { id: one.id, change, nonce }
             }
@@ -168,7 +171,8 @@ impl World {
         CountersAsked { period: Some(periods.number(start)), scope: Scope { namespace: id, at: Some(at) }, ..plain }
     }
 
-    /// Sends an event with the shortest TTL before `sweep`. Afterwards it is sent again, with that TTL and with a long one.
+    /// Sends an event with the shortest TTL before `sweep`. Afterwards it is sent again, with that TTL and with that of
+    /// the namespace. Another key gets its first event with the same time.
     pub(super) fn redeliver_around(&mut self, sweep: fn(&mut World) -> Result<(), String>) -> Result<(), String> {
         let periodic =
             self.namespaces.iter().filter(|one| one.name != DAYS).find_map(|one| Some((one.id, one.periods?)));
@@ -176,17 +180,18 @@ impl World {
         let at = UnixSeconds(self.wall_seconds().saturating_sub(1).max(1));
         let counters =
             CountersAsked { namespace, period: Some(periods.number(at)), scope: Scope { namespace, at: Some(at) } };
-        let deliver = |world: &mut World, ttl_seconds| {
-            let (items, ids) = (vec![(world.workload.keys()[0].clone(), 1)], vec![b"redelivered".to_vec()]);
+        let deliver = |world: &mut World, key: usize, ttl_seconds| {
+            let (items, ids) = (vec![(world.workload.keys()[key].clone(), 1)], vec![b"redelivered".to_vec()]);
             world.ask(0, counters, ClientRequest::Events { items, ids, update: Update::Add, ttl_seconds });
             world.fast_forward("an event is not answered", |world| world.raw_clients[0].waiting.is_empty())
         };
-        deliver(self, 1)?;
+        deliver(self, 0, Some(1))?;
         let due = self.now.plus(2_000_000);
         self.fast_forward("time does not pass", |world| world.now > due)?;
         sweep(self)?;
-        deliver(self, 1)?;
-        deliver(self, 86_400)
+        deliver(self, 0, Some(1))?;
+        deliver(self, self.workload.keys().len() - 1, Some(1))?;
+        deliver(self, 0, None)
     }
 
     /// A request was answered. Clients learn of namespaces from that.

@@ -99,7 +99,7 @@ impl World {
             && counters.scope.at.is_some()
         {
             let RawClient { first_events, next_request, .. } = &mut self.raw_clients[client];
-            let ttl = if first_events.is_none() { 1 } else { ttl_seconds };
+            let ttl = if first_events.is_none() { Some(1) } else { ttl_seconds };
             if first_events.is_none() || next_request.is_multiple_of(2) {
                 (counters, ask) = first_events.get_or_insert((counters, ask)).clone();
                 if let ClientRequest::Events { ttl_seconds, .. } = &mut ask {
@@ -171,7 +171,7 @@ impl World {
             | ClientRequest::Holds { items, ids, update, ttl_seconds, .. } => {
                 let (keys, ids) = (pack(&mut items.iter().map(|(key, _)| key)), pack(&mut ids.iter()));
                 let deltas: Vec<i64> = items.iter().map(|&(_, delta)| delta).collect();
-                let ids = EventIds { action: ask.action(), ..(&ids, *ttl_seconds).into() };
+                let ids = EventIds { action: ask.action(), ..EventIds::new(&ids, *ttl_seconds) };
                 self.encoder.events(&mut frame, id, (&keys, &deltas), ids, *update, None);
             }
             ClientRequest::Lookup { keys, ids } => {

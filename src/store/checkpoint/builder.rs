@@ -13,7 +13,7 @@ use super::envelope::{EnvelopeCursor, EnvelopeKind, Preamble};
 use crate::archive::{
     CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DeadlinePagePiece, DedupPiece, EndedPiece,
     EnvelopeContent, EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, PageImage,
-    RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
+    RefinementPiece, RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
 };
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
@@ -24,7 +24,7 @@ use crate::raft::configuration::Configuration;
 use crate::sessions::ended;
 use crate::sessions::window::DedupTable;
 use crate::store::counting::CountingShard;
-use crate::store::counting::events::{IdKey, Recording};
+use crate::store::counting::events::{IdKey, Recording, StoredId};
 use crate::store::counting::tables::Table;
 use crate::store::machine::StateMachine;
 use crate::store::meta::restores;
@@ -104,7 +104,9 @@ enum SessionPiece {
     Split(SplitPiece),
     Verdicts(VerdictsPiece),
     EventTimes(EventTimesPiece),
+    Refinement(RefinementPiece),
     Holds(HoldsPiece),
+    DoubtedHolds(HoldsPiece),
 }
 
 /// The cluster state. Nothing at format level 0.
@@ -143,9 +145,9 @@ fn holds(shard: &CountingShard) -> impl Iterator<Item = SessionPiece> + use<> {
         shard.tables.iter().filter(|(_, table)| !table.holds.is_empty() && !mutant!("holds-not-in-checkpoints"));
     let copies: Vec<_> = tables.map(|(key, table)| (key, table.holds.clone())).collect();
     copies.into_iter().flat_map(|(TableKey { namespace, period }, holds)| {
-        holds
-            .into_pieces()
-            .map(move |piece| SessionPiece::Holds(HoldsPiece { namespace: namespace.0, period, ..piece }))
+        let named = move |piece| HoldsPiece { namespace: namespace.0, period, ..piece };
+        let doubted = holds.only_doubted().into_pieces().map(named).map(SessionPiece::DoubtedHolds);
+        holds.into_pieces().map(named).map(SessionPiece::Holds).chain(doubted)
     })
 }
 
@@ -193,7 +195,8 @@ impl CheckpointBuilder {
                 let split = (inherited_up_to > 0).then_some(SessionPiece::Split(SplitPiece { inherited_up_to }));
                 let small = namespaces.map(SessionPiece::Namespaces).into_iter().chain(checks).chain(split);
                 let times = shard.tables.event_times.pieces().into_iter().map(SessionPiece::EventTimes);
-                Box::new(sessions(&shard.windows).chain(small).chain(times).chain(holds(shard)))
+                let refinements = shard.tables.event_times.refinements().into_iter().map(SessionPiece::Refinement);
+                Box::new(sessions(&shard.windows).chain(small).chain(times).chain(refinements).chain(holds(shard)))
             }
             StateMachine::Meta(meta) => {
                 meta.registry.put_into(&mut head);
@@ -331,6 +334,9 @@ impl CheckpointBuilder {
         let mut ids = Vec::new();
         // Replay writes the later ids.
         for id in rest.by_ref().take(map.slice_ids()) {
+            if mutant!("markers-not-in-checkpoints") && id == StoredId::marker(id.hash) {
+                continue;
+            }
             if !id.is_after(self.from.index) || mutant!("replay-decides-events-again") {
                 ids.extend_from_slice(&id.to_bytes());
             }
@@ -414,6 +420,8 @@ impl CheckpointBuilder {
             SessionPiece::Verdicts(piece) => self.seal(EnvelopeKind::Verdicts, piece),
             SessionPiece::EventTimes(piece) => self.seal(EnvelopeKind::EventTimes, piece),
             SessionPiece::Holds(piece) => self.seal(EnvelopeKind::Holds, piece),
+            SessionPiece::Refinement(piece) => self.seal(EnvelopeKind::Refinement, piece),
+            SessionPiece::DoubtedHolds(piece) => self.seal(EnvelopeKind::DoubtedHolds, piece),
             SessionPiece::Slice(piece) => self.seal(EnvelopeKind::Slice, piece),
             SessionPiece::Namespaces(piece) => self.seal(EnvelopeKind::Namespaces, piece),
         }

@@ -84,6 +84,11 @@ pub enum EnvelopeKind {
     Holds = 18,
     /// [`PageImage`](crate::archive::PageImage), in the place of a page. Only from format level 7 on.
     PageImage = 20,
+    /// [`RefinementPiece`](crate::archive::RefinementPiece), before the pages. Only from format level 13 on.
+    Refinement = 105,
+    /// A [`HoldsPiece`](crate::archive::HoldsPiece) that repeats the doubted holds of its table. Only from format level
+    /// 13 on.
+    DoubtedHolds = 106,
     /// [`RestoresPiece`](crate::archive::RestoresPiece). Only from format level 13 on.
     Restores = 140,
 }
@@ -111,6 +116,8 @@ impl EnvelopeKind {
             EnvelopeKind::Verdicts,
             EnvelopeKind::EventTimes,
             EnvelopeKind::Holds,
+            EnvelopeKind::Refinement,
+            EnvelopeKind::DoubtedHolds,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == number)

@@ -12,8 +12,8 @@ use super::files::CheckpointDir;
 use super::loader::{CheckpointStream, Envelopes, LoadError};
 use crate::archive::{
     self, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent,
-    EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, RegistryPiece, RestoresPiece, SlicePiece,
-    SplitPiece, TablePiece, VerdictsPiece,
+    EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, RefinementPiece, RegistryPiece,
+    RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
 };
 use crate::counters::event_ids::IdBytes;
 use crate::types::ids::{EntryId, Index, Term};
@@ -166,7 +166,8 @@ impl Contents {
             // These have no totals. They are decoded only to check them.
             EnvelopeKind::Verdicts => drop(VerdictsPiece::restore(archive)?),
             EnvelopeKind::EventTimes => drop(EventTimesPiece::restore(archive)?),
-            EnvelopeKind::Holds => drop(HoldsPiece::restore(archive)?),
+            EnvelopeKind::Refinement => drop(RefinementPiece::restore(archive)?),
+            EnvelopeKind::Holds | EnvelopeKind::DoubtedHolds => drop(HoldsPiece::restore(archive)?),
             EnvelopeKind::Ended => drop(EndedPiece::restore(archive)?),
             EnvelopeKind::Inputs => drop(InputsPiece::restore(archive)?),
             EnvelopeKind::Cluster => drop(ClusterPiece::restore(archive)?),

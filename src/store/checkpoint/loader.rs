@@ -14,8 +14,8 @@ use super::envelope::{ENVELOPE_HEADER_BYTES, EnvelopeCursor, EnvelopeHeader, Env
 use super::files::{CheckpointDir, OpenProgress};
 use crate::archive::{
     self, ArchivedPagePiece, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece,
-    EnvelopeContent, EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, RegistryPiece,
-    RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
+    EnvelopeContent, EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, RefinementPiece,
+    RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
 };
 use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
@@ -294,10 +294,14 @@ impl Assembly {
             (EnvelopeKind::EventTimes, Some(_)) if self.pages == 0 => {
                 self.event_times.load(&EventTimesPiece::restore(archive)?)?;
             }
-            (EnvelopeKind::Holds, Some(setup)) if self.pages == 0 => {
+            (EnvelopeKind::Refinement, Some(_)) if self.pages == 0 => {
+                self.event_times.load_refinement(&RefinementPiece::restore(archive)?)?;
+            }
+            (EnvelopeKind::Holds | EnvelopeKind::DoubtedHolds, Some(setup)) if self.pages == 0 => {
                 let piece = HoldsPiece::restore(archive)?;
                 let key = TableKey { namespace: NamespaceId(piece.namespace), period: piece.period };
-                self.holds.entry(key).or_default().load(setup.hashes, &piece)?;
+                let holds = self.holds.entry(key).or_default();
+                if kind == EnvelopeKind::Holds { holds.load(setup.hashes, &piece)? } else { holds.load_doubted(&piece) }
             }
             (EnvelopeKind::Split, Some(_)) if self.pages == 0 => {
                 self.inherited_up_to = Index(SplitPiece::restore(archive)?.inherited_up_to);

@@ -65,11 +65,18 @@
 //! time. The file has the ids of the entries up to A, less some that a sweep up to B has removed. Replay writes all
 //! later ids and repeats all sweeps, so the map is exact at B.
 //!
+//! *Markers* (rule V2) are in the id map too. A sweep of entry i ≤ B leaves one if it removes an id x, and replay may lack
+//! x. If x is in the file or from an entry after A, replay removes it at i too, and leaves the marker. Otherwise i came
+//! before the walk got to x. The marker follows all ids of its key, and is never left out as being after A, so the walk
+//! copies it. Conversely, the file has only markers that exist at B, because they go only with their table; and a
+//! marker has no content that depends on the sweep. Until B replay may see a marker too early, but no decision reads
+//! one there: events and reservations follow their verdicts.
+//!
 //! *Holds* are not fuzzy: the file has those of all tables as of A. They are exact after every replayed entry, by
 //! induction, because nothing that changes them reads a page or the id map. An event or a release ends the hold with its
 //! id, a sweep ends the first due holds, and a table takes its holds with it; replay does all that even where it skips
-//! the key's page. Only a reservation depends on a count and on an id, so the file has its verdict too, and replay adds
-//! or renews the hold if that says so. An increment that replay applies therefore sees the same count and the same holds
+//! the key's page. Only a reservation depends on a count and on an id, so the file has its verdict too, and replay adds,
+//! renews or doubts the hold as that says. An increment that replay applies therefore sees the same count and the same holds
 //! as the first time, which is all that 1 needs.
 //!
 //! *The walk ends* although pages ahead of it split: each step copies one page, and one more for each page that the

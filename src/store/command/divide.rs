@@ -63,10 +63,10 @@ impl<'a> IncrementPart<'a> {
         if let Some(events @ PartEvents { ttl_seconds, digests, .. }) = self.events {
             push_action(&mut encoded, events.action);
             match events.times().len() {
-                0 | 1 => push_event_times(&mut encoded, events.times()),
+                0 | 1 => push_event_times(&mut encoded, events.rule, events.times()),
                 _ => {
                     let times = offsets.iter().map(|&offset| events.time(offset as usize).unwrap_or_default());
-                    push_event_times(&mut encoded, times);
+                    push_event_times(&mut encoded, events.rule, times);
                 }
             }
             push_events(&mut encoded, ttl_seconds, offsets.iter().map(|&offset| EventDigest(digests[offset as usize])));

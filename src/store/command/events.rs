@@ -6,16 +6,18 @@
 //! id sweep  an entry: varint seconds since 1970 │ varint namespace │ varint period │ first position │ last position
 //! position  varint hash │ digest
 //! ```
+//!
+//! From level 13 on, the kind of `times` gives the [`AgeRule`], and that of a sweep whether it leaves markers.
 
 use std::ops::RangeInclusive;
 
 use super::{
-    Batch, COMMAND_FORMAT, CommandError, CommandPart, CommandReader, KIND_ID_SWEEP, PART_EVENT_TIMES, PART_EVENTS,
-    PART_HOLDS, push_varint,
+    Batch, COMMAND_FORMAT, CommandError, CommandPart, CommandReader, KIND_ID_SWEEP, KIND_MARKING_ID_SWEEP,
+    PART_EVENT_TIMES, PART_EVENTS, PART_HOLDS, PART_TIMES_NAMESPACE_TTL, PART_TIMES_REQUEST_TTL, push_varint,
 };
 use crate::counters::event_ids::IdKey;
 use crate::types::event::EventDigest;
-use crate::types::event_time::EventTime;
+use crate::types::event_time::{AgeRule, EventTime};
 use crate::types::held_back::Jump;
 use crate::types::ids::{KeyHash, NamespaceId, UnixMillis, UnixSeconds};
 use crate::types::limits::EVENT_TTL_SECONDS_MAX;
@@ -23,11 +25,21 @@ use crate::types::namespace::TableKey;
 use crate::types::reservation::EventAction;
 use crate::types::update::Update;
 
+/// The pattern of the kinds with which a part with ids can begin.
+macro_rules! event_prefixes {
+    () => {
+        PART_EVENTS | PART_EVENT_TIMES | PART_TIMES_REQUEST_TTL | PART_TIMES_NAMESPACE_TTL | PART_HOLDS
+    };
+}
+pub(super) use event_prefixes;
+
 /// The ids of a part's increments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartEvents<'a> {
     /// New ids are kept for at least this long.
     pub ttl_seconds: u32,
+    /// How their age is judged, if they have times.
+    pub rule: AgeRule,
     /// What is done with the ids.
     pub action: EventAction,
     pub(super) digests: &'a [[u8; EventDigest::BYTES]],
@@ -56,9 +68,13 @@ impl PartEvents<'_> {
 }
 
 /// Says when the events of the part that follows occurred. Nothing if there are no times.
-pub fn push_event_times(part: &mut Vec<u8>, times: impl ExactSizeIterator<Item = EventTime>) {
+pub fn push_event_times(part: &mut Vec<u8>, rule: AgeRule, times: impl ExactSizeIterator<Item = EventTime>) {
     if times.len() > 0 {
-        part.push(PART_EVENT_TIMES);
+        part.push(match rule {
+            AgeRule::Level12 => PART_EVENT_TIMES,
+            AgeRule::RequestTtl => PART_TIMES_REQUEST_TTL,
+            AgeRule::NamespaceTtl => PART_TIMES_NAMESPACE_TTL,
+        });
         push_varint(part, (times.len() * EventTime::BYTES) as u64);
         times.for_each(|time| part.extend_from_slice(&time.to_bytes()));
     }
@@ -74,7 +90,7 @@ pub fn push_events(part: &mut Vec<u8>, ttl_seconds: u32, digests: impl ExactSize
 
 /// An encoded part without its ids, if it has any.
 pub(super) fn without_events(encoded: &[u8]) -> Option<&[u8]> {
-    let [kind @ (PART_EVENTS | PART_EVENT_TIMES | PART_HOLDS), rest @ ..] = encoded else { return Some(encoded) };
+    let [kind @ event_prefixes!(), rest @ ..] = encoded else { return Some(encoded) };
     let mut rest = CommandReader(rest);
     rest.events(*kind).ok().map(|_| rest.0)
 }
@@ -110,6 +126,8 @@ pub struct IdSweep {
     pub range: RangeInclusive<IdKey>,
     /// The ids that it holds back stay. Only written if there are any, from `FormatLevel::HELD_BACK_IDS` on.
     pub jump: Jump,
+    /// Whether the keys that lose ids get markers. Only from `FormatLevel::ID_TTLS` on.
+    pub leaves_markers: bool,
 }
 
 impl IdSweep {
@@ -117,7 +135,7 @@ impl IdSweep {
     #[must_use]
     pub fn entry(&self) -> Vec<u8> {
         let TableKey { namespace, period } = self.table;
-        let mut entry = vec![COMMAND_FORMAT, KIND_ID_SWEEP];
+        let mut entry = vec![COMMAND_FORMAT, if self.leaves_markers { KIND_MARKING_ID_SWEEP } else { KIND_ID_SWEEP }];
         [self.time.0, namespace.0.into(), period].into_iter().for_each(|number| push_varint(&mut entry, number));
         for key in [self.range.start(), self.range.end()] {
             push_varint(&mut entry, key.hash.0);
@@ -129,10 +147,12 @@ impl IdSweep {
         entry
     }
 
-    pub(super) fn read(mut rest: CommandReader<'_>) -> Result<IdSweep, CommandError> {
+    pub(super) fn read(kind: u8, mut rest: CommandReader<'_>) -> Result<IdSweep, CommandError> {
         let time = UnixSeconds(rest.varint()?);
         let table = TableKey { namespace: NamespaceId(rest.count()?), period: rest.varint()? };
-        let mut sweep = IdSweep { time, table, range: rest.id_key()?..=rest.id_key()?, jump: Jump::default() };
+        let range = rest.id_key()?..=rest.id_key()?;
+        let leaves_markers = kind == KIND_MARKING_ID_SWEEP;
+        let mut sweep = IdSweep { time, table, range, jump: Jump::default(), leaves_markers };
         if !rest.0.is_empty() {
             sweep.jump = Jump { until: UnixMillis(rest.varint()?), delay_millis: rest.varint()? };
         }
@@ -144,23 +164,32 @@ impl<'a> CommandReader<'a> {
     fn events(&mut self, kind: u8) -> Result<PartEvents<'a>, CommandError> {
         let (action, kind) =
             if kind == PART_HOLDS { (self.action()?, self.byte()) } else { (EventAction::Count, Some(kind)) };
-        let times = match kind {
-            Some(PART_EVENTS) => &[][..],
-            Some(PART_EVENT_TIMES) => match (self.sized()?.as_chunks(), self.byte()) {
-                ((times @ [_, ..], []), Some(PART_EVENTS)) => times,
-                _ => return Err(CommandError("the times of events are invalid")),
-            },
+        let (rule, times) = match kind {
+            Some(PART_EVENTS) => (AgeRule::default(), &[][..]),
+            Some(PART_EVENT_TIMES) => (AgeRule::Level12, self.event_times()?),
+            Some(PART_TIMES_REQUEST_TTL) => (AgeRule::RequestTtl, self.event_times()?),
+            Some(PART_TIMES_NAMESPACE_TTL) => (AgeRule::NamespaceTtl, self.event_times()?),
             _ => return Err(CommandError("holds without event ids")),
         };
         match (self.count()?, self.sized()?.as_chunks()) {
             // Nested ids would make the decoder recurse without a bound.
-            (ttl_seconds @ 1..=EVENT_TTL_SECONDS_MAX, (digests, []))
-                if !matches!(self.0.first(), Some(&(PART_EVENTS | PART_EVENT_TIMES | PART_HOLDS)))
+            (ttl_seconds @ 1.., (digests, []))
+                if !matches!(self.0, [event_prefixes!(), ..])
+                    && (ttl_seconds <= EVENT_TTL_SECONDS_MAX || rule != AgeRule::Level12)
                     && (times.len() <= 1 || times.len() == digests.len()) =>
             {
-                Ok(PartEvents { ttl_seconds, action, digests, times })
+                Ok(PartEvents { ttl_seconds, rule, action, digests, times })
             }
             _ => Err(CommandError("event ids or their TTL are invalid")),
+        }
+    }
+
+    /// Reads the times, and the kind of the events that follow them.
+    #[inline]
+    fn event_times(&mut self) -> Result<&'a [[u8; EventTime::BYTES]], CommandError> {
+        match (self.sized()?.as_chunks(), self.byte()) {
+            ((times @ [_, ..], []), Some(PART_EVENTS)) => Ok(times),
+            _ => Err(CommandError("the times of events are invalid")),
         }
     }
 
@@ -206,9 +235,27 @@ mod tests {
     }
 
     fn timed(times: &[u64], part: &[u8]) -> Vec<u8> {
+        judged(AgeRule::Level12, times, part)
+    }
+
+    fn judged(rule: AgeRule, times: &[u64], part: &[u8]) -> Vec<u8> {
         let mut prefix = Vec::new();
-        push_event_times(&mut prefix, times.iter().map(|time| EventTime::exact(UnixSeconds(*time))));
+        push_event_times(&mut prefix, rule, times.iter().map(|time| EventTime::exact(UnixSeconds(*time))));
         [&prefix, part].concat()
+    }
+
+    #[test]
+    fn the_rules_of_level_13_need_that_level_allow_long_ttls_and_survive_a_division() {
+        let [whole, divided] = [&b"abc"[..], b"ac"].map(|keys| part(u32::MAX, keys, Update::Add, keys));
+        assert!(!is_increment_part(&timed(&[5], &whole), 3, None));
+        for rule in [AgeRule::RequestTtl, AgeRule::NamespaceTtl] {
+            for prefix in [&[][..], &[PART_HOLDS, 9]] {
+                let [whole, divided] = [&whole, &divided].map(|part| [prefix, &judged(rule, &[5], part)].concat());
+                assert_eq!(level_of_part(&whole), FormatLevel::ID_TTLS);
+                assert_eq!(IncrementPart::decode(&whole).unwrap().select(&[0, 2]), divided);
+            }
+            assert!(!is_increment_part(&judged(rule, &[5], &[PART_EVENTS, 1, 0]).repeat(100_000), 3, None));
+        }
     }
 
     #[test]

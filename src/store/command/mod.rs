@@ -206,6 +206,7 @@ const KIND_UNTIMED: u8 = 14;
 const KIND_ID_SWEEP: u8 = 15;
 const KIND_ID_CHECK: u8 = 17;
 const KIND_HOLD_SWEEP: u8 = 18;
+const KIND_MARKING_ID_SWEEP: u8 = 105;
 
 const PART_PLAIN: u8 = 0;
 const PART_STAMPED: u8 = 1;
@@ -223,6 +224,8 @@ const PART_EVENTS: u8 = 11;
 const PART_EVENT_TIMES: u8 = 12;
 const PART_BOUNDS_PER_KEY: u8 = 20;
 const PART_HOLDS: u8 = 21;
+const PART_TIMES_REQUEST_TTL: u8 = 105;
+const PART_TIMES_NAMESPACE_TTL: u8 = 106;
 
 const ADD_WITHIN: u8 = 1;
 const SATURATE: u8 = 2;
@@ -415,7 +418,8 @@ pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
         Some(&PART_BOUNDS_PER_KEY) => FormatLevel::BOUNDS_PER_KEY,
         Some(&PART_OPERATIONS) => operations::level_of_part(&encoded[1..]),
         Some(&PART_EVENT_TIMES) => FormatLevel::EVENT_TIMES,
-        Some(&PART_HOLDS) => FormatLevel::HOLDS,
+        Some(&(PART_TIMES_REQUEST_TTL | PART_TIMES_NAMESPACE_TTL)) => FormatLevel::ID_TTLS,
+        Some(&PART_HOLDS) => holds::level_of_part(&encoded[1..]),
         _ => FormatLevel::OLDEST,
     }
 }
@@ -425,7 +429,7 @@ pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
 pub fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, BoundsFrom)> {
     // A leader asks this several times for each part, so only the prefixes up to the scope are read.
     let prefixes = match encoded {
-        [PART_EVENTS | PART_EVENT_TIMES | PART_HOLDS, ..] => events::without_events(encoded)?,
+        [events::event_prefixes!(), ..] => events::without_events(encoded)?,
         [PART_OPERATIONS, rest @ ..] => {
             let mut rest = CommandReader(rest);
             rest.sized().ok()?;
@@ -537,7 +541,9 @@ pub fn decode(entry: &[u8]) -> Result<Command<'_>, CommandError> {
         [COMMAND_FORMAT, KIND_PERIODS, content @ ..] => {
             ExpiredPeriods::read(CommandReader(content)).map(Command::Periods)
         }
-        [COMMAND_FORMAT, KIND_ID_SWEEP, content @ ..] => IdSweep::read(CommandReader(content)).map(Command::IdSweep),
+        [COMMAND_FORMAT, kind @ (KIND_ID_SWEEP | KIND_MARKING_ID_SWEEP), content @ ..] => {
+            IdSweep::read(*kind, CommandReader(content)).map(Command::IdSweep)
+        }
         [COMMAND_FORMAT, KIND_HOLD_SWEEP, content @ ..] => {
             HoldSweep::read(CommandReader(content)).map(Command::HoldSweep)
         }
@@ -692,7 +698,7 @@ impl<'a> Batch<'a> {
         // followed by the kind of what comes next.
         let (cases, kind) = match kind {
             PART_OPERATIONS => self.rest.case_lists()?,
-            PART_EVENTS | PART_EVENT_TIMES | PART_HOLDS => return self.events_part(kind),
+            events::event_prefixes!() => return self.events_part(kind),
             kind => (None, kind),
         };
         let (bounds_from, kind) = match kind {

@@ -334,9 +334,9 @@ impl Tables {
 
     /// Forgets the event ids that an entry names. Their table may be gone by now.
     pub(crate) fn sweep_ids(&mut self, sweep: &IdSweep) {
-        self.event_times.change(sweep.table.namespace, |times| times.sweep(sweep.time));
+        self.event_times.change(sweep.table.namespace, |times| times.sweep(sweep.time, sweep.leaves_markers));
         if let Some(table) = self.get_mut(sweep.table) {
-            let work = table.ids.sweep(&sweep.range, sweep.time, sweep.jump);
+            let work = table.ids.sweep(&sweep.range, sweep.time, sweep.jump, sweep.leaves_markers);
             self.charge(work);
             self.account(sweep.table);
         }

@@ -148,6 +148,16 @@ impl EventRecord {
     /// The largest prime below 2²². Two deltas have the same check only if they differ by a multiple of it.
     const DELTA_MODULUS: i64 = 4_194_301;
 
+    /// The tombstone of a key's forgotten ids: it *marks* the key as one that has lost an id in its period. It has the
+    /// highest digest, which no event has, so it follows the key's ids, and it never expires. It is stored, divided,
+    /// checked and backed up like an id.
+    pub const MARKER: EventRecord = EventRecord {
+        digest: EventDigest([u8::MAX; EventDigest::BYTES]),
+        deadline: u32::MAX,
+        verdict: EventVerdict::OutOfBounds,
+        delta_check: 0,
+    };
+
     /// The record of a new event. An id whose deadline is after the year 2106 never expires.
     #[must_use]
     pub fn new(digest: EventDigest, delta: i64, verdict: EventVerdict, deadline: UnixSeconds) -> EventRecord {

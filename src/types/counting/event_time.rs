@@ -1,13 +1,18 @@
 //! The times of events. They show whether an unknown id is new, or may have been forgotten.
 //!
 //! An id does not store the time of its event. Instead, each shard keeps a summary for each namespace: [`EventTimes`].
-//! An unknown id is refused if its event is older than its TTL, and an id with such a time may have been forgotten.
+//! An unknown id is refused if its event is older than its TTL, an id with such a time may have been forgotten, and its
+//! own key may have lost an id in that period (`store::counting::events`).
+
+mod refinement;
 
 use std::ops::Range;
 
 use crate::types::calendar::{Calendar, SLOT_SECONDS};
 use crate::types::ids::UnixSeconds;
+use crate::types::limits::EVENT_TTL_SECONDS_DEFAULT;
 use crate::types::namespace::Periods;
+use refinement::Refinement;
 
 const DAY_SECONDS: u64 = 86_400;
 
@@ -24,6 +29,18 @@ pub enum TimePrecision {
     Day,
     /// The events occurred in the period of that time.
     Period,
+}
+
+/// How a shard judges the age of the events in a part.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AgeRule {
+    /// As at format level 12, where only the TTL of the part counts.
+    #[default]
+    Level12,
+    /// The request has given the TTL.
+    RequestTtl,
+    /// The TTL is the namespace's setting. That may have been shorter when another copy of the event arrived.
+    NamespaceTtl,
 }
 
 /// When an event occurred.
@@ -76,18 +93,24 @@ impl EventTime {
         EventTime { first: saturated(start), slack_seconds, is_inferred }
     }
 
+    /// The last second in which the event may have occurred.
+    #[must_use]
+    pub fn latest(self) -> UnixSeconds {
+        UnixSeconds(u64::from(self.first) + u64::from(self.slack_seconds))
+    }
+
     /// Whether the event is certainly older than a TTL.
     #[must_use]
     pub fn is_older_than(self, ttl_seconds: u32, now: UnixSeconds) -> bool {
-        u64::from(self.first) + u64::from(self.slack_seconds) + u64::from(ttl_seconds) < now.0
+        self.latest().0 + u64::from(ttl_seconds) < now.0
     }
 
-    /// The deadline of an id that arrives now. It is kept until its event is certainly older than the TTL, unless the
-    /// time is so vague that this would take much more than twice the memory.
+    /// The deadline of an id that arrives now. It is kept until its event is certainly older than the TTL.
     #[must_use]
-    pub fn deadline(self, ttl_seconds: u32, now: UnixSeconds) -> UnixSeconds {
-        // A TTL of 24 hours also covers a day of 25 hours.
-        let covers_slack = self.slack_seconds <= ttl_seconds.saturating_add(ttl_seconds / 16);
+    pub fn deadline(self, ttl_seconds: u32, rule: AgeRule, now: UnixSeconds) -> UnixSeconds {
+        // Entries of format level 12 ignore a slack that is much longer than the TTL.
+        let covers_slack =
+            rule != AgeRule::Level12 || self.slack_seconds <= ttl_seconds.saturating_add(ttl_seconds / 16);
         let start = u64::from(self.first) + if covers_slack { self.slack_seconds.into() } else { 0 };
         UnixSeconds(start.max(now.0).saturating_add(ttl_seconds.into()))
     }
@@ -133,6 +156,8 @@ fn saturated(seconds: u64) -> u32 {
 pub struct EventTimes {
     /// Ascending. The spans of one deadline neither overlap nor touch.
     spans: Vec<Span>,
+    /// `None` until the first event or sweep of format level 13.
+    refinement: Option<Refinement>,
 }
 
 /// Consecutive times of events.
@@ -155,6 +180,8 @@ impl EventTimes {
     pub const SPANS_MAX: usize = 512;
     /// How many numbers encode a span.
     pub const SPAN_NUMBERS: usize = 3;
+    /// Maximum length of [`EventTimes::refinement_numbers`].
+    pub const REFINEMENT_NUMBERS_MAX: usize = Refinement::NUMBERS_MAX;
 
     /// Whether no event has had a time.
     #[must_use]
@@ -169,17 +196,35 @@ impl EventTimes {
     }
 
     /// Notes an id that is stored now. Noting it again changes nothing.
-    pub fn note(&mut self, time: EventTime, deadline: UnixSeconds, now: UnixSeconds) {
-        let bits = (deadline.0.saturating_sub(now.0) / ROUNDING_DIVISOR).max(1).ilog2();
+    pub fn note(&mut self, time: EventTime, (ttl_seconds, rule): (u32, AgeRule), now: UnixSeconds) {
         let (first, last) = time.of_copies();
+        if rule != AgeRule::Level12 || self.refinement.is_some() {
+            let refinement = self.refine();
+            // A sender that chooses a short TTL must not make the late events of all other senders too old. The default
+            // TTL is no choice: clients that cannot inherit one fill it in.
+            if rule == AgeRule::NamespaceTtl || ttl_seconds >= EVENT_TTL_SECONDS_DEFAULT {
+                refinement.note_ttl(ttl_seconds, last);
+            }
+        }
+        let deadline = time.deadline(ttl_seconds, rule, now);
+        let bits = (deadline.0.saturating_sub(now.0) / ROUNDING_DIVISOR).max(1).ilog2();
         self.insert(Span { deadline: saturated(deadline.0 >> bits << bits), first, last });
     }
 
     /// Notes that a sweep has forgotten ids whose deadline is before its time.
-    pub fn sweep(&mut self, time: UnixSeconds) {
+    pub fn sweep(&mut self, time: UnixSeconds, leaves_markers: bool) {
+        if leaves_markers {
+            self.refine();
+        }
         let due = self.group(FORGOTTEN).end..self.spans.partition_point(|span| u64::from(span.deadline) < time.0);
         if !due.is_empty() {
             self.move_spans(due, FORGOTTEN);
+        }
+
+        // A new leader may not have heard of format level 13 yet.
+        let forgotten = self.group(FORGOTTEN);
+        if !leaves_markers && let Some(refinement) = &mut self.refinement {
+            self.spans[forgotten].iter().for_each(|span| refinement.note_unmarked([span.first, span.last]));
         }
     }
 
@@ -193,7 +238,7 @@ impl EventTimes {
     /// The same times, for ids whose deadlines are later by at least `seconds`. What is forgotten stays so.
     #[must_use]
     pub fn delayed(&self, seconds: u32) -> EventTimes {
-        let mut times = EventTimes::default();
+        let mut times = EventTimes { spans: Vec::new(), refinement: self.refinement.clone() };
         for span in &self.spans {
             let deadline = if span.deadline == FORGOTTEN { FORGOTTEN } else { span.deadline.saturating_add(seconds) };
             times.insert(Span { deadline, ..*span });
@@ -201,8 +246,42 @@ impl EventTimes {
         times
     }
 
+    /// Whether each key that has lost the id of an event with this time has a marker.
+    #[must_use]
+    pub fn has_markers(&self, time: EventTime) -> bool {
+        self.refinement.as_ref().is_some_and(|refinement| !refinement.is_unmarked(time.of_copies()))
+    }
+
+    /// No earlier setting of the namespace has given a shorter TTL to an event with this time.
+    #[must_use]
+    pub fn shortest_ttl(&self, time: EventTime) -> u32 {
+        let noted = |refinement: &Refinement| refinement.shortest_ttl(time.first).unwrap_or(u32::MAX);
+        self.refinement.as_ref().map_or(EVENT_TTL_SECONDS_DEFAULT, noted)
+    }
+
+    /// Keeps only what format level 12 knows, so that no marker is relied on.
+    pub fn coarsen(&mut self) {
+        self.refinement = None;
+    }
+
+    /// Whether it needs format level 13.
+    #[must_use]
+    pub fn is_refined(&self) -> bool {
+        self.refinement.is_some()
+    }
+
+    #[inline]
+    fn refine(&mut self) -> &mut Refinement {
+        self.refinement.get_or_insert_with(|| assumed_refinement(&self.spans))
+    }
+
     /// Adds the times of another shard.
     pub fn merge(&mut self, other: &EventTimes) {
+        match &other.refinement {
+            Some(refinement) => self.refine().merge(refinement),
+            None if self.is_refined() => self.refine().merge(&assumed_refinement(&other.spans)),
+            None => {}
+        }
         other.spans.iter().for_each(|span| self.insert(*span));
     }
 
@@ -222,6 +301,19 @@ impl EventTimes {
             spans.iter().for_each(|&[deadline, first, last]| times.insert(Span { deadline, first, last }));
             times
         })
+    }
+
+    /// What format level 13 adds to [`EventTimes::to_numbers`]. It may be empty.
+    #[must_use]
+    pub fn refinement_numbers(&self) -> Vec<u32> {
+        self.refinement.as_ref().map(Refinement::to_numbers).unwrap_or_default()
+    }
+
+    /// The opposite of [`EventTimes::refinement_numbers`]. `None` if the numbers are invalid.
+    #[must_use]
+    pub fn with_refinement(self, numbers: &[u32]) -> Option<EventTimes> {
+        let refinement = if numbers.is_empty() { None } else { Some(Refinement::of_numbers(numbers)?) };
+        Some(EventTimes { refinement, ..self })
     }
 
     /// The positions of the spans with a deadline.
@@ -265,6 +357,11 @@ impl EventTimes {
             group.end -= 1;
         }
     }
+}
+
+#[cold]
+fn assumed_refinement(spans: &[Span]) -> Refinement {
+    Refinement::assumed(spans, &spans[..spans.partition_point(|span| span.deadline == FORGOTTEN)])
 }
 
 #[cfg(test)]
@@ -315,11 +412,36 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_kept_until_its_event_is_older_than_the_ttl_unless_the_time_is_too_vague() {
-        let deadline = |time: EventTime, ttl: u64| time.deadline(ttl as u32, UnixSeconds(NEW_YEAR)).0 - NEW_YEAR;
-        assert_eq!([NEW_YEAR - 99, NEW_YEAR + 99].map(|time| deadline(exact(time), 6)), [6, 105]);
+    fn an_id_is_kept_until_its_event_is_older_than_the_ttl_except_in_entries_of_level_12() {
         let [day, month] = [TimePrecision::Day, TimePrecision::Period].map(|precision| in_months(NEW_YEAR, precision));
-        assert_eq!([deadline(day, DAY), deadline(day, 6), deadline(month, DAY)], [2 * DAY - HOUR - 1, 6, DAY]);
+        let cases = [(exact(NEW_YEAR - 99), 6), (exact(NEW_YEAR + 99), 6), (day, DAY), (day, 6), (month, DAY)];
+        let kept = |rule| cases.map(|(time, ttl)| time.deadline(ttl as u32, rule, UnixSeconds(NEW_YEAR)).0 - NEW_YEAR);
+        let expected = [6, 105, 2 * DAY - HOUR - 1, DAY - HOUR + 5, 32 * DAY - HOUR - 1];
+        assert_eq!(kept(AgeRule::RequestTtl), expected);
+        assert_eq!(kept(AgeRule::Level12), [6, 105, 2 * DAY - HOUR - 1, 6, DAY]);
+    }
+
+    #[test]
+    fn markers_are_relied_on_only_for_times_that_no_sweep_or_backup_of_level_12_has_forgotten() {
+        let forgotten = |times: &mut EventTimes, time, leaves_markers| {
+            times.note(exact(time), (1, AgeRule::Level12), UnixSeconds(time));
+            times.sweep(UnixSeconds(time + 9), leaves_markers);
+        };
+        let has_markers = |times: &EventTimes| [100, 200, 300].map(|time| times.has_markers(exact(time)));
+        let [mut times, mut older] = [(); 2].map(|()| EventTimes::default());
+        forgotten(&mut times, 100, false);
+        assert!(!times.is_refined());
+        forgotten(&mut times, 200, true);
+        forgotten(&mut times, 300, true);
+        assert_eq!(has_markers(&times), [false, true, true]);
+
+        forgotten(&mut older, 200, false);
+        for (mut merged, other) in [(times.clone(), &older), (older.clone(), &times)] {
+            merged.merge(other);
+            assert_eq!(has_markers(&merged), [false, false, true]);
+        }
+        times.sweep(UnixSeconds(400), false);
+        assert_eq!(has_markers(&times), [false; 3]);
     }
 
     #[test]
@@ -330,19 +452,20 @@ mod tests {
             for _ in 0..1_500 {
                 now.0 += prng.below(9);
                 let time = exact(now.0 + HOUR - prng.below(DAY));
-                let deadline = time.deadline(1 << prng.below(14), now);
-                times.note(time, deadline, now);
-                ids.push((time, deadline));
+                let ttl_seconds = 1 << prng.below(14);
+                times.note(time, (ttl_seconds, AgeRule::NamespaceTtl), now);
+                ids.push((time, time.deadline(ttl_seconds, AgeRule::NamespaceTtl, now)));
                 assert!(times.spans.len() <= EventTimes::SPANS_MAX && times.spans.is_sorted());
 
                 // Without sweeps, the limit is reached.
                 if prng.below(100) < seed {
-                    times.sweep(now);
+                    times.sweep(now, true);
                     assert!(ids.iter().all(|(time, deadline)| now <= *deadline || times.may_have_forgotten(*time)));
                 }
             }
-            assert_eq!(EventTimes::of_numbers(&times.to_numbers()).as_ref(), Some(&times));
-            times.sweep(UnixSeconds(u64::MAX));
+            let spans = EventTimes::of_numbers(&times.to_numbers()).unwrap();
+            assert_eq!(spans.with_refinement(&times.refinement_numbers()).as_ref(), Some(&times));
+            times.sweep(UnixSeconds(u64::MAX), true);
             assert!(ids.iter().all(|(time, _)| times.may_have_forgotten(*time)));
         }
         assert_eq!([&[0, 2, 1][..], &[0, 1]].map(EventTimes::of_numbers), [None, None]);
@@ -354,10 +477,10 @@ mod tests {
         for backfill in [Vec::from_iter(history.clone()), Vec::from_iter(history.rev())] {
             let mut times = EventTimes::default();
             for (time, now) in backfill.iter().zip((NEW_YEAR + 20 * DAY..).step_by(600).map(UnixSeconds)) {
-                times.sweep(now);
+                times.sweep(now, true);
                 for time in [*time, now.0].map(|time| in_months(time, TimePrecision::Inferred)) {
                     assert!(!times.may_have_forgotten(time), "{time:?} at {now}");
-                    times.note(time, time.deadline(DAY as u32, now), now);
+                    times.note(time, (DAY as u32, AgeRule::RequestTtl), now);
                 }
             }
             assert!(times.may_have_forgotten(exact(backfill[1])));

@@ -6,9 +6,10 @@
 use crate::types::calendar::SLOT_SECONDS;
 use crate::types::closing::Closing;
 use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
+use crate::types::limits::{EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX};
 use crate::types::update::Bounds;
 
-/// A namespace and its settings. Its bounds and its retention can change; the length of its periods cannot.
+/// A namespace and its settings. Its bounds, retention and id TTL can change; the length of its periods cannot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespace {
     /// Its number, which is never used again.
@@ -19,6 +20,9 @@ pub struct Namespace {
     pub periods: Option<Periods>,
     /// The lowest and the highest count of each key, unless an increment has bounds of its own.
     pub bounds: Bounds,
+    /// How long event ids are kept at least, unless a request gives its own TTL: 24 hours by default. Creating a
+    /// namespace with the default accepts any id TTL of an existing one.
+    pub id_ttl_seconds: u32,
     /// The change that last deleted all its keys; 0 if none has.
     pub cleared: Revision,
     /// Its closed periods. Ignored when a namespace is created.
@@ -30,6 +34,19 @@ impl Namespace {
     #[must_use]
     pub fn is_plain(&self) -> bool {
         self.periods.is_none() && self.bounds == Bounds::NONE
+    }
+
+    /// The longest TTL of its event ids: 35 days, or as long as a period is kept if that is longer.
+    #[must_use]
+    pub fn id_ttl_seconds_max(&self) -> u32 {
+        let (seconds, kept) = Periods::numbers(self.periods);
+        seconds.saturating_mul(kept.saturating_add(1)).max(EVENT_TTL_SECONDS_MAX)
+    }
+
+    /// Whether it satisfies a creation that asks for this id TTL.
+    #[must_use]
+    pub fn accepts_id_ttl(&self, wanted_seconds: u32) -> bool {
+        [self.id_ttl_seconds, EVENT_TTL_SECONDS_DEFAULT].contains(&wanted_seconds)
     }
 
     /// Whether its periods can be the slots of a [calendar](crate::types::calendar).
@@ -57,7 +74,7 @@ impl Namespace {
         self.periods.map(|_| self.at(unix_seconds))
     }
 
-    /// Whether it differs from `wanted` only in settings that can be changed: bounds and retention.
+    /// Whether it differs from `wanted` only in settings that can be changed: bounds, retention and id TTL.
     #[must_use]
     pub fn is_compatible_with(&self, wanted: &Namespace) -> bool {
         self.name == wanted.name && Periods::numbers(self.periods).0 == Periods::numbers(wanted.periods).0
@@ -73,6 +90,8 @@ pub struct NamespaceChange {
     pub maximum: Option<i64>,
     /// The retention: how many finished periods can be read. Periods that were deleted do not come back.
     pub kept: Option<u32>,
+    /// The TTL of the event ids that arrive from now on.
+    pub id_ttl_seconds: Option<u32>,
 }
 
 /// What has refused an increment.
@@ -265,6 +284,7 @@ impl Default for Namespace {
             name: String::new(),
             periods: None,
             bounds: Bounds::NONE,
+            id_ttl_seconds: EVENT_TTL_SECONDS_DEFAULT,
             cleared: Revision(0),
             closing: Closing::default(),
         }

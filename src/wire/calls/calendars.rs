@@ -6,7 +6,9 @@ use super::{Control, Payload, fb, finish};
 use crate::types::calendar::{Calendar, CalendarUnit, Calendars, NamespaceInfo, UtcOffsets};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, UnixSeconds};
-use crate::types::limits::{CALENDAR_BYTES_MAX, CALENDARS_MAX, NAMESPACE_NAME_BYTES_MAX, TIME_ZONE_NAME_BYTES_MAX};
+use crate::types::limits::{
+    CALENDAR_BYTES_MAX, CALENDARS_MAX, EVENT_TTL_SECONDS_DEFAULT, NAMESPACE_NAME_BYTES_MAX, TIME_ZONE_NAME_BYTES_MAX,
+};
 use crate::types::update::Bounds;
 use crate::wire::client::namespaces;
 use crate::wire::payload::{PayloadError, expect_length, root};
@@ -30,7 +32,9 @@ pub struct CreateCalendar {
     pub kept: u32,
     /// The lowest and the highest count of each key.
     pub bounds: Bounds,
-    /// Whether an existing namespace may have other bounds, another retention and another zone. It keeps them.
+    /// As [`Namespace::id_ttl_seconds`](crate::types::namespace::Namespace::id_ttl_seconds).
+    pub id_ttl_seconds: u32,
+    /// Whether an existing namespace may have other bounds, retention, id TTL and zone. It keeps them.
     pub accepts_changes: bool,
     /// The rules of the zone, as in a backup. With `None`, the node that gets the request reads its tz database.
     pub offsets: Option<UtcOffsets>,
@@ -47,7 +51,16 @@ impl CreateCalendar {
         let name = name.to_owned();
         let zone = zone.to_owned();
         let kept = CreateCalendar::DEFAULT_RETENTION;
-        CreateCalendar { name, unit, zone, kept, bounds: Bounds::NONE, accepts_changes: false, offsets: None }
+        CreateCalendar {
+            name,
+            unit,
+            zone,
+            kept,
+            bounds: Bounds::NONE,
+            id_ttl_seconds: EVENT_TTL_SECONDS_DEFAULT,
+            accepts_changes: false,
+            offsets: None,
+        }
     }
 
     /// The call as it is sent: with a number of periods instead of [`CreateCalendar::DEFAULT_RETENTION`].
@@ -114,6 +127,7 @@ impl Payload for CreateCalendar {
             minimum: self.bounds.minimum,
             maximum: self.bounds.maximum,
             accepts_changes: self.accepts_changes,
+            id_ttl_seconds: self.id_ttl_seconds,
         };
         let table = fb::CreateCalendar::create(&mut builder, &args);
         finish(builder, table)
@@ -128,6 +142,7 @@ impl Payload for CreateCalendar {
             zone,
             kept: table.kept(),
             bounds: Bounds { minimum: table.minimum(), maximum: table.maximum() },
+            id_ttl_seconds: table.id_ttl_seconds(),
             accepts_changes: table.accepts_changes(),
             offsets,
         })

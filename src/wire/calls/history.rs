@@ -23,7 +23,9 @@ pub struct History {
 
 impl History {
     /// Maximum size when encoded.
-    pub const BYTES_MAX: usize = EventTimes::SPANS_MAX * EventTimes::SPAN_NUMBERS * size_of::<u32>() + 256;
+    pub const BYTES_MAX: usize =
+        (EventTimes::SPANS_MAX * EventTimes::SPAN_NUMBERS + EventTimes::REFINEMENT_NUMBERS_MAX) * size_of::<u32>()
+            + 256;
 
     /// Whether nothing was forgotten, or will be.
     #[must_use]
@@ -66,7 +68,9 @@ impl Control for RestoreHistory {
 impl Payload for History {
     fn encode(&self) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::new();
+        let refinement = self.event_times.refinement_numbers();
         let args = fb::NamespaceHistoryArgs {
+            refinement: (!refinement.is_empty()).then(|| builder.create_vector(&refinement)),
             namespace: self.namespace.0,
             cleared: self.cleared.0,
             deleted_below: self.deleted_below,
@@ -79,6 +83,8 @@ impl Payload for History {
     fn decode(bytes: &[u8]) -> Result<History, PayloadError> {
         let table: fb::NamespaceHistory<'_> = root(bytes, 1)?;
         let event_times = EventTimes::of_numbers(&Vec::from_iter(table.event_times().into_iter().flatten()));
+        let refinement = Vec::from_iter(table.refinement().into_iter().flatten());
+        let event_times = event_times.and_then(|times| times.with_refinement(&refinement));
         Ok(History {
             namespace: NamespaceId(table.namespace()),
             cleared: Revision(table.cleared()),

@@ -35,6 +35,7 @@ pub use plan::PlanCluster;
 use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
 use crate::types::error::ErrorCode;
+use crate::types::limits::EVENT_TTL_SECONDS_DEFAULT;
 use crate::wire::client::Encoder;
 use crate::wire::frame::{FrameKind, push_frame};
 use crate::wire::generated::dkc::wire as fb;
@@ -129,6 +130,9 @@ macro_rules! calls {
 
             fn kind_and_body(&self) -> (u16, Vec<u8>) {
                 match self {
+                    AnyControl::CreateCalendar(call) if call.id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT => {
+                        (CREATE_CALENDAR_WITH_ID_TTL, call.encode())
+                    }
                     $(AnyControl::$call(call) => ($number, call.encode()),)*
                 }
             }
@@ -136,12 +140,16 @@ macro_rules! calls {
             fn of_body(kind: u16, body: &[u8]) -> Result<AnyControl, PayloadError> {
                 match kind {
                     $($number => $call::decode(body).map(AnyControl::$call),)*
+                    CREATE_CALENDAR_WITH_ID_TTL => CreateCalendar::decode(body).map(AnyControl::CreateCalendar),
                     _ => Err(unknown_call(kind)),
                 }
             }
         }
     };
 }
+
+/// The number of a [`CreateCalendar`] with an id TTL, which a server that would ignore that field refuses.
+const CREATE_CALENDAR_WITH_ID_TTL: u16 = 105;
 
 // The numbers are on the wire and in logs, so none is ever used again, such as 11.
 calls! {

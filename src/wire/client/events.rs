@@ -9,7 +9,7 @@ use crate::types::error::ErrorCode;
 use crate::types::event_time::TimePrecision;
 use crate::types::ids::UnixSeconds;
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{BATCH_KEYS_MAX, EVENT_ID_BYTES_MAX, EVENT_TTL_SECONDS_MAX, HOLD_TTL_SECONDS_MAX};
+use crate::types::limits::{BATCH_KEYS_MAX, EVENT_ID_BYTES_MAX, EVENT_TTL_SECONDS_DEFAULT, HOLD_TTL_SECONDS_MAX};
 use crate::types::reservation::EventAction;
 use crate::types::update::{OwnBound, Update};
 use crate::wire::frame::FrameKind;
@@ -20,8 +20,10 @@ use crate::wire::payload::{Keys, create_bytes, elements, expect_length};
 pub struct EventColumn<'a> {
     /// One id for each key, of 1 to [`EVENT_ID_BYTES_MAX`] bytes.
     pub ids: Keys<'a>,
-    /// How long new ids are kept at least, from 1 to [`EVENT_TTL_SECONDS_MAX`].
+    /// How long new ids are kept at least. It is not 0.
     pub ttl_seconds: u32,
+    /// Whether the namespace's id TTL replaces it, from format level 13 on.
+    pub inherits_ttl: bool,
     /// How exact the times of the events are.
     pub precision: TimePrecision,
     /// The time of each event. Empty if all have the time of the request.
@@ -35,8 +37,8 @@ pub struct EventColumn<'a> {
 pub struct EventIds<'a> {
     /// One id for each key.
     pub ids: &'a PackedKeys,
-    /// How long new ids are kept at least.
-    pub ttl_seconds: u32,
+    /// How long new ids are kept at least. `None` for the id TTL of the namespace.
+    pub ttl_seconds: Option<u32>,
     /// How exact the times of the events are.
     pub precision: TimePrecision,
     /// The time of each event, in seconds since 1970. Empty if all have the time of the request.
@@ -47,6 +49,14 @@ pub struct EventIds<'a> {
 
 impl<'a> From<(&'a PackedKeys, u32)> for EventIds<'a> {
     fn from((ids, ttl_seconds): (&'a PackedKeys, u32)) -> EventIds<'a> {
+        EventIds::new(ids, Some(ttl_seconds))
+    }
+}
+
+impl<'a> EventIds<'a> {
+    /// The ids of events that are counted, and have the time of the request.
+    #[must_use]
+    pub fn new(ids: &'a PackedKeys, ttl_seconds: Option<u32>) -> EventIds<'a> {
         EventIds { ids, ttl_seconds, precision: TimePrecision::Inferred, times: &[], action: EventAction::Count }
     }
 }
@@ -58,8 +68,8 @@ impl EventColumn<'_> {
         self.times.iter().map(|time| UnixSeconds(u64::from_le_bytes(*time)))
     }
 
-    /// Continues the digest of the request's other columns. It leaves out the precision and the times, as do the
-    /// digests that sessions have stored.
+    /// Continues the digest of the request's other columns. It leaves out the precision, the times and
+    /// `inherits_ttl`, because a retry must match what a server without these fields has recorded.
     pub(super) fn digest(&self, seed: u64) -> u64 {
         let seed = match self.action {
             EventAction::Count => seed,
@@ -94,7 +104,7 @@ impl Encoder {
             Update::Saturate(_) | Update::SaturateInheriting(_) | Update::Delete => panic!("an event only adds"),
         };
 
-        let EventIds { ids, ttl_seconds: id_ttl_seconds, precision, times, action } = ids.into();
+        let EventIds { ids, ttl_seconds, precision, times, action } = ids.into();
         let (kind, hold_ttl_seconds) = match action {
             EventAction::Count => (FrameKind::Events, 0),
             EventAction::Reserve { ttl_seconds } => (FrameKind::Reserve, ttl_seconds),
@@ -115,7 +125,8 @@ impl Encoder {
             id_ends: Some(self.builder.create_vector(&ids.ends)),
             keys: Some(create_bytes(&mut self.builder, &keys.bytes)),
             ids: Some(create_bytes(&mut self.builder, &ids.bytes)),
-            id_ttl_seconds,
+            id_ttl_seconds: ttl_seconds.unwrap_or(EVENT_TTL_SECONDS_DEFAULT),
+            inherits_id_ttl: ttl_seconds.is_none(),
             minimum,
             maximum,
             stamp: stamp.as_ref(),
@@ -137,8 +148,8 @@ pub(super) fn decode_request(kind: FrameKind, table: fb::EventsRequest<'_>) -> R
     expect_length("id_ends", table.id_ends().len(), keys.len())?;
     let ids = ids(table.ids().bytes(), elements(table.id_ends()))?;
     let ttl_seconds = table.id_ttl_seconds();
-    if !(1..=EVENT_TTL_SECONDS_MAX).contains(&ttl_seconds) {
-        let text = format!("the TTL of an event id has from 1 to {EVENT_TTL_SECONDS_MAX} seconds, not {ttl_seconds}");
+    if ttl_seconds == 0 {
+        let text = "the TTL of an event id is at least 1 second".to_owned();
         return Err(PayloadError { code: ErrorCode::TooLarge, text });
     }
 
@@ -160,7 +171,8 @@ pub(super) fn decode_request(kind: FrameKind, table: fb::EventsRequest<'_>) -> R
 
     let scope = scope(table.namespace(), table.at());
     let action = action(kind, &table, request.deltas())?;
-    let events = Some(EventColumn { ids, ttl_seconds, precision, times, action });
+    let events =
+        Some(EventColumn { ids, ttl_seconds, inherits_ttl: table.inherits_id_ttl(), precision, times, action });
     Ok(Request::Increment(IncrementRequest { update, want_values: true, scope, events, ..request }))
 }
 
@@ -210,7 +222,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::types::limits::{EVENT_TTL_SECONDS_DEFAULT, FRAME_HEADER_BYTES};
+    use crate::types::limits::FRAME_HEADER_BYTES;
 
     /// Encodes and decodes two events. Returns the update and the digest.
     fn decoded(ids: &[u8], ends: &[u32], ttl_seconds: u32, update: Update) -> Result<(Update, u64), ErrorCode> {
@@ -244,8 +256,8 @@ mod tests {
     fn invalid_ids_ttls_and_bounds_are_refused() {
         let longest = EVENT_ID_BYTES_MAX as u32;
         let refusal = |bytes: u32, ends: &[u32], ttl| decoded(&vec![0; bytes as usize], ends, ttl, Update::Add).err();
-        assert_eq!(refusal(longest + 1, &[1, longest + 1], EVENT_TTL_SECONDS_MAX), None);
-        for (end, ttl) in [(1, 1), (longest + 2, 1), (2, 0), (2, EVENT_TTL_SECONDS_MAX + 1)] {
+        assert_eq!(refusal(longest + 1, &[1, longest + 1], u32::MAX), None);
+        for (end, ttl) in [(1, 1), (longest + 2, 1), (2, 0)] {
             assert_eq!(refusal(end, &[1, end], ttl), Some(ErrorCode::TooLarge), "{end} {ttl}");
         }
         for ends in [&[3][..], &[1, 2, 3], &[1, 2], &[1, 4], &[4, 3]] {
@@ -305,6 +317,21 @@ mod tests {
         ] {
             assert_eq!(digest(action, delta, update), Err(code), "{action:?} {delta} {update:?}");
         }
+    }
+
+    #[test]
+    fn for_a_server_that_ignores_the_flag_a_request_without_a_ttl_is_one_with_the_default_ttl() {
+        let keys = PackedKeys { bytes: b"a".to_vec(), ends: vec![1] };
+        let [inheriting, own] = [None, Some(EVENT_TTL_SECONDS_DEFAULT)].map(|ttl_seconds| {
+            let mut frame = Vec::new();
+            Encoder::new().events(&mut frame, 1, (&keys, &[1]), EventIds::new(&keys, ttl_seconds), Update::Add, None);
+            let request = super::super::decode_request(FrameKind::Events as u8, &frame[FRAME_HEADER_BYTES..]);
+            let Ok(Request::Increment(request)) = request else { panic!("another request") };
+            let events = request.events.expect("it has ids");
+            assert_eq!(events.inherits_ttl, ttl_seconds.is_none());
+            (events.ttl_seconds, request.digest())
+        });
+        assert_eq!(inheriting, own);
     }
 
     #[test]

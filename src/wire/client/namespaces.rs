@@ -7,7 +7,7 @@ use super::{NamespacesRequest, PayloadError, Request, fb};
 use crate::types::closing::{Closing, ClosingChange};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
-use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
+use crate::types::limits::{EVENT_TTL_SECONDS_DEFAULT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
 use crate::types::namespace::{Namespace, NamespaceChange, Periods};
 use crate::types::update::Bounds;
 use crate::wire::frame::FrameKind;
@@ -17,10 +17,15 @@ impl Encoder {
     pub fn namespaces(&mut self, out: &mut Vec<u8>, request_id: u64, request: &NamespacesRequest) {
         let args = match request {
             NamespacesRequest::List => fb::NamespacesRequestArgs::default(),
-            NamespacesRequest::Create(Namespace { name, periods, bounds, .. }) => {
+            NamespacesRequest::Create(Namespace { name, periods, bounds, id_ttl_seconds, .. }) => {
                 let (period_seconds, periods_kept) = Periods::numbers(*periods);
                 fb::NamespacesRequestArgs {
-                    verb: fb::NamespacesVerb::Create,
+                    // A server that knows no id TTL must refuse the request.
+                    verb: match *id_ttl_seconds {
+                        EVENT_TTL_SECONDS_DEFAULT => fb::NamespacesVerb::Create,
+                        _ => fb::NamespacesVerb::CreateWithIdTtl,
+                    },
+                    id_ttl_seconds: *id_ttl_seconds,
                     name: Some(self.builder.create_string(name)),
                     period_seconds,
                     periods_kept,
@@ -53,7 +58,8 @@ impl Encoder {
                 fb::NamespacesRequestArgs { verb: fb::NamespacesVerb::DropPlain, namespace: id.0, ..Default::default() }
             }
             NamespacesRequest::Set { id, change, nonce } => fb::NamespacesRequestArgs {
-                verb: fb::NamespacesVerb::Set,
+                verb: change.id_ttl_seconds.map_or(fb::NamespacesVerb::Set, |_| fb::NamespacesVerb::SetWithIdTtl),
+                id_ttl_seconds: change.id_ttl_seconds.unwrap_or(EVENT_TTL_SECONDS_DEFAULT),
                 namespace: id.0,
                 minimum: change.minimum.unwrap_or(i64::MIN),
                 maximum: change.maximum.unwrap_or(i64::MAX),
@@ -96,7 +102,7 @@ pub(crate) fn create_reply<'a>(
 
 pub(crate) fn create_namespace<'a>(
     builder: &mut FlatBufferBuilder<'a>,
-    Namespace { id, name, periods, bounds, cleared, closing }: &Namespace,
+    Namespace { id, name, periods, bounds, id_ttl_seconds, cleared, closing }: &Namespace,
 ) -> WIPOffset<fb::Namespace<'a>> {
     let (period_seconds, periods_kept) = Periods::numbers(*periods);
     let closing = (*closing != Closing::default()).then(|| encode_closing(closing));
@@ -109,6 +115,7 @@ pub(crate) fn create_namespace<'a>(
         maximum: bounds.maximum,
         cleared: cleared.0,
         closing: closing.as_ref(),
+        id_ttl_seconds: *id_ttl_seconds,
     };
     fb::Namespace::create(builder, &args)
 }
@@ -117,27 +124,31 @@ pub(crate) fn create_namespace<'a>(
 pub(super) fn decode_request(table: fb::NamespacesRequest<'_>) -> Result<Request<'_>, PayloadError> {
     let id = NamespaceId(table.namespace());
     let closing = |change| NamespacesRequest::Closing { id, change, after: Revision(table.closing_revision()) };
+    let has_id_ttl = matches!(table.verb(), fb::NamespacesVerb::CreateWithIdTtl | fb::NamespacesVerb::SetWithIdTtl);
+    let id_ttl_seconds = has_id_ttl.then(|| table.id_ttl_seconds());
     let request = match table.verb() {
         fb::NamespacesVerb::List => NamespacesRequest::List,
-        fb::NamespacesVerb::Create => {
+        fb::NamespacesVerb::Create | fb::NamespacesVerb::CreateWithIdTtl => {
             let name = checked_name(table.name())?;
             let periods = Periods::of_numbers(table.period_seconds(), table.periods_kept());
             let bounds = Bounds { minimum: table.minimum(), maximum: table.maximum() };
-            NamespacesRequest::Create(Namespace { name, periods, bounds, ..Namespace::default() })
+            let id_ttl_seconds = id_ttl_seconds.unwrap_or(EVENT_TTL_SECONDS_DEFAULT);
+            NamespacesRequest::Create(Namespace { name, periods, bounds, id_ttl_seconds, ..Namespace::default() })
         }
         fb::NamespacesVerb::Clear => NamespacesRequest::Clear { id, after: Revision(table.cleared()) },
         fb::NamespacesVerb::CreateSet => NamespacesRequest::CreateSet(checked_name(table.name())?),
         fb::NamespacesVerb::DeleteSet => NamespacesRequest::DeleteSet { id, after: Revision(table.cleared()) },
         fb::NamespacesVerb::Drop => NamespacesRequest::Drop(id),
         fb::NamespacesVerb::DropPlain => NamespacesRequest::DropPlain(id),
-        fb::NamespacesVerb::Set if table.nonce() == 0 => {
+        fb::NamespacesVerb::Set | fb::NamespacesVerb::SetWithIdTtl if table.nonce() == 0 => {
             return Err(PayloadError::malformed("a change of a namespace needs a random nonce other than 0"));
         }
-        fb::NamespacesVerb::Set => {
+        fb::NamespacesVerb::Set | fb::NamespacesVerb::SetWithIdTtl => {
             let change = NamespaceChange {
                 minimum: table.sets_minimum().then(|| table.minimum()),
                 maximum: table.sets_maximum().then(|| table.maximum()),
                 kept: table.sets_periods_kept().then(|| table.periods_kept()),
+                id_ttl_seconds,
             };
             NamespacesRequest::Set { id, change, nonce: table.nonce() }
         }
@@ -166,6 +177,7 @@ pub(crate) fn decode_namespace(one: fb::Namespace<'_>) -> Result<Namespace, Payl
         name: checked_name(one.name())?,
         periods: Periods::of_numbers(one.period_seconds(), one.periods_kept()),
         bounds: Bounds { minimum: one.minimum(), maximum: one.maximum() },
+        id_ttl_seconds: one.id_ttl_seconds(),
         cleared: Revision(one.cleared()),
         closing: one.closing().map(decode_closing).unwrap_or_default(),
     })

@@ -153,7 +153,12 @@ fn requests_about_namespaces_round_trip() {
         NamespacesRequest::Closing { id: NamespaceId(4), change: ClosingChange::ReopenAll, after: Revision(8) },
         NamespacesRequest::Set {
             id: NamespaceId(4),
-            change: crate::types::namespace::NamespaceChange { minimum: None, maximum: Some(i64::MAX), kept: Some(0) },
+            change: crate::types::namespace::NamespaceChange {
+                minimum: None,
+                maximum: Some(i64::MAX),
+                kept: Some(0),
+                id_ttl_seconds: Some(9),
+            },
             nonce: 7,
         },
     ] {

@@ -481,7 +481,7 @@ fn every_proof_that_the_core_names_exists() {
 /// The same for the table in `src/store/proof.rs`.
 #[test]
 fn every_proof_that_the_store_names_exists() {
-    check_table("src/store/proof.rs", &[('C', 7), ('W', 6), ('S', 5), ('N', 4), ('T', 4), ('M', 4)]);
+    check_table("src/store/proof.rs", &[('C', 7), ('W', 6), ('S', 5), ('N', 4), ('T', 4), ('M', 4), ('V', 5)]);
 }
 
 /// Rule B9: an answer may take longer than a heartbeat interval.

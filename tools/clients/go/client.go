@@ -109,7 +109,7 @@ func (c *Client) Namespace(name string) Counters {
 // CreateNamespace creates a namespace, and returns its counters. It succeeds if the namespace
 // exists with the same settings, so it can be retried after any error.
 //
-// Options: [Min], [Max], [ResetEvery], [Calendar], [ExistOK].
+// Options: [Min], [Max], [ResetEvery], [Calendar], [IDTTL], [ExistOK].
 func (c *Client) CreateNamespace(ctx context.Context, name string, options ...Option) (Counters, error) {
 	counters := c.Namespace(name)
 	_, err := counters.do(ctx, request{operation: opCreateNamespace}, options)
@@ -127,6 +127,8 @@ type NamespaceSettings struct {
 	Zone string
 	// Min and Max are the bounds. The smallest and the largest int64 mean none.
 	Min, Max int64
+	// IDTTL is as in [IDTTL]. It is 0 for the default of 24 hours.
+	IDTTL time.Duration
 	// ClosedThrough is the start of the last closed period, and Reopened that of the period that is
 	// open again. Both are zero if there is none. Only [Client.ClosePeriods] proves that counts are
 	// final.
@@ -142,7 +144,7 @@ func (c *Client) Namespaces(ctx context.Context) ([]NamespaceSettings, error) {
 // SetNamespace changes the given settings of a namespace, and keeps its counts. The smallest or
 // the largest int64 removes a bound.
 //
-// Options: [Min], [Max], [Keep].
+// Options: [Min], [Max], [Keep], [IDTTL].
 func (c *Client) SetNamespace(ctx context.Context, name string, options ...Option) error {
 	_, err := c.Namespace(name).do(ctx, request{operation: opSetNamespace, periodsKept: -1}, options)
 	return err

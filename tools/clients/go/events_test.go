@@ -207,3 +207,19 @@ func TestAfterARefusalForMemoryADuplicateGetsItsReply(t *testing.T) {
 	equal(t, duplicate.isNew, false)
 	equal(t, <-fresh, outcome{count: 2, isNew: true})
 }
+
+func TestANamespaceHasAnIDTTL(t *testing.T) {
+	client := open(t, plain(t))
+	name := newNamespace(t, client, IDTTL(time.Hour)).scope.namespace
+	idTTL := func() time.Duration {
+		for _, found := range must(client.Namespaces(background)) {
+			if found.Name == name {
+				return found.IDTTL
+			}
+		}
+		panic("the namespace is not listed")
+	}
+	equal(t, idTTL(), time.Hour)
+	check(t, client.SetNamespace(background, name, IDTTL(24*time.Hour)))
+	equal(t, idTTL(), 0)
+}

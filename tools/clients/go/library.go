@@ -25,6 +25,7 @@ static int32_t go_submit(dkc_client *client, int operation, dkc_request request,
     bucket.size = sizeof bucket;
     request.size = sizeof request;
     request.namespace_name = namespace_name;
+    request.id_ttl_seconds = id_ttl_seconds;
     switch (operation) {
     case GO_INCREMENT: return dkc_increment(client, &batch, &request, tag);
     case GO_INCREMENT_ONCE: return dkc_increment_once(client, &batch, &event_ids, &request, tag);
@@ -394,6 +395,7 @@ func (r *reply) copyColumns(result *C.dkc_result) {
 			Keep:  int(column(result.periods_kept, count)[i]),
 			Min:   int64(column(result.minimums, count)[i]),
 			Max:   int64(column(result.maximums, count)[i]),
+			IDTTL: time.Duration(column(result.id_ttl_seconds, count)[i]) * time.Second,
 
 			ClosedThrough: timeOf(column(result.closed_through, count)[i]),
 			Reopened:      timeOf(column(result.reopened, count)[i]),

@@ -53,11 +53,14 @@ func TTL(ttl time.Duration) Option {
 	}
 }
 
-// IDTTL keeps new event ids for at least this long, instead of 24 hours. The limit is 35 days.
+// IDTTL keeps new event ids for at least this long. The limit is 35 days, or the namespace's
+// retention if that is longer. Events without it have the IDTTL of their namespace, which is 24
+// hours by default.
 func IDTTL(ttl time.Duration) Option {
 	return func(r *request) {
 		seconds := roundUp(ttl, time.Second)
-		r.require(r.operation == opIncrementOnce || r.operation == opReserve || r.operation == opSettle, "only events, reserves and settles take IDTTL")
+		isEvent := r.operation == opIncrementOnce || r.operation == opReserve || r.operation == opSettle
+		r.require(isEvent || r.operation == opCreateNamespace || r.operation == opSetNamespace, "only events, reserves, settles and namespaces take IDTTL")
 		r.require(ttl > 0 && fitsUint32(int64(seconds)), "the id TTL is out of range")
 		r.idTTLSeconds = uint32(seconds)
 	}

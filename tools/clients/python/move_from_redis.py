@@ -838,7 +838,7 @@ class Move:
                     self.report_row(row, f"left out: {row.problem or MAYBE_LOST}")
                     continue
                 try:
-                    event = ("ID", uuid.uuid4().hex, *self.scope(row.zset)) if row.seen else ()
+                    event = ("ID", uuid.uuid4().hex, "IDTTL", 86_400, *self.scope(row.zset)) if row.seen else ()
                     commands = merge(row, self.kind(row.origin), now, event, is_first_copy)
                     # While the cluster has the key, its count may include what was copied.
                     if commands or not row.cluster:

@@ -540,7 +540,8 @@ fn recovery() -> Vec<(String, Vec<u8>)> {
     all.chain(logs.iter().map(|&(log, which)| (log.to_owned(), vec![which]))).collect()
 }
 
-const CHANGE: NamespaceChange = NamespaceChange { minimum: None, maximum: Some(5), kept: Some(3) };
+const CHANGE: NamespaceChange =
+    NamespaceChange { minimum: None, maximum: Some(5), kept: Some(3), id_ttl_seconds: None };
 const MINUTES: Option<Periods> = Some(Periods { seconds: 60, kept: 3 });
 
 /// A list of format level 4.

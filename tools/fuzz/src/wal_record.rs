@@ -158,7 +158,13 @@ pub(crate) fn event_entries() -> [(&'static str, Vec<u8>); 5] {
     };
     let table = TableKey { namespace: NamespaceId(1), period: 300 };
     let (first, last) = (IdKey::FIRST, IdKey::LAST);
-    let sweep = command::IdSweep { time, table, range: first..=last, jump: dkc::types::held_back::Jump::default() };
+    let sweep = command::IdSweep {
+        time,
+        table,
+        range: first..=last,
+        jump: dkc::types::held_back::Jump::default(),
+        leaves_markers: false,
+    };
     let check = command::CheckedRange { table, first: first.hash, last: last.hash, ids: Some([digest; 2]) };
     [
         ("events", batch(EventAction::Count)),
@@ -247,7 +253,7 @@ fn check_batch(batch: Batch<'_>) {
             DecodedPart::Increments(cases, events, scope, update, bounds_from, request, increments) => {
                 cases.iter().for_each(|cases| cases.push_to(&mut again));
                 events.iter().for_each(|events| command::push_action(&mut again, events.action));
-                events.iter().for_each(|events| command::push_event_times(&mut again, events.times()));
+                events.iter().for_each(|events| command::push_event_times(&mut again, events.rule, events.times()));
                 events.iter().for_each(|events| command::push_events(&mut again, events.ttl_seconds, events.digests()));
                 command::push_bounds_from(&mut again, *bounds_from);
                 command::push_scope(&mut again, *scope);

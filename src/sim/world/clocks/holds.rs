@@ -28,7 +28,7 @@ impl World {
             items: vec![(ABANDONED.to_vec(), 1)],
             ids: ids.clone(),
             update: Update::Add,
-            ttl_seconds: EVENT_TTL_SECONDS_DEFAULT,
+            ttl_seconds: Some(EVENT_TTL_SECONDS_DEFAULT),
             action: EventAction::Reserve { ttl_seconds: 1 },
         })?;
         let lookup = ClientRequest::Lookup { keys, ids };

@@ -29,7 +29,7 @@ impl World {
             items: vec![(b"billed".to_vec(), 1)],
             ids: vec![b"once".to_vec()],
             update: Update::Add,
-            ttl_seconds: TTL_SECONDS,
+            ttl_seconds: Some(TTL_SECONDS),
         };
         let was_counted = outcome(self.reply_to(event())?) == Some(ErrorCode::Ok);
         let counts = self.counts_of(&keys)?;

@@ -137,6 +137,8 @@ pub(in crate::store) fn load_remains(
     let lost = if tolerance == Tolerance::Pages {
         lost.into_iter().map(|(_, range)| range).collect()
     } else {
+        // Markers may be lost too.
+        assembly.event_times.coarsen();
         vec![wanted.range]
     };
     Some(Remains { state: assembly.into_state(&head, &foot).ok()?, lost })
@@ -153,6 +155,7 @@ fn forget_ids(assembly: &mut Assembly, lost: &[(TableKey, HashRange)]) {
                 &(IdKey::first_of(range.first)..=IdKey::last_of(range.last)),
                 UnixSeconds(u64::MAX),
                 Jump::default(),
+                false,
             );
         }
     }

@@ -3,13 +3,17 @@
 //! | the id is | the increment | the reply |
 //! |---|---|---|
 //! | unknown | is applied or refused like any other; the id remembers which | the verdict |
-//! | unknown, but may have been forgotten (`types::event_time`) | changes nothing | `TooOld` |
+//! | unknown, but may have been forgotten | changes nothing | `TooOld` |
 //! | otherwise unknown, in a closed period | changes nothing | `PeriodClosed` |
 //! | known, also after its deadline | changes nothing | the first verdict, and the present count |
 //! | known with another delta | changes nothing | `OtherContent` |
 //!
-//! An event first ends the hold with its id, unless its period is closed. With a hold it is never too old, because its
-//! reservation was not.
+//! An id *may have been forgotten* if ids of events with its time may have been swept (`types::event_time`), and its key
+//! has the marker that a sweep leaves. The event must also be older than its TTL: a longer TTL is how a client counts it
+//! anyway.
+//!
+//! An event first ends the hold with its id, unless its period is closed. With a hold it is never too old, unless the
+//! hold is *doubted*: its id may have been forgotten when it began.
 //!
 //! Sessions decide first, so a client's own retry is no duplicate. A part that is refused as a whole leaves no id.
 //! Deleting a key keeps its ids. They go with their table, or by a sweep entry (`sweep`), and never by the time of
@@ -37,7 +41,7 @@ use crate::store::counting::tables::{Table, key_of};
 use crate::store::machine::PartOutcome;
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventOutcome, EventRecord, EventVerdict};
-use crate::types::event_time::EventTime;
+use crate::types::event_time::{AgeRule, EventTime};
 use crate::types::ids::{Index, KeyHash, NamespaceId, UnixSeconds};
 use crate::types::limits::EVENT_TTL_SECONDS_MAX;
 use crate::types::namespace::{PartScope, TableKey};
@@ -61,6 +65,7 @@ struct EventWriter<'a> {
     index: Index,
     time: UnixSeconds,
     ttl_seconds: u32,
+    rule: AgeRule,
     /// Whether the period is closed.
     is_closed: bool,
     update: Update,
@@ -102,10 +107,34 @@ impl EventWriter<'_> {
         parts as u32
     }
 
-    /// Whether an unknown id may be one that was forgotten.
-    fn is_too_old(&self, time: EventTime) -> bool {
-        (time.is_older_than(self.ttl_seconds, self.time) || mutant!("young-events-refused"))
-            && self.times.get(self.namespace).is_some_and(|times| times.may_have_forgotten(time))
+    /// Whether an unknown id of a key with this hash may be one that was forgotten, whatever its TTL was.
+    fn may_have_forgotten(&self, hash: KeyHash, time: EventTime) -> bool {
+        time.is_older_than(0, self.time)
+            && self.times.get(self.namespace).is_some_and(|times| {
+                times.may_have_forgotten(time)
+                    && (!times.has_markers(time) || self.table.ids.is_marked(hash) || mutant!("unmarked-keys-refused"))
+            })
+    }
+
+    /// Whether an event with an unknown id is refused for its age.
+    #[inline]
+    fn is_too_old(&self, hash: KeyHash, time: EventTime) -> bool {
+        let is_older_than = |ttl_seconds| time.is_older_than(ttl_seconds, self.time);
+        let is_old = match self.rule {
+            // It cannot be counted anyway, and `PeriodClosed` would advise counting it in another period.
+            AgeRule::RequestTtl | AgeRule::NamespaceTtl
+                if self.is_closed && !mutant!("closed-periods-trust-the-ttl") =>
+            {
+                true
+            }
+            AgeRule::NamespaceTtl if is_older_than(0) && !mutant!("earlier-id-ttls-ignored") => {
+                let earlier = self.times.get(self.namespace).map_or(u32::MAX, |times| times.shortest_ttl(time));
+                is_older_than(self.ttl_seconds.min(earlier))
+            }
+            _ => is_older_than(self.ttl_seconds),
+        };
+        (is_old || mutant!("young-events-refused"))
+            && self.may_have_forgotten(hash, time)
             && !mutant!("forgotten-events-count-again")
     }
 
@@ -119,6 +148,7 @@ impl EventWriter<'_> {
     ) -> (EventOutcome, i64) {
         let Increment { hash, key, .. } = increment;
         let id = IdKey { hash, digest };
+        let is_doubted = self.table.holds.is_doubted(id) && !mutant!("doubted-holds-exempt-their-settles");
         let (had_hold, held) = if self.table.holds.is_empty() {
             (false, 0)
         } else if self.is_closed || mutant!("settles-keep-their-holds") {
@@ -126,7 +156,7 @@ impl EventWriter<'_> {
         } else {
             self.table.holds.end(id).map_or_else(|| (false, self.table.held(hash, key)), |held| (true, held))
         };
-        (self.apply(increment, digest, time, had_hold, held), held)
+        (self.apply(increment, digest, time, had_hold && !is_doubted, held), held)
     }
 
     /// Applies one event, as the table at the top of this file says. `held` is the sum of the key's other holds.
@@ -141,7 +171,7 @@ impl EventWriter<'_> {
         had_hold: bool,
         held: i64,
     ) -> EventOutcome {
-        let is_too_old = !had_hold && time.is_some_and(|time| self.is_too_old(time));
+        let is_too_old = !had_hold && time.is_some_and(|time| self.is_too_old(increment.hash, time));
         let Increment { hash, key, delta } = increment;
         let index = self.index;
         let Table { counters, ids, applied, .. } = &mut *self.table;
@@ -209,11 +239,12 @@ impl EventWriter<'_> {
         }
         if verdict == EventVerdict::Counted || !mutant!("refused-events-forgotten") {
             let start = time.filter(|_| !mutant!("ttls-begin-at-arrival")).unwrap_or_default();
-            let deadline = start.deadline(self.ttl_seconds, self.time);
+            let rule = if mutant!("vague-times-expire-from-arrival") { AgeRule::Level12 } else { self.rule };
+            let deadline = start.deadline(self.ttl_seconds, rule, self.time);
             if let Some(time) = time
                 && self.noted.replace(time) != Some(time)
             {
-                self.times.change(self.namespace, |times| times.note(time, deadline, self.time));
+                self.times.change(self.namespace, |times| times.note(time, (self.ttl_seconds, self.rule), self.time));
             }
             entry.set(
                 StoredId::new(id_hash, EventRecord::new(digest, delta, verdict, deadline), index),
@@ -269,6 +300,7 @@ impl CountingShard {
             index,
             time,
             ttl_seconds: events.ttl_seconds,
+            rule: events.rule,
             update: head.update,
             outcomes: Vec::new(),
         };

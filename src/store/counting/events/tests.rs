@@ -1,6 +1,7 @@
 //! Event ids in one shard: verdicts, fuzzy checkpoints, replica checks, memory, and the leader's sweep.
 
 mod holds;
+mod old_events;
 
 use super::*;
 use crate::counters::CountersConfig;
@@ -74,6 +75,7 @@ fn sweep(seconds: u64) -> Vec<u8> {
         table: TableKey::DEFAULT,
         range: IdKey::FIRST..=IdKey::LAST,
         jump: Jump::default(),
+        leaves_markers: false,
     }
     .entry()
 }
@@ -222,7 +224,7 @@ fn at_full_memory_only_duplicates_pass_even_if_their_key_is_gone() {
 /// Gives the events of a part one exact time.
 fn at(seconds: u64, part: &[u8]) -> Vec<u8> {
     let mut times = Vec::new();
-    command::push_event_times(&mut times, [EventTime::exact(UnixSeconds(seconds))].into_iter());
+    command::push_event_times(&mut times, AgeRule::Level12, [EventTime::exact(UnixSeconds(seconds))].into_iter());
     [&times, part].concat()
 }
 
@@ -260,6 +262,7 @@ fn a_clear_forgets_the_times_of_events() {
         table: key_of(OTHER),
         range: IdKey::FIRST..=IdKey::LAST,
         jump: Jump::default(),
+        leaves_markers: false,
     };
     shard.send(100, &event);
     shard.apply(&sweep.entry());
@@ -300,29 +303,37 @@ fn a_fuzzy_checkpoint_and_its_log_restore_counts_and_ids() {
     restore_fuzzy_checkpoints(random_entry);
 }
 
-fn restore_fuzzy_checkpoints(random_entry: fn(&mut Prng, u64) -> Vec<u8>) {
+/// Writes a checkpoint of a shard, and restarts from it. `next_entry` may give an entry to apply before each piece.
+fn restarted(live: &mut Shard, mut next_entry: impl FnMut(Index) -> Option<Vec<u8>>) -> Shard {
     let store = WalIdentity { cluster: ClusterId(1), node: NodeId(1), store: StoreId(0) };
     let preamble = Preamble { store, file: CheckpointFile { shard: ShardId(1), number: CheckpointNumber(1) } };
     let alone = Configuration::initial(&[node_at(1)]).unwrap();
-    for seed in 0..30 {
-        let (mut prng, mut live, mut log) = (Prng::new(seed), Shard::new(), Vec::new());
-        (1..20).for_each(|seconds| drop(live.apply(&random_entry(&mut prng, seconds))));
-        let mut builder = CheckpointBuilder::begin(&preamble, &live.machine, RANGE, (Index(0), &alone), live.last);
-        while !builder.is_whole() {
-            if prng.chance(1, 1 + seed % 4) {
-                log.push(random_entry(&mut prng, live.last.index.0));
-                live.apply(log.last().unwrap());
-            }
-            builder.step(&live.machine, live.last);
+    let mut log = Vec::new();
+    let mut builder = CheckpointBuilder::begin(&preamble, &live.machine, RANGE, (Index(0), &alone), live.last);
+    while !builder.is_whole() {
+        if let Some(entry) = next_entry(live.last.index) {
+            live.apply(&entry);
+            log.push(entry);
         }
-        let writes: Vec<_> = std::iter::from_fn(|| builder.take_write(&mut None)).collect();
-        let (file, wanted) = (builder.reference(), LoadOptions { range: RANGE, setup: Some(config()) });
-        let mut decoder = CheckpointDecoder::new(preamble, &wanted, file.from, file.to);
-        writes.iter().for_each(|(_, bytes)| decoder.push(bytes));
-        while decoder.step().unwrap() {}
-        let machine = StateMachine::of_checkpoint(decoder.finish(file.bytes).unwrap().0.state, file.to.index);
-        let mut restored = Shard { machine, last: file.from };
-        log.iter().for_each(|entry| drop(restored.apply(entry)));
+        builder.step(&live.machine, live.last);
+    }
+    let writes: Vec<_> = std::iter::from_fn(|| builder.take_write(&mut None)).collect();
+    let (file, wanted) = (builder.reference(), LoadOptions { range: RANGE, setup: Some(config()) });
+    let mut decoder = CheckpointDecoder::new(preamble, &wanted, file.from, file.to);
+    writes.iter().for_each(|(_, bytes)| decoder.push(bytes));
+    while decoder.step().unwrap() {}
+    let machine = StateMachine::of_checkpoint(decoder.finish(file.bytes).unwrap().0.state, file.to.index);
+    let mut restored = Shard { machine, last: file.from };
+    log.iter().for_each(|entry| drop(restored.apply(entry)));
+    restored
+}
+
+fn restore_fuzzy_checkpoints(random_entry: fn(&mut Prng, u64) -> Vec<u8>) {
+    for seed in 0..30 {
+        let (mut prng, mut live) = (Prng::new(seed), Shard::new());
+        (1..20).for_each(|seconds| drop(live.apply(&random_entry(&mut prng, seconds))));
+        let mut restored =
+            restarted(&mut live, |last| prng.chance(1, 1 + seed % 4).then(|| random_entry(&mut prng, last.0)));
         assert_eq!(restored.state().digest(), live.state().digest(), "seed {seed}");
     }
 }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::archive::EventTimesPiece;
+use crate::archive::{EventTimesPiece, RefinementPiece};
 use crate::types::event_time::EventTimes;
 use crate::types::ids::NamespaceId;
 use crate::types::prng::mix;
 
-/// Only events of format level 12 add to it.
+/// Only events of format level 12 and later add to it.
 #[derive(Clone, Default)]
 pub(crate) struct ShardTimes {
     namespaces: BTreeMap<NamespaceId, EventTimes>,
@@ -53,9 +53,28 @@ impl ShardTimes {
         Ok(())
     }
 
+    /// What follows [`ShardTimes::pieces`] in a checkpoint.
+    pub(crate) fn refinements(&self) -> Vec<RefinementPiece> {
+        let refined = self.namespaces.iter().filter(|(_, times)| times.is_refined());
+        refined.map(|(id, times)| RefinementPiece { namespace: id.0, numbers: times.refinement_numbers() }).collect()
+    }
+
+    /// Adds a piece of a checkpoint. Salvage may have lost the times that it refines.
+    pub(crate) fn load_refinement(&mut self, piece: &RefinementPiece) -> Result<(), &'static str> {
+        let Some(times) = self.namespaces.get_mut(&NamespaceId(piece.namespace)) else { return Ok(()) };
+        *times = times.clone().with_refinement(&piece.numbers).ok_or("the times of events are invalid")?;
+        Ok(())
+    }
+
+    /// As [`EventTimes::coarsen`], for all namespaces.
+    pub(crate) fn coarsen(&mut self) {
+        self.namespaces.values_mut().for_each(EventTimes::coarsen);
+    }
+
     /// A hash for comparing replicas. It is 0 if there are no times.
     pub(crate) fn digest(&self) -> u64 {
         let numbers = self.pieces().into_iter().flat_map(|piece| piece.spans.into_iter().chain([piece.namespace]));
+        let numbers = numbers.chain(self.refinements().into_iter().flat_map(|piece| piece.numbers));
         numbers.fold(0, |digest, number| mix(digest ^ u64::from(number)))
     }
 }

@@ -21,7 +21,7 @@ const PIECE_EVENTS: u32 = 1 << 16;
 pub(super) enum Effect {
     /// It was a duplicate or too old, or its part was not applied.
     Nothing,
-    /// Its id was new. A reservation that has added or renewed a hold has the verdict `Counted`.
+    /// Its id was new. `reservations` says what the verdicts mean for holds.
     New(EventVerdict),
 }
 

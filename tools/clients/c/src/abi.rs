@@ -99,6 +99,7 @@ pub(crate) struct DkcRequest {
     pub(crate) ttl_ms: u64,
     pub(crate) last_seconds: u64,
     pub(crate) timeout_us: u64,
+    pub(crate) id_ttl_seconds: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -142,6 +143,7 @@ pub(crate) struct DkcResult {
     pub(crate) states: *const u8,
     pub(crate) closed_through: *const u64,
     pub(crate) reopened: *const u64,
+    pub(crate) id_ttl_seconds: *const u32,
 }
 
 impl DkcResult {
@@ -185,5 +187,6 @@ impl DkcResult {
         states: std::ptr::null(),
         closed_through: std::ptr::null(),
         reopened: std::ptr::null(),
+        id_ttl_seconds: std::ptr::null(),
     };
 }

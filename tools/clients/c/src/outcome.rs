@@ -14,6 +14,7 @@ use dkc::client::{
 use dkc::types::error::ErrorCode;
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::BATCH_KEYS_MAX;
+use dkc::types::limits::EVENT_TTL_SECONDS_DEFAULT;
 use dkc::types::operation::{Outcome as OperationOutcome, Verdict};
 use dkc::types::update::Bounds;
 use dkc::wire::client::{GetReply, IncrementReply, TopKReply};
@@ -157,6 +158,7 @@ struct Listing {
     utc_offsets: Vec<i32>,
     closed_through: Vec<u64>,
     reopened: Vec<u64>,
+    id_ttl_seconds: Vec<u32>,
 }
 
 impl Listing {
@@ -177,6 +179,7 @@ impl Listing {
         view.utc_offsets = column(&self.utc_offsets);
         view.closed_through = column(&self.closed_through);
         view.reopened = column(&self.reopened);
+        view.id_ttl_seconds = column(&self.id_ttl_seconds);
     }
 }
 
@@ -207,6 +210,8 @@ impl From<Vec<NamespaceInfo>> for Outcome {
             listing.minimums.push(namespace.bounds.minimum);
             listing.maximums.push(namespace.bounds.maximum);
             listing.units.push(unit);
+            let is_default = namespace.id_ttl_seconds == EVENT_TTL_SECONDS_DEFAULT;
+            listing.id_ttl_seconds.push(if is_default { 0 } else { namespace.id_ttl_seconds });
             listing.zones.push(zone.as_bytes());
             listing.closed_through.push(namespace.closing.through.unwrap_or_default().0);
             listing.reopened.push(namespace.closing.reopened.unwrap_or_default().0);

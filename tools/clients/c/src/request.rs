@@ -16,7 +16,7 @@ use dkc::client::{
 };
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::ids::UnixSeconds;
-use dkc::types::limits::{TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX};
+use dkc::types::limits::{EVENT_TTL_SECONDS_DEFAULT, TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX};
 use dkc::types::update::{Bounds, Update};
 use dkc::wire::client::NamespacesRequest;
 use std::mem;
@@ -49,6 +49,8 @@ pub(crate) struct Parameters<'a> {
     pub(crate) maximum: i64,
     pub(crate) ttl: Option<Duration>,
     pub(crate) last_seconds: Option<u64>,
+    /// 0 means the default.
+    pub(crate) id_ttl_seconds: u64,
     pub(crate) timeout: Option<Duration>,
     pub(crate) gathering: Option<GatheringLimit>,
     /// `DKC_YIELD`.
@@ -211,6 +213,12 @@ impl<'a> Parameters<'a> {
         Ok(Request { namespace: None, at: None, ..self.request(Op::Resolve { id, keys: None }, Kind::Read, 0) })
     }
 
+    /// The id TTL of a namespace.
+    fn id_ttl(&self) -> Result<Option<u32>, Failure> {
+        let seconds = (self.id_ttl_seconds > 0).then(|| self.id_ttl_seconds.try_into()).transpose();
+        seconds.map_err(|_| Failure::usage(format!("an id TTL of {} seconds is too long", self.id_ttl_seconds)))
+    }
+
     pub(crate) fn create_namespace(&self, period_seconds: u32, periods_kept: u32) -> Result<Request<'a>, Failure> {
         self.allow(MINIMUM | MAXIMUM | EXIST_OK, false)?;
         if period_seconds == 0 && periods_kept > 0 {
@@ -221,6 +229,7 @@ impl<'a> Parameters<'a> {
             name: self.namespace.ok_or_else(|| Failure::usage("the namespace needs a name"))?.to_owned(),
             periods: Periods::of_numbers(period_seconds, periods_kept),
             bounds: self.bounds()?,
+            id_ttl_seconds: self.id_ttl()?.unwrap_or(EVENT_TTL_SECONDS_DEFAULT),
             ..Namespace::default()
         };
         let kind =
@@ -244,6 +253,7 @@ impl<'a> Parameters<'a> {
             _ => kept,
         };
         call.bounds = self.bounds()?;
+        call.id_ttl_seconds = self.id_ttl()?.unwrap_or(EVENT_TTL_SECONDS_DEFAULT);
         call.accepts_changes = self.has(EXIST_OK);
 
         let kind = Kind::Creating { name: name.to_owned(), or_find: None };
@@ -271,9 +281,10 @@ impl<'a> Parameters<'a> {
             minimum: self.has(MINIMUM).then_some(minimum),
             maximum: self.has(MAXIMUM).then_some(maximum),
             kept: kept.map_err(|_| Failure::usage(format!("a namespace cannot keep {periods_kept} periods")))?,
+            id_ttl_seconds: self.id_ttl()?,
         };
         if change == NamespaceChange::default() {
-            return Err(Failure::usage("give a minimum, a maximum or a retention"));
+            return Err(Failure::usage("give a minimum, a maximum, a retention or an id TTL"));
         }
         Parameters { flags: self.flags & !(MINIMUM | MAXIMUM), ..self }.change_namespace(Work::SetNamespace(change))
     }

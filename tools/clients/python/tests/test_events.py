@@ -102,3 +102,11 @@ def test_a_zone_needs_a_calendar_unit(client: dkc.Client, key: str) -> None:
         client.create_namespace(key, every=timedelta(days=1), zone="Europe/Berlin")
     with pytest.raises(ValueError, match="every must be"):
         client.create_namespace(key, every="year")  # type: ignore[arg-type]
+
+
+def test_a_namespace_has_an_id_ttl(client: dkc.Client, key: str) -> None:
+    client.create_namespace(key, every="month", id_ttl=timedelta(days=90))
+    client.create_namespace(key, every="month")
+    assert client.namespaces()[key].id_ttl == timedelta(days=90)
+    client.set_namespace(key, id_ttl=86400)
+    assert client.namespaces()[key].id_ttl is None

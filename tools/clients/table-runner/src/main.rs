@@ -101,7 +101,7 @@ fn run(client: &mut Client, line: &str) -> Result<String> {
             format!("{} {} {periods}", bounds.minimum, bounds.maximum)
         }
         "change" => {
-            let change = NamespaceChange { minimum: min, maximum: max, kept: keep.parse().ok() };
+            let change = NamespaceChange { minimum: min, maximum: max, kept: keep.parse().ok(), id_ttl_seconds: None };
             client.set_namespace(&namespace, change).map(|_| "ok")?.to_owned()
         }
         "close" => client.close_periods(&namespace, at.parse()?).map(|_| "ok")?.to_owned(),

@@ -1,7 +1,7 @@
 //! The arguments of the commands with an event id.
 
 use clap::value_parser;
-use dkc::types::limits::{EVENT_TTL_SECONDS_MAX, HOLD_TTL_SECONDS_MAX};
+use dkc::types::limits::HOLD_TTL_SECONDS_MAX;
 use dkc::types::units::parse_seconds;
 use std::ffi::OsString;
 use std::time::Duration;
@@ -12,7 +12,8 @@ pub struct EventArgs {
     /// current count is printed (JSON: "new" is false). In a namespace with periods, pass the event's time with --at
     #[arg(long, conflicts_with_all = ["saturate", "ttl"])]
     pub id: Option<OsString>,
-    /// Minimum time for which the id is remembered, in seconds or with a unit (90m, 7d); 24h by default, 35d at most
+    /// Minimum time for which the id is remembered, in seconds or with a unit (90m, 7d): at most 35d, or the
+    /// namespace's retention [default: that of the namespace, or 24h]
     #[arg(
         long,
         value_name = "TIME",
@@ -61,7 +62,8 @@ pub struct SettleArgs {
     /// The actual amount, at least 0. It may differ from the estimate
     #[arg(allow_negative_numbers = true, value_parser = value_parser!(i64).range(0..))]
     pub amount: i64,
-    /// Minimum time for which the id is remembered, in seconds or with a unit (90m, 7d); 24h by default, 35d at most
+    /// Minimum time for which the id is remembered, in seconds or with a unit (90m, 7d): at most 35d, or the
+    /// namespace's retention [default: that of the namespace, or 24h]
     #[arg(long, value_name = "TIME", value_parser = parse_id_ttl)]
     pub id_ttl: Option<Duration>,
 }
@@ -78,9 +80,13 @@ pub struct LookupArgs {
     pub escaped: bool,
 }
 
+/// The upper limit depends on the namespace, so the cluster checks it.
 fn parse_id_ttl(text: &str) -> Result<Duration, &'static str> {
-    parse_up_to(text, EVENT_TTL_SECONDS_MAX)
-        .ok_or("expected a time from 1s to 35d, in seconds or such as 90m, 24h or 7d")
+    parse_up_to(text, u32::MAX).ok_or("expected a time of at least 1s, in seconds or such as 90m, 24h or 7d")
+}
+
+pub(super) fn parse_id_ttl_seconds(text: &str) -> Result<u32, &'static str> {
+    parse_id_ttl(text).map(|ttl| ttl.as_micros().div_ceil(1_000_000) as u32)
 }
 
 fn parse_hold_ttl(text: &str) -> Result<Duration, &'static str> {

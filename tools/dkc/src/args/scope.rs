@@ -1,5 +1,6 @@
 //! Which counters a command is about.
 
+use super::event::parse_id_ttl_seconds;
 use super::nodes::whole_time;
 use super::{Command, GLOBAL_OPTIONS, SessionCommand, SetUserArgs, UsageError, UserCommand};
 use clap::Subcommand;
@@ -93,8 +94,12 @@ pub enum NamespaceCommand {
         /// it is reached. An increment's own --max overrides it
         #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
         max: Option<i64>,
+        /// Minimum time for which event ids are remembered, unless an event has its own --id-ttl: at most 35d, or the
+        /// retention. The default is 24h. Without this option, an existing namespace may have any id TTL
+        #[arg(long, value_name = "TIME", value_parser = parse_id_ttl_seconds)]
+        id_ttl: Option<u32>,
     },
-    /// Change the bounds, retention or time zone of a namespace, keeping its counts
+    /// Change the bounds, retention, id TTL or time zone of a namespace, keeping its counts
     ///
     /// Settings that you omit stay unchanged. When the command returns, the change is in effect on every node. A count
     /// outside the new bounds is kept, but can only move towards them. The period length cannot be changed.
@@ -111,6 +116,10 @@ pub enum NamespaceCommand {
         /// Number of past periods to retain. Lowering it deletes the older periods; raising it does not bring them back
         #[arg(long, group = "settings", value_name = "PERIODS")]
         keep: Option<u32>,
+        /// Minimum time for which new event ids are remembered, unless an event has its own --id-ttl: at most 35d, or
+        /// the retention. A node that has not heard of the change yet still uses the old time
+        #[arg(long, group = "settings", value_name = "TIME", value_parser = parse_id_ttl_seconds)]
+        id_ttl: Option<u32>,
         /// The time zone of calendar periods. The server reloads the zone's rules, which take effect after the next
         /// period
         #[arg(long, group = "settings", value_name = "ZONE")]

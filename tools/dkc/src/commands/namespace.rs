@@ -15,6 +15,7 @@ use dkc::client::{
 use dkc::types::calendar::UTC;
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
+use dkc::types::limits::EVENT_TTL_SECONDS_DEFAULT;
 use dkc::types::session::SESSION_NAMESPACE_MARK;
 use dkc::types::update::Bounds;
 use serde_json::{Value, json};
@@ -131,14 +132,17 @@ pub(crate) fn run(
     command: &NamespaceCommand,
 ) -> anyhow::Result<()> {
     match command {
-        NamespaceCommand::Create { name, every, zone, keep, min, max } => {
+        NamespaceCommand::Create { name, every, zone, keep, min, max, id_ttl } => {
             let bounds = Bounds { minimum: min.unwrap_or(i64::MIN), maximum: max.unwrap_or(i64::MAX) };
-            let mut create_fixed = |seconds| create_fixed(client, name, seconds, *keep, bounds);
+            let id_ttl_seconds = id_ttl.unwrap_or(EVENT_TTL_SECONDS_DEFAULT);
+            let plain = || Namespace { name: name.clone(), bounds, id_ttl_seconds, ..Namespace::default() };
+            let mut create_fixed = |seconds| create_fixed(client, plain(), seconds, *keep);
             let created = match (*every, zone.as_deref()) {
                 (Some(Every::Calendar(unit)), zone) => {
                     let mut wanted = CreateCalendar::new(name, unit, zone.unwrap_or(UTC));
                     wanted.kept = keep.unwrap_or(wanted.kept);
                     wanted.bounds = bounds;
+                    wanted.id_ttl_seconds = id_ttl_seconds;
                     client.create_calendar(wanted)
                 }
                 (_, Some(_)) => bail!(UsageError("--zone needs --every day, week or month".to_owned())),
@@ -148,8 +152,8 @@ pub(crate) fn run(
             write(out, format, &created.map_err(|error| failed(error, "created"))?)?;
         }
 
-        NamespaceCommand::Set { name, min, max, keep, zone } => {
-            let change = NamespaceChange { minimum: *min, maximum: *max, kept: *keep };
+        NamespaceCommand::Set { name, min, max, keep, id_ttl, zone } => {
+            let change = NamespaceChange { minimum: *min, maximum: *max, kept: *keep, id_ttl_seconds: *id_ttl };
             write(out, format, &set(client, name, change, zone.as_deref())?)?;
         }
 
@@ -183,15 +187,15 @@ pub(crate) fn run(
 /// Creates a namespace without a calendar. Without `keep`, an existing one may have any retention.
 fn create_fixed(
     client: &mut Client,
-    name: &str,
+    wanted: Namespace,
     seconds: u32,
     keep: Option<u32>,
-    bounds: Bounds,
 ) -> Result<Namespace, ClientError> {
     let existing = if keep.is_none() && seconds > 0 { client.namespaces()? } else { Vec::new() };
-    let present = existing.iter().find(|one| one.name == name).and_then(|one| one.periods).map(|periods| periods.kept);
+    let present =
+        existing.iter().find(|one| one.name == wanted.name).and_then(|one| one.periods).map(|periods| periods.kept);
     let periods = Periods::of_numbers(seconds, keep.or(present).unwrap_or(1));
-    client.create_namespace(Namespace { name: name.to_owned(), periods, bounds, ..Namespace::default() })
+    client.create_namespace(Namespace { periods, ..wanted })
 }
 
 fn describe(client: &mut Client, name: &str) -> anyhow::Result<NamespaceInfo> {
@@ -241,7 +245,9 @@ pub(crate) fn create_saved(
     calendar: Option<&Calendar>,
 ) -> Result<Namespace, ClientError> {
     let Some(calendar) = calendar else { return client.create_namespace(saved.clone()) };
-    Ok(client.create_calendar(CreateCalendar::restoring(&saved.name, saved.bounds, calendar))?.namespace)
+    let mut wanted = CreateCalendar::restoring(&saved.name, saved.bounds, calendar);
+    wanted.id_ttl_seconds = saved.id_ttl_seconds;
+    Ok(client.create_calendar(wanted)?.namespace)
 }
 
 /// Clears or drops namespaces one after another, until one fails. Reports each one with `verb`.
@@ -300,6 +306,9 @@ fn write(out: &mut impl Write, format: Format, info: &NamespaceInfo) -> io::Resu
             if max < i64::MAX {
                 text += &format!("\tat most {max}");
             }
+            if namespace.id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT {
+                text += &format!("\tremembers event ids for {}", time(namespace.id_ttl_seconds));
+            }
             if let Some(closed) = periods::closed(*closing, calendar) {
                 text += &format!("\t{closed}");
             }
@@ -321,7 +330,8 @@ pub(crate) fn with_closing(mut object: Value, closing: Closing) -> Value {
 }
 
 /// The name and the settings of a namespace as JSON.
-pub(crate) fn settings_of(Namespace { name, periods, bounds, .. }: &Namespace, calendar: Option<&Calendar>) -> Value {
+pub(crate) fn settings_of(namespace: &Namespace, calendar: Option<&Calendar>) -> Value {
+    let Namespace { name, periods, bounds, id_ttl_seconds, .. } = namespace;
     let mut object = json!({"name": name});
     if let Some(Calendar { unit, zone, kept, .. }) = calendar {
         object["every"] = json!(unit.name());
@@ -337,6 +347,9 @@ pub(crate) fn settings_of(Namespace { name, periods, bounds, .. }: &Namespace, c
     if bounds.maximum < i64::MAX {
         object["max"] = json!(bounds.maximum);
     }
+    if *id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT {
+        object["id_ttl_seconds"] = json!(id_ttl_seconds);
+    }
     object
 }
 
@@ -346,5 +359,12 @@ pub(crate) fn of_settings(object: &Value) -> Option<Namespace> {
     let periods = number("every_seconds").map(|seconds| Periods { seconds, kept: number("keep").unwrap_or(0) });
     let (minimum, maximum) = (object["min"].as_i64(), object["max"].as_i64());
     let bounds = Bounds { minimum: minimum.unwrap_or(i64::MIN), maximum: maximum.unwrap_or(i64::MAX) };
-    Some(Namespace { name: object["name"].as_str()?.to_owned(), periods, bounds, ..Namespace::default() })
+    let id_ttl_seconds = number("id_ttl_seconds").unwrap_or(EVENT_TTL_SECONDS_DEFAULT);
+    Some(Namespace {
+        name: object["name"].as_str()?.to_owned(),
+        periods,
+        bounds,
+        id_ttl_seconds,
+        ..Namespace::default()
+    })
 }

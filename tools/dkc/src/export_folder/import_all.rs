@@ -264,7 +264,11 @@ fn check_namespaces(client: &mut Client, files: &[CheckedFile]) -> anyhow::Resul
     for (exported, table) in namespaces_of(files) {
         let Some(info) = existing.iter().find(|info| info.namespace.name == exported.name) else { continue };
         let settings = settings_of(exported, table.calendar.as_ref());
-        if settings_of(&info.namespace, info.calendar.as_ref()) != settings {
+        // As in a creation, the default id TTL accepts any other.
+        let present = Namespace { id_ttl_seconds: exported.id_ttl_seconds, ..info.namespace.clone() };
+        if settings_of(&present, info.calendar.as_ref()) != settings
+            || !info.namespace.accepts_id_ttl(exported.id_ttl_seconds)
+        {
             let name = escape(exported.name.as_bytes());
             return Err(import::refusal(format!(
                 "namespace {name} exists with other settings; the export has {settings}"

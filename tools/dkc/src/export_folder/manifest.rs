@@ -4,7 +4,7 @@
 //! | field | meaning |
 //! |---|---|
 //! | `file` | the name of the file |
-//! | `name`, `every_seconds`, `keep`, `min`, `max` | its namespace; missing for the default one |
+//! | `name`, `every_seconds`, `keep`, `min`, `max`, `id_ttl_seconds` | its namespace; missing for the default one |
 //! | `at` | the start of its period, in seconds since 1970 |
 //! | `closed_through`, `reopened` | the starts of the newest closed period of its namespace, and of a reopened one |
 //! | `every`, `zone` | its calendar, if it has one; then `every_seconds` is too large, so older versions refuse it |

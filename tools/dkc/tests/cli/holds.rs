@@ -95,7 +95,7 @@ fn wrong_arguments_are_explained_and_change_nothing() {
         ("reserve k 5 --id= --ttl 60", "the event id is empty"),
         ("settle k -1 --id a", "-1 is not in 0.."),
         ("settle k --id a", "<AMOUNT>"),
-        ("settle k 1 --id a --id-ttl 36d", "from 1s to 35d"),
+        ("settle k 1 --id a --id-ttl 0s", "at least 1s"),
         ("settle k 1 --id a --max 5", "--max"),
         ("release k", "--id"),
         (&format!("release k --id {}", "i".repeat(257)), "at most 256"),

@@ -277,7 +277,7 @@ fn an_event_counts_once_and_a_duplicate_has_the_same_exit_code() {
         ("--id c --at 1h", 2, "a fixed time"),
         ("--id= --at 2026-01-01", 2, "the event id is empty"),
         (&long, 2, "has 257 bytes"),
-        ("--id c --id-ttl 36d", 2, "from 1s to 35d"),
+        ("--id c --id-ttl 0s", 2, "at least 1s"),
         ("--id c --min 2 --max 1", 2, "--min is above --max"),
         ("--id-ttl 1h", 2, "--id <ID>"),
         ("--id-ttl 1h --saturate", 2, "cannot be used with"),

@@ -120,10 +120,11 @@ fn render() -> Vec<String> {
         fields!(DkcEventIds = DkcEventIds::default(); size ttl_seconds ids ends),
         fields!(DkcBucket = DkcBucket::default(); size force rate period_ms burst),
         fields!(DkcRequest = DkcRequest::default(); size flags namespace_name at minimum maximum ttl_ms last_seconds
-            timeout_us),
+            timeout_us id_ttl_seconds),
         fields!(DkcResult = DkcResult::EMPTY; size status tag code count counts codes ttls_ms added keys ends errors age_us
             since resets_at fate refused text request_id minimum maximum rank cursor starts period_seconds periods_kept
-            minimums maximums units zones zone_ends utc_offsets duplicates waits_ms held states closed_through reopened),
+            minimums maximums units zones zone_ends utc_offsets duplicates waits_ms held states closed_through reopened
+            id_ttl_seconds),
     ];
     let functions = functions! {
         dkc_version() dkc_code_text(_) dkc_open(_, _) dkc_close(_) dkc_error(_) dkc_add(_, _, _, _, _)

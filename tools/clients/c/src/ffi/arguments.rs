@@ -145,6 +145,7 @@ pub(super) unsafe fn parameters<'a>(
         maximum: request.maximum,
         ttl: positive(request.ttl_ms).map(Duration::from_millis),
         last_seconds: positive(request.last_seconds),
+        id_ttl_seconds: request.id_ttl_seconds,
         timeout: positive(request.timeout_us).map(Duration::from_micros),
         gathering: match request.flags & (MORE | MORE_PER_CONNECTION) {
             0 => None,

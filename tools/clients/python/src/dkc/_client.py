@@ -148,7 +148,7 @@ class Namespace:
             id: The event id: 1 to 256 bytes.
             minimum: The lowest allowed new count, instead of the namespace's.
             maximum: The highest allowed new count, instead of the namespace's.
-            id_ttl: A new id is kept for at least this long: 24 hours by default, and up to 35 days. An older event
+            id_ttl: A new id is kept for at least this long; by default for the namespace's `id_ttl`. An older event
                 that may already have been counted raises `Refused` with `Code.TOO_OLD`.
             timeout: How long to retry.
 
@@ -465,6 +465,7 @@ class Client(Namespace):
         keep: int | None = None,
         minimum: int | None = None,
         maximum: int | None = None,
+        id_ttl: Duration | None = None,
         exist_ok: bool = False,
         timeout: Duration | None = None,
     ) -> Namespace:
@@ -479,14 +480,16 @@ class Client(Namespace):
                 Without it, an existing namespace with calendar periods may have any retention.
             minimum: The lowest allowed count of each key.
             maximum: The highest allowed count. With `every`, this makes a rate limiter.
-            exist_ok: Whether an existing namespace may have different bounds, retention and time zone, which stay
+            id_ttl: How long event ids are kept if an event gives no `id_ttl`. The default is 24 hours, and the limit
+                is 35 days or the retention. Without it, an existing namespace may have any `id_ttl`.
+            exist_ok: Whether an existing namespace may have different bounds, retention, id TTL and zone, which stay
                 unchanged. The `manage` permission is then required only if the namespace does not exist.
             timeout: How long to retry.
         """
         scope = self._scope.named(name)
         flags = lib.DKC_EXIST_OK if exist_ok else 0
         request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum, flags=flags)
-        self._driver.run(operations.create_namespace(request, every, zone, keep))
+        self._driver.run(operations.create_namespace(request, every, zone, keep, id_ttl))
         return Namespace(self._driver, scope)
 
     def namespaces(self, *, timeout: Duration | None = None) -> dict[str, Settings]:
@@ -500,11 +503,12 @@ class Client(Namespace):
         keep: int | None = None,
         minimum: int | EllipsisType | None = ...,
         maximum: int | EllipsisType | None = ...,
+        id_ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> None:
         """Changes the given settings of a namespace, and keeps its counts. None removes a bound."""
         request = self._scope.named(name).request(lib.dkc_set_namespace, timeout)
-        self._driver.run(operations.set_namespace(request, keep, minimum, maximum))
+        self._driver.run(operations.set_namespace(request, keep, minimum, maximum, id_ttl))
 
     def close_periods(self, name: str, *, through: datetime | date | float, timeout: Duration | None = None) -> None:
         """Closes the period that contains this time, and all earlier ones. The period must have ended.

@@ -1,6 +1,5 @@
 """The operations with event ids: increments, holds and lookups."""
 
-import math
 from array import array
 from collections.abc import Callable, Iterable
 from itertools import accumulate
@@ -8,7 +7,7 @@ from typing import TypeAlias
 
 from dkc import _operations as operations
 from dkc._errors import Code, Error, Unreachable
-from dkc._native import Reply, Request, ffi, integer, lib, read_string, seconds
+from dkc._native import Reply, Request, ffi, integer, lib, read_string
 from dkc._operations import Operation
 from dkc._types import Counted, Duration, Key, Lookup, Reserved, State, T
 
@@ -32,7 +31,7 @@ def with_events(
     """Makes a batch and its ids the arguments of a request."""
     operations.with_keys(request, b"".join(keys), list(map(len, keys)), deltas)
     data, ends = ffi.from_buffer(b"".join(ids)), ffi.new("uint32_t[]", list(accumulate(map(len, ids))))
-    ttl_seconds = 0 if ttl is None else math.ceil(seconds("id_ttl", ttl))
+    ttl_seconds = 0 if ttl is None else operations.id_ttl_seconds(ttl)
     request.arguments += (ffi.new(IDS_TYPE, (IDS_SIZE, ttl_seconds, data, ends)),)
     request.buffers = (request.buffers, data, ends)
     return request

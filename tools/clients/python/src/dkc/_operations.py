@@ -407,10 +407,16 @@ def keys_of(reply: Reply) -> list[str]:
     return [reply.keys[start:end].decode("utf-8", "surrogateescape") for start, end in pairwise([0, *reply.ends])]
 
 
+def id_ttl_seconds(id_ttl: Duration | None) -> int:
+    """The TTL of event ids as the library takes it."""
+    return 0 if id_ttl is None else math.ceil(seconds("id_ttl", id_ttl))
+
+
 def create_namespace(
-    request: Request, every: Duration | CalendarUnit | None, zone: str | None, keep: int | None
+    request: Request, every: Duration | CalendarUnit | None, zone: str | None, keep: int | None, id_ttl: Duration | None
 ) -> Operation[None]:
     """Creates the namespace of the request."""
+    request.options.id_ttl_seconds = id_ttl_seconds(id_ttl)
     if isinstance(every, str):
         if every not in UNITS:
             raise ValueError(f'every must be "day", "week", "month" or a duration, not {every!r}')
@@ -444,15 +450,21 @@ def namespaces(request: Request) -> Operation[dict[str, Settings]]:
             maximum=None if maximum == COUNT_MAX else maximum,
             closed_through=time_of(closed),
             reopened=time_of(reopened),
+            id_ttl=timedelta(seconds=id_ttl) if id_ttl else None,
         )
-        for name, (every, keep, minimum, maximum, unit, closed, reopened, zone) in rows
+        for name, (every, keep, minimum, maximum, unit, closed, reopened, id_ttl, zone) in rows
     }
 
 
 def set_namespace(
-    request: Request, keep: int | None, minimum: int | EllipsisType | None, maximum: int | EllipsisType | None
+    request: Request,
+    keep: int | None,
+    minimum: int | EllipsisType | None,
+    maximum: int | EllipsisType | None,
+    id_ttl: Duration | None,
 ) -> Operation[None]:
     """Changes the settings of the request's namespace."""
+    request.options.id_ttl_seconds = id_ttl_seconds(id_ttl)
     if minimum is not ...:
         request.options.flags |= lib.DKC_MINIMUM
         request.options.minimum = COUNT_MIN if minimum is None else integer("minimum", minimum)

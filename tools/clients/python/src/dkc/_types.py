@@ -110,6 +110,7 @@ class Settings:
     Attributes:
         closed_through: The start of the last closed period, in UTC. Only `close_periods` proves that counts are final.
         reopened: The start of the period that `reopen_period` has opened again, in UTC.
+        id_ttl: None for the default of 24 hours.
     """
 
     every: timedelta | CalendarUnit | None
@@ -119,6 +120,7 @@ class Settings:
     zone: str | None = None
     closed_through: datetime | None = None
     reopened: datetime | None = None
+    id_ttl: timedelta | None = None
 
 
 class Fate(Enum):

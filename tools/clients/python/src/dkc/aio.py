@@ -381,6 +381,7 @@ class Client(Namespace):
         keep: int | None = None,
         minimum: int | None = None,
         maximum: int | None = None,
+        id_ttl: Duration | None = None,
         exist_ok: bool = False,
         timeout: Duration | None = None,
     ) -> Namespace:
@@ -391,7 +392,7 @@ class Client(Namespace):
         scope = self._scope.named(name)
         flags = lib.DKC_EXIST_OK if exist_ok else 0
         request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum, flags=flags)
-        await self._driver.run(operations.create_namespace(request, every, zone, keep))
+        await self._driver.run(operations.create_namespace(request, every, zone, keep, id_ttl))
         return Namespace(self._driver, scope)
 
     async def namespaces(self, *, timeout: Duration | None = None) -> dict[str, Settings]:
@@ -405,11 +406,12 @@ class Client(Namespace):
         keep: int | None = None,
         minimum: int | EllipsisType | None = ...,
         maximum: int | EllipsisType | None = ...,
+        id_ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> None:
         """Changes the given settings of a namespace, and keeps its counts. None removes a bound."""
         request = self._scope.named(name).request(lib.dkc_set_namespace, timeout)
-        await self._driver.run(operations.set_namespace(request, keep, minimum, maximum))
+        await self._driver.run(operations.set_namespace(request, keep, minimum, maximum, id_ttl))
 
     async def close_periods(
         self, name: str, *, through: datetime | date | float, timeout: Duration | None = None

@@ -67,6 +67,101 @@ fn an_event_that_is_dated_ahead_stays_a_duplicate() {
 }
 
 #[test]
+fn an_event_that_is_dated_by_its_day_or_month_stays_a_duplicate_until_that_has_ended() {
+    let site = Site::with_months();
+    let lines = ["2020-06", "2020-06-15"].map(|at| event(at, at));
+    lines.iter().for_each(|line| _ = site.printed(line));
+    site.forget_ids();
+    lines.iter().for_each(|line| site.assert_says(0, line, "already counted"));
+}
+
+#[test]
+fn a_reserve_does_not_let_an_old_job_count_again() {
+    let site = Site::with_months();
+    let reserve = "-n usage reserve acme 500 --id job --ttl 5m --at 2020-06-15T14:09:59";
+    let settle = "-n usage settle acme 412 --id job --id-ttl 3s --at 2020-06-15T14:09:59";
+    site.run_all(&[reserve, settle]);
+    site.forget_ids();
+    site.printed(reserve);
+    site.assert_says(4, settle, TOO_OLD);
+    assert_eq!(site.printed("-n usage get acme"), "412\n");
+}
+
+#[test]
+fn a_closed_period_does_not_call_an_event_new_whose_id_it_may_have_forgotten() {
+    let (site, old) = (Site::with_months(), event("e", "2020-05-31T12:00"));
+    site.printed(&old);
+    site.forget_ids();
+    site.printed("namespace close usage --through 2020-05");
+    let longer = old.replace("6s", "30d");
+    for line in [longer.clone(), longer.replace("incr", "reserve --ttl 5m")] {
+        site.assert_says(4, &line, TOO_OLD);
+        site.assert_says(4, &line.replace("acme", "other"), "the period is closed");
+    }
+}
+
+#[test]
+fn events_without_a_ttl_have_that_of_their_namespace_and_a_longer_one_revives_none() {
+    let site = Site::with_months();
+    let event = |id: &str, at: &str| event(id, at).replace("--id-ttl 6s ", "");
+    let (old, new) = (event("old", "2020-06-15T14:09:59"), event("new", "2020-06-15T14:10:30"));
+    assert!(site.printed("namespace set usage --id-ttl 6s").ends_with("\tremembers event ids for 6s\n"));
+    site.printed(&old);
+    site.forget_ids();
+    site.run_all(&["namespace set usage --id-ttl 7d", &new]);
+    site.forget_ids();
+    site.assert_says(4, &old, "dkc namespace set --id-ttl");
+    site.assert_says(0, &new, "already counted");
+}
+
+#[test]
+fn an_id_ttl_is_limited_by_the_retention_and_survives_backups_and_exports() {
+    let site = Site::start();
+    site.run_all(&[
+        "namespace create months --every month --id-ttl 365d",
+        "namespace create days --every 1d --keep 59 --id-ttl 60d",
+        "namespace create plain --id-ttl 35d",
+        "namespace create plain",
+        "-n days incr acme 1 --id e --id-ttl 60d --at 2020-06-15",
+    ]);
+    site.assert_says(4, "namespace create plain --id-ttl 7d", "exists");
+    site.assert_says(4, "namespace set plain --id-ttl 36d", "from 1 to 3024000 seconds");
+    site.assert_says(4, "namespace set days --id-ttl 61d", "from 1 to 5184000 seconds");
+    site.assert_says(4, "-n days incr acme 1 --id e --id-ttl 61d --at 2020-06-15", "retention");
+    site.assert_says(4, "-n plain incr acme 1 --id e --id-ttl 36d", "at most 35 days");
+    assert!(site.printed("namespace set days --keep 39").ends_with("for 40d\n"));
+
+    let listed = site.printed("-o json namespace list");
+    assert!(listed.contains(r#""id_ttl_seconds":31536000"#), "{listed}");
+    site.run_all(&["backup night.dkc", "export --all all"]);
+    for (command, file) in [("restore", "night.dkc"), ("import --all", "all")] {
+        let to = Site::start();
+        to.printed(&format!("{command} {}", site.path(file)));
+        let sorted = |text: &str| std::collections::BTreeSet::from_iter(text.lines().map(str::to_owned));
+        assert_eq!(sorted(&to.printed("-o json namespace list")), sorted(&listed), "{command}");
+    }
+}
+
+#[test]
+fn only_the_keys_that_have_lost_ids_refuse_old_events_also_after_a_restore() {
+    let (from, old) = (Site::with_months(), event("e", "2020-06-10T08:00"));
+    let of = |key: &str| old.replace("acme", key);
+    from.run_all(&[&old, &of("gone")]);
+    from.forget_ids();
+    from.run_all(&["backup named.dkc", "-n usage delete gone", "backup nameless.dkc", &of("new")]);
+
+    // The marker of a deleted key has no name, so it stands for all keys.
+    for (file, options, code) in
+        [("named.dkc", "", 0), ("nameless.dkc", "", 4), ("nameless.dkc", " -n usage --prefix g", 4)]
+    {
+        let to = Site::of(Server::start_cluster(1, 3));
+        to.run_all(&["namespace create first", &format!("restore {}{options}", from.path(file))]);
+        to.assert_says(4, &of("gone"), TOO_OLD);
+        to.assert_says(code, &of("new"), "");
+    }
+}
+
+#[test]
 fn a_restored_namespace_refuses_the_same_old_events() {
     let (from, to) = (Site::with_months(), Site::of(Server::start_cluster(1, 3)));
     let old = event("e", "2020-06-10T08:00");
