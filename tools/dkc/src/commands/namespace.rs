@@ -56,6 +56,20 @@ pub(crate) fn selected_calendar() -> Option<Calendar> {
     CALENDAR.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
+static MET: Mutex<Vec<Namespace>> = Mutex::new(Vec::new());
+
+/// Notes a namespace that this run counts in. Session names have only its number, and messages need its name.
+pub(crate) fn note_met(namespace: &Namespace) {
+    let mut all = MET.lock().unwrap_or_else(PoisonError::into_inner);
+    all.retain(|one| one.name != namespace.name);
+    all.push(namespace.clone());
+}
+
+/// The namespaces of [`note_met`].
+pub(crate) fn met() -> Vec<Namespace> {
+    MET.lock().unwrap_or_else(PoisonError::into_inner).clone()
+}
+
 /// Makes all later calls of the client about the counters that the command line names. A local selection needs no
 /// majority, and is only for local reads.
 ///
@@ -86,6 +100,7 @@ pub(crate) fn select(client: &mut Client, args: &ScopeArgs, reading: ReadConsist
     let _ = AT.set(args.at);
     let _ = HAS_MAXIMUM.set(namespace.bounds.maximum != Bounds::NONE.maximum);
     *CALENDAR.lock().unwrap_or_else(PoisonError::into_inner) = calendar;
+    note_met(&namespace);
     client.select(scope);
     Ok(())
 }

@@ -3,6 +3,7 @@
 
 use crate::args::{Format, UsageError};
 use crate::commands::change::failed_after;
+use crate::commands::namespace;
 use crate::output::keys::{escape, unescape};
 use crate::output::{add_bytes, csv_field, shell};
 use crate::{EXIT_OTHER, warn};
@@ -50,7 +51,7 @@ pub(crate) fn describe(name: &[u8], namespaces: &[Namespace]) -> String {
     }
 }
 
-/// The commands that forget names, for messages: one for each namespace, in backticks.
+/// The commands that forget names, for messages: one for each namespace.
 pub(crate) fn forget_command<'a>(names: impl Iterator<Item = &'a [u8]>, namespaces: &'a [Namespace]) -> String {
     let mut commands = BTreeMap::<_, String>::new();
     for (stem, namespace) in names.map(|name| split(name, namespaces)) {
@@ -59,7 +60,7 @@ pub(crate) fn forget_command<'a>(names: impl Iterator<Item = &'a [u8]>, namespac
         let command = commands.entry(namespace).or_insert_with(|| format!("dkc{option} session forget{dashes}"));
         *command += &format!(" {}", shell::quote(&String::from_utf8_lossy(stem)));
     }
-    format!("`{}`", Vec::from_iter(commands.into_values()).join("; "))
+    Vec::from_iter(commands.into_values()).join("; ")
 }
 
 /// Prints all names after `after`.
@@ -159,7 +160,7 @@ pub(crate) fn forget(client: &mut Client, names: &[Vec<u8>]) -> anyhow::Result<u
         match result.map_err(|error| failed_after(has_changed, error.into()))? {
             Answer::Forgotten { was_known: true } => has_changed = true,
             _ => {
-                warn(&format!("no session has the name {}", escape(name)));
+                warn(&format!("no session has the name {}", describe(name, &namespace::met())));
                 code = EXIT_OTHER;
             }
         }

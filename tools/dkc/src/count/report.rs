@@ -9,12 +9,11 @@ use crate::EXIT_UNKNOWN;
 use crate::EXIT_UNREACHABLE;
 use crate::args::{CountArgs, FieldArgs, ResolveId};
 use crate::client_exit_code;
-use crate::commands::namespace;
+use crate::commands::{namespace, session};
 use crate::input::progress::{KeyCounts, ReadState};
 use crate::input::sink::{Difference, InputPosition, Outcome, is_about_one_key};
 use crate::input::source::shown;
 use crate::interrupt::{self, Interrupt};
-use crate::output::keys::escape;
 use crate::output::shell;
 use crate::warn;
 use clap::ValueEnum;
@@ -113,7 +112,7 @@ pub(crate) fn field_options(args: &FieldArgs) -> String {
 
 /// The command that frees the name of a session.
 pub(crate) fn forget_command(name: &str) -> String {
-    format!("dkc session forget {}{}", if name.starts_with('-') { "-- " } else { "" }, shell::quote(name))
+    session::forget_command([name.as_bytes()].into_iter(), &namespace::met())
 }
 
 /// The command that resolves requests, with one id per line. Ids are secret, so they are not its arguments.
@@ -173,7 +172,7 @@ impl Report<'_> {
         if let Some(name) = self.session
             && outcome.was_counted_before()
         {
-            let name = escape(name.as_bytes());
+            let name = session::describe(name.as_bytes(), &namespace::met());
             warn(&format!(
                 "nothing was counted: session {name} has counted all of this; to count it again, use another --session"
             ));
@@ -268,7 +267,7 @@ impl Report<'_> {
                 warn(&format!("to count the rest, without a session or with another one: {command}"));
             }
             if (stats.is_cut_off || has_failed) && !is_over {
-                let name = escape(name.as_bytes());
+                let name = session::describe(name.as_bytes(), &namespace::met());
                 warn(&format!("stopped{by}: run it again to resume; session {name} counts nothing twice"));
             }
             return;
@@ -305,7 +304,7 @@ impl Report<'_> {
     /// Explains a difference of the input, and what to do.
     fn explain_difference(&self, name: &str, difference: Difference) -> String {
         let forget = forget_command(name);
-        let name = escape(name.as_bytes());
+        let name = session::describe(name.as_bytes(), &namespace::met());
         let position = |position: InputPosition| {
             let file = self.files.get(position.file).map_or_else(|| "the input".into(), |path| name_of(path));
             format!("line {} of {file}", HumanCount(position.line))
@@ -377,7 +376,7 @@ impl Report<'_> {
 
 /// Explains errors after which a named session can never continue, and what to do.
 fn explain_session_error(name: &str, error: &ClientError) -> Option<String> {
-    let name = escape(name.as_bytes());
+    let name = session::describe(name.as_bytes(), &namespace::met());
     Some(match error.code()? {
         ErrorCode::OtherContent => format!(
             "the input is not what it was when session {name} began; use the original input, or count the new input \

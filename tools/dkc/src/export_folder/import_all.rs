@@ -4,7 +4,7 @@ use super::manifest::{self, Summary, Table};
 use super::{closings, note_unused_scope};
 use crate::args::{FileFormat, Format, ImportArgs, UsageError};
 use crate::commands::change::failed_after;
-use crate::commands::namespace::{create_saved, settings_of};
+use crate::commands::namespace::{create_saved, note_met, settings_of};
 use crate::import::{self, Content};
 use crate::interrupt::{self, Interrupt};
 use crate::output::keys::escape;
@@ -84,6 +84,7 @@ pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs)
 fn scope_of(client: &mut Client, table: &Table, namespaces: &Namespaces) -> Result<Option<Scope>, ClientError> {
     let Some(exported) = &table.namespace else { return Ok(Some(Scope::default())) };
     let Some(namespace) = namespaces.get(&exported.name) else { return Ok(None) };
+    note_met(namespace);
     let is_missing = Retention::of(client, namespace)?.zip(table.period).is_some_and(|(kept, start)| {
         kept.has_expired(start) || kept.periods.number(kept.start_of(start)) > kept.present
     });

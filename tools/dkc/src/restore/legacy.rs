@@ -71,7 +71,7 @@ pub(super) fn restores(
     let heads_of = |session: u64| heads.iter().filter(move |(_, (_, numbers))| numbers[2] == session);
     let forget = |session: u64| {
         let own = names.iter().map(|one| &one.name[..]).filter(|name| xxh3_64(name) == session);
-        forget_command(own.chain(heads_of(session).map(|(name, _)| *name)), namespaces)
+        format!("`{}`", forget_command(own.chain(heads_of(session).map(|(name, _)| *name)), namespaces))
     };
 
     let (mut all, ids) = (Vec::new(), BTreeSet::from_iter(records.iter().map(|record| record.id)));

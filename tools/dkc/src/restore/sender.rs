@@ -330,7 +330,7 @@ impl Sender {
         self.close(client)?;
         (self.named, self.renew_at) = open_session(client, &self.journal.record)?;
         // Between the two calls, another run may have sent blocks.
-        ensure!(!self.named.resumed && self.named.reached == self.number, "another run has taken the restore over");
+        ensure!(!self.named.resumed && self.named.reached <= self.number, "another run has taken the restore over");
         Ok(())
     }
 

@@ -103,7 +103,7 @@ fn warn_of_unfinished(client: &mut Client, records: &[RestoreRecord], names: &[N
         if restore_of_session(name).is_some_and(lacks_record) {
             let forget = session::forget_command([&name[..]].into_iter(), &client.namespaces()?);
             warn(&format!(
-                "a restore of an older dkc is unfinished; finish it with that dkc, or abandon it with {forget}"
+                "a restore of an older dkc is unfinished; finish it with that dkc, or abandon it with `{forget}`"
             ));
         }
     }

@@ -154,3 +154,16 @@ fn an_unfinished_restore_of_an_older_version_blocks_its_namespace_and_a_similar_
     let (_, said) = site.run(0, "restore --list");
     site.run_all(&[advised(&said, "dkc -n quotas session forget"), &format!("{restore} -n quotas"), "status"]);
 }
+
+#[test]
+fn messages_name_the_namespace_of_a_session() {
+    let site = Site::start();
+    std::fs::write(site.path("one"), "a\n").unwrap();
+    std::fs::write(site.path("other"), "b\n").unwrap();
+    site.run_all(&["namespace create shop", "-n shop count --session job one"]);
+    site.assert_says(0, "-n shop count --session job one", "session job in namespace shop has counted");
+    let (_, _, said) = site.try_run("-n shop count --session job other");
+    assert!(said.contains("dkc -n shop session forget job\n"), "{said}");
+    site.client().open(b"running in namespace 1").unwrap();
+    site.assert_says(0, "backup f", "session in doubt: running in namespace shop\n");
+}
