@@ -223,6 +223,13 @@ pub struct ChecksPiece {
     pub diverged: Vec<u64>,
 }
 
+/// The dispute of a shard's replicas at A, if there is one. From format level 13 on.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct DisputePiece {
+    /// Encoded as in the log.
+    pub entry: Vec<u8>,
+}
+
 /// What a shard has from the splits that led to it. From format level 6 on.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct SplitPiece {
@@ -392,7 +399,7 @@ macro_rules! archived {
 archived! {
     RestoresPiece
     CheckpointHeader DedupPiece PagePiece PageImage RegistryPiece EndedPiece InputsPiece ClusterPiece SlicePiece
-    NamespacesPiece TablePiece ChecksPiece DeadlinePagePiece SplitPiece CheckpointFooter
+    NamespacesPiece TablePiece ChecksPiece DisputePiece DeadlinePagePiece SplitPiece CheckpointFooter
     EventIdsPiece VerdictsPiece EventTimesPiece RefinementPiece HoldsPiece
 }
 

@@ -424,6 +424,8 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "after a restart a diverged replica serves until it hears a leader",
     },
     Mutant { name: "divergence-not-in-checkpoints", what: "a checkpoint forgets which replicas have diverged" },
+    Mutant { name: "suspects-send-snapshots", what: "one of two replicas that differ sends its state to the third" },
+    Mutant { name: "disputes-not-in-checkpoints", what: "a checkpoint forgets which replicas are suspects" },
     Mutant { name: "transactions-sent-in-pieces", what: "the commands of a Redis transaction are sent one by one" },
     Mutant { name: "scripts-cached-despite-key-names", what: "a script that reads its key's name serves other keys" },
     Mutant { name: "merged-reads-repeat-all-keys", what: "an MGET that one shard has refused sees later writes" },

@@ -216,6 +216,7 @@ report! {
     longer_logs_passed_over: "salvaged sources chosen although another log was longer",
     check_passes: "passes of replica checks",
     forgeries_found: "forged replicas quarantined",
+    forgeries_tied: "forged replicas tied with one other",
     forged_leaders: "forged leaders quarantined",
     nodes_moved: "nodes restarted with another address",
 }

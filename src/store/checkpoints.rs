@@ -381,6 +381,7 @@ impl Store {
             return self.wal.poison(OpenError::FoundingMapMismatch.to_string());
         }
         replica.checks.is_quarantined |= replica.has_diverged(replica.group.replica());
+        replica.review_suspicion(&self.cluster);
         // The scans read the state that is gone.
         replica.scans = Scans::default();
         self.memory.update(replica);

@@ -90,7 +90,12 @@ impl Store {
             PeerMessage::Checksum { shard, replica, index, checksum } => {
                 if let Some(position) = self.position_of(shard) {
                     let sum = Checksum { from, replica, index, checksum };
-                    self.replicas[position].take_checksum(sum, &mut self.effects, &mut self.output.events);
+                    self.replicas[position].take_checksum(
+                        sum,
+                        &self.cluster,
+                        &mut self.effects,
+                        &mut self.output.events,
+                    );
                     self.handle_effects(position);
                 }
             }
@@ -447,8 +452,14 @@ impl Store {
     /// Handles what a group asks about checkpoints, which are its snapshots.
     fn checkpoint_work(&mut self, position: usize, work: CheckpointWork) {
         let shard = self.replicas[position].shard;
-        // A quarantined replica may have wrong counts, which must not spread to other replicas.
-        let may_send = !self.replicas[position].checks.is_quarantined || mutant!("quarantined-replicas-send-snapshots");
+        // Wrong counts must not spread to other replicas. A new leader may not have applied a dispute yet.
+        if matches!(work, CheckpointWork::Wanted { .. }) {
+            self.replicas[position].review_suspicion(&self.cluster);
+        }
+        let checks = &self.replicas[position].checks;
+        let may_send = !checks.is_out_of_service()
+            || (checks.is_quarantined && mutant!("quarantined-replicas-send-snapshots"))
+            || (checks.is_suspect && mutant!("suspects-send-snapshots"));
 
         match work {
             // Sending: the group chooses a checkpoint for a follower, and reads it in chunks.

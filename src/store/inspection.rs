@@ -51,6 +51,18 @@ impl Store {
         counters.update(update, &[Increment { hash: KeyHash::of(seed, &key), key: &key, delta }], &mut Vec::new());
     }
 
+    /// Whether the replica of a shard is quarantined here.
+    #[must_use]
+    pub fn is_quarantined(&self, shard: ShardId) -> bool {
+        self.replicas.iter().any(|replica| replica.shard == shard && replica.checks.is_quarantined)
+    }
+
+    /// Whether the replica of a shard is a suspect here.
+    #[must_use]
+    pub fn is_suspect(&self, shard: ShardId) -> bool {
+        self.replicas.iter().any(|replica| replica.shard == shard && replica.checks.is_suspect)
+    }
+
     /// Whether a replica here has an event id or a hold that is due at `time`, or may have such a key by the bounds of its pages.
     #[must_use]
     pub fn may_have_due_keys(&self, shard: ShardId, time: UnixMillis) -> bool {

@@ -43,6 +43,9 @@ impl Store {
         self.send_all(probes);
         let replica = &mut self.replicas[position];
         replica.expire_proposals(self.now, &mut self.output.replies);
+        if replica.is_in_dispute() {
+            replica.review_suspicion(&self.cluster);
+        }
         if !replica.group.is_leader() {
             return replica.query_membership(self.now, &self.cluster, &mut self.output.peers);
         }
@@ -228,20 +231,26 @@ impl Store {
         let replica = &mut self.replicas[position];
         let effects = &mut self.effects;
         let events = &mut self.output.events;
-        let is_on = pass_micros > 0 && replica.group.has_applied_own_term();
+        let dispute = replica.is_in_dispute().then(|| replica.dispute()).flatten();
+        let is_on = (pass_micros > 0 || dispute.is_some()) && replica.group.has_applied_own_term();
         if !is_on {
             return;
         }
 
         let Some(shard) = replica.machine.counting() else { return };
-        let Some(due_at) = replica.checks.tick(now, pass_micros, &mut replica.group, effects, events) else { return };
+        let Some(due_at) = replica.checks.tick(now, pass_micros, dispute.is_some(), &mut replica.group, effects) else {
+            return;
+        };
 
         // Without room, the next maintenance tries again.
         let has_room = || !is_disk_full && self.wal.accepts(ENTRY_BYTES_TARGET.min(self.wal.record_bytes_max()));
         if now < due_at {
             replica.maintenance_at = replica.maintenance_at.min(due_at);
         } else if has_room() && replica.has_peers() && shard.is_consistent() {
-            let (range, has_pass_ended) = shard.next_check(replica.range(), self.config.page_keys_max);
+            let (range, has_pass_ended) = match dispute {
+                Some(dispute) => (dispute.range, false),
+                None => shard.next_check(replica.range(), self.config.page_keys_max),
+            };
             events.extend(replica.checks.propose(now, range, has_pass_ended, &mut replica.group, effects));
         }
     }
@@ -257,8 +266,15 @@ impl Store {
                         Some(shard) if mutant!("sums-include-later-entries") => shard.sum_range(range, replica.range()),
                         _ => sum,
                     };
-                    replica.send_checksum(&self.config, index, sum, &mut self.effects, &mut self.output);
+                    replica.send_checksum(
+                        (&self.config, &self.cluster),
+                        index,
+                        sum,
+                        &mut self.effects,
+                        &mut self.output,
+                    );
                 }
+                AppliedCheck::DisputeChanged => self.replicas[position].review_suspicion(&self.cluster),
                 AppliedCheck::Quarantined => {
                     self.redirect_reads(position);
                     let replica = &mut self.replicas[position];

@@ -105,12 +105,17 @@ pub enum ReplicaEvent {
         /// The shard.
         shard: ShardId,
     },
-    /// A leader here has found that the replicas of its shard have different counters.
+    /// A leader here has found that two replicas of its shard differ, and has no majority yet.
+    Disputed {
+        /// The shard.
+        shard: ShardId,
+    },
+    /// A leader here has found that a replica of its shard differs from a majority.
     Mismatch {
         /// The shard.
         shard: ShardId,
-        /// The replica that differs from a majority. `None` if no majority agrees.
-        diverged: Option<StoreLocation>,
+        /// That replica.
+        diverged: StoreLocation,
     },
 }
 

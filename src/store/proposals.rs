@@ -37,7 +37,7 @@ impl Store {
         let refused = |code| Intake::Answered(PartResult::Refused { code });
 
         // Only a leader that will stay takes writes. The gateway tries another replica.
-        let hands_over = replica.group.is_transferring() || replica.checks.is_quarantined;
+        let hands_over = replica.group.is_transferring() || replica.checks.is_out_of_service();
         let is_remote = ticket.origin.node != self.cluster.here.node;
         if !replica.group.is_leader() || hands_over || (self.shutdown.is_some() && replica.has_peers()) {
             if is_remote && let Some(shutdown) = &mut self.shutdown {

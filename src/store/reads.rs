@@ -160,8 +160,8 @@ impl Store {
     pub(super) fn read(&mut self, position: usize, ticket: Ticket, body: PartBody) {
         let replica = &mut self.replicas[position];
 
-        // A quarantined replica may have wrong counts, so another replica has to answer.
-        if replica.checks.is_quarantined && !mutant!("quarantined-replicas-are-read") {
+        // This replica may have wrong counts, so another one has to answer.
+        if replica.checks.is_out_of_service() && !mutant!("quarantined-replicas-are-read") {
             return self.output.replies.push(PartReply { ticket, shard: replica.shard, body: replica.redirect(body) });
         }
 

@@ -200,6 +200,8 @@ impl FormatLevel {
     pub const HOLDS: FormatLevel = FormatLevel(12);
     /// Namespaces have an id TTL, and a key that loses an event id gets a marker.
     pub const ID_TTLS: FormatLevel = FormatLevel(13);
+    /// Replicas that differ without a majority are logged as suspects.
+    pub const DISPUTES: FormatLevel = FormatLevel(13);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(13);
 }

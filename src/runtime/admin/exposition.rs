@@ -260,7 +260,7 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
         "Times that a leader on the store finished comparing its shard's replicas.",
         |report| report.metrics.replica_check_passes as f64,
     ),
-    ("dkc_replica_mismatches_total", "Times that a leader on the store found that replicas differ.", |report| {
+    ("dkc_replica_mismatches_total", "Replicas that a leader on the store found to differ.", |report| {
         report.metrics.replica_mismatches as f64
     }),
 ];

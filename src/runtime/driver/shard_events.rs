@@ -43,9 +43,9 @@ pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent, number_of:
     match *event {
         ReplicaEvent::Follows { .. } | ReplicaEvent::LeaderAnnounced { .. } => {}
 
-        // A warning reports it, at a limited rate.
-        ReplicaEvent::Mismatch { diverged: None, .. } => {}
-        ReplicaEvent::Mismatch { shard, diverged: Some(at) } => tracing::error!(
+        // If it lasts, a warning reports it.
+        ReplicaEvent::Disputed { .. } => {}
+        ReplicaEvent::Mismatch { shard, diverged: at } => tracing::error!(
             store,
             shard = shard.0,
             node = number_of(at.node),

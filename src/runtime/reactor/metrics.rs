@@ -271,7 +271,8 @@ impl Metrics {
             }
             ReplicaEvent::CheckPassEnded { .. } => self.replica_check_passes += 1,
             ReplicaEvent::Mismatch { .. } => self.replica_mismatches += 1,
-            ReplicaEvent::LeaderAnnounced { .. }
+            ReplicaEvent::Disputed { .. }
+            | ReplicaEvent::LeaderAnnounced { .. }
             | ReplicaEvent::Begins { .. }
             | ReplicaEvent::Ends { .. }
             | ReplicaEvent::Lost { .. }

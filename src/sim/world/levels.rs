@@ -179,6 +179,9 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
     let mut level = FormatLevel::OLDEST;
     let of_call = |call| calls::Payload::decode(call).map_or(FormatLevel::OLDEST, |call: AnyControl| call.spec().level);
     match command::decode(payload)? {
+        Command::Check(command::CheckEntry::Disputed(_) | command::CheckEntry::Settled) => {
+            level = FormatLevel::DISPUTES;
+        }
         Command::NoOp
         | Command::Map(_)
         | Command::Expire(_)

@@ -11,9 +11,7 @@ use std::iter;
 
 use super::envelope::{EnvelopeCursor, EnvelopeKind, Preamble};
 use crate::archive::{
-    CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DeadlinePagePiece, DedupPiece, EndedPiece,
-    EnvelopeContent, EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, PageImage,
-    RefinementPiece, RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
+    CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DeadlinePagePiece, DedupPiece, EndedPiece, EnvelopeContent, EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, PageImage, RefinementPiece, RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece, DisputePiece,
 };
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
@@ -101,6 +99,7 @@ enum SessionPiece {
     Slice(SlicePiece),
     Namespaces(NamespacesPiece),
     Checks(ChecksPiece),
+    Dispute(DisputePiece),
     Split(SplitPiece),
     Verdicts(VerdictsPiece),
     EventTimes(EventTimesPiece),
@@ -190,7 +189,8 @@ impl CheckpointBuilder {
                 head.secret = shard.tables.secret().0;
                 let has_list = shard.tables.list.revision > Revision(0);
                 let namespaces = has_list.then(|| NamespacesPiece { list: shard.tables.saved_list().encode() });
-                let checks = shard.checks.piece().map(SessionPiece::Checks);
+                let dispute = shard.checks.dispute_piece().map(SessionPiece::Dispute);
+                let checks = shard.checks.piece().map(SessionPiece::Checks).into_iter().chain(dispute);
                 let inherited_up_to = shard.inherited_up_to.0;
                 let split = (inherited_up_to > 0).then_some(SessionPiece::Split(SplitPiece { inherited_up_to }));
                 let small = namespaces.map(SessionPiece::Namespaces).into_iter().chain(checks).chain(split);
@@ -416,6 +416,7 @@ impl CheckpointBuilder {
             SessionPiece::Cluster(piece) => self.seal(EnvelopeKind::Cluster, piece),
             SessionPiece::Restores(piece) => self.seal(EnvelopeKind::Restores, piece),
             SessionPiece::Checks(piece) => self.seal(EnvelopeKind::Checks, piece),
+            SessionPiece::Dispute(piece) => self.seal(EnvelopeKind::Dispute, piece),
             SessionPiece::Split(piece) => self.seal(EnvelopeKind::Split, piece),
             SessionPiece::Verdicts(piece) => self.seal(EnvelopeKind::Verdicts, piece),
             SessionPiece::EventTimes(piece) => self.seal(EnvelopeKind::EventTimes, piece),

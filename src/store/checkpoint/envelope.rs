@@ -70,6 +70,8 @@ pub enum EnvelopeKind {
     Table = 11,
     /// [`ChecksPiece`](crate::archive::ChecksPiece), before the pages. Only from format level 5 on.
     Checks = 12,
+    /// [`DisputePiece`](crate::archive::DisputePiece), after the checks. Only from format level 13 on.
+    Dispute = 30,
     /// [`DeadlinePagePiece`], in the place of a page. Only from format level 6 on.
     DeadlinePage = 13,
     /// [`SplitPiece`](crate::archive::SplitPiece), before the pages. Only from format level 6 on.
@@ -110,6 +112,7 @@ impl EnvelopeKind {
             EnvelopeKind::Namespaces,
             EnvelopeKind::Table,
             EnvelopeKind::Checks,
+            EnvelopeKind::Dispute,
             EnvelopeKind::DeadlinePage,
             EnvelopeKind::Split,
             EnvelopeKind::EventIds,

@@ -11,9 +11,7 @@ use super::envelope::{EnvelopeCursor, EnvelopeKind, PREAMBLE_BYTES, Preamble};
 use super::files::CheckpointDir;
 use super::loader::{CheckpointStream, Envelopes, LoadError};
 use crate::archive::{
-    self, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent,
-    EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, RefinementPiece, RegistryPiece,
-    RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
+    self, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent, EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, RefinementPiece, RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece, DisputePiece,
 };
 use crate::counters::event_ids::IdBytes;
 use crate::types::ids::{EntryId, Index, Term};
@@ -175,6 +173,7 @@ impl Contents {
             EnvelopeKind::Slice => drop(SlicePiece::restore(archive)?),
             EnvelopeKind::Namespaces => drop(NamespacesPiece::restore(archive)?),
             EnvelopeKind::Checks => drop(ChecksPiece::restore(archive)?),
+            EnvelopeKind::Dispute => drop(DisputePiece::restore(archive)?),
             EnvelopeKind::Split => _ = SplitPiece::restore(archive)?,
             EnvelopeKind::Table => _ = TablePiece::restore(archive)?,
 

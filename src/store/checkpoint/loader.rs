@@ -13,9 +13,7 @@ use rkyv::util::AlignedVec;
 use super::envelope::{ENVELOPE_HEADER_BYTES, EnvelopeCursor, EnvelopeHeader, EnvelopeKind, PREAMBLE_BYTES, Preamble};
 use super::files::{CheckpointDir, OpenProgress};
 use crate::archive::{
-    self, ArchivedPagePiece, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece,
-    EnvelopeContent, EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, RefinementPiece,
-    RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
+    self, ArchivedPagePiece, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent, EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, RefinementPiece, RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece, DisputePiece,
 };
 use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
@@ -290,6 +288,9 @@ impl Assembly {
             }
             (EnvelopeKind::Checks, Some(_)) if self.pages == 0 => {
                 self.checks = CheckState::of_piece(ChecksPiece::restore(archive)?);
+            }
+            (EnvelopeKind::Dispute, Some(_)) if self.pages == 0 => {
+                self.checks.load_dispute(&DisputePiece::restore(archive)?)?;
             }
             (EnvelopeKind::EventTimes, Some(_)) if self.pages == 0 => {
                 self.event_times.load(&EventTimesPiece::restore(archive)?)?;

@@ -63,6 +63,8 @@
 //! ```text
 //! check      varint namespace │ varint period │ varint first hash │ varint last hash
 //! diverged   varint replica
+//! disputed   u8 kind │ a check or an id check │ to the end: varint suspect; from format level 13 on
+//! settled    (nothing); from format level 13 on
 //! ```
 //!
 //! From format level 6 on:
@@ -127,7 +129,7 @@ mod periods;
 #[cfg(test)]
 mod tests;
 
-pub use checks::{CheckEntry, CheckedRange};
+pub use checks::{CheckEntry, CheckedRange, Dispute};
 pub use divide::IncrementPart;
 pub use events::{IdSweep, PartEvents, push_event_times, push_events};
 pub use holds::{HoldSweep, push_action};
@@ -205,6 +207,8 @@ const KIND_MILLIS: u8 = 12;
 const KIND_UNTIMED: u8 = 14;
 const KIND_ID_SWEEP: u8 = 15;
 const KIND_ID_CHECK: u8 = 17;
+const KIND_DISPUTED: u8 = 30;
+const KIND_SETTLED: u8 = 31;
 const KIND_HOLD_SWEEP: u8 = 18;
 const KIND_MARKING_ID_SWEEP: u8 = 105;
 
@@ -547,9 +551,11 @@ pub fn decode(entry: &[u8]) -> Result<Command<'_>, CommandError> {
         [COMMAND_FORMAT, KIND_HOLD_SWEEP, content @ ..] => {
             HoldSweep::read(CommandReader(content)).map(Command::HoldSweep)
         }
-        [COMMAND_FORMAT, kind @ (KIND_CHECK | KIND_ID_CHECK | KIND_DIVERGED), content @ ..] => {
-            CheckEntry::read(*kind, CommandReader(content)).map(Command::Check)
-        }
+        [
+            COMMAND_FORMAT,
+            kind @ (KIND_CHECK | KIND_ID_CHECK | KIND_DIVERGED | KIND_DISPUTED | KIND_SETTLED),
+            content @ ..,
+        ] => CheckEntry::read(*kind, CommandReader(content)).map(Command::Check),
         [COMMAND_FORMAT, KIND_META, content @ ..] => {
             let mut rest = CommandReader(content);
             let elapsed_micros = rest.varint()?;

@@ -367,7 +367,7 @@ impl Replica {
         let leader = leader.and_then(|leader| self.locate(leader));
         let mut members = self.members();
         // Otherwise the gateways of this node would send each read here first.
-        if self.checks.is_quarantined
+        if self.checks.is_out_of_service()
             && let Some(own) = self.locate(self.group.replica())
         {
             members.retain(|member| *member != own);

@@ -1,7 +1,10 @@
 //! Tests of replica checks, with three stores that are connected in memory.
 
+use std::sync::Arc;
+
 use super::store::{SHARD, increments};
 use crate::cluster::FoundingMap;
+use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::mutant::assert_caught;
 use crate::raft::{Envelope, Message};
 use crate::sim::host::{ClusterHost, location};
@@ -12,6 +15,7 @@ use crate::store::input::Input;
 use crate::store::output::ReplicaEvent;
 use crate::store::part::{PartBody, PartResult};
 use crate::store::peer::PeerMessage;
+use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::consistency::ReadConsistency;
 use crate::types::ids::{FormatLevel, Micros, NamespaceId, Revision};
 use crate::types::keys::PackedKeys;
@@ -38,7 +42,7 @@ const SCOPES: [PartScope; 4] = [
 /// Three replicas with different page sizes, and keys in all [`SCOPES`].
 fn start(change: impl Fn(StoreConfig) -> StoreConfig) -> ClusterHost {
     let map = FoundingMap::formatted(9, &NODES.map(|node| (location(node).node, 1)), 1, 3);
-    let mut cluster = ClusterHost::of_stores(map, NODES.len(), FormatLevel::OLDEST, |config| {
+    let mut cluster = ClusterHost::of_stores(map, NODES.len(), FormatLevel::NEWEST, |config| {
         change(StoreConfig { scrub_every_micros: PASS_MICROS, page_keys_max: 1 + 2 * config.node.0 as usize, ..config })
     });
     (cluster.step_micros, cluster.wait_micros_max) = (STEP_MICROS, WAIT_MICROS_MAX);
@@ -81,7 +85,7 @@ impl ClusterHost {
         self.events.iter().any(|(_, event)| matches!(event, ReplicaEvent::CaughtUpByCheckpoint { shard: SHARD, .. }))
     }
 
-    fn mismatches(&self) -> Vec<Option<StoreLocation>> {
+    fn mismatches(&self) -> Vec<StoreLocation> {
         let diverged = |(_, event): &(usize, ReplicaEvent)| {
             if let ReplicaEvent::Mismatch { diverged, .. } = event { Some(*diverged) } else { None }
         };
@@ -138,8 +142,29 @@ impl ClusterHost {
     fn quarantine(&mut self, node: usize) {
         self.hosts[node].store.forge(SHARD, 0);
         self.run_until(|cluster| {
-            cluster.warned() == [node] && cluster.leader(SHARD).is_some_and(|leader| leader != node)
+            let is_named = cluster.hosts[node].store.is_quarantined(SHARD) && cluster.warned() == [node];
+            is_named && cluster.leader(SHARD).is_some_and(|leader| leader != node)
         });
+    }
+
+    /// Forges the leader while the third replica is down, and runs until both others are suspects.
+    fn tie(&mut self) -> [usize; 3] {
+        let roles @ [leader, _, absent] = self.preferred_roles();
+        self.down.insert(absent);
+        self.hosts[leader].store.forge(SHARD, 0);
+        self.run_until(|cluster| cluster.warned().len() == 2);
+        roles
+    }
+
+    /// Tells all stores that this node is being removed.
+    fn decommission(&mut self, node: usize) {
+        let describe = |node| NodeDescription { node: location(node).node, stores: 1, ..NodeDescription::default() };
+        let mut state = ClusterState::default();
+        state.apply(&ClusterCommand::Found(NODES.map(describe).into(), 1)).expect("the first nodes");
+        let (number, _) = state.find(location(node).node).expect("a founder");
+        state.apply(&ClusterCommand::Change(ClusterChange::Decommission(number))).expect("two nodes remain");
+        let state = Arc::new(state);
+        self.hosts.iter_mut().for_each(|host| host.store.cluster.state = Arc::clone(&state));
     }
 }
 
@@ -158,7 +183,7 @@ fn a_forged_leader_or_follower_is_named_within_two_passes_in_every_table() {
         cluster.hosts[forged].store.forge(SHARD, choice);
         cluster.run_passes(2);
         cluster.advance(5 * STEP_MICROS);
-        assert_eq!((cluster.mismatches(), cluster.warned()), (vec![Some(location(forged))], vec![forged]), "{choice}");
+        assert_eq!((cluster.mismatches(), cluster.warned()), (vec![location(forged)], vec![forged]), "{choice}");
     }
 }
 
@@ -286,7 +311,7 @@ fn a_table_that_only_the_leader_lacks_is_noticed() {
         let replica = cluster.hosts[leader].store.replicas.last_mut().expect("it has the shard");
         replica.machine.counting_mut().expect("it counts").tables.learn(only_namespace_two(), None);
         cluster.run_passes(2);
-        assert_eq!(cluster.mismatches(), [Some(location(leader))]);
+        assert_eq!(cluster.mismatches(), [location(leader)]);
     };
     test();
     assert_caught("missing-tables-not-noticed", test);
@@ -323,15 +348,83 @@ fn a_pass_takes_its_time_and_goes_on_when_its_table_ends_or_all_nodes_restart() 
 }
 
 #[test]
-fn without_a_majority_the_leader_warns_and_all_serve() {
+fn two_replicas_that_differ_serve_nothing_until_the_third_decides() {
+    let mut cluster = start(|config| config);
+    let [forged, healthy, absent] = cluster.tie();
+    cluster.advance(3 * PASS_MICROS);
+    for reading in [ReadConsistency::Local, ReadConsistency::Linearizable] {
+        assert!(!cluster.is_read(forged, reading) && !cluster.is_read(healthy, reading));
+    }
+    assert!(matches!(cluster.reply_to(forged, increments(&[("0", 1)], None)), PartResult::Redirect { .. }));
+    assert_eq!(cluster.mismatches(), []);
+
+    cluster.down.remove(&absent);
+    cluster.run_until(|cluster| cluster.warned() == [forged] && cluster.leader(SHARD).is_some_and(|one| one != forged));
+    assert_eq!(cluster.mismatches(), [location(forged)]);
+    assert!(cluster.is_read(healthy, ReadConsistency::Local));
+    cluster.count_in(PartScope::DEFAULT);
+}
+
+#[test]
+fn a_restart_that_repairs_the_corrupt_replica_ends_a_tie() {
+    let mut cluster = start(|config| config);
+    let [forged, ..] = cluster.tie();
+    cluster.restart(forged);
+    assert!(!cluster.is_read(forged, ReadConsistency::Local), "nothing is proven yet");
+    cluster.run_until(|cluster| cluster.warned().is_empty());
+    assert_eq!(cluster.mismatches(), []);
+    cluster.count_in(PartScope::DEFAULT);
+}
+
+#[test]
+fn a_suspect_that_is_down_does_not_block_a_majority_that_agrees() {
     let mut cluster = start(|config| config);
     let [leader, forged, absent] = cluster.preferred_roles();
-    cluster.down.insert(absent);
+    cluster.down = [absent].into();
     cluster.hosts[forged].store.forge(SHARD, 0);
-    cluster.run_until(|cluster| cluster.warned() == [leader]);
-    assert!(cluster.mismatches().iter().all(Option::is_none) && cluster.is_read(forged, ReadConsistency::Local));
+    cluster.run_until(|cluster| cluster.warned().len() == 2);
+    cluster.down = [forged].into();
+    cluster.run_until(|cluster| cluster.warned() == [forged] && cluster.leader(SHARD) == Some(leader));
+    cluster.count_in(PartScope::DEFAULT);
+
     cluster.down.clear();
-    cluster.run_until(|cluster| cluster.warned() == [forged]);
+    cluster.run_until(|cluster| cluster.hosts[forged].store.is_quarantined(SHARD));
+    assert_eq!(cluster.mismatches(), [location(forged)]);
+}
+
+#[test]
+fn no_suspect_sends_a_snapshot_until_the_operator_has_chosen() {
+    let test = || {
+        let mut cluster = start(with_snapshots);
+        let [forged, healthy, _] = cluster.tie();
+        // The checkpoints get the forgery and the dispute, and the log loses what the third replica lacks.
+        cluster.advance(20 * PASS_MICROS);
+        [forged, healthy].into_iter().for_each(|node| cluster.restart(node));
+        cluster.down.clear();
+        cluster.advance(5 * PASS_MICROS);
+        assert!(!cluster.has_installed_snapshot() && cluster.warned().len() == 2);
+
+        cluster.decommission(forged);
+        cluster.down.insert(forged);
+        cluster.run_until(|cluster| cluster.has_installed_snapshot() && cluster.warned() == [forged]);
+        assert!(!cluster.has_sent_snapshot(forged));
+        cluster.count_in(PartScope::DEFAULT);
+    };
+    test();
+    assert_caught("suspects-send-snapshots", test);
+}
+
+#[test]
+fn a_dispute_outlasts_the_entries_that_began_it() {
+    let test = || {
+        let mut cluster = start(with_snapshots);
+        let [_, healthy, _] = cluster.tie();
+        cluster.advance(20 * PASS_MICROS);
+        cluster.restart(healthy);
+        assert!(!cluster.is_read(healthy, ReadConsistency::Local));
+    };
+    test();
+    assert_caught("disputes-not-in-checkpoints", test);
 }
 
 #[test]

@@ -5,6 +5,9 @@
 //! - every store must serve, with the right counts, also after crashes of any node;
 //! - the quarantine must last until the replica has left its node.
 //!
+//! While the third replica waits for a snapshot, the other two are tied. Neither may then answer a read. The world
+//! restarts the forged one, as an operator would, and ends if its checkpoint has the forgery too.
+//!
 //! A forged leader that sends a snapshot before it is found passes its counts on, and they may get a majority. Replica
 //! checks promise nothing then, and the world ends.
 
@@ -15,10 +18,9 @@ use crate::sim::world::World;
 use crate::store::Store;
 use crate::store::output::ReplicaEvent;
 use crate::types::cluster::{ClusterChange, ClusterSettings};
-use crate::types::ids::{ReplicaId, ShardId};
+use crate::types::ids::{Micros, ReplicaId, ShardId};
 use crate::types::location::StoreLocation;
 use crate::types::prng::{Prng, mix};
-use crate::types::warning::WarningKind;
 
 /// The time of a pass in a healed world. More checks would keep it from coming to rest, and with a cache smaller than an
 /// entry they would outdate every snapshot.
@@ -27,6 +29,8 @@ const HEALED_PASS_MICROS: u64 = 30_000_000;
 const FORGED_PASS_MICROS: u64 = 200_000;
 /// The pass under way, a whole one, and one for a change of leader, which loses the checksums on their way.
 const PASSES_MAX: u64 = 4;
+/// After this time, a dispute is taken for a tie that no third replica will end.
+const TIE_MICROS: u64 = 30_000_000;
 
 /// The replica checks of a world.
 pub(in crate::sim::world) struct Forgery {
@@ -39,7 +43,11 @@ pub(in crate::sim::world) struct Forgery {
     has_spread: bool,
     /// Whether its leader has named it as diverged.
     is_named: bool,
-    /// The passes that have ended with at least three replicas taking part.
+    /// Whether only an operator could still tell which replica was forged.
+    is_undecidable: bool,
+    /// When its leader first saw two replicas differ.
+    disputed_at: Option<Micros>,
+    /// The passes that have ended while the forged replica took part.
     passes: BTreeMap<ShardId, u64>,
 }
 
@@ -53,6 +61,8 @@ impl Forgery {
             forged: None,
             has_spread: false,
             is_named: false,
+            is_undecidable: false,
+            disputed_at: None,
             passes: BTreeMap::new(),
         }
     }
@@ -80,15 +90,20 @@ impl World {
         match (event, self.forgery.forged) {
             (ReplicaEvent::CheckPassEnded { shard }, _) => {
                 self.report.check_passes += 1;
-                // A replica that waits for a snapshot sends no checksums, and two replicas are tied.
-                let leader = self.leader_of(shard).map(|(_, group)| group);
-                let is_tied = leader.is_some_and(|group| group.peers().filter(|one| !one.is_catching_up).count() < 2);
-                *self.forgery.passes.entry(shard).or_default() += u64::from(!is_tied);
+                // A replica that waits for a snapshot sends no checksums.
+                let is_absent = self.leader_of(shard).is_some_and(|(_, group)| {
+                    let location = |replica| Some((shard, group.current_configuration().member(replica)?.location));
+                    group.peers().any(|one| one.is_catching_up && location(one.replica) == self.forgery.forged)
+                });
+                *self.forgery.passes.entry(shard).or_default() += u64::from(!is_absent);
             }
-            (ReplicaEvent::Mismatch { shard, diverged }, Some(forged))
-                if forged == (shard, diverged.filter(|_| !self.forgery.has_spread).unwrap_or(forged.1)) =>
+            (ReplicaEvent::Disputed { shard }, Some((forged, _))) if shard == forged => {
+                self.forgery.disputed_at.get_or_insert(self.now);
+            }
+            (ReplicaEvent::Mismatch { shard, diverged }, Some((forged, at)))
+                if shard == forged && (diverged == at || self.forgery.has_spread) =>
             {
-                self.forgery.is_named |= diverged.is_some();
+                self.forgery.is_named = true;
             }
             _ => return Err(format!("a false alarm: {event:?}")),
         }
@@ -105,7 +120,7 @@ impl World {
     /// The last phase of a world that [will forge](World::will_forge), with the checks of its end.
     pub(in crate::sim::world) fn end_with_forgery(&mut self) -> Result<(), String> {
         self.forge_replica()?;
-        if self.forgery.has_spread { Ok(()) } else { self.check_at_end() }
+        if self.forgery.has_spread || self.forgery.is_undecidable { Ok(()) } else { self.check_at_end() }
     }
 
     fn forge_replica(&mut self) -> Result<(), String> {
@@ -134,13 +149,19 @@ impl World {
         let last = passes(self) + PASSES_MAX;
         // The verdict needs round trips to reach the replica, and on a slow network each takes as long as a pass.
         let is_missed = |world: &World| passes(world) >= last + if world.forgery.is_named { PASSES_MAX } else { 0 };
-        let is_over = |world: &World| world.is_quarantined(site) || is_missed(world) || world.forgery.has_spread;
+        let is_tied = |world: &World| world.forgery.disputed_at.is_some_and(|at| at.plus(TIE_MICROS) <= world.now);
+        let is_over = |world: &World| {
+            world.is_quarantined(site, shard) || is_missed(world) || world.forgery.has_spread || is_tied(world)
+        };
         self.fast_forward("replica checks do not go on", is_over)?;
         self.forgery.is_searched = false;
         if self.forgery.has_spread {
             return Ok(());
         }
-        if !self.is_quarantined(site) {
+        if self.store_at(site).is_some_and(|store| store.is_suspect(shard)) {
+            return self.restart_suspect(site, shard);
+        }
+        if !self.is_quarantined(site, shard) {
             // The forged table may have been a period that has expired since.
             let store = self.store_at(site).ok_or("a member does not run")?;
             return self.check_state(store).map_err(|what| format!("a forgery is not found: {what}"));
@@ -149,6 +170,18 @@ impl World {
         self.report.forged_leaders += u64::from(forged == leader);
         let member = members.iter().find(|member| member.location == forged).ok_or("the leader is no member")?;
         self.serve_with_quarantine(site, shard, member.replica)
+    }
+
+    /// A restart rebuilds the forged replica from its checkpoint and log. If it stays wrong, it must not serve.
+    fn restart_suspect(&mut self, site: usize, shard: ShardId) -> Result<(), String> {
+        self.report.forgeries_tied += 1;
+        self.read_all_tables()?;
+        self.crash(site / self.stores, false)?;
+        self.open_all()?;
+        let until = self.now.plus(TIE_MICROS);
+        self.fast_forward("the clock does not advance", |world| until <= world.now)?;
+        self.forgery.is_undecidable = self.store_at(site).is_some_and(|store| store.is_suspect(shard));
+        self.read_all_tables()
     }
 
     fn serve_with_quarantine(&mut self, site: usize, shard: ShardId, replica: ReplicaId) -> Result<(), String> {
@@ -160,7 +193,9 @@ impl World {
             let is_led = |world: &World| world.leader_of(shard).is_some_and(|(store, _)| store.location() != forged);
             self.fast_forward("a forged replica keeps leading", is_led)?;
             self.fast_forward("", World::agree).map_err(|what| what + &self.describe_lagging_replicas())?;
-            if self.store_at(site).is_some_and(|store| store.group(shard).is_some()) && !self.is_quarantined(site) {
+            if self.store_at(site).is_some_and(|store| store.group(shard).is_some())
+                && !self.is_quarantined(site, shard)
+            {
                 return Err(format!("the quarantine in store {site} has ended"));
             }
             // The leader has to refuse that, unless a move has removed the forged replica.
@@ -202,9 +237,7 @@ impl World {
         self.nodes[site / self.stores].process.as_ref().map(|process| &process.stores[site % self.stores].store)
     }
 
-    /// Whether a store tells operators to rebuild its node.
-    fn is_quarantined(&self, site: usize) -> bool {
-        self.store_at(site)
-            .is_some_and(|store| store.warnings().iter().any(|warning| warning.kind == WarningKind::ReplicaMismatch))
+    fn is_quarantined(&self, site: usize, shard: ShardId) -> bool {
+        self.store_at(site).is_some_and(|store| store.is_quarantined(shard))
     }
 }

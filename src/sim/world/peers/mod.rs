@@ -642,7 +642,9 @@ impl World {
                 self.peers.ended.insert((place, shard), ReplicaId(u64::MAX));
                 self.aim_fault_sometimes(site / self.stores);
             }
-            StoreEvent::CheckPassEnded { .. } | StoreEvent::Mismatch { .. } => self.note_check_event(event)?,
+            StoreEvent::CheckPassEnded { .. } | StoreEvent::Mismatch { .. } | StoreEvent::Disputed { .. } => {
+                self.note_check_event(event)?
+            }
             StoreEvent::CaughtUpByCheckpoint { shard, .. } => self.note_snapshot(shard),
             // Bits may have flipped in two checkpoints of the leader. The replica must still catch up in the end.
             StoreEvent::DamagedCheckpoints { .. } if self.is_scrubbed() => {}

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use crate::store::command::{CheckedRange, Dispute};
 use crate::types::ids::{Index, Micros, ReplicaId};
 
 /// How long a check waits for checksums. A replica that has sent none by then is left out of it.
@@ -20,14 +21,29 @@ pub(super) struct Comparison {
 struct OpenCheck {
     /// Its entry.
     index: Index,
+    range: CheckedRange,
     began: Micros,
     checksums: Vec<(ReplicaId, u64)>,
 }
 
+/// What the checksums of one check show so far.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Finding {
+    /// A majority of the voters agree.
+    Majority {
+        range: CheckedRange,
+        agreeing: Vec<ReplicaId>,
+        /// Replicas that were not known to differ before.
+        differing: Vec<ReplicaId>,
+    },
+    /// Two replicas differ, and there is no majority yet.
+    Tie(Dispute),
+}
+
 impl Comparison {
     /// A check entry was proposed.
-    pub(super) fn begin(&mut self, now: Micros, index: Index) {
-        self.open.push_back(OpenCheck { index, began: now, checksums: Vec::new() });
+    pub(super) fn begin(&mut self, now: Micros, index: Index, range: CheckedRange) {
+        self.open.push_back(OpenCheck { index, range, began: now, checksums: Vec::new() });
     }
 
     /// Whether this leader has found that a replica differs.
@@ -35,11 +51,16 @@ impl Comparison {
         self.diverged.contains(&replica)
     }
 
-    /// Adds the checksum of a replica. Returns the replicas that are now known to differ from a majority of the
-    /// `voters`.
-    pub(super) fn add(&mut self, index: Index, from: ReplicaId, checksum: u64, voters: &[ReplicaId]) -> Vec<ReplicaId> {
-        let Ok(at) = self.open.binary_search_by_key(&index, |check| check.index) else { return Vec::new() };
-        let checksums = &mut self.open[at].checksums;
+    /// Adds the checksum of a replica.
+    pub(super) fn add(
+        &mut self,
+        index: Index,
+        from: ReplicaId,
+        checksum: u64,
+        voters: &[ReplicaId],
+    ) -> Option<Finding> {
+        let at = self.open.binary_search_by_key(&index, |check| check.index).ok()?;
+        let OpenCheck { range, ref mut checksums, .. } = self.open[at];
         if checksums.iter().all(|(replica, _)| *replica != from) {
             checksums.push((from, checksum));
         }
@@ -50,41 +71,53 @@ impl Comparison {
             let agreeing = checksums.iter().filter(|(replica, other)| other == sum && voters.contains(replica));
             2 * agreeing.count() > voters.len()
         };
-        let Some(agreed) = checksums.iter().map(|(_, sum)| *sum).find(is_agreed) else { return Vec::new() };
+        let Some(agreed) = checksums.iter().map(|(_, sum)| *sum).find(is_agreed) else {
+            let &(first, sum) = checksums.first()?;
+            let &(second, _) = checksums.iter().find(|(_, other)| *other != sum)?;
+            return Some(Finding::Tie(Dispute { range, suspects: [Some(first), Some(second)] }));
+        };
 
-        let differing: Vec<ReplicaId> =
-            checksums.iter().filter(|(_, sum)| *sum != agreed).map(|(replica, _)| *replica).collect();
+        let replicas = |agrees: bool| -> Vec<ReplicaId> {
+            checksums.iter().filter(|(_, sum)| (*sum == agreed) == agrees).map(|(replica, _)| *replica).collect()
+        };
+        let (agreeing, differing) = (replicas(true), replicas(false));
         self.diverged.extend(&differing);
-        differing
+        Some(Finding::Majority { range, agreeing, differing })
     }
 
-    /// Ends the checks that have waited long enough. Returns in how many of them replicas differ without a majority.
-    pub(super) fn expire(&mut self, now: Micros) -> usize {
-        let mut undecided = 0;
-        while let Some(check) = self.open.pop_front_if(|check| check.began.plus(CHECKSUM_WAIT_MICROS) <= now) {
-            let trusted = check.checksums.iter().filter(|(replica, _)| !self.diverged.contains(replica));
-            undecided += usize::from(trusted.map(|(_, sum)| sum).collect::<BTreeSet<_>>().len() > 1);
-        }
-        undecided
+    /// Ends the checks that have waited long enough.
+    pub(super) fn expire(&mut self, now: Micros) {
+        while self.open.pop_front_if(|check| check.began.plus(CHECKSUM_WAIT_MICROS) <= now).is_some() {}
     }
 }
 
 #[cfg(test)]
 mod tests {
     use crate::store::counting::checks::comparison::*;
+    use crate::types::ids::KeyHash;
+    use crate::types::namespace::TableKey;
 
-    /// Runs checks among the voters 1 to `voters`. Returns who was named, and how many checks were undecided.
+    /// Runs checks among the voters 1 to `voters`. Returns who was named, and how many checks have ended in a tie.
     fn compare(voters: u64, checks: &[&[(u64, u64)]]) -> (Vec<u64>, usize) {
         let voters: Vec<ReplicaId> = (1..=voters).map(ReplicaId).collect();
-        let (mut comparison, mut named) = (Comparison::default(), Vec::new());
+        let range = CheckedRange { table: TableKey::DEFAULT, first: KeyHash(0), last: KeyHash(9), ids: None };
+        let (mut comparison, mut named, mut ties) = (Comparison::default(), Vec::new(), 0);
         for (index, checksums) in (1..).map(Index).zip(checks) {
-            comparison.begin(Micros(0), index);
+            comparison.begin(Micros(0), index, range);
+            comparison.expire(Micros(CHECKSUM_WAIT_MICROS - 1));
+            let mut is_tied = false;
             for &(replica, sum) in *checksums {
-                named.extend(comparison.add(index, ReplicaId(replica), sum, &voters).iter().map(|replica| replica.0));
+                let finding = comparison.add(index, ReplicaId(replica), sum, &voters);
+                is_tied = matches!(finding, Some(Finding::Tie(_)));
+                if let Some(Finding::Majority { differing, .. }) = finding {
+                    named.extend(differing.iter().map(|replica| replica.0));
+                }
             }
+            ties += usize::from(is_tied);
         }
-        assert_eq!(comparison.expire(Micros(CHECKSUM_WAIT_MICROS - 1)), 0, "more checksums may come");
-        (named, comparison.expire(Micros(CHECKSUM_WAIT_MICROS)))
+        comparison.expire(Micros(CHECKSUM_WAIT_MICROS));
+        assert!(comparison.open.is_empty());
+        (named, ties)
     }
 
     #[test]
@@ -101,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_a_mismatch_is_only_reported() {
+    fn without_a_majority_a_mismatch_is_a_tie() {
         assert_eq!(compare(3, &[&[(1, 7), (2, 8), (3, 9)]]), (vec![], 1));
         assert_eq!(compare(3, &[&[(1, 7), (2, 8), (2, 8)]]), (vec![], 1), "a repeated message counts once");
         assert_eq!(compare(3, &[&[(1, 7), (2, 8), (4, 8)]]), (vec![], 1), "a learner has no vote");

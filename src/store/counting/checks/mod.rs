@@ -11,7 +11,8 @@
 //! sum would miss a bit that has flipped in memory. The event ids and holds of a table follow its counters.
 //!
 //! A replica has *diverged* if its checksum differs from one that a majority of the voters agree on; the leader's own
-//! counts like any other. Without such a majority a mismatch is only reported. A missing checksum is not a mismatch.
+//! counts like any other. Without such a majority, replicas that differ are suspects (`disputes.rs`). A missing
+//! checksum is not a mismatch.
 //!
 //! A diverged replica is *quarantined* for good, because the verdict is part of the shard's state. It replies to no
 //! read or increment, and sends no snapshots. It still votes and stores the log, so the shard tolerates as many
@@ -23,21 +24,23 @@
 //! Sessions, trends and the meta shard are not compared.
 
 mod comparison;
+mod disputes;
 pub(crate) mod state;
 
 use crate::mutant::mutant;
 use crate::raft::{Effects, Entry, Group};
 use crate::store::StoreConfig;
-use crate::store::command::{self, CheckEntry, CheckedRange, Command};
+use crate::store::command::{self, CheckEntry, CheckedRange, Command, Dispute};
 use crate::store::machine::StateMachine;
+use crate::store::meta::cluster_view::ClusterView;
 use crate::store::output::{Output, ReplicaEvent};
 use crate::store::part::PartReply;
 use crate::store::peer::PeerMessage;
 use crate::store::replica::Replica;
-use crate::types::ids::{Index, Micros, ReplicaId, Term};
+use crate::types::ids::{FormatLevel, Index, Micros, ReplicaId, Term};
 use crate::types::location::StoreLocation;
 use crate::types::warning::{Warning, WarningKind};
-use comparison::Comparison;
+use comparison::{Comparison, Finding};
 use state::RangeSum;
 
 /// Shortest time between two checks of a shard. A check takes about 0.1 ms of each replica's core.
@@ -45,14 +48,16 @@ const CHECK_PAUSE_MICROS_MIN: u64 = 5_000;
 /// A new leader begins to check after this fraction of a pass: about five minutes of a day. A whole pause may be longer
 /// than any leader lasts.
 const FIRST_PAUSE_DIVISOR: u64 = 256;
-/// A mismatch without a majority is reported until this many passes have ended: its own, and a whole one.
-const WARNING_PASSES: u8 = 2;
+/// Time between two checks of a disputed range.
+const RECHECK_MICROS: u64 = 1_000_000;
 
 /// A replica's checks, without their replicated state.
 #[derive(Default)]
 pub(crate) struct ReplicaChecks {
     /// Whether this replica has diverged.
     pub(crate) is_quarantined: bool,
+    /// Whether it may be the wrong one of two replicas that differ.
+    pub(crate) is_suspect: bool,
     /// Entries that were applied, and that the store has yet to act on.
     pub(crate) applied: Vec<AppliedCheck>,
     leader: LeaderChecks,
@@ -62,6 +67,7 @@ pub(crate) struct ReplicaChecks {
 pub(crate) enum AppliedCheck {
     Summed(Index, CheckedRange, RangeSum),
     Quarantined,
+    DisputeChanged,
 }
 
 /// One replica's result of the check entry at `index`.
@@ -81,22 +87,28 @@ struct LeaderChecks {
     next_at: Option<Micros>,
     proposed_at: Micros,
     comparison: Comparison,
-    /// Diverged replicas that are not in the log yet.
-    unlogged: Vec<ReplicaId>,
-    /// For how many more passes a mismatch without a majority is reported.
-    warning_passes: u8,
+    /// This leader's latest change of the dispute, which it follows even before that is applied.
+    decided: Option<Option<Dispute>>,
+    /// Verdicts that are not in the log yet.
+    unlogged: Vec<CheckEntry>,
 }
 
 impl ReplicaChecks {
     /// For a replica that has just been created or recovered. A verdict counts even if it is not known to be committed
     /// yet: local reads would not wait for that.
     pub(crate) fn new(group: &Group, machine: &StateMachine) -> ReplicaChecks {
-        let verdict = Ok(Command::Check(CheckEntry::Diverged(group.replica())));
-        let mut unapplied = (group.applied().0 + 1..=group.last().0).filter_map(|index| group.entry(Index(index)));
+        let verdict = CheckEntry::Diverged(group.replica());
         let is_quarantined = machine.counting().is_some_and(|shard| shard.checks.has_diverged(group.replica()))
-            || unapplied
-                .any(|entry| command::decode(&entry.payload) == verdict && !mutant!("verdicts-wait-for-commit"));
-        ReplicaChecks { is_quarantined, ..ReplicaChecks::default() }
+            || unapplied_checks(group).any(|entry| entry == verdict && !mutant!("verdicts-wait-for-commit"));
+        let mut checks = ReplicaChecks { is_quarantined, ..ReplicaChecks::default() };
+        checks.is_suspect = checks.dispute(group, machine).is_some_and(|dispute| dispute.suspects(group.replica()));
+        checks
+    }
+
+    /// Whether the replica may have wrong counts, and so neither serves requests nor sends snapshots.
+    #[inline]
+    pub(crate) fn is_out_of_service(&self) -> bool {
+        self.is_quarantined | self.is_suspect
     }
 
     /// Whether the replica leads, and has begun its checks in this term.
@@ -104,26 +116,22 @@ impl ReplicaChecks {
         group.is_leader() && self.leader.term == group.term()
     }
 
-    /// As a leader: reports undecided checks, and proposes verdicts. Returns when the next check is due, unless one is
-    /// under way.
+    /// As a leader: proposes verdicts. Returns when the next check is due, unless one is under way.
     pub(crate) fn tick(
         &mut self,
         now: Micros,
         pass_micros: u64,
+        is_disputed: bool,
         group: &mut Group,
         effects: &mut Effects,
-        events: &mut Vec<ReplicaEvent>,
     ) -> Option<Micros> {
         if !self.leads(group) {
             let next_at = Some(now.plus(pass_micros / FIRST_PAUSE_DIVISOR));
             self.leader = LeaderChecks { term: group.term(), next_at, ..LeaderChecks::default() };
         }
-        for _ in 0..self.leader.comparison.expire(now) {
-            self.leader.warning_passes = WARNING_PASSES;
-            events.push(ReplicaEvent::Mismatch { shard: group.shard(), diverged: None });
-        }
+        self.leader.comparison.expire(now);
         self.propose_verdicts(group, effects);
-        self.leader.next_at
+        self.leader.next_at.map(|at| if is_disputed { self.leader.proposed_at.plus(RECHECK_MICROS) } else { at })
     }
 
     /// Proposes the check of a range. Returns an event if a pass has ended before that range.
@@ -138,8 +146,7 @@ impl ReplicaChecks {
         let index = group.propose(CheckEntry::Range(range).encode(), effects).ok()?;
         self.leader.next_at = None;
         self.leader.proposed_at = now;
-        self.leader.comparison.begin(now, index);
-        self.leader.warning_passes = self.leader.warning_passes.saturating_sub(has_pass_ended.into());
+        self.leader.comparison.begin(now, index, range);
         has_pass_ended.then(|| ReplicaEvent::CheckPassEnded { shard: group.shard() })
     }
 
@@ -149,31 +156,19 @@ impl ReplicaChecks {
         *self.leader.next_at.insert(self.leader.proposed_at.plus((pause as u64).max(CHECK_PAUSE_MICROS_MIN)))
     }
 
-    /// As a leader: compares the checksum of a replica that has not diverged, and proposes the verdicts that follow.
-    fn compare(&mut self, sum: Checksum, group: &mut Group, effects: &mut Effects, events: &mut Vec<ReplicaEvent>) {
-        let configuration = group.current_configuration();
-        let locate = |replica| configuration.member(replica).map(|member| member.location);
-        if !self.leads(group) || locate(sum.replica) != Some(sum.from) {
-            return;
-        }
-
-        let members = configuration.members().iter().map(|member| member.replica);
-        let mut voters: Vec<ReplicaId> = members.filter(|member| configuration.votes(*member)).collect();
-        if mutant!("the-leader-is-always-right") {
-            voters = vec![group.replica()];
-        }
-
-        for id in self.leader.comparison.add(sum.index, sum.replica, sum.checksum, &voters) {
-            self.leader.unlogged.push(id);
-            events.push(ReplicaEvent::Mismatch { shard: group.shard(), diverged: locate(id) });
-        }
-        self.propose_verdicts(group, effects);
-    }
-
     fn propose_verdicts(&mut self, group: &mut Group, effects: &mut Effects) {
         // Refused during a transfer of the leadership, which may fail.
-        self.leader.unlogged.retain(|id| group.propose(CheckEntry::Diverged(*id).encode(), effects).is_err());
+        self.leader.unlogged.retain(|entry| group.propose(entry.encode(), effects).is_err());
     }
+}
+
+/// The entries of replica checks that a replica has in its log, and has not applied.
+fn unapplied_checks(group: &Group) -> impl Iterator<Item = CheckEntry> {
+    let unapplied = (group.applied().0 + 1..=group.last().0).filter_map(|index| group.entry(Index(index)));
+    unapplied.filter_map(|entry| match command::decode(&entry.payload) {
+        Ok(Command::Check(check)) => Some(check),
+        _ => None,
+    })
 }
 
 impl Replica {
@@ -183,11 +178,10 @@ impl Replica {
             || self.machine.counting().is_some_and(|shard| shard.checks.has_diverged(replica))
     }
 
-    /// Whether a member is known to have diverged, or replicas differ without a majority.
+    /// Whether a member is known to have diverged, or is a suspect.
     pub(crate) fn knows_mismatch(&self) -> bool {
         let mut members = self.group.current_configuration().members().iter();
-        members.any(|member| self.has_diverged(member.replica))
-            || (self.checks.leads(&self.group) && self.checks.leader.warning_passes > 0)
+        members.any(|member| self.has_diverged(member.replica)) || self.dispute().is_some()
     }
 
     /// To be called right after an entry of replica checks was applied, before the next one.
@@ -212,6 +206,7 @@ impl Replica {
                 self.checks.applied.push(AppliedCheck::Quarantined);
             }
             CheckEntry::Diverged(_) => {}
+            CheckEntry::Disputed(_) | CheckEntry::Settled => self.checks.applied.push(AppliedCheck::DisputeChanged),
         }
     }
 
@@ -223,11 +218,11 @@ impl Replica {
                 "its replica of shard {shard} differs from the others, and serves no requests: stop this node, run \
                  `dkc-server rebuild --data-dir DIR`, and start it"
             )
-        } else if self.checks.leads(&self.group) && self.checks.leader.warning_passes > 0 {
+        } else if self.checks.is_suspect {
             format!(
-                "the replicas of shard {shard} differ, and no majority shows which one is correct: start unreachable \
-                 nodes, and see \"Replica checks\" in docs/operating/recovery.md before you run `dkc-server rebuild` \
-                 on any"
+                "its replica of shard {shard} differs from another one, and serves no requests until a majority shows \
+                 which is correct: start unreachable nodes, and see \"Replica checks\" in docs/operating/recovery.md \
+                 before you run `dkc-server rebuild` on any"
             )
         } else {
             return None;
@@ -238,7 +233,7 @@ impl Replica {
     /// Gives the leader the result of a check that was applied here.
     pub(crate) fn send_checksum(
         &mut self,
-        config: &StoreConfig,
+        (config, cluster): (&StoreConfig, &ClusterView),
         index: Index,
         RangeSum { checksum, weight }: RangeSum,
         effects: &mut Effects,
@@ -255,14 +250,58 @@ impl Replica {
         let pass_weight = self.machine.counting().map_or(1, |shard| shard.pass_weight());
         let next_at = self.checks.pause(config.scrub_every_micros, weight, pass_weight);
         self.maintenance_at = self.maintenance_at.min(next_at);
-        self.take_checksum(Checksum { from: config.location(), replica, index, checksum }, effects, &mut output.events);
+        let sum = Checksum { from: config.location(), replica, index, checksum };
+        self.take_checksum(sum, cluster, effects, &mut output.events);
     }
 
-    /// As a leader: takes the checksum of a replica.
-    pub(crate) fn take_checksum(&mut self, sum: Checksum, effects: &mut Effects, events: &mut Vec<ReplicaEvent>) {
-        if !self.has_diverged(sum.replica) {
-            self.checks.compare(sum, &mut self.group, effects, events);
+    /// As a leader: compares the checksum of a replica, and proposes the verdicts that follow.
+    pub(crate) fn take_checksum(
+        &mut self,
+        sum: Checksum,
+        cluster: &ClusterView,
+        effects: &mut Effects,
+        events: &mut Vec<ReplicaEvent>,
+    ) {
+        self.compare(sum, cluster.level(), effects, events);
+        self.review_suspicion(cluster);
+    }
+
+    fn compare(&mut self, sum: Checksum, level: FormatLevel, effects: &mut Effects, events: &mut Vec<ReplicaEvent>) {
+        let configuration = self.group.current_configuration();
+        let locate = |replica| configuration.member(replica).map(|member| member.location);
+        if self.has_diverged(sum.replica) || !self.checks.leads(&self.group) || locate(sum.replica) != Some(sum.from) {
+            return;
         }
+
+        let members = configuration.members().iter().map(|member| member.replica);
+        let mut voters: Vec<ReplicaId> = members.filter(|member| configuration.votes(*member)).collect();
+        if mutant!("the-leader-is-always-right") {
+            voters = vec![self.group.replica()];
+        }
+
+        let shard = self.shard;
+        let before = self.dispute();
+        let after = match self.checks.leader.comparison.add(sum.index, sum.replica, sum.checksum, &voters) {
+            Some(Finding::Majority { range, agreeing, differing }) => {
+                self.checks.leader.unlogged.extend(differing.iter().map(|id| CheckEntry::Diverged(*id)));
+                let locations = differing.into_iter().filter_map(locate);
+                events.extend(locations.map(|diverged| ReplicaEvent::Mismatch { shard, diverged }));
+                let is_decided = |id| agreeing.contains(&id) || self.has_diverged(id) || locate(id).is_none();
+                before.and_then(|dispute| if dispute.range == range { dispute.without(is_decided) } else { before })
+            }
+            Some(Finding::Tie(dispute)) => before.or(Some(dispute)),
+            None => before,
+        };
+
+        if after != before {
+            events.extend(before.is_none().then_some(ReplicaEvent::Disputed { shard }));
+            self.checks.leader.decided = Some(after);
+            // Below this level only the leader knows of the dispute.
+            if level >= FormatLevel::DISPUTES {
+                self.checks.leader.unlogged.push(after.map_or(CheckEntry::Settled, CheckEntry::Disputed));
+            }
+        }
+        self.checks.propose_verdicts(&mut self.group, effects);
     }
 }
 
@@ -272,24 +311,19 @@ mod tests {
     use crate::store::tests::fixtures::{NOW, TestGroup, node_at};
     use crate::types::ids::ShardId;
 
-    /// Runs one check, and waits for a minute. Each result has a node, a replica and a checksum.
+    /// Runs one check. Each result has a node, a replica and a checksum.
     fn check(results: [(u64, u64, u64); 3]) -> (TestGroup, Vec<ReplicaEvent>) {
         let (mut all, mut events) = (TestGroup::elect(), Vec::new());
         let (leader, effects) = (&mut all.replicas[0], &mut all.effects);
         let (range, _) = leader.machine.counting().unwrap().next_check(leader.range(), 10);
-        let Replica { checks, group, .. } = leader;
-        assert_eq!(checks.tick(NOW, FIRST_PAUSE_DIVISOR, group, effects, &mut events), Some(NOW.plus(1)));
+        let Replica { checks, group, .. } = &mut *leader;
+        assert_eq!(checks.tick(NOW, FIRST_PAUSE_DIVISOR, false, group, effects), Some(NOW.plus(1)));
         checks.propose(NOW, range, false, group, effects);
         let index = group.last();
         for (node, id, checksum) in results {
-            checks.compare(
-                Checksum { from: node_at(node), replica: ReplicaId(id), index, checksum },
-                group,
-                effects,
-                &mut events,
-            );
+            let sum = Checksum { from: node_at(node), replica: ReplicaId(id), index, checksum };
+            leader.compare(sum, FormatLevel::NEWEST, effects, &mut events);
         }
-        checks.tick(NOW.plus(60_000_000), 1, group, effects, &mut events);
         all.replicate();
         (all, events)
     }
@@ -297,14 +331,16 @@ mod tests {
     #[test]
     fn a_replica_that_differs_from_the_majority_is_quarantined() {
         let (all, events) = check([(1, 1, 8), (2, 2, 7), (3, 3, 7)]);
-        assert_eq!(events, [ReplicaEvent::Mismatch { shard: ShardId(1), diverged: Some(node_at(1)) }]);
+        let shard = ShardId(1);
+        assert_eq!(events, [ReplicaEvent::Disputed { shard }, ReplicaEvent::Mismatch { shard, diverged: node_at(1) }]);
+        assert!(all.replicas.iter().all(|replica| replica.dispute().is_none()));
         assert_eq!(all.replicas.map(|replica| replica.checks.is_quarantined), [true, false, false]);
     }
 
     #[test]
     fn a_checksum_from_the_wrong_store_makes_no_majority() {
         let (all, events) = check([(1, 1, 8), (2, 2, 7), (2, 3, 7)]);
-        assert_eq!(events, [ReplicaEvent::Mismatch { shard: ShardId(1), diverged: None }]);
+        assert_eq!(events, [ReplicaEvent::Disputed { shard: ShardId(1) }]);
         assert!(all.replicas[0].knows_mismatch() && !all.replicas[0].checks.is_quarantined);
     }
 

@@ -1,11 +1,11 @@
-//! The replicated part of replica checks: how far the pass has come, which replicas have diverged, and what a checksum
-//! covers.
+//! The replicated part of replica checks: how far the pass has come, which replicas are suspect or have diverged, and
+//! what a checksum covers.
 
 use std::collections::BTreeSet;
 
-use crate::archive::ChecksPiece;
+use crate::archive::{ChecksPiece, DisputePiece};
 use crate::mutant::mutant;
-use crate::store::command::{CheckEntry, CheckedRange};
+use crate::store::command::{self, CheckEntry, CheckedRange, Command, Dispute};
 use crate::store::counting::CountingShard;
 use crate::store::counting::events::{IdKey, StoredId};
 use crate::store::counting::tables::Table;
@@ -20,6 +20,7 @@ pub(crate) struct CheckState {
     last: Option<CheckedRange>,
     /// Replica ids are never used again, so none has to be taken out.
     diverged: BTreeSet<ReplicaId>,
+    pub(super) dispute: Option<Dispute>,
 }
 
 /// The result of a check on one replica.
@@ -35,6 +36,8 @@ impl CheckState {
         match entry {
             CheckEntry::Range(range) => self.last = Some(range),
             CheckEntry::Diverged(replica) => _ = self.diverged.insert(replica),
+            CheckEntry::Disputed(dispute) => self.dispute = Some(dispute),
+            CheckEntry::Settled => self.dispute = None,
         }
     }
 
@@ -67,7 +70,25 @@ impl CheckState {
                 ids: None,
             }),
             diverged: piece.diverged.into_iter().map(ReplicaId).collect(),
+            dispute: None,
         }
+    }
+
+    /// The part of a checkpoint that follows [`CheckState::piece`] during a dispute.
+    pub(crate) fn dispute_piece(&self) -> Option<DisputePiece> {
+        if mutant!("disputes-not-in-checkpoints") {
+            return None;
+        }
+        self.dispute.map(|dispute| DisputePiece { entry: CheckEntry::Disputed(dispute).encode() })
+    }
+
+    /// The opposite of [`CheckState::dispute_piece`].
+    pub(crate) fn load_dispute(&mut self, piece: &DisputePiece) -> Result<(), &'static str> {
+        let Ok(Command::Check(entry @ CheckEntry::Disputed(_))) = command::decode(&piece.entry) else {
+            return Err("the dispute of replicas cannot be decoded");
+        };
+        self.apply(entry);
+        Ok(())
     }
 }
 

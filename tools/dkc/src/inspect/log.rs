@@ -585,6 +585,11 @@ impl<'a> RecordContent<'a> {
                     ))
                 }
                 Command::Check(CheckEntry::Diverged(replica)) => says(format!("replica {replica} has diverged")),
+                Command::Check(CheckEntry::Disputed(dispute)) => {
+                    let suspects: Vec<String> = dispute.suspects.iter().flatten().map(ToString::to_string).collect();
+                    says(format!("suspect replicas: {}", suspects.join(", ")))
+                }
+                Command::Check(CheckEntry::Settled) => says("no replica is suspect".to_owned()),
                 Command::Map(map) => says(format!("cluster map of {} bytes", map.len())),
                 Command::Batch(batch) => RecordContent::of_batch(batch)?,
                 Command::Meta(batch) => says(describe_meta(batch)?),
