@@ -49,6 +49,7 @@ const UNSAFE: &[(&str, &str)] = &[
     ("src/runtime/os/affinity.rs", "rustix and io-uring have only masks of 1,024 CPUs, which larger machines refuse"),
     ("src/runtime/os/c_library.rs", "the clocks and system parameters of rustix crash under valgrind"),
     ("src/runtime/os/file_reader.rs", "glommio takes a file that is open already only as a raw descriptor"),
+    ("src/runtime/os/file_system.rs", "rustix has no call for FS_IOC_GETVERSION, which tells a file from its copy"),
     ("src/runtime/os/memory.rs", "returns free memory to the kernel"),
     ("src/runtime/os/tcp.rs", "rustix has no call for SIOCOUTQ or TCP_INFO, which show slow readers and round trips"),
     (ENVIRONMENT, "changes the environment, which is sound only before a second thread starts"),

@@ -7,6 +7,7 @@
 use std::os::fd::AsFd;
 
 use rustix::fs::fstatfs;
+use rustix::ioctl::{Opcode, Updater, ioctl};
 
 /// A kind of file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +37,15 @@ impl FileSystem {
             _ => FileSystem::Other,
         }
     }
+}
+
+/// The number that tells a file from earlier ones with the same inode number, if its file system has one.
+pub(crate) fn inode_generation(file: impl AsFd) -> Option<u32> {
+    // The request is declared with a `long`, but file systems write an `int`.
+    let mut generation = [0u32; 2];
+    // SAFETY: this request writes at most a `long`, which has at most eight bytes, and any bytes are valid integers.
+    unsafe { ioctl(file, Updater::<{ libc::FS_IOC_GETVERSION as Opcode }, _>::new(&mut generation)) }.ok()?;
+    Some(generation[0])
 }
 
 #[cfg(test)]
