@@ -18,7 +18,7 @@ use crate::sim::world::World;
 use crate::store::Store;
 use crate::store::output::ReplicaEvent;
 use crate::types::cluster::{ClusterChange, ClusterSettings};
-use crate::types::ids::{Micros, ReplicaId, ShardId};
+use crate::types::ids::{Index, Micros, ReplicaId, ShardId};
 use crate::types::location::StoreLocation;
 use crate::types::prng::{Prng, mix};
 
@@ -47,6 +47,8 @@ pub(in crate::sim::world) struct Forgery {
     is_undecidable: bool,
     /// When its leader first saw two replicas differ.
     disputed_at: Option<Micros>,
+    /// What the forged replica had applied when the last pass ended.
+    applied: Option<Index>,
     /// The passes that have ended while the forged replica took part.
     passes: BTreeMap<ShardId, u64>,
 }
@@ -63,6 +65,7 @@ impl Forgery {
             is_named: false,
             is_undecidable: false,
             disputed_at: None,
+            applied: None,
             passes: BTreeMap::new(),
         }
     }
@@ -90,11 +93,10 @@ impl World {
         match (event, self.forgery.forged) {
             (ReplicaEvent::CheckPassEnded { shard }, _) => {
                 self.report.check_passes += 1;
-                // A replica that waits for a snapshot sends no checksums.
-                let is_absent = self.leader_of(shard).is_some_and(|(_, group)| {
-                    let location = |replica| Some((shard, group.current_configuration().member(replica)?.location));
-                    group.peers().any(|one| one.is_catching_up && location(one.replica) == self.forgery.forged)
-                });
+                // A replica that waits for a snapshot applies no checks.
+                let forged = self.forgery.forged.filter(|(forged, _)| *forged == shard);
+                let applied = forged.and_then(|(_, at)| Some(self.store_at(self.site(at))?.group(shard)?.applied()));
+                let is_absent = applied.is_some_and(|applied| self.forgery.applied.replace(applied) == Some(applied));
                 *self.forgery.passes.entry(shard).or_default() += u64::from(!is_absent);
             }
             (ReplicaEvent::Disputed { shard }, Some((forged, _))) if shard == forged => {
