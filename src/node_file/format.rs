@@ -60,6 +60,9 @@ struct Content {
     wal_segment_bytes: u64,
     opened: bool,
     copies: u8,
+    /// Only in a cluster that was created at format level 13 or later.
+    #[serde(default, skip_serializing_if = "is_default")]
+    is_factor_chosen: bool,
     /// Not in format 4, which must not contain it.
     #[serde(default, skip_serializing_if = "is_default")]
     founding_level: u32,
@@ -157,6 +160,7 @@ impl Node {
             wal_segment_bytes: self.shape.segment_bytes,
             opened: self.opened,
             copies: self.copies,
+            is_factor_chosen: self.is_factor_chosen,
             founding_level: self.founding_level.0,
             removed: self.removed,
             join: self.join.clone(),
@@ -189,6 +193,7 @@ impl Node {
             secrets: content.secrets(),
             shape: Shape { stores: content.stores, shards: content.shards, segment_bytes: content.wal_segment_bytes },
             copies: content.copies,
+            is_factor_chosen: content.is_factor_chosen,
             nodes: content.nodes,
             own: content.own,
             join: content.join,
@@ -214,6 +219,7 @@ mod tests {
             secrets: Some(Secrets::new(SessionSecret(std::array::from_fn(|i| i as u8)))),
             shape: Shape { stores: 2, shards: 4, segment_bytes: 64 << 20 },
             copies: 1,
+            is_factor_chosen: false,
             nodes: Vec::new(),
             own: None,
             join: None,

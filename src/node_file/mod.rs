@@ -73,6 +73,8 @@ pub struct Node {
     pub shape: Shape,
     /// The replication factor that the cluster was created with.
     pub copies: u8,
+    /// Whether the operator has chosen that factor, so that it does not grow with the cluster.
+    pub is_factor_chosen: bool,
     /// The nodes that the cluster was created with; empty if this is the only one.
     pub nodes: Vec<ClusterMember>,
     /// The addresses of this node, if other nodes can connect to it. A founder has those in `nodes` until it moves.

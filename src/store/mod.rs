@@ -171,6 +171,8 @@ pub struct StoreConfig {
     pub stores: Arc<[StoreLocation]>,
     /// The nodes that the cluster was created with.
     pub founders: Arc<[NodeDescription]>,
+    /// Whether the operator has chosen the replication factor of the founding map.
+    pub is_factor_chosen: bool,
     /// What this node says about itself.
     pub description: NodeDescription,
     /// How often the controller asks for reports: [`CONTROLLER_POLL_MICROS`] except in simulations.

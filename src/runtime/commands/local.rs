@@ -103,7 +103,8 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
     let addresses: Vec<_> = wanted.nodes.iter().cloned().zip(peers).collect();
     let shards = wanted.shards.unwrap_or_else(|| shards_for(count, stores));
     let copies = wanted.copies.unwrap_or(count.min(3) as u8);
-    let file = ClusterFile::new(&addresses, stores, shards, copies)?;
+    let is_factor_chosen = wanted.copies.is_some();
+    let file = ClusterFile { is_factor_chosen, ..ClusterFile::new(&addresses, stores, shards, copies)? };
     let descriptors = ClusterShape::uniform(count, stores, shards, copies).descriptors_min();
     if descriptors > DESCRIPTORS_MAX {
         return Err(impossible(format!(

@@ -39,6 +39,8 @@ pub struct ClusterFile {
     pub shards: u32,
     /// Replicas of each shard.
     pub copies: u8,
+    /// Whether the operator has chosen that number, so that it does not grow with the cluster.
+    pub is_factor_chosen: bool,
     /// The nodes. The first is number 1.
     pub nodes: Vec<ClusterMember>,
     /// The format level that the cluster starts with.
@@ -59,6 +61,8 @@ pub(super) struct ClusterContent {
     session_secret: u128,
     pub(super) shards: u32,
     pub(super) copies: u8,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_factor_chosen: bool,
     pub(super) nodes: Vec<ClusterMember>,
 }
 
@@ -76,6 +80,7 @@ impl ClusterContent {
             session_secret: 0,
             shards: node.shape.shards,
             copies: node.copies,
+            is_factor_chosen: node.is_factor_chosen,
             nodes: node.founding_members(),
         }
     }
@@ -134,7 +139,16 @@ impl ClusterFile {
         }
         let RandomCluster { cluster, routing_seed, session_secret } = random_cluster()?;
         let level = FormatLevel::NEWEST;
-        let file = ClusterFile { cluster, routing_seed, session_secret, shards, copies, nodes, level };
+        let file = ClusterFile {
+            cluster,
+            routing_seed,
+            session_secret,
+            shards,
+            copies,
+            is_factor_chosen: false,
+            nodes,
+            level,
+        };
         file.content().check().map_err(NodeError::Impossible)?;
         Ok(file)
     }
@@ -168,6 +182,7 @@ impl ClusterFile {
             session_secret: u128::from_be_bytes(self.session_secret.0),
             shards: self.shards,
             copies: self.copies,
+            is_factor_chosen: self.is_factor_chosen,
             nodes: self.nodes.clone(),
         }
     }
@@ -181,6 +196,7 @@ impl ClusterFile {
             session_secret: content.secret().ok_or("it has no secret")?,
             shards: content.shards,
             copies: content.copies,
+            is_factor_chosen: content.is_factor_chosen,
             level: content.level(),
             nodes: content.nodes,
         })
@@ -203,6 +219,7 @@ impl ClusterFile {
             secrets: Some(Secrets::new(self.session_secret.clone())),
             shape: Shape { stores: member.stores, shards: self.shards, segment_bytes },
             copies: self.copies,
+            is_factor_chosen: self.is_factor_chosen,
             nodes: self.nodes.clone(),
             own: None,
             join: None,
@@ -221,6 +238,20 @@ mod tests {
 
     fn addresses(count: u16) -> Vec<(String, String)> {
         (0..count).map(|node| (format!("db:{}", 7_400 + 2 * node), format!("db:{}", 8_400 + 2 * node))).collect()
+    }
+
+    #[test]
+    fn a_chosen_replication_factor_reaches_the_node_file() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        for is_factor_chosen in [false, true] {
+            let path = folder.path().join(is_factor_chosen.to_string());
+            let file = ClusterFile { is_factor_chosen, ..ClusterFile::new(&addresses(1), 2, 8, 1).expect("possible") };
+            file.write(&path).expect("written");
+            let node = ClusterFile::read(&path).and_then(|file| file.node(1, 64 << 20)).expect("valid");
+            node.save(folder.path()).expect("saved");
+            let read = crate::node_file::read(folder.path()).expect("valid").expect("there");
+            assert_eq!(read.is_factor_chosen, is_factor_chosen);
+        }
     }
 
     #[test]

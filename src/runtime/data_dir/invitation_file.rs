@@ -207,6 +207,7 @@ impl InvitationFile {
             secrets: self.secrets(new)?,
             shape: Shape { stores: own.stores, shards: self.cluster.shards, segment_bytes },
             copies: self.cluster.copies,
+            is_factor_chosen: self.cluster.is_factor_chosen,
             nodes: self.cluster.nodes.clone(),
             own: Some(ClusterMember { node, ..own }),
             join: Some(join),

@@ -250,6 +250,7 @@ mod tests {
             secrets: None,
             shape,
             copies: 1,
+            is_factor_chosen: false,
             nodes: Vec::new(),
             own: None,
             join: None,

@@ -28,6 +28,7 @@ pub fn store_config(map: Arc<FoundingMap>, location: StoreLocation) -> StoreConf
         store: location.store,
         stores: map.stores().into(),
         founders: Arc::new([]),
+        is_factor_chosen: false,
         description: NodeDescription::default(),
         cluster_state: Arc::default(),
         controller_poll_micros: CONTROLLER_POLL_MICROS,

@@ -105,6 +105,7 @@ pub(super) fn store_config(
             .map(|(node, store)| StoreLocation { node, store })
             .collect(),
         founders: Arc::new([]),
+        is_factor_chosen: false,
         description: NodeDescription::default(),
         cluster_state: Arc::default(),
         controller_poll_micros: 40_000 << prng.below(6),

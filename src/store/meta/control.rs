@@ -11,7 +11,7 @@ use crate::store::calls::{CallError, Handled};
 use crate::store::meta::cluster_view::MetaLeader;
 use crate::store::part::{PartBody, PartResult};
 use crate::store::replica::Replica;
-use crate::types::cluster::{LoadReport, NodeState};
+use crate::types::cluster::{ClusterChange, LoadReport, NodeState, SettingsChange};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, Revision, ShardId, StoreId};
 use crate::types::location::StoreLocation;
@@ -63,7 +63,9 @@ impl Store {
             let founders = &self.config.founders;
             let factor = self.config.founding_map.replication_factor() as u8;
             let found = (!founders.is_empty()).then(|| ClusterCommand::Found(founders.to_vec(), factor));
-            return self.propose_cluster(found.into_iter().collect());
+            let choice = SettingsChange { copies: Some(factor), ..SettingsChange::default() };
+            let choice = self.config.is_factor_chosen.then_some(ClusterChange::ChangeSettings(choice));
+            return self.propose_cluster(found.into_iter().chain(choice.map(ClusterCommand::Change)).collect());
         }
 
         let mut changes = self.controller.node_changes(now, state_of(&self.replicas));

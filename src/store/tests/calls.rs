@@ -40,7 +40,11 @@ fn config() -> StoreConfig {
 }
 
 fn start(dir: MemoryDir) -> StoreHost {
-    let mut host = StoreHost::start(Pool::borrowed(), config(), dir, Micros(0)).expect("the log is intact");
+    start_with(config(), dir)
+}
+
+fn start_with(config: StoreConfig, dir: MemoryDir) -> StoreHost {
+    let mut host = StoreHost::start(Pool::borrowed(), config, dir, Micros(0)).expect("the log is intact");
     for _ in 0..3 {
         while host.turn().had_work {}
         host.now = host.now.plus(1_000_000);
@@ -75,6 +79,16 @@ fn web() -> CreateUser {
         chosen_home: None,
     };
     CreateUser { user, last_drop: Revision(0) }
+}
+
+#[test]
+fn a_replication_factor_that_was_chosen_for_a_new_cluster_does_not_grow() {
+    for is_factor_chosen in [false, true] {
+        let config = StoreConfig { is_factor_chosen, ..config() };
+        let host = start_with(config, MemoryDir::default());
+        let state = host.store.controlled_state().filter(|state| !state.is_empty()).expect("it is founded");
+        assert_eq!((state.settings().copies, state.is_factor_automatic()), (1, !is_factor_chosen));
+    }
 }
 
 #[test]
