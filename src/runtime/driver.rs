@@ -60,6 +60,8 @@ use slow_log::SlowLog;
 use warning_log::WarningLog;
 use zone_check::ZoneCheck;
 
+/// How long the clients of a copied node wait for its acceptance. With running peers, that takes a few round trips.
+const COPY_PATIENCE_MICROS: u64 = 3_000_000;
 /// The I/O of a [`Core`], on the thread that owns it.
 pub struct Driver {
     /// The store's number in its node.
@@ -134,6 +136,8 @@ pub struct LoopState {
     pauses: PauseMeter,
     zones: ZoneReader,
     zone_check: ZoneCheck,
+    /// Since when the node would serve if it were not a copy.
+    copy_waits_since: Option<Micros>,
     reported_log: bool,
     reported_ready: bool,
     reported_full: bool,
@@ -211,7 +215,7 @@ impl Driver {
         // this turn.
         self.take_disk_results(now, core);
         self.take_mail(now, core);
-        self.open_to_clients();
+        self.open_to_clients(now);
         self.take_link_events(now, core);
 
         // Links, mail and clients each have a `TurnBudget`. It bounds input; the store's budget bounds the work.
@@ -511,7 +515,8 @@ impl Driver {
         let connections = self.clients.warning(self.clock.now());
         let warnings =
             [self.security.warning(), self.state.zone_check.warning(viewer), self.disk_watch.warning(), connections];
-        warnings.into_iter().flatten()
+        let copy = self.clients.refuses_all().then(|| self.links.acceptance_warning()).flatten();
+        warnings.into_iter().flatten().chain(copy)
     }
 
     fn apply_phase(&mut self, now: Micros, phase: Phase, core: &Core) {
@@ -536,9 +541,16 @@ impl Driver {
     }
 
     /// Begins to accept clients, once the node serves. A copy waits until its peers have accepted it, because it would
-    /// serve the shards that have no other replica.
-    fn open_to_clients(&mut self) {
-        let serves = self.state.phase == Some(Phase::Serving) && !self.links.awaits_acceptance();
+    /// serve the shards that have no other replica. If that takes long, it tells its clients why it refuses them.
+    fn open_to_clients(&mut self, now: Micros) {
+        if self.listener.is_none() && !self.clients.refuses_all() {
+            return;
+        }
+        let is_serving = self.state.phase == Some(Phase::Serving);
+        let waits = is_serving && self.links.awaits_acceptance();
+        let is_overdue = waits && self.state.copy_waits_since.get_or_insert(now).plus(COPY_PATIENCE_MICROS) <= now;
+        self.clients.refuse_all(is_overdue);
+        let serves = is_serving && (!waits || is_overdue);
         if let Some(listener) = self.listener.take_if(|_| serves) {
             self.clients.listen(listener).unwrap_or_else(|error| self.fail_to_listen(&error));
         }

@@ -51,6 +51,8 @@ pub enum WarningKind {
     Namespaces,
     /// Seven eighths of a memory quota are used in a store.
     MemoryQuota,
+    /// A node's data directory is a copy, and it waits until other nodes confirm that the copy is up to date.
+    UnconfirmedCopy,
 }
 
 impl WarningKind {
@@ -83,6 +85,7 @@ impl WarningKind {
             WarningKind::Connections,
             WarningKind::Namespaces,
             WarningKind::MemoryQuota,
+            WarningKind::UnconfirmedCopy,
         ])
     }
 
@@ -112,6 +115,7 @@ impl WarningKind {
             WarningKind::Connections => "connections",
             WarningKind::Namespaces => "namespaces",
             WarningKind::MemoryQuota => "memory_quota",
+            WarningKind::UnconfirmedCopy => "unconfirmed_copy",
             WarningKind::Other => "other",
         }
     }

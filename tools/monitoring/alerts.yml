@@ -150,6 +150,14 @@ groups:
             Stop that node permanently, and run `dkc-server invite --replaces {{ $labels.peer_number }}` on another one.
             See "Replace a lost node" in docs/operating/nodes.md.
 
+      - alert: DkcUnconfirmedCopy
+        expr: dkc_warning{kind="unconfirmed_copy"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A node with a copied data directory waits for other nodes, and serves nothing'
+          description: '`dkc status` names those nodes. See "Cloned data directories" in docs/operating/recovery.md.'
+
       - alert: DkcReplicaMismatch
         expr: dkc_warning{kind="replica_mismatch"} == 1
         labels: {severity: critical}

@@ -152,6 +152,12 @@ tests:
   - interval: 1m
     input_series:
       - *up
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="unconfirmed_copy"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcUnconfirmedCopy"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - *up
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="move_blocked"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcMoveBlocked"}', value: 1}]}

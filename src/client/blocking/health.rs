@@ -352,7 +352,10 @@ impl Findings<'_> {
                     "Shards without a leader are unavailable until a majority of their replicas elects one.".to_owned()
                 }
             };
+            let copies =
+                self.nodes_where(|store| store.warnings.iter().any(|one| one.kind == WarningKind::UnconfirmedCopy));
             let remedy = match unreachable.is_empty() {
+                _ if !copies.is_empty() => "End the wait of the node whose data directory is a copy; see its warning.",
                 true => {
                     "If this lasts more than a few seconds, check that the nodes can reach each other's peer ports."
                 }

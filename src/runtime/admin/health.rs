@@ -6,6 +6,7 @@ use crate::runtime::reactor::lifecycle::Phase;
 use crate::runtime::reactor::metrics::StoreReport;
 use crate::types::limits::{LOG_STALL_MICROS_MAX, READY_LEADER_CONTACT_MICROS_MAX};
 use crate::types::status::{ShardStatus, StoreStatus};
+use crate::types::warning::WarningKind;
 
 /// The checks that were made, each with what it found wrong.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -89,6 +90,12 @@ pub(super) fn ready(phase: Phase, reports: &[Option<StoreReport>]) -> HealthChec
     }
 
     let stores: Vec<&StoreStatus> = stores(reports, &mut findings).collect();
+    let mut warnings = stores.iter().flat_map(|status| &status.warnings);
+    if let Some(copy) = warnings.find(|warning| warning.kind == WarningKind::UnconfirmedCopy) {
+        // All other checks fail for this reason.
+        findings.add("node".into(), Some(copy.text.clone()));
+        return findings;
+    }
     for status in stores {
         let store = status.store;
         let stalled = status.log_waits_micros > LOG_STALL_MICROS_MAX;

@@ -12,7 +12,6 @@
 //! Two stores of one node can have a link, too: a replica without a leader asks all stores in turn whether it was
 //! removed. `peers.toml` then lists them like any others.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -179,8 +178,8 @@ pub(crate) struct PeersFile {
     peer_identities: Arc<PeerIdentities>,
     /// What the file has; `None` after a failure. Locked while the file is written.
     saved: Mutex<Option<KnownStarts>>,
-    /// While the marker is that of a copy: the nodes that the log has last named. Locked while the marker is written.
-    awaited: Mutex<Option<BTreeSet<NodeId>>>,
+    /// Whether the marker is still that of a copy. The lock is held while the marker is written.
+    is_copy: Mutex<bool>,
 }
 
 impl PeersFile {
@@ -207,15 +206,15 @@ impl PeersFile {
             data_directory: data_directory.to_path_buf(),
             peer_identities: Arc::clone(peer_identities),
             saved: Mutex::new(Some(peer_identities.memory())),
-            awaited: Mutex::new(is_copy.then(BTreeSet::new)),
+            is_copy: Mutex::new(is_copy),
         });
         let kept = Arc::clone(&file);
         let interval = Duration::from_secs(PEERS_SAVED_SECONDS);
         Builder::new().name("peers".into()).spawn(move || {
             // `peer_identities` holds the sending end, so the channel is never closed.
-            while let woken @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = save_requests.recv_timeout(interval) {
+            while let Ok(()) | Err(RecvTimeoutError::Timeout) = save_requests.recv_timeout(interval) {
                 kept.save();
-                kept.follow_copy_check(woken.is_err());
+                kept.follow_copy_check();
             }
         })?;
         Ok(file)
@@ -225,7 +224,7 @@ impl PeersFile {
     pub(crate) fn save_at_shutdown(self: Arc<Self>) -> Option<JoinHandle<()>> {
         let thread = Builder::new().name("peers".into()).spawn(move || {
             self.save();
-            let _writing = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+            let _writing = self.is_copy.lock().unwrap_or_else(PoisonError::into_inner);
             if !self.peer_identities.with(|known| known.awaits_acceptance()) {
                 copy_marker::renew(&self.data_directory);
             }
@@ -233,27 +232,14 @@ impl PeersFile {
         thread.inspect_err(|error| tracing::warn!(%error, "cannot start a thread; state of other nodes not saved")).ok()
     }
 
-    /// Replaces the marker of a copy once it is accepted. If the wait `is_stalled`, logs which nodes are missing.
-    fn follow_copy_check(&self, is_stalled: bool) {
-        let mut logged = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
-        let awaited = self.peer_identities.with(|known| known.awaited_nodes());
-        if *logged == awaited || (awaited.is_some() && !is_stalled) {
-            return;
-        }
-        if let Some(awaited) = &awaited {
-            let nodes: Vec<u32> = awaited.iter().filter_map(|node| self.peer_identities.number_of(*node)).collect();
-            tracing::warn!(
-                ?nodes,
-                "this data directory is a copy, so the node neither votes nor serves until these nodes confirm that it \
-                 is up to date; start them. If one is lost, and this node has not run since the copy was made, delete \
-                 {} and restart the node",
-                self.data_directory.join(copy_marker::FILE).display()
-            );
-        } else {
+    /// Replaces the marker of a copy once it is accepted.
+    fn follow_copy_check(&self) {
+        let mut is_copy = self.is_copy.lock().unwrap_or_else(PoisonError::into_inner);
+        if *is_copy && !self.peer_identities.with(|known| known.awaits_acceptance()) {
             copy_marker::renew(&self.data_directory);
             tracing::info!("the other nodes have accepted this copy of the data directory");
+            *is_copy = false;
         }
-        *logged = awaited;
     }
 
     /// Writes the file if something has changed. Of several failures in a row, the first one is logged.

@@ -334,6 +334,7 @@ impl Clients {
         gateway.connect(id, connection.origin());
         connection.redis_reply_bytes_max = self.capacity.redis_reply_bytes;
         connection.is_refused = is_refused;
+        connection.meets_copy = self.refusals.are_all_refused;
         connection.has_short_timeout = is_refused && self.places.is_reserve_low();
         self.refusals.slots += usize::from(is_refused);
         let queue = if is_refused { &mut self.refusals.open } else { &mut self.evictable };

@@ -20,6 +20,9 @@ use crate::types::limits::{
 };
 use crate::wire::frame::Decoder;
 
+/// Why a node with a copied data directory refuses a client.
+pub(super) const UNCONFIRMED_COPY: &str =
+    "this node waits until others confirm its copied data directory; connect to another node, and see `dkc status`";
 /// How long a refused connection without TLS may take for a request, if the reserve for such connections is low.
 const LOW_RESERVE_TIMEOUT_MICROS: u64 = 1_000_000;
 /// A node that is cut off closes a Redis connection after this pause. Before that, more of a pipeline may come, and
@@ -104,6 +107,8 @@ pub(super) struct Connection {
     pub(super) protocol: Protocol,
     /// There is no place for it. Its first request is told so, unless it only reads the status (`clients/refusal.rs`).
     pub(super) is_refused: bool,
+    /// It is refused because the node is an unconfirmed copy.
+    pub(super) meets_copy: bool,
     /// It was refused while the reserve was low, so it has to give its place back soon.
     pub(super) has_short_timeout: bool,
     /// The requests that were taken although it is refused.
@@ -165,6 +170,7 @@ impl Connection {
             socket,
             protocol: Protocol::Unknown,
             is_refused: false,
+            meets_copy: false,
             has_short_timeout: false,
             status_requests: 0,
             has_input_ended: false,
@@ -321,7 +327,11 @@ impl Connection {
         self.protocol = if is_redis { Protocol::Redis(Box::new(redis::Session::new(id.0))) } else { Protocol::Frames };
         if self.is_refused && is_redis {
             self.state = ConnectionPhase::Closing;
-            self.replies().extend_from_slice(b"-ERR max number of clients reached\r\n");
+            let error = match self.meets_copy {
+                true => ["-UNAVAILABLE ", UNCONFIRMED_COPY, "\r\n"].concat(),
+                false => "-ERR max number of clients reached\r\n".to_owned(),
+            };
+            self.replies().extend_from_slice(error.as_bytes());
         }
     }
 

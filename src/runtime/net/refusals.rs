@@ -23,6 +23,8 @@ pub(super) struct Refusals {
     pub(super) slots: usize,
     /// Refused connections since the start, without status clients.
     pub(super) count: u64,
+    /// Whether the node is an unconfirmed copy, which serves no connection.
+    pub(super) are_all_refused: bool,
     /// When a connection last found no room, and why.
     pub(super) last: Option<(Micros, Limit)>,
 }

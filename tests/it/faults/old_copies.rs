@@ -1,12 +1,13 @@
 //! A node that is started from an old copy of its data directory must refuse to serve, every time. A node that crashes
 //! again and again must never be mistaken for an old copy.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::admin::get;
 use crate::faults::wrong_disks::{copy, remembered, remembered_start};
 use crate::harness::cluster::{Cluster, Setup};
-use crate::harness::server::{TEST_TIMEOUT, await_that, variable};
+use crate::harness::server::{TEST_TIMEOUT, await_that, dkc, variable};
 
 /// Adds 1 to each of 40 keys, and returns when all are acknowledged.
 fn count(cluster: &Cluster) {
@@ -125,6 +126,13 @@ fn a_cluster_starts_after_all_nodes_have_moved_to_new_disks() {
     move_to_new_disk(&cluster, 1);
     cluster.start_node(1);
     await_log(&cluster, 1, WAITS);
+    let node = cluster.node(1).expect("it runs");
+    let ready = get(node.admin.as_deref().expect("it has an admin port"), "/readyz?verbose").1;
+    assert!(ready.contains(WAITS) && !ready.contains("catching up"), "{ready}");
+    let status = Command::new(dkc()).args(["status", "--endpoints", &node.address]).output().expect("dkc runs");
+    let status = String::from_utf8_lossy(&status.stdout);
+    assert!(status.contains(&format!("{WAITS} that the copy is up to date: [3]")), "{status}");
+    assert!(status.contains("Node 3 is unreachable") && !status.contains("salvage"), "{status}");
     std::fs::remove_file(cluster.data_dir(1).join("copy-marker.toml")).expect("removed");
     cluster.terminate(1);
     cluster.start_node(1);

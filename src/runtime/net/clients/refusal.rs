@@ -3,12 +3,14 @@
 //! A refused connection gets a place from a small reserve, until it has been told why. A client that only reads the
 //! status is answered from that place. So `dkc status` works on a full node, and names the limit.
 //!
+//! A node whose copied data directory is not accepted yet refuses all connections in the same way.
+//!
 //! A client on a busy machine can be slow, so it has `--hello-timeout` for a request. But all stores share the reserve,
 //! and each can evict only its own connections. So the second half of the reserve has a short timeout until TLS begins.
 
 use super::{Clients, FoundPlace};
 use crate::gateway::Gateway;
-use crate::runtime::net::connection::{Connection, ConnectionPhase};
+use crate::runtime::net::connection::{Connection, ConnectionPhase, UNCONFIRMED_COPY};
 use crate::runtime::net::refusals::Limit;
 use crate::runtime::reactor::places::Place;
 use crate::types::error::ErrorCode;
@@ -25,15 +27,28 @@ const STATUS_REQUESTS_MAX: u8 = 5;
 const WARNING_MICROS: u64 = 10_000_000;
 
 impl Clients {
+    /// Begins or ends the refusal of all new connections.
+    pub fn refuse_all(&mut self, refuses: bool) {
+        self.refusals.are_all_refused = refuses;
+    }
+
+    /// See [`Clients::refuse_all`].
+    #[must_use]
+    pub fn refuses_all(&self) -> bool {
+        self.refusals.are_all_refused
+    }
+
     /// Finds a place for a new connection, and says whether it is refused. `own` is the place that it has brought from
     /// another store. With `None` the socket is closed at once, and the client gets no reason.
     pub(super) fn find_place(&mut self, now: Micros, own: Option<Place>, gateway: &mut Gateway) -> Option<FoundPlace> {
-        let has_slot = self.served() < self.limits.connections;
+        let has_slot = self.served() < self.limits.connections && !self.refuses_all();
         let place = own.or_else(|| has_slot.then(|| self.places.take_served()).flatten());
         if has_slot && place.as_ref().is_some_and(Place::is_served) {
             return place.map(|place| FoundPlace { place, is_refused: false });
         }
-        self.refusals.last = Some((now, if has_slot { Limit::OpenFiles } else { Limit::Store }));
+        if !self.refuses_all() {
+            self.refusals.last = Some((now, if has_slot { Limit::OpenFiles } else { Limit::Store }));
+        }
 
         // If the reserve is full, evict the oldest refused connection. Otherwise a client that leaks connections would
         // fill the reserve, and `dkc status` could not connect.
@@ -116,8 +131,14 @@ impl Connection {
     /// request's id for a violation of the protocol.
     #[cold]
     pub(super) fn refuse(&mut self, request_id: u64) {
-        let text = "too many connections; connect to another node, or try again later; `dkc status` names the limit";
-        Encoder::new().error(self.replies(), request_id, ErrorCode::Overloaded, text);
+        let (code, text) = match self.meets_copy {
+            true => (ErrorCode::Unavailable, UNCONFIRMED_COPY),
+            false => (
+                ErrorCode::Overloaded,
+                "too many connections; connect to another node, or try again later; `dkc status` names the limit",
+            ),
+        };
+        Encoder::new().error(self.replies(), request_id, code, text);
         self.state = ConnectionPhase::Closing;
     }
 }
