@@ -412,7 +412,7 @@ groups:
 
       # The backup job writes this metric: see docs/operating/backup.md. The range keeps the alert firing if its host is lost.
       - alert: DkcBackupStale
-        expr: time() - max without (instance) (last_over_time(dkc_backup_last_success_timestamp_seconds[14d])) > 26 * 3600
+        expr: time() - max by (cluster, exported_cluster) (last_over_time(dkc_backup_last_success_timestamp_seconds[14d])) > 26 * 3600
         labels: {severity: warning}
         annotations:
           summary: 'The last successful backup was {{ $value | humanizeDuration }} ago'

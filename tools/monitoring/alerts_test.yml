@@ -460,7 +460,7 @@ tests:
     input_series:
       - {series: 'dkc_backup_last_success_timestamp_seconds{job="node",instance="a",cluster="main"}', values: 0+0x23 86400+0x3 stale}
       - {series: 'dkc_backup_last_success_timestamp_seconds{job="node",instance="a",cluster="moved"}', values: 0+0x23 stale}
-      - {series: 'dkc_backup_last_success_timestamp_seconds{job="node",instance="b",cluster="moved"}', values: _x24 86400+0x23 172800+0x5}
+      - {series: 'dkc_backup_last_success_timestamp_seconds{job="renamed",instance="b",pod="new",cluster="moved"}', values: _x24 86400+0x23 172800+0x5}
     promql_expr_test:
       - {expr: 'ALERTS{alertname="DkcBackupStale"}', eval_time: 49h, exp_samples: []}
       - expr: count by (cluster) (ALERTS{alertname="DkcBackupStale"})
