@@ -15,7 +15,7 @@ use crate::types::escape::escape;
 use crate::types::ids::Micros;
 
 /// The pause between two reads of a source.
-const PAUSE: Duration = Duration::from_secs(1);
+const PAUSE_MICROS: u64 = 1_000_000;
 /// A feed ends when it has had no request for this long.
 const IDLE_MICROS_MAX: u64 = 5_000_000;
 /// It may be replaced after this time without a request. A page sends one every second.
@@ -116,7 +116,12 @@ fn read_until_idle<K>(running: &Mutex<Vec<Feed<K>>>, clock: Clock) {
             feed.updated_at = clock.now();
             feed.latest = update;
         }
-        thread::park_timeout(PAUSE);
+
+        // A source can leave an unpark token behind, as `thread::scope` does. Only a new source ends the pause early.
+        let until = clock.now().plus(PAUSE_MICROS);
+        while clock.now() < until && !lock(running).iter().any(|feed| is_own(feed) && feed.new_source.is_some()) {
+            thread::park_timeout(Duration::from_micros(since(until, clock.now())));
+        }
     }
 }
 
@@ -177,6 +182,18 @@ mod tests {
         };
         assert_eq!([1, 1, 2, 1, 2, 3].map(&mut request), [202; 6]);
         assert_eq!((opened, lock(&feeds.running).len()), (vec![1, 2, 3], 2));
+    }
+
+    #[test]
+    fn a_source_that_leaves_an_unpark_token_does_not_shorten_the_pause() {
+        let (clock, (read, reads)) = (Clock::start(), mpsc::channel());
+        let source = move || {
+            thread::current().unpark();
+            read.send(clock.now()).map(|()| String::new()).map_err(|error| error.to_string())
+        };
+        Feeds::new(clock, 1).latest((), None, || source);
+        let [first, second] = [(); 2].map(|()| reads.recv().expect("it is read until the feed is idle"));
+        assert!(since(second, first) >= PAUSE_MICROS);
     }
 
     #[test]
