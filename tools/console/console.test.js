@@ -102,6 +102,34 @@ test("a cluster of three nodes", async (t) => {
         await checkLayout(page, "keys");
     });
 
+    await t.test("tells keys apart that look the same, and keeps the order of right-to-left parts", async () => {
+        for (const key of ["admin", "ad\u200bmin", "admin ", "שלום:42"]) await cluster.dkc("incr", key, "9");
+        for (const shown of [/^admin$/, "ad\\xe2\\x80\\x8bmin", "admin\\x20"])
+            await shows(page, "#highest .key", shown);
+        await shows(page, "#highest .key", "שלום:42");
+        const parts = await page.locator("#highest .key", { hasText: "שלום:42" }).locator("bdi").all();
+        const [word, number] = await Promise.all(parts.map((one) => one.boundingBox()));
+        assert.ok(word && number && word.x < number.x);
+        await cluster.dkc("delete", "admin", "ad\u200bmin", "admin ", "שלום:42");
+    });
+
+    await t.test("leaves a trending key room beside a long count and its bound", async () => {
+        const row = { key: "page:checkout", count: "1234567890123456", error: "1234567890123" };
+        const list = { rows: [row], keys: null, sum: null, since: 0, unlisted_max: "0", age_micros: 0 };
+        await page.route("**/console/keys?*", (route) => route.fulfill({ json: { highest: list, trending: list } }));
+        await page.setViewportSize({ width: 390, height: 900 });
+        await shows(page, "#trending .key", row.key);
+        assert.equal((await page.locator("#trending .key").boundingBox())?.height, 20);
+        await page.unroute("**/console/keys?*");
+    });
+
+    await t.test("keeps its time window across a reload", async () => {
+        await page.selectOption("#window", "3600");
+        await page.reload();
+        assert.equal(await page.inputValue("#window"), "3600");
+        await page.selectOption("#window", "300");
+    });
+
     await t.test("shows rates and latencies while clients count", async () => {
         let isShown = false;
         const count = async () => {
@@ -208,6 +236,9 @@ test("a node with several namespaces", async (t) => {
         await cluster.dkc("namespace", "reopen", "usage", "--at", earlier);
         await shows(page, "#highest .badge", "Open");
 
+        await page.goto(`${cluster.url}?at=${last}#usage`);
+        await shows(page, "#highest", /Closed.*acme/);
+
         await page.goto(`${cluster.url}?at=1#usage`);
         await shows(page, "#highest", "This period has expired");
         await page.selectOption("#period", { label: current });
@@ -311,9 +342,20 @@ test("a secure node", async (t) => {
     });
 
     await t.test("shows a reader only its namespaces, until it is dropped", async () => {
+        /** @type {string[]} */
+        const refused = [];
+        page.on("response", (response) => response.status() === 403 && refused.push(response.url()));
         await signIn(reader);
         await shows(page, "#highest", "key of views");
-        assert.ok(!(await has(/salaries|\(default\)/)));
+        assert.ok(!(await has(/salaries|\(default\)|No status/)));
+        assert.deepEqual([await page.title(), refused], ["DistributedKeyCounter", []]);
+
+        await cluster.dkc("user", "set", "web", "--may", "monitor");
+        await shows(page, "#login", "This user does not have the read permission");
+        assert.ok(!(await has(/key of views/)));
+        await cluster.dkc("user", "set", "web", "--may", "read", "--namespace", "views");
+        await shows(page, "#highest", "key of views");
+
         await cluster.dkc("user", "drop", "web");
         await shows(page, "#login", "The token is wrong, or its user was dropped.");
         assert.ok(!(await has(/views/)));
@@ -332,6 +374,11 @@ test("a secure node", async (t) => {
         const advice = /"views" is exhausted.*new keys and event ids are refused.*--memory-quota/;
         await shows(page, ".banner.warning", advice);
         await checkLayout(page, "quotas");
+        await page.click("#sign-out");
+        await shows(page, "#login", "Viewing the status requires");
+        assert.ok(!(await has(/views/)));
+        await signIn(monitor);
+        await shows(page, "#quotas li", "views");
         await set("=none", `<b>${"long".repeat(30)}*=none`, "views=none");
         await page.locator("#quotas").waitFor({ state: "hidden" });
     });

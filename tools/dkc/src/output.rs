@@ -23,13 +23,14 @@ use base64::engine::general_purpose::STANDARD;
 use dkc::client::report::Rank;
 use dkc::client::request_id::RequestId;
 use dkc::client::resolved::{Fate, Resolved};
+use dkc::types::escape::escape_for_display;
 use dkc::types::operation::KeyState;
 use dkc::wire::client::{Resolution, ResolvedPart};
 pub(crate) use dkc_cli::keys;
 use keys::escape;
 use serde_json::{Value, json};
 use spreadsheet::csv_key;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use terminal::JsonEscaper;
 
 /// The field of a JSON object with the deadline of its key, in milliseconds since 1970.
@@ -53,6 +54,10 @@ pub(crate) fn write_one(out: &mut impl Write, format: Format, row: &Row<'_>) -> 
 /// Prints the results for any number of keys.
 pub(crate) fn write_many(out: &mut impl Write, format: Format, rows: &[Row<'_>]) -> io::Result<()> {
     match format {
+        Format::Text if io::stdout().is_terminal() => rows.iter().try_for_each(|row| {
+            out.write_all(escape_for_display(row.key).as_bytes())?;
+            end_row(out, b'\t', row)
+        }),
         Format::Text => rows.iter().try_for_each(|row| write_text(out, row)),
         Format::Json => writeln!(out, "{}", rows.iter().map(json_of).collect::<Value>()),
         Format::Csv => rows.iter().try_for_each(|row| write_csv(out, row)),

@@ -1,6 +1,6 @@
 //! The reply to `/console/keys`: the highest keys of a namespace, and its trending keys or its periods.
 //!
-//! They come from local reads, which need no majority. Keys are [escaped](escape). Counts are text, because a number in
+//! They come from local reads, which need no majority. Keys are [escaped](escape_for_display). Counts are text, because a number in
 //! JavaScript has only 53 bits.
 
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use crate::client::blocking::Client;
 use crate::client::core::{Answer, Op};
 use crate::cluster::namespaces::Namespaces;
 use crate::types::consistency::ReadConsistency;
-use crate::types::escape::escape;
+use crate::types::escape::{escape, escape_for_display};
 use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::namespace::Scope;
 use crate::wire::client::TopKReply;
@@ -62,7 +62,7 @@ pub(super) fn read(client: &mut Client, view: KeysView, namespaces: &Namespaces)
 fn list(reply: &TopKReply) -> Value {
     let row = |(at, (key, count)): (usize, (&[u8], &i64))| {
         let error = reply.window.as_ref().and_then(|window| window.errors.get(at)).copied().unwrap_or(0);
-        json!({ "key": escape(key), "count": count.to_string(), "error": error.to_string() })
+        json!({ "key": escape_for_display(key), "count": count.to_string(), "error": error.to_string() })
     };
     json!({
         "rows": reply.keys.iter().zip(&reply.counts).enumerate().map(row).collect::<Value>(),

@@ -3,6 +3,7 @@
 //! | route | reply | needs |
 //! |---|---|---|
 //! | `/console` | the page, without any data | nothing; TLS if the port needs it |
+//! | `/console/permissions` | which of the other routes the user may request | nothing, or a valid token |
 //! | `/console/cluster` | health, load, nodes, shards, quotas and users (`cluster`) | on a secure server, the right `monitor` |
 //! | `/console/namespaces` | the namespaces that the user may read | the right `read` |
 //! | `/console/keys?namespace=ID&last=SECONDS` | highest and trending keys (`keys`) | `read` in that namespace |
@@ -40,7 +41,7 @@ use crate::runtime::net::Security;
 use crate::runtime::os::clock::Clock;
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase};
 use crate::store::peer::handshake::PortSecurity;
-use crate::types::escape::escape;
+use crate::types::escape::escape_for_display;
 use crate::types::ids::{NamespaceId, NodeId, UnixSeconds};
 use crate::types::user::{OPERATOR, Right, Token};
 use feed::{Feeds, Update};
@@ -166,6 +167,14 @@ impl Console {
                 Err(Response::text(403, "this port needs TLS: use https://\n".into()))
             }
             "" | "/" => Ok(page::response()),
+            // With this, the page sends no request that would be refused, and audited.
+            "/permissions" => {
+                let user = authorize(Policy { needs_token: false, right: None })?;
+                let has = |right| user.as_ref().is_some_and(|user| user.is_provisional || user.rights.has(right));
+                let monitor = !access.needs_token() || has(Right::Monitor);
+                let read = has(Right::Read) || (user.is_none() && !self.keys_need_token);
+                Ok(Response::json(json!({ "monitor": monitor, "read": read }).to_string()))
+            }
             "/cluster" => {
                 let needs_token = access.needs_token();
                 authorize(Policy { needs_token, right: needs_token.then_some(Right::Monitor) })?;
@@ -196,7 +205,7 @@ impl Console {
         let default = may_read(user, None).then(|| json!({ "id": NamespaceId::DEFAULT, "name": "" }));
         let named = state.namespaces().staying().filter(|namespace| may_read(user, Some(&namespace.name)));
         let named = named.map(|namespace| {
-            let mut object = json!({ "id": namespace.id, "name": escape(namespace.name.as_bytes()) });
+            let mut object = json!({ "id": namespace.id, "name": escape_for_display(namespace.name.as_bytes()) });
             if namespace.periods.is_some() {
                 object["has_periods"] = json!(true);
             }

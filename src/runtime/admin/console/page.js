@@ -1,4 +1,4 @@
-// The script of the console. It polls three routes, and draws the page from their latest replies.
+// The script of the console. It polls four routes, and draws the page from their latest replies.
 // Text reaches the page only as text nodes and attribute values, never as HTML.
 
 /**
@@ -19,6 +19,7 @@
  *     findings_omitted: number, load: ?Load, splits_pending: number, is_balancing: boolean,
  *     nodes: (ReachableNode | UnreachableNode)[], shards: Shard[], electing: number[], quotas: Quota[],
  *     users: Users}} Cluster
+ * @typedef {{monitor: boolean, read: boolean}} Permissions
  * @typedef {{id: number, name: string, has_periods?: true, zone?: string}} Namespace
  * @typedef {{key: string, count: string, error: string}} KeyRow
  * @typedef {{rows: KeyRow[], keys: ?number, sum: ?string, since: ?number, unlisted_max: ?string,
@@ -36,7 +37,7 @@
 
 const POLL_MILLIS = 1000;
 const RETRY_MILLIS = 200;
-const NAMESPACES_POLL_MILLIS = 5000;
+const SLOW_POLL_MILLIS = 5000;
 const TIMEOUT_MILLIS = 8000;
 /** The time span of a chart grows from the first to the second. */
 const CHART_MILLIS = { min: 30_000, max: 300_000 };
@@ -186,6 +187,7 @@ class Poller {
     /** When `value` came. */
     at = 0;
     #abort = new AbortController();
+    #isStarted = false;
 
     /** @param {number} pauseMillis @param {() => void} onReply */
     constructor(pauseMillis, onReply) {
@@ -198,8 +200,13 @@ class Poller {
         return this.failure?.code === 401 || this.failure?.code === 403;
     }
 
+    get isRunning() {
+        return this.#isStarted && !this.isRefused;
+    }
+
     stop() {
         this.#abort.abort();
+        this.#isStarted = false;
         this.value = this.failure = null;
     }
 
@@ -207,13 +214,14 @@ class Poller {
     async start(route) {
         this.stop();
         this.#abort = new AbortController();
+        this.#isStarted = true;
         const { signal } = this.#abort;
         while (!signal.aborted && !this.isRefused) {
             const reply = await request(route);
             if (signal.aborted) return;
             this.failure = reply.code === 200 || reply.code === 202 ? null : reply;
             if (reply.code === 200) [this.value, this.at] = [JSON.parse(reply.text), Date.now()];
-            if (this.isRefused) this.value = null;
+            if (this.isRefused || reply.code === 404) this.value = null;
             if (reply.code !== 202) this.onReply();
             const millis = reply.code === 202 ? RETRY_MILLIS : this.pauseMillis;
             await new Promise((resolve) => setTimeout(resolve, millis));
@@ -234,10 +242,12 @@ async function request(route) {
     }
 }
 
+/** @type {Poller<Permissions>} */
+const permissions = new Poller(POLL_MILLIS, onPermissions);
 /** @type {Poller<Cluster>} */
 const cluster = new Poller(POLL_MILLIS, onCluster);
 /** @type {Poller<Namespace[]>} */
-const namespaces = new Poller(NAMESPACES_POLL_MILLIS, onNamespaces);
+const namespaces = new Poller(SLOW_POLL_MILLIS, onNamespaces);
 /** @type {Poller<Keys>} */
 const keys = new Poller(POLL_MILLIS, drawKeys);
 
@@ -288,13 +298,14 @@ function banner(tone, summary, findings, title = VERDICTS[tone].title) {
 }
 
 function health() {
-    const { value: view, failure } = cluster;
+    const view = cluster.value;
+    const failure = permissions.value ? cluster.failure : permissions.failure;
     // Only a banner puts a status into the title.
     document.title = TITLE;
-    if (failure?.code === 401) return false;
+    if (failure?.code === 401 || cluster.isRefused || permissions.value?.monitor === false) return false;
     if (failure) {
         const age = view ? ` The data shown is from ${showTime(cluster.at)}.` : "";
-        const advice = cluster.isRefused ? "" : " Every other node has a console, too.";
+        const advice = permissions.isRefused ? "" : " Every other node has a console, too.";
         return banner("notice", `${capitalized(failure.text)}.${age}${advice}`, []);
     }
     if (!view) return empty("Reading the status of all nodes…");
@@ -629,7 +640,11 @@ function drawCluster() {
         part(id).hidden = !view;
         part(id).classList.toggle("stale", cluster.failure !== null);
     }
-    if (!view) return;
+    if (!view) {
+        // The next user of this tab must not find them.
+        for (const id of ["load", "nodes", "shards", "quotas", "users"]) draw(part(id));
+        return;
+    }
     draw(part("load"), ...MEASURES.map((measure) => tile(measure, view.load)));
     drawNodes(view);
     drawShards(view);
@@ -643,7 +658,7 @@ const namespaceSelect = find("namespace", HTMLSelectElement);
 const windowSelect = find("window", HTMLSelectElement);
 const periodSelect = find("period", HTMLSelectElement);
 
-// The address of the page names the namespace and the period, so a link or a reload keeps them.
+// The address of the page names the namespace, the period and the window, so a link or a reload keeps them.
 
 /** @param {Namespace} namespace */
 const hashOf = ({ name }) => (name ? `#${encodeURIComponent(name)}` : "");
@@ -658,21 +673,34 @@ function linkedName() {
     }
 }
 
-/** A time within the period in the address, in seconds. Empty for the current period. */
-const linkedTime = () => new URLSearchParams(location.search).get("at") ?? "";
+/** A time within the period in the address, in seconds, or the name of a period. Empty for the current period. */
+const linkedPeriod = () => new URLSearchParams(location.search).get("at") ?? "";
+
+/** The time of `linkedPeriod`. A name is known once the periods are listed. */
+function linkedTime() {
+    const text = linkedPeriod();
+    return /^\d*$/.test(text) ? text : String(periods.find(([, name]) => name === text)?.[0] ?? "");
+}
 
 /** @param {string} hash @param {string} time */
 function link(hash, time) {
-    history.replaceState(null, "", `${location.pathname}${time && `?at=${time}`}${hash}`);
+    const query = new URLSearchParams(time ? { at: time } : {});
+    if (!windowSelect.selectedOptions[0]?.defaultSelected) query.set("last", windowSelect.value);
+    history.replaceState(null, "", `${location.pathname}${query.size ? `?${query}` : ""}${hash}`);
 }
+
+/** The default namespace has no name, but another one may be named like its label. @param {Namespace} namespace */
+const labelOf = ({ name }) => (name === "(default)" ? "\\x28default)" : name || "(default)");
 
 function onNamespaces() {
     const all = namespaces.value ?? [];
     const name = linkedName();
     const wanted = name ? all.find((namespace) => namespace.name === name) : all[0];
+    // Otherwise the view would jump when the user gains the default namespace.
+    if (wanted?.name && !name) link(hashOf(wanted), linkedPeriod());
     draw(
         namespaceSelect,
-        ...all.map((one) => h("option", { value: hashOf(one) }, one.name || "(default)")),
+        ...all.map((one) => h("option", { value: hashOf(one) }, labelOf(one))),
         !wanted && h("option", { value: "none", disabled: "" }, "–"),
     );
     namespaceSelect.value = wanted ? hashOf(wanted) : "none";
@@ -712,6 +740,12 @@ function drawChoices() {
     if (periodSelect.value !== value) periodSelect.value = value;
 }
 
+/** Keeps the parts of a key in their order, even if some are written from right to left. @param {string} key */
+function isolated(key) {
+    const parts = key.split(/([!-/:-@[-`{-~]+)/);
+    return /^[ -~]*$/.test(key) ? [key] : parts.map((text, index) => (index % 2 ? text : h("bdi", {}, text)));
+}
+
 /** @param {KeyList} list @param {string} sign */
 function bars({ rows }, sign) {
     const highest = Number(rows[0]?.count);
@@ -720,7 +754,7 @@ function bars({ rows }, sign) {
         return h(
             "li",
             { "--share": percent(Number(count), Math.max(highest, 0)) },
-            h("bdi", { class: "key", dir: "ltr" }, key),
+            h("bdi", { class: "key", dir: "ltr" }, ...isolated(key)),
             h("span", { class: "count" }, `${sign}${WHOLE.format(BigInt(count))}`),
             error !== "0" && h("small", { title: "The increase is between these two numbers." }, `to ${bound}`),
         );
@@ -778,8 +812,12 @@ function drawKeys() {
     const { value, failure } = keys;
     part("keys").hidden = !namespaces.value;
     part("keys").classList.toggle("stale", failure?.code === 0);
+    const time = linkedTime();
     periods = value?.periods ?? periods;
+    // The address names a period, whose time was unknown so far.
+    if (linkedTime() !== time) return restartKeys();
     drawChoices();
+    if (!namespaces.value) return draw(part("lists"));
     if (!chosen) {
         const name = h("bdi", {}, linkedName());
         const missing = h("p", { class: "empty" }, "There is no namespace ", name, ", or this user may not read it.");
@@ -804,18 +842,18 @@ function drawKeys() {
 const isPrivate = window.isSecureContext;
 
 function drawLogin() {
-    const rejection = [cluster, namespaces, keys].find((poller) => poller.failure?.code === 401)?.failure;
+    const rejection = [permissions, cluster, namespaces, keys].some((poller) => poller.failure?.code === 401);
     if (rejection && sessionStorage.getItem(TOKEN_ITEM))
         return setToken("", "The token is wrong, or its user was dropped.");
     const isSignedIn = sessionStorage.getItem(TOKEN_ITEM) !== null;
     const needs =
-        cluster.failure?.code === 401
+        permissions.value?.monitor === false
             ? "Viewing the status requires the `monitor` permission, and viewing keys requires `read`."
             : "Viewing keys requires the `read` permission.";
     const denied = "This user does not have the `read` permission, so no keys are shown.";
     const secure = `https://${location.host}${location.pathname}`;
     part("sign-out").hidden = !isSignedIn;
-    part("login").hidden = !namespaces.isRefused;
+    part("login").hidden = permissions.value?.read !== false;
     part("login-form").hidden = !isPrivate;
     draw(
         part("login-text"),
@@ -836,16 +874,28 @@ function setToken(token, error = "") {
     if (token) sessionStorage.setItem(TOKEN_ITEM, token);
     else sessionStorage.removeItem(TOKEN_ITEM);
     loginError = error;
+    // The address may name a namespace of the previous user.
+    if (permissions.value?.read) link("", "");
     start();
 }
 
+/** Requests only what the user may see. */
+function onPermissions() {
+    const { monitor = false, read = false } = permissions.value ?? {};
+    if (!monitor) cluster.stop();
+    else if (!cluster.isRunning) void cluster.start("cluster");
+    if (!read) namespaces.stop();
+    else if (!namespaces.isRunning) void namespaces.start("namespaces");
+    if (read && chosen && !keys.isRunning) restartKeys();
+    if (!read) onNamespaces();
+    drawLogin();
+    if (!cluster.value) drawCluster();
+}
+
 function start() {
-    chosen = undefined;
-    keys.stop();
-    void cluster.start("cluster");
-    void namespaces.start("namespaces");
-    drawCluster();
-    onNamespaces();
+    samples = [];
+    void permissions.start("permissions");
+    onPermissions();
 }
 
 part("login-form").addEventListener("submit", (event) => {
@@ -865,6 +915,11 @@ periodSelect.addEventListener("change", () => {
     link(chosen ? hashOf(chosen) : location.hash, periodSelect.value);
     restartKeys();
 });
-windowSelect.addEventListener("change", restartKeys);
+windowSelect.addEventListener("change", () => {
+    link(location.hash, linkedPeriod());
+    restartKeys();
+});
+const linkedWindow = new URLSearchParams(location.search).get("last");
+for (const option of windowSelect.options) if (option.value === linkedWindow) option.selected = true;
 window.addEventListener("hashchange", onNamespaces);
 start();

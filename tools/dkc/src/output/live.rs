@@ -1,10 +1,10 @@
 //! Prints the counts of `--watch`: as a table that is redrawn, or as lines with the time.
 
 use crate::args::Format;
-use crate::output::keys::escape;
 use crate::output::spreadsheet::csv_key_in_any_column;
 use crate::output::terminal::{self, JsonEscaper};
 use crate::output::{Row, json_of};
+use dkc::types::escape::escape_for_display;
 use dkc::types::units::show_micros;
 use dkc::wire::client::TopKReply;
 use indicatif::HumanCount;
@@ -102,7 +102,11 @@ impl Reading {
         };
         let cells = |(position, row): (usize, Row<'_>)| {
             let second = self.error(position).map(|error| HumanCount(error).to_string()).or_else(|| rate(&row));
-            [with_separators(row.count.unwrap_or(0)), second.unwrap_or_else(|| "-".to_owned()), escape(row.key)]
+            [
+                with_separators(row.count.unwrap_or(0)),
+                second.unwrap_or_else(|| "-".to_owned()),
+                escape_for_display(row.key),
+            ]
         };
         let titles =
             if self.errors.is_some() { ["increase", "max error", "key"] } else { ["count", "per second", "key"] };
