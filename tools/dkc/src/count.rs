@@ -18,7 +18,7 @@ use crate::input::progress::{KeyCounts, ReadState};
 use crate::input::sink::{ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS};
 use crate::input::source::{Observed, PausableReader, Source, Stoppable, shown};
 use crate::interrupt::Interrupt;
-use crate::requests::periods::advise_absolute_time;
+use crate::requests::periods::{advise_absolute_time, in_scope};
 use crate::warn;
 use anyhow::Context;
 use dkc::client::ClientError;
@@ -26,22 +26,30 @@ use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Op};
 use dkc::types::limits::KEY_BYTES_MAX;
 use dkc_cli::reader::decode::refuse_brotli;
-use dkc_cli::reader::{self, Error, Event, Options, Unit};
+use dkc_cli::reader::{self, Error, Event, HasMore, Options, Unit};
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
-use named::{Tracked, count_nothing};
+use named::{PeriodTarget, Tracked, count_nothing};
 use report::{InputStats, Report, Rest, field_options};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::cell::RefCell;
 use std::io::{self, IsTerminal, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use unnamed::Unnamed;
+
+/// How long the first lines of a pipe wait for more, which help to choose their layout.
+const SAMPLE_WAIT: Duration = Duration::from_millis(100);
 
 /// Counts the input. Returns the exit code.
 ///
 /// # Errors
 /// A file cannot be opened, is not text, or lacks the field. Nothing was counted.
 pub(crate) fn run(client: &mut Client, args: &CountArgs) -> anyhow::Result<u8> {
+    // A named session selects its period.
+    in_scope(client, client.scope(), |client| count_all(client, args))
+}
+
+fn count_all(client: &mut Client, args: &CountArgs) -> anyhow::Result<u8> {
     let noun = match (args.words, &args.fields.field) {
         (true, _) => "word",
         (false, Some(_)) => "field",
@@ -57,6 +65,11 @@ pub(crate) fn run(client: &mut Client, args: &CountArgs) -> anyhow::Result<u8> {
         Err(_) if interrupt.signal().is_some() => return Ok(report.write_stopped()),
         sources => sources.context("nothing was counted")?,
     };
+    let is_live = sources.iter().any(|source| source.may_pause);
+    let target = match session.as_ref().map(|_| PeriodTarget::select(client, is_live)).transpose() {
+        Ok(target) => target.unwrap_or_default(),
+        Err(error) => return Ok(report.write_failure(&error)),
+    };
     let length = |source: &Source| source.file.metadata().ok().filter(|_| !source.may_pause).map(|data| data.len());
     let mut input = Input::new(progress(sources.iter().map(length).sum()), &interrupt);
 
@@ -66,7 +79,7 @@ pub(crate) fn run(client: &mut Client, args: &CountArgs) -> anyhow::Result<u8> {
         (None, _) => return Ok(report.write_stopped()),
         (Some(Err(error)), _) => return Ok(report.write_failure(&error)),
         (Some(Ok(Answer::Opened(named))), Some(name)) => match named.input {
-            Some(known) => input.count(args, files, sources, Tracked::new(client, name, &named, known)),
+            Some(known) => input.count(args, files, sources, Tracked::new(client, name, &named, known, target)),
             None => {
                 input.finish();
                 return Ok(count_nothing(client, name, &named, &report));
@@ -77,7 +90,8 @@ pub(crate) fn run(client: &mut Client, args: &CountArgs) -> anyhow::Result<u8> {
 
     input.finish();
     let code = report.write(&input.stats, &outcome, started.elapsed());
-    if code != 0 && session.is_some() && is_at_relative() {
+    let is_other_period = matches!(outcome.difference, Some(Difference::OtherPeriod { .. }));
+    if code != 0 && session.is_some() && is_at_relative() && !is_other_period {
         advise_absolute_time(client);
     }
     Ok(code)
@@ -201,8 +215,9 @@ impl<'a> Input<'a> {
         let mut end = EndReason::Whole;
         for (index, (path, source)) in files.iter().zip(sources).enumerate() {
             self.announce(&source, args);
-            let options = Options { is_stream: source.may_pause, ..Options::of_count(args, index, path) };
-            let (read, result) = self.count_file(index, path, source, &options, &sink);
+            let may_be_cut = source.may_pause && args.session.is_some();
+            let options = Options { is_stream: source.may_pause, may_be_cut, ..Options::of_count(args, index, path) };
+            let (read, result) = self.count_file(index, path, &source, &options, &sink);
             let is_stopped = self.interrupt.signal().is_some() || sink.borrow().has_failed();
             match result {
                 Ok(()) => self.check_skipped(path, options.skip_lines, read.lines),
@@ -263,7 +278,7 @@ impl<'a> Input<'a> {
         &mut self,
         file: usize,
         path: &Path,
-        source: Source,
+        source: &Source,
         options: &Options,
         sink: &RefCell<impl ClusterSink>,
     ) -> (ReadState, Result<(), Error>) {
@@ -272,6 +287,13 @@ impl<'a> Input<'a> {
             *bytes += count as u64;
             progress.inc(count as u64);
         };
+        let mut until = None;
+        let mut has_more = || {
+            let until = *until.get_or_insert_with(|| Instant::now() + SAMPLE_WAIT);
+            source.is_readable_within(until.saturating_duration_since(Instant::now()))
+        };
+        // Every run of a named session must find the same layout, so that waits for the whole sample.
+        let has_more = (options.is_stream && !options.may_be_cut).then_some::<HasMore<'_>>(&mut has_more);
         let source = Observed { source: PausableReader { source, sink, interrupt }, advance };
         let state_after = |lines: u64, found: KeyCounts, is_cut| {
             let mut keys = *before;
@@ -282,7 +304,7 @@ impl<'a> Input<'a> {
         let mut found = KeyCounts::default();
         // The last line with a key that was passed on.
         let mut last_line = 0;
-        let (summary, result) = reader::read(source, options, &mut |event| {
+        let (summary, result) = reader::read_live(source, has_more, options, &mut |event| {
             let Event::Key { line, key, .. } = event else {
                 *not_utf8 += u64::from(options.unit == Unit::Words && matches!(event, Event::NotUtf8 { .. }));
                 if let Some(text) = tally(event, options.unit, &mut found) {

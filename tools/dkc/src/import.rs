@@ -4,6 +4,7 @@
 //! name is made from the file's decompressed content and the selected columns. Such a name does not recognize a file
 //! that was saved again, so without `--add` or `--session`, the keys must be new.
 
+mod claims;
 mod existing;
 mod file;
 mod target;
@@ -12,16 +13,17 @@ mod undo;
 pub(crate) use file::{CheckedFile, Content};
 
 use crate::args::{Format, ImportArgs};
-use crate::count::named::{Tracked, count_nothing};
+use crate::count::named::{PeriodTarget, Tracked, count_nothing};
 use crate::count::report::Report;
 use crate::count::{Input, call, progress};
-use crate::input::sink::{ClusterSink, EndReason, InputPosition, Outcome};
+use crate::input::sink::{ClusterSink, Difference, EndReason, InputPosition, Outcome};
 use crate::input::source::shown;
 use crate::interrupt::Interrupt;
 use crate::output::write_line;
 use crate::requests::periods::{advise_absolute_time, describe_selected, in_scope};
-use crate::warn;
+use crate::{EXIT_UNKNOWN, EXIT_UNREACHABLE, warn};
 use anyhow::{Context, ensure};
+use claims::Claims;
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Named, Op};
@@ -50,17 +52,58 @@ pub(crate) fn run(client: &mut Client, format: Format, args: &ImportArgs) -> any
             }
 
             let choice = PeriodChoice::of_options(client);
-            let name = prepare(client, &file, args, choice, interrupt).context("nothing was counted")?;
-            if let Some(period) = describe_selected(client)? {
-                warn(&format!("importing into {period}"));
+            let (job, claims) = begin(client, &file, args, choice).context("nothing was counted")?;
+            let result = check_and_send(client, &file, args, job, &claims, interrupt, started);
+            // Requests may still arrive, or another run of this import has taken over.
+            if !matches!(result, Ok(EXIT_UNKNOWN | EXIT_UNREACHABLE)) {
+                claims.release(client);
             }
-            let code = send(client, &file, args, &name, interrupt, started);
-            if code != 0 && choice != PeriodChoice::Absolute {
-                advise_absolute_time(client);
-            }
-            Ok(code)
+            result
         })
     })
+}
+
+/// Where the rows of a file go.
+struct Job {
+    session: String,
+    choice: PeriodChoice,
+    /// A default name of a session contains its period, and needs no other record of it.
+    target: PeriodTarget,
+}
+
+/// Selects the period and the session, and claims keys that have to be new.
+fn begin(
+    client: &mut Client,
+    file: &CheckedFile,
+    args: &ImportArgs,
+    choice: PeriodChoice,
+) -> anyhow::Result<(Job, Claims)> {
+    let target = if args.session.is_some() { PeriodTarget::select(client, false)? } else { PeriodTarget::default() };
+    let session = prepare(client, file, args, choice)?;
+    let claims = if needs_new_keys(args) { Claims::take(client, &file.keys, &session)? } else { Claims::default() };
+    Ok((Job { session, choice, target }, claims))
+}
+
+fn needs_new_keys(args: &ImportArgs) -> bool {
+    !args.add && args.session.is_none()
+}
+
+fn check_and_send(
+    client: &mut Client,
+    file: &CheckedFile,
+    args: &ImportArgs,
+    job: Job,
+    claims: &Claims,
+    interrupt: &Interrupt,
+    started: Instant,
+) -> anyhow::Result<u8> {
+    if needs_new_keys(args) {
+        existing::check(client, file, &job.session, claims.conflict(), interrupt).context("nothing was counted")?;
+    }
+    if let Some(period) = describe_selected(client)? {
+        warn(&format!("importing into {period}"));
+    }
+    Ok(send(client, file, args, job, interrupt, started))
 }
 
 /// Checks that a file of `dkc export --all` can be loaded into the selected namespace and period.
@@ -73,7 +116,8 @@ pub(crate) fn check_exported(
     args: &ImportArgs,
     interrupt: &Interrupt,
 ) -> anyhow::Result<()> {
-    prepare(client, file, args, PeriodChoice::Absolute, interrupt).map(drop)
+    let session = prepare(client, file, args, PeriodChoice::Absolute)?;
+    if needs_new_keys(args) { existing::check(client, file, &session, None, interrupt) } else { Ok(()) }
 }
 
 /// Loads a file that has passed [`check_exported`]. Returns the exit code.
@@ -86,8 +130,9 @@ pub(crate) fn load_exported(
     args: &ImportArgs,
     interrupt: &Interrupt,
 ) -> anyhow::Result<u8> {
-    let name = target::select(client, Naming::Content(file), PeriodChoice::Absolute)?;
-    Ok(send(client, file, args, &name, interrupt, Instant::now()))
+    let choice = PeriodChoice::Absolute;
+    let session = target::select(client, Naming::Content(file), choice)?;
+    Ok(send(client, file, args, Job { session, choice, target: PeriodTarget::default() }, interrupt, Instant::now()))
 }
 
 /// Runs the steps of an import. If they fail after a signal, that is reported as their cause.
@@ -107,13 +152,7 @@ pub(crate) fn refusal(text: String) -> anyhow::Error {
 }
 
 /// Selects the period, checks that the file may be loaded there, and returns the name of its session.
-fn prepare(
-    client: &mut Client,
-    file: &CheckedFile,
-    args: &ImportArgs,
-    choice: PeriodChoice,
-    interrupt: &Interrupt,
-) -> anyhow::Result<String> {
+fn prepare(client: &mut Client, file: &CheckedFile, args: &ImportArgs, choice: PeriodChoice) -> anyhow::Result<String> {
     let name = target::select(client, args.session.as_deref().map_or(Naming::Content(file), Naming::Given), choice)?;
     // The server would refuse the first deadline, and leave a session that can never finish.
     if client.scope().at.is_some() && file.has_deadlines {
@@ -123,29 +162,31 @@ fn prepare(
                 .to_owned(),
         ));
     }
-    if !args.add && args.session.is_none() {
-        existing::check(client, file, &name, interrupt)?;
-    }
     Ok(name)
 }
 
 /// Opens a session. `None` if a signal came.
 fn open_session(client: &mut Client, interrupt: &Interrupt, name: &str) -> Option<Result<Named, ClientError>> {
-    Some(call(client, interrupt, Op::OpenTracked { name: name.into() })?.and_then(|answer| match answer {
-        Answer::Opened(named) => Ok(named),
-        _ => Err(ClientError::Protocol { reason: "unexpected reply to the opening of a session".to_owned() }),
-    }))
+    Some(call(client, interrupt, Op::OpenTracked { name: name.into() })?.and_then(opened))
 }
 
-/// Sends the rows under the session `name`, and prints the report. Returns the exit code.
+fn opened(answer: Answer) -> Result<Named, ClientError> {
+    match answer {
+        Answer::Opened(named) => Ok(named),
+        _ => Err(ClientError::Protocol { reason: "unexpected reply to the opening of a session".to_owned() }),
+    }
+}
+
+/// Sends the rows, and prints the report. Returns the exit code.
 fn send(
     client: &mut Client,
     file: &CheckedFile,
     args: &ImportArgs,
-    name: &str,
+    job: Job,
     interrupt: &Interrupt,
     started: Instant,
 ) -> u8 {
+    let name = job.session.as_str();
     let files = std::slice::from_ref(&args.file);
     let report = Report { unit: "row", session: Some(name), files, interrupt };
     let named = match open_session(client, interrupt, name) {
@@ -155,7 +196,8 @@ fn send(
     };
     let Some(known) = named.input else { return count_nothing(client, name, &named, &report) };
     let mut input = Input::new(progress(Some(file.content.bytes)), interrupt);
-    let mut outcome = add_rows(file, &args.file, &mut input, Tracked::new(client, name, &named, known).restoring());
+    let sink = Tracked::new(client, name, &named, known, job.target).restoring();
+    let mut outcome = add_rows(file, &args.file, &mut input, sink);
     input.finish();
 
     let undo_advice = undo::explain(client, &mut outcome, name, args);
@@ -166,6 +208,10 @@ fn send(
             "identical files are counted only once, regardless of name and compression; if different files of a job \
              can be identical, give each its own --session",
         );
+    }
+    let is_other_period = matches!(outcome.difference, Some(Difference::OtherPeriod { .. }));
+    if code != 0 && job.choice != PeriodChoice::Absolute && !is_other_period {
+        advise_absolute_time(client);
     }
     code
 }

@@ -65,6 +65,7 @@ fn options(command: u8, bits: u8) -> Options {
         },
         is_export: false,
         is_stream: has(6) && unit != Unit::Rows,
+        may_be_cut: false,
     }
 }
 

@@ -57,7 +57,7 @@ pub struct FieldArgs {
     /// Field separator: one character, `tab`, or `space` for any run of spaces and tabs [default: detected]
     #[arg(long, value_name = "CHAR", value_parser = parse_separator, requires = "field")]
     pub separator: Option<Separator>,
-    /// Format of the lines [default: detected from the file's extension and its first line]
+    /// Format of the lines [default: detected from the file's extension and its first lines]
     #[arg(long, value_enum, requires = "field")]
     pub format: Option<FieldFormat>,
     /// The first row of each file is a header, and is not counted. A column name in --field implies this

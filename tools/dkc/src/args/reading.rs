@@ -26,10 +26,14 @@ pub struct ReadingArgs {
     /// What to do with a row that looks like a total [default: refuse the file]
     #[arg(long, value_enum, value_name = "ACTION")]
     pub totals: Option<TotalRows>,
-    /// Encoding of text without a byte order mark, such as windows-1252 or shift_jis. With `bytes`, keys that are not
+    /// Encoding of text without a byte order mark, such as windows-1252 or utf-16le. With `bytes`, keys that are not
     /// UTF-8 keep their bytes [default: UTF-8]
     #[arg(long, value_name = "NAME", value_parser = parse_encoding)]
     pub encoding: Option<TextEncoding>,
+    /// Accept a last line without a line end from a pipe. `import` and `count --session` otherwise refuse it, because
+    /// the input may have been cut off
+    #[arg(long)]
+    pub accept_last_line: bool,
 }
 
 impl ReadingArgs {
@@ -44,6 +48,7 @@ impl ReadingArgs {
             (" --no-quotes", self.no_quotes),
             (" --totals skip", self.totals == Some(TotalRows::Skip)),
             (" --totals keep", self.totals == Some(TotalRows::Keep)),
+            (" --accept-last-line", self.accept_last_line),
         ];
         let encoding =
             self.encoding.map(|encoding| format!(" --encoding {}", encoding.0.map_or("bytes", Encoding::name)));

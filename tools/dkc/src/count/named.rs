@@ -7,15 +7,18 @@
 //! | file | what it does |
 //! |---|---|
 //! | `blocks` | compares the input with that of earlier runs, without I/O |
+//! | `period` | keeps all runs in one period |
 //! | `tracked` | counts under a session that tracks its input |
 //! | `untracked` | counts nothing under a session that does not |
 
 mod blocks;
 #[cfg(test)]
 mod blocks_tests;
+mod period;
 mod tracked;
 mod untracked;
 
+pub(crate) use period::PeriodTarget;
 pub(crate) use tracked::Tracked;
 pub(crate) use untracked::count_nothing;
 

@@ -209,7 +209,7 @@ impl Report<'_> {
         if let Some(error) = error {
             let trouble = |name| match difference {
                 Some(difference) if error.code() == Some(ErrorCode::OtherContent) => {
-                    Some(self.explain_difference(name, *difference))
+                    Some(self.explain_difference(name, difference))
                 }
                 _ => explain_session_error(name, error),
             };
@@ -263,7 +263,7 @@ impl Report<'_> {
             let has_failed = outcome.error.as_ref().is_some_and(|error| !is_about_one_key(error));
             let is_over = outcome.error.as_ref().is_some_and(|error| explain_session_error(name, error).is_some());
             let rest = stats.rest.as_ref().and_then(|rest| rest.command.as_ref());
-            if let (Some(Difference::Grown { .. }), Some(command)) = (outcome.difference, rest) {
+            if let (Some(Difference::Grown { .. }), Some(command)) = (&outcome.difference, rest) {
                 warn(&format!("to count the rest, without a session or with another one: {command}"));
             }
             if (stats.is_cut_off || has_failed) && !is_over {
@@ -302,7 +302,7 @@ impl Report<'_> {
     }
 
     /// Explains a difference of the input, and what to do.
-    fn explain_difference(&self, name: &str, difference: Difference) -> String {
+    fn explain_difference(&self, name: &str, difference: &Difference) -> String {
         let forget = forget_command(name);
         let name = session::describe(name.as_bytes(), &namespace::met());
         let position = |position: InputPosition| {
@@ -310,7 +310,7 @@ impl Report<'_> {
             format!("line {} of {file}", HumanCount(position.line))
         };
 
-        let what = match difference {
+        let what = match *difference {
             Difference::Grown { from, is_cut } => {
                 let rest = if is_cut { "the rest of " } else { "" };
                 let from = position(from);
@@ -321,11 +321,18 @@ impl Report<'_> {
             }
             Difference::Changed { up_to } => {
                 format!(
-                    "they differ before or in {}, or in the selected columns, or an older version read other keys",
+                    "they differ before or in {}, or in the selected columns, or an older version read other keys, or \
+                     its period has expired",
                     position(up_to)
                 )
             }
             Difference::Shorter => "that was longer".to_owned(),
+            Difference::OtherPeriod { ref since, ref at } => {
+                return format!(
+                    "session {name} belongs to the period since {since}, so nothing was counted; to resume it there, \
+                     use {at}; to count this input into another period, use another --session"
+                );
+            }
             Difference::SameFile => {
                 return format!(
                     "session {name} has counted this file, but has read other keys or counts in it; this run is \

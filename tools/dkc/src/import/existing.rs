@@ -19,16 +19,24 @@ use dkc_cli::reader::{Error, Event};
 const ADVICE: &str =
     "to add to existing counts, use --add; to replace them, delete the keys or clear the namespace first";
 
-/// Checks that no key of the file exists, unless its import under the session `name` has already begun.
+/// Checks that no key of the file exists, unless its import under the session `name` has already begun. Another
+/// import that is about to create the keys is a `conflict`.
 ///
 /// # Errors
 /// A key exists, or the keys cannot be looked up. Also after a signal.
-pub(super) fn check(client: &mut Client, file: &CheckedFile, name: &str, interrupt: &Interrupt) -> anyhow::Result<()> {
+pub(super) fn check(
+    client: &mut Client,
+    file: &CheckedFile,
+    name: &str,
+    conflict: Option<String>,
+    interrupt: &Interrupt,
+) -> anyhow::Result<()> {
     let reason = match find(client, file, interrupt) {
+        Ok(None) if let Some(conflict) = conflict => conflict,
         Ok(None) => return Ok(()),
-        Ok(Some((key, count))) => format!("the key {} already exists, with the count {count}", excerpt(&key)),
+        Ok(Some((key, count))) => format!("the key {} already exists, with the count {count}; {ADVICE}", excerpt(&key)),
         Err(error) if error.downcast_ref().and_then(ClientError::code) == Some(ErrorCode::Forbidden) => {
-            "the user may not read, so the keys may already exist".to_owned()
+            format!("the user may not read, so the keys may already exist; {ADVICE}")
         }
         Err(error) => return Err(error),
     };
@@ -45,7 +53,7 @@ pub(super) fn check(client: &mut Client, file: &CheckedFile, name: &str, interru
             // A session that has counted an empty input is forgotten.
             let input = InputProgress { digest: 0, is_complete: true };
             call(client, interrupt, Op::CloseTracked { input }).context("stopped")??;
-            Err(refusal(format!("{reason}; {ADVICE}")))
+            Err(refusal(reason))
         }
         // Nothing is sent under a session without a digest. It stays as it was, so that the import sees its state.
         None if named.resumed => Ok(()),

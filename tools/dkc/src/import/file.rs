@@ -4,6 +4,7 @@
 //! counted again from its start. So a pipe is first copied to a temporary file. Every pass reads the same open file:
 //! opening its path again could count another file under the name of this one.
 
+use super::claims::KeySample;
 use crate::input::source::{Observed, Source, Stoppable, shown};
 use crate::interrupt::Interrupt;
 use crate::warn;
@@ -54,6 +55,7 @@ pub(crate) struct CheckedFile {
     pub(super) columns: Option<String>,
     pub(crate) rows: u64,
     pub(super) has_deadlines: bool,
+    pub(super) keys: KeySample,
     /// What the reader skips.
     pub(super) notes: Vec<String>,
 }
@@ -94,18 +96,22 @@ impl CheckedFile {
             columns: None,
             rows,
             has_deadlines: false,
+            keys: KeySample::default(),
             notes,
         })
     }
 
-    fn check(file: File, options: Options, is_piped: bool, interrupt: &Interrupt) -> anyhow::Result<CheckedFile> {
+    fn check(file: File, mut options: Options, is_piped: bool, interrupt: &Interrupt) -> anyhow::Result<CheckedFile> {
         let mut stored = Hashed::new(Stoppable { source: &file, interrupt });
-        let mut decompressed = Hashed::new(Decompressed::open(&mut stored)?);
+        let mut decompressed = Hashed::new(Decompressed::open(&mut stored, options.reading.encoding)?);
+        options.may_be_cut = is_piped && !decompressed.source.is_compressed();
         let (mut rows, mut has_deadlines, mut notes) = (0, false, Vec::new());
+        let mut keys = KeySample::default();
         let (summary, result) =
             reader::read(Stoppable { source: &mut decompressed, interrupt }, &options, &mut |event| {
                 match event {
-                    Event::Key { state, .. } => {
+                    Event::Key { key, state, .. } => {
+                        keys.add(key);
                         rows += 1;
                         has_deadlines |= state.deadline.is_some();
                     }
@@ -117,13 +123,17 @@ impl CheckedFile {
         result?;
         let decompressed = { decompressed }.content();
         let content = stored.content();
-        // If the program that feeds a pipe dies, `b,2500` may arrive as `b,25`.
-        ensure!(
-            !(is_piped && summary.may_be_cut && content == decompressed),
-            "line {} has no line end, so the input may have been cut off; end piped input with a line end",
-            summary.lines
-        );
-        Ok(CheckedFile { file, options, content, decompressed, columns: summary.columns, rows, has_deadlines, notes })
+        Ok(CheckedFile {
+            file,
+            options,
+            content,
+            decompressed,
+            columns: summary.columns,
+            rows,
+            has_deadlines,
+            keys,
+            notes,
+        })
     }
 
     /// Reads the file again, and calls `advance` with the number of bytes of each read. Returns whether the file still
@@ -136,7 +146,8 @@ impl CheckedFile {
     ) -> Result<bool, Error> {
         (&self.file).rewind()?;
         let mut stored = Hashed::new(Stoppable { source: (&self.file).take(self.content.bytes), interrupt });
-        let source = Stoppable { source: Decompressed::open(Observed { source: &mut stored, advance })?, interrupt };
+        let source = Decompressed::open(Observed { source: &mut stored, advance }, self.options.reading.encoding)?;
+        let source = Stoppable { source, interrupt };
         reader::read(source, &self.options, receiver).1?;
         Ok(stored.content() == self.content)
     }

@@ -117,7 +117,7 @@ fn stem(content: Content) -> String {
     format!("import-{:032x}", content.hash)
 }
 
-fn default_name(client: &Client, namespace: &Namespace, start: &str, period: Option<UnixSeconds>) -> String {
+pub(super) fn default_name(client: &Client, namespace: &Namespace, start: &str, period: Option<UnixSeconds>) -> String {
     let at = period.map_or_else(String::new, |start| format!(" at {start}"));
     let after = if namespace.cleared.0 > 0 { format!(" after {}", namespace.cleared) } else { String::new() };
     session_name(client, &format!("{start}{at}{after}"))

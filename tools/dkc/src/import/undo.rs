@@ -22,6 +22,7 @@ const AS_WRITTEN: &str = "--no-quotes --totals keep";
 pub(super) fn explain(client: &Client, outcome: &mut Outcome, name: &str, args: &ImportArgs) -> Option<String> {
     let difference = outcome.difference.as_mut()?;
     let condition = match args.session {
+        _ if matches!(difference, Difference::OtherPeriod { .. }) => return None,
         None => {
             *difference = Difference::SameFile;
             ""

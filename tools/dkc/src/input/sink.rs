@@ -104,7 +104,7 @@ impl Outcome {
 }
 
 /// How the input differs from that of earlier runs under the same session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Difference {
     /// There is a difference somewhere up to this line.
     Changed { up_to: InputPosition },
@@ -114,6 +114,8 @@ pub(crate) enum Difference {
     Shorter,
     /// The name of the session proves that the file is the same. So earlier runs have read it in another way.
     SameFile,
+    /// The input is the same, but went into the period `since` this time, which the option `at` selects.
+    OtherPeriod { since: String, at: String },
 }
 
 /// Whether an error concerns only the count of one key, so that other keys can still be counted.

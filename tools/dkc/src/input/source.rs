@@ -3,6 +3,7 @@
 use crate::input::sink::ClusterSink;
 use crate::interrupt::Interrupt;
 use crate::output::keys::escape;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::OFlags;
 use std::cell::RefCell;
 use std::fs::{File, OpenOptions};
@@ -11,6 +12,7 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::time::Duration;
 
 /// A path in escaped form, for messages.
 pub(crate) fn shown(path: &Path) -> String {
@@ -44,12 +46,18 @@ impl Source {
     pub(crate) fn is_terminal(&self) -> bool {
         self.file.is_terminal()
     }
+
+    /// Waits at most this long for input, or for its end. Returns whether a read would not block.
+    pub(crate) fn is_readable_within(&self, time: Duration) -> bool {
+        let timeout = Timespec::try_from(time).unwrap_or_default();
+        poll(&mut [PollFd::new(&self.file, PollFlags::IN)], Some(&timeout)).is_ok_and(|ready| ready > 0)
+    }
 }
 
 /// Reads an input. While it pauses, answers to earlier requests are processed. After a signal this returns an error and
 /// not the end of the file, because the end would turn a partial line into a complete one.
 pub(crate) struct PausableReader<'a, S> {
-    pub(crate) source: Source,
+    pub(crate) source: &'a Source,
     pub(crate) sink: &'a RefCell<S>,
     pub(crate) interrupt: &'a Interrupt,
 }
@@ -62,7 +70,7 @@ impl<S: ClusterSink> Read for PausableReader<'_, S> {
             if has_failed || self.interrupt.signal().is_some() {
                 return Err(io::Error::other("stopped"));
             }
-            match self.source.file.read(buffer) {
+            match (&self.source.file).read(buffer) {
                 Err(error) if matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {}
                 result => return result,
             }

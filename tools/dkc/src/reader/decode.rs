@@ -6,46 +6,56 @@
 
 mod gzip;
 mod signature;
+mod transcode;
 mod unmarked;
 mod zstd;
 
 use crate::args::TextEncoding;
-use encoding_rs_io::DecodeReaderBytesBuilder;
+use encoding_rs::Encoding;
 use gzip::Gzip;
 use signature::{DECOMPRESS, Kind, START_BYTES};
 use std::fs::File;
 use std::io::{self, BufReader, Cursor, ErrorKind, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use transcode::Transcoder;
 use zstd::Zstd;
 
-/// Bytes per read of compressed data.
-const COMPRESSED_CHUNK_BYTES: usize = 64 << 10;
+/// Bytes per read of data that is decompressed or converted.
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Advice for text that is not UTF-8. Its encoding cannot be detected: in most encodings, any bytes are valid.
 pub(super) const OTHER_ENCODING: &str = "name its encoding, such as --encoding windows-1252";
 
+const NAME_OR_CONVERT: &str = "save it as UTF-8; for UTF-16, you can also use --encoding utf-16le or utf-16be";
+
 /// The bytes that an input had before it was compressed, in their own encoding. Other input is passed on unchanged.
 pub struct Decompressed<'a> {
     source: Box<dyn Read + 'a>,
-    is_utf16: bool,
+    is_compressed: bool,
+    /// The encoding of the text, if it has to be converted.
+    encoding: Option<&'static Encoding>,
 }
 
 impl<'a> Decompressed<'a> {
-    /// Reads the first bytes, and detects the format. Reads have to block: `WouldBlock` is an error.
+    /// Reads the first bytes, and detects the format. Reads have to block: `WouldBlock` is an error. Only a byte order
+    /// mark overrides `encoding`.
     ///
     /// # Errors
     /// The input cannot be read, or has a format that is not supported.
-    pub fn open(source: impl Read + 'a) -> io::Result<Decompressed<'a>> {
+    pub fn open(source: impl Read + 'a, encoding: Option<TextEncoding>) -> io::Result<Decompressed<'a>> {
         let mut source: Box<dyn Read + 'a> = Box::new(source);
         let mut is_compressed = false;
         loop {
             let (kind, start) = detect_format(&mut source)?;
             let whole = Cursor::new(start).chain(source);
-            let buffered = |whole| BufReader::with_capacity(COMPRESSED_CHUNK_BYTES, whole);
+            let buffered = |whole| BufReader::with_capacity(CHUNK_BYTES, whole);
             source = match kind {
-                None | Some(Kind::Utf16) => {
-                    return Ok(Decompressed { source: Box::new(whole), is_utf16: kind.is_some() });
+                Some(Kind::Unmarked(what)) if encoding.is_none() => return Err(unsupported(what, NAME_OR_CONVERT)),
+                None | Some(Kind::Utf16 | Kind::Unmarked(_)) => {
+                    let marked = (kind == Some(Kind::Utf16)).then_some(encoding_rs::UTF_16LE);
+                    let encoding = marked.or(encoding.and_then(|encoding| encoding.0));
+                    return Ok(Decompressed { source: Box::new(whole), is_compressed, encoding });
                 }
                 Some(Kind::Unsupported(what, cure)) => return Err(unsupported(what, cure)),
                 Some(_) if is_compressed => return Err(unsupported("compressed twice", DECOMPRESS)),
@@ -56,18 +66,22 @@ impl<'a> Decompressed<'a> {
         }
     }
 
-    pub(super) fn is_utf16(&self) -> bool {
-        self.is_utf16
+    /// Whether the input was compressed. Then a cut in it is an error.
+    #[must_use]
+    pub fn is_compressed(&self) -> bool {
+        self.is_compressed
     }
 
-    /// The text in UTF-8. A byte order mark overrides `encoding`.
-    pub(super) fn decoded(self, encoding: Option<TextEncoding>) -> Box<dyn Read + 'a> {
-        let encoding = encoding.and_then(|encoding| encoding.0);
-        // The decoder waits for three bytes, which would hold up a short first line from a pipe.
-        if encoding.is_none() && !self.is_utf16 {
-            return self.source;
+    pub(super) fn is_converted(&self) -> bool {
+        self.encoding.is_some()
+    }
+
+    /// The text in UTF-8.
+    pub(super) fn decoded(self) -> Box<dyn Read + 'a> {
+        match self.encoding {
+            Some(encoding) => Box::new(Transcoder::new(BufReader::with_capacity(CHUNK_BYTES, self.source), encoding)),
+            None => self.source,
         }
-        Box::new(DecodeReaderBytesBuilder::new().encoding(encoding).bom_override(true).build(self.source))
     }
 }
 
@@ -154,7 +168,7 @@ mod tests {
     }
 
     fn decode(bytes: &[u8], step: usize) -> Result<Vec<u8>, String> {
-        let mut text = Text::open(Slow(bytes, step), &Options::default()).map_err(|error| error.to_string())?;
+        let mut text = Text::open(Slow(bytes, step), &Options::default(), None).map_err(|error| error.to_string())?;
         text.begin_line().and_then(|_| text.peek(usize::MAX)).map(Vec::from).map_err(|error| error.to_string())
     }
 
@@ -284,7 +298,7 @@ mod tests {
                 Ok(2)
             }
         }
-        assert_eq!(Decompressed::open(Once(false)).expect("text").decoded(None).read(&mut [0; 9]).expect("there"), 2);
+        assert_eq!(Decompressed::open(Once(false), None).expect("text").decoded().read(&mut [0; 9]).expect("there"), 2);
     }
 
     proptest! {

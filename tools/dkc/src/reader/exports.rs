@@ -2,7 +2,7 @@
 
 use super::columns::looks_like_number;
 use super::table::doubts::{joins_rows, may_be_quoted};
-use super::table::totals::Label;
+use super::totals::Label;
 use crate::args::Separator;
 
 /// Whether a CSV field needs quotes that RFC 4180 does not require: it looks padded, or like a key and a number with
@@ -32,7 +32,11 @@ impl EarlierRows {
     /// Adds a row. Returns whether the first byte of its key needs an escape, because the row looks like a total, or
     /// its key like a quoted cell between tabs.
     pub fn add(&mut self, key: &[u8], count: i64, has_tabs: bool) -> bool {
-        let is_total = self.has_rows && self.sum == i128::from(count) && Label::of(key).is_some();
+        // Whether a row is the last one, and the sum of the rows after the first, are not known yet.
+        let is_total = Label::of(key).is_some_and(|label| match self.has_rows {
+            true => label == Label::Grand || self.sum == i128::from(count),
+            false => label >= Label::Start,
+        });
         let is_quoted = has_tabs && may_be_quoted(key, !self.has_rows);
         *self = EarlierRows { has_rows: true, sum: self.sum + i128::from(count) };
         is_total || is_quoted

@@ -3,7 +3,8 @@
 use super::cells::{Dialect, Flaw, Splitter};
 use super::output::Output;
 use super::text::{BYTE_ORDER_MARK, Line, ROW_BYTES_MAX, Text};
-use super::{Error, Event, counts};
+use super::totals::{Amounts, Entry, Label, Origin, Totals};
+use super::{Error, Event, Options, counts};
 use crate::args::Separator;
 use crate::keys::excerpt;
 use dkc::types::limits::KEY_BYTES_MAX;
@@ -83,7 +84,9 @@ pub(super) fn are_counted(lines: &[&[u8]]) -> bool {
 }
 
 /// Reads the output of `uniq -c`: a right-aligned count, one space, and the unchanged line.
-pub(super) fn read_counted(text: &mut Text<'_>, out: &mut Output<'_>) -> Result<(), Error> {
+pub(super) fn read_counted(text: &mut Text<'_>, options: &Options, out: &mut Output<'_>) -> Result<(), Error> {
+    // `wc` writes such lines, too, and ends with their total.
+    let mut totals = Totals::new(Origin::Text, false, options);
     let cr_ends = text.line_length(false, START_BYTES)?.is_none_or(|length| length == text.rest().len());
     out.each_line(text, cr_ends, |out, number, line| {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
@@ -96,8 +99,11 @@ pub(super) fn read_counted(text: &mut Text<'_>, out: &mut Output<'_>) -> Result<
         if out.trimmed(key).is_empty() {
             return Ok(());
         }
-        out.key(number, key, counts::parse(count).map_err(|reason| Error::at(number, reason))?)
-    })
+        let count = counts::parse(count).map_err(|reason| Error::at(number, reason))?;
+        let label = Label::of(out.trimmed(key)).filter(|label| *label > Label::Weak && totals.is_checked());
+        totals.add(&Entry { line: number, label, key, count, amounts: Amounts::of_count(count) }, out)
+    })?;
+    totals.end_part(out)
 }
 
 /// Splits a row of `uniq -c` into the count and the line.

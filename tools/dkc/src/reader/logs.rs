@@ -62,6 +62,7 @@ pub(super) fn begins_with(line: &[u8]) -> bool {
 /// The last directive that named the fields.
 struct Directive {
     line: u64,
+    is_zeek: bool,
     separator: Separator,
     names: Vec<Vec<u8>>,
     columns: Option<Columns>,
@@ -78,7 +79,8 @@ pub(super) fn read_with_directives(text: &mut Text<'_>, options: &Options, out: 
     out.each_line(text, true, |out, line, text| {
         if let Some((separator, names)) = field_names(text) {
             let columns = Columns::find(options, &names, names.len());
-            directive = Some(Directive { line, separator, names: names.into_iter().map(Vec::from).collect(), columns });
+            let names = names.into_iter().map(Vec::from).collect();
+            directive = Some(Directive { line, is_zeek: text.starts_with(b"#fields"), separator, names, columns });
         }
         if text.starts_with(b"#") || out.skips(line) {
             return Ok(());
@@ -123,7 +125,8 @@ pub(super) fn read_with_directives(text: &mut Text<'_>, options: &Options, out: 
             return Ok(());
         }
         // Zeek escapes bytes as `dkc` does.
-        let decoded = (!options.reading.plain && is_escaped(&key)).then(|| unescape(&key).ok()).flatten();
+        let decodes = directive.is_zeek && !options.reading.plain;
+        let decoded = (decodes && is_escaped(&key)).then(|| unescape(&key).ok()).flatten();
         let count = counts::parse(count).map_err(|reason| Error::at(line, reason))?;
         out.key(line, decoded.as_deref().unwrap_or(&key), count)
     })

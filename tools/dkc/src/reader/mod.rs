@@ -3,13 +3,14 @@
 //! | step | modules |
 //! |---|---|
 //! | decompress and decode | `decode`, `text` |
-//! | choose one layout | `first_line` for a count, `sample` for an import |
+//! | choose one layout | `fields` for a count, `sample` for an import |
 //! | split into keys or cells | `lines`, `words`, `cells`, `json`, `logs`, `access_log` |
-//! | select the key and the count | `columns`, `table`, `counts`, `output` |
+//! | select the key and the count | `columns`, `table`, `totals`, `counts`, `output` |
 //!
 //! Input with two plausible readings is refused, and the message names the option for each. Notes only say what was
 //! skipped. The keys depend on the bytes and the options alone, never on how the bytes arrive, because every run of a
-//! named session must find the same keys. Memory is bounded by one row.
+//! named session must find the same keys. Only [`read_live`] takes a shorter sample if a pipe pauses. Memory is bounded
+//! by one row, and by the hashes that `table/padding` keeps.
 
 mod access_log;
 mod cells;
@@ -17,7 +18,7 @@ mod columns;
 mod counts;
 pub mod decode;
 pub mod exports;
-mod first_line;
+mod fields;
 mod json;
 mod lines;
 mod logs;
@@ -26,6 +27,7 @@ mod output;
 mod sample;
 mod table;
 mod text;
+mod totals;
 mod words;
 
 pub use options::{Options, Unit};
@@ -94,6 +96,9 @@ impl std::error::Error for Error {}
 /// Receives the events of an input.
 pub type Receiver<'a> = &'a mut dyn FnMut(Event<'_>) -> Result<(), Error>;
 
+/// Waits briefly for more input, and returns whether it has come.
+pub type HasMore<'a> = &'a mut dyn FnMut() -> bool;
+
 /// What is known about an input after reading it, even if that has failed.
 #[derive(Debug, Default)]
 pub struct Summary {
@@ -101,8 +106,6 @@ pub struct Summary {
     pub lines: u64,
     /// Identifies the columns of an import; `None` if they need no options.
     pub columns: Option<String>,
-    /// Whether the last line has no line end, in a format that would not otherwise show a cut.
-    pub may_be_cut: bool,
 }
 
 /// How the keys of an input are found.
@@ -124,9 +127,22 @@ enum Layout {
 
 /// Reads an input to its end, and passes on what it finds.
 pub fn read(source: impl Read, options: &Options, receiver: Receiver<'_>) -> (Summary, Result<(), Error>) {
+    read_live(source, None, options, receiver)
+}
+
+/// Like [`read`], but chooses the layout from fewer lines if `has_more` says that the input has paused.
+pub fn read_live<'a>(
+    source: impl Read + 'a,
+    has_more: Option<HasMore<'a>>,
+    options: &Options,
+    receiver: Receiver<'_>,
+) -> (Summary, Result<(), Error>) {
     let mut out = Output::new(options, receiver);
-    let text = Text::open(source, options).map_err(Error::from);
-    let result = text.and_then(|mut text| read_text(&mut text, options, &mut out));
+    let text = Text::open(source, options, has_more).map_err(Error::from);
+    let result = text.and_then(|mut text| match read_text(&mut text, options, &mut out) {
+        Err(Error::Unreadable(_)) if text.is_cut() => Err(cut_off(text.lines().max(out.summary.lines) + 1)),
+        result => result,
+    });
     (out.summary, result)
 }
 
@@ -135,7 +151,7 @@ fn read_text(text: &mut Text<'_>, options: &Options, out: &mut Output<'_>) -> Re
         Unit::Lines if options.reading.unescape => Layout::EscapedLines,
         Unit::Lines => Layout::Lines,
         Unit::Words => Layout::Words,
-        Unit::Fields => first_line::detect(text, options, out)?,
+        Unit::Fields => fields::detect(text, options, out)?,
         Unit::Rows if !options.is_export => sample::detect(text, options, out)?,
         Unit::Rows if options.format == Some(FileFormat::Json) => Layout::JsonLines,
         Unit::Rows => Layout::Table(Box::new(table::Table::of_export())),
@@ -150,13 +166,16 @@ fn read_text(text: &mut Text<'_>, options: &Options, out: &mut Output<'_>) -> Re
         }
     }
 
-    let is_json = matches!(layout, Layout::JsonLines | Layout::JsonValues);
+    // JSON shows a cut by itself.
+    if !matches!(layout, Layout::JsonLines | Layout::JsonValues) {
+        text.require_line_end();
+    }
     match layout {
         Layout::Empty => {}
         Layout::Lines => lines::read(text, out)?,
         Layout::EscapedLines => lines::read_escaped(text, out)?,
         Layout::Words => words::read(text, options, out)?,
-        Layout::CountedLines => lines::read_counted(text, out)?,
+        Layout::CountedLines => lines::read_counted(text, options, out)?,
         Layout::JsonLines => json::read_lines(text, options, out)?,
         Layout::JsonValues => json::read_values(text, options, out)?,
         Layout::AccessLog => logs::read_access_log(text, options, out)?,
@@ -164,6 +183,13 @@ fn read_text(text: &mut Text<'_>, options: &Options, out: &mut Output<'_>) -> Re
         Layout::Table(table) => table.read(text, options, out)?,
     }
     out.summary.lines = out.summary.lines.max(text.lines());
-    out.summary.may_be_cut = !is_json && !matches!(text.last_byte(), b'\n' | b'\r');
-    out.finish()
+    // Choosing the layout may have taken the last line.
+    if text.is_cut() { Err(cut_off(out.summary.lines)) } else { out.finish() }
+}
+
+fn cut_off(line: u64) -> Error {
+    Error::Refused(format!(
+        "line {line} has no line end, so the input may have been cut off; run the command again with all of the input; \
+         if that line is complete, use --accept-last-line"
+    ))
 }

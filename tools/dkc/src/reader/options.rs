@@ -35,6 +35,9 @@ pub struct Options {
     pub is_export: bool,
     /// The input is counted while it is read, so a doubt cannot wait for later rows to resolve it.
     pub is_stream: bool,
+    /// The input comes from a pipe, and a part of a line must not count. If the program that feeds the pipe dies,
+    /// `b,2500` may arrive as `b,25`.
+    pub may_be_cut: bool,
 }
 
 impl Options {

@@ -12,7 +12,7 @@ use super::columns::{
 use super::output::Output;
 use super::table::doubts::{self, IF_QUOTED, has_only_names};
 use super::table::{Found, Table, is_spaced};
-use super::text::{BYTE_ORDER_MARK, ROW_BYTES_MAX, Text};
+use super::text::{BYTE_ORDER_MARK, ROW_BYTES_MAX, SAMPLE_BYTES, Text};
 use super::{Error, Layout, Options, counts, json, lines, logs};
 use crate::args::{Column, FileFormat, Separator};
 use crate::keys::excerpt;
@@ -20,7 +20,6 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-const SAMPLE_BYTES: usize = 16 << 10;
 /// Comments and titles above a table, at most.
 const TOP_ROWS_MAX: usize = 100;
 
@@ -241,17 +240,17 @@ fn closest<'f, 'a>(
 }
 
 /// The sample in one dialect.
-struct Reading<'a> {
-    dialect: Dialect,
+pub(super) struct Reading<'a> {
+    pub(super) dialect: Dialect,
     options: &'a Options,
     /// The rows that are not empty.
-    rows: Vec<Row<'static>>,
+    pub(super) rows: Vec<Row<'static>>,
     /// The number of cells in most rows that are not comments; the lowest of equally common numbers, but not 1.
-    usual_width: usize,
+    pub(super) usual_width: usize,
 }
 
 impl<'a> Reading<'a> {
-    fn new(dialect: Dialect, sample: &[u8], lines_before: u64, options: &'a Options) -> Reading<'a> {
+    pub(super) fn new(dialect: Dialect, sample: &[u8], lines_before: u64, options: &'a Options) -> Reading<'a> {
         let mut text = Text::of_bytes(sample);
         let mut splitter = Splitter::new(dialect);
         let mut rows = Vec::new();

@@ -1,8 +1,8 @@
 //! A window on the decoded input, from which lines and rows are borrowed.
 
-use super::Options;
 use super::decode::Decompressed;
-use memchr::{memchr, memchr2, memmem};
+use super::{HasMore, Options};
+use memchr::{memchr, memchr2, memrchr2};
 use std::io::{self, ErrorKind, Read};
 
 /// The mark in UTF-8. Files that were joined have one at the start of each part.
@@ -11,7 +11,8 @@ pub const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 pub const ROW_BYTES_MAX: usize = 1 << 20;
 /// Bytes per read.
 pub(super) const CHUNK_BYTES: usize = 128 << 10;
-const DAMAGED: &str = "the text is not valid in its encoding (UTF-16, or that of --encoding): save it as UTF-8";
+/// Bytes at the start of an input that decide its layout.
+pub(super) const SAMPLE_BYTES: usize = 16 << 10;
 
 pub(super) struct Text<'a> {
     /// `None` at the end of the input.
@@ -27,8 +28,13 @@ pub(super) struct Text<'a> {
     last_byte: u8,
     keeps_marks: bool,
     is_converted: bool,
-    /// Whether damaged text follows `end`.
-    is_damaged: bool,
+    /// Whether the input may have been cut off without a trace, except in its last line.
+    may_be_cut: bool,
+    /// Whether a last line without a line end is an error.
+    needs_line_end: bool,
+    has_more: Option<HasMore<'a>>,
+    /// The error that has ended a sample. It is reported once the text before it was used.
+    failure: Option<io::Error>,
 }
 
 /// A line without its line end.
@@ -39,11 +45,20 @@ pub(super) struct Line<'a> {
 }
 
 impl<'a> Text<'a> {
-    pub(super) fn open(source: impl Read + 'a, options: &Options) -> io::Result<Text<'a>> {
-        let source = Decompressed::open(source)?;
-        let is_converted = source.is_utf16() || options.reading.encoding.is_some_and(|encoding| encoding.0.is_some());
-        let source = Some(source.decoded(options.reading.encoding));
-        Ok(Text { source, is_converted, keeps_marks: options.is_export, ..Text::of_bytes(b"") })
+    pub(super) fn open(
+        source: impl Read + 'a,
+        options: &Options,
+        has_more: Option<HasMore<'a>>,
+    ) -> io::Result<Text<'a>> {
+        let source = Decompressed::open(source, options.reading.encoding)?;
+        Ok(Text {
+            is_converted: source.is_converted(),
+            may_be_cut: options.may_be_cut && !options.reading.accept_last_line && !source.is_compressed(),
+            source: Some(source.decoded()),
+            keeps_marks: options.is_export,
+            has_more,
+            ..Text::of_bytes(b"")
+        })
     }
 
     /// A text that is already in memory.
@@ -58,7 +73,10 @@ impl<'a> Text<'a> {
             last_byte: b'\n',
             keeps_marks: false,
             is_converted: false,
-            is_damaged: false,
+            may_be_cut: false,
+            needs_line_end: false,
+            has_more: None,
+            failure: None,
         }
     }
 
@@ -70,7 +88,17 @@ impl<'a> Text<'a> {
 
     /// Whether [`rest`](Self::rest) is all that is left.
     pub(super) fn is_at_end(&self) -> bool {
-        self.source.is_none()
+        self.source.is_none() && !self.is_cut()
+    }
+
+    /// From here on, reading a last line without a line end fails, if the input may have been cut off there.
+    pub(super) fn require_line_end(&mut self) {
+        self.needs_line_end = self.may_be_cut;
+    }
+
+    /// Whether the input has ended without the line end that it needs.
+    pub(super) fn is_cut(&self) -> bool {
+        self.needs_line_end && self.source.is_none() && !matches!(self.last_byte, b'\n' | b'\r')
     }
 
     pub(super) fn lines(&self) -> u64 {
@@ -94,35 +122,47 @@ impl<'a> Text<'a> {
 
     /// Reads once more. Returns false at the end of the input.
     pub(super) fn fill(&mut self) -> io::Result<bool> {
-        if self.is_damaged {
-            return Err(io::Error::new(ErrorKind::InvalidData, DAMAGED));
+        if let Some(error) = self.failure.take() {
+            return Err(error);
         }
-        let Some(source) = &mut self.source else { return Ok(false) };
-        self.buffer.copy_within(self.start..self.end, 0);
-        self.end -= std::mem::take(&mut self.start);
-        self.buffer.resize(self.buffer.len().max(self.end + CHUNK_BYTES), 0);
-
-        let mut count = loop {
-            match source.read(&mut self.buffer[self.end..self.end + CHUNK_BYTES]) {
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                result => break result?,
+        if let Some(source) = &mut self.source {
+            self.buffer.copy_within(self.start..self.end, 0);
+            self.end -= std::mem::take(&mut self.start);
+            self.buffer.resize(self.buffer.len().max(self.end + CHUNK_BYTES), 0);
+            let count = loop {
+                match source.read(&mut self.buffer[self.end..self.end + CHUNK_BYTES]) {
+                    Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                    result => break result?,
+                }
+            };
+            if count > 0 {
+                self.end += count;
+                self.last_byte = self.buffer[self.end - 1];
+                return Ok(true);
             }
-        };
-        let new = &self.buffer[self.end..self.end + count];
-        let Some(&last_byte) = new.last() else {
             self.source = None;
-            return Ok(false);
-        };
-        // The decoder writes whole characters, and this one in place of damage.
-        if self.is_converted
-            && let Some(damage) = memmem::find(new, "\u{fffd}".as_bytes())
-        {
-            self.is_damaged = true;
-            count = damage;
         }
-        self.last_byte = last_byte;
-        self.end += count;
-        Ok(true)
+        if self.is_cut() { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(false) }
+    }
+
+    /// The next whole lines, up to [`SAMPLE_BYTES`] or the end of the first one, which has this `length`. It waits for
+    /// a pipe that pauses only until the lines so far are `enough`.
+    pub(super) fn sample(&mut self, length: usize, is_enough: impl Fn(&[u8]) -> bool) -> Vec<u8> {
+        let limit = SAMPLE_BYTES.max(length + 1);
+        let whole_lines = |bytes: &[u8]| memrchr2(b'\n', b'\r', bytes).map_or(0, |last| last + 1);
+        while self.rest().len() < limit && self.source.is_some() && self.failure.is_none() {
+            let rest = &self.buffer[self.start..self.end];
+            if let Some(has_more) = &mut self.has_more
+                && is_enough(&rest[..whole_lines(rest)])
+                && !has_more()
+            {
+                break;
+            }
+            self.failure = self.fill().err();
+        }
+        let bytes = &self.rest()[..limit.min(self.rest().len())];
+        let is_all = bytes.len() < limit && self.source.is_none();
+        bytes[..if is_all { bytes.len() } else { whole_lines(bytes) }].to_vec()
     }
 
     /// The next `bytes` bytes, or fewer at the end of the input.

@@ -103,7 +103,7 @@ fn a_pipe_that_is_cut_within_a_row_counts_nothing() {
 
 #[test]
 fn a_doubtful_row_refuses_a_file_and_stops_a_pipe() {
-    let text = format!("tea,cups\n{}Total,1\n", "mate,1\n".repeat(50_000));
+    let text = format!("tea,cups\n{}Total,50000\n", "mate,1\n".repeat(50_000));
     let site = files::Site::with_files(&[("t.csv", text.as_bytes())]);
     site.assert_says(1, "count --field tea t.csv", "nothing was counted: t.csv: line 50002: the row with");
     site.assert_counts("");
@@ -199,9 +199,10 @@ fn exports_with_doubtful_keys_come_back_without_an_option() {
         assert_exports_come_back(&site, &[(key.into(), 200)]);
     }
     assert_exports_come_back(&site, &keys.map(|key| (key.into(), 200)));
-    for total in ["total", "total of all", "sum"] {
+    for total in ["total", "total of all", "sum", "west total", "grand total", "Total", "Gesamtergebnis"] {
         assert_exports_come_back(&site, &[("a".into(), 1), ("b".into(), 2), (total.into(), 3)]);
         assert_exports_come_back(&site, &[("a".into(), 1), (total.into(), 3)]);
+        assert_exports_come_back(&site, &[("a".into(), 1), ("b".into(), 2), (total.into(), 2)]);
     }
 }
 

@@ -12,6 +12,7 @@ mod holds;
 mod image;
 mod imports;
 mod interrupt;
+mod loads;
 mod merging;
 mod named;
 mod namespaces;

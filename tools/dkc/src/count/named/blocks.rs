@@ -12,17 +12,20 @@
 //! So if the input was changed anywhere before that point, it is refused, and nothing of it is counted. No earlier run
 //! has counted what comes after it.
 
+use super::period::Period;
 use crate::input::sink::push_row;
 use dkc::client::batch::Batch;
 use dkc::types::ids::{Sequence, UnixMillis};
 use dkc::types::keys::PackedKeys;
 use dkc::types::operation::{KeyState, Operations};
+use std::collections::BTreeMap;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 /// Identifies all input up to a block: XXH3-64 of the block's keys, their end offsets and the deltas, all
 /// little-endian, with the digest of the previous block as the seed. The digest of an empty input is 0; no other input
 /// has 0. The position and the deadline of each row that has one follow the deltas. If options select columns, the seed
-/// of the first block is a hash of the selection.
+/// of the first block is a hash of the selection. If the run has a [`Period`], the digest that leaves this module is
+/// combined with its hash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Digest(pub(crate) u64);
 
@@ -117,6 +120,10 @@ pub(crate) struct Blocks {
     digest: Digest,
     /// The seed of the first block.
     seed: Digest,
+    /// The period of this run, and once the input was compared, that of the earlier runs.
+    period: Option<Period>,
+    /// The periods that earlier runs may have had, by their hashes.
+    candidates: BTreeMap<u64, Option<Period>>,
     /// Blocks that may not have been counted, up to the last one known. A run sends only a few blocks ahead of its
     /// first one without an answer, so there are few.
     held: Vec<Block>,
@@ -127,7 +134,31 @@ pub(crate) struct Blocks {
 impl Blocks {
     pub(crate) fn new(known: EarlierRuns) -> Blocks {
         let digest = Digest::default();
-        Blocks { known, taken: Sequence(0), digest, seed: digest, held: Vec::new(), before: 0 }
+        let candidates = BTreeMap::from([(0, None)]);
+        Blocks {
+            known,
+            taken: Sequence(0),
+            digest,
+            seed: digest,
+            period: None,
+            candidates,
+            held: Vec::new(),
+            before: 0,
+        }
+    }
+
+    /// Makes the period a part of the digest. Call this before the first block.
+    pub(crate) fn select_period(&mut self, period: Option<Period>, candidates: impl Iterator<Item = Period>) {
+        self.period = period;
+        self.candidates.extend(candidates.map(|period| (period.hash(), Some(period))));
+    }
+
+    pub(crate) fn period(&self) -> Option<Period> {
+        self.period
+    }
+
+    fn with_period(&self, digest: Digest) -> Digest {
+        Digest(digest.0 ^ self.period.map_or(0, Period::hash))
     }
 
     /// Makes the selection of columns a part of the digest. Call this before the first block.
@@ -156,10 +187,14 @@ impl Blocks {
         let columns = Columns::of(&batch);
         let before = if self.taken == Sequence(0) { self.seed } else { self.digest };
         let digest = columns.digest(before, batch.len());
-        if number == last && digest != known {
-            // The last block of an earlier run may have been shorter, if the input ended there.
-            let fitting = (1..batch.len()).find(|&count| columns.digest(before, count) == known);
-            return fitting.map_or(BlockAction::Changed, |count| self.cut(number, &batch, count));
+        if number == last {
+            let period_of = |digest: Digest| self.candidates.get(&(digest.0 ^ known.0)).copied();
+            let Some(period) = period_of(digest) else {
+                // The last block of an earlier run may have been shorter, if the input ended there.
+                let fitting = (1..batch.len()).find(|&count| period_of(columns.digest(before, count)).is_some());
+                return fitting.map_or(BlockAction::Changed, |count| self.cut(number, &batch, count));
+            };
+            self.period = period;
         }
 
         self.taken = number;
@@ -169,7 +204,11 @@ impl Blocks {
         } else {
             self.held.push(Block { number, digest, batch });
         }
-        if number < last { BlockAction::Wait } else { BlockAction::Send(std::mem::take(&mut self.held)) }
+        if number < last {
+            return BlockAction::Wait;
+        }
+        let held = std::mem::take(&mut self.held).into_iter();
+        BlockAction::Send(held.map(|block| Block { digest: self.with_period(block.digest), ..block }).collect())
     }
 
     /// Processes only the first `count` increments of a block, after which the input of an earlier run ended.
@@ -191,7 +230,7 @@ impl Blocks {
         match self.known {
             EarlierRuns { last, .. } if self.taken < last => InputEnd::Shorter,
             EarlierRuns { last, is_complete: true, .. } if self.taken == last => InputEnd::AlreadyCounted,
-            _ => InputEnd::Whole(self.taken, self.digest),
+            _ => InputEnd::Whole(self.taken, self.with_period(self.digest)),
         }
     }
 }

@@ -3,9 +3,11 @@
 
 use super::Requests;
 use super::blocks::{self, BlockAction, Blocks, Digest, EarlierRuns};
+use super::period::PeriodTarget;
 use crate::input::sink::{
     ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS, Sink, Stopped, WINDOW, push_row,
 };
+use crate::warn;
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Delivery, Named, Op};
@@ -23,6 +25,7 @@ pub(crate) struct Tracked<'a> {
     requests: Requests<'a>,
     name: &'a str,
     blocks: Blocks,
+    target: PeriodTarget,
     batch: Batch,
     /// The lines that the increments of the batch come from.
     lines: Vec<BatchLine>,
@@ -37,6 +40,8 @@ pub(crate) struct Tracked<'a> {
     sent: Sequence,
     /// Earlier runs have counted everything, so no session was opened.
     is_complete: bool,
+    /// No earlier run has sent anything.
+    is_new: bool,
     /// The input of earlier runs ended before this one does.
     has_grown: bool,
     /// When to change to a new session, long before this one may expire.
@@ -54,14 +59,23 @@ struct BatchLine {
 }
 
 impl<'a> Tracked<'a> {
-    pub(crate) fn new(client: &'a mut Client, name: &'a str, named: &Named, input: InputProgress) -> Tracked<'a> {
+    pub(crate) fn new(
+        client: &'a mut Client,
+        name: &'a str,
+        named: &Named,
+        input: InputProgress,
+        target: PeriodTarget,
+    ) -> Tracked<'a> {
         let last = named.reached;
         let digest = Digest(input.digest);
         let known = EarlierRuns { settled: named.settled, last, digest, is_complete: input.is_complete };
+        let mut blocks = Blocks::new(known);
+        blocks.select_period(target.selected, target.candidates());
         let mut run = Tracked {
             requests: Requests::new(client),
             name,
-            blocks: Blocks::new(known),
+            blocks,
+            target,
             batch: Batch::new(),
             lines: Vec::new(),
             line: InputPosition::default(),
@@ -70,6 +84,7 @@ impl<'a> Tracked<'a> {
             last_digest: digest,
             sent: named.settled,
             is_complete: input.is_complete,
+            is_new: last == Sequence(0),
             has_grown: false,
             renew_at: Instant::now() + if named.resumed { Duration::ZERO } else { session_age_max(named) },
         };
@@ -110,6 +125,8 @@ impl<'a> Tracked<'a> {
             }
         };
 
+        self.follow_period()?;
+
         // The report names the line at which the input of earlier runs ended.
         if let Some(counted) = counted {
             self.has_grown = true;
@@ -129,6 +146,44 @@ impl<'a> Tracked<'a> {
             }
         }
         if self.has_grown { Err(Stopped) } else { Ok(()) }
+    }
+
+    /// Moves to the period of the earlier runs, or refuses the input.
+    fn follow_period(&mut self) -> Result<(), Stopped> {
+        let Some(earlier) = self.blocks.period().filter(|period| self.target.selected != Some(*period)) else {
+            return Ok(());
+        };
+        match self.target.follow(earlier) {
+            Ok(note) => note.iter().for_each(|note| warn(note)),
+            Err(difference) => {
+                self.requests.outcome.difference = Some(difference);
+                return Err(self.requests.refuse_input());
+            }
+        }
+        self.target.selected = Some(earlier);
+        let client = &mut *self.requests.client;
+        client.select(Scope { at: Some(earlier.start), ..client.scope() });
+        Ok(())
+    }
+
+    /// Frees the name of a session that has counted nothing, so that it does not look unfinished. If this fails, the
+    /// session stays open, and the next run continues it.
+    fn free_if_unused(&mut self) {
+        use ErrorCode::{BadSession, Fenced, OtherContent, SessionExpired, SessionTaken};
+        let Outcome { tally, error, .. } = &self.requests.outcome;
+        let is_still_ours = error.as_ref().is_none_or(|error| {
+            let has_lost = |code| matches!(code, BadSession | Fenced | OtherContent | SessionExpired | SessionTaken);
+            matches!(error, ClientError::Refused { code, .. } if !has_lost(*code))
+        });
+        if !self.is_new || !is_still_ours || tally.acknowledged + tally.unknown > 0 {
+            return;
+        }
+        // Shards do not record a request that they refuse as a whole, and opening the session again proves that.
+        let client = &mut *self.requests.client;
+        let mut reopen = || client.call(Op::OpenTracked { name: self.name.into() });
+        if self.sent == Sequence(0) || matches!(reopen(), Ok(Answer::Opened(named)) if named.reached == Sequence(0)) {
+            let _ = client.call(Op::CloseTracked { input: InputProgress { digest: 0, is_complete: true } });
+        }
     }
 
     /// If the session is old, closes it and continues under a new one.
@@ -260,6 +315,9 @@ impl ClusterSink for Tracked<'_> {
         if !is_whole || self.close().is_err() {
             self.requests.outcome.unsent = self.batch.len() as u64;
             self.requests.drain();
+            if end != EndReason::Interrupted {
+                self.free_if_unused();
+            }
         }
         self.requests.outcome.counted_before = self.blocks.before();
         self.requests.outcome

@@ -13,6 +13,8 @@ pub(super) enum Kind {
     Zstd,
     /// UTF-16 with a byte order mark.
     Utf16,
+    /// Text that seems to be in UTF-16 or UTF-32, with a description.
+    Unmarked(&'static str),
     /// A format that is not supported: its name, and what the user can do.
     Unsupported(&'static str, &'static str),
 }
@@ -71,7 +73,7 @@ pub(super) fn detect(start: &[u8]) -> Option<Kind> {
     of_signature(start).or_else(|| match start {
         _ if is_tar(start) => Some(Kind::Unsupported("a tar archive", EXTRACT)),
         _ if is_zlib(start) => Some(compressed("compressed with zlib")),
-        _ => unmarked::encoding(start).map(|encoding| Kind::Unsupported(encoding, SAVE_AS_UTF8)),
+        _ => unmarked::encoding(start).map(Kind::Unmarked),
     })
 }
 

@@ -3,16 +3,18 @@
 //! The bytes cannot prove how they were meant: `SALES\tom` may have a tab, or be a user name. But one backslash that no
 //! database writes shows that all are plain. So in a file, such a doubt waits for the end of the input.
 
+use super::padding::Padding;
 use super::{Found, Table};
 use crate::args::Separator;
 use crate::keys::{excerpt, has_hex_escapes, is_escaped, unescape};
 use crate::reader::cells::{IF_UNQUOTED, Quoting, Row, control_character, unquote};
 use crate::reader::columns::{has_own_names, is_name, is_year, list_cells, looks_like_number, trim};
 use crate::reader::decode::OTHER_ENCODING;
-use crate::reader::output::is_other_encoding;
+use crate::reader::output::{Output, is_other_encoding};
 use crate::reader::{Error, Options, counts};
 use memchr::{memchr, memchr_iter, memchr2, memmem};
 use std::borrow::Cow;
+use std::cmp::Ordering;
 
 const IF_ESCAPED: &str =
     "if the file has backslash escapes, as from MySQL, PostgreSQL's COPY or ClickHouse's TSV, use --unescape";
@@ -30,6 +32,10 @@ pub(super) struct Doubts<'a> {
     /// Whether the escapes that `dkc` writes are decoded.
     decodes: bool,
     is_first: bool,
+    /// `None` if no key can be padded.
+    padding: Option<Padding>,
+    /// In a table without quotes: whether the last row that had a quote has left its last cell open.
+    is_quote_open: bool,
     has_plain_backslash: bool,
     /// The refusal for the first key that looks escaped, unless the file has a plain backslash.
     if_escaped: Option<Error>,
@@ -39,10 +45,15 @@ pub(super) struct Doubts<'a> {
 
 impl<'a> Doubts<'a> {
     pub(super) fn new(table: &'a Table, options: &'a Options) -> Doubts<'a> {
+        let is_bare = table.dialect.separator == Separator::TAB && table.header.is_none();
+        let is_settled = options.is_export || options.reading.trim || options.reading.no_trim;
+        let is_exact = table.dialect.separator == Separator::Spaces || (is_bare && !options.is_import());
         Doubts {
             table,
             options,
-            is_bare: table.dialect.separator == Separator::TAB && table.header.is_none(),
+            is_bare,
+            padding: (!is_settled && !is_exact).then(Padding::new),
+            is_quote_open: false,
             decodes: options.is_import() && !options.reading.plain && !options.reading.unescape,
             is_first: true,
             has_plain_backslash: false,
@@ -58,6 +69,11 @@ impl<'a> Doubts<'a> {
             return Ok(());
         }
         if let Some(reason) = self.quote_doubt(row) {
+            return Err(Error::at(row.line, reason));
+        }
+        if self.is_cut_within_quotes(row) {
+            let shown = as_written(&row.text);
+            let reason = format!("{shown} seems to have a part of a quoted cell; {IF_QUOTED}; {IF_UNQUOTED}");
             return Err(Error::at(row.line, reason));
         }
         let reading = &self.options.reading;
@@ -103,6 +119,28 @@ impl<'a> Doubts<'a> {
                 && !is_csv_given
                 && joins_rows(&row.text, dialect.separator, columns.width, columns.count);
         joins.then(|| format!("a quoted cell contains lines that look like rows; {IF_QUOTED}; {IF_UNQUOTED}"))
+    }
+
+    /// Whether a row of a count has too few or too many cells, and quotes that the sample lacked would explain that. An
+    /// import refuses such a row anyway.
+    fn is_cut_within_quotes(&mut self, row: &Row<'_>) -> bool {
+        let Table { dialect, columns, header, .. } = self.table;
+        let is_table =
+            dialect.separator == Separator::TAB || (header.is_some() && dialect.separator != Separator::Spaces);
+        if !is_table || dialect.has_quotes || self.options.is_import() || self.options.is_quoting_given() {
+            return false;
+        }
+        let is_odd = |cell: &[u8]| memchr_iter(b'"', cell).count() % 2 == 1;
+        let opens = |cell: &[u8]| cell.starts_with(b"\"") && is_odd(cell);
+        let closes = |cell: &[u8]| cell.ends_with(b"\"") && is_odd(cell);
+        let is_open = row.cells().last().is_some_and(opens);
+        let was_open = std::mem::replace(&mut self.is_quote_open, is_open);
+        let has_separator = row.cells().skip_while(|cell| !opens(cell)).skip(1).any(closes);
+        match row.width().cmp(&columns.width) {
+            Ordering::Less => is_open || (was_open && closes(row.cell(0))),
+            Ordering::Equal => false,
+            Ordering::Greater => has_separator,
+        }
     }
 
     /// Whether spaces have split a quoted text, and the key or the count is one of its parts.
@@ -165,7 +203,27 @@ impl<'a> Doubts<'a> {
         let is_ordinary = self.table.columns.keys.len() == 1
             && key.trim_ascii().len() == key.len()
             && key.iter().all(|&byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\'));
-        if is_ordinary { Ok(key) } else { self.check_unusual_key(row, key, is_first) }
+        if !is_ordinary {
+            return self.check_unusual_key(row, key, is_first);
+        }
+        if let Some(padding) = &mut self.padding {
+            padding.add_plain(row.line, &key)?;
+        }
+        Ok(key)
+    }
+
+    fn check_padding(&mut self, row: &Row<'_>, key: &[u8]) -> Result<(), Error> {
+        let Doubts { table, options, is_bare, .. } = *self;
+        let Some(padding) = &mut self.padding else { return Ok(()) };
+        let is_spaced = |cell: &[u8]| cell.trim_ascii().len() < cell.len();
+        let is_padded =
+            |&index: &usize| row.quoting(index) == Quoting::None && is_spaced(&table.key_cell(row, index, options));
+        let is_exact = is_bare && table.columns.count.is_none_or(|index| !is_spaced(row.cell(index)));
+        if is_exact || !table.columns.keys.iter().any(is_padded) {
+            return padding.add_plain(row.line, key);
+        }
+        let trimmed = |index| table.key_cell(row, index, options).trim_ascii().to_vec().into();
+        padding.add_padded(row.line, key, &table.columns.key(table.dialect.separator, trimmed), options.is_stream)
     }
 
     fn check_unusual_key<'k>(
@@ -174,18 +232,11 @@ impl<'a> Doubts<'a> {
         key: Cow<'k, [u8]>,
         is_first: bool,
     ) -> Result<Cow<'k, [u8]>, Error> {
+        self.check_padding(row, &key)?;
         let Doubts { table, options, .. } = *self;
         let reading = &options.reading;
         let refuse = |reason: String| Err(Error::at(row.line, format!("the key {} {reason}", excerpt(&key))));
         if !options.is_export {
-            let is_spaced = |cell: &[u8]| cell.trim_ascii().len() < cell.len();
-            let is_padded =
-                |&index: &usize| row.quoting(index) == Quoting::None && is_spaced(&table.key_cell(row, index, options));
-            let is_exact = self.is_bare && table.columns.count.is_none_or(|index| !is_spaced(row.cell(index)));
-            if !reading.no_trim && !is_exact && table.columns.keys.iter().any(is_padded) {
-                let advice = "if they are padding, use --trim; if they belong to the key, use --no-trim";
-                return refuse(format!("has spaces at its ends; {advice}"));
-            }
             let has_kept_quotes = self.is_bare && options.is_import() && !table.unquotes && !table.dialect.has_quotes;
             if has_kept_quotes && !options.is_quoting_given() && may_be_quoted(&key, is_first || table.has_crlf) {
                 return refuse(format!("is in quotes; {IF_QUOTED}; {IF_UNQUOTED}"));
@@ -203,10 +254,11 @@ impl<'a> Doubts<'a> {
         let Some(decoded) = (self.decodes && is_escaped(&key)).then(|| unescape(&key).ok()).flatten() else {
             return Ok(key);
         };
-        // Only `dkc` writes `\xNN`, and it writes no header. Elsewhere, that may be a path such as `lib\x86`. In CSV,
-        // it doubles backslashes only where they would be misread.
-        let is_foreign =
-            table.header.as_ref().is_some_and(|header| !has_own_names(&header.cells().collect::<Vec<_>>()));
+        // Only `dkc` writes `\xNN`. In another layout than its own, that may be a path such as `lib\x86`. In CSV, it
+        // doubles backslashes only where they would be misread.
+        let is_foreign = !matches!(table.dialect.separator, Separator::COMMA | Separator::TAB)
+            || (table.columns.keys.as_slice(), table.columns.width) != (&[0], 2)
+            || table.header.as_ref().is_some_and(|header| !has_own_names(&header.cells().collect::<Vec<_>>()));
         let is_halved = !has_hex_escapes(&key) && !is_escaped(&decoded);
         if !options.is_export && (is_foreign || (is_halved && table.dialect.separator != Separator::TAB)) {
             return Err(backslash_doubt(row.line, &key));
@@ -217,8 +269,9 @@ impl<'a> Doubts<'a> {
         Ok(decoded.into())
     }
 
-    pub(super) fn finish(self) -> Result<(), Error> {
-        (if self.has_plain_backslash { self.if_plain } else { self.if_escaped }).map_or(Ok(()), Err)
+    pub(super) fn finish(self, out: &mut Output<'_>) -> Result<(), Error> {
+        (if self.has_plain_backslash { self.if_plain } else { self.if_escaped }).map_or(Ok(()), Err)?;
+        self.padding.map_or(Ok(()), |padding| padding.finish(out))
     }
 }
 

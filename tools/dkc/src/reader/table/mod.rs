@@ -1,22 +1,23 @@
 //! Reads the rows of a table: CSV, tab-separated lines, and text with fields between spaces.
 //!
 //! Spreadsheets add titles, headers, empty rows and empty columns, and files that were joined repeat their header.
-//! A [`Table`] says how these look. Every row must fit it, and pass the checks of `doubts` and `totals`.
+//! A [`Table`] says how these look. Every row must fit it, and pass the checks of `doubts`, `padding`
+//! and `totals`.
 
 pub(super) mod doubts;
-pub(super) mod totals;
+mod padding;
 
 use super::cells::{Dialect, IF_UNQUOTED, Quoting, Row, Splitter, unquote};
 use super::columns::{Columns, column_name, is_comment, list_cells, looks_like_number, separator_name, trim};
 use super::logs::{BROKEN_QUOTE, is_w3c_directive};
 use super::output::Output;
 use super::text::Text;
+use super::totals::{AmountColumns, Amounts, Entry, Label, Origin, Totals};
 use super::{Error, Options, counts};
 use crate::args::Separator;
 use crate::keys::excerpt;
 use doubts::Doubts;
 use std::borrow::Cow;
-use totals::Totals;
 
 /// How a table is read.
 #[derive(Clone)]
@@ -142,7 +143,8 @@ impl Table {
             table: &self,
             options,
             doubts: Doubts::new(&self, options),
-            totals: Totals::new(&self, options),
+            totals: Totals::new(self.origin(options), self.header.is_some(), options),
+            amount_columns: AmountColumns::default(),
             checks_first: !options.is_import()
                 && options.has_header != Some(false)
                 && options.keys[0].index().is_some(),
@@ -169,6 +171,33 @@ impl Table {
                 }
                 Err(error) => return Err(error),
             }
+        }
+    }
+
+    fn origin(&self, options: &Options) -> Origin {
+        if self.may_be_export {
+            Origin::Export
+        } else if options.is_import() || self.header.is_some() || self.dialect.has_quotes {
+            Origin::Report
+        } else {
+            Origin::Text
+        }
+    }
+
+    /// The label of a row. It is in the key or in the first cell with text, whichever column has the keys.
+    #[inline]
+    fn label(&self, row: &Row<'_>, key: &[u8], options: &Options) -> Option<Label> {
+        // A row without a key is not counted anyway.
+        if key.is_empty() {
+            return None;
+        }
+        let first = || row.cells().map(<[u8]>::trim_ascii).find(|cell| !cell.is_empty()).and_then(Label::of);
+        match options.is_import() {
+            true if self.may_be_export => Label::of(key),
+            true => first().max(Label::of(key)),
+            // In a wide table, `Total` is a common value. `wc` has its label after the numbers.
+            false if self.dialect.separator == Separator::Spaces => first().max(Label::of(key)),
+            false => first(),
         }
     }
 
@@ -209,9 +238,10 @@ pub(super) fn is_spaced(row: &Row<'_>) -> bool {
     row.filled > 1 && row.cells().skip(1).all(|cell| cell.starts_with(b" "))
 }
 
+/// Whether a row repeats the header. In a single column, that is more likely a key.
 #[inline]
 fn repeats(header: &Row<'_>, row: &Row<'_>) -> bool {
-    row.filled == header.filled && header.cells().zip(row.cells()).all(|(name, cell)| name == cell)
+    header.filled > 1 && row.filled == header.filled && header.cells().zip(row.cells()).all(|(name, cell)| name == cell)
 }
 
 /// A table that is being read.
@@ -220,6 +250,7 @@ struct Rows<'a> {
     options: &'a Options,
     doubts: Doubts<'a>,
     totals: Totals<'a>,
+    amount_columns: AmountColumns,
     /// For a count of a numbered field: whether the first row of data is still to come.
     checks_first: bool,
     /// That row, until the next one shows whether it is a title or a header, and whether it waits for that.
@@ -276,9 +307,13 @@ impl Rows<'_> {
                     None => 1,
                 };
                 // An escaped label is not that of a total, so the label is taken before the key is decoded.
-                let label = self.totals.label(row, &key);
+                let (label, amounts) = match (self.totals.is_checked(), options.is_import()) {
+                    (false, _) => (None, Amounts::default()),
+                    (true, true) => (table.label(row, &key, options), Amounts::of_count(count)),
+                    (true, false) => (table.label(row, &key, options), self.amount_columns.read(row)),
+                };
                 let key = self.doubts.check_key(row, key)?;
-                self.totals.add(line, label, &key, count, out)
+                self.totals.add(&Entry { line, label, key: &key, count, amounts }, out)
             }
             Found::Header => self.totals.end_part(out),
             Found::Comment if std::mem::replace(&mut self.has_comment, true) => Ok(()),
@@ -314,7 +349,7 @@ impl Rows<'_> {
         if let Some(row) = self.first_wide.filter(|_| self.wide_rows == 1) {
             return Err(Error::at(row.line, self.table.misfit(&row, self.options)));
         }
-        self.doubts.finish()?;
+        self.doubts.finish(out)?;
         self.totals.end_part(out)
     }
 }

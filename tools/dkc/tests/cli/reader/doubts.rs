@@ -1,10 +1,10 @@
 //! Tests input with two readings: it is read correctly, or refused with an option for each reading.
 
-use super::{assert_exact, assert_found, assert_read, assert_refused, count_from, counts, import};
+use super::{assert_exact, assert_found, assert_read, assert_refused, count_from, counts, events, import};
 
 /// Checks that a file is refused, and that each option which the refusal names gives its rows.
 #[track_caller]
-fn assert_doubted(arguments: &str, text: &str, readings: &[(&str, &[(&str, i64)])]) {
+pub(super) fn assert_doubted(arguments: &str, text: &str, readings: &[(&str, &[(&str, i64)])]) {
     for (option, rows) in readings {
         assert_refused(arguments, text, &[&format!("use {option}")]);
         let found = import(&format!("{option} {arguments}"), text).map(|(found, _)| found);
@@ -110,7 +110,7 @@ fn a_total_needs_an_option() {
     assert_found("--field tea -", report, &["mate", "<refused line 3: the row with"]);
     assert_found("--field tea --totals skip -", report, &["mate", "<note line 3 is skipped as a total"]);
     assert_found("--field tea --totals keep -", report, &["mate", "Total"]);
-    assert_found("--field tea -", "tea,cups\nTotal,1\nmate,2\nTotal,2\n", &["Total", "mate", "Total"]);
+    assert_found("--field tea -", "tea,cups\nTotal,5\nmate,2\nTotal,1\n", &["Total", "mate", "Total"]);
     for totals in ["Total,2\nGrand total,2", "Subtotal,2\nTotal,2"] {
         let report = format!("tea,cups\nmate,2\n{totals}\n");
         assert_found("--field tea -", &report, &["mate", "<refused line 3: the row with"]);
@@ -118,7 +118,7 @@ fn a_total_needs_an_option() {
     }
     assert_found("--field tea -", "tea,cups\na,2\nSubtotal,2\nb,1\n", &["a", "<refused line 3: the row with"]);
     let groups = "tea,cups\na,1\nTotal,1\nb,2\nTotal,2\nGrand total,3\n";
-    assert_found("--field tea --totals skip -", groups, &["a", "Total", "b", "<refused line 6: this is a total"]);
+    assert_found("--field tea --totals skip -", groups, &["a", "<note line 3", "b", "<note line 5", "<note line 6"]);
     assert_found("--field 1 -", "a\nsubtotal\nb\n", &["a", "subtotal", "b"]);
     assert_eq!(count_from("--field tea -", report.as_bytes()).1.lines, 2);
 }
@@ -130,9 +130,63 @@ fn padding_needs_an_option() {
     assert_exact("t.csv", "\"tea \",3\n", &[("tea ", 3)]);
     assert_exact("t.tsv", " tea\t3\n", &[(" tea", 3)]);
     assert_exact("t.json", r#"{"key":" a ","count":5}"#, &[(" a ", 5)]);
-    assert_found("--field b -", "a,b\n1,x\n2,y \n", &["x", "<refused line 3: the key \"y \" has spaces"]);
+    assert_found("--field b -", "a,b\n1,x  \n2,y  \n", &["<refused line 2: the key \"x  \" has spaces"]);
     assert_found("--field b --trim -", "a,b\n2,y \n", &["y"]);
     assert_found("--field 2 t.csv", "39, State, 7\n50, Private, 8\n", &["State", "Private"]);
+}
+
+#[test]
+fn a_few_keys_may_end_with_a_space() {
+    let title = |row: usize| format!("title {row}{}", if row % 263 == 7 { " " } else { "" });
+    let table = format!("title,n\n{}", (0..10_000).map(|row| title(row) + ",1\n").collect::<String>());
+    let expected: Vec<Vec<u8>> = (0..10_000).map(|row| title(row).into()).collect();
+    let (rows, findings) = import("--header t.csv", &table).expect("38 keys are not padding");
+    assert!(rows.iter().map(|(key, _)| key).eq(&expected));
+    assert!(findings.notes[0].contains("kept in 38 rows, starting with line 9"), "{findings:?}");
+    for file in ["t.csv", "-"] {
+        assert!(count_from(&format!("--field title {file}"), table.as_bytes()).0[..10_000] == expected);
+    }
+
+    // Keys that differ only by their spaces, in both orders.
+    for last in ["title 7", "title 8 ", " title 7"] {
+        assert_refused("t.csv", &format!("{table}{last},1\n"), &["line 10002", "use --trim", "use --no-trim"]);
+    }
+    assert_refused("t.csv", "a  ,1\nbb ,2\nccc,3\n", &["line 1: the key \"a  \" has spaces"]);
+}
+
+#[test]
+fn escapes_are_decoded_only_in_the_layouts_of_an_export() {
+    for (arguments, text) in [
+        ("t", "bin\\x86|7\n"),
+        ("t.csv", "bin\\x86;7\n"),
+        ("t", "bin\\x86 7\n"),
+        ("--count-column 1 t.csv", "7,bin\\x86\n"),
+        ("--key-column 1 --count-column 2 t.csv", "bin\\x86,7,1\n"),
+        ("--key-column 1 --count-column 2 t.tsv", "bin\\x86\t7\t1\n"),
+    ] {
+        assert_doubted(arguments, text, &[("--plain", &[(r"bin\x86", 7)])]);
+    }
+    assert_exact("t.log", "#Fields: path n\nbin\\x86 7\n", &[(r"bin\x86", 7)]);
+    assert_exact("t.log", "#fields\tpath\tn\na\\x09b\t7\n", &[("a\tb", 7)]);
+}
+
+#[test]
+fn a_replacement_character_is_text_and_an_encoding_needs_no_mark() {
+    let text = "caf\u{fffd},1\n";
+    let utf16 = |text: &str, bytes_of: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes_of).collect::<Vec<_>>();
+    for (option, file) in [
+        ("", utf16(&format!("\u{feff}{text}"), u16::to_le_bytes)),
+        ("--encoding utf-8 ", text.into()),
+        ("--encoding utf-16le ", utf16(text, u16::to_le_bytes)),
+        ("--encoding utf-16be ", utf16(text, u16::to_be_bytes)),
+        ("--encoding windows-1252 ", format!("\u{feff}{text}").into()),
+    ] {
+        assert_eq!(import(&format!("{option}t.csv"), &file).expect(option).0, counts(&[("caf\u{fffd}", 1)]));
+        assert_eq!(events(&format!("{option}--field 1 t.csv"), &file, 1), ["caf\u{fffd}"]);
+    }
+    assert!(import("t.csv", &utf16("tea,1\n", u16::to_le_bytes)).expect_err("a doubt").contains("--encoding utf-16le"));
+    let damaged = events("--encoding utf-8 --field 1 -", b"a,1\nb,2\nc\xe9,3\n", usize::MAX);
+    assert!(damaged[..2] == ["a", "b"] && damaged[2].contains("not valid in its encoding"), "{damaged:?}");
 }
 
 #[test]

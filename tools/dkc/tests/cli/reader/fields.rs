@@ -234,7 +234,8 @@ fn escapes_are_decoded_on_request() {
     assert_eq!(found("--field b -", "a,b\r\n1,\"5\\\" nail\"\r\n2,nut\r\n"), ["5\" nail", "nut"]);
 
     assert_refused("--unescape --field 1 t.tsv", "a\\\n", "ends with a backslash");
-    assert_refused("--unescape --field 1 -", "two\\\nlines\t1\n", "use --separator");
+    assert_eq!(found("--field 1 -", "two\\\nlines\t1\n"), ["two\nlines"]);
+    assert_refused("--unescape --field 1 -", "two\\\nlines 1\n", "use --separator");
     assert_refused("--unescape --field a -", "{\"a\":1}\n", "omit the option");
 }
 

@@ -6,6 +6,8 @@ mod doubts;
 mod fields;
 mod formats;
 mod lines;
+mod samples;
+mod totals;
 
 use clap::Parser;
 use dkc_cli::args::{Args, Command};
