@@ -1,11 +1,13 @@
 //! Counts under the client's own session, which ends with the client.
 //!
-//! Keys are collected in one batch for each shard, so that each request goes directly to the store that owns its keys.
-//! When one batch is full, or all together are large, all are sent, and always between two lines. So every request
-//! belongs to a *group* of lines, and a later run can continue before any group: see [`groups`].
+//! Keys are collected for a *group* of lines, and then sent in requests for one shard each, which go directly to the
+//! stores that own them. A later run can continue before any group: see [`groups`].
 //!
-//! Equal keys of a batch are sent as one sum ([`merging`]). If a sum is refused because of the key's count, a part of
+//! Equal keys of a group are sent as one sum ([`merging`]). If a sum is refused because of the key's count, a part of
 //! it may fit. So it is sent again as single increments.
+//!
+//! Larger groups merge more, but a failure leaves more lines in doubt. So they start small, and grow only while
+//! requests succeed.
 //!
 //! Input that may pause, from a pipe or a terminal, is sent at most [`LINGER`] after it was read.
 
@@ -19,14 +21,13 @@ use crate::input::sink::{
     is_about_one_key,
 };
 use dkc::client::ClientError;
-use dkc::client::batch::BatchError;
 use dkc::client::blocking::{Client, Tally};
 use dkc::client::core::{Answer, Delivery, Op, OpId};
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::ENTRY_KEYS_TARGET;
 use dkc::wire::client::IncrementReply;
 use groups::{GroupNumber, Groups};
-use merging::{INCREMENT_BYTES, KeyCache, Sums};
+use merging::{Merger, Sums};
 use std::collections::BTreeMap;
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
@@ -34,10 +35,13 @@ use std::time::{Duration, Instant};
 /// How long keys wait for more, if the input pauses.
 const LINGER: Duration = Duration::from_millis(100);
 
-/// Requests in flight, or two groups if that is more. A batch has only the keys of one log entry, because other clients
-/// wait while a store applies it.
+/// Requests in flight, or two groups if that is more.
 const REQUESTS_IN_FLIGHT: usize = WINDOW * REQUEST_KEYS / ENTRY_KEYS_TARGET;
-/// A group is sent when it has about this many bytes. So memory does not grow with the number of shards.
+/// The lines of the first group, per shard. Shards get unequal shares, and nearly all of these fit into one request.
+const FIRST_KEYS_PER_SHARD: usize = ENTRY_KEYS_TARGET * 7 / 8;
+/// A group is sent when it reaches one of these limits. Only a very long line takes it beyond, up to twice as far.
+const GROUP_INCREMENTS_MAX: usize = WINDOW * REQUEST_KEYS;
+const GROUP_OCCURRENCES_MAX: usize = 1 << 20;
 const GROUP_BYTES_MAX: usize = 32 << 20;
 
 pub(crate) struct Unnamed<'a> {
@@ -53,20 +57,11 @@ pub(crate) struct Unnamed<'a> {
 }
 
 /// The keys that were not sent yet.
-#[derive(Default)]
 struct NextGroup {
-    /// The batch that is being filled, for each shard.
-    batches: Vec<Sums>,
-    /// Whether equal keys are merged.
-    merges: bool,
-    /// The cache of each batch, if they are.
-    caches: Vec<KeyCache>,
-    /// Batches that have reached the size limit of a request. Only a line with thousands of keys fills one.
-    full: Vec<Sums>,
-    /// The size of all batches, without merging.
-    bytes: usize,
-    /// It has enough keys, so it is sent before the next line.
-    is_due: bool,
+    keys: Merger,
+    /// The size at which it is sent before the next line. It grows with each request that succeeds.
+    occurrences_max: usize,
+    increments_max: usize,
     /// How far the input was read before the first of the keys, and when that was added. `None` if there are no keys.
     begun: Option<(ReadState, Instant)>,
     /// The current line.
@@ -74,39 +69,31 @@ struct NextGroup {
 }
 
 impl NextGroup {
-    fn begin(&mut self, start: ReadState) {
-        // A run can only continue before a line.
-        self.begun = Some((start, Instant::now()));
-        self.is_due = start.is_cut;
+    fn new(merges: bool, shards: usize) -> NextGroup {
+        let occurrences_max = (FIRST_KEYS_PER_SHARD * shards.max(1)).min(GROUP_OCCURRENCES_MAX);
+        let increments_max = GROUP_INCREMENTS_MAX.max(occurrences_max);
+        let line = InputPosition::default();
+        NextGroup { keys: Merger::new(merges), occurrences_max, increments_max, begun: None, line }
     }
 
-    fn push(&mut self, shard: usize, key: &[u8], delta: i64) -> Result<(), BatchError> {
-        if self.batches.len() <= shard {
-            self.batches.resize_with(shard + 1, Sums::default);
-            if self.merges {
-                self.caches.resize_with(shard + 1, KeyCache::new);
-            }
-        }
-        let batch = &mut self.batches[shard];
-        match batch.push(key, delta, self.caches.get_mut(shard)) {
-            Err(BatchError::Full) => {
-                self.full.push(std::mem::take(batch));
-                batch.push(key, delta, self.caches.get_mut(shard))?;
-            }
-            result => result?,
-        }
-        self.bytes += key.len() + INCREMENT_BYTES;
-        self.is_due |= batch.occurrences() as usize >= ENTRY_KEYS_TARGET || self.bytes >= GROUP_BYTES_MAX;
-        Ok(())
+    /// Whether it is sent before the next line. A run can only continue before a line, so a cut one ends its group.
+    #[inline]
+    fn is_due(&self) -> bool {
+        self.keys.occurrences() >= self.occurrences_max
+            || self.keys.increments() >= self.increments_max
+            || self.keys.unmerged_bytes() >= GROUP_BYTES_MAX
+            || self.begun.as_ref().is_some_and(|(start, _)| start.is_cut)
     }
 
-    /// Takes all batches.
-    fn take(&mut self) -> Vec<Sums> {
-        self.begun = None;
-        self.bytes = 0;
-        let mut batches = std::mem::take(&mut self.full);
-        batches.extend(self.batches.iter_mut().filter(|batch| batch.occurrences() > 0).map(std::mem::take));
-        batches
+    #[inline]
+    fn is_overfull(&self) -> bool {
+        self.keys.increments() >= 2 * self.increments_max || self.keys.unmerged_bytes() >= 2 * GROUP_BYTES_MAX
+    }
+
+    fn grow(&mut self, acknowledged: u64) {
+        if self.keys.merges() {
+            self.occurrences_max = GROUP_OCCURRENCES_MAX.min(self.occurrences_max + 4 * acknowledged as usize);
+        }
     }
 }
 
@@ -114,8 +101,8 @@ impl<'a> Unnamed<'a> {
     /// Under a maximum, keys are not merged: many sums would be refused, and sent again.
     pub(crate) fn new(client: &'a mut Client, has_maximum: bool) -> Unnamed<'a> {
         Unnamed {
+            next: NextGroup::new(!has_maximum, client.shard_starts().len()),
             client,
-            next: NextGroup { merges: !has_maximum, ..NextGroup::default() },
             groups: Groups::default(),
             in_flight: BTreeMap::new(),
             error: None,
@@ -127,15 +114,16 @@ impl<'a> Unnamed<'a> {
     fn send(&mut self) -> Result<(), Stopped> {
         // Nothing of a group is sent before there is room for all of it. So if a request fails meanwhile, none of the
         // group was counted.
-        let requests = self.next.full.len() + self.next.batches.len();
+        let batches = self.next.keys.requests(|key| self.client.shard_of(key));
+        let requests = batches.len();
         while !self.in_flight.is_empty() && self.in_flight.len() + requests > REQUESTS_IN_FLIGHT.max(2 * requests) {
             self.receive();
         }
         if self.has_failed() {
             return Err(Stopped);
         }
-        let Some((start, _)) = self.next.begun else { return Ok(()) };
-        let batches = self.next.take();
+        let Some((start, _)) = self.next.begun.take() else { return Ok(()) };
+        self.next.keys.clear();
         let group = self.groups.begin(start, batches.len());
         batches.into_iter().for_each(|sums| self.submit(group, sums));
         Ok(())
@@ -181,6 +169,7 @@ impl<'a> Unnamed<'a> {
                 self.note_error(error);
             }
         }
+        self.next.grow(tally.acknowledged);
         self.groups.note(group, tally);
     }
 
@@ -189,7 +178,7 @@ impl<'a> Unnamed<'a> {
         let mut tally = Tally::default();
         let mut singles = Sums::default();
         for position in 0..reply.len() {
-            let repeats = u64::from(sums.repeats(position));
+            let repeats = sums.repeats(position);
             match reply.outcome(position) {
                 ErrorCode::Ok => tally.acknowledged += repeats,
                 // After a failure nothing more is sent: each request could take the whole timeout.
@@ -222,17 +211,15 @@ impl<'a> Unnamed<'a> {
 impl Sink for Unnamed<'_> {
     #[inline]
     fn add(&mut self, key: &[u8], delta: i64) -> Result<(), Stopped> {
-        if self.next.begun.is_none() || self.next.full.len() >= WINDOW {
+        debug_assert_eq!(delta, 1, "a count adds 1 for each key");
+        if self.next.begun.is_none() || self.next.is_overfull() {
             // A line has more keys than a group.
             self.send()?;
             let before = self.next.line.line.saturating_sub(1);
-            self.next.begin(ReadState::within(self.next.line.file, before));
+            self.next.begun = Some((ReadState::within(self.next.line.file, before), Instant::now()));
         }
-        let shard = self.client.shard_of(key);
-        self.next.push(shard, key, delta).map_err(|error| {
-            self.note_error(error.into());
-            Stopped
-        })
+        self.next.keys.push(key);
+        Ok(())
     }
 }
 
@@ -243,11 +230,11 @@ impl ClusterSink for Unnamed<'_> {
             return Ok(());
         }
         self.next.line = line;
-        if self.next.is_due {
+        if self.next.is_due() {
             self.send()?;
         }
         if self.next.begun.is_none() {
-            self.next.begin(read());
+            self.next.begun = Some((read(), Instant::now()));
         }
         Ok(())
     }
