@@ -9,8 +9,7 @@
 
 use super::opened;
 use super::target::default_name;
-use crate::count::report::forget_command;
-use crate::output::shell;
+use crate::commands::{namespace, session};
 use crate::requests::periods::selected_namespace;
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
@@ -82,13 +81,13 @@ impl Claims {
 
     /// Why the import must not begin, if another one has claimed one of its keys.
     pub(super) fn conflict(&self) -> Option<String> {
-        let (first, others) = self.foreign.split_first()?;
-        let others: String = others.iter().flat_map(|claim| [" ".to_owned(), shell::quote(claim).into()]).collect();
-        Some(format!(
-            "another import with some of these keys is running; to add to its counts, use --add; if it was killed, run \
-             it again, or give it up: {}{others}",
-            forget_command(first)
-        ))
+        let forget = session::forget_command(self.foreign.iter().map(String::as_bytes), &namespace::met());
+        (!self.foreign.is_empty()).then(|| {
+            format!(
+                "another import with some of these keys is running; to add to its counts, use --add; if it was killed, \
+                 run it again, or give it up: {forget}"
+            )
+        })
     }
 
     /// Frees the claims. If that fails, the next run of this import does it.
