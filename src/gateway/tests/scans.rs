@@ -142,22 +142,9 @@ fn a_scan_is_cancelled_where_it_is_even_if_another_replica_leads_now() {
 }
 
 #[test]
-fn a_scan_returns_only_keys_with_the_prefix() {
+fn a_scan_passes_its_prefix_to_the_shard() {
     let mut subject = Subject::greeted(1);
     let request = ScanRequest { shard: ShardId(1), scan: 1, piece: 0, cursor: 0 };
     subject.send(|encoder, out| encoder.scan(out, 1, &request, b"user:"));
-    let (_, parts) = subject.output();
-    let mut scanned = ScanReply { shard: ShardId(1), last: true, ..ScanReply::default() };
-    for (key, count) in [("page:1", 1), ("user:1", 2), ("user", 3), ("user:2", 4)] {
-        scanned.keys.push(key.as_bytes());
-        scanned.counts.push(count);
-    }
-    let answer = PartReply { ticket: parts[0].ticket, shard: parts[0].shard, body: PartResult::Scanned(scanned) };
-    subject.gateway.on_reply(answer);
-    let (replies, _) = subject.output();
-    let Reply::Scan(reply) = &replies[0].1 else { panic!("{replies:?}") };
-    assert_eq!(
-        (reply.keys.iter().collect::<Vec<_>>(), &reply.counts[..]),
-        (vec![&b"user:1"[..], b"user:2"], &[2, 4][..])
-    );
+    assert_eq!(subject.output().1[0].body, PartBody::Scan(request, b"user:".to_vec()));
 }
