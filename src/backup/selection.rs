@@ -182,13 +182,14 @@ impl<'a> Selection<'a> {
         history
     }
 
-    /// The newest closing of a namespace in any file.
+    /// The newest closing of a namespace in any file, as far as it was complete.
     #[must_use]
     pub fn newest_closing(&self, id: NamespaceId) -> Closing {
         let in_list = |file: &Summary| file.namespaces.settings_of(id).map(|settings| settings.closing);
         let all = self.files.iter().flat_map(|file| [Some(closing_in_catalog(file, id)), in_list(file)]).flatten();
         // Of two with the same revision, a backup may have left periods out of one.
-        all.max_by_key(|closing| (closing.revision, closing.through, closing.reopened.is_none())).unwrap_or_default()
+        let newest = all.max_by_key(|closing| (closing.revision, closing.through, closing.reopened.is_none()));
+        Closing { pending: None, ..newest.unwrap_or_default() }
     }
 
     /// The periods of a namespace that a restore closes: those whose final counts are in the source of every hash.

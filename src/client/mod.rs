@@ -68,7 +68,7 @@ mod transport;
 mod socket_tests;
 
 pub use crate::types::calendar::{Calendar, CalendarUnit, NamespaceInfo, UtcOffsets};
-pub use crate::types::closing::Closing;
+pub use crate::types::closing::{Closing, PendingClosing};
 pub use crate::types::event_time::TimePrecision;
 pub use crate::types::load::{Load, RefusalReason, UserLoad};
 pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Scope};

@@ -306,6 +306,8 @@ const DELETE_SET: u8 = 13;
 const CHANGE_SETTINGS: u8 = 14;
 // From FormatLevel::CLOSED_PERIODS on.
 const CHANGE_CLOSING: u8 = 15;
+// From FormatLevel::CLOSING_WAITS on.
+const COMPLETE_CLOSING: u8 = 115;
 
 impl Encode for ClusterChange {
     fn put(&self, out: &mut Vec<u8>) {
@@ -361,6 +363,9 @@ impl Encode for ClusterChange {
             }
             ClusterChange::DeleteSet { id, after } => (DELETE_SET, (*id, *after)).put(out),
             ClusterChange::ChangeSettings(change) => (CHANGE_SETTINGS, *change).put(out),
+            ClusterChange::CompleteClosing { id, through, after } => {
+                (COMPLETE_CLOSING, (*id, (*through, *after))).put(out)
+            }
             ClusterChange::ChangeClosing { id, change, after, now } => {
                 (CHANGE_CLOSING, ((*id, *change), (*after, *now))).put(out);
             }
@@ -392,6 +397,10 @@ impl Encode for ClusterChange {
             CREATE_SET => ClusterChange::CreateSet(Encode::take(rest)?),
             DELETE_SET => ClusterChange::DeleteSet { id: Encode::take(rest)?, after: Encode::take(rest)? },
             CHANGE_SETTINGS => ClusterChange::ChangeSettings(Encode::take(rest)?),
+            COMPLETE_CLOSING => {
+                let (id, (through, after)) = Encode::take(rest)?;
+                ClusterChange::CompleteClosing { id, through, after }
+            }
             CHANGE_CLOSING => {
                 let ((id, change), (after, now)) = Encode::take(rest)?;
                 ClusterChange::ChangeClosing { id, change, after, now }

@@ -307,9 +307,10 @@ impl Namespaces {
             }
             ClusterChange::SettleNamespaces(known) => self.settle(known),
             ClusterChange::ChangeClosing { id, change, after, now } => {
-                let closing = self.changed_closing(revision, id, change, after, now)?;
-                let namespace = self.existing.iter_mut().find(|namespace| namespace.id == id);
-                namespace.is_some_and(|namespace| std::mem::replace(&mut namespace.closing, closing) != closing)
+                self.set_closing(id, self.changed_closing(revision, id, change, after, now)?)
+            }
+            ClusterChange::CompleteClosing { id, through, after } => {
+                self.set_closing(id, self.completed_closing(revision, id, through, after)?)
             }
             _ => false,
         };
@@ -437,7 +438,8 @@ impl Namespaces {
         Ok(true)
     }
 
-    /// Deletes all keys of a namespace and reopens its periods, unless that was done since the change `after`.
+    /// Deletes all keys of a namespace, unless that was done since the change `after`. Only at format level 12 can it
+    /// meet closed periods, which it reopens.
     fn clear(&mut self, revision: Revision, id: NamespaceId, after: Revision) -> Result<bool, ChangeError> {
         let namespace = self.existing.iter_mut().find(|namespace| namespace.id == id);
         let namespace = namespace.ok_or(ChangeError::NoSuchNamespace)?;

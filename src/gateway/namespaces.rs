@@ -6,7 +6,6 @@ use std::sync::Arc;
 use crate::cluster::namespaces::Namespaces;
 use crate::mutant::mutant;
 use crate::types::calendar::Calendar;
-use crate::types::closing::ClosingChange;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::limits::EVENT_TTL_SECONDS_MAX;
@@ -80,7 +79,7 @@ impl KnownNamespaces {
         time: impl Fn() -> UnixSeconds,
     ) -> Result<(PartScope, Bounds), (ErrorCode, &'static str)> {
         // Only the cluster's time shows whether a period has ended. The request is not parked, because it is audited.
-        if matches!(request, Request::Namespaces(NamespacesRequest::Closing { change: ClosingChange::Close(_), .. }))
+        if matches!(request, Request::Namespaces(NamespacesRequest::Closing { change, .. }) if change.closes_through().is_some())
             && time() == UnixSeconds(0)
         {
             return Err((ErrorCode::Unavailable, NO_CLUSTER_TIME));

@@ -13,10 +13,10 @@ pub mod wire {
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ERROR_CODE: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_ERROR_CODE: u8 = 31;
+pub const ENUM_MAX_ERROR_CODE: u8 = 32;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 31] = [
+pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 32] = [
   ErrorCode::Ok,
   ErrorCode::Malformed,
   ErrorCode::TooLarge,
@@ -48,6 +48,7 @@ pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 31] = [
   ErrorCode::OtherDelta,
   ErrorCode::TooOld,
   ErrorCode::PeriodClosed,
+  ErrorCode::HoldsRemain,
 ];
 
 /// Why a request, or one of its increments, was refused. Code numbers are never reused.
@@ -131,9 +132,11 @@ impl ErrorCode {
   pub const TooOld: Self = Self(30);
   /// The period is closed, so its counts cannot change.
   pub const PeriodClosed: Self = Self(31);
+  /// A closing has begun, but holds in its periods can still settle. A retry completes it once they have ended.
+  pub const HoldsRemain: Self = Self(32);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 31;
+  pub const ENUM_MAX: u8 = 32;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Ok,
     Self::Malformed,
@@ -166,6 +169,7 @@ impl ErrorCode {
     Self::OtherDelta,
     Self::TooOld,
     Self::PeriodClosed,
+    Self::HoldsRemain,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -201,6 +205,7 @@ impl ErrorCode {
       Self::OtherDelta => Some("OtherDelta"),
       Self::TooOld => Some("TooOld"),
       Self::PeriodClosed => Some("PeriodClosed"),
+      Self::HoldsRemain => Some("HoldsRemain"),
       _ => None,
     }
   }

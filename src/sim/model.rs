@@ -544,6 +544,14 @@ impl Model {
                         holds::sweep(map, sweep, tables.iter_mut().map(|(key, table)| (key, &mut table.ids)));
                         continue;
                     }
+                    LoggedChange::HoldsEnded(table) => {
+                        tables.entry(*table).and_modify(|table| table.ids.holds = holds::ModelHolds::default());
+                        continue;
+                    }
+                    LoggedChange::Closed(table) if tables.get(table).is_some_and(|one| !one.ids.holds.is_empty()) => {
+                        return Err(located(format!("{table:?} is closed, although it has holds that could settle")));
+                    }
+                    LoggedChange::Closed(_) => continue,
                     LoggedChange::WindowsReset(table) => {
                         tables.entry(*table).and_modify(|table| table.history.reset(&table.counts));
                         continue;

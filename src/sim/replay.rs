@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::deadlines::fingerprint;
 use super::events::LoggedEvent;
-use super::tables::ReplayTables;
+use super::tables::{ReplayTables, Stage};
 use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterCommand;
@@ -62,6 +62,8 @@ pub(super) struct AppliedIncrement {
     pub(super) number: Option<RequestKey>,
     /// Whether its period is closed. Then it is an event, or an operation that only reads.
     pub(super) is_closed: bool,
+    /// Whether that closing is incomplete, so that a live hold can settle.
+    pub(super) is_closing: bool,
 }
 
 impl AppliedIncrement {
@@ -110,6 +112,10 @@ pub(super) enum LoggedChange {
     IdsSwept(IdSweep),
     /// Due holds end.
     HoldsSwept(HoldSweep),
+    /// A forced closing ends all holds of a table.
+    HoldsEnded(TableKey),
+    /// The closing of a table is complete.
+    Closed(TableKey),
     /// The shard was split, and only the keys of this child are left.
     Divided(ShardId),
 }
@@ -220,6 +226,21 @@ impl Replay {
         true
     }
 
+    /// The shard learns a list of namespaces.
+    fn learn(&mut self, index: Index, list: NamespaceList, time: Option<UnixSeconds>) -> Vec<LoggedChange> {
+        let before = self.tables.stages();
+        let mut changes = Vec::from_iter(self.tables.learn(list.clone(), time).into_iter().map(LoggedChange::Emptied));
+        changes.extend(self.tables.stages().into_iter().filter_map(|(table, stage)| match (before[&table], stage) {
+            (_, Stage::Forced) => Some(LoggedChange::HoldsEnded(table)),
+            (Stage::Closing, Stage::Closed) => Some(LoggedChange::Closed(table)),
+            _ => None,
+        }));
+        if list.revision == self.tables.revision() {
+            self.namespaces.insert(index, list);
+        }
+        changes
+    }
+
     fn batch(&mut self, index: Index, mut batch: Batch<'_>) -> Result<(), String> {
         self.times.extend(batch.time.map(|time| (index, time)));
         let mut items: Vec<_> = self.tables.expire(batch.time).into_iter().map(LoggedChange::Emptied).collect();
@@ -232,7 +253,8 @@ impl Replay {
                     let was_applied = stamped.is_some_and(|stamped| self.has_answer(&stamped.stamp));
                     let lacks_time =
                         (lists.is_some() && !batch.applies_operations) || (events.is_some() && batch.time.is_none());
-                    let is_closed = self.tables.is_closed(scope);
+                    let stage = self.tables.stage(scope.table_key());
+                    let is_closed = stage != Stage::Open;
                     let is_too_late = is_closed && events.is_none() && !only_reads(batch, count, lists)?;
                     let is_refused = !was_applied
                         && (lacks_time || is_too_late || !self.tables.admit(scope, bounds_from, batch.time));
@@ -286,6 +308,7 @@ impl Replay {
                                 millis,
                                 number,
                                 is_closed,
+                                is_closing: stage == Stage::Closing,
                             };
                             items.push(LoggedChange::Applied(applied));
                         }
@@ -300,10 +323,7 @@ impl Replay {
                 }
                 CommandPart::Namespaces(encoded) => {
                     let list = NamespaceList::decode(encoded).map_err(|error| error.to_string())?;
-                    items.extend(self.tables.learn(list.clone(), batch.time).into_iter().map(LoggedChange::Emptied));
-                    if list.revision == self.tables.revision() {
-                        self.namespaces.insert(index, list);
-                    }
+                    items.extend(self.learn(index, list, batch.time));
                 }
                 CommandPart::Attach { session, epoch } => {
                     self.admits(session, epoch, Sequence(0));

@@ -14,6 +14,17 @@ const LATE_SECONDS: u64 = 40;
 /// So many seconds after that moment an entry deletes it.
 const GRACE_SECONDS: u64 = 50;
 
+/// How far the closing of a period has got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    Open,
+    /// Only live holds can settle.
+    Closing,
+    /// The same, but the holds are ended.
+    Forced,
+    Closed,
+}
+
 /// The tables of a shard.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReplayTables {
@@ -43,14 +54,25 @@ impl ReplayTables {
         self.settings.as_ref()?.get(&id)
     }
 
-    /// Whether a period is closed.
-    pub(super) fn is_closed(&self, scope: PartScope) -> bool {
-        let Some(NamespaceSettings { periods: Some(periods), closing, .. }) = self.settings_of(scope.namespace) else {
-            return false;
+    /// How far the closing of a period has got.
+    pub(super) fn stage(&self, table: TableKey) -> Stage {
+        let Some(NamespaceSettings { periods: Some(periods), closing, .. }) = self.settings_of(table.namespace) else {
+            return Stage::Open;
         };
         let number = |UnixSeconds(start)| start / u64::from(periods.seconds);
-        closing.through.is_some_and(|through| scope.period <= number(through))
-            && closing.reopened.map(number) != Some(scope.period)
+        let is_closed = closing.through.is_some_and(|through| table.period <= number(through))
+            && closing.reopened.map(number) != Some(table.period);
+        match closing.pending.filter(|pending| table.period <= number(pending.through)) {
+            _ if is_closed => Stage::Closed,
+            Some(pending) if pending.is_forced => Stage::Forced,
+            Some(_) => Stage::Closing,
+            None => Stage::Open,
+        }
+    }
+
+    /// Each table with its stage.
+    pub(super) fn stages(&self) -> BTreeMap<TableKey, Stage> {
+        self.tables.iter().map(|&table| (table, self.stage(table))).collect()
     }
 
     /// Whether an entry of this time may count there.

@@ -224,6 +224,15 @@ pub enum ClusterChange {
         /// The cluster's time at the gateway.
         now: UnixSeconds,
     },
+    /// All shards know a pending closing, and have no holds left in its periods. Only gateways send it.
+    CompleteClosing {
+        /// The namespace.
+        id: NamespaceId,
+        /// A time in the newest of these periods.
+        through: UnixSeconds,
+        /// The revision of the closing that the shards know.
+        after: Revision,
+    },
 }
 
 impl ClusterChange {
@@ -237,6 +246,8 @@ impl ClusterChange {
             ClusterChange::SetNamespace { change, .. } if change.id_ttl_seconds.is_some() => FormatLevel::ID_TTLS,
             ClusterChange::SetMinShards(_) => FormatLevel::SPLITS,
             ClusterChange::ChangeSettings(_) => FormatLevel::CHOSEN_SETTINGS,
+            ClusterChange::ChangeClosing { change: ClosingChange::ForceClose(_), .. }
+            | ClusterChange::CompleteClosing { .. } => FormatLevel::CLOSING_WAITS,
             ClusterChange::ChangeClosing { .. } => FormatLevel::CLOSED_PERIODS,
             ClusterChange::CreateSet(_) | ClusterChange::DeleteSet { .. } => FormatLevel::REDIS_SETS,
             ClusterChange::Join { .. }
@@ -265,6 +276,7 @@ impl ClusterChange {
             | ClusterChange::CreateSet(_)
             | ClusterChange::DeleteSet { .. }
             | ClusterChange::ChangeClosing { .. }
+            | ClusterChange::CompleteClosing { .. }
             | ClusterChange::SettleNamespaces(_) => Some(self.level()),
             ClusterChange::Join { .. }
             | ClusterChange::Drain { .. }

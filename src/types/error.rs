@@ -82,10 +82,12 @@ pub enum ErrorCode {
     TooOld = 30,
     /// The period is closed, so its counts cannot change. This attempt was not applied; an earlier one may have been.
     PeriodClosed = 31,
+    /// A closing has begun, but holds in its periods can still settle. A retry completes it once they have ended.
+    HoldsRemain = 32,
 }
 
 impl ErrorCode {
-    const ALL: [ErrorCode; 32] = [
+    const ALL: [ErrorCode; 33] = [
         ErrorCode::Ok,
         ErrorCode::Malformed,
         ErrorCode::TooLarge,
@@ -118,6 +120,7 @@ impl ErrorCode {
         ErrorCode::OtherDelta,
         ErrorCode::TooOld,
         ErrorCode::PeriodClosed,
+        ErrorCode::HoldsRemain,
     ];
 
     /// The code with this number, if this version knows it.
@@ -161,6 +164,7 @@ impl ErrorCode {
                 | ErrorCode::Unknown
                 | ErrorCode::WrongShard
                 | ErrorCode::ShuttingDown
+                | ErrorCode::HoldsRemain
         )
     }
 
@@ -208,6 +212,7 @@ impl ErrorCode {
             ErrorCode::OtherDelta => "the event id was already used with a different delta",
             ErrorCode::TooOld => "the event is older than the TTL of its id",
             ErrorCode::PeriodClosed => "the period is closed",
+            ErrorCode::HoldsRemain => "the periods still have live holds",
         }
     }
 
@@ -293,6 +298,10 @@ impl ErrorCode {
             ErrorCode::PeriodClosed => {
                 "the period is closed, so its counts are final; count in an open period, or reopen this one with \
                  `dkc namespace reopen`"
+            }
+            ErrorCode::HoldsRemain => {
+                "the closing has begun, and only live holds can still settle; close again when they have ended, or end \
+                 them with `dkc namespace close --force`"
             }
         }
     }

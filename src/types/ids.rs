@@ -202,6 +202,8 @@ impl FormatLevel {
     pub const ID_TTLS: FormatLevel = FormatLevel(13);
     /// Replicas that differ without a majority are logged as suspects.
     pub const DISPUTES: FormatLevel = FormatLevel(13);
+    /// A closing waits for the holds of its periods, and a namespace with closed periods cannot be cleared.
+    pub const CLOSING_WAITS: FormatLevel = FormatLevel(13);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(13);
 }

@@ -13,10 +13,10 @@ pub mod wire {
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ERROR_CODE: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_ERROR_CODE: u8 = 31;
+pub const ENUM_MAX_ERROR_CODE: u8 = 32;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 31] = [
+pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 32] = [
   ErrorCode::Ok,
   ErrorCode::Malformed,
   ErrorCode::TooLarge,
@@ -48,6 +48,7 @@ pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 31] = [
   ErrorCode::OtherDelta,
   ErrorCode::TooOld,
   ErrorCode::PeriodClosed,
+  ErrorCode::HoldsRemain,
 ];
 
 /// Why a request, or one of its increments, was refused. Code numbers are never reused.
@@ -131,9 +132,11 @@ impl ErrorCode {
   pub const TooOld: Self = Self(30);
   /// The period is closed, so its counts cannot change.
   pub const PeriodClosed: Self = Self(31);
+  /// A closing has begun, but holds in its periods can still settle. A retry completes it once they have ended.
+  pub const HoldsRemain: Self = Self(32);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 31;
+  pub const ENUM_MAX: u8 = 32;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Ok,
     Self::Malformed,
@@ -166,6 +169,7 @@ impl ErrorCode {
     Self::OtherDelta,
     Self::TooOld,
     Self::PeriodClosed,
+    Self::HoldsRemain,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -201,6 +205,7 @@ impl ErrorCode {
       Self::OtherDelta => Some("OtherDelta"),
       Self::TooOld => Some("TooOld"),
       Self::PeriodClosed => Some("PeriodClosed"),
+      Self::HoldsRemain => Some("HoldsRemain"),
       _ => None,
     }
   }
@@ -1232,10 +1237,10 @@ impl ::flatbuffers::SimpleToVerifyInSlice for Resolution {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_NAMESPACES_VERB: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_NAMESPACES_VERB: u8 = 106;
+pub const ENUM_MAX_NAMESPACES_VERB: u8 = 115;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 13] = [
+pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 14] = [
   NamespacesVerb::List,
   NamespacesVerb::Create,
   NamespacesVerb::Clear,
@@ -1249,6 +1254,7 @@ pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 13] = [
   NamespacesVerb::ReopenAll,
   NamespacesVerb::CreateWithIdTtl,
   NamespacesVerb::SetWithIdTtl,
+  NamespacesVerb::ForceClose,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -1261,7 +1267,7 @@ impl NamespacesVerb {
   /// Create the namespace `name`. Also succeeds if that namespace already exists with the same settings.
   pub const Create: Self = Self(1);
   /// Delete all keys in `namespace`, unless the namespace has been cleared since the client read `cleared`. This makes
-  /// a delayed attempt harmless.
+  /// a delayed attempt harmless. From format level 13 on, it is refused while periods are closed or closing.
   pub const Clear: Self = Self(2);
   /// Permanently remove `namespace` with all its keys.
   pub const Drop: Self = Self(3);
@@ -1275,7 +1281,8 @@ impl NamespacesVerb {
   /// Like DropPlain for a sorted set that is no user's home. Any other
   /// namespace without periods and bounds is only cleared, as by Clear.
   pub const DeleteSet: Self = Self(7);
-  /// Close the period of `namespace` that contains `at`, and all earlier periods. The period must have ended.
+  /// Close the period of `namespace` that contains `at`, and all earlier periods. The period must have ended. From format
+  /// level 13 on, the reply is HoldsRemain while their holds can still settle; retry until it succeeds.
   pub const Close: Self = Self(8);
   /// Reopen the period that contains `at`. Only one period can be reopened at a time.
   pub const Reopen: Self = Self(9);
@@ -1284,9 +1291,11 @@ impl NamespacesVerb {
   /// Like Create and Set, and also set `id_ttl_seconds`. They need format level 13.
   pub const CreateWithIdTtl: Self = Self(105);
   pub const SetWithIdTtl: Self = Self(106);
+  /// Like Close, but ends the holds of these periods. Requires format level 13.
+  pub const ForceClose: Self = Self(115);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 106;
+  pub const ENUM_MAX: u8 = 115;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::List,
     Self::Create,
@@ -1301,6 +1310,7 @@ impl NamespacesVerb {
     Self::ReopenAll,
     Self::CreateWithIdTtl,
     Self::SetWithIdTtl,
+    Self::ForceClose,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -1318,6 +1328,7 @@ impl NamespacesVerb {
       Self::ReopenAll => Some("ReopenAll"),
       Self::CreateWithIdTtl => Some("CreateWithIdTtl"),
       Self::SetWithIdTtl => Some("SetWithIdTtl"),
+      Self::ForceClose => Some("ForceClose"),
       _ => None,
     }
   }
@@ -4614,6 +4625,136 @@ impl<'a> Closing {
       ::core::ptr::copy_nonoverlapping(
         &x_le as *const _ as *const u8,
         self.0[33..].as_mut_ptr(),
+        ::core::mem::size_of::<<bool as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+}
+
+/// A closing that has begun. Its periods refuse writes, except the settles of live holds. Any reopening cancels it.
+// struct PendingClosing, aligned to 8
+#[repr(transparent)]
+#[derive(Clone, Copy, PartialEq)]
+pub struct PendingClosing(pub [u8; 16]);
+impl Default for PendingClosing { 
+  fn default() -> Self { 
+    Self([0; 16])
+  }
+}
+impl ::core::fmt::Debug for PendingClosing {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    f.debug_struct("PendingClosing")
+      .field("through", &self.through())
+      .field("is_forced", &self.is_forced())
+      .finish()
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for PendingClosing {}
+impl<'a> ::flatbuffers::Follow<'a> for PendingClosing {
+  type Inner = &'a PendingClosing;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { <&'a PendingClosing>::follow(buf, loc) }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for &'a PendingClosing {
+  type Inner = &'a PendingClosing;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { ::flatbuffers::follow_cast_ref::<PendingClosing>(buf, loc) }
+  }
+}
+impl<'b> ::flatbuffers::Push for PendingClosing {
+    type Output = PendingClosing;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        let src = unsafe { ::core::slice::from_raw_parts(self as *const PendingClosing as *const u8, <Self as ::flatbuffers::Push>::size()) };
+        dst.copy_from_slice(src);
+    }
+    #[inline]
+    fn alignment() -> ::flatbuffers::PushAlignment {
+        ::flatbuffers::PushAlignment::new(8)
+    }
+}
+
+impl<'a> ::flatbuffers::Verifiable for PendingClosing {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.in_buffer::<Self>(pos)
+  }
+}
+
+impl<'a> PendingClosing {
+  #[allow(clippy::too_many_arguments)]
+  pub fn new(
+    through: u64,
+    is_forced: bool,
+  ) -> Self {
+    let mut s = Self([0; 16]);
+    s.set_through(through);
+    s.set_is_forced(is_forced);
+    s
+  }
+
+  /// The start of the newest period that it closes, in seconds since 1970.
+  pub fn through(&self) -> u64 {
+    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[0..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_through(&mut self, x: u64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[0..].as_mut_ptr(),
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  /// Whether it ends the holds.
+  pub fn is_forced(&self) -> bool {
+    let mut mem = ::core::mem::MaybeUninit::<<bool as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[8..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<bool as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_is_forced(&mut self, x: bool) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[8..].as_mut_ptr(),
         ::core::mem::size_of::<<bool as ::flatbuffers::EndianScalar>::Scalar>(),
       );
     }
@@ -11635,7 +11776,7 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(NamespacesRequest::VT_NONCE, Some(0)).unwrap()}
   }
-  /// For Close and Reopen: a time in the period, in seconds since 1970.
+  /// For Close, ForceClose and Reopen: a time in the period, in seconds since 1970.
   #[inline]
   pub fn at(&self) -> u64 {
     // Safety:
@@ -11643,7 +11784,7 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(NamespacesRequest::VT_AT, Some(0)).unwrap()}
   }
-  /// For Close, Reopen and ReopenAll: the `revision` of the namespace's closing, read just before, or 0 if it has none.
+  /// For closing and reopening: the `revision` of the namespace's closing, read just before, or 0 if it has none.
   /// A request that would undo a later change is refused, which makes a delayed attempt harmless.
   #[inline]
   pub fn closing_revision(&self) -> u64 {
@@ -11854,6 +11995,7 @@ impl<'a> Namespace<'a> {
   pub const VT_CLEARED: ::flatbuffers::VOffsetT = 16;
   pub const VT_CLOSING: ::flatbuffers::VOffsetT = 18;
   pub const VT_ID_TTL_SECONDS: ::flatbuffers::VOffsetT = 20;
+  pub const VT_PENDING_CLOSING: ::flatbuffers::VOffsetT = 22;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -11868,6 +12010,7 @@ impl<'a> Namespace<'a> {
     builder.add_cleared(args.cleared);
     builder.add_maximum(args.maximum);
     builder.add_minimum(args.minimum);
+    if let Some(x) = args.pending_closing { builder.add_pending_closing(x); }
     builder.add_id_ttl_seconds(args.id_ttl_seconds);
     if let Some(x) = args.closing { builder.add_closing(x); }
     builder.add_periods_kept(args.periods_kept);
@@ -11944,6 +12087,14 @@ impl<'a> Namespace<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(Namespace::VT_ID_TTL_SECONDS, Some(86400)).unwrap()}
   }
+  /// Absent unless a closing is incomplete.
+  #[inline]
+  pub fn pending_closing(&self) -> Option<&'a PendingClosing> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<PendingClosing>(Namespace::VT_PENDING_CLOSING, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for Namespace<'_> {
@@ -11962,6 +12113,7 @@ impl ::flatbuffers::Verifiable for Namespace<'_> {
      .verify_field::<u64>("cleared", Self::VT_CLEARED, false)?
      .verify_field::<Closing>("closing", Self::VT_CLOSING, false)?
      .verify_field::<u32>("id_ttl_seconds", Self::VT_ID_TTL_SECONDS, false)?
+     .verify_field::<PendingClosing>("pending_closing", Self::VT_PENDING_CLOSING, false)?
      .finish();
     Ok(())
   }
@@ -11976,6 +12128,7 @@ pub struct NamespaceArgs<'a> {
     pub cleared: u64,
     pub closing: Option<&'a Closing>,
     pub id_ttl_seconds: u32,
+    pub pending_closing: Option<&'a PendingClosing>,
 }
 impl<'a> Default for NamespaceArgs<'a> {
   #[inline]
@@ -11990,6 +12143,7 @@ impl<'a> Default for NamespaceArgs<'a> {
       cleared: 0,
       closing: None,
       id_ttl_seconds: 86400,
+      pending_closing: None,
     }
   }
 }
@@ -12036,6 +12190,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> NamespaceBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u32>(Namespace::VT_ID_TTL_SECONDS, id_ttl_seconds, 86400);
   }
   #[inline]
+  pub fn add_pending_closing(&mut self, pending_closing: &PendingClosing) {
+    self.fbb_.push_slot_always::<&PendingClosing>(Namespace::VT_PENDING_CLOSING, pending_closing);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> NamespaceBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     NamespaceBuilder {
@@ -12062,6 +12220,7 @@ impl ::core::fmt::Debug for Namespace<'_> {
       ds.field("cleared", &self.cleared());
       ds.field("closing", &self.closing());
       ds.field("id_ttl_seconds", &self.id_ttl_seconds());
+      ds.field("pending_closing", &self.pending_closing());
       ds.finish()
   }
 }
@@ -19863,6 +20022,256 @@ impl ::core::fmt::Debug for ClosingList<'_> {
       ds.field("revision", &self.revision());
       ds.field("namespaces", &self.namespaces());
       ds.field("closings", &self.closings());
+      ds.finish()
+  }
+}
+pub enum CountHoldsOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 115. Counts the holds that a pending closing waits for, in all shards. Requires format level 13. The reply is a
+/// RemainingHolds.
+pub struct CountHolds<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for CountHolds<'a> {
+  type Inner = CountHolds<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> CountHolds<'a> {
+  pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 4;
+  pub const VT_THROUGH: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    CountHolds { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args CountHoldsArgs
+  ) -> ::flatbuffers::WIPOffset<CountHolds<'bldr>> {
+    let mut builder = CountHoldsBuilder::new(_fbb);
+    builder.add_through(args.through);
+    builder.add_namespace(args.namespace);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn namespace(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(CountHolds::VT_NAMESPACE, Some(0)).unwrap()}
+  }
+  /// Only periods that begin up to this time count, in seconds since 1970.
+  #[inline]
+  pub fn through(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(CountHolds::VT_THROUGH, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for CountHolds<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<u64>("through", Self::VT_THROUGH, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct CountHoldsArgs {
+    pub namespace: u32,
+    pub through: u64,
+}
+impl<'a> Default for CountHoldsArgs {
+  #[inline]
+  fn default() -> Self {
+    CountHoldsArgs {
+      namespace: 0,
+      through: 0,
+    }
+  }
+}
+
+pub struct CountHoldsBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> CountHoldsBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_namespace(&mut self, namespace: u32) {
+    self.fbb_.push_slot::<u32>(CountHolds::VT_NAMESPACE, namespace, 0);
+  }
+  #[inline]
+  pub fn add_through(&mut self, through: u64) {
+    self.fbb_.push_slot::<u64>(CountHolds::VT_THROUGH, through, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> CountHoldsBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    CountHoldsBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<CountHolds<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for CountHolds<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("CountHolds");
+      ds.field("namespace", &self.namespace());
+      ds.field("through", &self.through());
+      ds.finish()
+  }
+}
+pub enum RemainingHoldsOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct RemainingHolds<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for RemainingHolds<'a> {
+  type Inner = RemainingHolds<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> RemainingHolds<'a> {
+  pub const VT_REVISION: ::flatbuffers::VOffsetT = 4;
+  pub const VT_HOLDS: ::flatbuffers::VOffsetT = 6;
+  pub const VT_UNTIL: ::flatbuffers::VOffsetT = 8;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    RemainingHolds { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args RemainingHoldsArgs
+  ) -> ::flatbuffers::WIPOffset<RemainingHolds<'bldr>> {
+    let mut builder = RemainingHoldsBuilder::new(_fbb);
+    builder.add_until(args.until);
+    builder.add_holds(args.holds);
+    builder.add_revision(args.revision);
+    builder.finish()
+  }
+
+
+  /// The oldest version of the list of namespaces in any shard. A shard counts by the closing in its own list.
+  #[inline]
+  pub fn revision(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RemainingHolds::VT_REVISION, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn holds(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RemainingHolds::VT_HOLDS, Some(0)).unwrap()}
+  }
+  /// Their latest deadline, in seconds since 1970. Each shard looks at no more than 16,384 holds for it.
+  #[inline]
+  pub fn until(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RemainingHolds::VT_UNTIL, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for RemainingHolds<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<u64>("revision", Self::VT_REVISION, false)?
+     .verify_field::<u64>("holds", Self::VT_HOLDS, false)?
+     .verify_field::<u64>("until", Self::VT_UNTIL, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct RemainingHoldsArgs {
+    pub revision: u64,
+    pub holds: u64,
+    pub until: u64,
+}
+impl<'a> Default for RemainingHoldsArgs {
+  #[inline]
+  fn default() -> Self {
+    RemainingHoldsArgs {
+      revision: 0,
+      holds: 0,
+      until: 0,
+    }
+  }
+}
+
+pub struct RemainingHoldsBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RemainingHoldsBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_revision(&mut self, revision: u64) {
+    self.fbb_.push_slot::<u64>(RemainingHolds::VT_REVISION, revision, 0);
+  }
+  #[inline]
+  pub fn add_holds(&mut self, holds: u64) {
+    self.fbb_.push_slot::<u64>(RemainingHolds::VT_HOLDS, holds, 0);
+  }
+  #[inline]
+  pub fn add_until(&mut self, until: u64) {
+    self.fbb_.push_slot::<u64>(RemainingHolds::VT_UNTIL, until, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RemainingHoldsBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    RemainingHoldsBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<RemainingHolds<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for RemainingHolds<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("RemainingHolds");
+      ds.field("revision", &self.revision());
+      ds.field("holds", &self.holds());
+      ds.field("until", &self.until());
       ds.finish()
   }
 }

@@ -6,6 +6,7 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use crate::mutant::mutant;
+use crate::types::closing::ClosingChange;
 use crate::types::ids::{FormatLevel, KeyHash, NamespaceId, ShardId};
 use crate::types::limits::{
     CLUSTER_PROBLEMS_MAX, CLUSTER_STATE_BYTES_MAX, CLUSTER_STORES_MAX, ERROR_TEXT_BYTES_MAX, EVENT_TTL_SECONDS_DEFAULT,
@@ -182,6 +183,9 @@ impl AnyControl {
             AnyControl::ReadHistory(_) => {
                 Spec::read(Access::AllNamespaces(Read), Route::AllShards).reply_bytes(History::BYTES_MAX)
             }
+            AnyControl::CountHolds(call) => {
+                Spec::read(Access::Namespace(Read, call.namespace), Route::AllShards).needs(FormatLevel::CLOSING_WAITS)
+            }
             AnyControl::ReadClosings(_) => {
                 Spec::read(Access::AllNamespaces(Read), Route::AllShards).reply_bytes(ClosingList::BYTES_MAX)
             }
@@ -294,7 +298,7 @@ impl Request<'_> {
                 .reply_bytes(SHARD_STATUS_BYTES)
                 .shard_bytes(SHARD_STATUS_BYTES),
             Request::Namespaces(request) => {
-                request.spec().reply_bytes(NAMESPACES_MAX * (NAMESPACE_NAME_BYTES_MAX + 112))
+                request.spec().reply_bytes(NAMESPACES_MAX * (NAMESPACE_NAME_BYTES_MAX + 136))
             }
 
             // Sessions.
@@ -338,6 +342,9 @@ impl NamespacesRequest {
             }
             NamespacesRequest::CreateSet(name) => create(name),
             NamespacesRequest::Set { id, change, .. } => manage(id).needs_id_ttls_if(change.id_ttl_seconds.is_some()),
+            NamespacesRequest::Closing { id, change: ClosingChange::ForceClose(_), .. } => {
+                manage(id).needs(FormatLevel::CLOSING_WAITS)
+            }
             NamespacesRequest::Clear { id, .. }
             | NamespacesRequest::Drop(id)
             | NamespacesRequest::DropPlain(id)

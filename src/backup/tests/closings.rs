@@ -10,7 +10,7 @@ const MINUTES: Option<Periods> = Some(Periods { seconds: 60, kept: 9 });
 
 fn closed(minute: u64, revision: u64, opened: u64) -> Closing {
     let through = Some(UnixSeconds(minute * 60));
-    Closing { through, reopened: None, revision: Revision(revision), opened: Revision(opened) }
+    Closing { through, reopened: None, revision: Revision(revision), opened: Revision(opened), pending: None }
 }
 
 /// The salvage of a node with one replica, whose last entry has brought this closing.

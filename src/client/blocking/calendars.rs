@@ -9,7 +9,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::UnixSeconds;
 
 impl Client {
-    /// Creates a namespace whose periods are days, weeks or months in a time zone. Needs a cluster of format level 7.
+    /// Creates a namespace whose periods are days, weeks or months in a time zone.
     /// With [`CreateCalendar::accepts_changes`], it needs the `manage` permission only if the namespace is missing.
     ///
     /// # Errors
@@ -26,14 +26,23 @@ impl Client {
         self.control(SetZone::new(namespace.id, zone))
     }
 
-    /// Closes the period that contains the time `through`, in seconds since 1970, and all earlier periods. Once this
-    /// succeeds, linearizable reads of them are final, and writes fail with [`ErrorCode::PeriodClosed`]. It is safe to
-    /// repeat. Needs a cluster of format level 12.
+    /// Closes the period that contains the time `through`, in seconds since 1970, and all earlier periods. From then on
+    /// writes fail with [`ErrorCode::PeriodClosed`], except the settles of live holds, for which this call waits. Once
+    /// it succeeds, linearizable reads of these periods are final. It is safe to repeat.
+    ///
+    /// # Errors
+    /// [`ErrorCode::HoldsRemain`]: the timeout came before the last hold ended. [`ErrorCode::Refused`]: the namespace
+    /// has no periods, or the period has not ended.
+    pub fn close_periods(&mut self, namespace: &Namespace, through: u64) -> Result<Namespace, ClientError> {
+        self.report(ClosingReport::close(namespace.id, UnixSeconds(through)))
+    }
+
+    /// Like [`Client::close_periods`], but ends the live holds, so that their settles fail.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: the namespace has no periods, or the period has not ended.
-    pub fn close_periods(&mut self, namespace: &Namespace, through: u64) -> Result<Namespace, ClientError> {
-        self.report(ClosingReport::close(namespace.id, UnixSeconds(through)))
+    pub fn force_close_periods(&mut self, namespace: &Namespace, through: u64) -> Result<Namespace, ClientError> {
+        self.report(ClosingReport::force_close(namespace.id, UnixSeconds(through)))
     }
 
     /// Reopens the period that contains the time `at`, in seconds since 1970, until it is closed again.

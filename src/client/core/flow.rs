@@ -378,7 +378,8 @@ impl Client {
         };
 
         let result = match pending.refusal.take() {
-            Some((code, text)) if in_doubt => {
+            // A closing that waits for holds has begun in any case, so an unanswered retry adds no doubt.
+            Some((code, text)) if in_doubt && code != ErrorCode::HoldsRemain => {
                 Err(unanswered(format!("no definite reply in time; last error: {}", code.cause_in(&text)), Some(code)))
             }
             Some((code, text)) => Err(ClientError::from_code(code, text, 0)),

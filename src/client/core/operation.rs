@@ -356,10 +356,10 @@ impl Pending {
         self.was_in_doubt = false;
     }
 
-    /// Records a temporary refusal. One that leaves the outcome in doubt is not replaced.
+    /// Records a temporary refusal. One that leaves the outcome in doubt is not replaced, unless a closing has begun.
     pub(super) fn note_refusal(&mut self, code: ErrorCode, text: String) {
         self.was_in_doubt |= !code.is_definite();
-        if !self.was_given_up() {
+        if !self.was_given_up() || code == ErrorCode::HoldsRemain {
             self.refusal = Some((code, text));
         }
     }

@@ -221,23 +221,27 @@ fn a_hold_and_its_settle_stay_in_their_period() {
 }
 
 #[test]
-fn a_closed_period_takes_no_hold_and_no_settle_and_its_holds_expire() {
+fn closing_a_period_waits_for_its_running_work() {
     const TIME: u64 = 500_000 * 3_600;
     let server = Server::start();
     server.set_time(UnixSeconds(TIME + 3_700));
     let (mut meter, usage) = Meter::limited(&server, Some(Periods { seconds: 3_600, kept: 1 }));
     meter.0.select(usage.at(TIME));
-    meter.settle(9, "settled").expect("counted");
-    meter.reserve(5, "released").expect("held");
-    meter.0.reserve("a", 5, "open", ReserveOptions::new(Duration::from_secs(30))).expect("held");
-    meter.0.close_periods(&usage, TIME).expect("closed");
+    meter.reserve(600, "running").expect("held");
 
-    assert_eq!(["open", "new"].map(|id| meter.reserve(5, id)), [Err(ErrorCode::PeriodClosed); 2]);
-    assert_eq!(meter.settle(5, "open"), Err(ErrorCode::PeriodClosed));
-    assert_eq!(meter.reserve(5, "settled"), Ok((9, 10, Counted)));
-    assert_eq!((meter.0.release("a", "released"), meter.lookup("open")), (Ok(true), (9, 5, Held)));
-    server.pass(33);
-    assert_eq!(meter.lookup("open"), (9, 0, Unknown));
+    std::thread::scope(|scope| {
+        let Meter(mut operator) = Meter::of(&server);
+        let usage = &usage;
+        let closing = scope.spawn(move || operator.close_periods(usage, TIME));
+        while meter.reserve(600, "running") != Err(ErrorCode::PeriodClosed) {}
+        assert_eq!(meter.settle(412, "running"), Ok((Applied(412), true)));
+        let closed = closing.join().expect("it ends").expect("closed");
+        assert!(closed.closing.covers(UnixSeconds(TIME)));
+    });
+    assert_eq!(
+        (meter.reserve(600, "running"), meter.settle(5, "late")),
+        (Ok((412, 0, Counted)), Err(ErrorCode::PeriodClosed))
+    );
 }
 
 #[test]

@@ -23,6 +23,12 @@ impl ClosingReport {
         ClosingReport { id, change: ClosingChange::Close(through), after: None }
     }
 
+    /// The same, but ends their holds instead of waiting for them.
+    #[must_use]
+    pub fn force_close(id: NamespaceId, through: UnixSeconds) -> ClosingReport {
+        ClosingReport { id, change: ClosingChange::ForceClose(through), after: None }
+    }
+
     /// Reopens the period that contains a time, or all periods.
     #[must_use]
     pub fn reopen(id: NamespaceId, at: Option<UnixSeconds>) -> ClosingReport {

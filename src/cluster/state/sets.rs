@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use super::{ChangeError, ClusterState};
 use crate::mutant::mutant;
+use crate::types::closing::ClosingChange;
 use crate::types::cluster::ClusterChange;
+use crate::types::ids::FormatLevel;
 use crate::types::namespace::Namespace;
 
 impl ClusterState {
@@ -29,6 +31,18 @@ impl ClusterState {
                     _ => ClusterChange::DropPlainNamespace(id),
                 };
                 Arc::make_mut(&mut self.namespaces).apply(self.revision, &deletion)?
+            }
+            ClusterChange::ClearNamespace { id, after } if self.level >= FormatLevel::CLOSING_WAITS => {
+                self.namespaces.check_clear(id, after)?;
+                Arc::make_mut(&mut self.namespaces).apply(self.revision, change)?
+            }
+            // At format level 12, a closing is complete as soon as it begins.
+            ClusterChange::ChangeClosing { id, change: ClosingChange::Close(through), after, .. }
+                if self.level < FormatLevel::CLOSING_WAITS =>
+            {
+                let namespaces = Arc::make_mut(&mut self.namespaces);
+                let has_begun = namespaces.apply(self.revision, change)?;
+                namespaces.apply(self.revision, &ClusterChange::CompleteClosing { id, through, after })? || has_begun
             }
             _ => Arc::make_mut(&mut self.namespaces).apply(self.revision, change)?,
         };

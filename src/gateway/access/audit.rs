@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::login::Identity;
 use crate::cluster::namespaces::Namespaces;
-use crate::types::calendar::show_utc;
+use crate::types::calendar::period_name;
 use crate::types::closing::ClosingChange;
 use crate::types::cluster::{ClusterChange, ClusterSettings, SettingsChange, host_of};
 use crate::types::ids::{Micros, NamespaceId, Revision};
@@ -91,6 +91,8 @@ pub struct AuditTrail {
     refusals: RateLimit,
     leaked_tokens: RateLimit,
     restored_ids: RateLimit,
+    /// The last change, if it was a closing that waits for holds.
+    waiting_closing: Option<AuditEvent>,
 }
 
 /// A user, its revision, and a host. A user that is created again has another token, so its first login is reported.
@@ -123,6 +125,12 @@ impl AuditTrail {
         Some(AuditEvent { suppressed: std::mem::take(&mut self.other_logins.suppressed), ..event })
     }
 
+    /// Returns the event of a closing that has begun and waits for holds, unless it is a retry of the last change.
+    pub(super) fn admit_waiting_closing(&mut self, event: AuditEvent) -> Option<AuditEvent> {
+        let last = self.waiting_closing.replace(event.clone());
+        Some(event).filter(|event| last.as_ref() != Some(event))
+    }
+
     /// Returns the event, if it is to be logged.
     pub fn admit(&mut self, now: Micros, event: AuditEvent) -> Option<AuditEvent> {
         let limit = match event.kind {
@@ -131,7 +139,10 @@ impl AuditTrail {
             AuditKind::Refusal => &mut self.refusals,
             AuditKind::LeakedToken => &mut self.leaked_tokens,
             AuditKind::RestoredIds => &mut self.restored_ids,
-            AuditKind::Change => return Some(event),
+            AuditKind::Change => {
+                self.waiting_closing = None;
+                return Some(event);
+            }
         };
         if now < limit.next_at {
             limit.suppressed += 1;
@@ -184,7 +195,7 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
             format!("set {} to {}", namespace(*id), describe_settings(change))
         }
         Request::Namespaces(NamespacesRequest::Closing { id, change, .. }) => {
-            describe_closing(&namespace(*id), *change)
+            describe_closing(namespaces, *id, *change)
         }
 
         Request::OpenSession { .. }
@@ -236,10 +247,13 @@ fn describe_namespace(namespaces: &Namespaces, id: NamespaceId) -> String {
     }
 }
 
-fn describe_closing(namespace: &str, change: ClosingChange) -> String {
+fn describe_closing(namespaces: &Namespaces, id: NamespaceId, change: ClosingChange) -> String {
+    let (namespace, info) = (describe_namespace(namespaces, id), namespaces.describe(id));
+    let name = |time| info.as_ref().map_or_else(|| period_name(time, None), |info| info.period_name(time));
     match change {
-        ClosingChange::Close(time) => format!("close {namespace} through the period of {}", show_utc(time)),
-        ClosingChange::Reopen(time) => format!("reopen the period of {} in {namespace}", show_utc(time)),
+        ClosingChange::Close(time) => format!("close {namespace} through {}", name(time)),
+        ClosingChange::ForceClose(time) => format!("close {namespace} through {}, and end its holds", name(time)),
+        ClosingChange::Reopen(time) => format!("reopen {} in {namespace}", name(time)),
         ClosingChange::ReopenAll => format!("reopen all periods of {namespace}"),
     }
 }
@@ -300,7 +314,8 @@ fn describe_change(namespaces: &Namespaces, change: &ClusterChange) -> String {
         ClusterChange::SetNamespace { id, change, .. } => {
             format!("set {} to {}", namespace(id), describe_settings(change))
         }
-        ClusterChange::ChangeClosing { id, change, .. } => describe_closing(&namespace(id), *change),
+        ClusterChange::ChangeClosing { id, change, .. } => describe_closing(namespaces, *id, *change),
+        ClusterChange::CompleteClosing { id, .. } => format!("complete the closing of {}", namespace(id)),
         ClusterChange::SettleNamespaces(_) => "complete clears and drops".into(),
     }
 }
@@ -312,8 +327,10 @@ fn list(items: impl Iterator<Item = String>, if_empty: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::ids::NodeNumber;
+    use crate::types::calendar::{CalendarUnit, UtcOffsets};
+    use crate::types::ids::{NodeNumber, UnixSeconds};
     use crate::types::user::NamespaceFilter;
+    use crate::wire::calls::calendars::CreateCalendar;
 
     #[test]
     fn changes_are_described_in_words() {
@@ -336,6 +353,22 @@ mod tests {
         ] {
             assert_eq!(describe_change(&Namespaces::default(), &change), text);
         }
+    }
+
+    #[test]
+    fn a_closing_names_its_month_in_the_time_zone_and_its_retries_are_logged_once() {
+        let offsets = UtcOffsets::new([(0, 4)]);
+        let months = CreateCalendar::new("usage", CalendarUnit::Month, "Europe/Berlin").with_retention();
+        let mut all = Namespaces::default();
+        all.create_calendar(&CreateCalendar { offsets, ..months }).expect("created");
+        // 2026-11-30T23:00:00Z
+        let detail = describe_closing(&all, NamespaceId(1), ClosingChange::Close(UnixSeconds(1_796_079_600)));
+        assert_eq!(detail, r#"close namespace "usage" through 2026-12"#);
+
+        let (mut trail, event) = (AuditTrail::default(), AuditEvent::new(AuditKind::Change, None, "a:1", detail));
+        assert_eq!([(); 2].map(|()| trail.admit_waiting_closing(event.clone()).is_some()), [true, false]);
+        trail.admit(Micros(0), AuditEvent { detail: "reopen".into(), ..event.clone() });
+        assert!(trail.admit_waiting_closing(event).is_some());
     }
 
     /// The number of logins that the line says were left out, if there is a line.

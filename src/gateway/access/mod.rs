@@ -163,6 +163,10 @@ impl AccessControl {
     pub(crate) fn audit_outcome(&mut self, now: Micros, event: AuditEvent, code: Option<ErrorCode>) {
         let (kind, outcome) = match code {
             None => (event.kind, "ok".to_owned()),
+            Some(ErrorCode::HoldsRemain) => {
+                let detail = format!("{}: begun, waits for holds", event.detail);
+                return self.events.extend(self.trail.admit_waiting_closing(AuditEvent { detail, ..event }));
+            }
             Some(code) => (if code.is_definite() { AuditKind::Refusal } else { event.kind }, format!("{code:?}")),
         };
         self.audit(now, AuditEvent { kind, detail: format!("{}: {outcome}", event.detail), ..event });

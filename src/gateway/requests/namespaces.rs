@@ -6,9 +6,13 @@
 //! 2. Every shard is told.
 //! 3. For a clear or a drop, the meta shard settles it (`cluster/namespaces.rs`).
 //!
-//! A drop repeats steps 2 and 3 until its name is free.
+//! A drop repeats steps 2 and 3 until its name is free. A closing is confirmed and completed between steps 1 and 2
+//! (`closing`).
 //!
-//! The reply comes after the last step. If this gateway does not get that far, the stores finish the change.
+//! The reply comes after the last step. If this gateway does not get that far, the stores finish the change. Only a
+//! retry completes a closing.
+
+mod closing;
 
 use std::sync::Arc;
 
@@ -26,6 +30,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::user::Right;
 use crate::wire::client::NamespacesRequest;
+use closing::{Confirmation, Progress};
 
 /// The change that a request asks for, if any.
 fn change_of(request: &NamespacesRequest, now: UnixSeconds) -> Option<ClusterChange> {
@@ -46,6 +51,8 @@ fn change_of(request: &NamespacesRequest, now: UnixSeconds) -> Option<ClusterCha
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     Deciding,
+    Confirming,
+    Completing,
     Telling,
     Settling,
 }
@@ -63,12 +70,14 @@ pub(crate) struct PendingNamespaces {
     concerns_shards: bool,
     /// The namespace that the request may drop.
     dropped: Option<NamespaceId>,
+    /// Only if the request closes periods.
+    confirmation: Option<Box<Confirmation>>,
     step: Step,
     all: Option<Arc<Namespaces>>,
     /// The meta shard's latest answer, until [`PendingNamespaces::next_step`] has put it into `all`.
     answer: Option<MetaAnswer>,
     /// Why the change is not possible.
-    why_not: Option<String>,
+    why_not: Option<(ErrorCode, String)>,
     pub(super) refused: Refusals,
 }
 
@@ -88,8 +97,15 @@ impl PendingNamespaces {
             | NamespacesRequest::DeleteSet { id, .. } => Some(id),
             _ => None,
         };
+        let confirmation = match *request {
+            NamespacesRequest::Closing { id, change, .. } if let Some(through) = change.closes_through() => {
+                Some(Box::new(Confirmation::new(id, through)))
+            }
+            _ => None,
+        };
         Self {
             concerns_shards,
+            confirmation,
             dropped,
             step: Step::Deciding,
             all: None,
@@ -103,12 +119,15 @@ impl PendingNamespaces {
         match (self.step, answer) {
             (Step::Deciding, PartResult::Namespaces(all)) => self.all = Some(all),
             (Step::Deciding, PartResult::NamespacesLearned) => self.answer = Some(MetaAnswer::Unchanged),
-            (Step::Deciding, PartResult::ChangeRefused(why)) => self.why_not = Some(why),
-            (Step::Deciding | Step::Settling, PartResult::ClusterChanged { state, .. }) => {
+            (Step::Deciding | Step::Completing, PartResult::ChangeRefused(why)) => {
+                self.why_not = Some((ErrorCode::Refused, why));
+            }
+            (Step::Deciding | Step::Completing | Step::Settling, PartResult::ClusterChanged { state, .. }) => {
                 self.answer = Some(MetaAnswer::Encoded(state));
             }
             (Step::Deciding, other) => self.refused.note_answer(&other),
             (Step::Telling, PartResult::NamespacesLearned) => {}
+            (Step::Confirming, answer) if self.confirmation.as_mut().is_some_and(|it| it.merge(&answer)) => {}
             // The change is decided, and will take effect.
             _ => self.refused.note(ErrorCode::Unknown),
         }
@@ -126,15 +145,26 @@ impl PendingNamespaces {
             None => {}
         }
         let Some(all) = &self.all else { return false };
-        if !self.concerns_shards || self.refused.is_any() {
+        if !self.concerns_shards || self.refused.is_any() || self.why_not.is_some() {
             return false;
+        }
+
+        let confirmation =
+            self.confirmation.as_mut().filter(|_| matches!(self.step, Step::Deciding | Step::Confirming));
+        if let Some(progress) = confirmation.and_then(|confirmation| confirmation.next_step(sender, all)) {
+            match progress {
+                Progress::Asking => self.step = Step::Confirming,
+                Progress::Completing => self.step = Step::Completing,
+                Progress::HoldsRemain(why) => self.why_not = Some((ErrorCode::HoldsRemain, why)),
+            }
+            return self.why_not.is_none();
         }
 
         // A clear during a drop gives the namespace a later revision. The name is free only when that is settled too.
         let is_dropping = self.dropped.is_some_and(|id| all.is_dropping(id));
         self.step = match self.step {
             Step::Settling if !is_dropping => return false,
-            Step::Deciding | Step::Settling => {
+            Step::Deciding | Step::Confirming | Step::Completing | Step::Settling => {
                 sender.send_to_all_shards(&PartBody::LearnNamespaces(all.list()));
                 Step::Telling
             }
@@ -149,8 +179,8 @@ impl PendingNamespaces {
 
     /// A framed request gets the namespaces that its user may read. Returns all namespaces, for the gateway's view.
     pub(crate) fn reply(self, to: &mut Responder<'_>, caller: &Caller<'_>) -> Option<Arc<Namespaces>> {
-        if let Some(why) = self.why_not {
-            to.error(ErrorCode::Refused, &why);
+        if let Some((code, why)) = self.why_not {
+            to.error(code, &why);
             return None;
         }
 

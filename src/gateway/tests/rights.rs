@@ -16,6 +16,7 @@ use crate::types::update::OwnBound;
 use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
 use crate::wire::calls::backups::{ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
+use crate::wire::calls::closings::{CountHolds, ReadClosings};
 use crate::wire::calls::event_ids::{ReadEventIds, ReadKeys, RestoreEventIds, RestoreKeylessIds};
 use crate::wire::calls::history::{ReadHistory, RestoreHistory};
 use crate::wire::calls::hot_keys::SampleKeys;
@@ -200,12 +201,13 @@ fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyControl)> {
         (Needs::Anywhere(Right::Admin), RestoreEventIds::default().into()),
         (Needs::Anywhere(Right::Admin), RestoreKeylessIds::default().into()),
         (Needs::Everywhere(Right::Read), ReadHistory::default().into()),
-        (Needs::Everywhere(Right::Read), crate::wire::calls::closings::ReadClosings.into()),
+        (Needs::Everywhere(Right::Read), ReadClosings.into()),
         (Needs::Anywhere(Right::Admin), RestoreHistory::default().into()),
         (Needs::Everywhere(Right::Read), ReadFullCatalog::default().into()),
         (Needs::ByName(Right::Manage), CreateCalendar::new(name, CalendarUnit::Day, "UTC").into()),
         (Needs::InNamespace(Right::Manage), SetZone { nonce: 1, ..SetZone::new(id, "UTC") }.into()),
         (Needs::InNamespace(Right::Read), DescribeNamespace(id).into()),
+        (Needs::InNamespace(Right::Read), CountHolds { namespace: id, ..CountHolds::default() }.into()),
         (
             Needs::InNamespace(Right::Read),
             super::rows::read(id, TieOrder::Ascending, WantedRows::Key(b"k".to_vec())).into(),

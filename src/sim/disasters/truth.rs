@@ -224,7 +224,8 @@ pub(super) fn counts_of<'a>(map: &FoundingMap, replay: &'a Replay) -> BTreeMap<(
                 times.sweep(sweep);
                 ids.entry(sweep.table).or_default().sweep(map, sweep);
             }
-            LoggedChange::WindowsReset(_) => {}
+            LoggedChange::WindowsReset(_) | LoggedChange::Closed(_) => {}
+            LoggedChange::HoldsEnded(table) => ids.entry(*table).or_default().holds = holds::ModelHolds::default(),
             LoggedChange::HoldsSwept(sweep) => holds::sweep(map, sweep, ids.iter_mut()),
             LoggedChange::Divided(child) => {
                 counts.retain(|(table, key), _| owns(map, *child, table.namespace, key));

@@ -119,11 +119,13 @@ impl<'a> ModelIds<'a> {
             self.swept_copies(event).next().is_some() || (times.may_have_forgotten(time) && is_marked)
         });
         let has_hold = self.holds.has(&item.key, digest);
+        // A closing period is still open for the settle of a live hold.
+        let is_closed = item.is_closed && !(item.is_closing && deadline.is_none() && has_hold);
         let is_vouched_for = has_hold && !self.doubted.contains(&digest);
-        let is_too_old = !is_vouched_for && is_in_doubt && self.is_old(event, item.is_closed, times, now);
+        let is_too_old = !is_vouched_for && is_in_doubt && self.is_old(event, is_closed, times, now);
 
         // A closed period keeps its holds as they are, until they expire or are released.
-        if item.is_closed && (deadline.is_some() || has_hold) {
+        if is_closed && (deadline.is_some() || has_hold) {
             let is_too_old = is_too_old && (rule != AgeRule::Level12 || has_hold);
             return reply(before, if is_too_old { ErrorCode::TooOld } else { ErrorCode::PeriodClosed });
         }
@@ -134,7 +136,7 @@ impl<'a> ModelIds<'a> {
         if is_too_old {
             return reply(before, ErrorCode::TooOld);
         }
-        if item.is_closed {
+        if is_closed {
             return reply(before, ErrorCode::PeriodClosed);
         }
         if let Some(deadline) = deadline {

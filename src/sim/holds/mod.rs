@@ -4,9 +4,10 @@
 //! 1. the held amount of a key is the sum of its holds, also after recovery from any checkpoint and after splits;
 //! 2. no reserve and no increment with a maximum takes the count plus the held amount above that maximum;
 //! 3. a settle counts at most once, in any order with its reserve and its release, until its id is swept;
-//! 4. a hold ends only by its event, its release, its table or a sweep at which it is due. Once the faults have stopped,
-//!    due holds go (`world::clocks::holds`);
-//! 5. a lookup shows the state after the log index that it names.
+//! 4. a hold ends only by its event, its release, its table, a forced closing or a sweep at which it is due. Once the
+//!    faults have stopped, due holds go (`world::clocks::holds`);
+//! 5. a lookup shows the state after the log index that it names;
+//! 6. a hold can settle while its period is closing, and the closing is complete only when no hold is left.
 
 mod workload;
 
@@ -42,6 +43,10 @@ impl<'a> ModelHolds<'a> {
     /// The sum of a key's holds.
     pub(super) fn held(&self, key: &[u8]) -> i64 {
         self.0.iter().filter(|((own, _), _)| *own == key).map(|(_, hold)| hold.amount).sum()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     pub(super) fn has(&self, key: &[u8], digest: EventDigest) -> bool {

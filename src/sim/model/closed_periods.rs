@@ -7,15 +7,15 @@
 //!    before it and the list of namespaces after it.
 //!
 //! Until the namespace is reopened, such a read comes after the closing in each shard's log, and agrees with all others.
-//! The replay applies no write after the closing, and every acknowledged write must be in the replay. So the read has
-//! them all.
+//! The replay applies no write after the closing is complete, and every acknowledged write must be in the replay. So the
+//! read has them all.
 
 use std::collections::BTreeMap;
 
 use super::{ModelRequest, is_local};
 use crate::sim::replay::{LoggedChange, Replay};
 use crate::sim::workload::ClientRequest;
-use crate::types::closing::{Closing, ClosingChange};
+use crate::types::closing::Closing;
 use crate::types::ids::{Revision, ShardId};
 use crate::types::namespace::{Namespace, TableKey};
 use crate::wire::calls::Payload;
@@ -53,8 +53,13 @@ impl ClosedPeriods {
         match (ask, reply) {
             (ClientRequest::Namespaces(request), Reply::Namespaces(all)) => {
                 self.lists.push(answered);
-                if let NamespacesRequest::Closing { id, change: ClosingChange::Close(_), .. } = request {
-                    self.closings.extend(all.iter().find(|one| one.id == *id).map(|one| (answered, one.clone())));
+                if let NamespacesRequest::Closing { id, change, .. } = request
+                    && let Some((through, one)) = change.closes_through().zip(all.iter().find(|one| one.id == *id))
+                {
+                    if one.closing.pending.is_some_and(|pending| pending.through <= through) {
+                        return Err(format!("{change:?} has succeeded, but is incomplete: {:?}", one.closing));
+                    }
+                    self.closings.push((answered, one.clone()));
                 }
             }
             (ClientRequest::Closings, Reply::Call(list)) => {

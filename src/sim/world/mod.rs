@@ -292,7 +292,7 @@ impl World {
         }
         if mix(seed ^ 0xe7e).is_multiple_of(3) {
             workload.use_events();
-        } else if mix(seed ^ 0x401d).is_multiple_of(5) && !is_slow(seed) {
+        } else if mix(seed ^ 0x401d).is_multiple_of(if has_closings(seed) { 2 } else { 5 }) && !is_slow(seed) {
             workload.use_holds();
         }
         let (raw, real) = (prng.below(4), if is_slow(seed) { 2 } else { 1 + prng.below(4) });

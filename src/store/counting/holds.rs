@@ -1,23 +1,27 @@
 //! Holds in a shard: what maxima and lookups see of them, and when they expire. `events/reservations.rs` adds and
 //! releases them.
 //!
-//! A hold ends by the event with its id, by a release, with its table, or by a sweep entry. Deleting a key keeps its
-//! holds. No other entry looks at their deadlines, because the times of entries may go back.
+//! A hold ends by the event with its id, by a release, with its table, by a forced closing, or by a sweep entry.
+//! Deleting a key keeps its holds. No other entry looks at their deadlines, because the times of entries may go back.
 
 use crate::counters::event_ids::IdKey;
 use crate::mutant::mutant;
 use crate::raft::{Effects, Group};
+use crate::store::calls::Handled;
 use crate::store::command::HoldSweep;
 use crate::store::counting::CountingShard;
 use crate::store::counting::expiry::SweepConditions;
 use crate::store::counting::tables::{Table, Tables, key_of};
 use crate::store::machine::PartOutcome;
+use crate::store::replica::Replica;
+use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventRecord, EventVerdict};
 use crate::types::ids::{Index, KeyHash, Micros};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::PartScope;
 use crate::types::reservation::{EventAction, IdState};
 use crate::wal::record::RECORD_HEADER_BYTES;
+use crate::wire::calls::closings::CountHolds;
 
 /// A sweep ends this many holds, unless clients add holds faster than that. The sweeps of a store's shards are applied
 /// in the same turn, and other requests wait for all of them.
@@ -84,6 +88,11 @@ impl CountingShard {
             counts[2 * keys.len() + offset] = Some(table.id_state(IdKey { hash, digest }) as i64);
         }
     }
+}
+
+/// The handler of [`CountHolds`].
+pub(in crate::store) fn count_remaining(replica: &Replica, call: CountHolds) -> Handled<CountHolds> {
+    Ok(replica.machine.counting().ok_or(ErrorCode::WrongShard)?.tables.remaining_holds(call))
 }
 
 /// The leader's sweep of holds. It begins at a maintenance tick, and proposes one small entry after another for as long

@@ -250,11 +250,17 @@ impl Tables {
         is_refused.then_some(ErrorCode::NoPeriod)
     }
 
-    /// Whether the period of a part is closed, by the list in the shard's own log.
+    /// Whether the period of a part is closed or closing, by the list in the shard's own log.
     #[inline]
     pub(crate) fn is_closed(&self, scope: PartScope) -> bool {
         let closing = || self.list.settings_of(scope.namespace).map(|settings| settings.closing);
-        scope.period_start().is_some_and(|start| closing().is_some_and(|closing| closing.covers(start)))
+        scope.period_start().is_some_and(|start| closing().is_some_and(|closing| closing.refuses_writes(start)))
+    }
+
+    /// Whether that period is still closing, so that its live holds can settle.
+    pub(crate) fn is_closing(&self, scope: PartScope) -> bool {
+        let settings = self.list.settings_of(scope.namespace);
+        scope.period_start().zip(settings).is_some_and(|(start, settings)| settings.closing.is_pending(start))
     }
 
     /// A batch of increments begins. Table 0 is entered now, because its time windows move on with every entry.
@@ -433,6 +439,7 @@ impl Tables {
         self.event_times.retain(|id| !is_emptied(id));
         let emptied: Vec<TableKey> = self.others.keys().copied().filter(|key| is_emptied(key.namespace)).collect();
         emptied.into_iter().for_each(|key| self.remove(key));
+        self.end_forced_holds();
     }
 
     #[inline]

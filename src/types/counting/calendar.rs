@@ -116,6 +116,18 @@ pub(crate) fn show_utc(UnixSeconds(seconds): UnixSeconds) -> String {
     format!("{date}T{:02}:{:02}:{:02}Z", seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60)
 }
 
+/// Names the period with this start as users do, and as `dkc --at` accepts it: a month or a date of its calendar, or
+/// else a time in UTC.
+#[must_use]
+pub fn period_name(start: UnixSeconds, calendar: Option<&Calendar>) -> String {
+    let Some(calendar) = calendar else { return show_utc(start) };
+    let midnight = calendar.offsets.day_of(start).max(0).cast_unsigned().saturating_mul(86_400);
+    let mut name = show_utc(UnixSeconds(midnight));
+    let end = if calendar.unit == CalendarUnit::Month { '-' } else { 'T' };
+    name.truncate(name.rfind(end).unwrap_or(name.len()));
+    name
+}
+
 /// The rules of a time zone: each time at which its offset from UTC changes. The default is UTC.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UtcOffsets(Arc<[(u32, i8)]>);
@@ -313,8 +325,13 @@ impl NamespaceInfo {
         Some(self.calendar.as_ref().map_or_else(fixed, |calendar| calendar.period(time)))
     }
 
-    /// Whether the period that a time belongs to is closed. Its counts are final only once the call that closes it has
-    /// succeeded.
+    /// Names the period that a time belongs to, as [`period_name`] does.
+    #[must_use]
+    pub fn period_name(&self, time: UnixSeconds) -> String {
+        period_name(self.period(time).map_or(time, |period| period.start), self.calendar.as_ref())
+    }
+
+    /// Whether the period that a time belongs to is closed, so that its counts are final.
     #[must_use]
     pub fn is_closed(&self, time: UnixSeconds) -> bool {
         self.period(time).is_some_and(|period| self.namespace.closing.covers(period.start))

@@ -1,4 +1,4 @@
-//! The call with which a backup finds out which periods are closed in all shards.
+//! The calls that ask all shards about closings: which periods are closed, and how many holds a closing waits for.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use flatbuffers::FlatBufferBuilder;
 use super::{Control, Payload, fb, finish};
 use crate::mutant::mutant;
 use crate::types::closing::Closing;
-use crate::types::ids::{NamespaceId, Revision};
+use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
 use crate::types::limits::NAMESPACES_MAX;
 use crate::wire::client::namespaces::{decode_closing, encode_closing};
 use crate::wire::payload::{PayloadError, expect_length, root};
@@ -72,5 +72,74 @@ impl Payload for ClosingList {
         expect_length("closings", closings.len(), ids.len())?;
         let closings = ids.iter().map(NamespaceId).zip(closings.iter().map(decode_closing)).collect();
         Ok(ClosingList { revision: Revision(table.revision()), closings })
+    }
+}
+
+/// Counts the holds in the closing periods of a namespace.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CountHolds {
+    /// The namespace.
+    pub namespace: NamespaceId,
+    /// Only periods that begin up to this time count.
+    pub through: UnixSeconds,
+}
+
+/// The holds that a closing waits for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RemainingHolds {
+    /// The oldest list of namespaces in any shard. A shard counts by the closing in its own list.
+    pub revision: Revision,
+    /// Their number.
+    pub holds: u64,
+    /// Their latest deadline.
+    pub until: UnixSeconds,
+}
+
+impl RemainingHolds {
+    /// A shard looks at the deadlines of this many holds. If it has more, `until` may be too early.
+    pub const DEADLINES_MAX: usize = 16_384;
+}
+
+impl Control for CountHolds {
+    type Reply = RemainingHolds;
+
+    fn combine(first: RemainingHolds, next: RemainingHolds) -> RemainingHolds {
+        RemainingHolds {
+            revision: first.revision.min(next.revision),
+            holds: first.holds.saturating_add(next.holds),
+            until: first.until.max(next.until),
+        }
+    }
+}
+
+impl Payload for CountHolds {
+    fn encode(&self) -> Vec<u8> {
+        let mut builder = FlatBufferBuilder::new();
+        let args = fb::CountHoldsArgs { namespace: self.namespace.0, through: self.through.0 };
+        let table = fb::CountHolds::create(&mut builder, &args);
+        finish(builder, table)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<CountHolds, PayloadError> {
+        let table: fb::CountHolds<'_> = root(bytes, 1)?;
+        Ok(CountHolds { namespace: NamespaceId(table.namespace()), through: UnixSeconds(table.through()) })
+    }
+}
+
+impl Payload for RemainingHolds {
+    fn encode(&self) -> Vec<u8> {
+        let mut builder = FlatBufferBuilder::new();
+        let args = fb::RemainingHoldsArgs { revision: self.revision.0, holds: self.holds, until: self.until.0 };
+        let table = fb::RemainingHolds::create(&mut builder, &args);
+        finish(builder, table)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<RemainingHolds, PayloadError> {
+        let table: fb::RemainingHolds<'_> = root(bytes, 1)?;
+        Ok(RemainingHolds {
+            revision: Revision(table.revision()),
+            holds: table.holds(),
+            until: UnixSeconds(table.until()),
+        })
     }
 }

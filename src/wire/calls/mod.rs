@@ -43,7 +43,7 @@ use crate::wire::payload::{PayloadError, create_bytes, root};
 use admission::Admit;
 use backups::{ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use calendars::{CreateCalendar, DescribeNamespace, SetZone};
-use closings::ReadClosings;
+use closings::{CountHolds, ReadClosings};
 use event_ids::{ReadEventIds, ReadKeys, RestoreEventIds, RestoreKeylessIds};
 use history::{ReadHistory, RestoreHistory};
 use hot_keys::SampleKeys;
@@ -184,6 +184,7 @@ calls! {
     72 => SampleKeys,
     80 => AcceptTime,
     90 => ReadRows,
+    115 => CountHolds,
     140 => ListRestores,
     141 => BeginRestore,
     142 => ChangeRestore,

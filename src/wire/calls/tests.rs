@@ -8,7 +8,7 @@ use super::event_ids::{CALL_IDS_MAX, EventIdsReply, IdsRestored, KeysReply};
 use super::users::{UserList, UsersChanged};
 use super::*;
 use crate::types::calendar::{Calendar, CalendarUnit, Calendars, NamespaceInfo, UtcOffsets};
-use crate::types::closing::Closing;
+use crate::types::closing::{Closing, PendingClosing};
 use crate::types::cluster::NodeDescription;
 use crate::types::event::{EventDigest, EventRecord, EventVerdict};
 use crate::types::ids::{Index, KeyHash, NamespaceId, NodeNumber, Revision, Sequence, SessionId, UnixSeconds};
@@ -110,8 +110,17 @@ fn the_calls_of_backups_round_trip_and_survive_damage() {
     let saved = |closed| SavedName { name: b"job".to_vec(), session: SessionId(3), closed };
     let names = vec![saved(None), saved(Some(ClosedSession { progress: Sequence(4), input }))];
     check(&AnyControl::from(ReadFullCatalog { after: b"a".to_vec() }));
-    let closing = Closing { through: Some(UnixSeconds(0)), reopened: None, revision: Revision(3), opened: Revision(2) };
+    let closing = Closing {
+        through: Some(UnixSeconds(0)),
+        reopened: None,
+        revision: Revision(3),
+        opened: Revision(2),
+        pending: None,
+    };
     check(&closings::ClosingList { revision: Revision(4), closings: [(NamespaceId(1), closing)].into() });
+    check(&AnyControl::from(closings::CountHolds { namespace: NamespaceId(1), through: UnixSeconds(60) }));
+    check(&closings::RemainingHolds { revision: Revision(4), holds: 5, until: UnixSeconds(6) });
+    let closing = Closing { pending: Some(PendingClosing { through: UnixSeconds(60), is_forced: true }), ..closing };
     check(&NamespaceInfo::from(Namespace { closing, ..Namespace::default() }));
     check(&CatalogReply { namespaces: vec![Namespace::default()], names: names.clone(), ..CatalogReply::default() });
     check(&AnyControl::from(RestoreNames { session: SessionId(1), names }));

@@ -61,6 +61,7 @@ impl Encoder {
             | ClusterChange::CreateSet(_)
             | ClusterChange::DeleteSet { .. }
             | ClusterChange::ChangeClosing { .. }
+            | ClusterChange::CompleteClosing { .. }
             | ClusterChange::SettleNamespaces(_) => panic!("namespaces have requests of their own"),
         };
 

@@ -4,7 +4,7 @@ use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
 use super::encode::Encoder;
 use super::{NamespacesRequest, PayloadError, Request, fb};
-use crate::types::closing::{Closing, ClosingChange};
+use crate::types::closing::{Closing, ClosingChange, PendingClosing};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
 use crate::types::limits::{EVENT_TTL_SECONDS_DEFAULT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
@@ -73,6 +73,7 @@ impl Encoder {
             NamespacesRequest::Closing { id, change, after } => {
                 let (verb, UnixSeconds(at)) = match *change {
                     ClosingChange::Close(time) => (fb::NamespacesVerb::Close, time),
+                    ClosingChange::ForceClose(time) => (fb::NamespacesVerb::ForceClose, time),
                     ClosingChange::Reopen(time) => (fb::NamespacesVerb::Reopen, time),
                     ClosingChange::ReopenAll => (fb::NamespacesVerb::ReopenAll, UnixSeconds(0)),
                 };
@@ -105,6 +106,7 @@ pub(crate) fn create_namespace<'a>(
     Namespace { id, name, periods, bounds, id_ttl_seconds, cleared, closing }: &Namespace,
 ) -> WIPOffset<fb::Namespace<'a>> {
     let (period_seconds, periods_kept) = Periods::numbers(*periods);
+    let pending = closing.pending.map(|pending| fb::PendingClosing::new(pending.through.0, pending.is_forced));
     let closing = (*closing != Closing::default()).then(|| encode_closing(closing));
     let args = fb::NamespaceArgs {
         namespace: id.0,
@@ -116,6 +118,7 @@ pub(crate) fn create_namespace<'a>(
         cleared: cleared.0,
         closing: closing.as_ref(),
         id_ttl_seconds: *id_ttl_seconds,
+        pending_closing: pending.as_ref(),
     };
     fb::Namespace::create(builder, &args)
 }
@@ -153,6 +156,7 @@ pub(super) fn decode_request(table: fb::NamespacesRequest<'_>) -> Result<Request
             NamespacesRequest::Set { id, change, nonce: table.nonce() }
         }
         fb::NamespacesVerb::Close => closing(ClosingChange::Close(UnixSeconds(table.at()))),
+        fb::NamespacesVerb::ForceClose => closing(ClosingChange::ForceClose(UnixSeconds(table.at()))),
         fb::NamespacesVerb::Reopen => closing(ClosingChange::Reopen(UnixSeconds(table.at()))),
         fb::NamespacesVerb::ReopenAll => closing(ClosingChange::ReopenAll),
         _ => {
@@ -179,11 +183,19 @@ pub(crate) fn decode_namespace(one: fb::Namespace<'_>) -> Result<Namespace, Payl
         bounds: Bounds { minimum: one.minimum(), maximum: one.maximum() },
         id_ttl_seconds: one.id_ttl_seconds(),
         cleared: Revision(one.cleared()),
-        closing: one.closing().map(decode_closing).unwrap_or_default(),
+        closing: Closing {
+            pending: one.pending_closing().map(decode_pending),
+            ..one.closing().map(decode_closing).unwrap_or_default()
+        },
     })
 }
 
-pub(crate) fn encode_closing(Closing { through, reopened, revision, opened }: &Closing) -> fb::Closing {
+fn decode_pending(pending: &fb::PendingClosing) -> PendingClosing {
+    PendingClosing { through: UnixSeconds(pending.through()), is_forced: pending.is_forced() }
+}
+
+/// Leaves out what is pending.
+pub(crate) fn encode_closing(Closing { through, reopened, revision, opened, .. }: &Closing) -> fb::Closing {
     let [first, second] = [through, reopened].map(|start| start.unwrap_or_default().0);
     fb::Closing::new(first, second, revision.0, opened.0, through.is_some(), reopened.is_some())
 }
@@ -194,6 +206,7 @@ pub(crate) fn decode_closing(closing: &fb::Closing) -> Closing {
         reopened: closing.has_reopened().then(|| UnixSeconds(closing.reopened())),
         revision: Revision(closing.revision()),
         opened: Revision(closing.opened()),
+        pending: None,
     }
 }
 

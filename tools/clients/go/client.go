@@ -130,8 +130,7 @@ type NamespaceSettings struct {
 	// IDTTL is as in [IDTTL]. It is 0 for the default of 24 hours.
 	IDTTL time.Duration
 	// ClosedThrough is the start of the last closed period, and Reopened that of the period that is
-	// open again. Both are zero if there is none. Only [Client.ClosePeriods] proves that counts are
-	// final.
+	// open again. Both are zero if there is none. An incomplete closing is not included.
 	ClosedThrough, Reopened time.Time
 }
 
@@ -151,10 +150,17 @@ func (c *Client) SetNamespace(ctx context.Context, name string, options ...Optio
 }
 
 // ClosePeriods closes the period that contains a time, and all earlier ones. The period must have
-// ended. Once this has succeeded, their counts are final: writes fail with [ErrPeriodClosed], except
-// for duplicates of events. After an error, call it again before you rely on the counts.
+// ended. Writes then fail with [ErrPeriodClosed], except for duplicates of events and the settles of
+// live holds. It waits for these holds, and fails with [ErrHoldsRemain] at its deadline. Once it has
+// succeeded, the counts are final. After an error, call it again before you rely on them.
 func (c *Client) ClosePeriods(ctx context.Context, name string, through time.Time) error {
 	_, err := c.Namespace(name).At(through).do(ctx, request{operation: opClosePeriods}, nil)
+	return err
+}
+
+// ForceClosePeriods is like [Client.ClosePeriods], but ends the live holds instead of waiting for them.
+func (c *Client) ForceClosePeriods(ctx context.Context, name string, through time.Time) error {
+	_, err := c.Namespace(name).At(through).do(ctx, request{operation: opForceClose}, nil)
 	return err
 }
 

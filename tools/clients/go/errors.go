@@ -70,6 +70,7 @@ const (
 	ErrUnauthenticated Code = codeUnauthenticated // The token is missing or wrong.
 	ErrTooOld          Code = codeTooOld          // The event is older than its TTL, and may already have been counted.
 	ErrPeriodClosed    Code = codePeriodClosed    // The period is closed, so its counts are final.
+	ErrHoldsRemain     Code = codeHoldsRemain     // A closing has timed out while live holds could still settle.
 )
 
 // Error describes the code.

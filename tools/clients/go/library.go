@@ -9,7 +9,7 @@ enum {
     GO_INCREMENT, GO_GET, GO_DELETE, GO_SET, GO_EXPIRE, GO_TOP, GO_RESOLVE, GO_CREATE_NAMESPACE,
     GO_SERIES, GO_TOP_OF_PERIODS, GO_RANK, GO_LIST, GO_LIST_NAMESPACES, GO_SET_NAMESPACE, GO_CLEAR_NAMESPACE, GO_DROP_NAMESPACE,
     GO_INCREMENT_ONCE, GO_THROTTLE, GO_RESERVE, GO_SETTLE, GO_RELEASE, GO_LOOKUP, GO_RANGE,
-    GO_CLOSE_PERIODS, GO_REOPEN_PERIOD, GO_REOPEN_ALL_PERIODS
+    GO_CLOSE_PERIODS, GO_FORCE_CLOSE_PERIODS, GO_REOPEN_PERIOD, GO_REOPEN_ALL_PERIODS
 };
 
 // Go may not pass a struct that points to Go's memory, so this function puts the pointers in.
@@ -50,6 +50,7 @@ static int32_t go_submit(dkc_client *client, int operation, dkc_request request,
     case GO_CLEAR_NAMESPACE: return dkc_clear_namespace(client, &request, tag);
     case GO_DROP_NAMESPACE: return dkc_drop_namespace(client, &request, tag);
     case GO_CLOSE_PERIODS: return dkc_close_periods(client, &request, tag);
+    case GO_FORCE_CLOSE_PERIODS: return dkc_force_close_periods(client, &request, tag);
     case GO_REOPEN_PERIOD: return dkc_reopen_period(client, &request, tag);
     case GO_REOPEN_ALL_PERIODS: return dkc_reopen_all_periods(client, &request, tag);
     default:
@@ -136,12 +137,13 @@ const (
 	codeUnauthenticated = C.DKC_CODE_UNAUTHENTICATED
 	codeTooOld          = C.DKC_CODE_TOO_OLD
 	codePeriodClosed    = C.DKC_CODE_PERIOD_CLOSED
+	codeHoldsRemain     = C.DKC_CODE_HOLDS_REMAIN
 )
 
 const lastChance = C.DKC_LAST_CHANCE_US * time.Microsecond
 
 // minLibraryVersion is the oldest libdkc that behaves as this module documents, as dkc_version() returns it.
-const minLibraryVersion = 11_000
+const minLibraryVersion = 12_000
 
 func checkLibraryVersion(version uint32) error {
 	if version >= minLibraryVersion {
@@ -189,6 +191,7 @@ const (
 	opLookup           operation = C.GO_LOOKUP
 	opRange            operation = C.GO_RANGE
 	opClosePeriods     operation = C.GO_CLOSE_PERIODS
+	opForceClose       operation = C.GO_FORCE_CLOSE_PERIODS
 	opReopenPeriod     operation = C.GO_REOPEN_PERIOD
 	opReopenAllPeriods operation = C.GO_REOPEN_ALL_PERIODS
 )

@@ -23,7 +23,7 @@ pub use reading::{ReadingArgs, TextEncoding, TotalRows};
 pub use resolve_id::ResolveId;
 pub use scope::{At, Every, NamespaceCommand, ScopeArgs, ScopeUse};
 pub use throttle::{Rate, ThrottleArgs};
-pub use users::{SetUserArgs, UserCommand};
+pub use users::{SetUserArgs, UserCommand, refuse_paired_permissions};
 pub use watch::WatchArgs;
 
 use clap::{Parser, Subcommand, ValueEnum};

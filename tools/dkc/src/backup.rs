@@ -165,7 +165,7 @@ fn read_calendars(client: &mut Client, namespaces: &mut Vec<Namespace>) -> Resul
 pub(crate) fn keep_lasting_closings(namespaces: &mut [Namespace], before: &ClosingList, copy: &str) {
     for namespace in namespaces {
         let lasting = namespace.closing.held_since(before.of(namespace.id));
-        if !lasting.has_periods_of(namespace.closing) {
+        if !lasting.has_periods_of(namespace.closing) || namespace.closing.pending.is_some() {
             warn(&format!(
                 "namespace {} was being closed or reopened during the {copy}, so some of its closed periods are saved \
                  as open; repeat that command if it has failed, and take another {copy}",

@@ -66,6 +66,7 @@ fn start() -> anyhow::Result<u8> {
     programs::run_if_named()?;
     interrupt::ensure_default_effect()?;
     let (args, matches) = read_arguments();
+    args::refuse_paired_permissions(&matches)?;
     let options = connect::options(&args, &matches)?;
     let Args { command, scope, output, .. } = args;
     let mut client = connect::client(&connect::with_operator_login(options.clone(), command.as_ref(), &matches)?);

@@ -6,7 +6,7 @@ use crate::types::calendar::{CalendarUnit, UtcOffsets};
 use crate::types::cluster::ClusterChange;
 use crate::types::namespace::{Namespace, NamespaceList};
 use crate::wire::calls::calendars::CreateCalendar;
-use ClosingChange::{Close, Reopen, ReopenAll};
+use ClosingChange::{Close, ForceClose, Reopen, ReopenAll};
 
 const ID: NamespaceId = NamespaceId(1);
 const NOW: UnixSeconds = UnixSeconds(600);
@@ -37,8 +37,25 @@ impl Minutes {
         ClusterChange::ChangeClosing { id: ID, change, after: self.0.all()[0].closing.revision, now: NOW }
     }
 
-    fn change(&mut self, change: ClosingChange) -> Result<bool, ChangeError> {
+    /// The change with which a gateway completes a closing that has just begun.
+    fn completion(&self, through: UnixSeconds) -> ClusterChange {
+        ClusterChange::CompleteClosing { id: ID, through, after: self.0.all()[0].closing.revision }
+    }
+
+    fn begin(&mut self, change: ClosingChange) -> Result<bool, ChangeError> {
         self.apply(&self.request(change))
+    }
+
+    /// Also completes a closing.
+    fn change(&mut self, change: ClosingChange) -> Result<bool, ChangeError> {
+        let has_changed = self.begin(change)?;
+        change.closes_through().map_or(Ok(false), |through| self.apply(&self.completion(through)))?;
+        Ok(has_changed)
+    }
+
+    fn pending(&self) -> Vec<u64> {
+        let closing = self.0.list().settings_of(ID).expect("it exists").closing;
+        (0..20).filter(|minute| closing.is_pending(UnixSeconds(minute * 60))).collect()
     }
 
     /// The closed minutes, as shards know them.
@@ -128,6 +145,54 @@ fn a_late_closing_does_not_undo_a_reopening_or_a_clear() {
 }
 
 #[test]
+fn each_of_two_closings_is_completed_by_itself() {
+    let mut all = Minutes::new();
+    all.begin(Close(within(3))).unwrap();
+    all.begin(Close(within(1))).unwrap();
+    assert_eq!((all.closed(), all.pending()), (vec![], vec![0, 1, 2, 3]));
+    let [first, second] = [1, 3].map(|minute| all.completion(within(minute)));
+    assert_eq!([all.apply(&first), all.apply(&first)], [Ok(true), Ok(false)]);
+    assert_eq!((all.closed(), all.pending()), (vec![0, 1], vec![2, 3]));
+    all.apply(&second).unwrap();
+    assert_eq!((all.closed(), all.0.all()[0].closing.pending), (vec![0, 1, 2, 3], None));
+}
+
+#[test]
+fn a_reopening_cancels_a_pending_closing_and_its_late_completion() {
+    for (reopening, closed) in [(Reopen(within(3)), &[0, 1][..]), (Reopen(within(0)), &[1]), (ReopenAll, &[])] {
+        let mut all = Minutes::new();
+        all.change(Close(within(1))).unwrap();
+        all.begin(Close(within(3))).unwrap();
+        let late = all.completion(within(3));
+        assert_eq!(all.change(reopening), Ok(true));
+        assert_eq!((&all.closed()[..], all.pending()), (closed, vec![]));
+
+        // Shards may have granted holds in between.
+        all.begin(Close(within(3))).unwrap();
+        assert!(all.apply(&late).is_err());
+        assert_eq!(all.closed(), closed);
+    }
+}
+
+#[test]
+fn force_never_extends_to_later_periods() {
+    let mut all = Minutes::new();
+    let is_forced = |all: &Minutes| all.0.all()[0].closing.pending.map(|pending| pending.is_forced);
+    all.begin(Close(within(3))).unwrap();
+    assert!(
+        all.begin(ForceClose(within(2)))
+            .unwrap_err()
+            .to_string()
+            .contains("already closing through 1970-01-01T00:03:00Z")
+    );
+    all.begin(ForceClose(within(3))).unwrap();
+    all.begin(Close(within(3))).unwrap();
+    assert_eq!(is_forced(&all), Some(true));
+    all.begin(Close(within(4))).unwrap();
+    assert_eq!(is_forced(&all), Some(false));
+}
+
+#[test]
 fn a_month_ends_in_its_time_zone() {
     let mut all = Minutes(Namespaces::default());
     all.0.allow_changes();
@@ -140,8 +205,10 @@ fn a_month_ends_in_its_time_zone() {
     let close_at = |now| ClusterChange::ChangeClosing { id: ID, change, after: Revision(0), now };
     assert!(all.apply(&close_at(UnixSeconds(march.0 - 1))).is_err());
     assert_eq!(all.apply(&close_at(march)), Ok(true));
+    assert_eq!(all.apply(&all.completion(UnixSeconds(march.0 - 1))), Ok(true));
     let info = all.0.describe(ID).unwrap();
     assert_eq!(info.namespace.closing.through, Some(february));
+    assert_eq!([march.0 - 1, march.0].map(|time| info.period_name(UnixSeconds(time))), ["1970-02", "1970-03"]);
     assert_eq!([march.0 - 1, march.0].map(|time| info.is_closed(UnixSeconds(time))), [true, false]);
 }
 

@@ -4,10 +4,11 @@ use super::*;
 use crate::types::closing::ClosingChange;
 use crate::types::keys::PackedKeys;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
+use crate::types::reservation::EventAction;
 use crate::wire::calls::closings::{ClosingList, ReadClosings};
 use crate::wire::calls::{Control, Payload};
-use crate::wire::client::OperateOptions;
-use ErrorCode::{Duplicate, OtherDelta, PeriodClosed};
+use crate::wire::client::{EventIds, OperateOptions};
+use ErrorCode::{Duplicate, HoldsRemain, OtherDelta, PeriodClosed};
 
 const YESTERDAY: UnixSeconds = UnixSeconds(START - 1);
 const CLOSE: ClosingChange = ClosingChange::Close(YESTERDAY);
@@ -22,8 +23,37 @@ impl Server {
     }
 
     fn change_closing(&mut self, change: ClosingChange) -> ErrorCode {
+        code_of(&self.reply_to_closing(change))
+    }
+
+    fn reply_to_closing(&mut self, change: ClosingChange) -> Reply {
         let after = self.list(OPERATOR)[0].closing.revision;
-        code_of(&self.change(&NamespacesRequest::Closing { id: ID, change, after }))
+        self.change(&NamespacesRequest::Closing { id: ID, change, after })
+    }
+
+    /// Sends one step of a job, whose id is its key.
+    fn act(&mut self, action: EventAction, job: &str, amount: i64) -> ErrorCode {
+        let job = packed(&[job.to_owned()]);
+        let ids = EventIds { action, ..(&job, DAY as u32).into() };
+        self.gateways[STALE].gateway.view.config.level = FormatLevel::OLDEST;
+        code_of(&self.ask(STALE, |encoder, out| encoder.events(out, 1, (&job, &[amount]), ids, Update::Add, None)))
+    }
+
+    fn reserve(&mut self, job: &str, ttl_seconds: u32) -> ErrorCode {
+        self.act(EventAction::Reserve { ttl_seconds }, job, 600)
+    }
+
+    fn settle(&mut self, job: &str) -> ErrorCode {
+        self.act(EventAction::Count, job, 412)
+    }
+
+    /// Whether yesterday is listed as closed, and whether a backup would save it as closed.
+    fn is_closed(&mut self) -> [bool; 2] {
+        [self.list(OPERATOR)[0].closing, self.closings().of(ID)].map(|closing| closing.covers(UnixSeconds(START - DAY)))
+    }
+
+    fn clear(&mut self) -> ErrorCode {
+        code_of(&self.change(&NamespacesRequest::Clear { id: ID, after: Revision(0) }))
     }
 
     fn operate(&mut self, count: CountEffect) -> ErrorCode {
@@ -115,17 +145,81 @@ fn full_memory_does_not_hide_that_a_period_is_closed() {
 }
 
 #[test]
-fn a_closing_succeeds_only_when_all_shards_have_it_and_leaders_finish_one_that_has_failed() {
+fn a_period_is_closed_only_when_all_shards_have_confirmed_that() {
     let mut server = Server::with_yesterday();
-    // A single server runs no maintenance in a shard without keys.
-    server.ask(OPERATOR, |encoder, out| encoder.increment(out, 1, &packed(&keys(40)), &[1; 40], false, None));
     server.lost = Some(ShardId(1));
     assert_eq!(server.change_closing(CLOSE), ErrorCode::Unknown);
     assert_eq!(server.change_closing(CLOSE), ErrorCode::Unknown, "a repetition proves no less");
     server.lost = None;
-    server.pass(5);
-    assert_eq!(server.closings().of(ID), server.list(OPERATOR)[0].closing);
+    assert_eq!(server.is_closed(), [false; 2]);
     assert_eq!(server.change_closing(CLOSE), ErrorCode::Ok);
+    assert_eq!(server.is_closed(), [true; 2]);
+}
+
+#[test]
+fn a_closing_waits_until_each_live_hold_is_settled_released_or_expired() {
+    let test = || {
+        let mut server = Server::with_yesterday();
+        for (job, ttl_seconds) in [("settles", 3_600), ("gives up", 600), ("dies", 30)] {
+            assert_eq!(server.reserve(job, ttl_seconds), ErrorCode::Ok);
+        }
+        server.at = Some(START);
+        assert_eq!(server.reserve("today", 7_200), ErrorCode::Ok);
+        server.at = Some(YESTERDAY.0);
+
+        let Reply::Error { code: HoldsRemain, text } = server.reply_to_closing(CLOSE) else { panic!("it is closed") };
+        assert!(
+            text.contains("3 holds in the periods through 2023-11-14T00:00:00Z, until 2023-11-15T01:00:0"),
+            "{text}"
+        );
+        server.reboot(u64::MAX, START + 10);
+        server.list(STALE);
+        assert_eq!(server.is_closed(), [false; 2]);
+        let refused = [server.reserve("new", 60), server.reserve("dies", 60), server.settle("new")];
+        assert_eq!((refused, code_of(&server.add(STALE, 1, None))), ([PeriodClosed; 3], PeriodClosed));
+
+        assert_eq!([server.settle("settles"), server.settle("settles")], [ErrorCode::Ok, Duplicate]);
+        assert_eq!(server.act(EventAction::Release, "gives up", 0), ErrorCode::Ok);
+        assert_eq!((server.settle("gives up"), server.change_closing(CLOSE)), (PeriodClosed, HoldsRemain));
+        server.pass(30);
+        assert_eq!(server.change_closing(CLOSE), ErrorCode::Ok);
+        assert_eq!((server.is_closed(), server.settle("dies")), ([true; 2], PeriodClosed));
+    };
+    test();
+    for bug in ["closings-ignore-holds", "closings-complete-before-shards-know"] {
+        mutant::assert_caught(bug, test);
+    }
+}
+
+#[test]
+fn in_a_closing_period_only_the_first_copy_of_a_settle_counts() {
+    let mut server = Server::with_yesterday();
+    let job = keys(1).remove(0);
+    server.reserve(&job, 600);
+    assert_eq!(server.change_closing(CLOSE), HoldsRemain);
+    let outcomes = server.send_events(&[("before", 1), (&job, 412), (&job, 412), ("after", 1)]);
+    assert_eq!(outcomes, [PeriodClosed, ErrorCode::Ok, Duplicate, PeriodClosed]);
+    assert_eq!((server.change_closing(CLOSE), server.count(STALE)), (ErrorCode::Ok, Ok(417)));
+}
+
+#[test]
+fn a_forced_closing_ends_the_holds_of_its_periods_only() {
+    let mut server = Server::with_yesterday();
+    for at in [START, YESTERDAY.0] {
+        server.at = Some(at);
+        assert_eq!(server.reserve("job", 600), ErrorCode::Ok);
+    }
+    let force = ClosingChange::ForceClose(YESTERDAY);
+    server.gateways[OPERATOR].gateway.view.config.level = FormatLevel::NEWEST;
+    assert_eq!(server.change_closing(force), ErrorCode::Ok);
+    server.reboot(u64::MAX, START + 10);
+    server.list(STALE);
+    assert_eq!((server.is_closed(), server.settle("job")), ([true; 2], PeriodClosed));
+    let releases = [YESTERDAY.0, START].map(|at| {
+        server.at = Some(at);
+        server.act(EventAction::Release, "job", 0)
+    });
+    assert_eq!(releases, [ErrorCode::NoKey, ErrorCode::Ok]);
 }
 
 #[test]
@@ -140,9 +234,30 @@ fn a_backup_takes_the_closings_of_the_shard_that_is_furthest_behind() {
 }
 
 #[test]
-fn a_clear_reopens_all_periods() {
+fn a_clear_is_refused_until_all_periods_are_reopened() {
     let mut server = Server::with_yesterday();
-    server.change_closing(CLOSE);
-    server.change(&NamespacesRequest::Clear { id: ID, after: Revision(0) });
-    assert_eq!((code_of(&server.add(STALE, 1, None)), server.count(STALE)), (ErrorCode::Ok, Ok(1)));
+    server.reserve("job", 600);
+    assert_eq!([server.change_closing(CLOSE), server.clear()], [HoldsRemain, ErrorCode::Refused]);
+    server.settle("job");
+    assert_eq!([server.change_closing(CLOSE), server.clear()], [ErrorCode::Ok, ErrorCode::Refused]);
+    assert_eq!((server.is_closed(), server.count(STALE)), ([true; 2], Ok(5)));
+
+    assert_eq!([server.change_closing(ClosingChange::ReopenAll), server.clear()], [ErrorCode::Ok; 2]);
+    assert_eq!(server.count(STALE), Ok(0));
+    assert_eq!([server.change_closing(CLOSE), server.clear()], [ErrorCode::Ok; 2], "a retry of that clear passes");
+    assert_eq!(server.is_closed(), [true; 2]);
+}
+
+#[test]
+fn format_level_12_closes_and_clears_as_its_older_nodes_do() {
+    let mut server = Server::start_at(FormatLevel::OLDEST);
+    let periods = Some(Periods { seconds: DAY as u32, kept: 3 });
+    server.gateways[OPERATOR].gateway.view.config.level = FormatLevel::OLDEST;
+    server.change(&NamespacesRequest::Create(Namespace { name: "a".into(), periods, ..Namespace::default() }));
+    server.list(STALE);
+    server.at = Some(YESTERDAY.0);
+    assert_eq!(server.reserve("job", 600), ErrorCode::Ok);
+    assert_eq!(server.change_closing(ClosingChange::ForceClose(YESTERDAY)), ErrorCode::Unsupported);
+    assert_eq!([server.change_closing(CLOSE), server.settle("job")], [ErrorCode::Ok, PeriodClosed]);
+    assert_eq!((server.clear(), server.is_closed()), (ErrorCode::Ok, [false; 2]));
 }

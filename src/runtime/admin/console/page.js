@@ -24,7 +24,7 @@
  * @typedef {{key: string, count: string, error: string}} KeyRow
  * @typedef {{rows: KeyRow[], keys: ?number, sum: ?string, since: ?number, unlisted_max: ?string,
  *     age_micros: number}} KeyList
- * @typedef {[start: number, name: string, isClosed: boolean]} Period
+ * @typedef {[start: number, name: string, state: "open" | "closing" | "closed"]} Period
  * @typedef {{highest: KeyList | {error: string}, trending?: KeyList | {error: string}, periods?: Period[],
  *     period?: number}} Keys
  */
@@ -725,8 +725,8 @@ function drawChoices() {
     part("window-label").hidden = !chosen || chosen.has_periods === true;
     const start = linkedTime() && String(keys.value?.period ?? linkedTime());
     const position = start ? periods.findIndex((period) => String(period[0]) === start) : 0;
-    const option = (/** @type {Period} */ [start, name, isClosed], /** @type {number} */ age) =>
-        h("option", { value: age ? start : "" }, `${name}${age ? "" : " (current)"}${isClosed ? " (closed)" : ""}`);
+    const option = (/** @type {Period} */ [start, name, state], /** @type {number} */ age) =>
+        h("option", { value: age ? start : "" }, `${name}${age ? "" : " (current)"}${state === "open" ? "" : ` (${state})`}`);
     const isListed = position >= 0 && periods.length > 0;
     draw(
         periodSelect,
@@ -766,11 +766,14 @@ function bars({ rows }, sign) {
 function periodTitle({ period }) {
     const shown = periods.find(([start]) => start === period);
     if (!shown) return [];
-    const [, name, isClosed] = shown;
-    const state = isClosed
-        ? h("span", { class: "badge good", title: "Final once dkc namespace close has succeeded." }, "Closed")
-        : h("span", { class: "badge notice", title: "The counts can still change." }, "Open");
-    return [h("span", { class: "period" }, ` · ${name} (${chosen?.zone ?? "UTC"})`), " ", state];
+    const [, name, state] = shown;
+    const [label, color, title] = {
+        open: ["Open", "notice", "The counts can still change."],
+        closing: ["Closing", "notice", "The counts can still change, until dkc namespace close succeeds."],
+        closed: ["Closed", "good", "The counts are final."],
+    }[state];
+    const badge = h("span", { class: `badge ${color}`, title }, label);
+    return [h("span", { class: "period" }, ` · ${name} (${chosen?.zone ?? "UTC"})`), " ", badge];
 }
 
 /** @param {Keys} view */

@@ -34,12 +34,20 @@ impl Schedule<'_> {
         UnixSeconds(period_of(time, self.periods, self.calendar).start)
     }
 
-    /// The periods that are retained, from the `current` one backwards: start, name, and whether it is closed.
+    /// The periods that are retained, from the `current` one backwards: start, name, and state.
     pub(super) fn list(&self, current: UnixSeconds) -> Value {
         let kept = self.calendar.map_or(self.periods.kept, |calendar| calendar.kept);
         let previous = |start: &UnixSeconds| Some(self.start(UnixSeconds(start.0.checked_sub(1)?)));
         let starts = iter::successors(Some(current), previous).take(kept as usize + 1);
-        starts.map(|start| json!([start.0, self.name(start), self.closing.covers(start)])).collect()
+        starts.map(|start| json!([start.0, self.name(start), self.state(start)])).collect()
+    }
+
+    fn state(&self, start: UnixSeconds) -> &'static str {
+        match self.closing {
+            closing if closing.covers(start) => "closed",
+            closing if closing.is_pending(start) => "closing",
+            _ => "open",
+        }
     }
 
     /// The start of a period in its namespace's time zone, or else in UTC, and only as exact as needed.
@@ -64,15 +72,19 @@ impl Schedule<'_> {
 mod tests {
     use crate::runtime::admin::console::periods::*;
     use crate::types::calendar::UtcOffsets;
+    use crate::types::closing::PendingClosing;
 
     /// 2027-01-05T12:00:07Z, a Tuesday.
     const NOW: UnixSeconds = UnixSeconds(1_799_150_407);
 
-    /// The names of the periods. Those that are closed end with `!`.
+    /// The names of the periods. Those that are not open end with their state.
     fn names(periods: Periods, calendar: Option<&Calendar>, closing: Closing) -> Vec<String> {
         let schedule = Schedule { periods, calendar, closing };
-        let list: Vec<(u64, String, bool)> = serde_json::from_value(schedule.list(schedule.start(NOW))).expect("rows");
-        list.into_iter().map(|(_, name, is_closed)| name + if is_closed { "!" } else { "" }).collect()
+        let list: Vec<(u64, String, String)> =
+            serde_json::from_value(schedule.list(schedule.start(NOW))).expect("rows");
+        list.into_iter()
+            .map(|(_, name, state)| if state == "open" { name } else { format!("{name} {state}") })
+            .collect()
     }
 
     #[test]
@@ -81,7 +93,13 @@ mod tests {
         let months = tokyo(CalendarUnit::Month, 3);
         let (through, reopened) = (Some(months.start(NOW, -1)), Some(months.start(NOW, -2)));
         let closing = Closing { through, reopened, ..Closing::default() };
-        assert_eq!(names(months.slots(), Some(&months), closing), ["2027-01", "2026-12!", "2026-11", "2026-10!"]);
+        assert_eq!(
+            names(months.slots(), Some(&months), closing),
+            ["2027-01", "2026-12 closed", "2026-11", "2026-10 closed"]
+        );
+        let pending = through.map(|through| PendingClosing { through, is_forced: false });
+        let listed = names(months.slots(), Some(&months), Closing { pending, ..closing });
+        assert_eq!(listed, ["2027-01", "2026-12 closed", "2026-11 closing", "2026-10 closed"]);
 
         let weeks = tokyo(CalendarUnit::Week, 1);
         assert_eq!(

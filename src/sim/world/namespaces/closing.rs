@@ -14,6 +14,8 @@ use crate::types::prng::{Prng, mix};
 use crate::wire::client::NamespacesRequest;
 
 const BRIEF_WAIT_MICROS: u64 = 100_000;
+/// The requests of jobs after each step of an operator who closes their period.
+const JOB_STEPS: usize = 12;
 
 /// Whether periods are closed in the world of a seed.
 pub(in crate::sim::world) fn has_closings(seed: u64) -> bool {
@@ -37,6 +39,7 @@ impl World {
         let id = counters.namespace;
         let change = |change| ClientRequest::Namespaces(NamespacesRequest::Closing { id, change, after });
         let ask = match prng.below(32) {
+            2 if self.workload.has_holds() => change(ClosingChange::ForceClose(at)),
             0..=2 => change(ClosingChange::Close(at)),
             3 => change(if prng.chance(1, 2) { ClosingChange::Reopen(at) } else { ClosingChange::ReopenAll }),
             4..=6 => ClientRequest::Closings,
@@ -69,6 +72,9 @@ impl World {
         let lagging = others.min_by_key(|node| leaders.contains(&self.nodes[*node].id) == (lag == Lag::Counts));
         self.peers.lagging = lagging.map(|node| (self.nodes[node].id, lag));
         self.write_and_back_up(counters, prng)?;
+        if self.workload.has_holds() {
+            self.close_beside_running_jobs(counters, at, prng)?;
+        }
         let close = NamespacesRequest::Closing { id: counters.namespace, change: ClosingChange::Close(at), after };
         self.ask_briefly(counters, ClientRequest::Namespaces(close))?;
         self.write_and_back_up(counters, prng)?;
@@ -84,6 +90,31 @@ impl World {
         self.fast_forward("a request is not answered", |world| world.raw_clients[0].waiting.is_empty())?;
         if self.can_drill() {
             self.drill(Vec::from_iter(0..self.nodes.len()), prng.chance(1, 2), Prng::new(prng.bits()))?;
+        }
+        Ok(())
+    }
+
+    /// Jobs reserve in an open period. They settle, release and reserve again while an operator closes it, in the end
+    /// by force.
+    fn close_beside_running_jobs(
+        &mut self,
+        counters: CountersAsked,
+        at: UnixSeconds,
+        prng: &mut Prng,
+    ) -> Result<(), String> {
+        let id = counters.namespace;
+        for change in [
+            ClosingChange::ReopenAll,
+            ClosingChange::Close(at),
+            ClosingChange::Close(at),
+            ClosingChange::ForceClose(at),
+        ] {
+            let after = self.namespaces.iter().find(|one| one.id == id).map_or(Revision(0), |one| one.closing.revision);
+            self.ask_briefly(counters, ClientRequest::Namespaces(NamespacesRequest::Closing { id, change, after }))?;
+            for _ in 0..JOB_STEPS {
+                let step = self.workload.next(prng);
+                self.ask_briefly(counters, step)?;
+            }
         }
         Ok(())
     }

@@ -13,7 +13,7 @@
 //! anyway.
 //!
 //! An event first ends the hold with its id, unless its period is closed. With a hold it is never too old, unless the
-//! hold is *doubted*: its id may have been forgotten when it began.
+//! hold is *doubted*: its id may have been forgotten when it began. It also counts while its period is closing.
 //!
 //! Sessions decide first, so a client's own retry is no duplicate. A part that is refused as a whole leaves no id.
 //! Deleting a key keeps its ids. They go with their table, or by a sweep entry (`sweep`), and never by the time of
@@ -66,8 +66,10 @@ struct EventWriter<'a> {
     time: UnixSeconds,
     ttl_seconds: u32,
     rule: AgeRule,
-    /// Whether the period is closed.
+    /// Whether the period is closed to the current event.
     is_closed: bool,
+    /// Whether the period is closing. Then it is open to the settle of a live hold, and closed to everything else.
+    is_closing: bool,
     update: Update,
     /// The bounds of the namespace, if they apply.
     bounds: Bounds,
@@ -149,6 +151,9 @@ impl EventWriter<'_> {
         let Increment { hash, key, .. } = increment;
         let id = IdKey { hash, digest };
         let is_doubted = self.table.holds.is_doubted(id) && !mutant!("doubted-holds-exempt-their-settles");
+        if self.is_closing {
+            self.is_closed = self.table.holds.get(id).is_none();
+        }
         let (had_hold, held) = if self.table.holds.is_empty() {
             (false, 0)
         } else if self.is_closed || mutant!("settles-keep-their-holds") {
@@ -289,9 +294,11 @@ impl CountingShard {
 
         // The writer borrows a table too, so the times are taken out meanwhile.
         let mut times = std::mem::take(&mut self.tables.event_times);
+        let is_closed = self.tables.is_closed(head.scope) && !mutant!("events-change-closed-periods");
         let mut writer = EventWriter {
             bounds: self.limit(head.scope, Update::Add, head.bounds_from).map_or(Bounds::NONE, |limit| limit.bounds),
-            is_closed: self.tables.is_closed(head.scope) && !mutant!("events-change-closed-periods"),
+            is_closed,
+            is_closing: is_closed && self.tables.is_closing(head.scope),
             table: self.tables.enter(head.scope, index, batch.time),
             namespace: head.scope.namespace,
             times: &mut times,

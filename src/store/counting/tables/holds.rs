@@ -2,11 +2,16 @@
 
 use std::iter;
 
-use super::Tables;
+use super::{Table, Tables};
+use crate::counters::event_ids::IdKey;
+use crate::counters::holds::HoldMap;
 use crate::mutant::mutant;
 use crate::store::command::HoldSweep;
-use crate::types::ids::UnixSeconds;
+use crate::types::closing::PendingClosing;
+use crate::types::event::EventDigest;
+use crate::types::ids::{KeyHash, UnixSeconds};
 use crate::types::namespace::TableKey;
+use crate::wire::calls::closings::{CountHolds, RemainingHolds};
 
 /// The work of ending one hold.
 const EXPIRY_WORK: usize = 2;
@@ -29,6 +34,38 @@ impl Tables {
     /// Whether the deadline of any hold is before `time`.
     pub(crate) fn has_due_holds(&self, time: UnixSeconds) -> bool {
         self.with_due_holds(time).next().is_some()
+    }
+
+    /// The tables with holds whose periods are closing, each with its start and that closing.
+    fn closing_with_holds(&self) -> impl Iterator<Item = (TableKey, &Table, UnixSeconds, PendingClosing)> {
+        self.marks.with_holds.iter().filter_map(|&key| {
+            let (table, closing) = (self.get(key)?, self.list.settings_of(key.namespace)?.closing);
+            let start = table.periods?.start(key.period);
+            Some((key, table, start, closing.pending.filter(|_| closing.is_pending(start))?))
+        })
+    }
+
+    /// The holds that a closing waits for.
+    pub(crate) fn remaining_holds(&self, CountHolds { namespace, through }: CountHolds) -> RemainingHolds {
+        let maps = || {
+            let wanted =
+                self.closing_with_holds().filter(|(key, _, start, _)| key.namespace == namespace && *start <= through);
+            wanted.map(|(_, table, ..)| &table.holds)
+        };
+        let first = IdKey { hash: KeyHash(0), digest: EventDigest::default() };
+        let holds = maps().flat_map(|holds| holds.iter_from(first)).take(RemainingHolds::DEADLINES_MAX);
+        let until = UnixSeconds(holds.map(|hold| hold.deadline.into()).max().unwrap_or(0));
+        RemainingHolds { revision: self.list.revision, holds: maps().map(HoldMap::len).sum(), until }
+    }
+
+    /// Ends the holds of the periods that are being closed by force.
+    pub(super) fn end_forced_holds(&mut self) {
+        let forced = self.closing_with_holds().filter(|(.., pending)| pending.is_forced);
+        for key in Vec::from_iter(forced.map(|(key, ..)| key)) {
+            let ended = self.get_mut(key).map_or(0, |table| std::mem::take(&mut table.holds).len());
+            self.charge(ended as usize);
+            self.account(key);
+        }
     }
 
     /// Applies a sweep of holds. Returns how many have ended.

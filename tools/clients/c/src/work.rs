@@ -39,7 +39,9 @@ pub(crate) enum Work {
     CreateCalendar(Box<CreateCalendar>),
     SetNamespace(NamespaceChange),
     /// Closes the period of the request, and all earlier ones.
-    ClosePeriods,
+    ClosePeriods {
+        is_forced: bool,
+    },
     /// Reopens the period of the request. Without a time, it reopens all.
     Reopen,
     ClearNamespace,
@@ -69,7 +71,11 @@ impl Work {
     pub(crate) fn needs_lookup(&self) -> bool {
         matches!(
             self,
-            Work::SetNamespace(_) | Work::ClosePeriods | Work::Reopen | Work::ClearNamespace | Work::DropNamespace
+            Work::SetNamespace(_)
+                | Work::ClosePeriods { .. }
+                | Work::Reopen
+                | Work::ClearNamespace
+                | Work::DropNamespace
         )
     }
 
@@ -107,9 +113,10 @@ impl Work {
             Work::Range { offset, k } => return start_report(RangeReport::new(scope, offset, k)),
             Work::Page { prefix, cursor } => return start_report(PageReport::new(scope, &prefix, cursor)),
             Work::CreateCalendar(call) => return Ok(start_change(CalendarReport::new(*call))),
-            Work::ClosePeriods => {
+            Work::ClosePeriods { is_forced } => {
                 let through = scope.at.expect("`change_period` requires a time");
-                return Ok(start_change(ClosingReport::close(id, through)));
+                let close = if is_forced { ClosingReport::force_close } else { ClosingReport::close };
+                return Ok(start_change(close(id, through)));
             }
             Work::Reopen => return Ok(start_change(ClosingReport::reopen(id, scope.at))),
             Work::SetNamespace(change) => Op::Namespaces(NamespacesRequest::Set { id, change, nonce: 0 }).into(),

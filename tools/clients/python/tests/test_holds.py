@@ -122,6 +122,20 @@ def test_a_date_closes_the_month_of_the_namespaces_zone(client: dkc.Client, key:
     assert (client.namespaces()[key].reopened, months.at(start).increment("a")) == (start, 1)
 
 
+def test_a_closing_waits_for_live_holds_unless_it_is_forced(client: dkc.Client, key: str) -> None:
+    then = date.today() - timedelta(days=70)
+    month = client.create_namespace(key, every="month").at(then)
+    assert all(month.reserve("a", 600, id=job, ttl=3600) for job in ("r1", "r2"))
+    with pytest.raises(dkc.Refused, match="2 holds") as raised:
+        client.close_periods(key, through=then, timeout=3)
+    assert (raised.value.code, client.namespaces()[key].closed_through) == (dkc.Code.HOLDS_REMAIN, None)
+
+    assert month.settle("a", 412, id="r1").value == 412
+    client.close_periods(key, through=then, force=True)
+    with pytest.raises(dkc.PeriodClosed):
+        month.settle("a", 7, id="r2")
+
+
 def test_a_namespace_without_periods_cannot_be_closed(client: dkc.Client, key: str) -> None:
     client.create_namespace(key)
     with pytest.raises(ValueError, match="no periods"):

@@ -131,6 +131,7 @@ fn name_of(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::OtherDelta => "OtherDelta",
         ErrorCode::TooOld => "TooOld",
         ErrorCode::PeriodClosed => "PeriodClosed",
+        ErrorCode::HoldsRemain => "HoldsRemain",
         _ => return None,
     })
 }

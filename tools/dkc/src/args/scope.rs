@@ -127,8 +127,9 @@ pub enum NamespaceCommand {
     },
     /// Make the counts of past periods final
     ///
-    /// Once the command succeeds, writes to these periods fail with PeriodClosed, and linearizable reads of them no
-    /// longer change. Retention, `clear` and `drop` still delete them. It is safe to run the command again.
+    /// Writes to these periods fail with PeriodClosed, but live holds can still settle. The command waits for them, up
+    /// to --timeout. Once it succeeds, linearizable reads of these periods no longer change, although retention and
+    /// `drop` still delete them. It is safe to run the command again.
     Close {
         /// The namespace's name
         name: String,
@@ -136,10 +137,13 @@ pub enum NamespaceCommand {
         /// are closed too
         #[arg(long, value_name = "TIME", value_parser = parse_at)]
         through: At,
+        /// End the live holds of these periods instead of waiting for them. Their work is not counted
+        #[arg(long)]
+        force: bool,
     },
     /// Allow writes to a closed period again, until the next `close` that covers it
     ///
-    /// Only one period can be reopened at a time, unless you reopen all.
+    /// Only one period can be reopened at a time, unless you reopen all. Reopening also cancels an incomplete closing.
     Reopen {
         /// The namespace's name
         name: String,
@@ -154,6 +158,8 @@ pub enum NamespaceCommand {
     /// Print all namespaces with their settings
     List,
     /// Delete all keys in the given namespaces in one step, regardless of the number of keys
+    ///
+    /// A namespace with closed periods is refused until `dkc namespace reopen NAME --all`.
     Clear {
         /// The namespaces to clear
         #[arg(required = true, value_name = "NAME")]

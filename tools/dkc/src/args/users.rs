@@ -1,7 +1,9 @@
 //! Arguments of `dkc user`.
 
-use clap::Subcommand;
+use super::UsageError;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Subcommand};
 use dkc::types::user::{Right, check_user_name};
 
 const CREATE_HELP: &str = "\
@@ -12,6 +14,9 @@ Permissions:
   count      also lowering, setting, expiring and deleting, and token buckets
   manage     also creating, changing, clearing and dropping namespaces
   admin      everything, including monitor, users, nodes and settings
+
+Every permission applies to every namespace of the user. For different permissions in different
+namespaces, create a user for each.
 
 Examples:
   dkc user create web --may count --namespace views > web.pem
@@ -104,6 +109,35 @@ pub struct SetUserArgs {
     /// means the default namespace. Existing counters are not moved
     #[arg(long, value_name = "NAME")]
     pub home: Option<String>,
+}
+
+/// Refuses a command line of `dkc user` that names a namespace between two different permissions. It reads as if each
+/// permission had its own namespaces, but all of them would apply to all.
+///
+/// # Errors
+/// That refusal.
+pub fn refuse_paired_permissions(matches: &ArgMatches) -> Result<(), UsageError> {
+    let Some(("create" | "set", options)) = matches.subcommand_matches("user").and_then(ArgMatches::subcommand) else {
+        return Ok(());
+    };
+    let positions = |id| {
+        let is_given = options.value_source(id) == Some(ValueSource::CommandLine);
+        options.indices_of(id).filter(|_| is_given).into_iter().flatten()
+    };
+    // No namespace restricts `monitor`.
+    let rights = options.get_many::<Right>("may").into_iter().flatten().zip(positions("may"));
+    let rights = Vec::from_iter(rights.filter(|(right, _)| **right != Right::Monitor));
+    let namespaces = Vec::from_iter(positions("namespace").chain(positions("default_namespace")));
+
+    let are_apart =
+        |[(_, first), (_, next)]: &[(&Right, usize); 2]| namespaces.iter().any(|at| first < at && at < next);
+    if rights.array_windows().any(are_apart) && rights.array_windows().any(|[(first, _), (next, _)]| first != next) {
+        let text = "--may and --namespace alternate, but every permission applies to every namespace of a user; for \
+                    different permissions in different namespaces, create a user for each; to grant all of them \
+                    everywhere, give each --may before the first --namespace";
+        return Err(UsageError(text.to_owned()));
+    }
+    Ok(())
 }
 
 fn parse_user(text: &str) -> Result<String, String> {

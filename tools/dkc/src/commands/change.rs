@@ -6,7 +6,9 @@ use crate::commands::namespace::selected_calendar;
 use crate::output::periods;
 use crate::output::{Row, add_bytes};
 use crate::requests;
-use crate::requests::periods::{at_option, in_each_period, in_one_period, selected_namespace};
+use crate::requests::periods::{
+    advise_rerun, at_option, in_each_period, in_one_period, refuse_keys_in_closed_periods, selected_namespace,
+};
 use crate::requests::scan::{Scan, read_whole};
 use crate::{not_applied, warn};
 use anyhow::Context;
@@ -177,6 +179,13 @@ pub(crate) fn set(client: &mut Client, key: &[u8], count: i64, ttl: Option<Durat
 /// # Errors
 /// Those of the cluster. The keys of earlier requests stay deleted.
 pub(crate) fn delete<'a>(client: &mut Client, keys: &'a [Vec<u8>], all_periods: bool) -> anyhow::Result<Vec<Row<'a>>> {
+    if all_periods {
+        refuse_keys_in_closed_periods(client, |client| {
+            requests::split(keys)
+                .try_fold(false, |found, request| Ok(found || client.get(request)?.iter().any(Option::is_some)))
+        })?;
+    }
+
     let mut rows: Vec<Row<'a>> = keys.iter().map(|key| Row { key, count: None }).collect();
     let mut delete = |client: &mut Client| {
         let mut done = 0;
@@ -217,6 +226,10 @@ pub(crate) fn delete<'a>(client: &mut Client, keys: &'a [Vec<u8>], all_periods: 
 /// # Errors
 /// Those of the cluster. What was deleted until then stays deleted.
 pub(crate) fn delete_prefix(client: &mut Client, prefix: &[u8], all_periods: bool) -> anyhow::Result<()> {
+    if all_periods {
+        refuse_keys_in_closed_periods(client, |client| Ok(client.items(prefix).next().transpose()?.is_some()))?;
+    }
+
     let mut shards = Scan::begin(client)?;
     shards.skips_deleted = all_periods;
     let mut deleted = 0;
@@ -226,7 +239,7 @@ pub(crate) fn delete_prefix(client: &mut Client, prefix: &[u8], all_periods: boo
     } else {
         in_one_period(client, |client| {
             let with = client.scope().at.map_or_else(String::new, |time| format!(" with {}", at_option(time)));
-            delete(client).context(format!("not all keys were deleted; run it again{with} to delete the others"))
+            advise_rerun(delete(client), &format!("not all keys were deleted; run it again{with} to delete the others"))
         })
     };
     warn(&format!("{} deleted", counted(HumanCount(deleted), "key")));

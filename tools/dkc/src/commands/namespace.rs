@@ -12,7 +12,7 @@ use dkc::client::blocking::Client;
 use dkc::client::{
     Calendar, ClientError, Closing, CreateCalendar, Namespace, NamespaceChange, NamespaceInfo, Periods, Scope,
 };
-use dkc::types::calendar::UTC;
+use dkc::types::calendar::{UTC, period_name};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::EVENT_TTL_SECONDS_DEFAULT;
@@ -172,10 +172,11 @@ pub(crate) fn run(
             write(out, format, &set(client, name, change, zone.as_deref())?)?;
         }
 
-        NamespaceCommand::Close { name, through } => {
+        NamespaceCommand::Close { name, through, force } => {
             let mut info = describe(client, name)?;
             let through = time_in(client, &info, ("--through", *through))?;
-            info.namespace = client.close_periods(&info.namespace, through).map_err(|error| failed(error, "closed"))?;
+            let close = if *force { Client::force_close_periods } else { Client::close_periods };
+            info.namespace = close(client, &info.namespace, through).map_err(|error| failed(error, "closed"))?;
             write(out, format, &info)?;
         }
 
@@ -327,6 +328,9 @@ fn write(out: &mut impl Write, format: Format, info: &NamespaceInfo) -> io::Resu
             if let Some(closed) = periods::closed(*closing, calendar) {
                 text += &format!("\t{closed}");
             }
+            if let Some(pending) = closing.pending {
+                text += &format!("\tclosing through {}", period_name(pending.through, calendar));
+            }
             writeln!(out, "{text}")
         }
         Format::Csv => writeln!(out, "{},{},{kept},{min},{max}", csv_field(name), every.unwrap_or(seconds.to_string())),
@@ -334,9 +338,12 @@ fn write(out: &mut impl Write, format: Format, info: &NamespaceInfo) -> io::Resu
     }
 }
 
-/// Adds the starts of the newest closed period and of the reopened one to the JSON of a namespace.
+/// Adds the starts of the newest closed period, the reopened one and the newest closing one to the JSON of a namespace.
 pub(crate) fn with_closing(mut object: Value, closing: Closing) -> Value {
-    for (name, start) in [("closed_through", closing.through), ("reopened", closing.reopened)] {
+    let pending = closing.pending.map(|pending| pending.through);
+    for (name, start) in
+        [("closed_through", closing.through), ("reopened", closing.reopened), ("closing_through", pending)]
+    {
         if let Some(start) = start {
             object[name] = json!(start);
         }

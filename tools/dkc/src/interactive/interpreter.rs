@@ -80,6 +80,7 @@ impl Interpreter {
     }
 
     fn run_command(&mut self, matches: &ArgMatches, interrupt: Option<&Interrupt>) -> anyhow::Result<u8> {
+        crate::args::refuse_paired_permissions(matches)?;
         let PromptLine { output, mut command } = PromptLine::from_arg_matches(matches)?;
         if let Command::Export(export) = &mut command {
             export.output = output;

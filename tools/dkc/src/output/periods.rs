@@ -1,7 +1,8 @@
 //! Shows when periods begin and end: in the time zone of their calendar, or else in UTC.
 
 use crate::output::recent::utc;
-use dkc::client::{Calendar, CalendarUnit, Closing};
+use dkc::client::{Calendar, Closing};
+use dkc::types::calendar::period_name;
 use dkc::types::ids::UnixSeconds;
 use jiff::Timestamp;
 use jiff::tz::Offset;
@@ -34,13 +35,10 @@ pub(crate) fn start(time: UnixSeconds, calendar: Option<&Calendar>) -> String {
 
 /// Says which periods are closed, if any are. Each is named as `--at` accepts it.
 pub(crate) fn closed(closing: Closing, calendar: Option<&Calendar>) -> Option<String> {
-    let name = |start| match calendar {
-        Some(calendar) if calendar.unit == CalendarUnit::Month => {
-            offset(start, calendar).to_datetime(timestamp(start)).strftime("%Y-%m").to_string()
-        }
-        Some(calendar) => date(start, calendar),
-        None => time(start, None),
-    };
-    let reopened = closing.reopened.map(|start| format!(", except {}", name(start))).unwrap_or_default();
-    Some(format!("closed through {}{reopened}", name(closing.through?)))
+    let through = period_name(closing.through?, calendar);
+    Some(match closing.reopened {
+        None => format!("closed through {through}"),
+        newest if newest == closing.through => format!("closed before {through}, which is reopened"),
+        Some(reopened) => format!("closed through {through}, except {}", period_name(reopened, calendar)),
+    })
 }

@@ -1,11 +1,12 @@
 //! Chooses the periods of a namespace. Only the cluster's clock decides: replies to reads name the present period.
 
 use crate::args::{At, UsageError};
-use crate::output::periods;
+use crate::output::{periods, shell};
 use crate::warn;
-use anyhow::{Context, bail};
+use anyhow::bail;
 use dkc::client::blocking::Client;
 use dkc::client::{Calendar, ClientError, Closing, Namespace, Periods, Scope};
+use dkc::types::calendar::period_name;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{NamespaceId, UnixSeconds};
 use dkc::wire::client::GetReply;
@@ -134,8 +135,13 @@ pub(crate) fn time_at(
         At::Time(time) | At::Local(time) => instant(time),
         At::Ago(ago) => instant(UnixSeconds(now()?.0.saturating_sub(ago.as_secs()))),
     };
-    let [first, last] = [first, last].map(|time| calendar.map_or(time, |calendar| calendar.start(time, 0)));
+    let [first, last, next] = [first, last, UnixSeconds(last.0.saturating_add(1))]
+        .map(|time| calendar.map_or(time, |calendar| calendar.start(time, 0)));
     if periods.number(first) != periods.number(last) {
+        // A closing includes all earlier periods, so only the end of the month or day has to be that of a period.
+        if option == "--through" && periods.number(last) != periods.number(next) {
+            return Ok(last.0);
+        }
         let (unit, instead) =
             if matches!(at, At::Month(..)) { ("month", "a date or a time") } else { ("day", "a time") };
         let advice = if option == "--at" { "; `get` and `top` read several periods with --periods" } else { "" };
@@ -224,7 +230,52 @@ pub(crate) fn in_each_period(
     let Some(retention) = Retention::of(client, &namespace)? else { return each(client) };
     for start in retention.numbers().map(|number| retention.periods.start(number)) {
         let result = unless_expired(client, &namespace, start, &mut each);
-        result.context("not all periods are done; run it again for the others")?;
+        advise_rerun(result, "not all periods are done; run it again for the others")?;
+    }
+    Ok(())
+}
+
+/// Adds the advice to run a command again to its error, unless a closed period would refuse that run too.
+pub(crate) fn advise_rerun(result: anyhow::Result<()>, advice: &str) -> anyhow::Result<()> {
+    result.map_err(|error| match error.downcast_ref() {
+        Some(
+            ClientError::Refused { code: ErrorCode::PeriodClosed, .. }
+            | ClientError::InDoubt { last: Some(ErrorCode::PeriodClosed), .. }
+            | ClientError::Unknown { last: Some(ErrorCode::PeriodClosed), .. },
+        ) => error,
+        _ => error.context(advice.to_owned()),
+    })
+}
+
+/// Refuses to erase keys from all periods of the selected namespace if a closed one has any, as `has_keys` tells for the
+/// selected period.
+///
+/// # Errors
+/// That refusal, and those of the cluster.
+pub(crate) fn refuse_keys_in_closed_periods(
+    client: &mut Client,
+    mut has_keys: impl FnMut(&mut Client) -> Result<bool, ClientError>,
+) -> anyhow::Result<()> {
+    // `in_each_period` refuses a selected period.
+    let namespace = if client.scope().at.is_none() { selected_namespace(client)? } else { None };
+    let Some(namespace) = namespace.filter(|namespace| namespace.closing.refuses_any()) else { return Ok(()) };
+    let Some(retention) = Retention::of(client, &namespace)? else { return Ok(()) };
+    let (closing, name) = (namespace.closing, |start| period_name(start, retention.calendar.as_ref()));
+
+    let starts = retention.numbers().map(|number| retention.periods.start(number));
+    for start in starts.filter(|start| closing.refuses_writes(*start)) {
+        unless_expired(client, &namespace, start, |client| {
+            if !has_keys(client)? {
+                return Ok(());
+            }
+            let newest = closing.newest().unwrap_or(start);
+            let (period, newest, quoted) = (name(start), name(newest), shell::quote(&namespace.name));
+            let text = format!(
+                "nothing was deleted, because the closed period {period} has such keys; run `dkc namespace reopen \
+                 {quoted} --all`, repeat this command, and then run `dkc namespace close {quoted} --through {newest}`"
+            );
+            bail!(ClientError::Refused { code: ErrorCode::PeriodClosed, text })
+        })?;
     }
     Ok(())
 }

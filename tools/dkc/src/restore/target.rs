@@ -171,15 +171,15 @@ impl Restore<'_> {
                 bail!(
                     "{described}, has not begun by the cluster's clock; check its clocks, or leave that out with --partial"
                 );
-            } else if to.closing.covers(start) && is_lenient && target.period.is_none() {
+            } else if to.closing.refuses_writes(start) && is_lenient && target.period.is_none() {
                 // A plain restore begins without keys, and ends with the saved closing. With both, it has closed the period.
                 let here = TableKey { namespace: to.id, period };
-                let is_saved = to.closing.through == self.sources.selection.closing(id).through;
+                let is_saved = to.closing.newest() == self.sources.selection.closing(id).through;
                 if !is_new && self.mode == RestoreMode::Empty && is_saved && self.has_keys(client, here..=here)? {
                     continue;
                 }
                 format!("{described}, is closed")
-            } else if to.closing.covers(start) && is_new {
+            } else if to.closing.refuses_writes(start) && is_new {
                 let or_skip = if target.period.is_none() { ", or leave closed periods out with --partial" } else { "" };
                 let text = format!("{described}, is closed; reopen it with `dkc namespace reopen`{or_skip}");
                 bail!(ClientError::Refused { code: ErrorCode::PeriodClosed, text });

@@ -109,6 +109,7 @@ fn render() -> Vec<String> {
         AT_DATE = abi::AT_DATE, DAY = CalendarUnit::Day, WEEK = CalendarUnit::Week, MONTH = CalendarUnit::Month,
         MORE = abi::MORE, MORE_PER_CONNECTION = abi::MORE_PER_CONNECTION, YIELD = abi::YIELD, FAIL_FAST = abi::FAIL_FAST,
         LAST_CHANCE_US = dkc::types::limits::CLIENT_LAST_CHANCE_MICROS,
+        CODE_HOLDS_REMAIN = Code::HoldsRemain,
         CODE_PERIOD_CLOSED = Code::PeriodClosed, DEFAULT_RETENTION = abi::DEFAULT_RETENTION,
         STATE_UNKNOWN = IdState::Unknown, STATE_HELD = IdState::Held, STATE_COUNTED = IdState::Counted,
         STATE_REFUSED = IdState::Refused
@@ -137,6 +138,7 @@ fn render() -> Vec<String> {
         dkc_clear_namespace(_, _, _) dkc_drop_namespace(_, _, _)
         dkc_increment_once(_, _, _, _, _) dkc_create_calendar_namespace(_, _, _, _, _, _) dkc_throttle(_, _, _, _, _)
         dkc_reserve(_, _, _, _, _) dkc_settle(_, _, _, _, _) dkc_release(_, _, _, _, _) dkc_lookup(_, _, _, _, _)
+        dkc_force_close_periods(_, _, _)
         dkc_close_periods(_, _, _) dkc_reopen_period(_, _, _) dkc_reopen_all_periods(_, _, _) dkc_range(_, _, _, _, _)
     };
     [constants.to_vec(), fields.concat(), functions.to_vec()].concat()

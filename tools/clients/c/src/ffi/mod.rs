@@ -449,7 +449,17 @@ unsafe extern "C" fn dkc_set_namespace(
 #[unsafe(no_mangle)]
 unsafe extern "C" fn dkc_close_periods(client: *mut Client, request: *const DkcRequest, tag: u64) -> Status {
     // SAFETY: the caller passes a client and a request.
-    unsafe { submit(client, request, tag, |parameters| parameters.change_period(Work::ClosePeriods)) }
+    unsafe {
+        submit(client, request, tag, |parameters| parameters.change_period(Work::ClosePeriods { is_forced: false }))
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_force_close_periods(client: *mut Client, request: *const DkcRequest, tag: u64) -> Status {
+    // SAFETY: the caller passes a client and a request.
+    unsafe {
+        submit(client, request, tag, |parameters| parameters.change_period(Work::ClosePeriods { is_forced: true }))
+    }
 }
 
 #[unsafe(no_mangle)]

@@ -510,18 +510,25 @@ class Client(Namespace):
         request = self._scope.named(name).request(lib.dkc_set_namespace, timeout)
         self._driver.run(operations.set_namespace(request, keep, minimum, maximum, id_ttl))
 
-    def close_periods(self, name: str, *, through: datetime | date | float, timeout: Duration | None = None) -> None:
+    def close_periods(
+        self, name: str, *, through: datetime | date | float, force: bool = False, timeout: Duration | None = None
+    ) -> None:
         """Closes the period that contains this time, and all earlier ones. The period must have ended.
 
-        Once this returns, the counts of these periods are final: writes raise `PeriodClosed`, except for duplicates of
-        events. After an error, call it again before you rely on the counts.
+        Writes then raise `PeriodClosed`, except for duplicates of events and the settles of live holds. This call waits
+        for these holds. Once it returns, the counts are final. After an error, call it again before you rely on them.
 
         Args:
             name: The namespace.
             through: A time, as in `Namespace.at`.
-            timeout: How long to retry.
+            force: End the live holds instead of waiting for them.
+            timeout: How long to wait and retry.
+
+        Raises:
+            Refused: With `Code.HOLDS_REMAIN` if the timeout came before the last hold ended.
         """
-        request = self._scope.named(name).at(through).request(lib.dkc_close_periods, timeout)
+        close = lib.dkc_force_close_periods if force else lib.dkc_close_periods
+        request = self._scope.named(name).at(through).request(close, timeout)
         self._driver.run(operations.without_result(request))
 
     def reopen_period(self, name: str, *, at: datetime | date | float, timeout: Duration | None = None) -> None:

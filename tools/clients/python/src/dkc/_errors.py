@@ -36,6 +36,7 @@ class Code(IntEnum):
     UNAUTHENTICATED = 26
     TOO_OLD = 30
     PERIOD_CLOSED = 31
+    HOLDS_REMAIN = 32
 
 
 class Error(Exception):

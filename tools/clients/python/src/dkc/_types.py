@@ -108,7 +108,7 @@ class Settings:
     """The settings of a namespace, as in `create_namespace`.
 
     Attributes:
-        closed_through: The start of the last closed period, in UTC. Only `close_periods` proves that counts are final.
+        closed_through: The start of the last closed period, in UTC. An incomplete closing is not included.
         reopened: The start of the period that `reopen_period` has opened again, in UTC.
         id_ttl: None for the default of 24 hours.
     """

@@ -414,13 +414,14 @@ class Client(Namespace):
         await self._driver.run(operations.set_namespace(request, keep, minimum, maximum, id_ttl))
 
     async def close_periods(
-        self, name: str, *, through: datetime | date | float, timeout: Duration | None = None
+        self, name: str, *, through: datetime | date | float, force: bool = False, timeout: Duration | None = None
     ) -> None:
         """Closes the period that contains this time, and all earlier ones. The period must have ended.
 
         See `dkc.Client.close_periods`.
         """
-        request = self._scope.named(name).at(through).request(lib.dkc_close_periods, timeout)
+        close = lib.dkc_force_close_periods if force else lib.dkc_close_periods
+        request = self._scope.named(name).at(through).request(close, timeout)
         await self._driver.run(operations.without_result(request))
 
     async def reopen_period(self, name: str, *, at: datetime | date | float, timeout: Duration | None = None) -> None:

@@ -6,6 +6,7 @@ use dkc::types::ids::UnixSeconds;
 use dkc::wire::frame::FrameKind;
 
 use super::{DAY, START, Site};
+use crate::stalls::with_short_timeout;
 
 const MONTHS: &str = "usage\tresets every month in UTC, keeps 12 past periods";
 
@@ -35,7 +36,9 @@ fn no_command_changes_a_closed_month_until_it_is_reopened() {
     assert_eq!(site.printed("-n usage --at 2020-05 list"), "acme\t5\n");
     assert_eq!(site.printed("-n usage incr acme"), "1\n");
 
-    assert!(site.printed("namespace reopen usage --at 2020-05").ends_with("closed through 2020-05, except 2020-05\n"));
+    assert!(
+        site.printed("namespace reopen usage --at 2020-05").ends_with("closed before 2020-05, which is reopened\n")
+    );
     site.printed("-n usage --at 2020-05 import --add counts.csv");
     assert_eq!(site.printed("-n usage --at 2020-05 get acme"), "105\n");
     site.assert_says(4, "-n usage --at 2020-04 incr acme", "the period is closed");
@@ -51,14 +54,89 @@ fn erasing_a_key_in_all_periods_needs_them_reopened() {
     let site = billed();
     site.printed("-n usage incr acme 6");
     for command in ["delete acme --all-periods", "delete --prefix ac --all-periods"] {
-        site.assert_says(4, &format!("-n usage {command}"), "closed");
+        let (_, said) = site.run(4, &format!("-n usage {command}"));
+        let remedy =
+            ["the closed period 2020-04", "`dkc namespace reopen usage --all`", "close usage --through 2020-05`"];
+        assert!(remedy.iter().all(|part| said.contains(part)) && !said.contains("run it again"), "{said}");
     }
+    let (_, said) = site.run(4, "-n usage --at 2020-05 delete --prefix ac");
+    assert!(said.contains("dkc namespace reopen") && !said.contains("run it again"), "{said}");
+
+    // April comes first, and is open.
+    site.printed("namespace reopen usage --at 2020-04");
+    site.assert_says(4, "-n usage delete --prefix ac --all-periods", "nothing was deleted");
+    assert_eq!(site.printed("-n usage --at 2020-04 get acme"), "4\n");
     assert_eq!(site.printed("-n usage get acme"), "6\n");
     site.printed("-n usage incr recent 7");
     assert!(site.printed("-n usage delete recent --all-periods").contains('7'), "no closed period has it");
+    site.printed("-n usage incr recent 7");
+    site.assert_says(0, "-n usage delete --prefix rec --all-periods", "1 key deleted");
     assert_eq!(site.printed("namespace reopen usage --all"), format!("{MONTHS}\n"));
     site.printed("-n usage delete acme --all-periods");
     assert_eq!(site.printed("-n usage --at 2020-04 list"), "");
+}
+
+#[test]
+fn a_month_or_a_day_closes_all_its_periods() {
+    let site = Site::start();
+    for (every, through, closed) in [("day", "2020-05", "2020-05-31"), ("1h", "2020-06-13", "2020-06-13T23:00:00Z")] {
+        site.printed(&format!("namespace create {every} --every {every} --keep 60"));
+        let printed = site.printed(&format!("namespace close {every} --through {through}"));
+        assert!(printed.ends_with(&format!("closed through {closed}\n")), "{printed}");
+    }
+}
+
+#[test]
+fn a_month_with_running_work_is_closing_until_that_has_settled_or_is_forced_to_end() {
+    let site = with_short_timeout(1, |timeout| {
+        let site = Site::of(Server::start_cluster(1, 3));
+        site.printed("namespace create usage --every month");
+        for job in ["r1", "r2"] {
+            site.printed(&format!("-n usage --at 2020-05 reserve acme 600 --id {job} --ttl 5h"));
+        }
+        match site.try_run(&format!("--timeout {timeout} namespace close usage --through 2020-05")) {
+            (Some(4), _, said) if said.contains("2 holds in the periods through 2020-05, until 2020-06-15T") => {
+                Ok(site)
+            }
+            (_, _, said) => Err(said),
+        }
+    });
+    assert_eq!(site.printed("namespace list"), format!("{MONTHS}\tclosing through 2020-05\n"));
+    let listed = site.printed("-o json namespace list");
+    assert!(listed.contains(r#""closing_through":1588291200"#) && !listed.contains("closed"), "{listed}");
+    site.assert_says(0, "backup night", "saved as open");
+    assert!(!site.printed("inspect backup night").contains("closed"));
+
+    assert_eq!(site.printed("-n usage --at 2020-05 settle acme 412 --id r1"), "412\n");
+    assert_eq!(
+        site.printed("namespace close usage --through 2020-05 --force"),
+        format!("{MONTHS}\tclosed through 2020-05\n")
+    );
+    site.assert_says(4, "-n usage --at 2020-05 settle acme 7 --id r2", "the period is closed");
+    assert_eq!(site.printed("-n usage --at 2020-05 lookup acme --id r2"), "412\t0\tunknown\n");
+}
+
+#[test]
+fn permissions_that_seem_to_have_their_own_namespaces_are_refused() {
+    let site = Site::start();
+    for (options, is_refused) in [
+        ("--may increment -n usage --may count -n rate", true),
+        ("-n usage --may increment -n rate --may count", true),
+        ("--may read --default-namespace --may count -n rate", true),
+        ("--may read,increment -n usage --may count", true),
+        ("--may increment --may count -n usage -n rate", false),
+        ("-n usage --may read,count -n rate", false),
+        ("--may count -n usage --may count -n rate", false),
+        ("--may count -n usage --may monitor", false),
+        ("--may read --home rate --may count", false),
+    ] {
+        for command in ["user create", "user set", "-o json -n usage user create"] {
+            // Without credentials, the others fail later.
+            let (code, _, said) = site.try_run(&format!("{command} web {options}"));
+            let explains = said.contains("every permission applies to every namespace");
+            assert!(explains == is_refused && (code == Some(2) || !is_refused), "{command} {options}: {said}");
+        }
+    }
 }
 
 #[test]
@@ -66,7 +144,7 @@ fn wrong_arguments_are_explained_and_change_nothing() {
     let site = billed();
     site.run_all(&[
         "namespace create plain",
-        "namespace create days --every day",
+        "namespace create weeks --every week",
         "namespace reopen usage --at 2020-04",
     ]);
     let before = site.printed("namespace list");
@@ -76,7 +154,8 @@ fn wrong_arguments_are_explained_and_change_nothing() {
         (4, "reopen plain --all", "has no periods"),
         (4, "close missing --through 2020-05", "namespace list"),
         (4, "reopen usage --at 2020-05", "only one period"),
-        (2, "close days --through 2020-05", "such as --through 2020-05-31"),
+        (2, "close weeks --through 2020-04", "such as --through 2020-04-27"),
+        (4, "clear usage", "dkc namespace reopen NAME --all"),
         (2, "close usage --through soon", "expected a month"),
         (2, "close usage", "--through"),
         (2, "reopen usage", "either --at"),
@@ -196,7 +275,12 @@ fn a_partial_restore_that_resumes_leaves_out_the_periods_that_others_have_closed
     // In the last case, May stays open.
     for (options, (before, meanwhile), code) in [("", before, 0), (" --prefix acme", before, 0), ("", meanwhile, 4)] {
         let (site, restore) = (billed(), &format!("restore night -n usage --partial{options}"));
-        site.run_all(&["-n usage incr acme 6", "backup night", "namespace clear usage"]);
+        site.run_all(&[
+            "-n usage incr acme 6",
+            "backup night",
+            "namespace reopen usage --all",
+            "namespace clear usage",
+        ]);
         site.run_all(before);
         site.server.hold_answers_after(FrameKind::OpenSession, 0);
         let mut first = site.restore_until(restore, || site.printed("session list").contains("open, since"));
@@ -211,7 +295,12 @@ fn a_partial_restore_that_resumes_leaves_out_the_periods_that_others_have_closed
 #[test]
 fn a_partial_restore_that_has_left_out_a_closed_period_can_be_repeated() {
     let site = billed();
-    site.run_all(&["backup night", "namespace clear usage", "namespace close usage --through 2020-04"]);
+    site.run_all(&[
+        "backup night",
+        "namespace reopen usage --all",
+        "namespace clear usage",
+        "namespace close usage --through 2020-04",
+    ]);
     site.assert_says(0, "restore night -n usage --add --partial", "is closed: 1 key left out");
     site.assert_says(0, "restore night -n usage --add --partial", "has finished before, so nothing was added");
     assert_eq!(site.printed("-n usage --at 2020-05 list"), "acme\t5\n");
