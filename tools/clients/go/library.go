@@ -85,14 +85,13 @@ const (
 	maxSharedKeys   = maxBatchBytes / (MaxKeyBytes + C.DKC_KEY_OVERHEAD_BYTES)
 	maxSharedEvents = maxBatchBytes / (MaxKeyBytes + MaxIDBytes + C.DKC_EVENT_OVERHEAD_BYTES)
 
-	flagMinimum       = C.DKC_MINIMUM
-	flagMaximum       = C.DKC_MAXIMUM
-	flagSaturate      = C.DKC_SATURATE
-	flagNoCounts      = C.DKC_NO_COUNTS
-	flagLocal         = C.DKC_LOCAL
-	flagInheritBounds = C.DKC_INHERIT_BOUNDS
-	flagExistOK       = C.DKC_EXIST_OK
-	flagFailFast      = C.DKC_FAIL_FAST
+	flagMinimum  = C.DKC_MINIMUM
+	flagMaximum  = C.DKC_MAXIMUM
+	flagSaturate = C.DKC_SATURATE
+	flagNoCounts = C.DKC_NO_COUNTS
+	flagLocal    = C.DKC_LOCAL
+	flagExistOK  = C.DKC_EXIST_OK
+	flagFailFast = C.DKC_FAIL_FAST
 
 	defaultRetention = C.DKC_DEFAULT_RETENTION
 

@@ -24,13 +24,6 @@ func Max(maximum int64) Option {
 	}
 }
 
-// InheritBounds has no effect.
-//
-// Deprecated: A bound that a call does not set is always the namespace's.
-func InheritBounds() Option {
-	return func(r *request) { r.flags |= flagInheritBounds }
-}
-
 // ExistOK accepts an existing namespace with different bounds, retention or time zone, and leaves
 // them unchanged. The manage permission is then required only if the namespace does not exist.
 // Use it when an application starts: an operator may have changed the settings.

@@ -31,7 +31,6 @@ pub(crate) const MAXIMUM: u32 = 2;
 pub(crate) const SATURATE: u32 = 4;
 pub(crate) const NO_COUNTS: u32 = 8;
 pub(crate) const LOCAL: u32 = 16;
-pub(crate) const INHERIT_BOUNDS: u32 = 32;
 pub(crate) const EXIST_OK: u32 = 64;
 pub(crate) const AT_DATE: u32 = 128;
 pub(crate) const MORE: u32 = 256;

@@ -3,7 +3,7 @@
 mod events;
 
 use crate::abi::{
-    DEFAULT_RETENTION, EXIST_OK, INHERIT_BOUNDS, KEY_OVERHEAD_BYTES, LOCAL, MAXIMUM, MINIMUM, NO_COUNTS, SATURATE,
+    DEFAULT_RETENTION, EXIST_OK, KEY_OVERHEAD_BYTES, LOCAL, MAXIMUM, MINIMUM, NO_COUNTS, SATURATE,
     TTL_KEY_OVERHEAD_BYTES,
 };
 use crate::outcome::{Failure, Kind};
@@ -122,7 +122,7 @@ impl Columns<'_> {
 
 impl<'a> Parameters<'a> {
     pub(crate) fn increment(mut self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
-        self.allow(MINIMUM | MAXIMUM | SATURATE | NO_COUNTS | INHERIT_BOUNDS, true)?;
+        self.allow(MINIMUM | MAXIMUM | SATURATE | NO_COUNTS, true)?;
         let options = self.increment_options();
         let deltas = || (0..columns.ends.len()).map(|position| columns.delta(position));
         let update = options.empty_batch(deltas()).map_err(Failure::invalid)?.update();

@@ -99,7 +99,7 @@ fn render() -> Vec<String> {
         CODE_FENCED = Code::Fenced, CODE_SESSION_TAKEN = Code::SessionTaken,
         CODE_BAD_SESSION = Code::BadSession, CODE_SCAN_LOST = Code::ScanLost,
         CODE_REFUSED = Code::Refused, CODE_NODE_REMOVED = Code::NodeRemoved,
-        INHERIT_BOUNDS = abi::INHERIT_BOUNDS, EXIST_OK = abi::EXIST_OK,
+        EXIST_OK = abi::EXIST_OK,
         MINIMUM = abi::MINIMUM, MAXIMUM = abi::MAXIMUM, SATURATE = abi::SATURATE, NO_COUNTS = abi::NO_COUNTS,
         LOCAL = abi::LOCAL, FATE_APPLIED = Fate::Applied, FATE_NOT_APPLIED = Fate::NotApplied,
         FATE_PARTLY_APPLIED = Fate::PartlyApplied, FATE_FORGOTTEN = Fate::Forgotten,

@@ -1,7 +1,7 @@
 //! The requests whose keys have event ids: events, holds and lookups.
 
 use super::{At, Columns, Parameters, Request};
-use crate::abi::{EVENT_OVERHEAD_BYTES, INHERIT_BOUNDS, MAXIMUM, MINIMUM};
+use crate::abi::{EVENT_OVERHEAD_BYTES, MAXIMUM, MINIMUM};
 use crate::outcome::{Failure, Kind};
 use dkc::client::batch::Batch;
 use dkc::client::core::Op;
@@ -33,7 +33,7 @@ impl<'a> Parameters<'a> {
         ids: &Columns<'_>,
         id_ttl: Option<Duration>,
     ) -> Result<Request<'a>, Failure> {
-        self.allow(MINIMUM | MAXIMUM | INHERIT_BOUNDS, false)?;
+        self.allow(MINIMUM | MAXIMUM, false)?;
         let Bounds { minimum, maximum } = self.bounds()?;
         let options = EventOptions::default()
             .minimum(self.has(MINIMUM).then_some(minimum))

@@ -60,7 +60,6 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
-        inherit_bounds: bool = True,
         ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> int:
@@ -69,17 +68,14 @@ class Namespace:
         Args:
             key: The counter. A new one begins at 0.
             delta: What to add; it may be negative.
-            minimum: The lowest allowed new count.
-            maximum: The highest allowed new count.
-            inherit_bounds: Whether an omitted bound is the namespace's. If false, either bound overrides both.
+            minimum: The lowest allowed new count. The default is the namespace's.
+            maximum: The highest allowed new count. The default is the namespace's.
             ttl: The time after which the key is deleted. It is set only if the key has no TTL.
             timeout: How long to retry.
 
         Raises:
             OutOfBounds: The new count would be outside the bounds, so nothing was added.
         """
-        if not inherit_bounds:
-            minimum, maximum = operations.both_bounds(minimum, maximum)
         request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
         return self._driver.run(operations.increment(request, key, delta))
 
@@ -90,7 +86,6 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
-        inherit_bounds: bool = True,
         timeout: Duration | None = None,
     ) -> Capped:
         """Adds as much of `delta` as the bounds allow. Returns the new count, and what was added.
@@ -98,8 +93,6 @@ class Namespace:
         An inherited bound does not pull back a count that is already beyond it. A missing key counts 0. So a
         delta of 0 with `minimum=score` keeps the highest score, but with `maximum=lap` it stores 0.
         """
-        if not inherit_bounds:
-            minimum, maximum = operations.both_bounds(minimum, maximum)
         request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, flags=lib.DKC_SATURATE)
         return self._driver.run(operations.increment_capped(request, key, delta))
 
@@ -109,7 +102,6 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
-        inherit_bounds: bool = True,
         ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> dict[K, int]:
@@ -121,8 +113,6 @@ class Namespace:
         Raises:
             Partial: Only some keys were applied. Do not resend those.
         """
-        if not inherit_bounds:
-            minimum, maximum = operations.both_bounds(minimum, maximum)
         request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
         return self._driver.run(operations.increment_many(request, deltas))
 

@@ -140,13 +140,6 @@ def time_of(unix_time: int) -> datetime | None:
     return datetime.fromtimestamp(unix_time, timezone.utc) if unix_time else None
 
 
-def both_bounds(minimum: int | None, maximum: int | None) -> tuple[int | None, int | None]:
-    """The bounds of a call in which either bound overrides both of the namespace's."""
-    if minimum is None and maximum is None:
-        return None, None
-    return COUNT_MIN if minimum is None else minimum, COUNT_MAX if maximum is None else maximum
-
-
 def ttl_of(reply: Reply, index: int) -> float | None:
     """The seconds until a key expires."""
     return reply.ttls_ms[index] / 1000 if reply.ttls_ms and reply.ttls_ms[index] else None

@@ -54,7 +54,6 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
-        inherit_bounds: bool = True,
         ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> int:
@@ -62,8 +61,6 @@ class Namespace:
 
         See `dkc.Namespace.increment`.
         """
-        if not inherit_bounds:
-            minimum, maximum = operations.both_bounds(minimum, maximum)
         request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
         return await self._driver.run(operations.increment(request, key, delta))
 
@@ -74,15 +71,12 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
-        inherit_bounds: bool = True,
         timeout: Duration | None = None,
     ) -> Capped:
         """Adds as much of `delta` as the bounds allow. Returns the new count, and what was added.
 
         An inherited bound does not pull back a count that is already beyond it.
         """
-        if not inherit_bounds:
-            minimum, maximum = operations.both_bounds(minimum, maximum)
         request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, flags=lib.DKC_SATURATE)
         return await self._driver.run(operations.increment_capped(request, key, delta))
 
@@ -92,7 +86,6 @@ class Namespace:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
-        inherit_bounds: bool = True,
         ttl: Duration | None = None,
         timeout: Duration | None = None,
     ) -> dict[K, int]:
@@ -100,8 +93,6 @@ class Namespace:
 
         See `dkc.Namespace.increment_many`.
         """
-        if not inherit_bounds:
-            minimum, maximum = operations.both_bounds(minimum, maximum)
         request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl)
         return await self._driver.run(operations.increment_many(request, deltas))
 
