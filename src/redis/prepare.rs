@@ -156,8 +156,8 @@ impl Preparer<'_> {
         match self.plan(entry, &words) {
             Ok(plan) => Ok(Command::Plan(plan)),
             // Libraries expect `NOSCRIPT`, so it is not counted and logged as a refusal.
-            Err(Rejection::Invalid(error)) if error == NO_SCRIPT => Ok(Command::Reply(Returned::Error(error))),
-            Err(rejection) => Err(rejection.into_text()),
+            Err(Rejection::NoScript) => Ok(Command::Reply(NO_SCRIPT)),
+            Err(Rejection::Invalid(error) | Rejection::Unsupported(error)) => Err(error),
         }
     }
 
@@ -182,7 +182,8 @@ impl Preparer<'_> {
         // An error that Redis has too becomes this command's reply in `EXEC`. Any other fails the whole transaction.
         let plan = match plan {
             Ok(plan) => plan,
-            Err(Rejection::Invalid(error)) => KeyedPlan::constant(Returned::Error(error)),
+            Err(Rejection::Invalid(error)) => KeyedPlan::constant(Returned::Refused(error)),
+            Err(Rejection::NoScript) => KeyedPlan::constant(NO_SCRIPT),
             Err(Rejection::Unsupported(error)) => return Err(error),
         };
 

@@ -80,7 +80,10 @@ pub(in crate::redis) struct ExpireIf {
 pub(in crate::redis) enum Returned {
     Nil,
     Status(Cow<'static, str>),
+    /// An error that a correct application can get: an overflow, `NOSCRIPT`, or one that a script returns by design.
     Error(Refusal),
+    /// An error that is counted as a [refusal](Replies::refusal), such as an invalid argument.
+    Refused(Refusal),
     Integer(Integer),
     /// A number as a string.
     Digits(Integer),
@@ -105,7 +108,7 @@ impl Returned {
         NUMBER_BYTES_MAX
             + match self {
                 Returned::Nil | Returned::Integer(_) | Returned::Digits(_) => 0,
-                Returned::Status(text) | Returned::Error(text) => text.len(),
+                Returned::Status(text) | Returned::Error(text) | Returned::Refused(text) => text.len(),
                 Returned::Text(text) => text.len(),
                 Returned::List(items) => items.iter().map(Returned::bytes).sum(),
             }
@@ -116,6 +119,7 @@ impl Returned {
             Returned::Nil => replies.nil(),
             Returned::Status(text) => replies.simple(text),
             Returned::Error(text) => replies.error(text),
+            Returned::Refused(text) => replies.refusal(text),
             Returned::Integer(Integer::Known(number)) => replies.integer(*number),
             Returned::Digits(Integer::Known(number)) => replies.string(itoa::Buffer::new().format(*number).as_bytes()),
             Returned::Integer(_) | Returned::Digits(_) => replies.error(NO_RESULT),
@@ -157,7 +161,7 @@ impl KeyCommand {
             }
 
             KeyCommand::GetExpire(_) if count.is_none() => Returned::Nil,
-            KeyCommand::GetExpire(Err(ref text)) => Returned::Error(text.clone()),
+            KeyCommand::GetExpire(Err(ref text)) => Returned::Refused(text.clone()),
             KeyCommand::GetExpire(Ok(renewal)) => {
                 renewal.apply(key)?;
                 Returned::count(count)

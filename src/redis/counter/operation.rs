@@ -137,14 +137,6 @@ impl Operation {
         size_of::<Operation>() + cases + script + self.paths.templates.memory_bytes()
     }
 
-    /// Whether an error that it has returned is a [refusal](crate::wire::resp::Replies::refusal), such as an invalid
-    /// argument. An overflow is an exceeded bound, libraries expect `NOSCRIPT`, and a script may return errors by design.
-    #[cold]
-    pub(super) fn is_refusal(&self, error: &str) -> bool {
-        let is_by_design = self.invocation().is_some() && !error.contains(script::ABORTED_AT);
-        !(is_by_design || error.contains("would overflow") || error.starts_with(script::NO_SCRIPT))
-    }
-
     /// The reply for the state that the shard has found.
     pub(super) fn returned(&self, before: Option<KeyState>, time: UnixMillis) -> Returned {
         let Some(returned) = Variables::of(before, time).and_then(|known| self.paths.templates.reply(&known)) else {
@@ -165,6 +157,6 @@ impl Operation {
             returned.is_ok() && key.after() == evaluate(self.paths.cases.iter().copied(), before, time, Bounds::NONE).1,
             "an operation does what its program does: {self:?} on {before:?} at {time:?}"
         );
-        returned.unwrap_or(Returned::Error(NO_RESULT.into()))
+        returned.unwrap_or(Returned::Refused(NO_RESULT.into()))
     }
 }

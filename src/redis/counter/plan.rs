@@ -169,10 +169,7 @@ impl Plan {
                 }
                 _ if result.code == ErrorCode::OutOfBounds => replies.error(&refused_count(result, None, limit)),
                 None if self.names_set && operation.applies_to_sets() => replies.refusal(NAMES_A_SET),
-                before => match operation.returned(before, result.time) {
-                    Returned::Error(text) if operation.is_refusal(&text) => replies.refusal(&text),
-                    returned => returned.write(replies),
-                },
+                before => operation.returned(before, result.time).write(replies),
             }
         }
     }

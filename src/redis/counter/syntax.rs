@@ -17,13 +17,8 @@ pub(in crate::redis) enum Rejection {
     Invalid(Refusal),
     /// Redis would run the command. Nothing of a transaction or a script is applied.
     Unsupported(Refusal),
-}
-
-impl Rejection {
-    pub(in crate::redis) fn into_text(self) -> Refusal {
-        let (Rejection::Invalid(text) | Rejection::Unsupported(text)) = self;
-        text
-    }
+    /// `EVALSHA` names a script that is not in the cache. The rest of a transaction is applied.
+    NoScript,
 }
 
 fn invalid(text: impl Into<Refusal>) -> Rejection {

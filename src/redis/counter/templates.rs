@@ -43,7 +43,9 @@ fn fill_in(template: &Returned, variables: &Variables) -> Option<Returned> {
         Returned::List(items) => {
             Returned::List(items.iter().map(|item| fill_in(item, variables)).collect::<Option<_>>()?)
         }
-        Returned::Nil | Returned::Status(_) | Returned::Error(_) | Returned::Text(_) => template.clone(),
+        Returned::Nil | Returned::Status(_) | Returned::Error(_) | Returned::Refused(_) | Returned::Text(_) => {
+            template.clone()
+        }
     })
 }
 

@@ -17,9 +17,6 @@ pub(super) const ARGUMENTS_MAX: usize = 256;
 /// How much work all paths of a call may take together. A step is about one evaluated expression.
 pub(in crate::redis) const STEPS_MAX: usize = 32_768;
 
-/// Precedes the line number in the error of a script that was aborted.
-pub(in crate::redis) const ABORTED_AT: &str = "on @user_script:";
-
 pub(super) type Line = u32;
 
 /// Why a script cannot be loaded.

@@ -25,6 +25,7 @@ mod parser;
 mod run;
 mod value;
 
+use std::borrow::Cow;
 use std::iter;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -37,8 +38,8 @@ use super::words::{NOT_A_NUMBER, Refusal, is, is_valid_key, readable};
 use crate::types::keys::PackedKeys;
 use crate::wire::resp;
 use cache::ScriptCache;
-pub(super) use limits::{ABORTED_AT, STEPS_MAX, refusal, too_long};
 use limits::{ARGUMENTS_MAX, LoadError, SOURCE_BYTES_MAX};
+pub(super) use limits::{STEPS_MAX, refusal, too_long};
 pub(super) use name_use::NameUse;
 use parser::{Parsed, Script};
 
@@ -47,7 +48,7 @@ const TOKEN_BYTES: usize = 96;
 /// Hexadecimal digits of a SHA-1.
 const NAME_BYTES: usize = 40;
 /// The error for a script that is not in the cache.
-pub(super) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+pub(super) const NO_SCRIPT: Returned = Returned::Error(Cow::Borrowed("NOSCRIPT No matching script. Please use EVAL."));
 /// Stands for `KEYS[1]` in an invocation that serves all keys.
 const ANY_KEY: &[u8] = b"*";
 
@@ -64,10 +65,9 @@ impl<'a, 'w> ScriptCall<'a, 'w> {
     /// From the words behind `EVAL` or `EVALSHA`.
     pub(super) fn parse(is_named: bool, words: &'a [&'w [u8]], scripts: &Scripts) -> Result<Self, Rejection> {
         let invalid = |text: &'static str| Rejection::Invalid(text.into());
-        let no_script = || invalid(NO_SCRIPT);
-        let [script, key_count, arguments @ ..] = words else { return Err(no_script()) };
+        let [script, key_count, arguments @ ..] = words else { return Err(Rejection::NoScript) };
         if is_named && script.len() != NAME_BYTES {
-            return Err(no_script());
+            return Err(Rejection::NoScript);
         }
 
         let key_count = match usize::try_from(resp::number(key_count).ok_or(invalid(NOT_A_NUMBER))?) {
@@ -80,7 +80,7 @@ impl<'a, 'w> ScriptCall<'a, 'w> {
         }
 
         let script = match is_named {
-            true => scripts.find(script).ok_or_else(no_script)?,
+            true => scripts.find(script).ok_or(Rejection::NoScript)?,
             false => scripts.load(script).map_err(Rejection::Unsupported)?,
         };
         Ok(ScriptCall { script, words: arguments, key_count })

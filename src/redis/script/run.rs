@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::mem;
 
-use super::limits::{ABORTED_AT, Line, STEPS_MAX, VALUE_BYTES_MAX, no_command, too_long};
+use super::limits::{Line, STEPS_MAX, VALUE_BYTES_MAX, no_command, too_long};
 use super::name_use::NameUse;
 use super::number::{Number, Step};
 use super::parser::{Comparison, Expression, Function, Kind, Script, Statement};
@@ -26,8 +26,10 @@ enum Exit {
     Stop(Stop),
     /// An error of Lua. As in Redis, the writes before it are applied.
     Lua(String),
-    /// The error of a command, with its code.
-    Command(Cow<'static, str>),
+    /// A command would overflow the count. This is its error, with the code.
+    Overflow(Cow<'static, str>),
+    /// The same for a command that is invalid.
+    Invalid(Cow<'static, str>),
 }
 
 impl From<Stop> for Exit {
@@ -57,7 +59,7 @@ pub(super) fn run<'a>(
 
     // An error of Lua or of a command is a reply like any other. Only a `Stop` leaves the run without one.
     let line = run.line;
-    let error = |text: &str| Returned::Error(format!("{text} script: {}, {ABORTED_AT}{line}.", script.name).into());
+    let error = |text: &str| format!("{text} script: {}, on @user_script:{line}.", script.name).into();
     match result {
         Ok(value) => {
             run.name.note_read(&value);
@@ -66,8 +68,9 @@ pub(super) fn run<'a>(
             run.key.steps += returned.bytes().saturating_sub(VALUE_BYTES_MAX) / BYTES_PER_STEP;
             Ok(returned)
         }
-        Err(Exit::Lua(text)) => Ok(error(&format!("ERR user_script:{line}: {text}"))),
-        Err(Exit::Command(text)) => Ok(error(&text)),
+        Err(Exit::Lua(text)) => Ok(Returned::Refused(error(&format!("ERR user_script:{line}: {text}")))),
+        Err(Exit::Overflow(text)) => Ok(Returned::Error(error(&text))),
+        Err(Exit::Invalid(text)) => Ok(Returned::Refused(error(&text))),
         Err(Exit::Stop(Stop::Refused(why))) => Err(refused(format!("line {line}: {why}"))),
         Err(Exit::Stop(split)) => Err(split),
     }
@@ -201,7 +204,8 @@ impl<'a> Run<'a, '_> {
 
             // Commands. An error ends the script after `redis.call`, and is a value after `redis.pcall`.
             Function::Call => match self.call(operands)? {
-                Returned::Error(text) => return Err(Exit::Command(text)),
+                Returned::Error(text) => return Err(Exit::Overflow(text)),
+                Returned::Refused(text) => return Err(Exit::Invalid(text)),
                 returned => Value::of(returned),
             },
             Function::ProtectedCall => Value::of(self.call(operands)?),
@@ -250,7 +254,7 @@ impl<'a> Run<'a, '_> {
 
     /// Runs a command on the key.
     fn call(&mut self, arguments: &[Value<'a>]) -> Result<Returned, Stop> {
-        let error = |text: &'static str| Ok(Returned::Error(text.into()));
+        let error = |text: &'static str| Ok(Returned::Refused(text.into()));
         self.key.steps += COMMAND_STEPS;
         let texts: Option<Vec<_>> = arguments.iter().map(Value::argument).collect::<Result<_, _>>()?;
         let Some(texts) = texts else {
@@ -267,7 +271,8 @@ impl<'a> Run<'a, '_> {
         match syntax::parse(entry.name, &words[1..]) {
             Ok((_, command)) if self.name.note_key(texts[1].clone()) => command.run(self.key),
             Ok(_) => Err(refused(ONE_KEY)),
-            Err(Rejection::Invalid(text)) => Ok(Returned::Error(text)),
+            Err(Rejection::Invalid(text)) => Ok(Returned::Refused(text)),
+            Err(Rejection::NoScript) => Ok(super::NO_SCRIPT),
             // The refusal of the script has a code of its own.
             Err(Rejection::Unsupported(text)) => Err(refused(text.split_once(' ').unwrap_or_default().1.to_owned())),
         }

@@ -58,7 +58,7 @@ impl<'a> Value<'a> {
         match returned {
             Returned::Nil => Value::Boolean(false),
             Returned::Status(text) => Value::Status(text),
-            Returned::Error(text) => Value::Error(text),
+            Returned::Error(text) | Returned::Refused(text) => Value::Error(text),
             Returned::Integer(number) => Value::Number(number.into()),
             Returned::Digits(count) => Value::Digits(count),
             Returned::Text(text) => Value::Text(text.into()),

@@ -100,3 +100,11 @@ fn exceeded_bounds_and_expected_errors_are_not_counted() {
     server.assert_refusals("EVALSHA x 0,MULTI,EVALSHA x 0,EXEC", "");
     server.assert_refusals(r#"EVAL "return redis.error_reply('over the limit')" 0"#, "");
 }
+
+#[test]
+fn the_cause_of_a_script_error_decides_whether_it_is_counted_whatever_its_text() {
+    let mut server = Server::start(false, Rights::of(Right::Count));
+    server.assert_refusals(r#"EVAL "return redis.error_reply('failed on @user_script:1')" 0"#, "");
+    server.assert_refusals(r#"EVAL "return redis.pcall('expire'\x2c KEYS[1]\x2c 'soon')" 1 k"#, "");
+    server.assert_refusals(r#"EVAL "return redis.call('expire'\x2c KEYS[1]\x2c 1\x2c 'would overflow')" 1 k"#, "eval");
+}
