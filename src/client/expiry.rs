@@ -147,6 +147,7 @@ mod tests {
     use crate::client::blocking::Client;
     use crate::client::core::{Delivery, Op};
     use crate::sim::host::Server;
+    use crate::types::bounds::Limits;
     use crate::types::ids::UnixMillis;
     use crate::types::limits::DEADLINE_MILLIS_MAX;
     use crate::types::operation::{KeyState, evaluate};
@@ -161,7 +162,7 @@ mod tests {
             let bounds = Bounds { minimum, maximum };
             for stored in [Some(KeyState::from(count)), None] {
                 let increment = ExpiringIncrement::new(delta, bounds, HOUR);
-                let (outcome, _) = evaluate(increment.cases.clone(), stored, UnixMillis(1), Bounds::NONE);
+                let (outcome, _) = evaluate(increment.cases.clone(), stored, UnixMillis(1), &Limits::NONE);
                 let result =
                     increment.result(&IncrementReply { operations: vec![Some(outcome)], ..IncrementReply::default() });
                 let before = stored.map_or(0, |state| state.count);

@@ -88,7 +88,8 @@ use std::ops::RangeInclusive;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::mutant::mutant;
-use crate::types::ids::{HashRange, Index, KeyHash, UnixMillis, UnixSeconds};
+use crate::types::bounds::{Change, Excess, Limits};
+use crate::types::ids::{FormatLevel, HashRange, Index, KeyHash, UnixMillis, UnixSeconds};
 use crate::types::keys::PackedKeys;
 #[cfg(doc)]
 use crate::types::limits::KEY_INLINE_BYTES_MAX;
@@ -155,16 +156,17 @@ pub enum IncrementOutcome {
 }
 
 impl IncrementOutcome {
-    /// The outcome of adding `delta` to `count` and capping the sum at `bounds`, and the new count.
+    /// The outcome of adding `delta` to `count` within limits, and the new count. That is `None` if the increment is
+    /// refused; a capped increment always creates its key.
+    #[inline(always)]
     #[must_use]
-    pub fn of_cap(count: i64, delta: i64, bounds: Bounds) -> (IncrementOutcome, i64) {
-        let added = bounds.capped_delta(count, delta);
-        let outcome = match count + added {
-            new if added == delta => IncrementOutcome::Applied(new),
-            new if !bounds.contains(new) => IncrementOutcome::TooFar(delta),
-            _ => IncrementOutcome::Capped(added),
-        };
-        (outcome, count + added)
+    pub fn within(limits: &Limits, count: i64, delta: i64) -> (IncrementOutcome, Option<i64>) {
+        match limits.decide(count, Change::Add(delta)) {
+            Ok(new) if new - count == delta => (IncrementOutcome::Applied(new), Some(new)),
+            Ok(new) => (IncrementOutcome::Capped(new - count), Some(new)),
+            Err(_) if limits.excess == Excess::Capped => (IncrementOutcome::TooFar(delta), Some(count)),
+            Err(_) => (IncrementOutcome::OutOfBounds(count), None),
+        }
     }
 
     /// Whether something else was done than what was asked for.
@@ -387,44 +389,54 @@ impl Counters {
     /// Applies `update` to each key, in order, and appends an outcome for each. A due key is deleted first. Whatever is
     /// done depends only on the key itself and on the time of the entry.
     pub fn update(&mut self, update: Update, batch: &[Increment<'_>], outcomes: &mut Vec<IncrementOutcome>) {
-        if update == Update::Add {
-            return self.apply_batch(batch, outcomes);
+        self.update_within(update, Bounds::NONE, 0, batch, outcomes);
+    }
+
+    /// Like [`Counters::update`], for keys that all inherit these bounds and have this amount held. Caps follow the
+    /// rule of the first format level, in which the bounds show the new count.
+    #[inline]
+    pub fn update_within(
+        &mut self,
+        update: Update,
+        inherited: Bounds,
+        held: i64,
+        batch: &[Increment<'_>],
+        outcomes: &mut Vec<IncrementOutcome>,
+    ) {
+        match update {
+            Update::Add if inherited == Bounds::NONE => self.apply_batch(batch, outcomes),
+            Update::Delete => self.delete(batch, outcomes),
+            _ => {
+                let limits = Limits::of(update, inherited, held, FormatLevel::FIRST);
+                self.add_within(&limits, batch, |outcome, _| outcomes.push(outcome));
+            }
         }
+    }
+
+    /// Applies increments that have the same limits, in order. `each` gets what [`IncrementOutcome::within`] returns.
+    pub fn add_within(
+        &mut self,
+        limits: &Limits,
+        batch: &[Increment<'_>],
+        mut each: impl FnMut(IncrementOutcome, Option<i64>),
+    ) {
         self.table.charge(batch.len() * UPDATE_WORK);
-        self.change_each(batch, outcomes, |counters, increment, entry_ref| match update {
-            Update::Add => counters.apply(increment, entry_ref),
-            Update::AddWithin(bounds) => counters.add_within(increment, entry_ref, bounds),
-            Update::Saturate(bounds) => counters.saturate(increment, entry_ref, bounds),
-            Update::Delete => counters.delete(increment, entry_ref),
-            // If the namespace has bounds, the shard has filled them in.
-            Update::AddInheriting(own) => counters.add_within(increment, entry_ref, own.or(Bounds::NONE)),
-            Update::SaturateInheriting(own) => counters.saturate(increment, entry_ref, own.or(Bounds::NONE)),
+        self.change_each(batch, |counters, increment, entry_ref| {
+            let count = entry_ref.map_or(0, |entry_ref| counters.table.entry(entry_ref).count);
+            let (outcome, new) = IncrementOutcome::within(limits, count, increment.delta);
+            if let Some(new) = new {
+                counters.apply(&Increment { delta: new - count, ..*increment }, entry_ref);
+            }
+            each(outcome, new);
         });
     }
 
-    fn add_within(
-        &mut self,
-        increment: &Increment<'_>,
-        entry_ref: Option<EntryRef>,
-        bounds: Bounds,
-    ) -> IncrementOutcome {
-        let count = entry_ref.map_or(0, |entry_ref| self.table.entry(entry_ref).count);
-        match count.checked_add(increment.delta) {
-            Some(new) if bounds.contains(new) => self.apply(increment, entry_ref),
-            _ => IncrementOutcome::OutOfBounds(count),
-        }
-    }
-
-    fn saturate(&mut self, increment: &Increment<'_>, entry_ref: Option<EntryRef>, bounds: Bounds) -> IncrementOutcome {
-        let count = entry_ref.map_or(0, |entry_ref| self.table.entry(entry_ref).count);
-        let (outcome, new) = IncrementOutcome::of_cap(count, increment.delta, bounds);
-        self.apply(&Increment { delta: new - count, ..*increment }, entry_ref);
-        outcome
-    }
-
-    fn delete(&mut self, increment: &Increment<'_>, entry_ref: Option<EntryRef>) -> IncrementOutcome {
-        let Some(entry_ref) = entry_ref else { return IncrementOutcome::NoKey };
-        IncrementOutcome::Deleted(self.remove(increment.hash, increment.key, entry_ref))
+    fn delete(&mut self, batch: &[Increment<'_>], outcomes: &mut Vec<IncrementOutcome>) {
+        self.table.charge(batch.len() * UPDATE_WORK);
+        self.change_each(batch, |counters, increment, entry_ref| {
+            let count = entry_ref.map(|entry_ref| counters.remove(increment.hash, increment.key, entry_ref));
+            outcomes.push(count.map_or(IncrementOutcome::NoKey, IncrementOutcome::Deleted));
+        });
     }
 
     /// Deletes a key, and returns its count.
@@ -449,25 +461,23 @@ impl Counters {
         // `Counters::apply` by itself would be called through a shim, which costs 3 % of a batch's instructions.
         self.change_each(
             batch,
-            outcomes,
             #[inline(always)]
-            |counters, increment, entry_ref| counters.apply(increment, entry_ref),
+            |counters, increment, entry_ref| outcomes.push(counters.apply(increment, entry_ref)),
         );
     }
 
-    /// Looks up the keys of a batch, changes them in order, and appends an outcome for each.
+    /// Looks up the keys of a batch, and changes them in order.
     #[inline(always)]
     fn change_each(
         &mut self,
         batch: &[Increment<'_>],
-        outcomes: &mut Vec<IncrementOutcome>,
-        change: impl Fn(&mut Counters, &Increment<'_>, Option<EntryRef>) -> IncrementOutcome,
+        mut change: impl FnMut(&mut Counters, &Increment<'_>, Option<EntryRef>),
     ) {
         self.candidates.note_increments(batch.len());
         self.delete_due(batch);
         if let [increment] = batch {
             let entry_ref = self.table.find(increment.hash, increment.key);
-            outcomes.push(change(self, increment, entry_ref));
+            change(self, increment, entry_ref);
             return self.end_batch();
         }
 
@@ -478,7 +488,7 @@ impl Counters {
             if let Some(number) = self.table.look_ahead_for(&mut lookups, step, key) {
                 let increment = &batch[number];
                 let entry_ref = self.table.finish(lookups.probe(number), increment.hash, increment.key);
-                outcomes.push(change(self, increment, entry_ref));
+                change(self, increment, entry_ref);
             }
         }
         self.end_batch();

@@ -281,7 +281,7 @@ impl Gateway {
         audit: Option<Box<AuditEvent>>,
     ) -> bool {
         // The period is chosen once, here, so that all parts of the request use the same counters.
-        let (scope, bounds) = match self.view.namespaces.counters_of(&request, || self.view.unix_time(self.now)) {
+        let scope = match self.view.namespaces.counters_of(&request, || self.view.unix_time(self.now)) {
             Ok(counters) => counters,
             Err((code, text)) => {
                 self.reply_to(context).error(code, text);
@@ -301,7 +301,7 @@ impl Gateway {
         let window_bytes = if writes_keys(&request) { context.payload_bytes } else { 0 };
         let mut sender = self.router.sender(self.now, ticket);
         let viewer = || self.access.caller(self.now, &self.view, context.connection).viewer();
-        let mut state = RequestState::start(&mut sender, &self.view, request, scope, bounds, viewer);
+        let mut state = RequestState::start(&mut sender, &self.view, request, scope, viewer);
         let mut parts = sender.sent();
 
         // Some requests have sent no parts yet, or need a second deadline.

@@ -11,7 +11,6 @@ use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::limits::EVENT_TTL_SECONDS_MAX;
 use crate::types::namespace::{Namespace, PartScope, Periods, Scope};
 use crate::types::operation::Case;
-use crate::types::update::Bounds;
 use crate::wire::client::{IncrementRequest, NamespacesRequest, Request};
 
 /// The namespaces, as far as this node knows: from the cluster state, or from a newer answer of the meta shard.
@@ -69,7 +68,7 @@ impl KnownNamespaces {
             || self.all.find(request.scope().namespace).is_some_and(|namespace| namespace.periods.is_some())
     }
 
-    /// The counters that a request is about in each shard, and the bounds of their counts.
+    /// The counters that a request is about in each shard.
     ///
     /// # Errors
     /// The counters do not exist, or do not have what the request asks for.
@@ -77,7 +76,7 @@ impl KnownNamespaces {
         &self,
         request: &Request<'_>,
         time: impl Fn() -> UnixSeconds,
-    ) -> Result<(PartScope, Bounds), (ErrorCode, &'static str)> {
+    ) -> Result<PartScope, (ErrorCode, &'static str)> {
         // Only the cluster's time shows whether a period has ended. The request is not parked, because it is audited.
         if matches!(request, Request::Namespaces(NamespacesRequest::Closing { change, .. }) if change.closes_through().is_some())
             && time() == UnixSeconds(0)
@@ -91,8 +90,7 @@ impl KnownNamespaces {
             Request::Operate(operate) => operate.options.stamp.is_some(),
             _ => false,
         };
-        let (scope, bounds) =
-            self.part_scope(request.scope(), may_be_retry, time).map_err(|code| (code, code.advice()))?;
+        let scope = self.part_scope(request.scope(), may_be_retry, time).map_err(|code| (code, code.advice()))?;
 
         // A namespace with periods has neither trending keys nor deadlines.
         if scope.periods.is_some() && matches!(request, Request::TopRecent { .. }) {
@@ -144,18 +142,18 @@ impl KnownNamespaces {
                         duplicate would be applied in the next period";
             return Err((ErrorCode::Unsupported, text));
         }
-        Ok((scope, bounds))
+        Ok(scope)
     }
 
-    /// The counters of a scope in each shard, and the bounds of their counts.
+    /// The counters of a scope in each shard.
     fn part_scope(
         &self,
         scope: Scope,
         may_be_retry: bool,
         time: impl FnOnce() -> UnixSeconds,
-    ) -> Result<(PartScope, Bounds), ErrorCode> {
+    ) -> Result<PartScope, ErrorCode> {
         if scope.namespace == PartScope::DEFAULT.namespace {
-            return Ok((PartScope::DEFAULT, Bounds::NONE));
+            return Ok(PartScope::DEFAULT);
         }
 
         let namespaces = &self.all;
@@ -180,7 +178,7 @@ impl KnownNamespaces {
                 // The retention may have been raised, so the shards decide. The part says how much it needs.
                 if let Some(kept) = age.filter(|age| *age > periods.kept && namespaces.has_settings()) {
                     let periods = Some(Periods { kept, ..periods });
-                    return Ok((PartScope { namespace: namespace.id, periods, period }, namespace.bounds));
+                    return Ok(PartScope { namespace: namespace.id, periods, period });
                 }
 
                 // Shards keep a calendar period longer than its retention, because periods differ in length.
@@ -188,13 +186,11 @@ impl KnownNamespaces {
                 if has_expired || period > present || present - period > periods.kept.into() {
                     // Only the shards know whether an earlier attempt was counted.
                     let scope = PartScope { namespace: namespace.id, periods: namespace.periods, period };
-                    return may_be_retry
-                        .then_some((scope.for_retries_only(), namespace.bounds))
-                        .ok_or(ErrorCode::NoPeriod);
+                    return may_be_retry.then_some(scope.for_retries_only()).ok_or(ErrorCode::NoPeriod);
                 }
                 period
             }
         };
-        Ok((PartScope { namespace: namespace.id, periods: namespace.periods, period }, namespace.bounds))
+        Ok(PartScope { namespace: namespace.id, periods: namespace.periods, period })
     }
 }

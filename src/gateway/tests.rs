@@ -826,12 +826,12 @@ fn the_gateway_learns_the_format_level_from_the_cluster_state() {
 }
 
 #[test]
-fn the_gateway_chooses_the_period_and_the_bounds() {
+fn the_gateway_chooses_the_period_and_leaves_the_settings_to_the_shard() {
     let mut subject = Subject::greeted(1);
     let now = 1_700_000_000;
     subject.gateway.set_clock(Some(WallClock::showing(subject.gateway.now, now * 1_000_000)));
     let mut nodes = ClusterState::default();
-    nodes.raise_level(FormatLevel::TIMES);
+    nodes.raise_level(FormatLevel::OLDEST);
     let (periods, bounds) = (Some(Periods { seconds: 60, kept: 2 }), Bounds { minimum: i64::MIN, maximum: 5 });
     let limit = Namespace { name: "limit".into(), periods, bounds, ..Namespace::default() };
     nodes.apply(&ClusterCommand::Change(ClusterChange::CreateNamespace(limit))).expect("created");
@@ -861,12 +861,15 @@ fn the_gateway_chooses_the_period_and_the_bounds() {
         };
         Ok((scope.period, update))
     };
-    let capped = Update::AddWithin(bounds);
-    assert_eq!(ask(2, None, Update::Add), Ok((now / 60, capped)));
-    assert_eq!(ask(2, Some(now - 120), Update::Add), Ok((now / 60 - 2, capped)));
+    assert_eq!(ask(2, None, Update::Add), Ok((now / 60, Update::Add)));
+    assert_eq!(ask(2, Some(now - 120), Update::Add), Ok((now / 60 - 2, Update::Add)));
     let own = Update::AddWithin((0..=9).into());
     assert_eq!(ask(2, None, own), Ok((now / 60, own)), "a request may have bounds of its own");
-    assert_eq!(ask(2, Some(now - 180), Update::Add), Err(ErrorCode::NoPeriod));
+    assert_eq!(
+        ask(2, Some(now - 180), Update::Add),
+        Ok((now / 60 - 3, Update::Add)),
+        "the retention may have been raised"
+    );
     assert_eq!(ask(2, Some(now + 60), Update::Add), Err(ErrorCode::NoPeriod));
     assert_eq!(ask(1, None, Update::Add), Err(ErrorCode::NoNamespace));
     assert_eq!(ask(3, None, Update::Add), Err(ErrorCode::Unavailable), "this node may not know it yet");

@@ -8,6 +8,8 @@
 //! knows about the leader and the members. Nothing of the part was proposed, so the gateway can safely ask there.
 //! A part for a shard that was split comes back in the same way.
 
+pub(crate) mod results;
+
 use std::sync::Arc;
 
 use crate::cluster::namespaces::Namespaces;
@@ -433,11 +435,7 @@ pub enum PartResult {
         /// Positions in the part of the increments that would have overflowed, or left their bounds, and of deleted
         /// keys that did not exist.
         refused: Vec<u32>,
-        /// New counts, one for each increment, if wanted; 0 where refused. `schema/client.fbs` says what they are for
-        /// updates. With a `limit`, a saturating increment that would overflow has its own delta here. A conditional
-        /// operation has [`Outcome::WORDS`](crate::types::operation::Outcome::WORDS) numbers, and an event
-        /// [`EventOutcome::WORDS`](crate::types::event::EventOutcome::WORDS). In a table with holds, the
-        /// key's held amount may follow as one more number.
+        /// The result for each key, if wanted, encoded as `part/results.rs` describes.
         values: Vec<i64>,
         /// What has refused increments, if the part was of format level 4.
         limit: Option<Limit>,

@@ -12,6 +12,7 @@ use crate::gateway::view::GatewayView;
 use crate::mutant::mutant;
 use crate::store::command;
 use crate::store::command::{BoundsFrom, CaseListsWriter, Original};
+use crate::store::part::results::{ResultKind, Results};
 use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventOutcome};
@@ -19,7 +20,8 @@ use crate::types::event_time::{AgeRule, EventTime, period_of};
 use crate::types::ids::{FormatLevel, Index, NamespaceId, ShardId, UnixSeconds};
 use crate::types::load::{Load, RefusalReason};
 use crate::types::namespace::PartScope;
-use crate::types::operation::{Outcome, Verdict, bounded_increment};
+use crate::types::operation::forms::ExpiringForm;
+use crate::types::operation::{Outcome, Verdict};
 use crate::types::throttle::Throttle;
 use crate::types::update::{Bounds, Update};
 use crate::wire::client::{EventColumn, IncrementReply, IncrementRequest, Keys, OperateRequest};
@@ -37,18 +39,8 @@ pub(crate) struct PendingIncrement {
     throttles: Vec<(u32, Throttle)>,
     /// Whether its operations are increments with bounds and a TTL. Then a failed guard means a bound.
     guards_are_bounds: bool,
-    values: Values,
+    kind: ResultKind,
     refused: Refusals,
-}
-
-/// What a shard reports for each key. The discriminant is how many numbers that takes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
-enum Values {
-    None = 0,
-    Counts = 1,
-    Events = EventOutcome::WORDS as u8,
-    Operations = Outcome::WORDS as u8,
 }
 
 impl PendingIncrement {
@@ -57,10 +49,9 @@ impl PendingIncrement {
         view: &GatewayView,
         request: &IncrementRequest<'_>,
         scope: PartScope,
-        bounds: Bounds,
     ) -> Self {
         // Group the keys by shard. `order` has the position of each key in the request, part after part.
-        let (update, bounds_from) = update_of(view, request, bounds);
+        let (update, bounds_from) = (request.update, bounds_from(view, request));
         let parts = sender.split_keys(scope.namespace, &request.keys);
         let want_values = request.want_values;
         let (order, ends) = sender.split().order();
@@ -96,39 +87,33 @@ impl PendingIncrement {
         let has_bounds = !request.unbounded
             && scope.namespace != NamespaceId::DEFAULT
             && view.namespaces.all().was_created_with_bounds(scope.namespace);
-        let values = match request.events {
-            Some(_) => Values::Events,
-            None if want_values => Values::Counts,
-            None => Values::None,
+        let kind = match request.events {
+            Some(_) => ResultKind::Events,
+            None if update.saturates() => ResultKind::CappedIncrements,
+            None if want_values => ResultKind::Increments,
+            None => ResultKind::Nothing,
         };
         Self {
             namespace: scope.namespace,
             reply,
             ends,
-            update: request.update,
+            update,
             has_bounds,
             deltas,
             throttles: Vec::new(),
             guards_are_bounds: false,
-            values,
+            kind,
             refused: Refusals::default(),
         }
     }
 
     /// Operations travel like increments, with their cases in front (`store/command/operations.rs`).
-    pub(crate) fn start_operations(
-        sender: &mut PartSender<'_>,
-        view: &GatewayView,
-        request: OperateRequest<'_>,
-        scope: PartScope,
-    ) -> Self {
+    pub(crate) fn start_operations(sender: &mut PartSender<'_>, request: OperateRequest<'_>, scope: PartScope) -> Self {
         let OperateRequest { operations, keys, options, .. } = &request;
         let (update, bounds_from) = match (options.unbounded, options.own_bound) {
             _ if scope.is_default() => (Update::Add, BoundsFrom::Gateway),
-            (true, Some(own)) if view.level() >= FormatLevel::BOUNDS_PER_KEY => {
-                (Update::AddInheriting(own), BoundsFrom::NamespacePerKey)
-            }
-            (true, _) => (Update::Add, BoundsFrom::Request),
+            (true, Some(own)) => (Update::AddInheriting(own), BoundsFrom::NamespacePerKey),
+            (true, None) => (Update::Add, BoundsFrom::Request),
             (false, _) => (Update::Add, BoundsFrom::Namespace),
         };
 
@@ -146,7 +131,7 @@ impl PendingIncrement {
 
             // The cases come first in the encoding, but are known only after all keys. So the keys get a buffer of
             // their own.
-            let mut lists = CaseListsWriter::for_operations(operations, view.level());
+            let mut lists = CaseListsWriter::for_operations(operations);
             let mut pairs = Vec::new();
             let mut encoded = Vec::new();
             for nth in 0..count as usize {
@@ -164,7 +149,7 @@ impl PendingIncrement {
         }
 
         let guards_are_bounds =
-            options.unbounded && operations.iter().all(|(_, cases)| bounded_increment(cases).is_some());
+            options.unbounded && operations.iter().all(|(_, cases)| ExpiringForm::of(cases).is_some());
         let operations = vec![None; keys.len()];
         let reply = IncrementReply { parts: sender.reply_parts(), order, operations, ..IncrementReply::default() };
 
@@ -177,94 +162,87 @@ impl PendingIncrement {
             deltas: Vec::new(),
             throttles: request.operations.into_throttles(),
             guards_are_bounds,
-            values: Values::Operations,
+            kind: ResultKind::Operations,
             refused: Refusals::default(),
         }
     }
 
     pub(crate) fn merge(&mut self, part: usize, answer: PartResult) {
-        let PartResult::Incremented { index, first_position, refused, mut values, mut limit } = answer else {
+        let PartResult::Incremented { index, first_position, refused, values, limit } = answer else {
             return self.refuse(part, error_of(&answer));
         };
 
         // The answer may come from another node, so its lengths are checked before they are used as indexes.
-        let PendingIncrement { reply, ends, update, has_bounds, deltas, values: kind, .. } = self;
-        let keys = reply.parts[part].keys;
-        let inherits_caps = matches!(update, Update::SaturateInheriting(_));
-        let width = if update.saturates() { 2 } else { *kind as usize };
-        let held = take_last_column(&mut values, keys as usize, width + 1);
-        let counts = if update.saturates() { take_last_column(&mut values, keys as usize, 2) } else { Vec::new() };
-        let is_capping = inherits_caps || !counts.is_empty();
-        if values.len() != keys as usize * *kind as usize || refused.iter().any(|offset| *offset >= keys) {
+        let keys = self.reply.parts[part].keys;
+        let results = Results::decode(self.kind, keys as usize, values);
+        let Some(results) = results.filter(|_| refused.iter().all(|offset| *offset < keys)) else {
             return self.refuse(part, ErrorCode::Unknown);
-        }
-
-        // Clients before 0.11.0 cap only single keys at inherited bounds, and take the new count from the bounds.
-        if let (Some(limit), [count], 1, true) = (&mut limit, &counts[..], deltas.len(), inherits_caps) {
-            limit.bounds = limit.bounds.including(*count);
-        }
+        };
 
         // While the settings change, shards may differ. The choice must not depend on which one answers first.
+        let reply = &mut self.reply;
         reply.limit = reply.limit.max(limit.filter(|limit| limit.bounds != Bounds::NONE));
         reply.parts[part].applied_index = index;
         reply.parts[part].first_position = first_position;
 
-        if held.iter().any(|held| *held != 0) {
-            let order = ends.positions(&reply.parts, &reply.order, part);
-            reply.held.resize(order.total, 0);
-            held.into_iter().enumerate().for_each(|(offset, held)| reply.held[order.position(offset)] = held);
+        let order = self.ends.positions(&reply.parts, &reply.order, part);
+        if let Some(held) = results.held() {
+            held.enumerate().filter(|(_, held)| *held != 0).for_each(|(at, held)| order.set(&mut reply.held, at, held));
         }
-        if matches!(kind, Values::Events | Values::Operations) {
-            return self.note_outcomes(part, &values);
-        }
-
-        // The bounds may have changed since the first attempt, so the bounds that the shard has recorded decide.
-        let refusal = refusal_code(*update, limit.map_or(*has_bounds, |limit| limit.bounds != Bounds::NONE));
-        let order = ends.positions(&reply.parts, &reply.order, part);
-        for &offset in &refused {
-            reply.outcomes.resize(order.total, ErrorCode::Ok as u8);
-            let position = order.position(offset as usize);
-            reply.outcomes[position] = refusal as u8;
-            // A saturating key that is refused, yet reports its whole delta, has overflowed.
-            if let Some(added) = values.get_mut(offset as usize).filter(|added| deltas.get(position) == Some(&**added))
-            {
-                reply.outcomes[position] = ErrorCode::Overflow as u8;
-                *added = 0;
-            } else if is_capping {
-                let bounds = limit.map_or(Bounds::NONE, |limit| limit.bounds);
-                let at_bound = || bounds.reached(deltas[position], values[offset as usize]);
-                reply.capped_counts.resize(order.total, 0);
-                reply.capped_counts[position] = counts.get(offset as usize).copied().unwrap_or_else(at_bound);
+        let mut refuse = |offset, code| {
+            if code != ErrorCode::Ok {
+                order.set(&mut reply.outcomes, offset, code as u8);
             }
-        }
+        };
+
+        let values = match self.kind {
+            ResultKind::Events => {
+                reply.values.resize(order.total, 0);
+                return results.events().enumerate().for_each(|(offset, outcome)| {
+                    reply.values[order.position(offset)] = outcome.count;
+                    refuse(offset, code_of_event(outcome));
+                });
+            }
+            ResultKind::Operations => {
+                return results.operations().enumerate().for_each(|(offset, outcome)| {
+                    reply.operations[order.position(offset)] = Some(outcome);
+                    refuse(offset, code_of_operation(outcome));
+                });
+            }
+            ResultKind::CappedIncrements => {
+                let bounds = self.update.bounds_in(limit.map_or(Bounds::NONE, |limit| limit.bounds));
+                let capped: Vec<_> =
+                    refused.iter().map(|&offset| (offset as usize, results.capped(offset as usize))).collect();
+                let mut values = results.into_values();
+                for (offset, (added, count)) in capped {
+                    let delta = self.deltas[order.position(offset)];
+                    if added == delta {
+                        refuse(offset, ErrorCode::Overflow);
+                        values[offset] = 0;
+                    } else {
+                        refuse(offset, ErrorCode::OutOfBounds);
+                        order.set(&mut reply.capped_counts, offset, count.unwrap_or(bounds.reached(delta, added)));
+                    }
+                }
+                values
+            }
+            ResultKind::Increments | ResultKind::Nothing => {
+                for &offset in &refused {
+                    // The bounds may have changed since the first attempt, so those that the shard has recorded decide.
+                    let has_bounds = limit.map_or(self.has_bounds, |limit| limit.bounds != Bounds::NONE);
+                    refuse(offset as usize, refusal_code(self.update, has_bounds));
+                }
+                results.into_values()
+            }
+        };
 
         // A single part has its values in the order of the request already.
-        if *kind == Values::Counts && reply.parts.len() == 1 {
+        if reply.parts.len() == 1 {
             reply.values = values;
-        } else if *kind == Values::Counts {
+        } else if !values.is_empty() {
             reply.values.resize(order.total, 0);
-            for (offset, value) in values.into_iter().enumerate() {
-                reply.values[order.position(offset)] = value;
-            }
+            values.into_iter().enumerate().for_each(|(offset, value)| reply.values[order.position(offset)] = value);
         }
-    }
-
-    /// Puts the outcomes of a part's events or operations into the reply.
-    fn note_outcomes(&mut self, part: usize, words: &[i64]) {
-        let reply = &mut self.reply;
-        let order = std::mem::take(&mut reply.order);
-        let positions = self.ends.positions(&reply.parts, &order, part);
-        if self.values == Values::Events {
-            reply.values.resize(positions.total, 0);
-            for (offset, words) in words.as_chunks().0.iter().enumerate() {
-                note_event(reply, positions.position(offset), EventOutcome::of_words(*words));
-            }
-        } else {
-            for (offset, words) in words.as_chunks().0.iter().enumerate() {
-                note_operation(reply, positions.position(offset), Outcome::of_words(*words));
-            }
-        }
-        reply.order = order;
     }
 
     /// Gives all keys of a part this outcome.
@@ -272,10 +250,7 @@ impl PendingIncrement {
         let PendingIncrement { reply, ends, refused, .. } = self;
         refused.note(code);
         let order = ends.positions(&reply.parts, &reply.order, part);
-        reply.outcomes.resize(order.total, ErrorCode::Ok as u8);
-        for offset in 0..reply.parts[part].keys as usize {
-            reply.outcomes[order.position(offset)] = code as u8;
-        }
+        (0..reply.parts[part].keys as usize).for_each(|offset| order.set(&mut reply.outcomes, offset, code as u8));
     }
 
     /// A write is refused as a whole only if every part was.
@@ -333,46 +308,20 @@ impl PendingIncrement {
     }
 }
 
-/// The update of each key, and whose bounds apply. `bounds` are the namespace's, as far as this node knows.
-fn update_of(view: &GatewayView, request: &IncrementRequest<'_>, bounds: Bounds) -> (Update, BoundsFrom) {
-    let update = request.update;
-
-    // The shard adds the namespace's bound on the side where the request names none.
-    if update.own_bound().is_some() {
-        let is_per_key = update.saturates() && view.level() >= FormatLevel::BOUNDS_PER_KEY;
-        return (update, if is_per_key { BoundsFrom::NamespacePerKey } else { BoundsFrom::Namespace });
+/// Whose bounds apply to a request. Those of a namespace can change, so only the shard knows them.
+fn bounds_from(view: &GatewayView, request: &IncrementRequest<'_>) -> BoundsFrom {
+    let namespace = request.scope.namespace;
+    let seems_unbounded = || view.namespaces.all().find(namespace).is_some_and(|one| one.bounds == Bounds::NONE);
+    match request.update {
+        Update::SaturateInheriting(_) => BoundsFrom::NamespacePerKey,
+        Update::AddInheriting(_) => BoundsFrom::Namespace,
+        // A cap reports an overflow only with a limit, even in the default namespace.
+        Update::Saturate(_) => BoundsFrom::Request,
+        _ if namespace == NamespaceId::DEFAULT => BoundsFrom::Gateway,
+        Update::Add if mutant!("bounds-by-the-gateway") && seems_unbounded() => BoundsFrom::Request,
+        Update::Add if !request.unbounded => BoundsFrom::Namespace,
+        _ => BoundsFrom::Request,
     }
-
-    // The default namespace has no bounds of its own.
-    if request.scope.namespace == NamespaceId::DEFAULT {
-        let reports_overflows = matches!(update, Update::Saturate(_));
-        return (update, if reports_overflows { BoundsFrom::Request } else { BoundsFrom::Gateway });
-    }
-
-    // Once settings can change, only the shard knows the bounds that hold at its entry.
-    let has_none = update == Update::Add && !request.unbounded;
-    match (view.namespaces.all().has_settings(), has_none) {
-        (true, true) if mutant!("bounds-by-the-gateway") && bounds == Bounds::NONE => (update, BoundsFrom::Request),
-        (true, true) => (update, BoundsFrom::Namespace),
-        (true, false) => (update, BoundsFrom::Request),
-        (false, true) if bounds != Bounds::NONE => (Update::AddWithin(bounds), BoundsFrom::Gateway),
-        (false, _) => (update, BoundsFrom::Gateway),
-    }
-}
-
-/// Takes out the last number of each key, if the shard has sent `width` numbers for each. It adds the new counts of
-/// some capped increments (`store/counting/per_key.rs`), and then the held amounts in a table with holds.
-#[inline]
-fn take_last_column(values: &mut Vec<i64>, keys: usize, width: usize) -> Vec<i64> {
-    if values.len() != keys * width || width < 2 {
-        return Vec::new();
-    }
-    let column = values.chunks_exact(width).map(|row| row[width - 1]).collect();
-    for key in 1..keys {
-        values.copy_within(key * width..(key + 1) * width - 1, key * (width - 1));
-    }
-    values.truncate(keys * (width - 1));
-    column
 }
 
 /// Encodes the increments at these positions of a request, or all.
@@ -462,29 +411,20 @@ fn refusal_code(update: Update, namespace_has_bounds: bool) -> ErrorCode {
     }
 }
 
-/// Puts the outcome of the operation at a position of the request into the reply.
-fn note_operation(reply: &mut IncrementReply, position: usize, outcome: Outcome) {
-    reply.operations[position] = Some(outcome);
-    let code = match outcome.verdict {
-        Verdict::Applied(_) | Verdict::NoCase => return,
+fn code_of_operation(outcome: Outcome) -> ErrorCode {
+    match outcome.verdict {
+        Verdict::Applied(_) | Verdict::NoCase => ErrorCode::Ok,
         Verdict::OutOfBounds => ErrorCode::OutOfBounds,
         Verdict::Overflow => ErrorCode::Overflow,
-    };
-    reply.outcomes.resize(reply.operations.len(), ErrorCode::Ok as u8);
-    reply.outcomes[position] = code as u8;
+    }
 }
 
-/// Puts the outcome of the event at a position of the request into the reply.
-fn note_event(reply: &mut IncrementReply, position: usize, outcome: EventOutcome) {
-    reply.values[position] = outcome.count;
-    let code = match (outcome.code, outcome.is_new) {
-        (ErrorCode::Ok, true) => return,
+fn code_of_event(outcome: EventOutcome) -> ErrorCode {
+    match (outcome.code, outcome.is_new) {
         (ErrorCode::Ok, false) => ErrorCode::Duplicate,
         (ErrorCode::OutOfBounds, false) => ErrorCode::RefusedBefore,
         // In a reply, `OtherContent` is a session's refusal of one attempt, and settles nothing.
         (ErrorCode::OtherContent, _) => ErrorCode::OtherDelta,
         (code, _) => code,
-    };
-    reply.outcomes.resize(reply.values.len(), ErrorCode::Ok as u8);
-    reply.outcomes[position] = code as u8;
+    }
 }

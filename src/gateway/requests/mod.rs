@@ -40,7 +40,6 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::ShardId;
 use crate::types::namespace::PartScope;
 use crate::types::session::Credentials;
-use crate::types::update::Bounds;
 use crate::types::viewer::Viewer;
 use crate::wire::calls::{AnyControl, PlanCluster};
 use crate::wire::client::Request;
@@ -88,14 +87,13 @@ pub(crate) enum RequestState {
 }
 
 impl RequestState {
-    /// Sends the first parts of a request. `scope` and `bounds` belong to the counters that it is about.
+    /// Sends the first parts of a request. `scope` names the counters that it is about.
     #[inline]
     pub(crate) fn start(
         sender: &mut PartSender<'_>,
         view: &GatewayView,
         request: Request<'_>,
         scope: PartScope,
-        bounds: Bounds,
         viewer: impl FnOnce() -> Viewer,
     ) -> Self {
         let cluster = |sender, kind, body| Self::Cluster(PendingCluster::start(sender, kind, body));
@@ -103,12 +101,8 @@ impl RequestState {
 
         match request {
             // Requests about counts. A TopK sends nothing yet: it joins a round that several requests share.
-            Request::Increment(request) => {
-                Self::Increment(PendingIncrement::start(sender, view, &request, scope, bounds))
-            }
-            Request::Operate(request) => {
-                Self::Increment(PendingIncrement::start_operations(sender, view, *request, scope))
-            }
+            Request::Increment(request) => Self::Increment(PendingIncrement::start(sender, view, &request, scope)),
+            Request::Operate(request) => Self::Increment(PendingIncrement::start_operations(sender, *request, scope)),
             Request::Get(request) => Self::Get(PendingGet::start(sender, view, &request, scope)),
             Request::TopK { k, reading, keys_only, ties, wants_parts, .. } => {
                 let kind = RoundKind::new(scope, None, reading, k).with_ties(ties);

@@ -26,6 +26,12 @@ impl Positions<'_> {
     pub(crate) fn position(&self, offset: usize) -> usize {
         self.own.map_or(offset, |own| own[offset] as usize)
     }
+
+    /// Sets the value of the key at an offset, in a column of the reply that is empty as long as all its values are 0.
+    pub(crate) fn set<T: Clone + Default>(&self, column: &mut Vec<T>, offset: usize, value: T) {
+        column.resize(self.total, T::default());
+        column[self.position(offset)] = value;
+    }
 }
 
 impl PartEnds {

@@ -30,18 +30,35 @@ fn map() -> FoundingMap {
 impl Node {
     fn new() -> Node {
         let mut nodes = ClusterState::default();
-        nodes.raise_level(FormatLevel::TIMES);
+        nodes.raise_level(FormatLevel::OLDEST);
         for name in keys(8) {
             let namespace = Namespace { name, periods: Some(Periods { seconds: 60, kept: 1 }), ..Namespace::default() };
             nodes.apply(&ClusterCommand::Change(ClusterChange::CreateNamespace(namespace))).expect("created");
         }
+        let list = nodes.namespaces().list();
         let mut subject = Subject::of(map(), 0);
         subject.gateway.cluster_changed(&Arc::new(nodes));
         let mut cluster = ClusterHost::of_stores(map(), 1, FormatLevel::NEWEST, |config| config);
         cluster.has_background_work = false;
         let mut node = Node { subject: subject.greet(), cluster };
         node.set_clocks(START, START);
+        node.cluster.settle();
+        for shard in (1..=4).map(ShardId) {
+            node.cluster.ask_shard(0, shard, PartBody::LearnNamespaces(list.clone()));
+            node.cluster.settle();
+            assert_eq!(node.cluster.next_reply(), PartResult::NamespacesLearned);
+        }
         node
+    }
+
+    /// Lets time pass without a jump of the leader's clock, until this many seconds after `START`.
+    fn pass_until(&mut self, seconds: u64) {
+        self.cluster.hosts[0].store.set_clock_steady_micros(0);
+        while self.cluster.now < Micros(seconds * 1_000_000) {
+            self.cluster.step_by(1_000_000);
+        }
+        self.cluster.step_by(2 * MAINTENANCE_MICROS);
+        self.set_clocks(START + seconds, START);
     }
 
     fn set_clocks(&mut self, gateway: u64, leader: u64) {
@@ -195,7 +212,12 @@ fn a_first_attempt_is_applied_only_in_a_readable_period() {
     // A leader without a clock cannot refuse a period in its log.
     node.cluster.wall_clock = None;
     node.cluster.restart(0);
-    assert!(matches!(node.increment(at(START + 60), &keys(9), Some(numbered(1))), Reply::Error { .. }));
+    node.subject.send(|encoder, out| {
+        encoder.within(at(START + 60)).increment(out, 1, &packed(&keys(9)), &[1; 9], true, Some(&numbered(1)));
+    });
+    let reply = node.subject.exchange(&mut node.cluster, |_| true);
+    assert!(matches!(reply, None | Some(Reply::Error { .. })), "it waits or is refused: {reply:?}");
+    assert!(node.cluster.hosts[0].store.status().shards.iter().all(|shard| shard.keys == 0));
 }
 
 #[test]
@@ -228,8 +250,8 @@ fn a_large_period_is_freed_in_the_background() {
     keys.chunks(20).for_each(|keys| _ = node.increment(PRESENT, keys, None));
     let bytes = |cluster: &ClusterHost| cluster.hosts[0].store.status().shards[1].memory_bytes;
     let full = bytes(&node.cluster);
-    for now in [START + 60, START + 120, START + 180] {
-        node.set_clocks(now, now);
+    for seconds in [60, 120, 180] {
+        node.pass_until(seconds);
         node.increment(PRESENT, &keys[..1], None);
     }
     assert!(bytes(&node.cluster) > full / 2, "it counts until it is freed");
@@ -248,14 +270,12 @@ fn a_large_period_is_freed_in_the_background() {
 #[test]
 fn a_period_goes_within_a_minute_even_if_nobody_counts() {
     let mut node = Node::new();
-    node.cluster.hosts[0].store.set_clock_steady_micros(0);
     node.increment(PRESENT, &keys(9), None);
     let mut keys_at = |seconds| {
-        node.set_clocks(seconds, seconds);
-        node.cluster.step_by(2 * MAINTENANCE_MICROS);
+        node.pass_until(seconds);
         node.cluster.hosts[0].store.status().shards.iter().map(|shard| shard.keys).sum::<u64>()
     };
-    assert_eq!([keys_at(START + 115), keys_at(START + 120), keys_at(START + 170)], [9, 9, 0]);
+    assert_eq!([keys_at(115), keys_at(120), keys_at(170)], [9, 9, 0]);
 }
 
 /// A replica finds a scan only in its own namespace and period.

@@ -4,6 +4,7 @@ use super::rights::{DROPPED, FOREIGN, OWN, TOKEN, cluster, gateway, limited, log
 use crate::client::expiry::ExpiringIncrement;
 use crate::gateway::tests::*;
 use crate::gateway::{ClientOrigin, NodeLoad};
+use crate::types::bounds::Limits;
 use crate::types::event::EventOutcome;
 use crate::types::ids::{Revision, UnixMillis};
 use crate::types::limits::BUSIEST_USERS_MAX;
@@ -111,7 +112,7 @@ fn only_a_throttle_without_tokens_has_an_empty_bucket() {
     let mut operations = Operations::default();
     all.iter().for_each(|(operation, _)| operations.push_any(b"key", *operation));
     subject.send(|encoder, out| within(encoder, OWN).operate(out, 1, &operations, OperateOptions::default()));
-    let outcomes = all.map(|(operation, stored)| operation.evaluate(stored, UnixMillis(1_000), (..=i64::MAX).into()).0);
+    let outcomes = all.map(|(operation, stored)| operation.evaluate(stored, UnixMillis(1_000), &Limits::NONE).0);
     answer(subject, applied_with(Vec::new(), outcomes.into_iter().flat_map(|outcome| outcome.to_words()).collect()));
     assert_eq!(totals(subject), web([2, 5, 0, 1, 0, 0, 0, 0, 0]));
 }
@@ -126,7 +127,7 @@ fn an_increment_with_a_ttl_is_refused_by_its_own_bound() {
     subject.send(|encoder, out| within(encoder, OWN).operate(out, 1, &operations, options));
 
     let stored = |count| Some(KeyState { count, deadline: None });
-    let outcome = |count| operations.operation(0).evaluate(stored(count), UnixMillis(1), (..=i64::MAX).into()).0;
+    let outcome = |count| operations.operation(0).evaluate(stored(count), UnixMillis(1), &Limits::NONE).0;
     answer(
         subject,
         applied_with(Vec::new(), [9, 10].into_iter().flat_map(|count| outcome(count).to_words()).collect()),
@@ -137,7 +138,7 @@ fn an_increment_with_a_ttl_is_refused_by_its_own_bound() {
     let mut condition = Operations::default();
     condition.push(b"key", &increment.cases()[2..]);
     subject.send(|encoder, out| within(encoder, OWN).operate(out, 1, &condition, options));
-    let missing = condition.operation(0).evaluate(None, UnixMillis(1), (..=i64::MAX).into()).0;
+    let missing = condition.operation(0).evaluate(None, UnixMillis(1), &Limits::NONE).0;
     answer(subject, applied_with(Vec::new(), missing.to_words().into()));
     assert_eq!(totals(subject), web([3, 3, 1, 0, 0, 0, 0, 0, 0]));
 }

@@ -5,6 +5,7 @@ use super::key::{Key, Region, Stop, Variables};
 use super::templates::ReplyTemplates;
 use crate::redis::script::{self, Invocation, NameUse, STEPS_MAX};
 use crate::redis::words::Refusal;
+use crate::types::bounds::Limits;
 use crate::types::ids::UnixMillis;
 use crate::types::limits::OPERATION_CASES_MAX;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, KeyState, evaluate};
@@ -154,7 +155,8 @@ impl Operation {
             Program::Constant(returned) => Ok(returned.clone()),
         };
         debug_assert!(
-            returned.is_ok() && key.after() == evaluate(self.paths.cases.iter().copied(), before, time, Bounds::NONE).1,
+            returned.is_ok()
+                && key.after() == evaluate(self.paths.cases.iter().copied(), before, time, &Limits::NONE).1,
             "an operation does what its program does: {self:?} on {before:?} at {time:?}"
         );
         returned.unwrap_or(Returned::Refused(NO_RESULT.into()))

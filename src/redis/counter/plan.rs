@@ -9,6 +9,7 @@ use super::operation::{Operation, Paths, Program};
 use crate::redis::reply::{Effect, Failure, KeyResult, refused_count};
 use crate::redis::request::Size;
 use crate::redis::script::Invocation;
+use crate::types::bounds::{Change, Limits};
 use crate::types::error::ErrorCode;
 use crate::types::load::{Load, RefusalReason};
 use crate::types::namespace::Limit;
@@ -181,10 +182,13 @@ fn limited_by_holds(operation: &Operation, result: &KeyResult) -> Option<i64> {
         return None;
     };
     let KeyResult { code, value: count, held: held @ 1.., .. } = *result else { return None };
-    let (sum, highest) = (count.saturating_add(delta), bounds.beside_held(count, held).maximum);
-    if !saturates {
-        return (code == ErrorCode::OutOfBounds && sum > highest).then_some(count);
-    }
-    let wanted = sum.max(bounds.minimum).min(bounds.maximum);
-    (result.was_taken() && wanted > highest && wanted.checked_sub(count).is_some()).then_some(highest)
+    let wanted = count.saturating_add(delta).max(bounds.minimum).min(bounds.maximum);
+    let limits = Limits { held, ..Limits::NONE }.declaring(bounds.maximum, saturates, count);
+    let new = limits.decide(count, Change::Set(wanted)).unwrap_or(count);
+    let was_tried = if saturates {
+        result.was_taken() && wanted.checked_sub(count).is_some()
+    } else {
+        code == ErrorCode::OutOfBounds
+    };
+    (was_tried && new != wanted).then_some(new)
 }

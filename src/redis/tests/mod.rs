@@ -18,6 +18,7 @@ use crate::counters::simple::updated;
 use crate::redis::facts::Statistics;
 use crate::redis::request::whole;
 use crate::redis::{Next, Node, Scratch, Session};
+use crate::types::bounds::Limits;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
     FormatLevel, Index, Micros, NamespaceId, Sequence, SessionEpoch, SessionId, SessionToken, UnixMillis, UnixSeconds,
@@ -28,7 +29,7 @@ use crate::types::operation::{KeyState, Operations};
 use crate::types::ranking::TieOrder;
 use crate::types::session::{Credentials, Opened};
 use crate::types::totals::Totals;
-use crate::types::update::{Bounds, Update};
+use crate::types::update::Update;
 use crate::types::user::{LoginError, Right, Token};
 use crate::wire::calls::{AnyControl, Payload as _};
 use crate::wire::client::{
@@ -304,7 +305,7 @@ impl Subject {
             // A shard may apply an operation without the time, if neither its cases nor its key need it.
             let needs_time = operation.needs_time() || stored.is_some_and(|key| key.deadline.is_some());
             let time = if needs_time { self.time } else { UnixMillis(0) };
-            let (outcome, after) = operation.evaluate(stored, time, Bounds::NONE);
+            let (outcome, after) = operation.evaluate(stored, time, &Limits::NONE);
             self.counts.extend(after.map(|after| (key.to_vec(), after.count)));
             self.deadlines.extend(after.and_then(|after| after.deadline).map(|deadline| (key.to_vec(), deadline)));
             reply.outcomes.push(if outcome.is_refused() { ErrorCode::Overflow } else { ErrorCode::Ok } as u8);
@@ -345,7 +346,7 @@ fn operate_on_set(table: &mut Table, operations: &Operations, failing: Option<(&
     for (key, operation) in operations.all() {
         let failure = failing.filter(|(failing, _)| *failing == key);
         let outcome = failure.is_none().then(|| {
-            let (outcome, after) = operation.evaluate(table.remove(key).map(KeyState::from), START, Bounds::NONE);
+            let (outcome, after) = operation.evaluate(table.remove(key).map(KeyState::from), START, &Limits::NONE);
             table.extend(after.map(|after| (key.to_vec(), after.count)));
             outcome
         });

@@ -116,6 +116,7 @@ fn holds(case: &Case, state: Option<KeyState>, time: UnixMillis) -> bool {
     let fits = match case.guard {
         Guard::Always => true,
         Guard::Missing => state.is_none(),
+        Guard::Maximum(_) => false,
         Guard::Exists(counts, _) if state.is_none_or(|state| !counts.contains(state.count)) => false,
         Guard::Exists(_, DeadlineGuard::Any) => true,
         Guard::Exists(_, DeadlineGuard::Never) => deadline.is_none(),

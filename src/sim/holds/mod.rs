@@ -142,12 +142,9 @@ impl<'a> ModelHolds<'a> {
 /// The maximum that an operation declares for a case, or that of an increment with a TTL; and whether it is a cap.
 fn own_maximum(cases: &[Case], chosen: usize) -> (i64, bool) {
     for case in &cases[chosen..] {
-        let maximum = match case.guard {
-            Guard::Exists(Bounds { minimum, maximum: i64::MIN }, _) if minimum == i64::MAX - 1 => i64::MAX,
-            Guard::Exists(Bounds { minimum: i64::MAX, maximum }, _) if maximum < i64::MAX => maximum,
-            _ => continue,
-        };
-        return (maximum, matches!(case.count, CountEffect::Set(_)));
+        if let Guard::Maximum(maximum) = case.guard {
+            return (maximum, matches!(case.count, CountEffect::Set(_)));
+        }
     }
     let only_add = cases.iter().all(|case| matches!(case.count, CountEffect::Add(_)) && case.until.is_none());
     let mut guards = cases.iter().rev().map(|case| (case.guard, case.count));

@@ -332,6 +332,12 @@ impl BoundsFrom {
     pub fn is_namespace(self) -> bool {
         matches!(self, BoundsFrom::Namespace | BoundsFrom::NamespacePerKey)
     }
+
+    /// The format level whose [rule](crate::types::bounds) applies to the part.
+    #[must_use]
+    pub fn level(self) -> FormatLevel {
+        if self == BoundsFrom::NamespacePerKey { FormatLevel::BOUNDS_PER_KEY } else { FormatLevel::FIRST }
+    }
 }
 
 /// Says whose bounds apply to the part that follows. It comes before the scope.
@@ -419,8 +425,6 @@ pub fn push_increment(encoded: &mut Vec<u8>, key: &[u8], delta: i64) {
 #[must_use]
 pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
     match encoded.first() {
-        Some(&PART_BOUNDS_PER_KEY) => FormatLevel::BOUNDS_PER_KEY,
-        Some(&PART_OPERATIONS) => operations::level_of_part(&encoded[1..]),
         Some(&PART_EVENT_TIMES) => FormatLevel::EVENT_TIMES,
         Some(&(PART_TIMES_REQUEST_TTL | PART_TIMES_NAMESPACE_TTL)) => FormatLevel::ID_TTLS,
         Some(&PART_HOLDS) => holds::level_of_part(&encoded[1..]),

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! So operations share sessions, scopes and positions with increments, and operations with equal cases share a list.
-//! If a part has throttles, its first list is a throttle. So its format level shows without reading all lists.
+//! If a part has throttles, its first list is a throttle. So their kind shows without reading all lists.
 
 use std::collections::VecDeque;
 
@@ -18,8 +18,9 @@ use super::{
     Batch, CommandError, CommandReader, PART_BOUNDS_PER_KEY, PART_NAMESPACE_BOUNDS, PART_OPERATIONS, PART_PLAIN,
     PART_REQUEST_BOUNDS, PART_SCOPED, PART_STAMPED, push_signed, push_varint,
 };
-use crate::types::ids::{FormatLevel, UnixMillis};
+use crate::types::ids::UnixMillis;
 use crate::types::limits::OPERATION_CASES_MAX;
+use crate::types::operation::forms::{ExpiringForm, decode_maximum, encode_maximum};
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Operation, Operations};
 use crate::types::throttle::Throttle;
 use crate::types::update::Bounds;
@@ -38,14 +39,13 @@ pub struct CaseListsWriter {
     bytes: Vec<u8>,
     /// The offsets of the last lists.
     recent: VecDeque<usize>,
-    stores_rates: bool,
 }
 
 impl CaseListsWriter {
-    /// A writer for some or all of these operations, in a cluster of this format level.
+    /// A writer for some or all of these operations.
     #[must_use]
-    pub fn for_operations(operations: &Operations, level: FormatLevel) -> CaseListsWriter {
-        let mut writer = CaseListsWriter { stores_rates: level >= FormatLevel::BUCKET_RATES, ..Self::default() };
+    pub fn for_operations(operations: &Operations) -> CaseListsWriter {
+        let mut writer = CaseListsWriter::default();
         if let Some(throttle) = operations.first_throttle() {
             writer.add_any(Operation::Throttle(throttle));
         }
@@ -67,8 +67,8 @@ impl CaseListsWriter {
                 cases.iter().for_each(|case| push_case(&mut self.bytes, case));
             }
             Operation::Throttle(throttle) => {
-                self.bytes.push(if self.stores_rates { RATED_THROTTLE } else { THROTTLE });
-                debug_assert!(self.lists().has_throttles(), "the first list is a throttle");
+                self.bytes.push(RATED_THROTTLE);
+                debug_assert!(self.lists().stores_rates(), "the first list is a throttle");
                 throttle.numbers().into_iter().for_each(|number| push_signed(&mut self.bytes, number));
             }
         }
@@ -99,16 +99,12 @@ impl<'a> CaseLists<'a> {
     /// A reader of the lists.
     #[must_use]
     pub fn reader(self) -> CaseListsReader<'a> {
-        CaseListsReader { lists: self, offset: None, cases: Vec::new(), throttle: None }
+        CaseListsReader { lists: self, offset: None, cases: Vec::new(), stated: 0, throttle: None }
     }
 
     /// Whether these are the lists of a sweep: a single one without cases, which only deletes keys that are due.
     pub(super) fn is_sweep(self) -> bool {
         self.0 == [0]
-    }
-
-    fn has_throttles(self) -> bool {
-        matches!(self.0.first(), Some(&(THROTTLE | RATED_THROTTLE)))
     }
 
     /// Whether the buckets of its throttles store their rates.
@@ -129,7 +125,7 @@ impl<'a> CaseLists<'a> {
         (0..count).all(|_| batch.next_pair().is_ok_and(|(_, offset)| reader.read(offset).is_ok_and(Operation::is_read)))
     }
 
-    /// Begins a part of operations with the lists. Needs format level 6, or 9 with throttles.
+    /// Begins a part of operations with the lists.
     pub fn push_to(self, part: &mut Vec<u8>) {
         part.push(PART_OPERATIONS);
         push_varint(part, self.0.len() as u64);
@@ -143,7 +139,10 @@ pub struct CaseListsReader<'a> {
     lists: CaseLists<'a>,
     /// Where the decoded list is.
     offset: Option<i64>,
+    /// Its cases, and then the maximum that they imply, if any.
     cases: Vec<Case>,
+    /// How many cases the list has.
+    stated: usize,
     throttle: Option<Throttle>,
 }
 
@@ -152,8 +151,14 @@ impl CaseListsReader<'_> {
     ///
     /// # Errors
     /// There is no valid list.
-    #[inline]
     pub fn read(&mut self, offset: i64) -> Result<Operation<'_>, CommandError> {
+        self.read_with_maximum(offset)?;
+        Ok(self.throttle.map_or(Operation::Cases(&self.cases[..self.stated]), Operation::Throttle))
+    }
+
+    /// Like [`CaseListsReader::read`], but a last case declares the maximum of an increment with a TTL.
+    #[inline]
+    pub(crate) fn read_with_maximum(&mut self, offset: i64) -> Result<Operation<'_>, CommandError> {
         if self.offset.take() != Some(offset) {
             self.decode(offset)?;
         }
@@ -178,19 +183,13 @@ impl CaseListsReader<'_> {
             }
             _ => return Err(NO_LIST),
         }
-        Ok(())
-    }
-}
 
-/// [`super::level_of_part`] for a part of operations, without its first byte.
-#[inline(never)]
-pub(super) fn level_of_part(rest: &[u8]) -> FormatLevel {
-    let mut rest = CommandReader(rest);
-    let lists = CaseLists(rest.sized().unwrap_or_default());
-    match rest.byte() {
-        Some(PART_BOUNDS_PER_KEY) => FormatLevel::BOUNDS_PER_KEY,
-        _ if lists.stores_rates() => FormatLevel::BUCKET_RATES,
-        _ => FormatLevel::OLDEST,
+        self.stated = self.cases.len();
+        match ExpiringForm::of(&self.cases).and_then(|form| form.maximum) {
+            Some(maximum) => self.cases.push(Case::own_maximum(maximum)),
+            None => self.cases.iter_mut().for_each(|case| case.guard = decode_maximum(case.guard)),
+        }
+        Ok(())
     }
 }
 
@@ -208,6 +207,7 @@ fn push_case(out: &mut Vec<u8>, case: &Case) {
         Guard::Exists(counts, DeadlineGuard::Never) => (3, Some(counts), None),
         Guard::Exists(counts, DeadlineGuard::Left(left)) => (4, Some(counts), Some(left)),
         Guard::Exists(counts, DeadlineGuard::At(at)) => (5, Some(counts), Some(at)),
+        Guard::Maximum(maximum) => (2, Some(encode_maximum(maximum)), None),
     };
     let (count_effect, count) = match case.count {
         CountEffect::Keep => (0, None),
@@ -315,20 +315,17 @@ mod tests {
     }
 
     #[test]
-    fn a_part_with_a_throttle_shows_its_level_and_has_valid_numbers() {
+    fn a_throttle_comes_first_and_has_valid_numbers() {
         let throttle = Operation::Throttle(Throttle::of_numbers([i64::MAX, 3, 4, i64::MIN]).expect("valid"));
         let mut operations = Operations::default();
         operations.push(b"read", &[]);
         operations.push_any(b"bucket", throttle);
-        let mut writer = CaseListsWriter::for_operations(&operations, FormatLevel::BUCKET_RATES);
+        let mut writer = CaseListsWriter::for_operations(&operations);
         let offsets: Vec<i64> = operations.all().map(|(_, operation)| writer.add_any(operation)).collect();
         let mut reader = writer.lists().reader();
         assert_eq!(reader.read(offsets[1]), Ok(throttle));
         assert_eq!(reader.read(offsets[0]), Ok(Operation::Cases(&[])));
-
-        let mut part = Vec::new();
-        writer.lists().push_to(&mut part);
-        assert_eq!(crate::store::command::level_of_part(&part), FormatLevel::BUCKET_RATES);
+        assert!(writer.lists().stores_rates());
 
         // A valid throttle; a rate of 0; a missing number; a throttle in a part of a lower level.
         for (lists, offset, is_valid) in [

@@ -16,7 +16,7 @@ use crate::store::counting::operations::PartHead;
 use crate::store::counting::tables::{Table, key_of};
 use crate::store::machine::{ApplyError, EntryResults, PartOutcome};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Index, UnixSeconds};
+use crate::types::ids::{Index, NamespaceId, UnixSeconds};
 use crate::types::limits::APPLY_CHUNK_KEYS;
 use crate::types::namespace::{Limit, NamespaceList, PartScope, TableKey};
 use crate::types::session::RequestSeq;
@@ -287,42 +287,30 @@ impl CountingShard {
 
     /// Applies the increments of a chunk, and empties it.
     fn flush(&mut self, chunk: &mut Chunk<'_>, outcomes: &mut Vec<IncrementOutcome>) {
-        // The bounds are those of this place in the log, so all replicas use the same.
-        let Target { table: key, update, is_bounded } = chunk.target;
-        let settings = if is_bounded { self.tables.list.settings_of(key.namespace) } else { None };
-        let bounds = settings.map(|settings| settings.bounds).filter(|bounds| *bounds != Bounds::NONE);
+        let Target { table: key, mut update, is_bounded } = chunk.target;
+        let mut inherited = self.inherited_bounds(key.namespace, is_bounded);
+        if update != Update::Add && mutant!("bounds-not-inherited") {
+            inherited = Bounds::NONE;
+        }
+        if inherited != Bounds::NONE && !update.saturates() && mutant!("steps-towards-bounds-refused") {
+            update = Update::AddWithin(update.bounds_in(inherited));
+        }
 
         // After a restart, a page of the checkpoint may contain this entry already. The replay skips such pages.
         let Table { counters, applied, .. } = self.tables.get_mut(key).expect("the table of a chunk was entered");
-        let mut apply = |update, increments: &[Increment<'_>]| {
-            let overflows = |one: &Increment<'_>| {
-                counters.count(one.hash, one.key).is_some_and(|count| count.checked_add(one.delta).is_none())
-            };
-            if mutant!("overflow-refuses-others") && increments.iter().any(overflows) {
-                return outcomes.extend(increments.iter().map(|_| IncrementOutcome::Overflow));
-            }
-            match (&mut self.replay, &*applied) {
-                (Some(replay), Some(applied)) => {
-                    replay.apply(applied, update, increments, chunk.index, counters, outcomes);
-                }
-                _ => counters.update(update, increments, outcomes),
-            }
+        let increments = &chunk.increments[..];
+        let overflows = |one: &Increment<'_>| {
+            counters.count(one.hash, one.key).is_some_and(|count| count.checked_add(one.delta).is_none())
         };
-
-        match bounds {
-            _ if chunk.increments.is_empty() => {}
-            None => apply(update, &chunk.increments),
-            Some(_) if update != Update::Add && mutant!("bounds-not-inherited") => apply(update, &chunk.increments),
-            // Only entries from below format level 12 cap here, so they replay as they were first applied.
-            Some(bounds) if update.saturates() => apply(Update::Saturate(update.bounds_in(bounds)), &chunk.increments),
-            // A step towards the bounds is allowed, so the direction decides which of them applies.
-            Some(bounds) => {
-                chunk.increments.chunk_by(|one, next| one.delta.signum() == next.delta.signum()).for_each(|run| {
-                    let ahead =
-                        if mutant!("steps-towards-bounds-refused") { bounds } else { bounds.ahead_of(run[0].delta) };
-                    apply(Update::AddWithin(update.bounds_in(ahead)), run);
-                });
+        match (&mut self.replay, &*applied) {
+            _ if increments.is_empty() => {}
+            _ if mutant!("overflow-refuses-others") && increments.iter().any(overflows) => {
+                outcomes.extend(increments.iter().map(|_| IncrementOutcome::Overflow));
             }
+            (Some(replay), Some(applied)) => {
+                replay.apply(applied, (update, inherited), increments, chunk.index, counters, outcomes);
+            }
+            _ => counters.update_within(update, inherited, 0, increments, outcomes),
         }
 
         chunk.increments.clear();
@@ -334,18 +322,21 @@ impl CountingShard {
         stamped.is_some_and(|one| self.windows.applied(one.stamp.session, one.stamp.sequence).is_some())
     }
 
+    /// The bounds of a namespace, if they apply. They are those of this place in the log, so all replicas use the same.
+    #[inline]
+    pub(super) fn inherited_bounds(&self, namespace: NamespaceId, applies: bool) -> Bounds {
+        let settings = if applies { self.tables.list.settings_of(namespace) } else { None };
+        settings.map_or(Bounds::NONE, |settings| settings.bounds)
+    }
+
     /// What the increments of a part have to respect now.
     pub(super) fn limit(&self, scope: PartScope, update: Update, bounds_from: BoundsFrom) -> Option<Limit> {
-        let bounds = match bounds_from {
-            BoundsFrom::Gateway => return None,
-            BoundsFrom::Request => update.bounds(),
-            BoundsFrom::Namespace | BoundsFrom::NamespacePerKey => {
-                let settings = self.tables.list.settings_of(scope.namespace);
-                Some(update.bounds_in(settings.map_or(Bounds::NONE, |settings| settings.bounds)))
-            }
-        };
+        if bounds_from == BoundsFrom::Gateway {
+            return None;
+        }
+        let bounds = update.bounds_in(self.inherited_bounds(scope.namespace, bounds_from.is_namespace()));
         let resets_at = scope.periods.map(|periods| periods.start(scope.period.saturating_add(1)));
-        Some(Limit { bounds: bounds.unwrap_or(Bounds::NONE), resets_at })
+        Some(Limit { bounds, resets_at })
     }
 
     /// The second pass, in the order of the parts. By now every increment of the entry has its outcome.

@@ -8,11 +8,13 @@ use crate::store::command::{Batch, BoundsFrom, CaseLists, CommandError, Stamped}
 use crate::store::counting::CountingShard;
 use crate::store::counting::tables::{Table, key_of};
 use crate::store::machine::PartOutcome;
+use crate::store::part::results::KeyResult;
+use crate::types::bounds::Limits;
 use crate::types::ids::{Index, UnixMillis};
 use crate::types::namespace::PartScope;
-use crate::types::operation::{KeyState, Operation, Outcome, Verdict, beside_held, evaluate};
+use crate::types::operation::{KeyState, Operation, Outcome, Verdict, evaluate};
 use crate::types::throttle::Throttle;
-use crate::types::update::{Bounds, Update};
+use crate::types::update::Update;
 
 /// The work of one operation: a lookup without prefetching, its cases, and the change.
 pub(super) const OPERATION_WORK: usize = 3;
@@ -43,7 +45,8 @@ impl CountingShard {
         let PartHead { scope, update, bounds_from, count, .. } = *head;
         let seed = scope.namespace.routing_seed(routing_seed);
         let time = batch.millis.unwrap_or_default();
-        let bounds = self.limit(scope, update, bounds_from).map_or(Bounds::NONE, |limit| limit.bounds);
+        let inherited = update.bounds_in(self.inherited_bounds(scope.namespace, bounds_from.is_namespace()));
+        let mut limits = Limits { level: bounds_from.level(), ..Limits::inheriting(inherited) };
         let Table { counters, holds, applied, .. } = self.tables.enter(scope, index, batch.time);
         let mut replay = self.replay.as_mut().zip(applied.as_ref());
 
@@ -54,8 +57,9 @@ impl CountingShard {
         for nth in 0..count {
             // In place of a delta, an operation has the offset of its cases in `lists`.
             let Increment { hash, key, delta: offset } = batch.next_increment(seed)?;
-            let operation = lists.read(offset)?;
+            let operation = lists.read_with_maximum(offset)?;
             let held = (!holds.is_empty()).then(|| holds.held(counters.held_key(hash, key)));
+            limits.held = held.filter(|_| !mutant!("operations-ignore-holds")).unwrap_or(0);
 
             // A replay skips the operation if the checkpoint has it already. Then its outcome is never read: the
             // sessions are replaced after the replay.
@@ -68,23 +72,17 @@ impl CountingShard {
             } else if let (true, Operation::Throttle(throttle)) = (stores_rates, operation) {
                 counters.operate_on_entry(hash, key, |stored| {
                     let after;
-                    (outcome, after) = take_tokens(throttle, stored, time, bounds);
+                    (outcome, after) = take_tokens(throttle, stored, time, &limits);
                     after
                 });
             } else {
                 counters.operate(hash, key, |stored| {
-                    let mut after;
-                    (outcome, after) = evaluate_with_mutants(operation, stored, time, bounds);
-                    if let (Some(held @ 1..), Operation::Cases(cases)) = (held, operation)
-                        && !mutant!("operations-ignore-holds")
-                    {
-                        (outcome, after) = beside_held(cases, (outcome, after), bounds, held);
-                    }
+                    let after;
+                    (outcome, after) = evaluate_with_mutants(operation, stored, time, &limits);
                     after
                 });
             }
-            values.extend(outcome.to_words());
-            values.extend(held);
+            KeyResult::Operation { outcome, held }.push_to(&mut values);
             refused.extend(outcome.is_refused().then_some(nth));
         }
 
@@ -121,7 +119,7 @@ fn take_tokens(
     throttle: Throttle,
     stored: Option<EntryState>,
     time: UnixMillis,
-    bounds: Bounds,
+    limits: &Limits,
 ) -> (Outcome, Option<EntryState>) {
     let rate = throttle.rate();
     let before = stored.map(|stored| match stored.rate {
@@ -130,7 +128,7 @@ fn take_tokens(
         }
         _ => stored.key_state(),
     });
-    let (outcome, after) = evaluate_with_mutants(Operation::Throttle(throttle), before, time, bounds);
+    let (outcome, after) = evaluate_with_mutants(Operation::Throttle(throttle), before, time, limits);
     (outcome, if throttle.is_peek() { stored } else { after.map(|after| EntryState::new(after, Some(rate))) })
 }
 
@@ -140,20 +138,20 @@ fn evaluate_with_mutants(
     operation: Operation<'_>,
     stored: Option<KeyState>,
     time: UnixMillis,
-    bounds: Bounds,
+    limits: &Limits,
 ) -> (Outcome, Option<KeyState>) {
     match operation {
         Operation::Throttle(throttle) if mutant!("buckets-drop-the-remainder") => {
             let seen = stored.map(|state| KeyState { count: 0, ..state });
-            evaluate(throttle.case(seen, time), stored, time, Bounds::NONE)
+            evaluate(throttle.case(seen, time), stored, time, &Limits::NONE)
         }
         Operation::Throttle(throttle) if mutant!("throttles-expire-counters") => {
             let seen = stored.filter(|state| state.deadline.is_some());
-            evaluate(throttle.case(seen, time), stored, time, Bounds::NONE)
+            evaluate(throttle.case(seen, time), stored, time, &Limits::NONE)
         }
         Operation::Throttle(throttle) if mutant!("buckets-have-the-bounds-of-their-namespace") => {
-            evaluate(throttle.case(stored, time), stored, time, bounds)
+            evaluate(throttle.case(stored, time), stored, time, limits)
         }
-        _ => operation.evaluate(stored, time, bounds),
+        _ => operation.evaluate(stored, time, limits),
     }
 }

@@ -6,7 +6,7 @@ use crate::mutant::mutant;
 use crate::sessions::window::DedupTable;
 use crate::types::ids::Index;
 use crate::types::limits::APPLY_CHUNK_KEYS;
-use crate::types::update::Update;
+use crate::types::update::{Bounds, Update};
 
 /// What a shard that was loaded from a checkpoint needs until it has applied B, the last entry that the checkpoint
 /// spans.
@@ -31,7 +31,7 @@ impl CheckpointReplay {
     pub(super) fn apply(
         &mut self,
         applied: &AppliedUpTo,
-        update: Update,
+        (update, inherited): (Update, Bounds),
         increments: &[Increment<'_>],
         index: Index,
         counters: &mut Counters,
@@ -46,7 +46,7 @@ impl CheckpointReplay {
         left.extend(increments.iter().zip(&is_included).filter(|(_, skip)| !**skip).map(|(increment, _)| *increment));
         self.skipped += (increments.len() - left.len()) as u64;
         self.outcomes.clear();
-        counters.update(update, &left, &mut self.outcomes);
+        counters.update_within(update, inherited, 0, &left, &mut self.outcomes);
 
         // Callers find outcomes by position, so each skipped increment gets one too.
         let mut applied = self.outcomes.drain(..);

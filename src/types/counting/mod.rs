@@ -1,5 +1,6 @@
 //! The data model: keys, namespaces, and the ways to change and read counters.
 
+pub mod bounds;
 pub mod calendar;
 pub mod closing;
 pub mod consistency;

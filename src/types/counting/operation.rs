@@ -3,6 +3,7 @@
 //! ```text
 //! operation   a key and its cases; the first case whose guard holds is applied. Or a key and a throttle
 //! guard       always │ the key is missing │ it exists, with a count and a deadline in given ranges
+//!             │ never, but it declares the maximum of the cases before it
 //! effect      count: keep, add, set, delete │ deadline: keep, clear, in n ms, at a time
 //! outcome     the state before, the time of the log entry, and which case was applied
 //! ```
@@ -10,14 +11,14 @@
 //! A key is *due* once its deadline is reached, and then counts as missing. [`evaluate`] is the only definition of what
 //! an operation does: shards apply it, and gateways and clients derive their replies from it.
 
+pub(crate) mod forms;
+
+use crate::types::bounds::{Change, Limits, Refusal};
 use crate::types::ids::UnixMillis;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{DEADLINE_MILLIS_MAX, OPERATION_CASE_BYTES};
 use crate::types::throttle::Throttle;
 use crate::types::update::Bounds;
-
-/// In the guard of a declaration: there is no maximum. The usual form would match the highest count.
-const NO_MAXIMUM: Bounds = Bounds { minimum: i64::MAX - 1, maximum: i64::MIN };
 
 /// What is stored for a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,6 +59,8 @@ pub enum Guard {
     Missing,
     /// The key exists, its count is within the bounds, and its deadline passes the guard.
     Exists(Bounds, DeadlineGuard),
+    /// No state. The case declares the maximum of the cases before it: see [`Case::own_maximum`].
+    Maximum(i64),
 }
 
 /// The deadlines with which a case applies.
@@ -124,8 +127,7 @@ impl Case {
     /// applies itself. A case that would raise the count into what is held gets [`Verdict::OutOfBounds`].
     #[must_use]
     pub fn own_maximum(maximum: i64) -> Case {
-        let never = if maximum == i64::MAX { NO_MAXIMUM } else { Bounds { minimum: i64::MAX, maximum } };
-        Case::new(Guard::Exists(never, DeadlineGuard::Any), CountEffect::Keep, DeadlineEffect::Keep)
+        Case::new(Guard::Maximum(maximum), CountEffect::Keep, DeadlineEffect::Keep)
     }
 
     /// Like [`Case::own_maximum`] for a capped increment: the count stops short of what is held. The new count then
@@ -137,11 +139,7 @@ impl Case {
 
     /// The maximum that it declares, and whether that is a cap.
     pub(crate) fn declaration(&self) -> Option<(i64, bool)> {
-        let maximum = match self.guard {
-            Guard::Exists(NO_MAXIMUM, _) => i64::MAX,
-            Guard::Exists(Bounds { minimum: i64::MAX, maximum }, _) if maximum < i64::MAX => maximum,
-            _ => return None,
-        };
+        let Guard::Maximum(maximum) = self.guard else { return None };
         Some((maximum, matches!(self.count, CountEffect::Set(_))))
     }
 
@@ -172,14 +170,15 @@ impl Case {
     /// Whether it can create a key.
     #[must_use]
     pub fn creates(&self) -> bool {
-        matches!(self.count, CountEffect::Add(_) | CountEffect::Set(_)) && !matches!(self.guard, Guard::Exists(..))
+        matches!(self.count, CountEffect::Add(_) | CountEffect::Set(_))
+            && matches!(self.guard, Guard::Always | Guard::Missing)
     }
 
     fn holds(&self, state: Option<KeyState>, time: UnixMillis) -> bool {
         let within = |bounds: Bounds, millis: u64| bounds.contains(millis.cast_signed());
         let fits = match (self.guard, state) {
             (Guard::Always, _) | (Guard::Missing, None) => true,
-            (Guard::Missing, Some(_)) | (Guard::Exists(..), None) => false,
+            (Guard::Missing, Some(_)) | (Guard::Exists(..), None) | (Guard::Maximum(_), _) => false,
             (Guard::Exists(counts, deadlines), Some(state)) => {
                 counts.contains(state.count)
                     && match deadlines {
@@ -194,16 +193,13 @@ impl Case {
     }
 
     /// The state after its effects, or why they are refused.
-    fn apply(&self, state: Option<KeyState>, time: UnixMillis, bounds: Bounds) -> Result<Option<KeyState>, Verdict> {
-        let within = |bounds: Bounds, count| if bounds.contains(count) { Ok(count) } else { Err(Verdict::OutOfBounds) };
+    fn apply(&self, state: Option<KeyState>, time: UnixMillis, limits: &Limits) -> Result<Option<KeyState>, Refusal> {
+        let before = state.map_or(0, |state| state.count);
         let count = match (self.count, state) {
             (CountEffect::Delete, _) | (CountEffect::Keep, None) => return Ok(None),
-            (CountEffect::Keep, Some(state)) => state.count,
-            (CountEffect::Set(count), _) => within(bounds, count)?,
-            (CountEffect::Add(delta), _) => {
-                let sum = state.map_or(0, |state| state.count).checked_add(delta);
-                within(bounds.ahead_of(delta), sum.ok_or(Verdict::Overflow)?)?
-            }
+            (CountEffect::Keep, Some(_)) => before,
+            (CountEffect::Set(count), _) => limits.decide(before, Change::Set(count))?,
+            (CountEffect::Add(delta), _) => limits.decide(before, Change::Add(delta))?,
         };
         let deadline = match self.deadline {
             DeadlineEffect::Keep => state.and_then(|state| state.deadline),
@@ -213,55 +209,6 @@ impl Case {
         };
         Ok(Some(KeyState { count, deadline }).filter(|after| !after.is_due(time)))
     }
-}
-
-/// If the cases are those of an increment with its own bounds and a TTL, as `client/expiry.rs` makes them: its delta,
-/// and the counts to which it may be added. They add to keys with and without a deadline, so only the count can fail
-/// their guards.
-#[must_use]
-pub fn bounded_increment(cases: &[Case]) -> Option<(i64, Bounds)> {
-    let [.., without_ttl, with_ttl] = cases else { return None };
-    let adds = cases.iter().all(|case| matches!(case.count, CountEffect::Add(_)) && case.until.is_none());
-    match (without_ttl.guard, with_ttl.guard, with_ttl.count) {
-        (
-            Guard::Exists(one, DeadlineGuard::Never),
-            Guard::Exists(other, DeadlineGuard::Any),
-            CountEffect::Add(delta),
-        ) if adds && one == other => Some((delta, one)),
-        _ => None,
-    }
-}
-
-/// Refuses or caps the result of [`evaluate`] if it raises the count into the amount that is `held`. Any case sees its
-/// own maximum. An addition or a capped increment also sees the maximum in `bounds`, which are the namespace's.
-#[must_use]
-pub fn beside_held(
-    cases: &[Case],
-    (outcome, after): (Outcome, Option<KeyState>),
-    bounds: Bounds,
-    held: i64,
-) -> (Outcome, Option<KeyState>) {
-    let Verdict::Applied(position) = outcome.verdict else { return (outcome, after) };
-    let Some((case, later)) = cases.get(position.into()..).and_then(<[Case]>::split_first) else {
-        return (outcome, after);
-    };
-    let (own, is_cap) = match bounded_increment(cases) {
-        Some((delta, counts)) if counts.maximum < i64::MAX => (counts.maximum.saturating_add(delta), false),
-        _ => later.iter().find_map(Case::declaration).unwrap_or((i64::MAX, false)),
-    };
-    let count = outcome.before.map_or(0, |state| state.count);
-    let (wanted, inherited) = match case.count {
-        CountEffect::Add(delta) => (count.saturating_add(delta), bounds.maximum),
-        CountEffect::Set(new) => (new, if is_cap { bounds.maximum } else { i64::MAX }),
-        CountEffect::Keep | CountEffect::Delete => return (outcome, after),
-    };
-
-    let highest = |maximum| Bounds::from(..=maximum).beside_held(count, held).maximum.max(count);
-    let new = if is_cap { wanted.min(highest(own)) } else { wanted };
-    if new > highest(own.min(inherited)) {
-        return (Outcome { verdict: Verdict::OutOfBounds, ..outcome }, outcome.before);
-    }
-    (outcome, after.map(|state| KeyState { count: new, ..state }))
 }
 
 /// What became of an operation.
@@ -296,7 +243,7 @@ impl Outcome {
     #[must_use]
     pub fn after(&self, cases: &[Case]) -> Option<KeyState> {
         let Verdict::Applied(position) = self.verdict else { return self.before };
-        let applied = cases.get(usize::from(position)).map(|case| case.apply(self.before, self.time, Bounds::NONE));
+        let applied = cases.get(usize::from(position)).map(|case| case.apply(self.before, self.time, &Limits::NONE));
         applied.and_then(Result::ok).unwrap_or(self.before)
     }
 
@@ -340,21 +287,31 @@ impl Outcome {
     }
 }
 
-/// What an operation does to a `stored` key at `time`, in a namespace with `bounds`: its outcome, and the state after
-/// it.
+/// What an operation does to a `stored` key at `time`: its outcome, and the state after it. The `limits` are those of
+/// its key. Its own maximum is among its cases.
 #[must_use]
 pub fn evaluate(
     cases: impl IntoIterator<Item = Case>,
     stored: Option<KeyState>,
     time: UnixMillis,
-    bounds: Bounds,
+    limits: &Limits,
 ) -> (Outcome, Option<KeyState>) {
     let before = stored.filter(|state| !state.is_due(time));
-    let chosen = (0..=u8::MAX).zip(cases).find(|(_, case)| case.holds(before, time));
-    let (verdict, after) = match chosen.map(|(position, case)| (position, case.apply(before, time, bounds))) {
-        None => (Verdict::NoCase, before),
-        Some((position, Ok(after))) => (Verdict::Applied(position), after),
-        Some((_, Err(refusal))) => (refusal, before),
+    let mut cases = (0..=u8::MAX).zip(cases);
+    let Some((position, case)) = cases.find(|(_, case)| case.holds(before, time)) else {
+        return (Outcome { before, time, verdict: Verdict::NoCase }, before);
+    };
+
+    let limits = match limits.held {
+        1.. if let Some((maximum, caps)) = cases.find_map(|(_, later)| later.declaration()) => {
+            &limits.declaring(maximum, caps, before.map_or(0, |state| state.count))
+        }
+        _ => limits,
+    };
+    let (verdict, after) = match case.apply(before, time, limits) {
+        Ok(after) => (Verdict::Applied(position), after),
+        Err(Refusal::OutOfBounds) => (Verdict::OutOfBounds, before),
+        Err(Refusal::Overflow) => (Verdict::Overflow, before),
     };
     (Outcome { before, time, verdict }, after)
 }
@@ -397,13 +354,13 @@ impl Operation<'_> {
         }
     }
 
-    /// Like [`evaluate`]. A throttle makes one case or none, and ignores the `bounds` of its namespace.
+    /// Like [`evaluate`]. A throttle makes one case or none, and ignores the `limits`.
     #[inline]
     #[must_use]
-    pub fn evaluate(self, stored: Option<KeyState>, time: UnixMillis, bounds: Bounds) -> (Outcome, Option<KeyState>) {
+    pub fn evaluate(self, stored: Option<KeyState>, time: UnixMillis, limits: &Limits) -> (Outcome, Option<KeyState>) {
         match self {
-            Operation::Cases(cases) => evaluate(cases.iter().copied(), stored, time, bounds),
-            Operation::Throttle(throttle) => evaluate(throttle.case(stored, time), stored, time, Bounds::NONE),
+            Operation::Cases(cases) => evaluate(cases.iter().copied(), stored, time, limits),
+            Operation::Throttle(throttle) => evaluate(throttle.case(stored, time), stored, time, &Limits::NONE),
         }
     }
 
@@ -565,7 +522,7 @@ mod tests {
             (exists(DeadlineGuard::At((1_002..).into())), "----x-"),
         ] {
             let case = Case::new(guard, CountEffect::Keep, DeadlineEffect::Keep);
-            let holds = |case, state| evaluate([case], state, NOW, Bounds::NONE).0.verdict == Verdict::Applied(0);
+            let holds = |case, state| evaluate([case], state, NOW, &Limits::NONE).0.verdict == Verdict::Applied(0);
             let marks = |case| states.map(|state| if holds(case, state) { "x" } else { "-" }).concat();
             assert_eq!(marks(case), expected, "{guard:?}");
             assert_eq!(marks(Case { until: Some(UnixMillis(1_001)), ..case }), expected);
@@ -595,7 +552,7 @@ mod tests {
             (key(i64::MIN, 0), Add(-1), In(5), Verdict::Overflow, key(i64::MIN, 0)),
         ] {
             let cases = [Case::new(Guard::Always, count, deadline)];
-            let (outcome, state) = evaluate(cases, stored, NOW, (..=10).into());
+            let (outcome, state) = evaluate(cases, stored, NOW, &Limits::inheriting((..=10).into()));
             assert_eq!(
                 (outcome.verdict, state, outcome.after(&cases)),
                 (verdict, after, after),

@@ -260,8 +260,8 @@ impl Throttle {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::bounds::Limits;
     use crate::types::operation::Operation;
-    use crate::types::update::Bounds;
 
     const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
 
@@ -272,7 +272,8 @@ mod tests {
         time: UnixMillis,
     ) -> Result<DecisionMillis, ThrottleError> {
         let on_the_wire = Throttle::of_numbers(throttle.numbers()).expect("its numbers are valid");
-        let (outcome, after) = Operation::Throttle(on_the_wire).evaluate(*key, time, Bounds::from(0..=0));
+        let (outcome, after) =
+            Operation::Throttle(on_the_wire).evaluate(*key, time, &Limits::inheriting((0..=0).into()));
         *key = after;
         throttle.decision_at(outcome.before, outcome.time)
     }

@@ -98,26 +98,6 @@ impl Bounds {
         Bounds { minimum: self.minimum.min(count), maximum: self.maximum.max(count) }
     }
 
-    /// The bounds of a key with this count, of whose maximum `held` is reserved. Holds keep a count from rising, but
-    /// never force it down. Without a maximum they have no effect.
-    #[must_use]
-    pub fn beside_held(self, count: i64, held: i64) -> Bounds {
-        match self.maximum {
-            i64::MAX => self,
-            maximum => Bounds { maximum: maximum.saturating_sub(held).max(count.min(maximum)), ..self },
-        }
-    }
-
-    /// What is added to `count` instead of `delta`, so that the sum is within the bounds. 0 if that has more than 64
-    /// bits.
-    #[must_use]
-    pub fn capped_delta(self, count: i64, delta: i64) -> i64 {
-        let minimum = i128::from(self.minimum);
-        let maximum = i128::from(self.maximum);
-        let new = (i128::from(count) + i128::from(delta)).max(minimum).min(maximum);
-        i64::try_from(new - i128::from(count)).unwrap_or(0)
-    }
-
     /// The new count, if `added` was added instead of `delta`: the bound that was reached.
     #[must_use]
     pub fn reached(self, delta: i64, added: i64) -> i64 {
@@ -194,23 +174,5 @@ impl Update {
             }
             Update::Delete => Bounds::NONE,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sums_are_capped_at_the_bounds() {
-        let bounds = Bounds::from(0..=100);
-        for (count, delta, added) in
-            [(98, 5, 2), (100, 5, 0), (3, -5, -3), (0, -5, 0), (50, 7, 7), (50, 0, 0), (150, 5, -50), (-20, 5, 20)]
-        {
-            assert_eq!(bounds.capped_delta(count, delta), added, "{count} {delta}");
-            assert!(added == delta || bounds.reached(delta, added) == count + added);
-        }
-        assert_eq!(Bounds::NONE.capped_delta(i64::MAX - 1, 5), 1);
-        assert_eq!(Bounds::from(i64::MAX..=i64::MAX).capped_delta(i64::MIN, 1), 0);
     }
 }

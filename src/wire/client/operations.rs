@@ -12,6 +12,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::UnixMillis;
 use crate::types::limits::{OPERATION_CASE_BYTES, OPERATION_CASES_MAX};
 use crate::types::namespace::Scope;
+use crate::types::operation::forms::{decode_maximum, encode_maximum};
 use crate::types::operation::{
     Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState, Operation, Operations, Outcome, Verdict,
 };
@@ -196,6 +197,7 @@ fn encode_case(case: &Case) -> fb::Case {
         Guard::Exists(counts, DeadlineGuard::Never) => (fb::Guard::NoDeadline, counts, Bounds::NONE),
         Guard::Exists(counts, DeadlineGuard::Left(left)) => (fb::Guard::TimeLeft, counts, left),
         Guard::Exists(counts, DeadlineGuard::At(at)) => (fb::Guard::Deadline, counts, at),
+        Guard::Maximum(maximum) => (fb::Guard::Exists, encode_maximum(maximum), Bounds::NONE),
     };
 
     let (count_effect, count) = match case.count {
@@ -255,7 +257,7 @@ fn decode_case(case: &fb::Case) -> Option<Case> {
         fb::DeadlineEffect::At => DeadlineEffect::At(UnixMillis(case.millis())),
         _ => return None,
     };
-    Some(Case { guard, until: millis(case.until()), count, deadline })
+    Some(Case { guard: decode_maximum(guard), until: millis(case.until()), count, deadline })
 }
 
 fn millis(number: u64) -> Option<UnixMillis> {

@@ -5,9 +5,9 @@
 //! finds nothing in the cache of operations.
 
 use dkc::redis::{Next, Scratch, Session};
+use dkc::types::bounds::Limits;
 use dkc::types::ids::{Micros, UnixMillis};
 use dkc::types::operation::{KeyState, Outcome, evaluate};
-use dkc::types::update::Bounds;
 use dkc::wire::client::{Encoder, GetReply, IncrementReply, Part, Request, decode_request};
 
 use crate::Fault;
@@ -80,7 +80,7 @@ fn call(mut command: &[u8], state: Option<KeyState>, scratch: &mut Scratch, faul
         match decode_request(frame.kind, frame.payload).expect("a session makes valid requests") {
             Request::Operate(request) => {
                 let cases = request.operations.cases(0).iter().copied();
-                let outcome: Outcome = evaluate(cases, state, TIME, Bounds::NONE).0;
+                let outcome: Outcome = evaluate(cases, state, TIME, &Limits::NONE).0;
                 assert!(!outcome.is_refused(), "guards leave no overflow");
                 // The planted fault: the outcome is lost.
                 let operations = vec![Some(outcome).filter(|_| !fault.is_planted())];

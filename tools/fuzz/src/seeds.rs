@@ -199,7 +199,7 @@ fn throttles() -> Operations {
 /// A log entry with these operations.
 fn throttle_batch() -> Vec<u8> {
     let operations = throttles();
-    let mut lists = command::CaseListsWriter::for_operations(&operations, dkc::types::ids::FormatLevel::OLDEST);
+    let mut lists = command::CaseListsWriter::for_operations(&operations);
     let mut pairs = Vec::new();
     operations.all().for_each(|(key, operation)| command::push_increment(&mut pairs, key, lists.add_any(operation)));
 

@@ -17,6 +17,7 @@ use dkc::raft::configuration::{Configuration, SPLIT};
 use dkc::store::command::{
     self, Batch, Command, CommandError, CommandPart, ExpiredPeriods, MetaBatch, MetaPart, Original, Stamped,
 };
+use dkc::types::bounds::Limits;
 use dkc::types::event::EventDigest;
 use dkc::types::ids::{NamespaceId, SegmentEpoch, SessionId, ShardEpoch, ShardId, StoreId, UnixMillis, UnixSeconds};
 use dkc::types::limits::SESSION_RANGES_MAX;
@@ -24,7 +25,7 @@ use dkc::types::namespace::{NamespaceList, PartScope, TableKey};
 use dkc::types::operation::Operation;
 use dkc::types::reservation::EventAction;
 use dkc::types::session::RequestSeq;
-use dkc::types::update::{Bounds, Update};
+use dkc::types::update::Update;
 use dkc::wal::record::{Chain, RECORD_HEADER_BYTES, RecordKind};
 use dkc::wal::segment::SegmentHeader;
 
@@ -234,9 +235,9 @@ fn read_batch(mut batch: Batch<'_>) -> Result<Vec<DecodedPart<'_>>, CommandError
 
 /// An operation that can be decoded applies to any key, and creates a key only if it says so.
 fn check_operation(operation: Operation<'_>, time: UnixMillis) {
-    let (_, created) = operation.evaluate(None, time, Bounds::NONE);
+    let (_, created) = operation.evaluate(None, time, &Limits::NONE);
     assert!(created.is_none() || operation.creates(), "{operation:?}");
-    let (_, after) = operation.evaluate(created, time, Bounds::NONE);
+    let (_, after) = operation.evaluate(created, time, &Limits::NONE);
     assert!(after.is_none_or(|state| !state.is_due(time)), "{operation:?}");
 }
 

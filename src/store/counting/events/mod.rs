@@ -39,6 +39,7 @@ use crate::store::counting::CountingShard;
 use crate::store::counting::operations::PartHead;
 use crate::store::counting::tables::{Table, key_of};
 use crate::store::machine::PartOutcome;
+use crate::store::part::results::KeyResult;
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventOutcome, EventRecord, EventVerdict};
 use crate::types::event_time::{AgeRule, EventTime};
@@ -215,18 +216,8 @@ impl EventWriter<'_> {
             // The refusal holds even if salvage has lost the count that caused it. Only a due key is deleted.
             counters.operate(hash, key, |state| state);
         } else if !is_in_page {
-            let update = match self.bounds {
-                Bounds::NONE => self.update,
-                bounds => Update::AddWithin(self.update.bounds_in(bounds.ahead_of(delta))),
-            };
-            let update = match update.bounds() {
-                // The count does not matter, because the step is upwards.
-                Some(bounds) if held > 0 && delta > 0 && !mutant!("events-ignore-holds") => {
-                    Update::AddWithin(bounds.beside_held(i64::MIN, held))
-                }
-                _ => update,
-            };
-            counters.update(update, &[increment], &mut self.outcomes);
+            let held = if mutant!("events-ignore-holds") { 0 } else { held };
+            counters.update_within(self.update, self.bounds, held, &[increment], &mut self.outcomes);
         }
 
         // The id remembers the verdict, also a refusal. Only a replay can leave `outcomes` empty.
@@ -340,8 +331,7 @@ impl CountingShard {
                     EventAction::Reserve { ttl_seconds } => writer.reserve(*increment, digest, time, ttl_seconds),
                     EventAction::Release => writer.release(*increment, digest),
                 };
-                values.extend(outcome.to_words());
-                values.extend(reports_held.then_some(held));
+                KeyResult::Event { outcome, held: reports_held.then_some(held) }.push_to(&mut values);
                 refused.extend((outcome.code != ErrorCode::Ok).then_some(nth));
             }
         }

@@ -19,10 +19,11 @@ use crate::counters::Increment;
 use crate::counters::holds::StoredHold;
 use crate::mutant::mutant;
 use crate::store::counting::tables::Table;
+use crate::types::bounds::{Limits, Refusal};
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventOutcome, EventVerdict};
 use crate::types::event_time::{AgeRule, EventTime};
-use crate::types::ids::UnixSeconds;
+use crate::types::ids::{FormatLevel, UnixSeconds};
 
 /// The saved effect of a reservation that has added or renewed a hold.
 const GRANTED: Effect = Effect::New(EventVerdict::Counted);
@@ -78,13 +79,11 @@ impl EventWriter<'_> {
 
     /// Whether there is room for a new hold.
     fn fit(&self, count: i64, held: i64, amount: i64) -> ErrorCode {
-        let maximum = self.update.bounds_in(self.bounds).maximum;
-        let seen = if mutant!("reserves-ignore-holds") { 0 } else { held };
-        let exceeds = i128::from(count) + i128::from(seen) + i128::from(amount) > maximum.into();
-        match held.checked_add(amount) {
-            _ if amount <= 0 || (exceeds && maximum < i64::MAX) => ErrorCode::OutOfBounds,
-            Some(_) if !exceeds => ErrorCode::Ok,
-            _ => ErrorCode::Overflow,
+        let held = if mutant!("reserves-ignore-holds") { 0 } else { held };
+        match Limits::of(self.update, self.bounds, held, FormatLevel::HOLDS).reserve(count, amount) {
+            Ok(()) => ErrorCode::Ok,
+            Err(Refusal::OutOfBounds) => ErrorCode::OutOfBounds,
+            Err(Refusal::Overflow) => ErrorCode::Overflow,
         }
     }
 

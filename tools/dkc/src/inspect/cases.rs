@@ -37,6 +37,7 @@ fn describe_guard(guard: Guard) -> String {
     let (counts, deadlines) = match guard {
         Guard::Always => return "always".to_owned(),
         Guard::Missing => return "if missing".to_owned(),
+        Guard::Maximum(maximum) => return format!("never, but the cases before have a maximum of {maximum}"),
         Guard::Exists(counts, deadlines) => (counts, deadlines),
     };
     let deadline = match deadlines {
