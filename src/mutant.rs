@@ -5,6 +5,7 @@
 //! simulator has to find a violation within its budget of runs. A mutant that survives shows that the tests or the
 //! simulated world are too weak.
 
+mod bounds;
 mod buckets;
 mod clocks;
 mod closed_periods;
@@ -25,6 +26,7 @@ mod splits;
 mod turn;
 mod users;
 
+pub use bounds::BOUNDS;
 pub use buckets::{BUCKETS, BUCKETS_CAUGHT_BY_TESTS};
 pub use clocks::CLOCKS;
 pub use closed_periods::{CLOSED_PERIODS, CLOSED_PERIODS_CAUGHT_BY_TESTS};
@@ -843,6 +845,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
         BUCKETS,
         INCREMENT_USERS,
         BUCKETS_CAUGHT_BY_TESTS,
+        BOUNDS,
         CORE,
         CORE_CAUGHT_BY_TESTS,
         SPLITS,

@@ -126,7 +126,10 @@ pub(super) fn count_before(reply: &IncrementReply) -> Result<Option<i64>, Client
     let count = outcome.before.map(|state| state.count);
     match reply.limit {
         _ if !outcome.is_refused() => Ok(count),
-        Some(limit) => Err(ClientError::Refused { code: reply.outcome(0), text: limit.explain(count.unwrap_or(0)) }),
+        Some(limit) => Err(ClientError::Refused {
+            code: reply.outcome(0),
+            text: limit.explain_with_holds(count.unwrap_or(0), reply.held(0)),
+        }),
         None => Err(refusal(reply.outcome(0))),
     }
 }

@@ -70,11 +70,9 @@ pub struct Incremented {
     pub count: BoundedCount,
     /// What was added.
     pub added: i64,
-    /// After an increment with a TTL: the time until the key expires. A refused increment sets no TTL, so this is
-    /// `None` for a key that had none, and its count stays until you call `expire`.
+    /// After an increment with a TTL, even a refused one: the time until the key expires. `None` if there is no key.
     pub time_left: Option<Duration>,
-    /// What has refused or capped it. If the count is beyond an inherited bound, that bound is the count.
-    /// Below format level 4, the bounds of the namespace are not reported.
+    /// What has refused or capped it.
     pub limit: Option<Limit>,
     /// The sum of the key's holds, if a maximum has applied to the increment. Otherwise it may be 0.
     pub held: i64,
@@ -104,13 +102,14 @@ impl IncrementOptions {
         IncrementOptions { maximum: maximum.into(), ..self }
     }
 
-    /// Caps the count at the bounds instead of refusing the increment. Not with a TTL.
+    /// Caps the count at the bounds instead of refusing the increment. The count never moves against the sign of the
+    /// delta. Not with a TTL.
     #[must_use]
     pub fn saturate(self, saturates: bool) -> IncrementOptions {
         IncrementOptions { saturates, ..self }
     }
 
-    /// Gives the key a TTL if it has none.
+    /// Gives the key a TTL if it has none, even if the increment is refused.
     #[must_use]
     pub fn ttl(self, ttl: impl Into<Option<Duration>>) -> IncrementOptions {
         IncrementOptions { ttl: ttl.into(), ..self }
@@ -168,13 +167,6 @@ impl IncrementOptions {
     #[must_use]
     pub fn expiring(self, delta: i64) -> Option<ExpiringIncrement> {
         self.ttl.map(|ttl| ExpiringIncrement::new(delta, self.update().bounds_in(Bounds::NONE), ttl))
-    }
-
-    /// Whether an increment with these options was refused by a key that lacks a TTL, so that waiting does not help.
-    /// `count` and `time_left` are those of the refusal.
-    #[must_use]
-    pub fn misses_ttl(self, count: i64, time_left: Option<Duration>) -> bool {
-        self.ttl.is_some() && time_left.is_none() && count != 0
     }
 
     pub(super) fn batch(self, scope: Scope, key: &[u8], delta: i64) -> Result<Batch, ClientError> {

@@ -76,7 +76,7 @@ impl NewScores {
         // Shards decide one by one, so the error of one member says nothing about the others.
         let failure = match (failed.code, limit) {
             (code @ ErrorCode::OutOfBounds, Some(limit)) => {
-                Failure::Refused(format!("{}: {}", code.cause(), limit.explain(failed.value)))
+                Failure::Refused(format!("{}: {}", code.cause(), limit.explain_with_holds(failed.value, failed.held)))
             }
             (code, _) => Failure::Code(code),
         };

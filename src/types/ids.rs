@@ -188,6 +188,9 @@ impl FormatLevel {
     pub const CHOSEN_SETTINGS: FormatLevel = FormatLevel(12);
     /// A shard applies inherited bounds to each key by itself, in capped increments and in operations.
     pub const BOUNDS_PER_KEY: FormatLevel = FormatLevel(12);
+    /// A cap never moves a count against its delta, a set sees holds, and a refused increment with a TTL starts its
+    /// window.
+    pub const BOUNDS_RULE: FormatLevel = FormatLevel(13);
     /// A token bucket stores its rate.
     pub const BUCKET_RATES: FormatLevel = FormatLevel(12);
     /// Shards answer reads by rank and by prefix, and can order ties as Redis does.

@@ -78,9 +78,9 @@ fn a_refusal_at_the_maximum_says_if_no_window_will_end() {
         String::from_utf8(output.stderr).unwrap()
     };
     stdout(&dkc(&server, "incr window 100 --ttl 1h"));
-    assert!(!refusal("window").contains("no TTL"));
+    assert!(refusal("window").contains("it expires in"));
     stdout(&dkc(&server, "incr total 500"));
-    assert!(refusal("total").contains("the key has no TTL"));
+    assert!(refusal("total").contains("it expires in 3600 s"));
 }
 
 #[test]

@@ -156,11 +156,11 @@ fn every_maximum_sees_the_holds() {
 }
 
 #[test]
-fn holds_never_force_a_count_down_and_do_not_stop_sets_throttles_or_unlimited_increments() {
+fn holds_never_force_a_count_down_and_do_not_stop_throttles_or_unlimited_increments() {
     let server = Server::start();
     let (mut meter, _) = Meter::limited(&server, None);
     meter.reserve(600, "r").expect("held");
-    assert_eq!(meter.0.set("a", 500, None), Ok(None));
+    assert_eq!(meter.0.increment_within("a", 500, ..=i64::MAX), Ok(Applied(500)));
     assert_eq!(meter.0.increment_saturating("a", 5, ..=700).map(|one| (one.count, one.added)), Ok((500, 0)));
     assert_eq!(meter.0.increment_within("a", -1, ..=700), Ok(Applied(499)));
     assert_eq!(meter.0.increment_within("a", 999, ..=i64::MAX), Ok(Applied(1_498)));

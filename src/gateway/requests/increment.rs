@@ -24,7 +24,7 @@ use crate::types::operation::forms::ExpiringForm;
 use crate::types::operation::{Outcome, Verdict};
 use crate::types::throttle::Throttle;
 use crate::types::update::{Bounds, Update};
-use crate::wire::client::{EventColumn, IncrementReply, IncrementRequest, Keys, OperateRequest};
+use crate::wire::client::{EventColumn, IncrementReply, IncrementRequest, Keys, OperateOptions, OperateRequest};
 
 pub(crate) struct PendingIncrement {
     namespace: NamespaceId,
@@ -108,14 +108,14 @@ impl PendingIncrement {
     }
 
     /// Operations travel like increments, with their cases in front (`store/command/operations.rs`).
-    pub(crate) fn start_operations(sender: &mut PartSender<'_>, request: OperateRequest<'_>, scope: PartScope) -> Self {
+    pub(crate) fn start_operations(
+        sender: &mut PartSender<'_>,
+        view: &GatewayView,
+        request: OperateRequest<'_>,
+        scope: PartScope,
+    ) -> Self {
         let OperateRequest { operations, keys, options, .. } = &request;
-        let (update, bounds_from) = match (options.unbounded, options.own_bound) {
-            _ if scope.is_default() => (Update::Add, BoundsFrom::Gateway),
-            (true, Some(own)) => (Update::AddInheriting(own), BoundsFrom::NamespacePerKey),
-            (true, None) => (Update::Add, BoundsFrom::Request),
-            (false, _) => (Update::Add, BoundsFrom::Namespace),
-        };
+        let (update, bounds_from) = bounds_of_operations(view, options, scope);
 
         // Group the keys by shard, and stamp them, as for increments.
         let parts = sender.split_keys(scope.namespace, keys);
@@ -221,6 +221,9 @@ impl PendingIncrement {
                         values[offset] = 0;
                     } else {
                         refuse(offset, ErrorCode::OutOfBounds);
+                        if count.is_none() && mutant!("capped-counts-omitted") {
+                            continue;
+                        }
                         order.set(&mut reply.capped_counts, offset, count.unwrap_or(bounds.reached(delta, added)));
                     }
                 }
@@ -313,6 +316,7 @@ fn bounds_from(view: &GatewayView, request: &IncrementRequest<'_>) -> BoundsFrom
     let namespace = request.scope.namespace;
     let seems_unbounded = || view.namespaces.all().find(namespace).is_some_and(|one| one.bounds == Bounds::NONE);
     match request.update {
+        update if update.saturates() && view.level() >= FormatLevel::BOUNDS_RULE => BoundsFrom::Merged,
         Update::SaturateInheriting(_) => BoundsFrom::NamespacePerKey,
         Update::AddInheriting(_) => BoundsFrom::Namespace,
         // A cap reports an overflow only with a limit, even in the default namespace.
@@ -322,6 +326,18 @@ fn bounds_from(view: &GatewayView, request: &IncrementRequest<'_>) -> BoundsFrom
         Update::Add if !request.unbounded => BoundsFrom::Namespace,
         _ => BoundsFrom::Request,
     }
+}
+
+/// The same for operations, with the update that says which bounds of the namespace they override.
+fn bounds_of_operations(view: &GatewayView, options: &OperateOptions, scope: PartScope) -> (Update, BoundsFrom) {
+    let merges = view.level() >= FormatLevel::BOUNDS_RULE;
+    let (update, earlier) = match (options.unbounded, options.own_bound) {
+        _ if scope.is_default() => (Update::Add, BoundsFrom::Gateway),
+        (true, Some(own)) => (Update::AddInheriting(own), BoundsFrom::NamespacePerKey),
+        (true, None) => (if merges { Update::AddWithin(Bounds::NONE) } else { Update::Add }, BoundsFrom::Request),
+        (false, _) => (Update::Add, BoundsFrom::Namespace),
+    };
+    (update, if merges { BoundsFrom::Merged } else { earlier })
 }
 
 /// Encodes the increments at these positions of a request, or all.

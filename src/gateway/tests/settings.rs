@@ -1,5 +1,6 @@
 //! Changes of namespaces at format level 4: a real store with its controller, and two gateways.
 
+mod bounds;
 mod calendars;
 mod closing;
 mod id_ttls;
@@ -191,7 +192,7 @@ fn caps_keep_usage() {
         (600, Neither, -700, 0),
         (600, Minimum(598), -5, 598),
         (600, Minimum(700), 0, 600),
-        (600, Maximum(200), 5, 200),
+        (600, Maximum(200), -5, 200),
         (-7, Neither, -5, -7),
         (-7, Maximum(50), 2, -5),
         (98, Neither, 5, 100),
@@ -204,11 +205,9 @@ fn caps_keep_usage() {
         let first = server.update(cap, delta, Some(numbered(1)));
         assert_eq!(server.count(OPERATOR), Ok(after), "{before} {own:?} {delta}");
 
-        // Current clients read the new count, and older ones derive it from the bounds.
         let Reply::Increment(reply) = &first else { panic!("{first:?}") };
-        if let Some(limit) = reply.limit.filter(|_| after - before != delta) {
+        if after - before != delta {
             assert_eq!((&reply.values[..], &reply.capped_counts[..]), (&[after - before][..], &[after][..]));
-            assert_eq!(cap.bounds_in(limit.bounds).reached(delta, after - before), after);
         } else {
             assert_eq!((reply.outcome(0), reply.values[0]), (ErrorCode::Ok, after));
         }

@@ -99,6 +99,13 @@
 //! hold sweep an entry that ends expired holds (command/holds.rs)
 //! ```
 //!
+//! From format level 13 on, for capped increments and operations:
+//!
+//! ```text
+//! limited    u8 kind 100: the request's bounds apply, and the namespace's where it has none │ as above. Operations may
+//!            have an update of kind 1 too, which replaces both bounds of the namespace
+//! ```
+//!
 //! The following exist from format level 1 on. A part in the meta shard's log raises the level.
 //!
 //! ```text
@@ -228,6 +235,7 @@ const PART_EVENTS: u8 = 11;
 const PART_EVENT_TIMES: u8 = 12;
 const PART_BOUNDS_PER_KEY: u8 = 20;
 const PART_HOLDS: u8 = 21;
+const PART_MERGED_BOUNDS: u8 = 100;
 const PART_TIMES_REQUEST_TTL: u8 = 105;
 const PART_TIMES_NAMESPACE_TTL: u8 = 106;
 
@@ -324,19 +332,26 @@ pub enum BoundsFrom {
     /// The same, but a cap leaves a count that is beyond them where it is, and operations can have an [`OwnBound`].
     /// Needs [`FormatLevel::BOUNDS_PER_KEY`].
     NamespacePerKey,
+    /// Those of the request, and those of the namespace where it has none. The rule is that of
+    /// [`FormatLevel::BOUNDS_RULE`].
+    Merged,
 }
 
 impl BoundsFrom {
-    /// Whether the bounds of the namespace apply.
+    /// Whether the bounds of the namespace apply, unless the part's update overrides them.
     #[must_use]
     pub fn is_namespace(self) -> bool {
-        matches!(self, BoundsFrom::Namespace | BoundsFrom::NamespacePerKey)
+        matches!(self, BoundsFrom::Namespace | BoundsFrom::NamespacePerKey | BoundsFrom::Merged)
     }
 
     /// The format level whose [rule](crate::types::bounds) applies to the part.
     #[must_use]
     pub fn level(self) -> FormatLevel {
-        if self == BoundsFrom::NamespacePerKey { FormatLevel::BOUNDS_PER_KEY } else { FormatLevel::FIRST }
+        match self {
+            BoundsFrom::Gateway | BoundsFrom::Request | BoundsFrom::Namespace => FormatLevel::FIRST,
+            BoundsFrom::NamespacePerKey => FormatLevel::BOUNDS_PER_KEY,
+            BoundsFrom::Merged => FormatLevel::BOUNDS_RULE,
+        }
     }
 }
 
@@ -347,6 +362,7 @@ pub fn push_bounds_from(part: &mut Vec<u8>, from: BoundsFrom) {
         BoundsFrom::Request => part.push(PART_REQUEST_BOUNDS),
         BoundsFrom::Namespace => part.push(PART_NAMESPACE_BOUNDS),
         BoundsFrom::NamespacePerKey => part.push(PART_BOUNDS_PER_KEY),
+        BoundsFrom::Merged => part.push(PART_MERGED_BOUNDS),
     }
 }
 
@@ -425,6 +441,8 @@ pub fn push_increment(encoded: &mut Vec<u8>, key: &[u8], delta: i64) {
 #[must_use]
 pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
     match encoded.first() {
+        Some(&PART_MERGED_BOUNDS) => FormatLevel::BOUNDS_RULE,
+        Some(&PART_OPERATIONS) => operations::level_of_part(&encoded[1..]),
         Some(&PART_EVENT_TIMES) => FormatLevel::EVENT_TIMES,
         Some(&(PART_TIMES_REQUEST_TTL | PART_TIMES_NAMESPACE_TTL)) => FormatLevel::ID_TTLS,
         Some(&PART_HOLDS) => holds::level_of_part(&encoded[1..]),
@@ -450,6 +468,7 @@ pub fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, BoundsFrom)> {
         [PART_REQUEST_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Request, rest),
         [PART_NAMESPACE_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Namespace, rest),
         [PART_BOUNDS_PER_KEY, PART_SCOPED, rest @ ..] => (BoundsFrom::NamespacePerKey, rest),
+        [PART_MERGED_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Merged, rest),
         _ => return None,
     };
     Some((CommandReader(rest).scope().ok()?, from))
@@ -715,6 +734,7 @@ impl<'a> Batch<'a> {
             PART_REQUEST_BOUNDS => (BoundsFrom::Request, self.rest.kind_of_increments()?),
             PART_NAMESPACE_BOUNDS => (BoundsFrom::Namespace, self.rest.kind_of_increments()?),
             PART_BOUNDS_PER_KEY => (BoundsFrom::NamespacePerKey, self.rest.kind_of_increments()?),
+            PART_MERGED_BOUNDS => (BoundsFrom::Merged, self.rest.kind_of_increments()?),
             kind => (BoundsFrom::Gateway, kind),
         };
         let (scope, kind) = match kind {
@@ -727,11 +747,17 @@ impl<'a> Batch<'a> {
         let (update, kind) = match kind {
             PART_UPDATE => match (self.rest.update()?, self.rest.byte()) {
                 (update, _)
-                    if cases.is_some() && (update.saturates() || bounds_from != BoundsFrom::NamespacePerKey) =>
+                    if cases.is_some()
+                        && (update.saturates()
+                            || update == Update::Delete
+                            || bounds_from.level() == FormatLevel::FIRST) =>
                 {
                     return Err(CommandError("an update with cases"));
                 }
-                (update, _) if update.own_bound().is_some() != bounds_from.is_namespace() => {
+                (update, _)
+                    if bounds_from != BoundsFrom::Merged
+                        && update.own_bound().is_some() != bounds_from.is_namespace() =>
+                {
                     return Err(CommandError("an update that does not fit the source of its bounds"));
                 }
                 (update, Some(kind @ (PART_PLAIN | PART_STAMPED))) => (update, kind),

@@ -15,10 +15,10 @@
 use std::collections::VecDeque;
 
 use super::{
-    Batch, CommandError, CommandReader, PART_BOUNDS_PER_KEY, PART_NAMESPACE_BOUNDS, PART_OPERATIONS, PART_PLAIN,
-    PART_REQUEST_BOUNDS, PART_SCOPED, PART_STAMPED, push_signed, push_varint,
+    Batch, CommandError, CommandReader, PART_BOUNDS_PER_KEY, PART_MERGED_BOUNDS, PART_NAMESPACE_BOUNDS,
+    PART_OPERATIONS, PART_PLAIN, PART_REQUEST_BOUNDS, PART_SCOPED, PART_STAMPED, push_signed, push_varint,
 };
-use crate::types::ids::UnixMillis;
+use crate::types::ids::{FormatLevel, UnixMillis};
 use crate::types::limits::OPERATION_CASES_MAX;
 use crate::types::operation::forms::{ExpiringForm, decode_maximum, encode_maximum};
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Operation, Operations};
@@ -99,7 +99,7 @@ impl<'a> CaseLists<'a> {
     /// A reader of the lists.
     #[must_use]
     pub fn reader(self) -> CaseListsReader<'a> {
-        CaseListsReader { lists: self, offset: None, cases: Vec::new(), stated: 0, throttle: None }
+        CaseListsReader { lists: self, offset: None, cases: Vec::new(), stated: 0, window: None, throttle: None }
     }
 
     /// Whether these are the lists of a sweep: a single one without cases, which only deletes keys that are due.
@@ -143,6 +143,8 @@ pub struct CaseListsReader<'a> {
     cases: Vec<Case>,
     /// How many cases the list has.
     stated: usize,
+    /// The TTL, if the list is that of an increment with one.
+    window: Option<DeadlineEffect>,
     throttle: Option<Throttle>,
 }
 
@@ -152,18 +154,22 @@ impl CaseListsReader<'_> {
     /// # Errors
     /// There is no valid list.
     pub fn read(&mut self, offset: i64) -> Result<Operation<'_>, CommandError> {
-        self.read_with_maximum(offset)?;
+        self.read_explicit(offset)?;
         Ok(self.throttle.map_or(Operation::Cases(&self.cases[..self.stated]), Operation::Throttle))
     }
 
-    /// Like [`CaseListsReader::read`], but a last case declares the maximum of an increment with a TTL.
+    /// Like [`CaseListsReader::read`], but a last case declares the maximum of an increment with a TTL. That
+    /// TTL is returned too.
     #[inline]
-    pub(crate) fn read_with_maximum(&mut self, offset: i64) -> Result<Operation<'_>, CommandError> {
+    pub(crate) fn read_explicit(
+        &mut self,
+        offset: i64,
+    ) -> Result<(Operation<'_>, Option<DeadlineEffect>), CommandError> {
         if self.offset.take() != Some(offset) {
             self.decode(offset)?;
         }
         self.offset = Some(offset);
-        Ok(self.throttle.map_or(Operation::Cases(&self.cases), Operation::Throttle))
+        Ok((self.throttle.map_or(Operation::Cases(&self.cases), Operation::Throttle), self.window))
     }
 
     fn decode(&mut self, offset: i64) -> Result<(), CommandError> {
@@ -185,11 +191,22 @@ impl CaseListsReader<'_> {
         }
 
         self.stated = self.cases.len();
-        match ExpiringForm::of(&self.cases).and_then(|form| form.maximum) {
+        let form = ExpiringForm::of(&self.cases);
+        self.window = form.and_then(|form| form.window);
+        match form.and_then(|form| form.maximum) {
             Some(maximum) => self.cases.push(Case::own_maximum(maximum)),
             None => self.cases.iter_mut().for_each(|case| case.guard = decode_maximum(case.guard)),
         }
         Ok(())
+    }
+}
+
+/// [`super::level_of_part`] for a part of operations, without its first byte.
+#[inline(never)]
+pub(super) fn level_of_part(rest: &[u8]) -> FormatLevel {
+    match CommandReader(rest).case_lists() {
+        Ok((_, PART_MERGED_BOUNDS)) => FormatLevel::BOUNDS_RULE,
+        _ => FormatLevel::OLDEST,
     }
 }
 
@@ -238,6 +255,7 @@ impl<'a> CommandReader<'a> {
                 kind @ (PART_REQUEST_BOUNDS
                 | PART_NAMESPACE_BOUNDS
                 | PART_BOUNDS_PER_KEY
+                | PART_MERGED_BOUNDS
                 | PART_SCOPED
                 | PART_PLAIN
                 | PART_STAMPED),

@@ -190,7 +190,7 @@ fn the_scope_of_a_part_is_found_behind_event_ids_and_case_lists() {
 
     let named = PartScope { namespace: NamespaceId(300), periods: Periods::of_numbers(60, 2), period: 70_000 };
     for prefix in [Vec::new(), events, cases] {
-        for from in [BoundsFrom::Gateway, BoundsFrom::Request, BoundsFrom::Namespace] {
+        for from in [BoundsFrom::Gateway, BoundsFrom::Request, BoundsFrom::Namespace, BoundsFrom::Merged] {
             for scope in [PartScope::DEFAULT, named] {
                 let mut part = prefix.clone();
                 push_bounds_from(&mut part, from);

@@ -325,7 +325,8 @@ impl CountingShard {
     /// The bounds of a namespace, if they apply. They are those of this place in the log, so all replicas use the same.
     #[inline]
     pub(super) fn inherited_bounds(&self, namespace: NamespaceId, applies: bool) -> Bounds {
-        let settings = if applies { self.tables.list.settings_of(namespace) } else { None };
+        let settings =
+            if applies && namespace != NamespaceId::DEFAULT { self.tables.list.settings_of(namespace) } else { None };
         settings.map_or(Bounds::NONE, |settings| settings.bounds)
     }
 

@@ -10,11 +10,13 @@ use crate::store::counting::tables::{Table, key_of};
 use crate::store::machine::PartOutcome;
 use crate::store::part::results::KeyResult;
 use crate::types::bounds::Limits;
-use crate::types::ids::{Index, UnixMillis};
+use crate::types::ids::{FormatLevel, Index, UnixMillis};
 use crate::types::namespace::PartScope;
-use crate::types::operation::{KeyState, Operation, Outcome, Verdict, evaluate};
+use crate::types::operation::{
+    Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState, Operation, Outcome, Verdict, evaluate,
+};
 use crate::types::throttle::Throttle;
-use crate::types::update::Update;
+use crate::types::update::{Bounds, Update};
 
 /// The work of one operation: a lookup without prefetching, its cases, and the change.
 pub(super) const OPERATION_WORK: usize = 3;
@@ -46,7 +48,9 @@ impl CountingShard {
         let seed = scope.namespace.routing_seed(routing_seed);
         let time = batch.millis.unwrap_or_default();
         let inherited = update.bounds_in(self.inherited_bounds(scope.namespace, bounds_from.is_namespace()));
-        let mut limits = Limits { level: bounds_from.level(), ..Limits::inheriting(inherited) };
+        let level = if mutant!("sets-ignore-holds") { FormatLevel::BOUNDS_PER_KEY } else { bounds_from.level() };
+        let mut limits = Limits { level, ..Limits::inheriting(inherited) };
+        let starts_windows = bounds_from == BoundsFrom::Merged && !mutant!("refusals-start-no-window");
         let Table { counters, holds, applied, .. } = self.tables.enter(scope, index, batch.time);
         let mut replay = self.replay.as_mut().zip(applied.as_ref());
 
@@ -57,7 +61,7 @@ impl CountingShard {
         for nth in 0..count {
             // In place of a delta, an operation has the offset of its cases in `lists`.
             let Increment { hash, key, delta: offset } = batch.next_increment(seed)?;
-            let operation = lists.read_with_maximum(offset)?;
+            let (operation, window) = lists.read_explicit(offset)?;
             let held = (!holds.is_empty()).then(|| holds.held(counters.held_key(hash, key)));
             limits.held = held.filter(|_| !mutant!("operations-ignore-holds")).unwrap_or(0);
 
@@ -79,7 +83,10 @@ impl CountingShard {
                 counters.operate(hash, key, |stored| {
                     let after;
                     (outcome, after) = evaluate_with_mutants(operation, stored, time, &limits);
-                    after
+                    match window {
+                        Some(window) if starts_windows => start_window(&mut outcome, after, window),
+                        _ => after,
+                    }
                 });
             }
             KeyResult::Operation { outcome, held }.push_to(&mut values);
@@ -110,6 +117,18 @@ pub(super) fn may_create(lists: CaseLists<'_>, offset: i64) -> bool {
         Ok(operation) => operation.creates(),
         Err(_) => true,
     }
+}
+
+/// Starts the window of a key without a deadline, if an increment with a TTL was refused. Otherwise a key that another
+/// write has created would stay at its limit forever. The outcome shows the deadline, so clients know how long to wait.
+fn start_window(outcome: &mut Outcome, after: Option<KeyState>, window: DeadlineEffect) -> Option<KeyState> {
+    if matches!(outcome.verdict, Verdict::Applied(_)) {
+        return after;
+    }
+    let start = Case::new(Guard::Exists(Bounds::NONE, DeadlineGuard::Never), CountEffect::Keep, window);
+    let (_, started) = evaluate([start], after, outcome.time, &Limits::NONE);
+    outcome.before = started.or(after);
+    started
 }
 
 /// Applies a throttle to a bucket that stores its rate. The outcome shows the bucket at the throttle's rate, so clients

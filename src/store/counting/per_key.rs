@@ -19,8 +19,8 @@ impl CountingShard {
     /// Whether a part has to be applied by [`CountingShard::apply_per_key`].
     #[inline]
     pub(super) fn has_bounds_per_key(&self, scope: PartScope, update: Update, from: BoundsFrom) -> bool {
-        let caps_per_key = from == BoundsFrom::NamespacePerKey && update.saturates();
-        (caps_per_key && self.inherited_bounds(scope.namespace, true) != Bounds::NONE)
+        let inherits = || self.inherited_bounds(scope.namespace, true) != Bounds::NONE;
+        (update.saturates() && (from == BoundsFrom::Merged || (from == BoundsFrom::NamespacePerKey && inherits())))
             || (self.tables.has_holds() && self.meets_holds(scope, update, from))
     }
 
@@ -44,7 +44,11 @@ impl CountingShard {
         let PartHead { scope, update, bounds_from, count, stamped, .. } = *head;
         let seed = scope.namespace.routing_seed(routing_seed);
         let inherited = self.inherited_bounds(scope.namespace, bounds_from.is_namespace());
-        let level = if mutant!("caps-erase-usage") { FormatLevel::FIRST } else { bounds_from.level() };
+        let level = match bounds_from.level() {
+            _ if mutant!("caps-erase-usage") => FormatLevel::FIRST,
+            level if mutant!("caps-move-against-their-delta") => level.min(FormatLevel::BOUNDS_PER_KEY),
+            level => level,
+        };
         let table = self.tables.enter(scope, index, batch.time);
         let has_holds = !table.holds.is_empty();
 

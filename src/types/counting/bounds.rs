@@ -7,7 +7,11 @@
 //! | an inherited bound | that ends beyond it, except for an addition that moves towards it | at the bound, or at a count that is beyond it |
 //! | the held amount | that raises the count above a maximum minus that amount | there, or at a count that is higher |
 //!
-//! Log entries must replay as they were first applied, so the rule depends on the format level of the entry.
+//! A cap never moves a count against the sign of its delta. A delta of 0 has none, so it clamps the count.
+//!
+//! Log entries must replay as they were first applied, so the rule depends on the format level of the entry. Below level
+//! 13, a cap ignores the sign, and a set sees holds only below a maximum of its own. Below level 12, a cap also pulls a
+//! count back to an inherited bound.
 
 #[cfg(all(test, feature = "engine"))]
 mod tests;
@@ -120,7 +124,11 @@ impl Limits {
                     if level >= FormatLevel::BOUNDS_PER_KEY { inherited.including(count) } else { inherited };
                 let maximum = own.maximum.max(inherited.minimum).min(inherited.maximum);
                 let raised = count.saturating_add(delta).max(own.minimum).max(inherited.minimum);
-                let new = raised.min(maximum).min(highest(maximum));
+                let new = match (raised.min(maximum).min(highest(maximum)), delta.signum()) {
+                    (new, 1) if level >= FormatLevel::BOUNDS_RULE => new.max(count),
+                    (new, -1) if level >= FormatLevel::BOUNDS_RULE => new.min(count),
+                    (new, _) => new,
+                };
                 return match new.checked_sub(count) {
                     Some(_) => Ok(new),
                     None if delta == 0 => Ok(count),
@@ -134,7 +142,7 @@ impl Limits {
         let wanted = wanted.ok_or(Refusal::Overflow)?;
         let new = if excess == Excess::CappedAtOwnMaximum { wanted.min(highest(own.maximum)) } else { wanted };
         let is_plain_set = matches!(change, Change::Set(_)) && excess == Excess::Refused;
-        let maximum = if is_plain_set { own.maximum } else { self.maximum() };
+        let maximum = if is_plain_set && level < FormatLevel::BOUNDS_RULE { own.maximum } else { self.maximum() };
         let fits = inherited.contains(wanted) && own.contains(new) && new <= highest(maximum);
         if fits { Ok(new) } else { Err(Refusal::OutOfBounds) }
     }

@@ -127,6 +127,15 @@ impl Limit {
         format!("the count is {count}, and {rule}{}", self.period_note())
     }
 
+    /// Like [`Limit::explain`], for a key that may have holds.
+    #[must_use]
+    pub fn explain_with_holds(self, count: i64, held: i64) -> String {
+        match held {
+            0 => self.explain(count),
+            _ => format!("{held} of the maximum is held; {}", self.explain(count)),
+        }
+    }
+
     /// Like [`Limit::explain`], for an increment: it names the delta, and the bound that the sum would have crossed.
     #[must_use]
     pub fn explain_increment(self, count: i64, delta: i64) -> String {

@@ -227,7 +227,8 @@ pub enum Verdict {
 /// The result of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// The key before the operation. `None` if it was missing or due.
+    /// The key before the operation. `None` if it was missing or due. If an increment with a TTL is refused and starts
+    /// the key's window, this has the new deadline.
     pub before: Option<KeyState>,
     /// The time of the log entry. 0 if the cluster's time was not known; then the operation involved no deadline.
     pub time: UnixMillis,

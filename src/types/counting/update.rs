@@ -12,7 +12,8 @@ pub enum Update {
     /// Adds the delta if the new count is within bounds. Otherwise the count does not change, and a key that does not
     /// exist is not created; it counts as 0.
     AddWithin(Bounds),
-    /// Adds the delta, but the new count is at least the lowest and at most the highest one.
+    /// Adds the delta, but the new count is at least the lowest and at most the highest one. From format level 13 on,
+    /// a count stays where it is instead of moving against the sign of the delta.
     Saturate(Bounds),
     /// Deletes the key.
     Delete,

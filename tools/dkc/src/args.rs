@@ -187,7 +187,8 @@ pub enum Command {
         /// Upper bound: if the new count would be above it, the count does not change and the exit code is 4
         #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
         max: Option<i64>,
-        /// Clamp the count to the lower or upper bound instead of refusing the increment
+        /// Clamp the count to the lower or upper bound instead of refusing the increment. A positive DELTA never lowers
+        /// the count, and a negative one never raises it
         #[arg(long)]
         saturate: bool,
         /// TTL to set if the key has none, in seconds or with a unit (500ms, 90s, 1h, 30d). Combine it with --max for a

@@ -7,7 +7,7 @@ use super::*;
 use crate::counters::IncrementOutcome;
 use crate::store::command::CaseListsWriter;
 use crate::types::ids::UnixMillis;
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState, Operation};
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState, Operation, Verdict};
 
 const LEVEL_12: FormatLevel = FormatLevel(12);
 /// Sums and differences of these meet each bound exactly, and miss it by one on each side.
@@ -89,7 +89,7 @@ fn for_each_operation(mut check: impl FnMut(&[Case], Operation<'_>, Option<KeySt
         let mut writer = CaseListsWriter::default();
         let offset = writer.add(&cases);
         let mut reader = writer.lists().reader();
-        let decoded = reader.read_with_maximum(offset).expect("it was just written");
+        let (decoded, _) = reader.read_explicit(offset).expect("it was just written");
         for stored in NUMBERS.map(|count| Some(KeyState::from(count))).into_iter().chain([None]) {
             for (namespace, held) in all_bounds().flat_map(|bounds| HELD.map(|held| (bounds, held))) {
                 check(&cases, decoded, stored, Limits { held, level: LEVEL_12, ..Limits::inheriting(namespace) });
@@ -105,4 +105,44 @@ fn operations_of_old_entries_are_decided_as_they_were() {
         let expected = level_12::operation(cases, stored, limits.inherited, limits.held);
         assert_eq!((outcome.verdict, after), expected, "{cases:?} {stored:?} {limits:?}");
     });
+}
+
+#[test]
+fn level_13_changes_only_the_increments_that_a_cap_moved_against_their_delta() {
+    let mut changed = 0;
+    for_each_increment(|update, namespace, step @ (count, delta, held)| {
+        let old = level_12::per_key(update, namespace, true, step);
+        // A cap that was too far away to reach lay in the wrong direction, if the count is beyond it.
+        let is_beyond = |bounds: Bounds| if delta > 0 { count > bounds.maximum } else { count < bounds.minimum };
+        let moved_against = match old {
+            (IncrementOutcome::Capped(added), _) => added.signum() * delta.signum() < 0,
+            (IncrementOutcome::TooFar(_), _) => is_beyond(update.bounds_in(namespace.including(count))),
+            _ => false,
+        };
+        changed += usize::from(moved_against);
+
+        let limits = Limits::of(update, namespace, held, FormatLevel::BOUNDS_RULE);
+        let expected = if moved_against { (IncrementOutcome::Capped(0), Some(count)) } else { old };
+        assert_eq!(IncrementOutcome::within(&limits, count, delta), expected, "{limits:?} {step:?}");
+    });
+    assert!(changed > 0);
+}
+
+#[test]
+fn level_13_changes_only_the_sets_that_raised_a_count_into_holds() {
+    let mut changed = 0;
+    for_each_operation(|cases, decoded, stored, limits| {
+        let old = level_12::operation(cases, stored, limits.inherited, limits.held);
+        let [count, new] = [stored, old.1].map(|state| i128::from(state.unwrap_or_default().count));
+        let maximum = limits.inherited.maximum;
+        let raised_into_holds = new > count && maximum < i64::MAX && new + i128::from(limits.held) > maximum.into();
+        assert!(!raised_into_holds || matches!(cases[0].count, CountEffect::Set(_)), "{cases:?} {limits:?}");
+        changed += usize::from(raised_into_holds);
+
+        let (outcome, after) =
+            decoded.evaluate(stored, UnixMillis(1), &Limits { level: FormatLevel::BOUNDS_RULE, ..limits });
+        let expected = if raised_into_holds { (Verdict::OutOfBounds, stored) } else { old };
+        assert_eq!((outcome.verdict, after), expected, "{cases:?} {stored:?} {limits:?}");
+    });
+    assert!(changed > 0);
 }

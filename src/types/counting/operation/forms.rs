@@ -1,7 +1,9 @@
 //! The two forms in which requests and log entries state the maximum of an operation (`schema/README.md`). Only their
 //! encoders and decoders use this module. Everything else sees a [`Guard::Maximum`].
 
-use super::{Case, CountEffect, DeadlineGuard, Guard};
+use super::Guard;
+#[cfg(feature = "engine")]
+use super::{Case, CountEffect, DeadlineEffect, DeadlineGuard};
 use crate::types::update::Bounds;
 
 /// The usual form of the highest maximum would match the highest count.
@@ -27,6 +29,8 @@ pub(crate) fn decode_maximum(guard: Guard) -> Guard {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpiringForm {
     pub(crate) maximum: Option<i64>,
+    /// The deadline that it gives to a key without one.
+    pub(crate) window: Option<DeadlineEffect>,
 }
 
 #[cfg(feature = "engine")]
@@ -43,6 +47,6 @@ impl ExpiringForm {
         let adds = |case: &Case| matches!(case.count, CountEffect::Add(_)) && case.until.is_none();
         let maximum = (counts.maximum < i64::MAX).then(|| counts.maximum.saturating_add(delta));
         (without_ttl.guard == Guard::Exists(counts, DeadlineGuard::Never) && cases.iter().all(adds))
-            .then_some(ExpiringForm { maximum })
+            .then_some(ExpiringForm { maximum, window: without_ttl.sets_deadline().then_some(without_ttl.deadline) })
     }
 }

@@ -22,7 +22,6 @@ use holds::Holds;
 use std::borrow::Cow;
 use std::ffi::CString;
 use std::ptr::null;
-use std::time::Duration;
 
 const OK: u8 = ErrorCode::Ok as u8;
 const NO_KEY: u8 = ErrorCode::NoKey as u8;
@@ -419,20 +418,7 @@ impl Outcome {
 
         outcome.note_held(held);
         outcome.summarize(limit, |_, code| code);
-        if let Kind::Expiring { options, .. } = kind {
-            outcome.note_missing_ttl(*options);
-        }
         outcome
-    }
-
-    /// Extends the text if the first refused key is at its limit and will never expire.
-    fn note_missing_ttl(&mut self, options: IncrementOptions) {
-        let Some(first) = self.codes.iter().position(|code| *code != OK) else { return };
-        let time_left = Some(Duration::from_millis(self.ttls_ms[first])).filter(|left| !left.is_zero());
-        if self.code == ErrorCode::OutOfBounds as u8 && options.misses_ttl(self.counts[first], time_left) {
-            let advice = "the key has no TTL, and a refused increment does not set one; to give it one, call `expire`";
-            self.text = self.text.take().and_then(|text| c_string(&format!("{}; {advice}", text.to_string_lossy())));
-        }
     }
 
     fn of_events(options: EventOptions, mut reply: IncrementReply) -> Outcome {
@@ -539,10 +525,7 @@ impl Outcome {
 
         let reason = match (cause(first, ErrorCode::from_u8(self.code).unwrap_or(ErrorCode::Refused)), self.limit) {
             (ErrorCode::OutOfBounds, Some(limit)) if let Some(count) = self.counts.get(first) => {
-                match self.held(first) {
-                    0 => limit.explain(*count),
-                    held => format!("{held} of the maximum is held; {}", limit.explain(*count)),
-                }
+                limit.explain_with_holds(*count, self.held(first))
             }
             (ErrorCode::Refused, _) if !self.waits_ms.is_empty() => ThrottleError::NotABucket.to_string(),
             (code, _) => code.advice().to_owned(),

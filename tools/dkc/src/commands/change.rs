@@ -38,8 +38,6 @@ pub(crate) struct AtLimit {
     resets_at: Option<UnixSeconds>,
     /// The time until the key expires.
     time_left: Option<Duration>,
-    /// Whether the increment had a TTL, but the key has none.
-    misses_ttl: bool,
 }
 
 impl AtLimit {
@@ -58,7 +56,6 @@ impl AtLimit {
             bound: if is_too_low { (bounds.minimum..).into() } else { (..=bounds.maximum).into() },
             resets_at,
             time_left,
-            misses_ttl: false,
         }
     }
 
@@ -76,10 +73,6 @@ impl AtLimit {
         let end = match (self.period_end(), self.time_left) {
             (Some(end), _) => format!("; the period ends at {end}"),
             (None, Some(left)) => format!("; it expires in {} s", whole_seconds(left)),
-            (None, None) if self.misses_ttl => {
-                "; the key has no TTL, and a refused increment does not set one; to give it one, run `dkc expire KEY TTL`"
-                    .to_owned()
-            }
             (None, None) => String::new(),
         };
         Limit { bounds: self.bound, resets_at: None }.explain_held(self.count, self.held, self.delta) + &end
@@ -144,9 +137,7 @@ pub(crate) fn increment(
     Ok(match count {
         BoundedCount::Applied(count) => Ok(TimeToLive { count, time_left }),
         BoundedCount::OutOfBounds(count) => {
-            let at_limit =
-                AtLimit::new(count, held, delta, limit.context("the refusal does not name its bounds")?, time_left);
-            Err(AtLimit { misses_ttl: options.misses_ttl(count, time_left), ..at_limit })
+            Err(AtLimit::new(count, held, delta, limit.context("the refusal does not name its bounds")?, time_left))
         }
     })
 }
@@ -168,7 +159,9 @@ pub(crate) fn set(client: &mut Client, key: &[u8], count: i64, ttl: Option<Durat
     }
     let case = Case::new(Guard::Always, CountEffect::Set(count), DeadlineEffect::Keep);
     if client.operate(key, &[case])?.is_refused() {
-        let text = "the limits of the namespace have just changed, and do not allow this count".to_owned();
+        let text = "the count and the key's holds would exceed the maximum, or the limits of the namespace have just \
+                    changed; `dkc lookup KEY` shows what is held"
+            .to_owned();
         return Err(ClientError::Refused { code: ErrorCode::OutOfBounds, text }.into());
     }
     Ok(())

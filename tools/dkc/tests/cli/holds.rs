@@ -53,7 +53,7 @@ fn each_command_has_each_format() {
 }
 
 #[test]
-fn increments_see_holds_but_set_and_settle_do_not() {
+fn increments_and_sets_see_holds_but_a_settle_does_not() {
     let site = Site::start();
     site.printed("namespace create quota --max 10");
     site.printed("-n quota reserve k 7 --id a --ttl 1h");
@@ -61,8 +61,11 @@ fn increments_see_holds_but_set_and_settle_do_not() {
         assert_eq!(json_of(&site, 4, &format!("-n quota incr {increment}"))["held"], 7, "{increment}");
     }
     assert_eq!(site.printed("-n quota incr k 9 --saturate"), "3\n");
-    assert_eq!(site.printed("-n quota set k 9"), "9\n");
-    assert_eq!(site.printed("-n quota settle k 8 --id a"), "17\n");
+    site.assert_says(4, "-n quota set k 4", "the key's holds would exceed the maximum");
+    site.assert_says(4, "-n quota set k 4 --ttl 1h", "7 of the maximum is held");
+    assert_eq!(site.printed("-n quota set k 2"), "2\n");
+    assert_eq!(site.printed("-n quota settle k 15 --id a"), "17\n");
+    assert_eq!(site.printed("-n quota incr k 5 --max 8 --saturate"), "17\n");
 }
 
 #[test]

@@ -70,7 +70,7 @@ class Namespace:
             delta: What to add; it may be negative.
             minimum: The lowest allowed new count. The default is the namespace's.
             maximum: The highest allowed new count. The default is the namespace's.
-            ttl: The time after which the key is deleted. It is set only if the key has no TTL.
+            ttl: The time after which the key is deleted. It is set if the key has no TTL, even by a refused increment.
             timeout: How long to retry.
 
         Raises:
@@ -90,8 +90,8 @@ class Namespace:
     ) -> Capped:
         """Adds as much of `delta` as the bounds allow. Returns the new count, and what was added.
 
-        An inherited bound does not pull back a count that is already beyond it. A missing key counts 0. So a
-        delta of 0 with `minimum=score` keeps the highest score, but with `maximum=lap` it stores 0.
+        The count never moves against the sign of `delta`, and an inherited bound does not pull it back. A missing
+        key counts 0. So a delta of 0 with `minimum=score` keeps the highest score, but with `maximum=lap` it stores 0.
         """
         request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, flags=lib.DKC_SATURATE)
         return self._driver.run(operations.increment_capped(request, key, delta))

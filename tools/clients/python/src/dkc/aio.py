@@ -75,7 +75,7 @@ class Namespace:
     ) -> Capped:
         """Adds as much of `delta` as the bounds allow. Returns the new count, and what was added.
 
-        An inherited bound does not pull back a count that is already beyond it.
+        See `dkc.Namespace.increment_capped`.
         """
         request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, flags=lib.DKC_SATURATE)
         return await self._driver.run(operations.increment_capped(request, key, delta))

@@ -68,10 +68,10 @@ fn a_key_at_its_limit_reports_its_ttl_and_then_expires() {
     site.assert_says(4, "-n quota set a 2 --ttl 1h", "at most 1");
     site.assert_says(4, "-n daily incr a --ttl 1h", "period");
 
-    // A refusal does not make a permanent count expire, and says how to.
-    site.run_all(&["incr total 500"]);
-    site.assert_says(4, "incr total --max 100 --ttl 2s", "would exceed 100; the key has no TTL");
-    assert_eq!(site.printed("ttl total"), "never\n");
+    // A late settle creates a key without a TTL. The next refusal starts its window.
+    site.run_all(&["reserve late 99 --id r --ttl 1h --max 100", "settle late 100 --id r"]);
+    site.assert_says(4, "incr late --max 100 --ttl 1h", "would exceed 100; it expires in 3600 s");
+    assert_ne!(site.printed("ttl late"), "never\n");
 }
 
 #[test]
