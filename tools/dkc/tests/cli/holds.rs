@@ -41,7 +41,7 @@ fn each_command_has_each_format() {
     assert_eq!(json_of(&site, 0, "lookup k"), json!({"key": "k", "count": 0, "held": 6}));
     assert_eq!(
         json_of(&site, 4, "reserve k 2 --id b --ttl 60 --max 7"),
-        json!({"key": "k", "count": 0, "held": 6, "state": "refused", "refused": "OutOfBounds", "max": 7})
+        json!({"key": "k", "count": 0, "held": 6, "state": "unknown", "refused": "OutOfBounds", "max": 7})
     );
     assert_eq!(json_of(&site, 0, "release k --id a"), json!({"key": "k", "released": true}));
     assert_eq!(json_of(&site, 0, "settle k 4 --id a"), json!({"key": "k", "count": 4, "found": true, "new": true}));

@@ -64,7 +64,9 @@ pub(crate) fn reserve(
     batch.push(key, args.amount, args.hold.id.as_encoded_bytes()).map_err(usage)?;
     let reserved = in_scope(client, scope, |client| client.reserve_many(batch)?.remove(0))?;
 
-    let holds = KeyHolds { key, count: reserved.count, held: reserved.held, state: Some(reserved.state) };
+    // An amount that does not fit leaves its id unused, as `lookup` would say.
+    let state = if reserved.limit.is_some() { IdState::Unknown } else { reserved.state };
+    let holds = KeyHolds { key, count: reserved.count, held: reserved.held, state: Some(state) };
     let at_limit = reserved.limit.map(|limit| AtLimit::new(holds.count, holds.held, args.amount, limit, None));
     warn(&match (reserved.state, &at_limit) {
         (IdState::Held, _) => return Ok(holds.write(out, format).map(|()| 0)?),
