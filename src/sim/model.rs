@@ -3,7 +3,7 @@
 //! The log is the reference: after every crash, and at the end, the simulator applies what recovery finds on disk to a
 //! plain map. Every answer that any client ever got must agree with that map:
 //!
-//! 1. an acknowledged increment is in the log where its answer said, with its outcome and new count;
+//! 1. an acknowledged increment is in the log where its answer said, and each column of the answer is right (`columns`);
 //! 2. no increment is in the log more often than it was requested, and none that was refused;
 //! 3. a read saw exactly the state after the log index that it named, also in earlier periods (`series`);
 //! 4. if an answer was given before a request was sent, the answer to that request comes from the same or a later point
@@ -29,6 +29,7 @@
 
 mod ages;
 mod closed_periods;
+mod columns;
 mod rows;
 pub(super) mod series;
 mod table;
@@ -38,18 +39,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use ages::Ages;
 pub(super) use ages::PausedRead;
 use closed_periods::ClosedPeriods;
+use columns::LoggedResult;
 use rows::RowsChecks;
 pub(super) use rows::{PREFIX_SCAN_IDS, prefix_of_scan};
 
-use super::deadlines::{
-    ClockLog, ClockMark, KeyOutcome, TimeSpan, check_column, check_get, check_none_due, is_keys_only,
-};
+use super::deadlines::{ClockLog, ClockMark, TimeSpan, check_column, check_get, check_none_due, is_keys_only};
 use super::events::{ModelTimes, check_logged};
-use super::holds::{self, check_held, check_lookup};
+use super::holds::{self, check_lookup};
 use super::lineage::{check_cover, of_relatives, owns};
 use super::namespace_changes::NamespaceChanges;
 use super::ranges::RangeAnswer;
-use super::replay::{AppliedIncrement, LoggedChange, Replay, ReplayOutcome, RequestKey, replay_logs};
+use super::replay::{LoggedChange, Replay, ReplayOutcome, RequestKey, replay_logs};
 use super::trending::ShardWindow;
 use super::workload::{ClientRequest, CountersAsked};
 use crate::cluster::FoundingMap;
@@ -129,7 +129,7 @@ pub(super) struct Model {
 
 /// The answer to one increment: the position of its part in the log, its outcome and its value. A split changes which
 /// shard gives it, and nothing else.
-type KeyAnswer = (LogPosition, ErrorCode, Option<i64>, Option<Outcome>);
+type KeyAnswer = (LogPosition, ErrorCode, Option<i64>, Option<Outcome>, [i64; 2]);
 
 /// For each TopK: the totals of the shards that were checked so far, and how many of their keys have a deadline.
 /// `None` if the reply does not show which held keys a shard has omitted.
@@ -507,7 +507,7 @@ impl Model {
         let mut tables: BTreeMap<TableKey, ModelTable<'_>> = BTreeMap::new();
         let nothing = ModelTable::default();
         let mut times = ModelTimes::default();
-        let mut outcomes: BTreeMap<LogPosition, (&AppliedIncrement, KeyOutcome, i64)> = BTreeMap::new();
+        let mut outcomes: BTreeMap<LogPosition, LoggedResult<'_>> = BTreeMap::new();
         let mut reads: BTreeMap<Index, Vec<&ModelRequest>> = BTreeMap::new();
         for op in self.requests.iter().filter(|op| !op.checked) {
             for index in read_points(op, shard) {
@@ -560,7 +560,8 @@ impl Model {
                 let table = tables.entry(item.table).or_default();
                 table.begin_entry(time);
                 let outcome = table.apply(item, &mut times, &self.clocks).map_err(located)?;
-                outcomes.insert((*index, item.position), (item, outcome, table.ids.holds.held(&item.key)));
+                let (count, held) = (table.state(&item.key).unwrap_or_default().count, table.ids.holds.held(&item.key));
+                outcomes.insert((*index, item.position), LoggedResult { item, outcome, count, held });
             }
             rows.offer(shard, *index, &tables);
             let windows = self.windows.get(&(shard, *index)).map_or(&[][..], |windows| windows);
@@ -784,7 +785,7 @@ fn check_increments(
     map: &FoundingMap,
     op: &ModelRequest,
     (shard, origin): (ShardId, Index),
-    outcomes: &BTreeMap<LogPosition, (&AppliedIncrement, KeyOutcome, i64)>,
+    outcomes: &BTreeMap<LogPosition, LoggedResult<'_>>,
 ) -> Result<(), String> {
     let (Some((items, _)), Some(Reply::Increment(reply))) = (op.ask.writes(), &op.reply) else { return Ok(()) };
     let want_values = matches!(
@@ -801,24 +802,21 @@ fn check_increments(
     // An ancestor has applied the part, together with keys that other shards have now.
     let is_foreign = |point: &LogPosition| {
         index <= origin
-            && outcomes.get(point).is_some_and(|(logged, ..)| !owns(map, shard, logged.table.namespace, &logged.key))
+            && outcomes
+                .get(point)
+                .is_some_and(|LoggedResult { item, .. }| !owns(map, shard, item.table.namespace, &item.key))
     };
     let points = (part.first_position..).map(|position| (index, position)).filter(|point| !is_foreign(point));
     for (position, point) in part_positions(&reply.parts, &reply.order, shard).into_iter().zip(points) {
         let (key, delta) = &items[position];
-        let code = reply.outcome(position);
-        let value = want_values.then(|| reply.values[position]);
         match outcomes.get(&point) {
-            Some((logged, outcome, held))
+            Some(result @ LoggedResult { item: logged, .. })
                 if (&logged.key, logged.delta) == (key, *delta) && op.counters.include(logged.table) =>
             {
                 check_logged(op, position, logged)?;
-                let operation = reply.operation(position);
-                if !outcome.agrees(code, value, operation) {
-                    let answer = (code, value, operation);
-                    return Err(format!("shard {shard} at {point:?}: answered {answer:?}, the log says {outcome:?}"));
-                }
-                check_held((reply, position), logged, *held).map_err(|what| format!("shard {shard}: {what}"))?;
+                result
+                    .check(reply, position, want_values)
+                    .map_err(|what| format!("shard {shard} at {point:?}: {what}"))?;
                 if let Some((time, clocks)) = logged.millis.zip(op.clocks).filter(|(time, all)| !all.contains(*time)) {
                     return Err(format!(
                         "shard {shard} at {point:?} has the time {time}; the clocks showed {clocks:?}"
@@ -841,7 +839,8 @@ fn key_answers(reply: &IncrementReply) -> BTreeMap<usize, KeyAnswer> {
         for position in part_positions(&reply.parts, &reply.order, part.shard) {
             let point = (part.applied_index, part.first_position);
             let value = reply.values.get(position).copied();
-            answers.insert(position, (point, reply.outcome(position), value, reply.operation(position)));
+            let others = [reply.capped_counts.get(position).copied().unwrap_or(0), reply.held(position)];
+            answers.insert(position, (point, reply.outcome(position), value, reply.operation(position), others));
         }
     }
     answers
@@ -853,7 +852,7 @@ fn is_same_answer(one: &IncrementReply, other: &IncrementReply) -> bool {
 }
 
 /// Whether an outcome says that an entry has decided about the key, and something else was done than asked for.
-pub(super) fn depends_on_count(code: ErrorCode) -> bool {
+fn depends_on_count(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::Overflow | ErrorCode::OutOfBounds | ErrorCode::NoKey) || is_of_a_copy(code)
 }
 

@@ -20,7 +20,7 @@ use crate::types::cluster::ClusterChange;
 use crate::types::ids::{
     FormatLevel, Index, NameVersion, OpeningId, Sequence, SessionEpoch, SessionId, ShardId, UnixMillis, UnixSeconds,
 };
-use crate::types::namespace::{NamespaceList, TableKey};
+use crate::types::namespace::{Limit, NamespaceList, TableKey};
 use crate::types::operation::{Case, Operation};
 use crate::types::reservation::EventAction;
 use crate::types::session::{RequestSeq, SavedName, namespace_of_session};
@@ -46,6 +46,13 @@ pub(super) struct AppliedIncrement {
     pub(super) bounds: Bounds,
     /// Whether a cap at those bounds leaves a count that is beyond them.
     pub(super) keeps_excess: bool,
+    /// Whether it follows the rule of format level 13: a cap keeps to the direction of its delta, a set sees holds, and a
+    /// refused increment with a TTL starts its window.
+    pub(super) has_rule_13: bool,
+    /// Whether a refusal reports its limit.
+    reports_limit: bool,
+    /// The end of its period, or of the first slot of a calendar period.
+    period_end: Option<UnixSeconds>,
     /// For a conditional operation, the hash of its cases.
     pub(super) delta: i64,
     /// The cases, if it is a conditional operation.
@@ -69,6 +76,33 @@ pub(super) struct AppliedIncrement {
 impl AppliedIncrement {
     /// What it does to a key with this count: the bounds of the namespace allow a step towards them.
     pub(super) fn update_of(&self, count: i64) -> Update {
+        match self.update_in_any_direction(count) {
+            // A bound that the count has passed in the direction of the step is where the count is.
+            Update::Saturate(bounds) if self.has_rule_13 && self.delta > 0 && count > bounds.maximum => {
+                Update::Saturate((bounds.minimum..=count).into())
+            }
+            Update::Saturate(bounds) if self.has_rule_13 && self.delta < 0 && count < bounds.minimum => {
+                Update::Saturate((count..=bounds.maximum).into())
+            }
+            update => update,
+        }
+    }
+
+    /// The limit that its refusal reports: its own bounds, and those of the namespace for the rest.
+    pub(super) fn limit(&self) -> Option<Limit> {
+        let Bounds { minimum: lowest, maximum: highest } = self.bounds;
+        let bounds = match self.update {
+            Update::AddWithin(own) | Update::Saturate(own) => own,
+            Update::AddInheriting(OwnBound::Minimum(own)) => (own..=highest).into(),
+            Update::AddInheriting(OwnBound::Maximum(own)) => (lowest..=own).into(),
+            Update::SaturateInheriting(OwnBound::Minimum(own)) => (own.min(highest)..=highest).into(),
+            Update::SaturateInheriting(OwnBound::Maximum(own)) => (lowest..=own.max(lowest)).into(),
+            _ => self.bounds,
+        };
+        (self.reports_limit && bounds != Bounds::NONE).then_some(Limit { bounds, resets_at: self.period_end })
+    }
+
+    fn update_in_any_direction(&self, count: i64) -> Update {
         let Bounds { minimum, maximum } = self.bounds;
         if let Some(own) = self.update.own_bound() {
             return self.inheriting(own, count);
@@ -261,7 +295,9 @@ impl Replay {
                     let applies =
                         !is_refused && stamped.is_none_or(|stamped| self.applies(&stamped.stamp, request_outcome));
                     let table = scope.table_key();
-                    let is_bounded = bounds_from.is_namespace();
+                    let overrides_both = matches!(update, Update::AddWithin(_) | Update::Saturate(_));
+                    let is_bounded =
+                        !matches!(bounds_from, BoundsFrom::Gateway | BoundsFrom::Request) && !overrides_both;
                     let bounds = if is_bounded { self.tables.bounds(scope.namespace) } else { Bounds::NONE };
                     if applies && events.is_none_or(|events| events.action != EventAction::Release) {
                         items.extend(self.tables.enter(scope, batch.time).into_iter().map(LoggedChange::Emptied));
@@ -299,7 +335,10 @@ impl Replay {
                                 key: one.key.to_vec(),
                                 update,
                                 bounds,
-                                keeps_excess: bounds_from == BoundsFrom::NamespacePerKey,
+                                keeps_excess: matches!(bounds_from, BoundsFrom::NamespacePerKey | BoundsFrom::Merged),
+                                has_rule_13: bounds_from == BoundsFrom::Merged,
+                                reports_limit: bounds_from != BoundsFrom::Gateway,
+                                period_end: scope.periods.map(|periods| periods.start(scope.period + 1)),
                                 delta: operation.map_or(one.delta, fingerprint),
                                 cases,
                                 throttle,

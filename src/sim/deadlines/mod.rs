@@ -21,7 +21,6 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::model::depends_on_count;
 use super::replay::AppliedIncrement;
 use crate::counters::IncrementOutcome;
 use crate::counters::simple::updated;
@@ -57,18 +56,6 @@ pub(super) enum KeyOutcome {
     Operation(Outcome),
     /// The code and the count.
     Event(ErrorCode, i64),
-}
-
-impl KeyOutcome {
-    /// Whether a reply says the same about the key.
-    pub(super) fn agrees(self, code: ErrorCode, value: Option<i64>, operation: Option<Outcome>) -> bool {
-        let is_refused = depends_on_count(code);
-        match self {
-            KeyOutcome::Event(own, count) => (own, Some(count)) == (code, value),
-            KeyOutcome::Increment(own) => own.is_refused() == is_refused && value.is_none_or(|one| one == own.value()),
-            KeyOutcome::Operation(own) => own.is_refused() == is_refused && operation == Some(own),
-        }
-    }
 }
 
 impl AppliedIncrement {

@@ -2,7 +2,7 @@
 //! knows no checkpoints. Each reply must agree with it, so these laws hold through all faults:
 //!
 //! 1. the held amount of a key is the sum of its holds, also after recovery from any checkpoint and after splits;
-//! 2. no reserve and no increment with a maximum takes the count plus the held amount above that maximum;
+//! 2. no reserve, increment or set with a maximum takes the count plus the held amount above that maximum;
 //! 3. a settle counts at most once, in any order with its reserve and its release, until its id is swept;
 //! 4. a hold ends only by its event, its release, its table, a forced closing or a sweep at which it is due. Once the
 //!    faults have stopped, due holds go (`world::clocks::holds`);
@@ -22,9 +22,9 @@ use crate::counters::simple::updated;
 use crate::store::command::HoldSweep;
 use crate::types::error::ErrorCode;
 use crate::types::event::EventDigest;
-use crate::types::ids::{KeyHash, NamespaceId, ShardId, UnixSeconds};
+use crate::types::ids::{KeyHash, NamespaceId, ShardId, UnixMillis, UnixSeconds};
 use crate::types::namespace::TableKey;
-use crate::types::operation::{Case, CountEffect, DeadlineGuard, Guard, KeyState, Outcome, Verdict};
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState, Outcome, Verdict};
 use crate::types::reservation::IdState;
 use crate::types::update::{Bounds, Update};
 use crate::wire::client::{GetReply, IncrementReply};
@@ -95,6 +95,21 @@ impl<'a> ModelHolds<'a> {
 
     /// What an increment or an operation makes of a key that is not due. Holds can only keep its count from rising.
     pub(super) fn apply(&self, item: &AppliedIncrement, before: Option<KeyState>) -> (Option<KeyState>, KeyOutcome) {
+        let ttl = item.cases.as_deref().and_then(first_increment_of_window).map(|case| case.deadline);
+        match (self.apply_to_count(item, before), ttl) {
+            // A rate limit that refuses a key without a deadline starts its window, and shows that.
+            (
+                (Some(KeyState { count, deadline: None }), KeyOutcome::Operation(outcome)),
+                Some(DeadlineEffect::In(millis)),
+            ) if item.has_rule_13 && !matches!(outcome.verdict, Verdict::Applied(_)) => {
+                let started = Some(KeyState { count, deadline: Some(UnixMillis(outcome.time.0 + millis)) });
+                (started, KeyOutcome::Operation(Outcome { before: started, ..outcome }))
+            }
+            (result, _) => result,
+        }
+    }
+
+    fn apply_to_count(&self, item: &AppliedIncrement, before: Option<KeyState>) -> (Option<KeyState>, KeyOutcome) {
         let (after, outcome) = item.apply(before);
         let (count, held) = (before.unwrap_or_default().count, self.held(&item.key));
         let exceeds = |new: i64, maximum: i64| new > count && i128::from(new) + i128::from(held) > maximum.into();
@@ -104,7 +119,7 @@ impl<'a> ModelHolds<'a> {
                 let (own, is_cap) = own_maximum(cases, chosen.into());
                 let (new, inherited) = match cases[usize::from(chosen)].count {
                     CountEffect::Add(delta) => (count + delta, item.bounds.maximum),
-                    CountEffect::Set(new) if is_cap => (new, item.bounds.maximum),
+                    CountEffect::Set(new) if is_cap || item.has_rule_13 => (new, item.bounds.maximum),
                     CountEffect::Set(new) => (new, i64::MAX),
                     CountEffect::Keep | CountEffect::Delete => (count, i64::MAX),
                 };
@@ -139,22 +154,26 @@ impl<'a> ModelHolds<'a> {
     }
 }
 
-/// The maximum that an operation declares for a case, or that of an increment with a TTL; and whether it is a cap.
+/// The case with which a rate limit counts in a key that has no window yet. No other operation of the workloads adds to
+/// a key only if it has no deadline.
+fn first_increment_of_window(cases: &[Case]) -> Option<&Case> {
+    cases
+        .iter()
+        .find(|case| matches!((case.guard, case.count), (Guard::Exists(_, DeadlineGuard::Never), CountEffect::Add(_))))
+}
+
+/// The maximum that an operation has for a case, and whether it is a cap. That of a rate limit is the highest count that
+/// it can produce.
 fn own_maximum(cases: &[Case], chosen: usize) -> (i64, bool) {
-    for case in &cases[chosen..] {
-        if let Guard::Maximum(maximum) = case.guard {
-            return (maximum, matches!(case.count, CountEffect::Set(_)));
-        }
-    }
-    let only_add = cases.iter().all(|case| matches!(case.count, CountEffect::Add(_)) && case.until.is_none());
-    let mut guards = cases.iter().rev().map(|case| (case.guard, case.count));
-    match (guards.next(), guards.next()) {
-        (Some((Guard::Exists(counts, DeadlineGuard::Any), CountEffect::Add(delta))), Some((before, _)))
-            if only_add && counts.maximum < i64::MAX && before == Guard::Exists(counts, DeadlineGuard::Never) =>
-        {
+    let of_case = |case: &Case| match (case.guard, case.count) {
+        (Guard::Maximum(maximum), effect) => Some((maximum, effect != CountEffect::Keep)),
+        _ => None,
+    };
+    match first_increment_of_window(cases).map(|case| (case.guard, case.count)) {
+        Some((Guard::Exists(counts, _), CountEffect::Add(delta))) if counts.maximum < i64::MAX => {
             (counts.maximum.saturating_add(delta), false)
         }
-        _ => (i64::MAX, false),
+        _ => cases[chosen..].iter().find_map(of_case).unwrap_or((i64::MAX, false)),
     }
 }
 

@@ -195,6 +195,9 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
         Command::Batch(mut batch) => {
             while let Some(part) = batch.next_part()? {
                 level = level.max(match part {
+                    CommandPart::Increments { bounds_from: command::BoundsFrom::Merged, .. } => {
+                        FormatLevel::BOUNDS_RULE
+                    }
                     CommandPart::Increments { events: Some(events), .. } if events.action != EventAction::Count => {
                         FormatLevel::HOLDS
                     }
