@@ -191,8 +191,6 @@ impl FormatLevel {
     /// A cap never moves a count against its delta, a set sees holds, and a refused increment with a TTL starts its
     /// window.
     pub const BOUNDS_RULE: FormatLevel = FormatLevel(13);
-    /// A token bucket stores its rate.
-    pub const BUCKET_RATES: FormatLevel = FormatLevel(12);
     /// Shards answer reads by rank and by prefix, and can order ties as Redis does.
     pub const RANKS: FormatLevel = FormatLevel(12);
     /// The meta shard keeps a record of each restore, and a restore can block events.

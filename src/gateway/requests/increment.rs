@@ -361,7 +361,7 @@ enum Times {
 /// Only events in a namespace with periods have times.
 #[inline(never)]
 fn times_of(view: &GatewayView, events: &EventColumn<'_>, at: Option<UnixSeconds>, scope: PartScope) -> Times {
-    let Some((periods, at)) = scope.periods.zip(at).filter(|_| view.level() >= FormatLevel::EVENT_TIMES) else {
+    let Some((periods, at)) = scope.periods.zip(at) else {
         return Times::Shared(None);
     };
     let calendar = view.namespaces.calendar(scope.namespace);

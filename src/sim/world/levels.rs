@@ -201,12 +201,6 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                     CommandPart::Increments { events: Some(events), .. } if events.action != EventAction::Count => {
                         FormatLevel::HOLDS
                     }
-                    CommandPart::Increments { bounds_from: command::BoundsFrom::NamespacePerKey, .. } => {
-                        FormatLevel::BOUNDS_PER_KEY
-                    }
-                    CommandPart::Increments { cases: Some(lists), .. } if lists.stores_rates() => {
-                        FormatLevel::BUCKET_RATES
-                    }
                     CommandPart::Call(call) => of_call(call),
                     CommandPart::Increments { events: Some(events), .. } if events.time(0).is_some() => {
                         FormatLevel::EVENT_TIMES
