@@ -269,6 +269,21 @@ pub struct HoldsPiece {
     pub deadlines: Vec<u32>,
 }
 
+/// The lengths of the keys that have holds in a table, as of A. From format level 13 on.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct HeldKeysPiece {
+    /// The namespace.
+    pub namespace: u32,
+    /// The period.
+    pub period: u64,
+    /// By key: its routing hash.
+    pub hashes: Vec<u64>,
+    /// Its hash with the secret of the checkpoint.
+    pub second_hashes: Vec<u64>,
+    /// Its length.
+    pub key_bytes: Vec<u16>,
+}
+
 /// The times of a namespace's events, as of A. From format level 12 on.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventTimesPiece {
@@ -400,7 +415,7 @@ archived! {
     RestoresPiece
     CheckpointHeader DedupPiece PagePiece PageImage RegistryPiece EndedPiece InputsPiece ClusterPiece SlicePiece
     NamespacesPiece TablePiece ChecksPiece DisputePiece DeadlinePagePiece SplitPiece CheckpointFooter
-    EventIdsPiece VerdictsPiece EventTimesPiece RefinementPiece HoldsPiece
+    EventIdsPiece VerdictsPiece EventTimesPiece RefinementPiece HoldsPiece HeldKeysPiece
 }
 
 const NOT_AN_ARCHIVE: &str = "an envelope's content does not match its type";

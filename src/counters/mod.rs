@@ -783,13 +783,12 @@ impl Counters {
         self.table.totals()
     }
 
-    /// Bytes in use by the directory, pages and their indexes, blocks, keys out of line, the candidate set and open
-    /// scans. Not counted: the allocator's overhead, ordered indexes, and the pool's free memory and symbol tables. Takes
+    /// Bytes in use by the directory, pages and their indexes, blocks, keys out of line, and the candidate set.
+    /// Not counted: the allocator's overhead, scans, ordered indexes, and the pool's free memory and symbol tables. Takes
     /// constant time.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        (self.table.memory_bytes() + self.candidates.memory_bytes() + self.trending.memory_bytes() + self.scans_bytes())
-            as u64
+        (self.table.memory_bytes() + self.candidates.memory_bytes() + self.trending.memory_bytes()) as u64
     }
 
     /// How many more bytes the counters would use without compression. Takes constant time.

@@ -29,6 +29,11 @@ use crate::wire::frame::{Frame, FrameKind};
 use crate::wire::payload::PayloadError;
 use crate::wire::spec::Spec;
 
+/// A reply is large if it can exceed this size by more than a multiple of its request. The runtime limits the others by
+/// what it reads.
+const SMALL_REPLY_BYTES_MAX: usize = 64 << 10;
+const REPLY_BYTES_PER_REQUEST_BYTE: usize = 8;
+
 impl Gateway {
     /// Handles one whole frame of a client.
     pub fn request(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> Admission {
@@ -169,7 +174,11 @@ impl Gateway {
     fn dispatch(&mut self, context: &mut ReplyContext, payload: &[u8], request: Request<'_>) -> usize {
         // A request reserves memory for its largest reply in advance, so that it never has to be refused halfway.
         let ReplyContext { connection, payload_bytes, .. } = *context;
-        let spec = request.spec();
+        let mut spec = request.spec();
+        if matches!(request, Request::Namespaces(_)) && !context.is_framed {
+            // The reply to a Redis session lists no namespaces.
+            spec.reply_bytes = 0;
+        }
         let shard_bytes = spec.shard_bytes * self.router.routes.map().shards().len();
         let bytes = payload_bytes + spec.reply_bytes + shard_bytes;
         let this_turn = shard_bytes + if spec.is_long { 0 } else { spec.reply_bytes };
@@ -182,6 +191,17 @@ impl Gateway {
         let awaits_memory = is_top && !self.in_flight.has_room_for_top(bytes);
         if !self.check_admission(context, &request, &spec, if awaits_memory { payload_bytes } else { bytes }) {
             return 0;
+        }
+
+        // Other reads with a large reply cannot wait for memory.
+        let has_large_reply =
+            || spec.is_read && spec.reply_bytes > SMALL_REPLY_BYTES_MAX + REPLY_BYTES_PER_REQUEST_BYTE * payload_bytes;
+        if !awaits_memory && (is_top || has_large_reply()) {
+            if !is_top && bytes > self.in_flight.read_room.other_bytes {
+                self.reply_to(context).error(ErrorCode::Overloaded, OVERLOADED);
+                return 0;
+            }
+            self.in_flight.read_room.take(bytes);
         }
 
         context.is_read = spec.is_read;
@@ -386,6 +406,11 @@ impl Gateway {
         let context = parked.context;
         if let Some((code, text)) = refusal {
             return self.reply_to(&context).error(code, text);
+        }
+
+        // Nobody waits for a read whose connection has ended.
+        if context.is_read && self.connections.get(context.connection).is_none() {
+            return self.reply_to(&context).error(ErrorCode::Unavailable, ErrorCode::Unavailable.advice());
         }
 
         // A parked request is kept encoded. The clock may have been lost while it waited.

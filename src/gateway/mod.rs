@@ -85,6 +85,7 @@ pub use access::{audit, login};
 use connections::{Connections, ReplyContext, Responder};
 use hot_keys::KeySampler;
 use in_flight::InFlight;
+pub use in_flight::parked::ReadRoom;
 pub use neighbours::{GatewayMessage, Sharing};
 pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo, Unencoded};
 use requests::RequestState;
@@ -257,9 +258,30 @@ impl Gateway {
         self.router.routes.transit_micros = self.timing.transit_micros();
     }
 
-    /// Lowers the budget for the requests in flight, bytes. It must fit the largest request with its reply.
-    pub fn limit_request_bytes(&mut self, bytes_max: usize) {
-        self.in_flight.bytes_max = bytes_max;
+    /// Sets what the node's memory account has left for large replies.
+    #[inline]
+    pub fn set_read_room(&mut self, room: ReadRoom) {
+        self.in_flight.read_room = room;
+    }
+
+    /// What the requests in flight have reserved, with their largest replies.
+    #[inline]
+    #[must_use]
+    pub fn reserved_bytes(&self) -> usize {
+        self.in_flight.reserved_bytes()
+    }
+
+    /// Whether reads wait for memory.
+    #[inline]
+    #[must_use]
+    pub fn awaits_memory(&self) -> bool {
+        self.in_flight.awaits_memory()
+    }
+
+    /// Whether the next [`Gateway::take_output`] would start one of them.
+    #[must_use]
+    pub fn has_room_for_waiting_read(&self) -> bool {
+        self.in_flight.has_room_for_waiting_top()
     }
 
     /// Sets what this gateway shares with the others of its node.

@@ -191,6 +191,11 @@ impl Batch {
         self.held_bytes + self.scripts.bytes
     }
 
+    /// About how much memory it takes. Rounds copy the keys, and replies may have to wait.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.entries.capacity() * size_of::<Entry>() + 2 * self.words.size_bytes() + self.size.bytes + self.held_bytes()
+    }
+
     /// Reserves space for a command that follows `read_bytes` of earlier commands. Returns false if the batch is full:
     /// all its keys must fit into one request.
     pub(super) fn reserve(&mut self, size: Size, read_bytes: usize) -> bool {

@@ -20,6 +20,7 @@
 //! | `request` | how requests are encoded, and which commands share one |
 //! | `reply` | how results and errors look |
 //! | `node` | what a session may know about its node |
+//! | `shedding` | how commands are refused when there is no memory for them |
 //! | `login` | what `AUTH` accepts |
 //! | `local`, `facts` | the state of the connection, and what the server says about itself |
 //!
@@ -55,6 +56,7 @@ mod reply;
 mod request;
 mod scores;
 mod script;
+mod shedding;
 mod sorted_set;
 mod task;
 #[cfg(test)]
@@ -86,9 +88,12 @@ use reply::{Effect, Failure};
 pub use request::Next;
 use request::{Call, RequestScratch};
 pub use script::Scripts;
+pub use shedding::Shed;
 
 /// How many bytes of replies a session writes, or holds for later, before it reads more commands.
 const REPLY_BYTES_AHEAD_MAX: usize = 256 << 10;
+/// About how much memory a command takes in a batch, besides its words.
+const COMMAND_BYTES: usize = 256;
 /// How much work preparing the commands of a batch may take. Then other connections get their turn.
 const BATCH_STEPS_MAX: usize = 8 * script::STEPS_MAX;
 
@@ -124,6 +129,10 @@ pub struct Session {
     /// The next command needs at least this many bytes.
     wanted: usize,
     skipping: Option<Skipping>,
+    /// How many commands were shed, and have no reply yet. They follow those of `running`.
+    owed_refusals: u64,
+    /// See [`Session::limit_batches`].
+    batch_bytes_max: usize,
     /// Whether the last command for the cluster was refused because the node is cut off.
     is_refusing: bool,
     /// See [`Session::refuse_new_commands`].
@@ -151,11 +160,13 @@ enum Running {
     Batch(Box<Batch>),
 }
 
-/// An oversized command that is being skipped.
+/// A command that is being skipped.
 #[derive(Clone, Copy, Debug)]
 struct Skipping {
     rest: Skip,
     name: &'static str,
+    /// Whether it is refused for lack of memory. Otherwise it is oversized.
+    is_shed: bool,
 }
 
 /// The commands that the fast path has gathered.
@@ -186,6 +197,8 @@ impl Session {
             farewell: None,
             wanted: 1,
             skipping: None,
+            owed_refusals: 0,
+            batch_bytes_max: usize::MAX,
             is_refusing: false,
             is_stopping: false,
             last_request: 0,
@@ -223,6 +236,10 @@ impl Session {
 
         // New commands are read only when all earlier ones have their replies.
         let mut taken = 0;
+        if self.owes_refusals() && matches!(self.running, Running::Nothing) {
+            self.write_refusals(out);
+            return (0, Next::Again);
+        }
         if matches!(self.running, Running::Nothing) && self.can_read(bytes) {
             if let Some(Gathered { bytes: taken, effect }) = self.gather_plain(bytes, node, words, request) {
                 let count = request.len();
@@ -250,6 +267,7 @@ impl Session {
         // There is no request to send. The connection closes only after the replies to all commands that were read.
         let can_read = self.can_read(&bytes[taken..]);
         match (&self.running, &mut self.farewell) {
+            (Running::Nothing, _) if self.owed_refusals > 0 => (taken, Next::Again),
             (Running::Nothing, Some(farewell)) => {
                 out.append(farewell);
                 (bytes.len(), Next::Close)
@@ -339,8 +357,11 @@ impl Session {
         }
         let mut taken = 0;
         let mut steps = 0;
+        let reply_bytes_max = REPLY_BYTES_AHEAD_MAX.min(self.batch_bytes_max);
+        let commands_end = self.commands.saturating_add(self.batch_bytes_max.div_ceil(COMMAND_BYTES) as u64);
         while self.can_read(&bytes[taken..])
-            && out.len() + batch.held_bytes() < REPLY_BYTES_AHEAD_MAX
+            && out.len() + batch.held_bytes() < reply_bytes_max
+            && self.commands < commands_end
             && steps < BATCH_STEPS_MAX
         {
             let (command, name, length) = match self.read(&bytes[taken..], words) {
@@ -512,8 +533,8 @@ impl Session {
 
     /// Reads the next command, or a part of an oversized one.
     fn read<'a>(&mut self, bytes: &'a [u8], words: &'a mut Words) -> Read<'a> {
-        if let Some(Skipping { rest, name }) = self.skipping {
-            return self.skip(bytes, rest, name);
+        if let Some(skipping) = self.skipping {
+            return self.skip(bytes, skipping);
         }
         if self.commands == 0 && bytes[0] != b'*' && resp::begins_with_binary(bytes) {
             self.close("ERR Protocol error: neither a command nor a frame");
@@ -544,7 +565,7 @@ impl Session {
             Parsed::Command(length) => Read::Command(parse::command(words.of(bytes)), name, length),
             Parsed::Unbalanced(length) => Read::Command(Command::Refused(parse::UNBALANCED.into()), name, length),
             Parsed::Oversized(length, skip) => {
-                self.skipping = Some(Skipping { rest: skip, name: unsupported::known_name(name) });
+                self.skipping = Some(Skipping { rest: skip, name: unsupported::known_name(name), is_shed: false });
                 self.wanted = 1;
                 Read::Skipped(length)
             }
@@ -552,15 +573,16 @@ impl Session {
         }
     }
 
-    /// Skips more of an oversized command. At its end, it is refused.
-    fn skip(&mut self, bytes: &[u8], mut skip: Skip, name: &'static str) -> Read<'static> {
-        match skip.advance(bytes) {
+    /// Skips more of a command. At its end, it is refused.
+    fn skip(&mut self, bytes: &[u8], mut skipping: Skipping) -> Read<'static> {
+        match skipping.rest.advance(bytes) {
             Ok((length, true)) => {
                 self.skipping = None;
-                Read::Command(Command::Refused(parse::oversized(skip)), name.as_bytes(), length)
+                let text = if skipping.is_shed { shedding::NO_MEMORY.into() } else { parse::oversized(skipping.rest) };
+                Read::Command(Command::Refused(text), skipping.name.as_bytes(), length)
             }
             Ok((length, false)) => {
-                self.skipping = Some(Skipping { rest: skip, name });
+                self.skipping = Some(skipping);
                 self.wanted = bytes.len() - length + 1;
                 Read::Skipped(length)
             }
@@ -596,6 +618,25 @@ impl Session {
         if let Running::Batch(batch) = &mut self.running {
             batch.stop();
         }
+    }
+
+    /// From now on a batch takes about this much memory, and at least one command.
+    pub fn limit_batches(&mut self, bytes_max: usize) {
+        self.batch_bytes_max = bytes_max;
+    }
+
+    /// The memory of the commands that were read and have no replies yet, and of an open transaction.
+    #[inline]
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        let batch_bytes = if let Running::Batch(batch) = &self.running { batch.memory_bytes() } else { 0 };
+        batch_bytes + self.connection.transaction.as_ref().map_or(0, Transaction::memory_bytes)
+    }
+
+    /// The least size of the command that has not fully arrived.
+    #[must_use]
+    pub fn wanted_bytes(&self) -> usize {
+        self.wanted
     }
 
     /// How many commands were read so far.
@@ -723,20 +764,20 @@ impl Session {
     /// Whether commands that were read have no replies yet.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
-        !matches!(self.running, Running::Nothing)
+        !matches!(self.running, Running::Nothing) || self.owes_refusals()
     }
 
     /// Whether [`Session::next`] has something to do without more bytes or answers.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         match &self.running {
-            Running::Nothing => self.farewell.is_some(),
+            Running::Nothing => self.farewell.is_some() || self.owes_refusals(),
             Running::Plain { .. } => false,
             Running::Batch(batch) => batch.is_ready(),
         }
     }
 
-    /// Whether the client is in the middle of an oversized command, whose bytes are discarded as they arrive.
+    /// Whether the client is in the middle of a refused command, whose bytes are discarded as they arrive.
     #[must_use]
     pub fn is_skipping(&self) -> bool {
         self.skipping.is_some()

@@ -71,6 +71,14 @@ impl Transaction {
         }
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        if let Transaction::Open { queued, scripts, .. } = self {
+            queued.plan.memory_bytes() + scripts.bytes
+        } else {
+            0
+        }
+    }
+
     /// What `EXEC` takes of a request.
     pub(super) fn size(&self) -> Option<Size> {
         if let Transaction::Open { queued, .. } = self { Some(queued.size()) } else { None }

@@ -269,11 +269,9 @@ impl Driver {
 
     /// Sends what the engine has queued for other stores, other nodes and clients.
     fn flush(&mut self, now: Micros, has_light_client: bool, core: &mut Core) {
-        if let Some(store) = self.clients.close_largest_readers() {
-            self.mesh.send(store, MeshMessage::RepliesOverLimit);
-        }
         self.mesh.flush();
         self.links.flush(now);
+        self.clients.charge_scans(core.store.charged_scan_bytes());
         self.clients.flush(now, has_light_client, &mut core.gateway);
     }
 
@@ -403,8 +401,6 @@ impl Driver {
             MeshMessage::Reply(reply) => core.gateway.on_reply(reply),
             MeshMessage::Gateway(message) => core.gateway.receive(now, message),
             MeshMessage::Zone(ticket, offsets) => core.gateway.zone_read(ticket, offsets),
-            // It only causes a turn, whose flush closes the connection.
-            MeshMessage::RepliesOverLimit => {}
             MeshMessage::Broadcast(broadcast) => {
                 self.note_leader(now, &broadcast);
                 core.take_broadcast(now, broadcast);

@@ -58,7 +58,7 @@ use crate::runtime::disk::scrubber::Scrubber;
 use crate::runtime::driver::handover::NodeHandover;
 use crate::runtime::links::starts_file::{self, PeersFile};
 use crate::runtime::links::{PeerAddresses, PeerIdentities};
-use crate::runtime::net::{RedisShared, ReplyMemory, Security};
+use crate::runtime::net::{MemoryAccount, RedisShared, Security};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::cores::Cores;
 use crate::runtime::os::disk_space::{DiskSpace, DiskWatch, NO_INODES, existing_directory};
@@ -490,8 +490,8 @@ impl Server {
             Arc::new(PeerAddresses::new(node.nodes.iter().flat_map(ClusterMember::peer_addresses).collect()));
         peer_addresses.learn_cluster(&self.nodes);
         let secret = HashSecret([getrandom::u64()?, getrandom::u64()?]);
-        let buffers = config.buffers_for(shape.stores);
-        let reply_memory = ReplyMemory::new(buffers.reply_bytes, shape.stores);
+        let budget = config.budget_for(shape.stores);
+        let account = MemoryAccount::new(budget.account_bytes, shape.stores);
         let fill_pace = NodeFillPace::new(shape.stores);
         let handover = Arc::new(NodeHandover::default());
 
@@ -524,8 +524,8 @@ impl Server {
                 huge_pages: config.huge_pages,
                 clients: config.clients,
                 places: self.client_share.places.clone(),
-                buffers,
-                reply_memory: reply_memory.clone(),
+                scan_bytes_max: budget.scan_bytes_max(shape.stores),
+                account: account.clone(),
                 fill_pace: fill_pace.clone(),
                 handover: handover.clone(),
                 mailboxes: self.mailboxes.clone(),

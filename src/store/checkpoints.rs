@@ -18,7 +18,7 @@ use crate::store::output::{Output, ReplicaEvent};
 use crate::store::recovery::wanted;
 use crate::store::replica::{Replica, position_of};
 use crate::store::{OpenError, Store};
-use crate::types::ids::{CheckpointNumber, EntryId, Index, Micros, ShardId};
+use crate::types::ids::{CheckpointNumber, EntryId, FormatLevel, Index, Micros, ShardId};
 use crate::wal::{CheckpointPair, CheckpointRef, Record, Wal};
 
 /// The store's own checkpoints, and snapshot transfers.
@@ -140,7 +140,7 @@ impl Checkpoints {
     }
 
     /// Begins a checkpoint of the shard that needs one most, if one is due.
-    fn begin(&mut self, wal: &Wal, now: Micros, replicas: &[Replica]) {
+    fn begin(&mut self, wal: &Wal, now: Micros, replicas: &[Replica], level: FormatLevel) {
         let is_time = wal.total_disk_bytes() >= self.next_checkpoint_at_bytes || wal.is_disk_full();
         if !(is_time || self.scheduler.has_requests()) || !self.scheduler.can_begin() {
             return;
@@ -169,7 +169,11 @@ impl Checkpoints {
         assert!(replica.machine.is_consistent(), "C3: no checkpoint is made of an inconsistent state");
         let at = replica.group.applied_entry_id();
         let configuration = replica.group.configuration_at(at.index);
-        self.scheduler.begin(replica.shard, &replica.machine, replica.range(), configuration, at, total_disk_bytes);
+        let builder =
+            self.scheduler.begin(replica.shard, &replica.machine, replica.range(), configuration, at, total_disk_bytes);
+        if level >= FormatLevel::HELD_KEYS {
+            builder.add_held_keys(&replica.machine);
+        }
 
         // Spreads the other shards' checkpoints over the log growth until this shard is due again.
         let bytes = |replica: &Replica| self.scheduler.estimated_bytes(replica.shard, replica.machine.plain_bytes());
@@ -289,7 +293,7 @@ impl Store {
         checkpoints.request_reserve(plain_bytes, &self.replicas);
         checkpoints.purge_if_due(self.now, plain_bytes, &mut self.wal, &mut self.replicas);
         checkpoints.continue_purge(&self.wal, &self.replicas);
-        checkpoints.begin(&self.wal, self.now, &self.replicas);
+        checkpoints.begin(&self.wal, self.now, &self.replicas, self.cluster.level());
         checkpoints.scheduler.refill(self.now, self.wal.total_disk_bytes(), self.wal.is_disk_full());
     }
 

@@ -113,7 +113,6 @@ use crate::types::cluster::NodeDescription;
 use crate::types::error::ErrorCode;
 use crate::types::held_back::ClockRecord;
 use crate::types::ids::{ClusterId, FormatLevel, Index, Lsn, Micros, NodeId, ShardId, StoreId};
-use crate::types::limits::STORE_SCANS_BYTES_MAX;
 use crate::types::location::StoreLocation;
 use crate::wal::{DiskDone, DiskError, DiskOp, RecoveryError, Wal, WalConfig, WalIdentity};
 use applying::Backlog;
@@ -532,7 +531,7 @@ impl Store {
         if self.splits.has_work() && self.wal.poisoned().is_none() {
             self.continue_splits();
         }
-        self.reads.bound_scans(STORE_SCANS_BYTES_MAX, &mut self.replicas, &mut self.memory);
+        self.bound_scans();
         self.bound_indexes();
 
         // Each step may have poisoned the log. A poisoned store must propose and send nothing. A flush can apply

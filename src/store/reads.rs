@@ -137,22 +137,6 @@ impl Reads {
             replica.scans.deadline().is_some()
         });
     }
-
-    /// Limits the memory of scans. The one that was idle longest is ended first.
-    pub(super) fn bound_scans(&self, bytes_max: usize, replicas: &mut [Replica], memory: &mut MemoryUse) {
-        loop {
-            let scanning = self.scanning().filter_map(|shard| position_of(replicas, shard));
-            let bytes: usize = scanning.clone().map(|position| replicas[position].scans_bytes()).sum();
-            if bytes <= bytes_max {
-                return;
-            }
-            let since = |position: usize| Some((replicas[position].scans.idle_since()?, position));
-            let Some((_, position)) = scanning.filter_map(since).min() else { return };
-            let replica = &mut replicas[position];
-            replica.end_idlest_scan();
-            memory.update(replica);
-        }
-    }
 }
 
 impl Store {

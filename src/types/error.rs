@@ -270,8 +270,8 @@ impl ErrorCode {
             }
             ErrorCode::BadSession => "the session does not exist, or its token is wrong",
             ErrorCode::ScanLost => {
-                "the scan cannot continue: its client paused for too long, too many keys changed, the server was \
-                 restarted, or the shard was moved or split; start it again"
+                "the scan cannot continue: its client paused for too long, too many keys changed for the \
+                 server's memory, the server was restarted, or the shard was moved or split; start it again"
             }
             ErrorCode::Refused => "the cluster cannot be changed in this way now; nothing was changed",
             ErrorCode::NodeRemoved => "the node was permanently removed from the cluster; use another node",

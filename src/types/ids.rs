@@ -205,6 +205,8 @@ impl FormatLevel {
     pub const DISPUTES: FormatLevel = FormatLevel(13);
     /// A closing waits for the holds of its periods, and a namespace with closed periods cannot be cleared.
     pub const CLOSING_WAITS: FormatLevel = FormatLevel(13);
+    /// Checkpoints have the lengths of the keys that have holds.
+    pub const HELD_KEYS: FormatLevel = FormatLevel(13);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(13);
 }

@@ -148,19 +148,20 @@ pub const CONNECTION_REQUEST_BYTES_MAX: usize = 32 << 20;
 pub const CONNECTION_REPLY_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of the replies that a Redis client has not read, bytes.
 pub const REDIS_REPLY_BYTES_MAX: usize = 64 << 20;
-/// A partial frame of at most this many bytes is copied to a small buffer until the rest arrives. A larger one keeps
-/// its receive buffer.
+/// A partial frame of at most this many bytes is copied to a small buffer until the rest arrives. A larger one may
+/// keep its receive buffer.
 pub const PARTIAL_FRAME_BYTES_COPIED: usize = 4 << 10;
-/// Memory of a store for partial frames, bytes. When it is used up, the connections with the oldest partial frames get
-/// `Overloaded` and are closed.
-pub const STORE_PARTIAL_FRAME_BYTES_MAX: usize = 128 << 20;
+/// While a node is short of memory, a client waits this long for room. Then its request is refused.
+pub const MEMORY_WAIT_MICROS_MAX: u64 = 1_500_000;
+/// While a node is short of memory, it disconnects a client that neither sends nor reads its replies for this long.
+pub const MEMORY_STALL_MICROS: u64 = 5_000_000;
 /// Maximum size of a request that a secure port buffers before the client has logged in, bytes.
 pub const BEFORE_LOGIN_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of bytes that one system call receives from a connection.
 pub const CONNECTION_RECEIVE_BYTES: usize = 64 << 10;
 /// How many bytes of replies are sent to a connection before others get their turn.
 pub const CONNECTION_SEND_BYTES_MAX: usize = 256 << 10;
-/// The most that a store adds to its node's budget for unread replies, bytes. A node with little memory has less.
+/// What a store adds to its node's memory account for unread replies, bytes. A node with little memory has less.
 pub const STORE_REPLY_BYTES_MAX: usize = 512 << 20;
 /// Pause after accepting a connection failed, because there were no file descriptors or no memory.
 pub const ACCEPT_RETRY_MICROS: u64 = 100_000;
@@ -509,8 +510,8 @@ pub const DISK_OPERATIONS_MAX: usize = 4;
 pub const SCAN_CHANGES_BYTES_MAX: usize = 64 << 20;
 /// How many scans of a shard can be in progress.
 pub const SHARD_SCANS_MAX: usize = 8;
-/// Memory of a store for its scans: saved counts, and the last reply of each. When it is used up, the scan that was
-/// idle longest is lost.
+/// Maximum memory of a store for its scans: saved counts, and the last reply of each. When it is used up, the scan
+/// that was idle longest is lost.
 pub const STORE_SCANS_BYTES_MAX: usize = 4 * SCAN_CHANGES_BYTES_MAX;
 /// How many table pages one piece of a scan covers, at most.
 pub const SCAN_PAGES_MAX: usize = 4;
@@ -633,17 +634,13 @@ const _: () = {
     // A follower learns the age of its state with every second heartbeat.
     assert!(4 * RAFT_IDLE_FACTOR * RAFT_HEARTBEAT_MICROS < CAUGHT_UP_MICROS_MAX);
     assert!(RAFT_CACHE_BYTES_MAX < RAFT_CACHE_PINNED_BYTES_MAX);
-    // A few connections alone cannot use up the limits of a whole store: requests in flight, queued replies, partial
-    // frames.
+    // A few connections alone cannot use up the limits of a whole store: requests in flight, and queued replies.
     assert!(4 * (CONNECTION_REQUEST_BYTES_MAX + REQUEST_BYTES_MAX + REPLY_BYTES_MAX) <= STORE_REQUEST_BYTES_MAX);
     assert!(
         4 * (CONNECTION_REQUEST_BYTES_MAX + CONNECTION_REPLY_BYTES_MAX + REQUEST_BYTES_MAX + REPLY_BYTES_MAX)
             <= STORE_REPLY_BYTES_MAX
     );
-    // A partial frame takes at most twice the memory of the bytes that have arrived.
-    assert!(
-        16 * 2 * (REQUEST_BYTES_MAX + FRAME_HEADER_BYTES + CONNECTION_RECEIVE_BYTES) <= STORE_PARTIAL_FRAME_BYTES_MAX
-    );
+    assert!(MEMORY_WAIT_MICROS_MAX < REDIS_REPLY_MICROS_MAX);
     assert!(PARTIAL_FRAME_BYTES_COPIED <= CONNECTION_RECEIVE_BYTES);
     assert!(CONNECTION_TIMEOUT_MICROS_MIN < CONNECTION_TIMEOUT_MICROS_MAX);
     assert!(SESSION_AGE_MICROS_MIN < SESSION_AGE_MICROS_MAX);

@@ -375,6 +375,12 @@ pub fn request_id_of(bytes: &[u8]) -> Option<u64> {
     Header::parse(header, u32::MAX as usize).ok().map(|header| header.request_id)
 }
 
+/// The size of a partly received frame, under the same condition.
+#[must_use]
+pub fn frame_bytes_of(bytes: &[u8]) -> Option<usize> {
+    Header::parse(bytes.first_chunk()?, u32::MAX as usize).ok().map(|header| FRAME_HEADER_BYTES + header.length)
+}
+
 /// Splits a stream of bytes into frames, however the bytes are divided when they arrive.
 ///
 /// The runtime reads into [`space`](Self::space), reports the number of bytes with [`filled`](Self::filled), and takes

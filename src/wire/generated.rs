@@ -281,7 +281,8 @@ pub struct UpdateKind(pub u8);
 impl UpdateKind {
   /// Add the delta if the new count is within the bounds. Otherwise the count does not change.
   pub const AddWithin: Self = Self(0);
-  /// Add the delta, and clamp the new count to the bounds.
+  /// Add the delta, and clamp the new count to the bounds. At format level 13 and above, a count stays unchanged
+  /// instead of moving against the sign of the delta.
   pub const Saturate: Self = Self(1);
   /// Delete the key. The delta must be 0.
   pub const Delete: Self = Self(2);
@@ -6788,8 +6789,8 @@ pub enum UpdateRequestOffset {}
 ///
 /// If a count would go out of bounds, the outcome is OutOfBounds. With AddWithin, the key's entry in `values` is then
 /// the unchanged count; a missing key is treated as 0 and is not created. With Saturate, the entry is the amount
-/// actually added. The new count is `maximum` if that amount is less than the delta, and `minimum` if it is greater. If
-/// the amount does not fit in 64 bits, the outcome is Overflow and the count is unchanged.
+/// actually added, and the new count is in `capped_counts`. If the amount does not fit in 64 bits,
+/// the outcome is Overflow and the count is unchanged.
 ///
 /// For a delete, the entry in `values` is the deleted key's count. If the key did not exist, the outcome is NoKey.
 pub struct UpdateRequest<'a> {
@@ -7996,8 +7997,8 @@ impl<'a> IncrementReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, OperationOutcome>>>(IncrementReply::VT_OPERATIONS, None)}
   }
-  /// If an increment was capped, with SaturateInheriting or beside holds: for each key in request order, the new count
-  /// if it was capped, and otherwise 0. If it is absent, derive the count from the bounds.
+  /// If an increment was capped: for each key in request order, the new count if it was capped, and otherwise 0. Servers
+  /// of 0.11.0 may omit it. The new count is then the maximum if less than the delta was added, and else the minimum.
   #[inline]
   pub fn capped_counts(&self) -> Option<::flatbuffers::Vector<'a, i64>> {
     // Safety:

@@ -59,6 +59,17 @@ pub enum Skip {
 }
 
 impl Skip {
+    /// How to skip a command that [`parse`] has found incomplete: the size of its header, and the rest. `None` if the
+    /// header is incomplete, too.
+    #[must_use]
+    pub fn of_incomplete(bytes: &[u8]) -> Option<(usize, Skip)> {
+        if *bytes.first()? != b'*' {
+            return Some((0, Skip::Line));
+        }
+        let (words, at) = length(bytes, 1, RespError::WordCount).ok()??;
+        Some((at, Skip::Array { bytes: 0, words: words.try_into().ok()? }))
+    }
+
     /// Skips the beginning of `input`. Returns the number of skipped bytes, and whether the command has ended.
     ///
     /// # Errors

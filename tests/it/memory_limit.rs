@@ -4,7 +4,9 @@
 //! `cargo test --workspace --test it memory_limit:: -- --ignored --nocapture --test-threads 1` prints the peak after each
 //! load.
 
-use std::io::Write;
+mod crowd;
+
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
@@ -16,29 +18,41 @@ use dkc::client::{Namespace, Periods, Scope};
 use dkc::types::ids::UnixSeconds;
 use dkc::types::prng::Prng;
 
-use crate::harness::server::{Server, bare_command_of, command};
+use crate::harness::redis_client::{RedisClient, array, repeated};
+use crate::harness::server::{Server, command, showing_memory};
 
 const CALLERS: usize = 360;
 const UNFINISHED_COMMANDS: usize = 300;
 /// Hundreds of large batches queue for an unoptimized server.
 const PATIENCE: Duration = Duration::from_secs(300);
 
+/// False if the test has to be skipped.
+fn can_show_memory() -> bool {
+    let folder = tempfile::tempdir().unwrap();
+    let works = showing_memory(1, folder.path(), &Command::new("true")).status().is_ok_and(|status| status.success());
+    if !works {
+        dkc::skip::skip("this needs root and unshare");
+    }
+    works
+}
+
 /// Starts a server that sees this much memory. `None` if the test has to be skipped.
 fn start(folder: &Path, mebibytes: u64, stores: u16) -> Option<Server> {
-    let meminfo = folder.join("meminfo");
-    std::fs::write(&meminfo, format!("MemTotal: {} kB\n", mebibytes << 10)).unwrap();
-    let showing = |inner: &Command| {
-        let mut outer = bare_command_of(Path::new("unshare"));
-        outer.args(["--mount", "sh", "-c", r#"mount --bind "$0" /proc/meminfo && exec "$@""#]);
-        outer.arg(&meminfo).arg(inner.get_program()).args(inner.get_args());
-        outer
-    };
-    if !showing(&Command::new("true")).status().is_ok_and(|status| status.success()) {
-        dkc::skip::skip("this needs root and unshare");
-        return None;
+    let mut server = showing_memory(mebibytes, folder, &command(&folder.join("data")));
+    can_show_memory().then(|| Server::await_ready(server.arg(format!("--stores={stores}")).arg("--shards=64")))
+}
+
+/// Adds members of about this size, which do not compress, to a sorted set.
+fn add_members(client: &mut RedisClient<impl Read + Write>, set: &str, count: u64, bytes: usize) {
+    for numbers in (0..count).collect::<Vec<_>>().chunks(200) {
+        let mut words: Vec<Vec<u8>> = vec!["ZADD".into(), set.into()];
+        for &number in numbers {
+            let mut prng = Prng::new(number);
+            words.extend([number.to_string().into(), (0..bytes / 8).flat_map(|_| prng.bits().to_le_bytes()).collect()]);
+        }
+        let reply = client.pipeline(&[array(words)]).remove(0);
+        assert!(reply.starts_with(':'), "{reply}");
     }
-    let mut server = showing(&command(&folder.join("data")));
-    Some(Server::await_ready(server.arg(format!("--stores={stores}")).arg("--shards=64")))
 }
 
 fn client(server: &Server, timeout: Duration) -> Client {
@@ -115,13 +129,13 @@ fn buffers(mebibytes: u64, stores: u16) {
     let mut filler = client(&server, Duration::from_secs(5));
     measure(&server, mebibytes, "large keys", || fill(&server, |seed| _ = filler.increment_many(&large_batch(seed))));
 
-    // They stay open during the next load. The server closes some, and then a write may fail.
+    // They stay open during the next load.
     let mut unfinished = Vec::new();
     measure(&server, mebibytes, "unfinished commands", || {
         let command = [&b"*2\r\n$4\r\nECHO\r\n$1000000\r\n"[..], &vec![b'x'; 900_000]].concat();
         for _ in 0..UNFINISHED_COMMANDS {
             let mut stream = TcpStream::connect(&server.address).unwrap();
-            _ = stream.write_all(&command);
+            stream.write_all(&command).unwrap();
             unfinished.push(stream);
         }
     });
@@ -145,6 +159,68 @@ fn the_default_limit_follows_the_memory_that_a_container_shows() {
     let folder = tempfile::tempdir().unwrap();
     let Some(server) = start(folder.path(), 1_024, 2) else { return };
     assert_eq!(counted_bytes(&server).1 >> 20, 409);
+}
+
+/// Opens connections, and sends the same bytes on each. Nothing is read.
+fn send_on_many(server: &Server, connections: usize, bytes: &[u8]) -> Vec<RedisClient<TcpStream>> {
+    let mut clients: Vec<_> = (0..connections).map(|_| RedisClient::connect(&server.address)).collect();
+    clients.iter_mut().for_each(|client| client.send(bytes));
+    clients
+}
+
+#[test]
+fn a_small_server_closes_none_of_400_connections_with_whole_pipelines() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(server) = start(folder.path(), 256, 2) else { return };
+    let mut applied = 0;
+    for mut client in send_on_many(&server, 400, &repeated("INCRBY requests:today 1", 300).concat()) {
+        for reply in (0..300).map(|_| client.reply().expect("the connection stays open")) {
+            // A busy machine may make it refuse some.
+            assert!(reply.starts_with(':') || reply.starts_with("-UNAVAILABLE"), "{reply}");
+            applied += i64::from(reply.starts_with(':'));
+        }
+    }
+    assert_eq!(client(&server, PATIENCE).get(&["requests:today"]), Ok(vec![Some(applied)]));
+}
+
+#[test]
+fn the_longest_range_gets_through_a_small_idle_server() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(server) = start(folder.path(), 256, 2) else { return };
+    let mut client = RedisClient::connect(&server.address);
+    add_members(&mut client, "s", 10_001, 8);
+    let reply = client.ask("ZRANGE s 0 9999");
+    assert!(reply.starts_with("*10000 "), "{reply:.200}");
+}
+
+#[test]
+#[ignore = "it sends some 100 MB"]
+fn pipelines_of_ranks_and_unread_ranges_stay_within_256_mib() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(server) = start(folder.path(), 256, 1) else { return };
+    let mut reader = RedisClient::connect(&server.address);
+    add_members(&mut reader, "s", 9_000, 1_000);
+    measure(&server, 256, "unread ranges", || {
+        let mut clients = send_on_many(&server, 200, &repeated("ZREVRANGE s 0 8999", 3).concat());
+        // Each range is answered or refused within 2.6 seconds.
+        std::thread::sleep(Duration::from_secs(8));
+        clients.clear();
+    });
+    measure(&server, 256, "pipelines of ranks", || {
+        let mut clients = send_on_many(&server, 1_400, &repeated("ZREVRANK s member:#", 1_500).concat());
+        clients.iter_mut().for_each(|client| assert!(client.reply().is_some()));
+    });
+}
+
+#[test]
+#[ignore = "a million commands"]
+fn a_pipeline_of_a_million_commands_is_written_before_its_replies_are_read() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(server) = start(folder.path(), 256, 2) else { return };
+    measure(&server, 256, "one long pipeline", || {
+        let replies = RedisClient::connect(&server.address).pipeline(&repeated("INCRBY a 1000000000000", 1_000_000));
+        assert!((1..).zip(replies).all(|(number, reply)| reply == format!(":{number}000000000000")));
+    });
 }
 
 fn stays_within(mebibytes: u64, stores: u16) {

@@ -3,6 +3,9 @@
 //! Both are in trees that are ordered by the key's hash, so a split divides them, and are copied on write, so a
 //! checkpoint captures them between two entries. Keys are not stored. As in the TopK candidates, a key is identified by
 //! its routing hash together with its secret hash, so nobody can choose two keys that share a sum.
+//!
+//! A settle is never refused for memory, and may create its key. So the length of each key counts as used memory for as
+//! long as the key has holds.
 
 mod tree;
 
@@ -10,10 +13,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Counters;
 use super::event_ids::IdKey;
-use crate::archive::HoldsPiece;
+use crate::archive::{HeldKeysPiece, HoldsPiece};
 use crate::mutant::mutant;
 use crate::types::event::EventDigest;
 use crate::types::ids::{HashRange, KeyHash, UnixSeconds};
+use crate::types::limits::KEY_BYTES_MAX;
 use tree::{Item, Tree};
 
 /// Identifies a key among the holds of its table. It differs between replicas.
@@ -21,6 +25,10 @@ use tree::{Item, Tree};
 pub struct HeldKey {
     hash: KeyHash,
     second: u64,
+}
+
+impl HeldKey {
+    const FIRST: HeldKey = HeldKey { hash: KeyHash(0), second: 0 };
 }
 
 impl Counters {
@@ -73,9 +81,14 @@ type SortKey = (u64, u64, u32);
 
 /// The sum of a key's holds. It is positive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(Rust, packed(2))]
 struct Sum {
     owner: HeldKey,
     held: i64,
+    /// The length of the key. 0 if it was loaded from a checkpoint below [`FormatLevel::HELD_KEYS`].
+    ///
+    /// [`FormatLevel::HELD_KEYS`]: crate::types::ids::FormatLevel::HELD_KEYS
+    key_bytes: u16,
 }
 
 impl Item for Sum {
@@ -83,6 +96,10 @@ impl Item for Sum {
 
     fn key(&self) -> HeldKey {
         self.owner
+    }
+
+    fn charged_bytes(&self) -> usize {
+        self.key_bytes.into()
     }
 }
 
@@ -114,7 +131,7 @@ impl HoldMap {
         self.len() == 0
     }
 
-    /// Bytes in use. Takes constant time.
+    /// Bytes in use, and those of the keys that settles may create. Takes constant time.
     #[inline]
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
@@ -140,14 +157,14 @@ impl HoldMap {
 
     /// Adds a hold. If its id has one already, that only gets the later of the two deadlines. Returns the key's sum, and
     /// changes nothing if that would overflow.
-    pub fn put(&mut self, hold: StoredHold) -> Option<i64> {
+    pub fn put(&mut self, hold: StoredHold, key_bytes: usize) -> Option<i64> {
         let sums = &mut self.sums;
         let mut held = None;
         self.holds.edit(hold.key(), |before| {
             let added = if before.is_some() && !mutant!("renewals-held-twice") { 0 } else { hold.amount };
             sums.edit(hold.owner, |sum| {
                 held = sum.map_or(0, |sum| sum.held).checked_add(added);
-                held.map(|held| Sum { owner: hold.owner, held }).or(sum)
+                held.map(|held| Sum { owner: hold.owner, held, key_bytes: key_bytes as u16 }).or(sum)
             });
             let renewed = before.map(|before| StoredHold { deadline: before.deadline.max(hold.deadline), ..before });
             renewed.or(held.map(|_| hold))
@@ -183,7 +200,7 @@ impl HoldMap {
         let mut held = 0;
         self.sums.edit(owner, |sum| {
             held = sum.map_or(0, |sum| sum.held - amount);
-            (held > 0).then_some(Sum { owner, held })
+            sum.filter(|_| held > 0).map(|sum| Sum { held, ..sum })
         });
         Some(held)
     }
@@ -266,7 +283,7 @@ impl HoldMap {
             let owner = HeldKey { hash, second: second_hashes[at] };
             let hold =
                 StoredHold { owner, digest: EventDigest(digests[at]), deadline: deadlines[at], amount: amounts[at] };
-            if !own.contains(hash) || hold.amount <= 0 || self.get(hold.id()).is_some() || self.put(hold).is_none() {
+            if !own.contains(hash) || hold.amount <= 0 || self.get(hold.id()).is_some() || self.put(hold, 0).is_none() {
                 return Err("a hold is invalid, repeated, or of another shard");
             }
         }
@@ -280,6 +297,39 @@ impl HoldMap {
         }
     }
 
+    /// The lengths of the keys, as pieces of a checkpoint without the name of their table.
+    pub fn key_pieces(&self) -> impl Iterator<Item = HeldKeysPiece> + use<> {
+        let mut sums = self.sums.clone();
+        std::iter::from_fn(move || {
+            let mut piece = HeldKeysPiece::default();
+            for Sum { owner, key_bytes, .. } in sums.take_slice().iter_from(HeldKey::FIRST) {
+                piece.hashes.push(owner.hash.0);
+                piece.second_hashes.push(owner.second);
+                piece.key_bytes.push(key_bytes);
+            }
+            (!piece.hashes.is_empty()).then_some(piece)
+        })
+    }
+
+    /// Adds such a piece, after the holds.
+    ///
+    /// # Errors
+    /// A length is invalid, or its key has no hold.
+    pub fn load_keys(&mut self, piece: &HeldKeysPiece) -> Result<(), &'static str> {
+        let HeldKeysPiece { hashes, second_hashes, key_bytes, .. } = piece;
+        if [second_hashes.len(), key_bytes.len()] != [hashes.len(); 2] {
+            return Err("the columns of held keys have contradictory lengths");
+        }
+        for ((&hash, &second), &key_bytes) in hashes.iter().zip(second_hashes).zip(key_bytes) {
+            let owner = HeldKey { hash: KeyHash(hash), second };
+            let before = self.sums.edit(owner, |sum| sum.map(|sum| Sum { key_bytes, ..sum }));
+            if before.is_none() || usize::from(key_bytes) > KEY_BYTES_MAX {
+                return Err("a held key is too long, or has no hold");
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the sums against the holds.
     ///
     /// # Panics
@@ -287,7 +337,7 @@ impl HoldMap {
     pub fn invariants(&self) {
         let mut sums = std::collections::BTreeMap::<HeldKey, i64>::new();
         self.iter_from(IdKey::FIRST).for_each(|hold| *sums.entry(hold.owner).or_default() += hold.amount);
-        let stored = self.sums.iter_from(HeldKey { hash: KeyHash(0), second: 0 });
+        let stored = self.sums.iter_from(HeldKey::FIRST);
         assert!(stored.map(|sum| (sum.owner, sum.held)).eq(sums), "a key's held amount is the sum of its holds");
     }
 }
@@ -305,9 +355,9 @@ mod tests {
     #[test]
     fn keys_whose_routing_hashes_collide_have_their_own_sums() {
         let mut map = HoldMap::default();
-        let sums = [hold(5, 1, 1, 10), hold(5, 2, 2, 20), hold(5, 1, 3, 30)].map(|hold| map.put(hold));
+        let sums = [hold(5, 1, 1, 10), hold(5, 2, 2, 20), hold(5, 1, 3, 30)].map(|hold| map.put(hold, 0));
         assert_eq!(sums, [Some(10), Some(20), Some(40)]);
-        assert_eq!((map.put(hold(5, 1, 4, i64::MAX)), map.len()), (None, 3));
+        assert_eq!((map.put(hold(5, 1, 4, i64::MAX), 0), map.len()), (None, 3));
         assert_eq!(map.expire(UnixSeconds(3), 9), 2);
         assert_eq!([1, 2].map(|second| map.held(hold(5, second, 0, 0).owner)), [30, 0]);
         map.invariants();
@@ -316,7 +366,7 @@ mod tests {
     #[test]
     fn a_hold_takes_under_100_bytes_even_with_a_key_of_its_own_and_survives_a_checkpoint() {
         let mut map = HoldMap::default();
-        (0..30_000).for_each(|id| _ = map.put(hold(mix(!id), 1, id, 1)));
+        (0..30_000).for_each(|id| _ = map.put(hold(mix(!id), 1, id, 1), 0));
         let mut loaded = HoldMap::default();
         map.clone().into_pieces().for_each(|piece| loaded.load(HashRange::ALL, &piece).unwrap());
         assert_eq!(loaded.digest(), map.digest());
@@ -332,6 +382,26 @@ mod tests {
     }
 
     #[test]
+    fn a_key_counts_as_used_memory_once_while_it_has_holds_even_after_a_checkpoint_or_a_split() {
+        const KEYS: u64 = 5_000;
+        let mut map = HoldMap::default();
+        (0..2 * KEYS).for_each(|id| _ = map.put(hold(mix(id / 2), 1, id, 1), 1_000));
+        let mut loaded = HoldMap::default();
+        map.clone().into_pieces().for_each(|piece| loaded.load(HashRange::ALL, &piece).unwrap());
+        map.key_pieces().for_each(|piece| loaded.load_keys(&piece).unwrap());
+        assert!(map.key_pieces().all(|piece| HoldMap::default().load_keys(&piece).is_err()));
+
+        for maps in [map.divide(KeyHash(1 << 63)).to_vec(), vec![loaded]] {
+            let bytes: u64 = maps.iter().map(HoldMap::memory_bytes).sum();
+            assert!((1_100 * KEYS..1_200 * KEYS).contains(&bytes), "{bytes}");
+            for mut map in maps {
+                map.expire(UnixSeconds(10), usize::MAX);
+                assert_eq!(map.memory_bytes(), 0);
+            }
+        }
+    }
+
+    #[test]
     fn a_piece_that_contradicts_itself_or_its_shard_is_refused() {
         let damages: [fn(&mut HoldsPiece); 5] = [
             |piece| piece.deadlines.truncate(1),
@@ -342,7 +412,7 @@ mod tests {
         ];
         let own = HashRange { first: KeyHash(0), last: KeyHash(9) };
         let mut map = HoldMap::default();
-        (1..=2).for_each(|id| _ = map.put(hold(5, 1, id, 1)));
+        (1..=2).for_each(|id| _ = map.put(hold(5, 1, id, 1), 0));
         let piece = map.into_pieces().next().unwrap();
         assert_eq!(HoldMap::default().load(own, &piece), Ok(()));
         for damage in damages {

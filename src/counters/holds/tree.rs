@@ -18,6 +18,11 @@ pub(super) trait Item: Copy {
     fn deadline(&self) -> u32 {
         u32::MAX
     }
+
+    /// What the tree counts for it besides its own size.
+    fn charged_bytes(&self) -> usize {
+        0
+    }
 }
 
 /// A node has at most `WIDTH` items or children.
@@ -93,7 +98,7 @@ impl<T: Item> Subtree<T> {
     /// `None` for an empty node.
     fn of(node: Node<T>) -> Option<Subtree<T>> {
         let (first, len, below) = match &node {
-            Node::Leaf(items) => (items.first()?.key(), items.len(), 0),
+            Node::Leaf(items) => (items.first()?.key(), items.len(), items.iter().map(T::charged_bytes).sum::<usize>()),
             Node::Inner(children) => (
                 children.first()?.first,
                 children.iter().map(|child| child.len).sum(),
@@ -125,7 +130,12 @@ impl<T: Item> Subtree<T> {
         self.bytes -= self.node.own_bytes();
         let node = Rc::make_mut(&mut self.node);
         let [before, after] = match node {
-            Node::Leaf(items) => edit_leaf(items, key, change),
+            Node::Leaf(items) => {
+                let edited = edit_leaf(items, key, change);
+                let [before, after] = edited.map(|item| item.map_or(0, |item| item.charged_bytes()));
+                self.bytes = self.bytes + after - before;
+                edited
+            }
             Node::Inner(children) => {
                 let at = child_of(children, key);
                 let child = &mut children[at];
@@ -349,6 +359,10 @@ mod tests {
 
         fn deadline(&self) -> u32 {
             self.1
+        }
+
+        fn charged_bytes(&self) -> usize {
+            self.1 as usize
         }
     }
 

@@ -23,7 +23,7 @@ use crate::store::part::Ticket;
 use crate::types::ids::{Micros, ShardId};
 use crate::types::limits::{REQUEST_WAIT_MICROS_MAX, STORE_REQUEST_BYTES_MAX, STORE_REQUESTS_MAX};
 use crate::types::location::StoreLocation;
-use parked::Parked;
+use parked::{Parked, ReadRoom};
 use stalled::Stall;
 use write_queue::WriteQueue;
 
@@ -72,8 +72,8 @@ pub(crate) struct InFlight {
     /// No request times out before this time.
     timeouts_extended_until: Micros,
     requests: usize,
-    /// The byte budget.
-    pub(crate) bytes_max: usize,
+    /// What the node's memory account has left for large replies.
+    pub(crate) read_room: ReadRoom,
     charged_bytes: usize,
     awaiting_clock: VecDeque<Parked>,
     awaiting_memory: VecDeque<Parked>,
@@ -93,7 +93,7 @@ impl InFlight {
             deadlines: VecDeque::new(),
             timeouts_extended_until: Micros(0),
             requests: 0,
-            bytes_max: STORE_REQUEST_BYTES_MAX,
+            read_room: ReadRoom::UNLIMITED,
             charged_bytes: 0,
             awaiting_clock: VecDeque::new(),
             awaiting_memory: VecDeque::new(),
@@ -120,7 +120,7 @@ impl InFlight {
     /// Whether the limits allow another request that reserves `bytes`.
     #[inline]
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
-        self.requests < STORE_REQUESTS_MAX && self.reserved_bytes() + bytes <= self.bytes_max
+        self.requests < STORE_REQUESTS_MAX && self.reserved_bytes() + bytes <= STORE_REQUEST_BYTES_MAX
     }
 
     pub(crate) fn write_queue(&self) -> &WriteQueue {

@@ -9,7 +9,7 @@ use crate::gateway::wait::Wait;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::Micros;
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{LEADER_WAIT_MICROS_MAX, REQUEST_BYTES_MAX};
+use crate::types::limits::{LEADER_WAIT_MICROS_MAX, REQUEST_BYTES_MAX, STORE_REQUEST_BYTES_MAX};
 use crate::types::update::Update;
 use crate::wire::client::{Encoder, Request, decode_request};
 use crate::wire::frame::Frame;
@@ -17,6 +17,24 @@ use crate::wire::payload::PayloadError;
 
 /// A TopK that has waited this long is refused.
 pub(crate) const TOP_QUEUE_MICROS_MAX: u64 = 2_000_000;
+
+/// How many bytes further reads may reserve for their replies, until the runtime sets it again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadRoom {
+    /// For reads that can wait for memory: TopK, ranks and ranges.
+    pub queued_bytes: usize,
+    /// For other reads whose reply is much larger than their request. They are refused if they do not fit.
+    pub other_bytes: usize,
+}
+
+impl ReadRoom {
+    pub(crate) const UNLIMITED: ReadRoom = ReadRoom { queued_bytes: usize::MAX, other_bytes: usize::MAX };
+
+    pub(crate) fn take(&mut self, bytes: usize) {
+        self.queued_bytes = self.queued_bytes.saturating_sub(bytes);
+        self.other_bytes = self.other_bytes.saturating_sub(bytes);
+    }
+}
 
 /// The reason why a request waits.
 #[derive(Clone, Copy)]
@@ -86,12 +104,19 @@ impl Parked {
 
 impl InFlight {
     /// A TopK waits if the requests in flight would reserve more than this with it.
-    pub(crate) fn top_bytes_max(&self) -> usize {
-        self.bytes_max / 8 * 7
-    }
+    pub(crate) const TOP_BYTES_MAX: usize = STORE_REQUEST_BYTES_MAX / 8 * 7;
 
     pub(crate) fn has_room_for_top(&self, bytes: usize) -> bool {
-        self.reserved_bytes() + bytes <= self.top_bytes_max()
+        self.reserved_bytes() + bytes <= InFlight::TOP_BYTES_MAX && bytes <= self.read_room.queued_bytes
+    }
+
+    pub(crate) fn awaits_memory(&self) -> bool {
+        !self.awaiting_memory.is_empty()
+    }
+
+    /// Whether the oldest TopK that waits could start.
+    pub(crate) fn has_room_for_waiting_top(&self) -> bool {
+        self.awaiting_memory.front().is_some_and(|top| self.has_room_for_top(top.reply_bytes()))
     }
 
     /// Whether any request waits for the clock.
@@ -101,7 +126,7 @@ impl InFlight {
 
     /// Whether any request waits for memory or in the write queue.
     pub(crate) fn awaits_room(&self) -> bool {
-        self.write_queue.has_queue() || !self.awaiting_memory.is_empty()
+        self.write_queue.has_queue() || self.awaits_memory()
     }
 
     #[cold]
@@ -150,7 +175,7 @@ impl InFlight {
 
     /// The oldest TopK, if there is memory for it now, or if it has waited too long.
     pub(crate) fn unpark_top(&mut self, now: Micros) -> Option<Unparked> {
-        let fits = self.has_room_for_top(self.awaiting_memory.front()?.reply_bytes());
+        let fits = self.has_room_for_waiting_top();
         let is_due = fits || self.memory_deadline()? <= now;
         if !is_due {
             return None;
@@ -158,6 +183,7 @@ impl InFlight {
 
         let top = self.awaiting_memory.pop_front()?;
         self.unreserved_bytes -= top.reply_bytes();
+        self.read_room.take(if fits { top.reply_bytes() } else { 0 });
         Some(self.unpark(top, (!fits).then_some((ErrorCode::Overloaded, OVERLOADED))))
     }
 

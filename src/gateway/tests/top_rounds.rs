@@ -1,6 +1,8 @@
 //! TopK requests that share a round.
 
 use super::rights;
+use crate::gateway::ReadRoom;
+use crate::gateway::in_flight::InFlight;
 use crate::gateway::in_flight::parked::TOP_QUEUE_MICROS_MAX;
 use crate::gateway::tests::*;
 use crate::gateway::top::rounds::{OPEN_MICROS_MAX, ROUND_KEYS_MAX, ROUND_REQUESTS_MAX, RUNNING_ROUNDS_MAX};
@@ -221,7 +223,7 @@ fn large_requests_wait_for_memory_in_order_and_leave_room_for_others() {
     let mut subject = Subject::greeted(1);
     (0..REQUESTS).for_each(|id| subject.top(id, TOP_KEYS_MAX as u32));
     assert!(
-        subject.gateway.in_flight.charged_bytes() > 2 * subject.gateway.in_flight.top_bytes_max(),
+        subject.gateway.in_flight.charged_bytes() > 2 * InFlight::TOP_BYTES_MAX,
         "without waiting, most would be refused"
     );
     subject.increment(100, &keys(1_000));
@@ -231,7 +233,7 @@ fn large_requests_wait_for_memory_in_order_and_leave_room_for_others() {
     assert!(replies.is_empty() && matches!(subject.output().0[..], [(100, Reply::Increment(_))]));
     let mut answered = Vec::new();
     while !parts.is_empty() {
-        assert!(subject.gateway.in_flight.reserved_bytes() <= subject.gateway.in_flight.top_bytes_max());
+        assert!(subject.gateway.in_flight.reserved_bytes() <= InFlight::TOP_BYTES_MAX);
         subject.answer_tops(&parts, 9);
         let (replies, next) = subject.tops();
         answered.extend(replies.into_iter().map(|(id, _)| id));
@@ -242,11 +244,37 @@ fn large_requests_wait_for_memory_in_order_and_leave_room_for_others() {
 }
 
 #[test]
+fn reads_wait_for_the_room_that_the_runtime_gives_and_writes_do_not() {
+    let mut subject = Subject::greeted(1);
+    subject.gateway.set_read_room(ReadRoom { queued_bytes: 0, other_bytes: 0 });
+    [1, 2].into_iter().for_each(|id| subject.top(id, 1_000));
+    subject.increment(3, &keys(1_000));
+    let (replies, parts) = subject.output();
+    assert!(replies.is_empty() && matches!(parts[..], [PartRequest { body: PartBody::Increment { .. }, .. }]));
+    subject.gateway.on_reply(applied(&parts[0], 3, Vec::new()));
+    assert!(subject.gateway.awaits_memory() && !subject.gateway.has_room_for_waiting_read());
+
+    // The reply to the first has yet to be charged, so its end makes no room for the second.
+    subject.gateway.set_read_room(ReadRoom { queued_bytes: 1_500_000, other_bytes: 0 });
+    assert!(subject.gateway.has_room_for_waiting_read());
+    let parts = subject.output().1;
+    subject.answer_tops(&parts, 9);
+    let (replies, parts) = subject.tops();
+    assert_eq!((replies.len(), parts.len()), (1, 0));
+
+    // It is not started for a client that has left.
+    subject.gateway.disconnect(CLIENT);
+    subject.gateway.set_read_room(ReadRoom::UNLIMITED);
+    assert!(subject.gateway.take_output().parts.is_empty());
+    subject.assert_holds_nothing();
+}
+
+#[test]
 fn a_request_that_gets_no_memory_is_refused_in_time() {
     let mut subject = Subject::greeted(1);
     subject.top(0, TOP_KEYS_MAX as u32);
     let bytes = subject.gateway.in_flight.charged_bytes();
-    let queued = (subject.gateway.in_flight.top_bytes_max() / bytes) as u64;
+    let queued = (InFlight::TOP_BYTES_MAX / bytes) as u64;
     (1..=queued).for_each(|id| subject.top(id, TOP_KEYS_MAX as u32));
     subject.pass(TOP_QUEUE_MICROS_MAX - 1);
     assert_eq!(subject.gateway.take_output().deadline, Some(subject.now.plus(1)));

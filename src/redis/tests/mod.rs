@@ -10,6 +10,7 @@ mod pipelines;
 mod ranks;
 mod scores;
 mod scripts;
+mod shedding;
 mod throttle;
 
 use std::collections::{BTreeMap, VecDeque};

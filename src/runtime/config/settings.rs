@@ -13,7 +13,7 @@ use super::values::{Advertise, Listen};
 use crate::node_file::Shape;
 use crate::runtime::os::executors::IoMode;
 use crate::runtime::os::memory;
-use crate::runtime::os::memory::buffer_budget::BufferBudget;
+use crate::runtime::os::memory::budget::MemoryBudget;
 use crate::store::checkpoint::CheckpointConfig;
 use crate::types::limits::{
     CHECKPOINT_RATE_DEFAULT, NODE_CHECKPOINT_RATE_DEFAULT, WAL_SEGMENT_BYTES_DEFAULT, WAL_SEGMENTS_AHEAD,
@@ -113,10 +113,10 @@ impl Config {
         self.memory_bytes_max.unwrap_or_else(|| memory::default_for_counters(memory::process_limit(), stores))
     }
 
-    /// The budgets for the buffers of a node with this many stores.
+    /// What a node with this many stores has besides the memory of its counters.
     #[must_use]
-    pub fn buffers_for(&self, stores: u16) -> BufferBudget {
-        BufferBudget::new(memory::process_limit(), self.memory_bytes_for(stores), stores)
+    pub fn budget_for(&self, stores: u16) -> MemoryBudget {
+        MemoryBudget::new(memory::process_limit(), self.memory_bytes_for(stores), stores)
     }
 
     /// When each store of a node with this many stores makes checkpoints, and at which rate. The stores share one disk,

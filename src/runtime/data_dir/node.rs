@@ -245,7 +245,7 @@ impl Node {
             scans_before_index: SCANS_BEFORE_INDEX,
             sketch_members_max: None,
             compression: config.compress_keys.then(|| Compression::for_store(memory_bytes_max)),
-            cache_bytes_max: config.buffers_for(shape.stores).cache_bytes,
+            cache_bytes_max: config.budget_for(shape.stores).cache_bytes,
             memory_bytes_max,
             secret,
             session_age_micros: config.session_age_micros,

@@ -133,8 +133,18 @@ impl BufferedSocket {
 
     /// Receives once, into a buffer of at least this many bytes.
     pub(in crate::runtime) fn receive_some(&mut self, decoder: &mut Decoder, bytes: usize) -> Received {
+        self.receive_into(decoder, bytes, usize::MAX)
+    }
+
+    /// Receives once, and takes about `bytes_max` bytes from the kernel at most.
+    pub(super) fn receive_at_most(&mut self, decoder: &mut Decoder, bytes_max: usize) -> Received {
+        self.receive_into(decoder, CONNECTION_RECEIVE_BYTES, bytes_max)
+    }
+
+    #[inline]
+    fn receive_into(&mut self, decoder: &mut Decoder, bytes: usize, bytes_max: usize) -> Received {
         if self.tls.is_some() {
-            return self.receive_encrypted(decoder);
+            return self.receive_encrypted(decoder, bytes_max);
         }
         let (received, count) = match self.ahead.take() {
             Some((received, count)) => {
@@ -142,7 +152,9 @@ impl BufferedSocket {
                 (received, count)
             }
             None if self.registration.has_bytes() => {
-                read(&self.stream, &self.registration, &mut self.history, decoder.space(bytes))
+                let space = decoder.space(bytes);
+                let length = space.len().min(bytes_max);
+                read(&self.stream, &self.registration, &mut self.history, &mut space[..length])
             }
             None => return Received::Nothing,
         };

@@ -7,7 +7,7 @@ use super::connection::Timeout;
 pub(super) enum Cause {
     TimedOut(Timeout),
     LargeBeforeLogin,
-    PartialFrames,
+    /// It reads none of its replies while the node is short of memory.
     UnreadReplies,
     /// A newer connection needs its place.
     Evicted,

@@ -5,6 +5,7 @@ mod closing;
 #[cfg(test)]
 mod inspection;
 mod intake;
+pub(super) mod memory;
 mod refusal;
 pub(super) mod stop;
 mod turn;
@@ -15,20 +16,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::{io, mem};
 
+use super::account::{MemoryAccount, StoreAccount};
 use super::buffered_socket::BufferedSocket;
 use super::connection::{Connection, ConnectionPhase, Protocol};
 use super::last_pipeline::RoundTripMeter;
 use super::lingering::Lingering;
 use super::listen::Listener;
-use super::partial_frames::{DecoderPool, PartialFrame, PartialFrames};
+use super::partial_frames::DecoderPool;
 use super::redis_front::{RedisFront, RedisShared};
 use super::refusals::Refusals;
 use super::security::Security;
 use super::turn_budget::{TurnBudget, VISIT_BYTES_MAX};
-use super::unread_replies::{ReplyMemory, UnreadReplies};
 use crate::gateway::{ConnectionId, Gateway, GatewayOutput};
 use crate::runtime::config::ClientLimits;
-use crate::runtime::os::memory::buffer_budget::BufferBudget;
 use crate::runtime::os::tcp::round_trip_micros;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::MovedSocket;
@@ -39,7 +39,6 @@ use crate::store::peer::handshake::PortSecurity;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::{
     CONNECTION_SEND_BYTES_MAX, LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, REDIS_REPLY_BYTES_MAX,
-    STORE_PARTIAL_FRAME_BYTES_MAX,
 };
 use intake::{Intake, take_requests};
 
@@ -92,8 +91,9 @@ pub struct Clients {
     /// When to check each connection for a timeout.
     timeout_checks: BTreeSet<(Micros, ConnectionId)>,
     decoders: DecoderPool,
-    partial_frames: PartialFrames,
-    unread: UnreadReplies,
+    account: StoreAccount,
+    /// When to call [`Clients::review_memory`].
+    review_at: Option<Micros>,
     /// Set once the server is stopping.
     stop: Option<Stop>,
     /// Tests replace it, because their time is simulated.
@@ -115,7 +115,6 @@ pub struct Clients {
 /// The limits of a store that have no setting. Tests lower them, so that they are reached often.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Capacity {
-    pub(super) partial_frame_bytes: usize,
     pub(super) redis_reply_bytes: usize,
     pub(super) lingering_connections: usize,
     pub(super) refused_connections: usize,
@@ -123,7 +122,6 @@ pub(super) struct Capacity {
 
 impl Capacity {
     pub(super) const DEFAULT: Capacity = Capacity {
-        partial_frame_bytes: STORE_PARTIAL_FRAME_BYTES_MAX,
         redis_reply_bytes: REDIS_REPLY_BYTES_MAX,
         lingering_connections: LINGERING_CONNECTIONS_MAX,
         refused_connections: REFUSED_CONNECTIONS_MAX,
@@ -170,7 +168,7 @@ impl Clients {
         inbox: Rc<Inbox>,
         limits: ClientLimits,
         places: Arc<ClientPlaces>,
-        reply_memory: Arc<ReplyMemory>,
+        account: Arc<MemoryAccount>,
         store: StoreId,
         redis_shared: Arc<RedisShared>,
         security: Arc<Security>,
@@ -191,8 +189,8 @@ impl Clients {
             dirty: Vec::new(),
             timeout_checks: BTreeSet::new(),
             decoders: DecoderPool::default(),
-            partial_frames: PartialFrames::new(capacity.partial_frame_bytes),
-            unread: UnreadReplies::new(reply_memory, store),
+            account: StoreAccount::new(account),
+            review_at: None,
             stop: None,
             round_trip: round_trip_micros,
             catching_up_until: Micros(0),
@@ -203,15 +201,6 @@ impl Clients {
             #[cfg(test)]
             causes: Vec::new(),
         }
-    }
-
-    /// Applies the budgets of the node, instead of the largest ones. There must be no connections yet.
-    #[must_use]
-    pub fn within(mut self, budget: BufferBudget) -> Clients {
-        self.capacity.partial_frame_bytes = budget.partial_frame_bytes;
-        self.partial_frames = PartialFrames::new(budget.partial_frame_bytes);
-        self.unread.limit_requests(budget.request_bytes);
-        self
     }
 
     /// Begins to accept connections.
@@ -332,6 +321,7 @@ impl Clients {
             self.security.client_port == PortSecurity::Secure,
         ));
         gateway.connect(id, connection.origin());
+        self.account.add_connection();
         connection.redis_reply_bytes_max = self.capacity.redis_reply_bytes;
         connection.is_refused = is_refused;
         connection.meets_copy = self.refusals.are_all_refused;
@@ -353,13 +343,13 @@ impl Clients {
         connection.throttled = false;
         connection.is_deferred = false;
 
-        // While the store has many large replies to come, the connection may ask for fewer.
-        let waiting_before = connection.waiting_bytes;
-        connection.waiting_bytes_max = self.unread.request_bytes_max(waiting_before);
+        // The less memory the node has left, the less the connection may ask for.
+        connection.set_terms(&self.account.terms);
+        let waits_since = connection.room_wait.take().map_or(now, |wait| wait.since);
 
         // Connections borrow the decoder, so that an idle connection needs no buffer.
         let share = allowance.share();
-        let mut intake = Intake { left: share, visit: Visit::default() };
+        let mut intake = Intake { left: share, visit: Visit::default(), account: &mut self.account, waits_since };
         if connection.state == ConnectionPhase::Open {
             let mut decoder = self.decoders.resume(mem::take(&mut connection.unfinished));
             let taken = take_requests(now, id, connection, &mut decoder, gateway, &mut self.redis, &mut intake);
@@ -389,7 +379,7 @@ impl Clients {
         if connection.has_input_to_discard() {
             intake.left.spend(connection.discard(now, VISIT_BYTES_MAX));
         }
-        let Intake { left, visit } = intake;
+        let Intake { left, visit, .. } = intake;
         allowance.settle(share, left);
         if !all_sent {
             allowance.spend(CONNECTION_SEND_BYTES_MAX);
@@ -431,18 +421,18 @@ impl Clients {
         }
 
         // The visit has changed the buffers and timeouts of the connection. The limits of the store must know.
-        self.partial_frames.note(id, connection.unfinished_since(), &connection.unfinished);
         schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
         mark_dirty(&mut self.dirty, id, connection, false);
-        self.unread.waiting_bytes += connection.waiting_bytes - waiting_before;
-        let has_grown = self.unread.charge(id, connection);
+        self.account.charge(connection);
         if connection.awaits_login {
             self.check_login(id, gateway);
         }
-        if has_grown {
-            self.close_largest_readers();
+
+        // Requests that were answered in this turn stay charged until their replies are queued.
+        self.account.request_bytes = self.account.request_bytes.max(gateway.reserved_bytes());
+        if self.account.has_changed() {
+            self.settle_account(now, gateway);
         }
-        self.close_oldest_senders(gateway);
         visit
     }
 
@@ -488,7 +478,6 @@ impl Clients {
             let Some(connection) = connection_mut(&mut self.slots, frame.connection) else { continue };
             connection.waiting -= usize::from(frame.answers);
             connection.waiting_bytes -= frame.released;
-            self.unread.waiting_bytes -= frame.released;
             match frame.unencoded.map(|position| &output.unencoded[position as usize]) {
                 _ if connection.state == ConnectionPhase::Broken => {}
                 Some((request_id, reply)) => connection.reply_unencoded(now, *request_id, reply),
@@ -497,15 +486,9 @@ impl Clients {
 
             if frame.close && connection.state == ConnectionPhase::Open {
                 connection.state = ConnectionPhase::Closing;
-                connection.unfinished = PartialFrame::Nothing;
-                self.partial_frames.forget(frame.connection);
+                connection.take_input();
             }
-
-            // One output may have many large replies, so the budget is checked after each.
             mark_dirty(&mut self.dirty, frame.connection, connection, true);
-            if self.unread.charge(frame.connection, connection) {
-                self.close_largest_readers();
-            }
         }
     }
 
@@ -522,7 +505,7 @@ impl Clients {
             if waits || !connection.send(now) {
                 wake_deferred(&self.inbox, id, connection);
             }
-            self.unread.charge(id, connection);
+            self.account.charge(connection);
             if connection.is_over() {
                 self.end(now, id, gateway);
                 continue;
@@ -543,6 +526,8 @@ impl Clients {
             }
         }
         self.dirty = dirty;
+        self.account.request_bytes = gateway.reserved_bytes();
+        self.settle_account(now, gateway);
     }
 
     /// Frees the slot of a connection.
@@ -552,9 +537,7 @@ impl Clients {
         connection.report_load(id, gateway, &self.redis);
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(slot_index(id) as u32);
-        self.unread.replace(id, connection.charged_bytes, 0);
-        self.unread.waiting_bytes -= connection.waiting_bytes;
-        self.partial_frames.forget(id);
+        self.account.remove_connection(&connection);
         self.evictable.remove(&(connection.accepted_at, id));
         if connection.is_refused {
             self.refusals.slots -= 1;

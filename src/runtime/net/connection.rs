@@ -1,9 +1,11 @@
 //! One client connection: the replies it still has to send, its timeouts, and whether it may be read.
 
+pub(super) mod memory;
 mod stop;
 
 use std::net::{Shutdown, SocketAddr};
 
+use super::account::UNLIMITED;
 use super::buffered_socket::{BufferedSocket, Received};
 use super::last_pipeline::{ClientWrite, LastPipeline};
 use super::partial_frames::PartialFrame;
@@ -19,6 +21,7 @@ use crate::types::limits::{
     CONNECTION_SEND_BYTES_MAX, REDIS_REPLY_BYTES_MAX,
 };
 use crate::wire::frame::Decoder;
+use memory::RoomWait;
 
 /// Why a node with a copied data directory refuses a client.
 pub(super) const UNCONFIRMED_COPY: &str =
@@ -66,8 +69,17 @@ pub(super) struct Connection {
     pub(super) waiting_bytes_max: usize,
     /// Backpressure: the limit of queued replies, if it speaks the Redis protocol and has logged in.
     pub(super) redis_reply_bytes_max: usize,
-    /// What its queue takes of the node's memory for replies.
+    /// What it was last charged in the node's memory account.
     pub(super) charged_bytes: usize,
+    /// Backpressure: its share of that account, as of the last visit or review.
+    pub(super) share_bytes: usize,
+    /// The room that it was given for its incomplete request, or its wait for that.
+    pub(super) granted_bytes: usize,
+    pub(super) room_wait: Option<RoomWait>,
+    /// Whether its Redis commands are refused unread while there is no room for their replies.
+    pub(super) is_shedding: bool,
+    /// The bytes of a refused frame that have not arrived yet.
+    pub(super) skipped_bytes: usize,
     /// Backpressure: whether requests are left unread because a limit is reached. When that changes, the connection is
     /// queued again.
     pub(super) throttled: bool,
@@ -150,6 +162,11 @@ impl Connection {
             waiting_bytes_max: CONNECTION_REQUEST_BYTES_MAX,
             redis_reply_bytes_max: REDIS_REPLY_BYTES_MAX,
             charged_bytes: 0,
+            share_bytes: UNLIMITED,
+            granted_bytes: 0,
+            room_wait: None,
+            is_shedding: false,
+            skipped_bytes: 0,
             throttled: false,
             dirty: false,
             is_deferred: false,
@@ -194,29 +211,30 @@ impl Connection {
     pub(super) fn abort(&mut self) {
         self.state = ConnectionPhase::Broken;
         self.socket.drop_queue();
+        self.take_input();
     }
 
     /// Whether another request may be taken.
     pub(super) fn has_room(&self) -> bool {
-        let reply_bytes_max = if self.awaits_login {
-            BEFORE_LOGIN_BYTES_MAX
-        } else if matches!(self.protocol, Protocol::Redis(_)) {
+        let reply_bytes_max = match &self.protocol {
+            // Errors for shed commands take no memory until the kernel has room for them.
+            Protocol::Redis(session) if session.owes_refusals() => return self.queue_bytes() == 0,
+            _ if self.awaits_login => BEFORE_LOGIN_BYTES_MAX,
             // Many Redis libraries read nothing until they have sent their whole pipeline.
-            self.redis_reply_bytes_max
-        } else {
-            CONNECTION_REPLY_BYTES_MAX
+            Protocol::Redis(_) => self.redis_reply_bytes_max,
+            _ => CONNECTION_REPLY_BYTES_MAX,
         };
         // A closing session takes no further command, but has to run until it has written its last reply.
         self.waiting < CONNECTION_REQUESTS_MAX
             && self.waiting_bytes < self.waiting_bytes_max
-            && (self.queue_bytes() < reply_bytes_max || self.is_ending())
+            && (self.queue_bytes() < reply_bytes_max.min(self.share_bytes) || self.is_ending())
     }
 
     /// Whether a throttled connection can go on. If not, it is checked again when an answer comes or replies are sent.
     pub(super) fn may_resume(&self) -> bool {
         let is_blocked =
             matches!(&self.protocol, Protocol::Redis(session) if session.is_waiting() && !session.is_ready());
-        self.has_room() && !is_blocked
+        self.has_room() && !is_blocked && self.room_wait.is_none()
     }
 
     /// The next timeout of this connection, if nothing happens before, and which one it is.
@@ -235,7 +253,8 @@ impl Connection {
         let is_open = self.state == ConnectionPhase::Open;
         let redis = if let Protocol::Redis(session) = &self.protocol { Some(session) } else { None };
         let frame_since = if is_open { self.frame_since } else { None };
-        let owes_nothing = self.waiting == 0 && frame_since.is_none() && self.undelivered.is_none();
+        let owes_nothing =
+            self.waiting == 0 && frame_since.is_none() && self.undelivered.is_none() && self.room_wait.is_none();
         let silence = match (is_open, self.has_spoken) {
             (true, _) if self.awaits_login => Some((self.accepted_at.plus(limits.hello_micros), Timeout::Login)),
             // Reading slowly must not extend the time without a login.
@@ -271,12 +290,6 @@ impl Connection {
         }
     }
 
-    /// Since when it has unfinished bytes: since the first byte of a partial frame, or, if a limit was reached, since
-    /// the last frame was taken.
-    pub(super) fn unfinished_since(&self) -> Micros {
-        self.frame_since.unwrap_or(self.active_at)
-    }
-
     /// The size of the incomplete request at which reading has stopped.
     pub(super) fn partial_bytes(&self) -> usize {
         self.frame_since.map_or(0, |_| self.unfinished.bytes().len())
@@ -288,12 +301,15 @@ impl Connection {
         self.has_spoken = true;
         self.active_at = now;
         self.frame_since = None;
+        self.granted_bytes = 0;
     }
 
-    /// All complete frames were taken; part of another may be left. An oversized Redis command leaves no part, but is
+    /// All complete frames were taken; part of another may be left. A request that is skipped leaves no part, but is
     /// incomplete all the same.
     pub(super) fn no_frame_left(&mut self, now: Micros, is_part_left: bool) {
-        let is_incomplete = is_part_left || matches!(&self.protocol, Protocol::Redis(session) if session.is_skipping());
+        let is_incomplete = is_part_left
+            || self.skipped_bytes > 0
+            || matches!(&self.protocol, Protocol::Redis(session) if session.is_skipping());
         self.frame_since = is_incomplete.then(|| self.frame_since.unwrap_or(now));
         self.read_at = now;
     }
@@ -302,6 +318,12 @@ impl Connection {
     pub(super) fn throttle(&mut self) {
         self.throttled = true;
         self.frame_since = None;
+    }
+
+    /// Its commands are no longer refused unread. The next flush finds out whether it can go on.
+    pub(super) fn end_shedding(&mut self) {
+        self.is_shedding = false;
+        self.throttle();
     }
 
     /// Whether it takes no further request.
@@ -436,8 +458,9 @@ impl Connection {
     }
 
     /// Receives once. False if there is nothing now; then the connection becomes ready when there is.
-    pub(super) fn receive(&mut self, decoder: &mut Decoder) -> bool {
-        let received = if self.has_input_ended { Received::End } else { self.socket.receive(decoder) };
+    pub(super) fn receive(&mut self, decoder: &mut Decoder, bytes_max: usize) -> bool {
+        let received =
+            if self.has_input_ended { Received::End } else { self.socket.receive_at_most(decoder, bytes_max) };
         match received {
             Received::Nothing => return false,
             Received::Some => {}
@@ -491,10 +514,14 @@ impl Connection {
             (Err(_), _) => self.state = ConnectionPhase::Broken,
         }
 
-        // The budget counts the queue's length. A client that stalls near the end must not keep the memory of all of
+        // The account counts the queue's length. A client that stalls near the end must not keep the memory of all of
         // it.
         if (1..queued).contains(&self.queue_bytes()) {
             self.socket.shrink_queue();
+        }
+
+        if self.is_shedding && self.reply_bytes() < waiting {
+            self.end_shedding();
         }
 
         // The timeout for replies begins again whenever the client reads.

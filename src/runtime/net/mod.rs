@@ -13,8 +13,8 @@
 //! - **Sending.** Replies are queued per connection, and the driver sends each queue at the end of the turn. A short
 //!   turn also sends before its jobs.
 //! - **Backpressure.** A connection with too many unanswered requests or too many bytes of replies is not read until
-//!   there are fewer; TCP's flow control then slows the client down. A client whose replies (`unread_replies`) or
-//!   partial frames take too much memory is disconnected.
+//!   there are fewer; TCP's flow control then slows the client down. All that connections hold is charged to the
+//!   node's `account`. While that is short, each gets only a small share (`clients/memory.rs`).
 //! - **Limits.** Each store has a limit of connections, and all stores share the node's file descriptors
 //!   (`reactor/places.rs`). Beyond them, only the status is served (`clients/refusal.rs`).
 //! - **Timeouts.** There are four: until the hello or the login, for a whole frame, for reading replies, and for being
@@ -36,6 +36,7 @@
 //!
 //! `tests/seeded` runs all of this on several stores, with clients that a seed generates.
 
+mod account;
 mod buffered_socket;
 mod cause;
 mod clients;
@@ -52,8 +53,8 @@ mod security;
 mod tests;
 mod turn_budget;
 mod undelivered;
-mod unread_replies;
 
+pub use account::MemoryAccount;
 pub(in crate::runtime) use buffered_socket::{BufferedSocket, Received};
 pub(in crate::runtime) use clients::stop::STOP_INPUT_MICROS;
 pub use clients::{ClientTurn, Clients, Visit};
@@ -61,4 +62,3 @@ pub use listen::{ListenError, Listener, bind};
 pub use redis_front::RedisShared;
 pub use security::{CertificateFiles, Security, certificate_names};
 pub use turn_budget::TurnBudget;
-pub use unread_replies::ReplyMemory;

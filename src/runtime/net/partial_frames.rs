@@ -1,28 +1,24 @@
-//! Partial frames: where the received part of a frame waits for the rest, and how much memory all of them may take.
+//! Partial frames: where the received part of a frame waits for the rest.
 //!
-//! A store has one decoder for receiving. A small part of a frame is copied out of it, and copied back when more
-//! arrives. So a client that sends half a header holds a few bytes, and not a receive buffer. For a larger part the
+//! A store has one decoder for receiving. Bytes that fill little of it are copied out, and copied back when more
+//! arrives. So a client that sends half a header holds a few bytes, and not a receive buffer. Otherwise the
 //! connection keeps the decoder: with repeated copies, a client that sends byte by byte would be expensive.
-//!
-//! If all partial frames together take too much memory, the connection with the oldest one is closed. Frames of honest
-//! clients are complete within moments, so this hits the slowest sender, and not the next one that connects.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use crate::gateway::ConnectionId;
 use crate::mutant::mutant;
-use crate::types::ids::Micros;
 use crate::types::limits::{CONNECTION_RECEIVE_BYTES, PARTIAL_FRAME_BYTES_COPIED, REQUEST_BYTES_MAX};
 use crate::wire::frame::{Decoder, request_id_of};
 
 const _: () = assert!(PARTIAL_FRAME_BYTES_COPIED <= CONNECTION_RECEIVE_BYTES, "a small frame fits the shared decoder");
+
+/// A connection keeps a decoder only if its bytes fill at least this fraction of it.
+const FILL_DIVISOR: usize = 3;
 
 /// Bytes that a connection has received and the gateway has not taken.
 #[derive(Debug, Default)]
 pub(super) enum PartialFrame {
     #[default]
     Nothing,
-    /// At most [`PARTIAL_FRAME_BYTES_COPIED`]: only [`PartialFrame::of`] makes it.
+    /// At most [`CONNECTION_RECEIVE_BYTES`]: only [`PartialFrame::of`] makes it.
     Small(Box<[u8]>),
     Large(Decoder),
 }
@@ -32,7 +28,7 @@ impl PartialFrame {
     pub(super) fn of(bytes: &[u8]) -> PartialFrame {
         match bytes.len() {
             0 => PartialFrame::Nothing,
-            1..=PARTIAL_FRAME_BYTES_COPIED => PartialFrame::Small(bytes.into()),
+            1..=CONNECTION_RECEIVE_BYTES => PartialFrame::Small(bytes.into()),
             _ if mutant!("moved-bytes-fit-one-receive") => PartialFrame::Small(bytes.into()),
             _ => {
                 let mut decoder = Decoder::new(REQUEST_BYTES_MAX);
@@ -92,57 +88,13 @@ impl DecoderPool {
     /// returned.
     pub(super) fn suspend(&mut self, mut decoder: Decoder) -> PartialFrame {
         let pending = decoder.pending();
-        if pending.len() > PARTIAL_FRAME_BYTES_COPIED {
+        if pending.len() > PARTIAL_FRAME_BYTES_COPIED && FILL_DIVISOR * pending.len() >= decoder.memory_bytes() {
             return PartialFrame::Large(decoder);
         }
         let unfinished = PartialFrame::of(pending);
         decoder.clear();
-        self.decoder = Some(decoder);
+        self.decoder.get_or_insert(decoder);
         unfinished
-    }
-}
-
-/// All partial frames of a store, by age.
-pub(super) struct PartialFrames {
-    oldest_first: BTreeSet<(Micros, ConnectionId)>,
-    noted: BTreeMap<ConnectionId, (Micros, usize)>,
-    pub(super) memory_bytes: usize,
-    memory_bytes_max: usize,
-}
-
-impl PartialFrames {
-    pub(super) fn new(memory_bytes_max: usize) -> PartialFrames {
-        PartialFrames { oldest_first: BTreeSet::new(), noted: BTreeMap::new(), memory_bytes: 0, memory_bytes_max }
-    }
-
-    /// Records what a connection has unfinished, and since when.
-    pub(super) fn note(&mut self, id: ConnectionId, since: Micros, unfinished: &PartialFrame) {
-        if self.noted.is_empty() && matches!(unfinished, PartialFrame::Nothing) {
-            return;
-        }
-        self.forget(id);
-        let memory_bytes = unfinished.memory_bytes();
-        if memory_bytes > 0 {
-            self.noted.insert(id, (since, memory_bytes));
-            self.oldest_first.insert((since, id));
-            self.memory_bytes += memory_bytes;
-        }
-    }
-
-    /// The connection has nothing unfinished any more.
-    pub(super) fn forget(&mut self, id: ConnectionId) {
-        if let Some((since, memory_bytes)) = self.noted.remove(&id) {
-            self.oldest_first.remove(&(since, id));
-            self.memory_bytes -= memory_bytes;
-        }
-    }
-
-    /// The connection to close, if the partial frames take too much memory.
-    pub(super) fn oldest_over_limit(&self) -> Option<ConnectionId> {
-        if self.memory_bytes <= self.memory_bytes_max {
-            return None;
-        }
-        self.oldest_first.first().map(|&(_, id)| id)
     }
 }
 
@@ -196,22 +148,10 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_partial_frame_is_evicted_when_the_memory_limit_is_exceeded() {
-        let unfinished = |bytes: usize| PartialFrame::of(&vec![0; bytes]);
-        let mut partial_frames = PartialFrames::new(3_000);
-        let third = 1_000;
-        for (id, since) in [(1, 30), (2, 10), (3, 20)] {
-            partial_frames.note(ConnectionId(id), Micros(since), &unfinished(third));
-        }
-        assert_eq!(partial_frames.oldest_over_limit(), None);
-        partial_frames.note(ConnectionId(4), Micros(40), &unfinished(3));
-        assert_eq!(partial_frames.oldest_over_limit(), Some(ConnectionId(2)));
-        // A new partial frame counts from its own first byte.
-        partial_frames.note(ConnectionId(2), Micros(50), &unfinished(third));
-        assert_eq!(partial_frames.oldest_over_limit(), Some(ConnectionId(3)));
-        partial_frames.note(ConnectionId(3), Micros(60), &PartialFrame::Nothing);
-        assert_eq!(partial_frames.oldest_over_limit(), None);
-        (1..=4).for_each(|id| partial_frames.forget(ConnectionId(id)));
-        assert_eq!((partial_frames.memory_bytes, partial_frames.oldest_first.len()), (0, 0));
+    fn a_short_pipeline_does_not_keep_a_receive_buffer() {
+        let (mut decoders, mut decoder) = (DecoderPool::default(), Decoder::new(REQUEST_BYTES_MAX));
+        decoder.space(CONNECTION_RECEIVE_BYTES);
+        decoder.filled(10_000);
+        assert_eq!(decoders.suspend(decoder).memory_bytes(), 10_000);
     }
 }

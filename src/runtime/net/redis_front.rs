@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::cut_off::CutOffDetector;
 use crate::gateway::{ConnectionId, Gateway};
 use crate::redis::facts::Statistics;
-use crate::redis::{self, Next, Scratch, Scripts, Session, unsupported};
+use crate::redis::{self, Next, Scratch, Scripts, Session, Shed, unsupported};
 use crate::types::calendar::Calendar;
 use crate::types::ids::{FormatLevel, Micros, StoreId};
 use crate::types::load::Load;
@@ -132,6 +132,14 @@ impl RedisFront {
         }
         self.shared.take_refused(session);
         next
+    }
+
+    /// Calls [`Session::shed`], and counts its commands.
+    pub(super) fn shed(&mut self, session: &mut Session, bytes: &[u8]) -> Shed {
+        let commands_before = session.commands();
+        let shed = session.shed(bytes, &mut self.scratch);
+        add(&self.shared.stores[self.store].commands, session.commands() - commands_before);
+        shed
     }
 
     /// Counts the commands that the gateway's replies have made a session refuse.

@@ -1,11 +1,11 @@
 //! Client connections over real sockets, with a gateway whose parts the test answers.
 
 mod closing;
+mod memory;
 mod places;
 mod redis;
 mod security;
 mod seeded;
-mod unread_replies;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::{ClientTurn, Clients, RedisShared, ReplyMemory, Security, TurnBudget, bind};
+use super::{ClientTurn, Clients, MemoryAccount, RedisShared, Security, TurnBudget, bind};
 use crate::cluster::FoundingMap;
 use crate::gateway::{Gateway, GatewayConfig};
 use crate::runtime::config::ClientLimits;
@@ -83,7 +83,7 @@ fn open_port(inbox: &Rc<Inbox>, limits: ClientLimits) -> Clients {
 
 fn open_port_with(inbox: &Rc<Inbox>, limits: ClientLimits, places: Arc<ClientPlaces>) -> Clients {
     let (redis_shared, security) = (Arc::new(RedisShared::new(1)), Security::for_tests(PortSecurity::Open));
-    Clients::new(inbox.clone(), limits, places, ReplyMemory::new(76 << 20, 1), StoreId(0), redis_shared, security)
+    Clients::new(inbox.clone(), limits, places, MemoryAccount::new(76 << 20, 1), StoreId(0), redis_shared, security)
 }
 
 pub(super) fn gateway(now: Micros) -> Gateway {

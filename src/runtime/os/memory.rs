@@ -19,7 +19,7 @@
 //! Addresses are mapped `RESERVE_BYTES` at a time, which costs nothing until they are touched. They are never unmapped.
 //! When the pool shrinks, the kernel gets the memory behind them back (`MADV_DONTNEED`).
 
-pub mod buffer_budget;
+pub mod budget;
 
 use std::path::{Path, PathBuf};
 
@@ -27,7 +27,7 @@ use memmap2::{Advice, MmapMut};
 use rustix::mm;
 
 use crate::counters::{FRAME_BYTES, Frame, FrameSource, Pool};
-use crate::runtime::os::memory::buffer_budget::counter_bytes_max;
+use crate::runtime::os::memory::budget::counter_bytes_max;
 use crate::runtime::os::prefault::{Chunk, Prefaulter};
 use crate::types::limits::{STORE_CACHE_BYTES_MAX, STORE_REPLY_BYTES_MAX, STORE_REQUEST_BYTES_MAX};
 
@@ -136,12 +136,14 @@ fn map(huge_pages: bool, is_first: bool) -> Chunk {
     }
 }
 
+/// With cgroup v1, this file also has the limits of enclosing cgroups that a container cannot see, as in Amazon ECS.
+const CGROUP_STATISTICS: &str = "memory.stat";
 /// Share of the remaining memory that counters get, in percent. The rest is for what no limit covers.
 const COUNTERS_PERCENT: u64 = 80;
 
 /// Default memory for the counters of a node with this many stores. What the stores may use for caches and requests
 /// under load is subtracted first, and so are the unread replies of one store. On a small machine that reserve is
-/// half of the memory, and the buffers shrink to fit it. If even the smallest ones do not fit, the limit is lowered,
+/// half of the memory, and the budget shrinks to fit it. If even the smallest one does not fit, the limit is lowered,
 /// but not below a quarter of the memory.
 #[must_use]
 pub fn default_for_counters(process_limit: u64, stores: u16) -> u64 {
@@ -169,7 +171,16 @@ fn mem_total(meminfo: &str) -> Option<u64> {
 }
 
 fn lowest_limit(machine: u64, cgroups: &Path, groups: &str) -> u64 {
-    limit_files(cgroups, groups).iter().filter_map(|file| read_bytes(file)).fold(machine, u64::min)
+    limit_files(cgroups, groups).iter().filter_map(|file| read_limit(file)).fold(machine, u64::min)
+}
+
+fn read_limit(file: &Path) -> Option<u64> {
+    if !file.ends_with(CGROUP_STATISTICS) {
+        return read_bytes(file);
+    }
+    let text = std::fs::read_to_string(file).ok()?;
+    let limit = text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "))?;
+    limit.parse().ok().filter(|bytes| *bytes > 0)
 }
 
 /// The files that may contain a memory limit for a process with this `/proc/self/cgroup`: those of its cgroup and of
@@ -184,7 +195,7 @@ fn limit_files(cgroups: &Path, groups: &str) -> Vec<PathBuf> {
         };
         let (root, names): (_, &[&str]) = match controllers {
             "" => (cgroups.to_owned(), &["memory.max", "memory.high"]),
-            "memory" => (cgroups.join("memory"), &["memory.limit_in_bytes"]),
+            "memory" => (cgroups.join("memory"), &["memory.limit_in_bytes", CGROUP_STATISTICS]),
             _ => continue,
         };
         let group = Path::new(path.trim_start_matches('/'));
@@ -232,6 +243,8 @@ mod tests {
         write("memory/memory.limit_in_bytes", &format!("{}\n", 2u64 << 30));
         write("memory/a/memory.limit_in_bytes", &format!("{}\n", i64::MAX));
         assert_eq!(process_limit("12:cpu:/a\n3:memory:/a\n"), 2 << 30);
+        write("memory/memory.stat", &format!("cache 7\nhierarchical_memory_limit {}\nrss 9\n", 1u64 << 30));
+        assert_eq!(process_limit("3:memory:/hidden/task\n"), 1 << 30);
         assert_eq!(process_limit("nonsense"), 64 << 30);
     }
 

@@ -54,8 +54,6 @@ pub enum MeshMessage {
     RedisClient(Box<MovedSocket>, Vec<u8>),
     /// From the store's own reader of time zones: the offsets that a request waits for.
     Zone(Ticket, Option<UtcOffsets>),
-    /// The node has too many unread replies, and the receiving store has the client with the most.
-    RepliesOverLimit,
 }
 
 impl MeshMessage {

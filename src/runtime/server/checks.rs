@@ -12,7 +12,7 @@ use crate::runtime::disk::back_end::BackEnd;
 use crate::runtime::os::cores::Cores;
 use crate::runtime::os::executors::IoMode;
 use crate::runtime::os::helper_thread::RAISE_THREAD_LIMIT;
-use crate::runtime::os::memory::buffer_budget::needed_bytes;
+use crate::runtime::os::memory::budget::needed_bytes;
 use crate::types::disk_io::DiskIo;
 use crate::types::limits::{EXECUTOR_IO_BYTES, EXECUTOR_MEMLOCK_BYTES_MIN};
 

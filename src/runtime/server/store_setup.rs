@@ -22,11 +22,10 @@ use crate::runtime::driver::handover::{Handover, NodeHandover};
 use crate::runtime::driver::{Driver, LoopState};
 use crate::runtime::links::starts_file;
 use crate::runtime::links::{Greeter, Links, PeerAddresses, PeerIdentities};
-use crate::runtime::net::{Clients, RedisShared, ReplyMemory, Security};
+use crate::runtime::net::{Clients, MemoryAccount, RedisShared, Security};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::disk_space::DiskWatch;
 use crate::runtime::os::memory;
-use crate::runtime::os::memory::buffer_budget::BufferBudget;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::{Lifecycle, ServerEvent};
 use crate::runtime::reactor::mailbox::Mailbox;
@@ -62,8 +61,9 @@ pub(super) struct StoreSetup {
     pub(super) huge_pages: bool,
     pub(super) clients: ClientLimits,
     pub(super) places: Arc<ClientPlaces>,
-    pub(super) buffers: BufferBudget,
-    pub(super) reply_memory: Arc<ReplyMemory>,
+    pub(super) account: Arc<MemoryAccount>,
+    /// What the store's scans may take of the account.
+    pub(super) scan_bytes_max: usize,
     pub(super) redis_shared: Arc<RedisShared>,
     pub(super) user_load: Arc<NodeLoad>,
     pub(super) latest_state: Arc<LatestState>,
@@ -119,6 +119,7 @@ impl StoreSetup {
             text
         })?;
         progress.log_result(&found);
+        store.limit_charged_scan_bytes(self.scan_bytes_max);
         if let Some(record) = clock_file::read(&self.data_dir) {
             store.restore_clock(record);
         }
@@ -152,7 +153,6 @@ impl StoreSetup {
 
         let mut gateway = Gateway::new(gateway_config, self.clock.now());
         gateway.disk_io = Some(disk_io);
-        gateway.limit_request_bytes(self.buffers.request_bytes);
         gateway.share_load(self.user_load);
         gateway.share_latest_state(&mut store, self.latest_state);
         gateway.cluster_changed(&self.store.cluster_state);
@@ -177,12 +177,11 @@ impl StoreSetup {
                 inbox.clone(),
                 self.clients,
                 self.places,
-                self.reply_memory,
+                self.account,
                 id,
                 self.redis_shared,
                 self.security.clone(),
-            )
-            .within(self.buffers),
+            ),
             inbox,
             security: self.security,
             adopted: self.adopted,

@@ -11,7 +11,10 @@ use std::iter;
 
 use super::envelope::{EnvelopeCursor, EnvelopeKind, Preamble};
 use crate::archive::{
-    CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DeadlinePagePiece, DedupPiece, EndedPiece, EnvelopeContent, EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, PageImage, RefinementPiece, RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece, DisputePiece,
+    CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DeadlinePagePiece, DedupPiece, DisputePiece,
+    EndedPiece, EnvelopeContent, EventIdsPiece, EventTimesPiece, HeldKeysPiece, HoldsPiece, InputsPiece,
+    NamespacesPiece, PageImage, RefinementPiece, RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece,
+    VerdictsPiece,
 };
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
@@ -106,6 +109,7 @@ enum SessionPiece {
     Refinement(RefinementPiece),
     Holds(HoldsPiece),
     DoubtedHolds(HoldsPiece),
+    HeldKeys(HeldKeysPiece),
 }
 
 /// The cluster state. Nothing at format level 0.
@@ -232,6 +236,17 @@ impl CheckpointBuilder {
         };
         builder.seal(EnvelopeKind::CheckpointHeader, &head);
         builder
+    }
+
+    /// Also saves the lengths of the keys that have holds. `machine` must not have changed since the beginning.
+    pub(crate) fn add_held_keys(&mut self, machine: &StateMachine) {
+        let (Stage::Beginning(pieces), Some(shard)) = (&mut self.stage, machine.counting()) else { return };
+        let tables = shard.tables.iter().filter(|(_, table)| !table.holds.is_empty());
+        let copies: Vec<_> = tables.map(|(key, table)| (key, table.holds.key_pieces())).collect();
+        let keys = copies.into_iter().flat_map(|(TableKey { namespace, period }, pieces)| {
+            pieces.map(move |piece| SessionPiece::HeldKeys(HeldKeysPiece { namespace: namespace.0, period, ..piece }))
+        });
+        *pieces = Box::new(std::mem::replace(pieces, Box::new(std::iter::empty())).chain(keys));
     }
 
     /// Encodes the next piece, and one more for each page that the table has gained, but does a bounded amount of work.
@@ -420,6 +435,7 @@ impl CheckpointBuilder {
             SessionPiece::Split(piece) => self.seal(EnvelopeKind::Split, piece),
             SessionPiece::Verdicts(piece) => self.seal(EnvelopeKind::Verdicts, piece),
             SessionPiece::EventTimes(piece) => self.seal(EnvelopeKind::EventTimes, piece),
+            SessionPiece::HeldKeys(piece) => self.seal(EnvelopeKind::HeldKeys, piece),
             SessionPiece::Holds(piece) => self.seal(EnvelopeKind::Holds, piece),
             SessionPiece::Refinement(piece) => self.seal(EnvelopeKind::Refinement, piece),
             SessionPiece::DoubtedHolds(piece) => self.seal(EnvelopeKind::DoubtedHolds, piece),

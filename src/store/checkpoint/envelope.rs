@@ -91,6 +91,8 @@ pub enum EnvelopeKind {
     /// A [`HoldsPiece`](crate::archive::HoldsPiece) that repeats the doubted holds of its table. Only from format level
     /// 13 on.
     DoubtedHolds = 106,
+    /// [`HeldKeysPiece`](crate::archive::HeldKeysPiece), after the holds. Only from format level 13 on.
+    HeldKeys = 125,
     /// [`RestoresPiece`](crate::archive::RestoresPiece). Only from format level 13 on.
     Restores = 140,
 }
@@ -121,6 +123,7 @@ impl EnvelopeKind {
             EnvelopeKind::Holds,
             EnvelopeKind::Refinement,
             EnvelopeKind::DoubtedHolds,
+            EnvelopeKind::HeldKeys,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == number)

@@ -11,7 +11,9 @@ use super::envelope::{EnvelopeCursor, EnvelopeKind, PREAMBLE_BYTES, Preamble};
 use super::files::CheckpointDir;
 use super::loader::{CheckpointStream, Envelopes, LoadError};
 use crate::archive::{
-    self, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent, EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, RefinementPiece, RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece, DisputePiece,
+    self, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, DisputePiece, EndedPiece,
+    EnvelopeContent, EventIdsPiece, EventTimesPiece, HeldKeysPiece, HoldsPiece, InputsPiece, NamespacesPiece,
+    RefinementPiece, RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
 };
 use crate::counters::event_ids::IdBytes;
 use crate::types::ids::{EntryId, Index, Term};
@@ -166,6 +168,7 @@ impl Contents {
             EnvelopeKind::EventTimes => drop(EventTimesPiece::restore(archive)?),
             EnvelopeKind::Refinement => drop(RefinementPiece::restore(archive)?),
             EnvelopeKind::Holds | EnvelopeKind::DoubtedHolds => drop(HoldsPiece::restore(archive)?),
+            EnvelopeKind::HeldKeys => drop(HeldKeysPiece::restore(archive)?),
             EnvelopeKind::Ended => drop(EndedPiece::restore(archive)?),
             EnvelopeKind::Inputs => drop(InputsPiece::restore(archive)?),
             EnvelopeKind::Cluster => drop(ClusterPiece::restore(archive)?),

@@ -13,7 +13,9 @@ use rkyv::util::AlignedVec;
 use super::envelope::{ENVELOPE_HEADER_BYTES, EnvelopeCursor, EnvelopeHeader, EnvelopeKind, PREAMBLE_BYTES, Preamble};
 use super::files::{CheckpointDir, OpenProgress};
 use crate::archive::{
-    self, ArchivedPagePiece, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, EndedPiece, EnvelopeContent, EventIdsPiece, EventTimesPiece, HoldsPiece, InputsPiece, NamespacesPiece, RefinementPiece, RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece, DisputePiece,
+    self, ArchivedPagePiece, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, DisputePiece,
+    EndedPiece, EnvelopeContent, EventIdsPiece, EventTimesPiece, HeldKeysPiece, HoldsPiece, InputsPiece,
+    NamespacesPiece, RefinementPiece, RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
 };
 use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
@@ -303,6 +305,11 @@ impl Assembly {
                 let key = TableKey { namespace: NamespaceId(piece.namespace), period: piece.period };
                 let holds = self.holds.entry(key).or_default();
                 if kind == EnvelopeKind::Holds { holds.load(setup.hashes, &piece)? } else { holds.load_doubted(&piece) }
+            }
+            (EnvelopeKind::HeldKeys, Some(_)) if self.pages == 0 => {
+                let piece = HeldKeysPiece::restore(archive)?;
+                let key = TableKey { namespace: NamespaceId(piece.namespace), period: piece.period };
+                self.holds.entry(key).or_default().load_keys(&piece)?;
             }
             (EnvelopeKind::Split, Some(_)) if self.pages == 0 => {
                 self.inherited_up_to = Index(SplitPiece::restore(archive)?.inherited_up_to);

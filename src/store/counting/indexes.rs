@@ -87,10 +87,10 @@ impl Store {
         self.indexes.ledger.totals()
     }
 
-    /// The store's memory limit, less what the indexes hold. Spare memory is kept only within this.
+    /// The store's memory limit, less what indexes and scans hold of it. Spare memory is kept only within this.
     pub(in crate::store) fn bytes_max_without_indexes(&self) -> u64 {
         let IndexTotals { bytes, dropped_bytes, .. } = self.index_totals();
-        self.config.memory_bytes_max.saturating_sub(bytes + dropped_bytes)
+        self.config.memory_bytes_max.saturating_sub(bytes + dropped_bytes + self.memory.scans.uncharged_bytes())
     }
 
     /// Frees a slice of a dropped index, or else builds a slice of one. While light clients wait for the end of a

@@ -41,8 +41,27 @@ pub(crate) struct MemoryUse {
     dropped: DroppedTables,
     replicas: ReplicaMemory,
     table_changes: TableChanges,
+    pub(crate) scans: ScanMemory,
     /// Until when other stores count as full that have said so.
     full_stores: BTreeMap<StoreLocation, Micros>,
+}
+
+/// The memory of a store's scans. The limit of the counters does not count it.
+pub(crate) struct ScanMemory {
+    pub(crate) bytes: usize,
+    /// The node's memory account covers this much. The rest is in the room that the counters leave.
+    pub(crate) charged_bytes_max: usize,
+}
+
+impl ScanMemory {
+    pub(crate) fn charged_bytes(&self) -> usize {
+        self.bytes.min(self.charged_bytes_max)
+    }
+
+    /// What scans take of the room that the counters leave.
+    pub(crate) fn uncharged_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.charged_bytes_max) as u64
+    }
 }
 
 /// Memory of one replica, or of several.
@@ -82,6 +101,7 @@ impl MemoryUse {
             dropped: DroppedTables::default(),
             replicas: ReplicaMemory::default(),
             table_changes: TableChanges::default(),
+            scans: ScanMemory { bytes: 0, charged_bytes_max: usize::MAX },
             full_stores: BTreeMap::new(),
         };
         replicas.iter_mut().for_each(|replica| memory.update(replica));
@@ -189,7 +209,8 @@ impl MemoryUse {
 
     /// The memory that ordered indexes may have. Their leaves cannot move, so they give way to the defragmenter.
     pub(crate) fn room_for_indexes(&self, bytes_max: u64) -> u64 {
-        if self.defragmenter.is_moving_pages() { 0 } else { bytes_max.saturating_sub(self.used_bytes()) }
+        let taken_bytes = self.used_bytes() + self.scans.uncharged_bytes();
+        if self.defragmenter.is_moving_pages() { 0 } else { bytes_max.saturating_sub(taken_bytes) }
     }
 
     /// Whether [`MemoryUse::reclaim`] has work to do.

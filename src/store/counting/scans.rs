@@ -7,8 +7,12 @@
 //!
 //! When a connection ends, its gateway reports the scans that it was reading, by asking for the piece [`ABANDONED`].
 //! Such an abandoned scan is kept for a short while, because a client whose connection broke continues on another one.
+//!
+//! **Memory.** Scans get a part of the node's memory account, and the room that counters leave under the store's limit.
+//! They are counted apart from their tables, so they never cause a refused write. Instead they are lost.
 
 use crate::counters::{IndexContext, ScanProgress};
+use crate::store::Store;
 use crate::store::counting::CountingShard;
 use crate::store::counting::expiry::omit_if_none;
 use crate::store::counting::tables::key_of;
@@ -17,7 +21,7 @@ use crate::types::ids::{Index, Micros, ReplicaId, ShardId, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
     PAGE_KEYS_MAX, PREFIX_SCAN_PAGES_MAX, SCAN_ABANDONED_MICROS_MAX, SCAN_IDLE_MICROS_MAX, SCAN_PAGES_MAX,
-    SCAN_PIECE_BYTES, SCAN_PIECE_KEYS_MAX, SCAN_REPLACED_MICROS_MIN, SHARD_SCANS_MAX,
+    SCAN_PIECE_BYTES, SCAN_PIECE_KEYS_MAX, SCAN_REPLACED_MICROS_MIN, SHARD_SCANS_MAX, STORE_SCANS_BYTES_MAX,
 };
 use crate::types::namespace::PartScope;
 use crate::types::prng::mix;
@@ -87,6 +91,11 @@ impl ClientScan {
     /// Whether another scan may replace it. Its client only needs it if an answer was lost or a connection broke.
     fn is_replaceable(&self) -> bool {
         self.is_abandoned || self.last_piece.as_ref().is_some_and(|answer| answer.last)
+    }
+
+    /// The order in which scans yield: finished and abandoned ones first, and then the one that was idle longest.
+    fn need(&self) -> (bool, Micros) {
+        (!self.is_replaceable(), self.last_asked_at)
     }
 
     fn answer_bytes(&self) -> usize {
@@ -205,13 +214,11 @@ impl Scans {
     ) -> Result<usize, ErrorCode> {
         let ScanContext { indexes: IndexContext { now, .. }, replica, applied: index, .. } = context;
 
-        // Finished and abandoned scans go first, and among equals the scan that was idle longest.
         if self.scans.len() >= SHARD_SCANS_MAX {
             let may_go =
                 |scan: &ClientScan| scan.is_replaceable() || scan.last_asked_at.plus(SCAN_REPLACED_MICROS_MIN) <= now;
             let positions = (0..self.scans.len()).filter(|&position| may_go(&self.scans[position]));
-            let position = positions
-                .min_by_key(|&position| (!self.scans[position].is_replaceable(), self.scans[position].last_asked_at));
+            let position = positions.min_by_key(|&position| self.scans[position].need());
             self.end(position.ok_or(ErrorCode::Overloaded)?, shard);
         }
 
@@ -261,9 +268,9 @@ impl Scans {
         }
     }
 
-    /// Ends the one that was idle longest.
+    /// Ends the one that is least needed.
     pub(crate) fn end_idlest(&mut self, shard: &mut CountingShard) {
-        if let Some(position) = (0..self.scans.len()).min_by_key(|&position| self.scans[position].last_asked_at) {
+        if let Some(position) = (0..self.scans.len()).min_by_key(|&position| self.scans[position].need()) {
             self.end(position, shard);
         }
     }
@@ -273,9 +280,8 @@ impl Scans {
         self.scans.iter().map(|scan| scan.scope)
     }
 
-    /// Since when the scan that was idle longest has been idle.
-    pub(crate) fn idle_since(&self) -> Option<Micros> {
-        self.scans.iter().map(|scan| scan.last_asked_at).min()
+    fn least_need(&self) -> Option<(bool, Micros)> {
+        self.scans.iter().map(ClientScan::need).min()
     }
 
     /// When the next scan is given up.
@@ -286,5 +292,40 @@ impl Scans {
     /// Bytes of the answers that are kept, because they may have been lost.
     pub(crate) fn answers_bytes(&self) -> usize {
         self.scans.iter().map(ClientScan::answer_bytes).sum()
+    }
+}
+
+impl Store {
+    /// Sets what scans may take of the node's memory account.
+    pub fn limit_charged_scan_bytes(&mut self, bytes_max: usize) {
+        self.memory.scans.charged_bytes_max = bytes_max;
+    }
+
+    /// What they take of it.
+    #[inline]
+    #[must_use]
+    pub fn charged_scan_bytes(&self) -> usize {
+        self.memory.scans.charged_bytes()
+    }
+
+    /// Ends scans until the others fit.
+    #[inline]
+    pub(in crate::store) fn bound_scans(&mut self) {
+        self.memory.scans.bytes = if self.reads.scanning().next().is_some() { self.end_excess_scans() } else { 0 };
+    }
+
+    /// Returns the memory of the remaining scans.
+    fn end_excess_scans(&mut self) -> usize {
+        let spare_bytes = self.config.memory_bytes_max.saturating_sub(self.memory.used_bytes()) as usize;
+        let bytes_max = self.memory.scans.charged_bytes_max.saturating_add(spare_bytes).min(STORE_SCANS_BYTES_MAX);
+        loop {
+            let scanning = self.reads.scanning().filter_map(|shard| self.position_of(shard));
+            let bytes: usize = scanning.clone().map(|position| self.replicas[position].scans_bytes()).sum();
+            let need = |position: usize| Some((self.replicas[position].scans.least_need()?, position));
+            match (bytes > bytes_max).then(|| scanning.filter_map(need).min()).flatten() {
+                Some((_, position)) => self.replicas[position].end_idlest_scan(),
+                None => return bytes,
+            }
+        }
     }
 }

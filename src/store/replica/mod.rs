@@ -397,7 +397,7 @@ impl Replica {
     /// Memory that it uses at present.
     pub(super) fn memory(&self) -> ReplicaMemory {
         let session_bytes = self.machine.counting().map_or(0, |shard| shard.windows.memory_bytes());
-        let bytes = self.machine.memory_bytes() + self.scans.answers_bytes() as u64;
+        let bytes = self.machine.memory_bytes();
         ReplicaMemory { bytes, session_bytes, saved_bytes: self.machine.saved_bytes() }
     }
 

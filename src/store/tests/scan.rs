@@ -138,7 +138,7 @@ fn a_new_scan_replaces_the_longest_idle_one() {
 }
 
 #[test]
-fn memory_of_scans_is_bounded_and_released() {
+fn scans_yield_to_writes_and_release_their_memory() {
     let mut subject = filled();
     let memory = |subject: &Subject| subject.store.status().memory_bytes;
     let before = memory(&subject);
@@ -146,20 +146,28 @@ fn memory_of_scans_is_bounded_and_released() {
     subject.pass(1);
     assert!(busy.piece(&mut subject, 0).is_ok());
     count_all(&mut subject);
-    let taken = memory(&subject) - before;
-    assert!(taken > 2 * 64 * KEYS as u64 / 2, "{taken} bytes for two scans, most of whose keys are ahead");
-    subject.store.reads.bound_scans(taken as usize * 3 / 4, &mut subject.store.replicas, &mut subject.store.memory);
+    let taken = subject.store.charged_scan_bytes();
+    assert!(taken > 2 * 64 * KEYS / 2, "{taken} bytes for two scans, most of whose keys are ahead");
+    assert!(memory(&subject) < before + taken as u64 / 4, "limits and quotas do not count them");
+
+    // They fit into the room that the counters leave, until new keys need it.
+    subject.store.limit_charged_scan_bytes(taken / 2);
+    subject.store.config.memory_bytes_max = memory(&subject) + taken as u64 * 3 / 4;
+    subject.settle();
+    assert_eq!(subject.store.memory.scans.bytes, taken);
+    subject.store.config.memory_bytes_max = memory(&subject) + taken as u64 / 4;
+    subject.increment(&[("a new key", 1)]);
+    assert!(matches!(subject.settle()[..], [PartReply { body: PartResult::Incremented { .. }, .. }]));
     assert_eq!(paused.piece(&mut subject, 1), Err(ErrorCode::ScanLost), "it was idle longest");
     assert!(busy.piece(&mut subject, 1).is_ok());
-    subject.store.reads.bound_scans(0, &mut subject.store.replicas, &mut subject.store.memory);
-    assert_eq!(busy.piece(&mut subject, 2), Err(ErrorCode::ScanLost));
-    let rest = memory(&subject);
-    assert!(rest < before + taken / 4, "{rest} bytes are left, there were {before}");
-    // A client that disappears without notice does not take memory for ever.
-    begin(&mut subject, 3);
-    assert!(memory(&subject) > rest);
+
+    // A full store can be read. A client that disappears without notice does not take memory for ever.
+    subject.store.config.memory_bytes_max = 0;
+    let mut reader = begin(&mut subject, 3);
+    assert!(reader.piece(&mut subject, 1).is_ok() && subject.store.charged_scan_bytes() > 0);
     subject.pass(SCAN_IDLE_MICROS_MAX);
-    assert_eq!(memory(&subject), rest);
+    subject.settle();
+    assert_eq!(subject.store.charged_scan_bytes(), 0);
 }
 
 #[test]

@@ -7,10 +7,7 @@ use std::time::Instant;
 
 use dkc::client::blocking::Connection;
 use dkc::types::error::ErrorCode;
-use dkc::types::limits::{
-    BATCH_KEYS_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX, STORE_PARTIAL_FRAME_BYTES_MAX, STORE_REQUEST_BYTES_MAX,
-    TOP_KEYS_MAX,
-};
+use dkc::types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX, STORE_REQUEST_BYTES_MAX, TOP_KEYS_MAX};
 use dkc::types::prng::Prng;
 use dkc::wire::client::Reply;
 use dkc::wire::frame::{FrameKind, push_frame};
@@ -193,29 +190,6 @@ fn an_incomplete_frame_is_refused_after_a_timeout() {
             dribbling.stream.write_all(&[**byte]).is_ok()
         });
         assert!(sent.count() < whole.len(), "it is cut off before it is through");
-    });
-}
-
-#[test]
-fn memory_for_incomplete_frames_is_limited_and_the_oldest_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &["--frame-timeout", "1h"]);
-    let whole = increment(7, 1_000, 1_000);
-    while_others_are_served(&server, || {
-        // The server needs at least as much memory for each half as was sent of it.
-        let enough = STORE_PARTIAL_FRAME_BYTES_MAX / (whole.len() - 1) + 1;
-        let mut halves: Vec<RawConnection> = (0..enough)
-            .map(|_| {
-                let mut raw = RawConnection::connect_with_hello(&server.address);
-                raw.send(&whole[..whole.len() - 1]);
-                raw
-            })
-            .collect();
-        // The last one is the newest, and is completed in time.
-        let mut youngest = halves.pop().expect("there are many");
-        halves.remove(0).expect_end_with(7, ErrorCode::Overloaded);
-        youngest.send(&whole[whole.len() - 1..]);
-        assert!(matches!(youngest.reply(), Some((7, Reply::Increment(_)))));
     });
 }
 

@@ -64,6 +64,8 @@ pub(crate) struct Setup {
     pub(crate) first_group: Option<u32>,
     /// The nodes run with fewer features or lower limits: a mode of `tests/restrict/run`.
     pub(crate) restriction: Option<&'static str>,
+    /// The nodes see a machine with this much memory.
+    pub(crate) mebibytes: Option<u64>,
     /// More flags for each node. [`SECURE`](super::operator::SECURE) turns on TLS and logins.
     pub(crate) flags: &'static [&'static str],
 }
@@ -84,6 +86,7 @@ impl Default for Setup {
             faketime: None,
             first_group: None,
             restriction: None,
+            mebibytes: None,
             flags: &[],
         }
     }
@@ -96,6 +99,7 @@ pub(crate) struct Cluster {
     faketime: Option<&'static str>,
     first_group: Option<u32>,
     restriction: Option<&'static str>,
+    mebibytes: Option<u64>,
     /// With these, [`Cluster::client`] and [`Cluster::connect`] use TLS and log in.
     pub(crate) login: Option<Credentials>,
     /// Declared before `folder`, so that the processes end before their data is removed.
@@ -175,6 +179,7 @@ impl Cluster {
             faketime: setup.faketime,
             first_group: setup.first_group,
             restriction: setup.restriction,
+            mebibytes: setup.mebibytes,
             login: None,
             flags: setup.flags,
             nodes: Vec::new(),
@@ -232,6 +237,7 @@ impl Cluster {
             faketime: None,
             first_group: None,
             restriction: None,
+            mebibytes: None,
             login: None,
             flags: &[],
             nodes: vec![None],
@@ -337,6 +343,9 @@ impl Cluster {
         let mut command = older.map_or_else(bare_command, bare_command_of);
         if let Some(mode) = self.restriction {
             command = super::server::restricted(mode, &command);
+        }
+        if let Some(mebibytes) = self.mebibytes {
+            command = super::server::showing_memory(mebibytes, self.folder.path(), &command);
         }
         if older.is_none() && !self.checkpoints {
             // A node that joins asks for checkpoints, whatever the other setting.

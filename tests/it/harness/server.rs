@@ -181,6 +181,16 @@ pub(crate) fn restricted(mode: &str, inner: &Command) -> Command {
     command
 }
 
+/// Runs a command that sees a machine with this much memory, as in an LXC container. It needs root.
+pub(crate) fn showing_memory(mebibytes: u64, folder: &Path, inner: &Command) -> Command {
+    let meminfo = folder.join("meminfo");
+    std::fs::write(&meminfo, format!("MemTotal: {} kB\n", mebibytes << 10)).expect("written");
+    let mut command = bare_command_of(Path::new("unshare"));
+    command.args(["--mount", "sh", "-c", r#"mount --bind "$0" /proc/meminfo && exec "$@""#]);
+    command.arg(&meminfo).arg(inner.get_program()).args(inner.get_args());
+    command
+}
+
 impl Server {
     /// Starts a server and waits until it serves.
     pub(crate) fn start(data_dir: &Path, args: &[&str]) -> Server {

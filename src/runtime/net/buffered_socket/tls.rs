@@ -74,7 +74,7 @@ impl BufferedSocket {
     }
 
     #[inline(never)]
-    pub(super) fn receive_encrypted(&mut self, decoder: &mut Decoder) -> Received {
+    pub(super) fn receive_encrypted(&mut self, decoder: &mut Decoder, bytes_max: usize) -> Received {
         if self.tls.as_ref().is_some_and(|tls| tls.tunnel.is_closed()) {
             return Received::End;
         }
@@ -84,9 +84,12 @@ impl BufferedSocket {
                     wire[..count].copy_from_slice(&self.ahead_bytes[..count]);
                     (received, count)
                 }
-                None if self.registration.has_bytes() => {
-                    read(&self.stream, &self.registration, &mut self.history, wire)
-                }
+                None if self.registration.has_bytes() => read(
+                    &self.stream,
+                    &self.registration,
+                    &mut self.history,
+                    &mut wire[..bytes_max.min(CONNECTION_RECEIVE_BYTES)],
+                ),
                 None => return Received::Nothing,
             };
             self.gets_little = count < AHEAD_BYTES;

@@ -54,7 +54,7 @@ impl Clients {
         if has_worked && connection.state == ConnectionPhase::Open {
             self.inbox.wake(Source::Connection(id));
         }
-        self.partial_frames.note(id, connection.unfinished_since(), &connection.unfinished);
+        self.account.charge(connection);
         schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
         mark_dirty(&mut self.dirty, id, connection, false);
         has_worked

@@ -10,11 +10,9 @@ use crate::gateway::{ConnectionId, Gateway};
 use crate::runtime::net::cause::Cause;
 use crate::runtime::net::connection::{ConnectionPhase, Protocol, Timeout};
 use crate::runtime::net::listen::Listener;
-use crate::runtime::net::partial_frames::PartialFrame;
-use crate::runtime::net::unread_replies::LargestReader;
 use crate::runtime::reactor::source::Source;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, StoreId};
+use crate::types::ids::Micros;
 
 /// When a connection has timed out, it is checked once more after this time before it is closed.
 const TIMEOUT_GRACE_MICROS: u64 = 20_000;
@@ -29,7 +27,10 @@ impl Clients {
     pub fn deadline(&self) -> Option<Micros> {
         let timeout_check = self.timeout_checks.first().map(|&(check_at, _)| check_at);
         let accept_retry = self.listener.as_ref().and_then(Listener::deadline);
-        [timeout_check, self.lingering.deadline(), self.stop_deadline(), accept_retry].into_iter().flatten().min()
+        [timeout_check, self.lingering.deadline(), self.stop_deadline(), accept_retry, self.review_at]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Closes the connections that have timed out, or that the node has no places for.
@@ -40,6 +41,9 @@ impl Clients {
         }
         self.listener.iter().for_each(|listener| listener.retry(now, &self.inbox));
         self.lingering.sweep(now);
+        if self.review_at.is_some_and(|at| at <= now) {
+            self.review_memory(now, gateway);
+        }
         self.check_timeouts(now, gateway);
         self.advance_stop(now, gateway);
     }
@@ -90,8 +94,7 @@ impl Clients {
             // No request is under way that an error could answer. The end of the stream tells the client.
             Timeout::Idle | Timeout::Dismissal | Timeout::Login => {
                 connection.state = ConnectionPhase::Closing;
-                connection.unfinished = PartialFrame::Nothing;
-                self.partial_frames.forget(id);
+                connection.take_input();
             }
             Timeout::Answer => _ = connection.tell_session(|session, out| session.time_out(now, out)),
         }
@@ -128,45 +131,10 @@ impl Clients {
         }
     }
 
-    /// Closes the connections with the oldest partial frames, while those take too much memory.
-    #[inline]
-    pub(super) fn close_oldest_senders(&mut self, gateway: &mut Gateway) {
-        while let Some(oldest) = self.partial_frames.oldest_over_limit() {
-            self.note(oldest, Cause::PartialFrames);
-            let text = "too many partial frames are buffered, and yours is the oldest; try again later";
-            self.close(oldest, ErrorCode::Overloaded, text, gateway);
-        }
-    }
-
-    /// Disconnects the clients with the most unread replies, while the node has too many. If another store has to do
-    /// that, returns it. It may be asleep.
-    pub fn close_largest_readers(&mut self) -> Option<StoreId> {
-        loop {
-            let id = match self.unread.largest_over_limit()? {
-                LargestReader::Here(id) => id,
-                LargestReader::At(store) => return Some(store),
-            };
-            self.note(id, Cause::UnreadReplies);
-            let connection = connection_mut(&mut self.slots, id).expect("a freed connection is not charged");
-            tracing::warn!(
-                address = %connection.address,
-                bytes = connection.reply_bytes(),
-                "client disconnected: too many bytes of unread replies; the node has {} MiB for those of all clients; \
-                 read replies sooner, or send shorter pipelines",
-                self.unread.bytes_max() >> 20
-            );
-
-            connection.abort();
-            self.unread.charge(id, connection);
-            mark_dirty(&mut self.dirty, id, connection, false);
-        }
-    }
-
     /// Closes a connection with an error, as the answer to the unfinished request if its id is known.
     pub(super) fn close(&mut self, id: ConnectionId, code: ErrorCode, text: &str, gateway: &mut Gateway) {
-        self.partial_frames.forget(id);
         let Some(connection) = connection_mut(&mut self.slots, id) else { return };
-        let request_id = mem::take(&mut connection.unfinished).request_id();
+        let request_id = connection.take_input().request_id();
 
         // A connection that is cut off has lost replies, so it must not get another one.
         if connection.state != ConnectionPhase::Open {

@@ -4,13 +4,11 @@ use super::{Capacity, Clients};
 use crate::runtime::net::connection::{Connection, ConnectionPhase};
 use crate::runtime::net::last_pipeline::RoundTripMeter;
 use crate::runtime::net::lingering::Lingering;
-use crate::runtime::net::partial_frames::PartialFrames;
 
 impl Clients {
     /// Replaces the limits that have no setting. There must be no connection yet.
     pub(in crate::runtime::net) fn set_capacity(&mut self, capacity: Capacity) {
         self.capacity = capacity;
-        self.partial_frames = PartialFrames::new(capacity.partial_frame_bytes);
         self.lingering = Lingering::new(self.inbox.clone(), self.limits.reply_micros, capacity.lingering_connections);
     }
 
@@ -21,6 +19,11 @@ impl Clients {
 
     pub(in crate::runtime::net) fn connections(&self) -> impl Iterator<Item = &Connection> {
         self.slots.iter().filter_map(|slot| slot.connection.as_ref())
+    }
+
+    /// What the node's account has of this store.
+    pub(in crate::runtime::net) fn published_bytes(&self) -> usize {
+        self.account.published_bytes
     }
 
     pub(in crate::runtime::net) fn lingering_count(&self) -> usize {
@@ -42,21 +45,21 @@ impl Clients {
         let sum = |of: fn(&Connection) -> usize| self.connections().map(of).sum::<usize>();
         assert_eq!(self.count(), sum(|_| 1), "slots in use");
         assert_eq!(self.count(), self.slots.iter().filter(|slot| slot.place.is_some()).count(), "places of slots");
-        assert_eq!(self.unread.waiting_bytes, sum(|one| one.waiting_bytes), "bytes of requests in flight");
+        assert_eq!(self.account.connection_bytes, sum(|one| one.charged_bytes), "charged bytes");
+        assert!(!self.account.has_changed(), "the balance is published");
         assert_eq!(self.refusals.slots, sum(|one| one.is_refused.into()), "refused connections");
         assert_eq!(self.timeout_checks.len(), sum(|one| one.check_at.is_some().into()), "timeout checks");
         let sockets = self.count() + self.lingering.count() + usize::from(self.listener.is_some());
         assert_eq!(self.inbox.epoll().socket_count(), sockets, "watched sockets");
 
-        // The bytes of a connection that has just moved here are counted by its first visit.
-        let partial_bytes = self.partial_frames.memory_bytes;
-        assert!(partial_bytes <= sum(|one| one.unfinished.memory_bytes()), "memory of partial frames");
         let ids = self.ids();
         let queued = self.evictable.iter().chain(&self.refusals.open);
         assert!(queued.into_iter().all(|(_, id)| ids.contains(id)), "only open connections can be evicted");
 
         for connection in self.connections() {
             assert_ne!(connection.state, ConnectionPhase::Broken, "a turn frees the connections that it cuts off");
+            let awaits_review = connection.room_wait.is_some() || connection.is_paused_for_replies();
+            assert!(!awaits_review || self.review_at.is_some(), "a wait for memory has an end");
             if let Some((due, what)) = connection.next_timeout(&self.limits) {
                 let is_scheduled = connection.check_at.is_some_and(|at| at <= due || connection.was_late);
                 assert!(is_scheduled, "the timeout {what:?} is scheduled");

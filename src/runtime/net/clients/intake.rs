@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use crate::gateway::{Admission, ConnectionId, Gateway};
 use crate::mutant::mutant;
 use crate::redis;
+use crate::runtime::net::account::StoreAccount;
 use crate::runtime::net::connection::{Connection, ConnectionPhase, Protocol};
 use crate::runtime::net::last_pipeline::ClientWrite;
 use crate::runtime::net::redis_front::RedisFront;
@@ -33,10 +34,13 @@ pub struct Visit {
 }
 
 /// State while requests of a connection are taken.
-pub(super) struct Intake {
+pub(super) struct Intake<'a> {
     /// What is left of the connection's share.
     pub(super) left: TurnBudget,
     pub(super) visit: Visit,
+    pub(super) account: &'a mut StoreAccount,
+    /// Since when its incomplete request has lacked room in the account, if it lacks any.
+    pub(super) waits_since: Micros,
 }
 
 /// Gives requests to the gateway until none is left, a limit of the connection is reached, or its share is used up.
@@ -47,17 +51,23 @@ pub(super) fn take_requests(
     decoder: &mut Decoder,
     gateway: &mut Gateway,
     redis: &mut RedisFront,
-    intake: &mut Intake,
+    intake: &mut Intake<'_>,
 ) -> Result<(), FrameError> {
     let mut receives = 0;
     while connection.state == ConnectionPhase::Open && intake.left.is_left() {
-        if !connection.has_room() {
+        let has_room = connection.has_room();
+        if !has_room && !connection.is_shedding {
             connection.throttle();
             break;
         }
 
         // Take one request from the bytes that have arrived.
         let lacks_bytes = match &mut connection.protocol {
+            _ if !has_room => match shed_commands(now, connection, decoder, redis, intake) {
+                ControlFlow::Continue(()) => true,
+                ControlFlow::Break(()) => break,
+            },
+            Protocol::Frames if connection.skipped_bytes > 0 => connection.skip_frame(now, decoder),
             Protocol::Frames => match decoder.next_frame()? {
                 Some(frame) if connection.is_refused && !connection.count_status_request(frame) => {
                     connection.refuse(frame.request_id);
@@ -90,10 +100,17 @@ pub(super) fn take_requests(
         if has_had_share {
             intake.left.spend(VISIT_BYTES_MAX);
         }
-        if has_had_share || connection.is_at_login_limit(id, decoder, gateway) || !connection.receive(decoder) {
+        let Some(bytes_max) = connection.receive_limit(intake.waits_since, decoder.pending(), intake.account) else {
+            break;
+        };
+        if has_had_share
+            || connection.is_at_login_limit(id, decoder, gateway)
+            || !connection.receive(decoder, bytes_max)
+        {
             connection.no_frame_left(now, !decoder.is_empty());
             break;
         }
+        intake.waits_since = now;
     }
     Ok(())
 }
@@ -106,7 +123,7 @@ fn detect_protocol(
     (id, connection): (ConnectionId, &mut Connection),
     first: &[u8],
     redis: &RedisFront,
-    intake: &mut Intake,
+    intake: &mut Intake<'_>,
 ) -> ControlFlow<(), bool> {
     let begins_tls = if connection.is_encrypted() { Some(false) } else { is_tls(first) };
     let Some((begins_tls, is_redis)) = begins_tls.zip(redis::Session::detect(first)) else {
@@ -140,9 +157,11 @@ fn take_commands(
     decoder: &mut Decoder,
     gateway: &mut Gateway,
     redis: &mut RedisFront,
-    intake: &mut Intake,
+    intake: &mut Intake<'_>,
 ) -> ControlFlow<(), bool> {
+    let share_bytes = connection.share_bytes;
     let Some((session, out)) = connection.redis() else { return ControlFlow::Break(()) };
+    session.limit_batches(share_bytes);
 
     // The session translates commands. Scripts are charged by their steps, because a short script can take long.
     let commands_before = session.commands();
@@ -181,8 +200,31 @@ fn take_commands(
     ControlFlow::Continue(false)
 }
 
+/// Refuses the commands that have arrived. Breaks if more bytes would not help.
+#[cold]
+fn shed_commands(
+    now: Micros,
+    connection: &mut Connection,
+    decoder: &mut Decoder,
+    redis: &mut RedisFront,
+    intake: &mut Intake<'_>,
+) -> ControlFlow<()> {
+    let Some((session, _)) = connection.redis() else { return ControlFlow::Break(()) };
+    let redis::Shed { taken, lacks_bytes } = redis.shed(session, decoder.pending());
+    if taken > 0 {
+        decoder.consume(taken);
+        connection.frame_taken(now, 0);
+        intake.left.spend(taken);
+    }
+    if lacks_bytes {
+        return ControlFlow::Continue(());
+    }
+    connection.throttle();
+    ControlFlow::Break(())
+}
+
 /// The gateway has taken a request.
-fn note_request(now: Micros, connection: &mut Connection, taken: Admission, intake: &mut Intake) {
+fn note_request(now: Micros, connection: &mut Connection, taken: Admission, intake: &mut Intake<'_>) {
     connection.waiting += 1;
     connection.frame_taken(now, taken.in_flight_bytes);
     intake.left.spend(taken.bytes);

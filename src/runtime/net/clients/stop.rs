@@ -18,7 +18,6 @@ use crate::gateway::{ConnectionId, Gateway};
 use crate::mutant::mutant;
 use crate::runtime::net::cause::Cause;
 use crate::runtime::net::connection::{ConnectionPhase, Protocol};
-use crate::runtime::net::partial_frames::PartialFrame;
 use crate::types::ids::Micros;
 use crate::types::limits::{LEADER_WAIT_MICROS_MAX, REDIS_REPLY_MICROS_MAX, SHUTDOWN_MICROS_MAX};
 
@@ -109,9 +108,8 @@ impl Clients {
     /// The client gets no error: a library could take that for the reply to its next request, and not reconnect.
     pub(super) fn close_for_stop(&mut self, id: ConnectionId) {
         self.note(id, Cause::Stop);
-        self.partial_frames.forget(id);
         let Some(connection) = connection_mut(&mut self.slots, id) else { return };
-        connection.unfinished = PartialFrame::Nothing;
+        connection.take_input();
         if !connection.was_admitted && connection.reply_bytes() > 0 {
             // A client without a login must not be able to delay the stop.
             connection.abort();

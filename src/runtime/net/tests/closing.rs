@@ -17,27 +17,30 @@ use crate::types::limits::SHUTDOWN_MICROS_MAX;
 
 const REPLY_MICROS: u64 = 4_000_000;
 
-struct TestStore {
-    clients: Clients,
-    gateway: Gateway,
+pub(super) struct TestStore {
+    pub(super) clients: Clients,
+    pub(super) gateway: Gateway,
     inbox: Rc<Inbox>,
     places: Arc<ClientPlaces>,
-    now: Micros,
+    pub(super) now: Micros,
     /// Parts that wait for their shard.
-    parts: Vec<PartRequest>,
+    pub(super) parts: Vec<PartRequest>,
 }
 
 /// A client with a small receive buffer, and the server's end of its connection.
-struct SlowReader {
+pub(super) struct SlowReader {
     stream: TcpStream,
     server: TcpStream,
 }
 
 impl TestStore {
     fn new(port: PortSecurity, limits: ClientLimits) -> TestStore {
+        TestStore::within(port, ClientLimits { reply_micros: REPLY_MICROS, ..limits }, MemoryAccount::new(76 << 20, 1))
+    }
+
+    pub(super) fn within(port: PortSecurity, limits: ClientLimits, memory: Arc<MemoryAccount>) -> TestStore {
         let inbox = Rc::new(Inbox::new().expect("a descriptor"));
-        let limits = ClientLimits { reply_micros: REPLY_MICROS, ..limits };
-        let (memory, redis_shared) = (ReplyMemory::new(76 << 20, 1), Arc::new(RedisShared::new(1)));
+        let redis_shared = Arc::new(RedisShared::new(1));
         let (security, places) = (Security::for_tests(port), places(1_000, 9));
         let mut clients =
             Clients::new(inbox.clone(), limits, places.clone(), memory, StoreId(0), redis_shared, security);
@@ -57,7 +60,7 @@ impl TestStore {
         TestStore::new(PortSecurity::Open, PATIENT)
     }
 
-    fn turn(&mut self) {
+    pub(super) fn turn(&mut self) {
         self.inbox.wait(Duration::ZERO);
         visit_ready(self.now, &mut self.clients, &mut self.gateway);
         self.clients.run_timers(self.now, &mut self.gateway);
@@ -68,7 +71,7 @@ impl TestStore {
     }
 
     /// Runs turns while the time passes, as the driver would.
-    fn pass(&mut self, micros: u64) {
+    pub(super) fn pass(&mut self, micros: u64) {
         let end = self.now.plus(micros);
         loop {
             self.turn();
@@ -82,7 +85,7 @@ impl TestStore {
     }
 
     /// Connects a client that has sent `commands`, and for which this many bytes of replies wait.
-    fn add_slow_reader(&mut self, commands: &str, reply_bytes: usize) -> SlowReader {
+    pub(super) fn add_slow_reader(&mut self, commands: &str, reply_bytes: usize) -> SlowReader {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a descriptor");
         socket.set_tcp_mss(1_400).and_then(|()| socket.set_recv_buffer_size(4 << 10)).expect("set");
@@ -101,7 +104,7 @@ impl TestStore {
     }
 }
 
-fn await_kernel(is_done: impl Fn() -> bool) {
+pub(super) fn await_kernel(mut is_done: impl FnMut() -> bool) {
     let began = std::time::Instant::now();
     while !is_done() {
         assert!(began.elapsed() < PATIENCE, "the kernel has not delivered it");
@@ -111,7 +114,7 @@ fn await_kernel(is_done: impl Fn() -> bool) {
 
 impl SlowReader {
     /// Reads until the server's kernel has delivered something. That is far too little to make its socket writable.
-    fn read_a_little(&mut self) {
+    pub(super) fn read_a_little(&mut self) {
         let queued = || unacknowledged_bytes(std::os::fd::AsFd::as_fd(&self.server));
         let before = queued();
         while queued() >= before {
@@ -268,27 +271,6 @@ fn a_lingering_slow_reader_outlasts_other_closes_but_yields_its_slot_to_a_new_cl
     let (_client, server) = sockets();
     store.clients.admit(store.now, server, &mut store.gateway);
     assert!(store.clients.lingering_count() == 0 && store.clients.connections().all(|new| !new.is_refused));
-}
-
-#[test]
-fn a_connection_that_was_cut_off_is_not_revived_by_another_limit() {
-    let mut store = TestStore::open();
-    store.clients.set_capacity(Capacity { partial_frame_bytes: 10, ..Capacity::DEFAULT });
-    let (mut client, server) = sockets();
-    store.clients.admit(store.now, server, &mut store.gateway);
-    client.write_all(&get(1)[..8]).expect("there is room");
-    while store.clients.connections().all(|connection| connection.unfinished.bytes().is_empty()) {
-        store.turn();
-    }
-
-    // Its replies exceed the node's memory. Before the end of that turn, its partial frame is the oldest.
-    let id = crate::gateway::ConnectionId(0);
-    store.clients.queue(store.now, &super::unread_replies::replies_for(id, 80));
-    let (_other, server) = sockets();
-    store.clients.admit_redis(store.now, moved(server), b"GET a", &mut store.gateway);
-    visit_ready(store.now, &mut store.clients, &mut store.gateway);
-    let first = store.clients.connections().next().expect("it is freed at the end of the turn");
-    assert_eq!((first.state, first.unfinished.bytes()), (ConnectionPhase::Broken, &[][..]));
 }
 
 #[test]

@@ -32,7 +32,7 @@ impl SecureStore {
                 inbox.clone(),
                 limits,
                 places(1_000, 1_000),
-                ReplyMemory::new(76 << 20, 1),
+                MemoryAccount::new(76 << 20, 1),
                 StoreId(0),
                 Arc::new(RedisShared::new(1)),
                 security,

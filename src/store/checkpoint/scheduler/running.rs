@@ -26,14 +26,14 @@ impl CheckpointScheduler {
         configuration: (Index, &Configuration),
         at: EntryId,
         total_disk_bytes: u64,
-    ) {
+    ) -> &mut CheckpointBuilder {
         self.last_was_urgent = self.urgent.contains(&shard);
         let file = CheckpointFile { shard, number: self.number() };
         let preamble = Preamble { store: self.store, file };
         let builder = CheckpointBuilder::begin(&preamble, machine, range, configuration, at);
         // A small checkpoint leaves the reserve to large ones, unless the last attempt failed.
         let from_reserve = self.failing.contains_key(&shard) || machine.plain_bytes() >= self.reserve.bytes / 4;
-        self.running = Some(RunningCheckpoint {
+        let running = self.running.insert(RunningCheckpoint {
             file,
             builder,
             begun_at: total_disk_bytes,
@@ -41,6 +41,7 @@ impl CheckpointScheduler {
             phase: CheckpointPhase::Create { from_reserve },
             reserved: 0,
         });
+        &mut running.builder
     }
 
     /// Sets the pace of the running checkpoint. `bytes` is the sum over the checkpoints of all shards. They are spread

@@ -69,7 +69,7 @@ impl EventWriter<'_> {
         self.verdicts.record(self.index, effect);
         if effect != Effect::Nothing && amount > 0 {
             let deadline = UnixSeconds(self.time.0.saturating_add(ttl_seconds.into()));
-            held = self.table.holds.put(StoredHold::new(owner, digest, amount, deadline)).unwrap_or(held);
+            held = self.table.holds.put(StoredHold::new(owner, digest, amount, deadline), key.len()).unwrap_or(held);
             if effect == GRANTED_IN_DOUBT {
                 self.table.holds.doubt(id);
             }

@@ -310,6 +310,7 @@ fn restarted(live: &mut Shard, mut next_entry: impl FnMut(Index) -> Option<Vec<u
     let alone = Configuration::initial(&[node_at(1)]).unwrap();
     let mut log = Vec::new();
     let mut builder = CheckpointBuilder::begin(&preamble, &live.machine, RANGE, (Index(0), &alone), live.last);
+    builder.add_held_keys(&live.machine);
     while !builder.is_whole() {
         if let Some(entry) = next_entry(live.last.index) {
             live.apply(&entry);

@@ -22,12 +22,16 @@ use crate::runtime::net::last_pipeline::SHORT_PAUSE_MICROS;
 use crate::runtime::tests::seeds::Run;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
-use crate::types::limits::{BEFORE_LOGIN_BYTES_MAX, FRAME_HEADER_BYTES, REDIS_REPLY_MICROS_MAX, REPLY_BYTES_MAX};
+use crate::types::limits::{
+    BEFORE_LOGIN_BYTES_MAX, FRAME_HEADER_BYTES, MEMORY_STALL_MICROS, REDIS_REPLY_MICROS_MAX, REPLY_BYTES_MAX,
+};
 use crate::wire::client::{Reply, decode_reply};
 use crate::wire::frame::Frame;
 
 /// No request to a shard fails sooner than this, unless the node is cut off.
 const SHARD_TIMEOUT_MICROS_MIN: u64 = 1_000_000;
+/// Nor is a request refused for memory sooner than this after its connection was opened.
+const MEMORY_REFUSAL_MICROS_MIN: u64 = 1_000_000;
 /// If this many commands are written together, the server reads several of them together.
 const PIPELINE_COMMANDS_MIN: usize = 8;
 
@@ -214,8 +218,7 @@ impl Model {
             Cause::LargeBeforeLogin => {
                 begun.any(|request| request.lacks_login && request.bytes.len() > BEFORE_LOGIN_BYTES_MAX)
             }
-            Cause::PartialFrames => shape.capacity.partial_frame_bytes < Capacity::DEFAULT.partial_frame_bytes,
-            Cause::UnreadReplies => shape.little_reply_memory.is_some(),
+            Cause::UnreadReplies => shape.little_memory.is_some() && is_older(MEMORY_STALL_MICROS),
             Cause::Evicted => {
                 shape.few_places.is_some() && (self.replies == 0 || may_lack_login || self.is_being_closed())
             }
@@ -270,6 +273,12 @@ impl Model {
             self.refused_from = Some(0);
         } else if is_correct {
             self.record(position, Outcome::Succeeded, run);
+        } else if reply.starts_with(b"-UNAVAILABLE the server is short")
+            && expected.is_some()
+            && self.may_lack_memory(scene)
+        {
+            run.reach("memory: a Redis command is refused");
+            self.record(position, Outcome::NotApplied, run);
         } else if reply[0] == b'-' && asks_shard && self.may_shard_fail(position, scene) {
             run.reach("reply: the shard has not answered");
             let outcome = if reply.starts_with(b"-UNKNOWN") { Outcome::Unknown } else { Outcome::NotApplied };
@@ -310,6 +319,16 @@ impl Model {
                 self.refused_from = Some(0);
                 Outcome::NotApplied
             }
+            (expected, Reply::Error { code: ErrorCode::Overloaded, text })
+                if text.contains("short of memory") && self.may_lack_memory(scene) =>
+            {
+                run.reach("memory: a frame is refused");
+                // The client still owes the rest of the frame.
+                if *expected == Expected::Nothing {
+                    return Some(length);
+                }
+                Outcome::NotApplied
+            }
             (_, Reply::Error { code, .. }) if self.is_being_closed() || self.may_shard_fail(position, scene) => {
                 if code.is_definite() { Outcome::NotApplied } else { Outcome::Unknown }
             }
@@ -321,6 +340,10 @@ impl Model {
         };
         self.record(position, outcome, run);
         Some(length)
+    }
+
+    fn may_lack_memory(&self, scene: &Scene<'_>) -> bool {
+        scene.shape.little_memory.is_some() && self.connected_at.plus(MEMORY_REFUSAL_MICROS_MIN) <= scene.now
     }
 
     fn may_shard_fail(&self, position: usize, scene: &Scene<'_>) -> bool {

@@ -13,7 +13,7 @@ use super::shape::{DISTANT_MICROS, Shape};
 use crate::gateway::{Gateway, GatewayConfig};
 use crate::runtime::net::connection::{Connection, ConnectionPhase, Protocol};
 use crate::runtime::net::tests::gateway_config;
-use crate::runtime::net::{ClientTurn, Clients, RedisShared, ReplyMemory, Security, bind};
+use crate::runtime::net::{ClientTurn, Clients, MemoryAccount, RedisShared, Security, bind};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::{Mail, Mailbox, MeshMessage};
 use crate::runtime::reactor::mesh::Mesh;
@@ -36,7 +36,7 @@ pub(super) struct Node {
     /// Empty once the process has exited.
     pub(super) stores: Vec<Store>,
     pub(super) places: Arc<ClientPlaces>,
-    reply_memory: Arc<ReplyMemory>,
+    account: Arc<MemoryAccount>,
 }
 
 pub(super) struct Store {
@@ -68,7 +68,7 @@ impl Node {
         let places = ClientPlaces::new(shape.stores);
         let (served, refused) = shape.few_places.unwrap_or((1_000, 1_000));
         places.resize(served, refused);
-        let reply_memory = ReplyMemory::new(shape.little_reply_memory.unwrap_or(1 << 30), shape.stores);
+        let account = MemoryAccount::new(shape.little_memory.unwrap_or(1 << 30), shape.stores);
         let redis_shared = Arc::new(RedisShared::new(shape.stores.into()));
         let mailboxes: Vec<_> = (0..shape.stores).map(|_| Arc::new(Mailbox::new().expect("a descriptor"))).collect();
         let listeners = bind("--listen", ([127, 0, 0, 1], 0).into(), shape.stores, 0).expect("free ports");
@@ -82,9 +82,8 @@ impl Node {
 
             let inbox = Rc::new(Inbox::new().expect("a descriptor"));
             let security = SECURITY[usize::from(shape.is_secure)].clone();
-            let (places, reply_memory, redis_shared) = (places.clone(), reply_memory.clone(), redis_shared.clone());
-            let mut clients =
-                Clients::new(inbox.clone(), shape.limits, places, reply_memory, id, redis_shared, security);
+            let (places, account, redis_shared) = (places.clone(), account.clone(), redis_shared.clone());
+            let mut clients = Clients::new(inbox.clone(), shape.limits, places, account, id, redis_shared, security);
             clients.set_capacity(shape.capacity);
             clients.set_round_trip(if shape.has_distant_clients { |_| DISTANT_MICROS } else { |_| 0 });
             clients.listen(listener).expect("room");
@@ -103,14 +102,15 @@ impl Node {
                 has_drained: false,
             }
         });
-        Node { stores: stores.collect(), places, reply_memory }
+        Node { stores: stores.collect(), places, account }
     }
 
     /// Checks what the stores share, between two turns.
     pub(super) fn assert_consistent(&self) {
-        let connections = self.stores.iter().flat_map(|store| store.clients.connections());
-        let charged_bytes: usize = connections.map(|connection| connection.charged_bytes).sum();
-        assert_eq!(self.reply_memory.charged_bytes(), charged_bytes, "the node's memory for replies");
+        if !self.stores.is_empty() {
+            let sum = |of: fn(&Clients) -> usize| self.stores.iter().map(|store| of(&store.clients)).sum();
+            assert_eq!(self.account.totals(), (sum(Clients::published_bytes), sum(Clients::count)), "the account");
+        }
     }
 
     /// Whether any connection still takes requests.
@@ -147,10 +147,6 @@ impl Store {
         let mut output = self.gateway.take_output();
         self.parts.extend(output.parts.drain(..).map(|(_, part)| part));
         self.clients.queue(now, &output);
-        if let Some(store) = self.clients.close_largest_readers() {
-            run.reach("limit: unread replies on another store");
-            self.mesh.send(store, MeshMessage::RepliesOverLimit);
-        }
         self.mesh.flush();
         self.clients.flush(now, in_a_hurry, &mut self.gateway);
 
@@ -184,6 +180,9 @@ impl Store {
             if connection.throttled && !connection.has_room() {
                 run.reach(limit_reached_by(connection));
             }
+            run.reach_if(connection.room_wait.is_some(), "memory: a request waits for room");
+            run.reach_if(connection.granted_bytes > 0, "memory: a request has got room");
+            run.reach_if(connection.owes_refusals(), "memory: commands are shed");
             if connection.is_refused {
                 let is_store_full = self.clients.count() > shape.limits.connections;
                 run.reach(if is_store_full {
@@ -212,6 +211,7 @@ fn limit_reached_by(connection: &Connection) -> &'static str {
     match connection.protocol {
         _ if connection.waiting >= CONNECTION_REQUESTS_MAX => "limit: requests in flight",
         _ if connection.waiting_bytes >= connection.waiting_bytes_max => "limit: bytes in flight",
+        _ if connection.queue_bytes() >= connection.share_bytes => "memory: replies exceed the share",
         _ if connection.awaits_login => "limit: replies before the login",
         Protocol::Redis(_) => "limit: replies of a Redis client",
         _ => "limit: replies of a native client",

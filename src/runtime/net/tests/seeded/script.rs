@@ -100,7 +100,7 @@ impl Script {
         if !script.is_redis || (shape.is_secure && !run.one_in(4)) {
             script.log_in(run);
         }
-        if shape.little_reply_memory.is_some() {
+        if shape.little_memory.is_some() {
             script.ask_for_much(run);
         }
         for _ in 0..=run.below(4) {

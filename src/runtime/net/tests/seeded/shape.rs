@@ -53,8 +53,8 @@ pub(super) struct Shape {
     pub(super) capacity: Capacity,
     /// The node's places for served and for refused connections, if they are few.
     pub(super) few_places: Option<(usize, usize)>,
-    /// The node's memory for unread replies, if it has little.
-    pub(super) little_reply_memory: Option<usize>,
+    /// The size of the node's memory account, if it is small.
+    pub(super) little_memory: Option<usize>,
     /// The kernel's send buffer for each connection.
     pub(super) send_buffer_bytes: usize,
     /// The longest step of time.
@@ -84,9 +84,7 @@ impl Shape {
         };
 
         let mut capacity = Capacity::DEFAULT;
-        if run.one_in(4) {
-            capacity.partial_frame_bytes = run.pick(&[100, 5_000, 150_000]);
-        }
+        let tiny_memory = run.one_in(4).then(|| run.pick(&[None, Some(10_000), Some(600_000)])).flatten();
         if run.one_in(4) {
             capacity.redis_reply_bytes = run.pick(&[5_000, 100_000]);
         }
@@ -105,7 +103,7 @@ impl Shape {
             limits,
             capacity,
             few_places: is_crowded.then(|| (1 + run.below(5), run.below(4))),
-            little_reply_memory: run.one_in(5).then(|| run.pick(&[20_000, 100_000, 150_000, 320_000])),
+            little_memory: run.one_in(5).then(|| run.pick(&[20_000, 100_000, 150_000, 320_000])).or(tiny_memory),
             send_buffer_bytes: run.pick(&[8 << 10, 64 << 10, 1 << 20]),
             time_step_micros: if has_timeouts {
                 run.pick(&[30_000, 1_000_000])

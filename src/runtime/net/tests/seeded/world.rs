@@ -6,6 +6,7 @@ use super::caller::Caller;
 use super::model::Scene;
 use super::node::{Applied, Node, Turn};
 use super::shape::Shape;
+use crate::runtime::net::clients::memory::REVIEW_MICROS;
 use crate::runtime::net::clients::stop::STOP_CHECK_MICROS;
 use crate::runtime::net::tests::PATIENT;
 use crate::runtime::tests::seeds::Run;
@@ -79,9 +80,10 @@ impl<'a> World<'a> {
             self.step();
         }
 
-        // Without the help of any timeout, every client must now get what it is owed.
+        // Without the help of any timeout, every client must now get what it is owed. Only waits for memory take time.
         self.is_finishing = true;
-        self.settle(0, |world| world.callers.iter().all(Caller::is_done))?;
+        let idle_micros = if self.shape.little_memory.is_some() { 10 * REVIEW_MICROS } else { 0 };
+        self.settle(idle_micros, |world| world.callers.iter().all(Caller::is_done))?;
 
         // Then the timeouts must end the connections that they are for. A stop must end all, and the process.
         self.settle(PATIENT.hello_micros / 3, |world| {

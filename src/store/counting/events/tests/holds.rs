@@ -107,6 +107,24 @@ fn at_full_memory_renewals_releases_and_settles_of_live_holds_pass() {
 }
 
 #[test]
+fn settles_take_no_more_memory_than_their_holds_were_charged() {
+    let of_key = |number: u64| {
+        let (mut prng, mut part) = (Prng::new(number), Vec::new());
+        let key: Vec<u8> = (0..125).flat_map(|_| prng.bits().to_le_bytes()).collect();
+        command::push_events(&mut part, TTL, [EventDigest::of(&key, b"id")].into_iter());
+        command::begin_part(&mut part, Update::Add, 1, None);
+        command::push_increment(&mut part, &key, 1);
+        part
+    };
+    let mut shard = Shard::new();
+    (0..500).for_each(|number| drop(shard.apply(&batch(Some(100), &reserve(&of_key(number))))));
+    let held = shard.state().memory_bytes();
+    (0..500).for_each(|number| drop(shard.apply(&batch(Some(100), &of_key(number)))));
+    let settled = shard.state().memory_bytes();
+    assert!(shard.hold_count() == 0 && (500_000..held + held / 2).contains(&settled), "{held}, and then {settled}");
+}
+
+#[test]
 fn a_clear_ends_holds_at_once_and_frees_them_in_slices() {
     let mut shard = Shard::new();
     shard.apply(&batch(Some(100), &clear(1)));

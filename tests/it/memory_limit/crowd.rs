@@ -1,0 +1,234 @@
+//! Thousands of connections that pipeline every kind of command. `DKC_CONNECTIONS` sets their number, and `DKC_ROUNDS`
+//! the pipelines of each. Run them on an optimized build, with a limit of open files above twice the connections.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::sync::Barrier;
+use std::time::{Duration, Instant};
+
+use dkc::types::consistency::ReadConsistency::Linearizable;
+use dkc::types::error::ErrorCode;
+use dkc::types::ids::Term;
+use dkc::types::keys::PackedKeys;
+use dkc::types::limits::REPLY_BYTES_MAX;
+use dkc::wire::client::{Encoder, Hello, Reply, decode_reply};
+use dkc::wire::frame::{Decoder, FrameKind};
+
+use super::{PATIENCE, add_members, can_show_memory};
+use crate::harness::cluster::{Cluster, Setup};
+use crate::harness::operator::SECURE;
+use crate::harness::redis_client::{RedisClient, array, repeated};
+use crate::harness::tls::{Keys, TlsStream};
+
+/// After this time without a reply, redis-py sends its pipeline again.
+const LIBRARY_TIMEOUT: Duration = Duration::from_secs(5);
+const COMMANDS: &str = "INCR OWN, GET OWN, INCR OWN, MGET OWN a b, ZINCRBY board 1 OWN, ZSCORE board OWN, INCR OWN, \
+                        ZREVRANK board OWN, ZREVRANGE board 0 9, SET OWN:# 5 EX 60, TTL OWN:#, EXISTS OWN:#, DEL OWN:#, \
+                        MULTI, INCR OWN:t, EXPIRE OWN:t 60, EXEC, CL.THROTTLE OWN:b 9 9 60, ZCARD board, PING";
+
+trait Stream: Read + Write + Send {}
+impl<S: Read + Write + Send> Stream for S {}
+
+/// What one client has seen.
+#[derive(Default)]
+struct Tally {
+    /// The increments of its own key that were applied, and those that may have been.
+    applied: i64,
+    unknown: i64,
+    replies: usize,
+    refused: usize,
+    longest_silence: Duration,
+}
+
+impl Tally {
+    fn await_reply<T>(&mut self, reply: impl FnOnce() -> T) -> T {
+        let (since, reply) = (Instant::now(), reply());
+        self.longest_silence = self.longest_silence.max(since.elapsed());
+        self.replies += 1;
+        reply
+    }
+}
+
+fn variable(name: &str, default: usize) -> usize {
+    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
+}
+
+fn own_key(number: usize) -> String {
+    format!("own:{number}")
+}
+
+fn pipeline_in_redis(client: &mut RedisClient<Box<dyn Stream>>, number: usize, tally: &mut Tally) {
+    let increment = array(["INCR", &own_key(number)]);
+    let mut commands = repeated(&COMMANDS.replace("OWN", &own_key(number)), 200);
+    commands.extend(match number % 50 {
+        0 => vec![array(["ECHO", &"x".repeat(500_000)]); 4],
+        1 => repeated("ZRANGE large 0 -1, INFO, DBSIZE", 3),
+        _ => vec![increment.clone(); 300],
+    });
+    client.send(commands.concat());
+    for command in &commands {
+        let reply = tally.await_reply(|| client.reply().expect("a client that reads is not disconnected"));
+        let is_refused = reply.starts_with("-UNAVAILABLE") || reply.starts_with("-EXECABORT");
+        let is_unknown = reply.starts_with("-UNKNOWN");
+        assert!(!reply.starts_with('-') || is_refused || is_unknown, "{reply}");
+        tally.refused += usize::from(is_refused);
+        if *command == increment {
+            tally.applied += i64::from(reply.starts_with(':'));
+            tally.unknown += i64::from(is_unknown);
+        }
+    }
+}
+
+/// The next reply of the native protocol.
+fn next_reply(stream: &mut dyn Stream, decoder: &mut Decoder) -> (u64, Reply) {
+    loop {
+        match decoder.next_frame().expect("intact") {
+            Some(frame) if frame.kind == FrameKind::MapChanged as u8 => {}
+            Some(frame) => return (frame.request_id, decode_reply(frame.kind, frame.payload).expect("valid")),
+            None => {
+                let count = stream.read(decoder.space(16 << 10)).expect("it replies");
+                assert!(count > 0, "a client that reads is not disconnected");
+                decoder.filled(count);
+            }
+        }
+    }
+}
+
+fn pipeline_in_frames(stream: &mut dyn Stream, decoder: &mut Decoder, number: usize, tally: &mut Tally) {
+    const INCREMENTS: u64 = 20;
+    let (mut encoder, mut bytes, mut own, mut many) =
+        (Encoder::new(), Vec::new(), PackedKeys::default(), PackedKeys::default());
+    own.push(own_key(number).as_bytes());
+    (0..if number % 50 == 3 { 900 } else { 20 }).for_each(|key| many.push(format!("{key:.<1000}").as_bytes()));
+    (0..INCREMENTS).for_each(|id| encoder.increment(&mut bytes, id, &own, &[1], true, None));
+    encoder.increment(&mut bytes, INCREMENTS, &many, &vec![1; many.len()], true, None);
+    encoder.get(&mut bytes, INCREMENTS + 1, &many, Linearizable);
+    encoder.top_k(&mut bytes, INCREMENTS + 2, 100, Linearizable);
+    encoder.top_recent(&mut bytes, INCREMENTS + 3, 10, 60, Linearizable);
+    encoder.status(&mut bytes, INCREMENTS + 4);
+    stream.write_all(&bytes).expect("the server reads");
+    for _ in 0..INCREMENTS + 5 {
+        let (id, reply) = tally.await_reply(|| next_reply(stream, decoder));
+        let code = match reply {
+            Reply::Increment(reply) => reply.outcome(0),
+            Reply::Error { code, .. } => code,
+            _ => ErrorCode::Ok,
+        };
+        assert!(matches!(code, ErrorCode::Ok | ErrorCode::Overloaded | ErrorCode::Unavailable | ErrorCode::Unknown));
+        tally.refused += usize::from(code != ErrorCode::Ok && code != ErrorCode::Unknown);
+        tally.applied += i64::from(id < INCREMENTS && code == ErrorCode::Ok);
+        tally.unknown += i64::from(id < INCREMENTS && code == ErrorCode::Unknown);
+    }
+}
+
+/// Runs one client. A client that stalls returns its connection, so that it stays open.
+fn run_client(
+    number: usize,
+    (address, keys): (&str, Option<&Keys>),
+    stalls: bool,
+    start: &Barrier,
+) -> (Tally, Option<RedisClient<Box<dyn Stream>>>) {
+    let mut stream: Box<dyn Stream> = match keys {
+        Some(keys) => Box::new(TlsStream::connect(address, &keys.connector)),
+        None => Box::new(TcpStream::connect(address).expect("it listens")),
+    };
+    let (mut tally, rounds) = (Tally::default(), variable("DKC_ROUNDS", 3));
+    if number % 4 == 3 && !stalls {
+        let (mut decoder, mut login) = (Decoder::new(REPLY_BYTES_MAX), Vec::new());
+        Encoder::new().login(&mut login, 0, &Hello::new("crowd"), keys.map(|keys| keys.token));
+        stream.write_all(&login).expect("the server reads");
+        let welcome = next_reply(&mut *stream, &mut decoder).1;
+        start.wait();
+        assert!(matches!(welcome, Reply::Welcome(_)), "{welcome:?}");
+        (0..rounds).for_each(|_| pipeline_in_frames(&mut *stream, &mut decoder, number, &mut tally));
+        return (tally, None);
+    }
+
+    let mut client = RedisClient::over(stream);
+    let greeting = client.try_ask(&keys.map_or("PING".to_owned(), |keys| format!("AUTH {}", keys.token)));
+    start.wait();
+    assert!(greeting.as_ref().is_ok_and(|reply| reply.starts_with('+')), "{greeting:?}");
+    match (stalls, number % 20 < 10) {
+        (false, _) => (0..rounds).for_each(|_| pipeline_in_redis(&mut client, number, &mut tally)),
+        (true, true) => client.send(repeated("ZRANGE large 0 -1", 10).concat()),
+        (true, false) => client.send(&array(["ECHO", &"x".repeat(1_000_000)])[..900_000]),
+    }
+    (tally, stalls.then_some(client))
+}
+
+fn terms(cluster: &Cluster) -> Vec<Term> {
+    let stores = (0..cluster.len()).flat_map(|node| cluster.connect(node).status().expect("it answers").stores);
+    stores.flat_map(|store| store.shards).map(|shard| shard.term).collect()
+}
+
+fn serve_a_crowd(mebibytes: u64, nodes: usize, has_stalls: bool) {
+    if !can_show_memory() {
+        return;
+    }
+    let setup =
+        Setup { nodes, copies: nodes, shards: 6, mebibytes: Some(mebibytes), checkpoints: true, ..Setup::default() };
+    let cluster = if nodes > 1 { Cluster::with_login(Setup { flags: SECURE, ..setup }) } else { Cluster::start(setup) };
+    let (keys, addresses) = ((nodes > 1).then(|| Keys::of(&cluster.data_dir(0))), cluster.endpoints());
+    cluster.await_leaders();
+    match &keys {
+        Some(keys) => {
+            addresses.iter().for_each(|address| add_members(&mut keys.log_in(address), "large", 2_000, 1_000))
+        }
+        None => add_members(&mut RedisClient::connect(&addresses[0]), "large", 2_000, 1_000),
+    }
+
+    let (connections, terms_before) = (variable("DKC_CONNECTIONS", 4_000), terms(&cluster));
+    let start = Barrier::new(connections);
+    let clients: Vec<_> = std::thread::scope(|scope| {
+        let spawn = |number: usize| {
+            let (server, start) = ((&*addresses[number % nodes], keys.as_ref()), &start);
+            let run = move || run_client(number, server, has_stalls && number % 10 == 9, start);
+            // A TLS handshake takes CPU time, and the server limits the time until the login.
+            std::thread::sleep(Duration::from_millis(2));
+            std::thread::Builder::new().stack_size(512 << 10).spawn_scoped(scope, run).expect("a thread")
+        };
+        let threads: Vec<_> = (0..connections).map(spawn).collect();
+        threads.into_iter().map(|thread| thread.join().expect("it is served")).collect()
+    });
+
+    let peak = cluster.servers().iter().map(|server| server.peak_resident_bytes() >> 20).max().expect("a node");
+    let silence = clients.iter().map(|(tally, _)| tally.longest_silence).max().expect("a client");
+    let sum = |of: fn(&Tally) -> usize| clients.iter().map(|(tally, _)| of(tally)).sum::<usize>();
+    let [replies, refused, unknown] = [sum(|one| one.replies), sum(|one| one.refused), sum(|one| one.unknown as usize)];
+    println!(
+        "{connections} connections to {nodes} nodes, stalls: {has_stalls}: peak {peak} of {mebibytes} MiB; {replies} \
+         replies, {refused} refused, {unknown} increments in doubt; longest silence {silence:.1?}"
+    );
+
+    let counts = cluster.client(PATIENCE).get(&(0..connections).map(own_key).collect::<Vec<_>>()).expect("it reads");
+    for ((Tally { applied, unknown, .. }, _), count) in clients.iter().zip(counts) {
+        assert!((*applied..=applied + unknown).contains(&count.unwrap_or(0)), "{count:?} after {applied} replies");
+    }
+    assert!(peak < mebibytes && refused < replies / 2);
+    assert_eq!(terms(&cluster), terms_before, "no election");
+    assert!(silence < LIBRARY_TIMEOUT || cfg!(debug_assertions), "a library would send its pipeline again");
+}
+
+#[test]
+#[ignore = "4,000 threads"]
+fn one_node_of_256_mib() {
+    [false, true].into_iter().for_each(|has_stalls| serve_a_crowd(256, 1, has_stalls));
+}
+
+#[test]
+#[ignore = "4,000 threads"]
+fn one_node_of_2_gib() {
+    [false, true].into_iter().for_each(|has_stalls| serve_a_crowd(2_048, 1, has_stalls));
+}
+
+#[test]
+#[ignore = "4,000 threads"]
+fn three_nodes_of_256_mib_with_tls() {
+    [false, true].into_iter().for_each(|has_stalls| serve_a_crowd(256, 3, has_stalls));
+}
+
+#[test]
+#[ignore = "4,000 threads"]
+fn three_nodes_of_2_gib_with_tls() {
+    [false, true].into_iter().for_each(|has_stalls| serve_a_crowd(2_048, 3, has_stalls));
+}
