@@ -15,7 +15,7 @@ use super::Gateway;
 use super::connections::ReplyContext;
 use crate::store::part::{PartRequest, RequestClass};
 use crate::types::ids::Micros;
-use crate::types::limits::{LEADER_WAIT_MICROS_MAX, LIGHT_CLIENT_MICROS, REDIS_REPLY_MICROS_MAX};
+use crate::types::limits::{LEADER_WAIT_MICROS_MAX, LIGHT_CLIENT_MICROS, PART_WAIT_MICROS_MAX, REDIS_REPLY_MICROS_MAX};
 use crate::types::location::StoreLocation;
 
 /// This much of a native write's wait in the write queue does not shorten its hold. Its refusal is then still in time.
@@ -65,6 +65,9 @@ impl Gateway {
             let since = pending.context.info.since;
             let until = match self.connections.get(pending.context.connection).is_some_and(|state| state.is_translated)
             {
+                // A late read does no harm, so it may wait for as long as its client does.
+                true if pending.context.is_read => since.plus(REDIS_REPLY_MICROS_MAX),
+                false if pending.context.is_read => since.plus(PART_WAIT_MICROS_MAX),
                 true => since.plus(LEADER_WAIT_MICROS_MAX),
                 false => pending.started.min(since.plus(QUEUED_MICROS_SPARED)).plus(self.timing.leader_wait_micros()),
             };

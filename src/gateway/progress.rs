@@ -180,7 +180,10 @@ impl Gateway {
     /// Each step of a read by rank has a new ticket. A read that was sent again can be answered twice, and the late
     /// answer must not be taken for one of a later step.
     fn continue_rows(&mut self, ticket: Ticket) {
-        let Some(started) = self.in_flight.get(ticket).map(|pending| pending.started) else { return };
+        let Some(&mut Pending { started, context, .. }) = self.in_flight.get(ticket) else { return };
+        if self.connections.get(context.connection).is_none() {
+            return self.time_out(ticket);
+        }
         let ticket = match mutant!("rank-steps-share-a-ticket") {
             true => ticket,
             false => self.in_flight.renew(ticket, started.plus(REQUEST_WAIT_MICROS_MAX)),

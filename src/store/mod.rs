@@ -797,7 +797,7 @@ impl Store {
 
         // Reads need no log entry. Parts for the controller need the leader, like writes.
         if is_read && target != Target::Controller {
-            return self.read(position, ticket, body);
+            return self.read(position, ticket, body, class);
         }
         if let Intake::Answered(answer) = self.queue(position, ticket, body, class) {
             self.output.replies.push(PartReply { ticket, shard, body: answer });

@@ -100,7 +100,8 @@ pub enum RequestClass {
     Light,
     /// It gets the throughput that light requests leave, and at least a minimum share.
     Bulk {
-        /// How long a store may hold the part. After that the store refuses it, unless it is proposed.
+        /// How long a store may hold the part. After that the store refuses it, unless it is proposed, or is a read
+        /// that has begun.
         wait_micros: u32,
     },
 }

@@ -30,12 +30,12 @@ use crate::store::counting::memory_use::MemoryUse;
 use crate::store::counting::namespaces::ReadObstacle;
 use crate::store::counting::reads::{OrderedQuery, TrendProgress};
 use crate::store::counting::tables::key_of;
-use crate::store::part::{PartBody, PartReply, PartResult, Ticket};
+use crate::store::part::{PartBody, PartReply, PartResult, RequestClass, Ticket};
 use crate::store::replica::{Replica, position_of};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, ReadToken, ShardId, UnixMillis, UnixSeconds};
-use crate::types::limits::SCAN_PAGES_MAX;
+use crate::types::limits::{REQUEST_WAIT_MICROS_MAX, SCAN_PAGES_MAX};
 use crate::types::namespace::PartScope;
 use crate::types::prng::mix;
 use crate::types::ranking::{RankQuery, TieOrder};
@@ -57,6 +57,8 @@ struct LongRead {
     trends: Option<TrendProgress>,
     /// The progress of a read by rank or by prefix.
     ordered: OrderedRead,
+    /// From this time on its client no longer waits, so it is refused instead of waiting for a table scan.
+    deadline: Micros,
     /// How many steps the read has had.
     steps: u64,
 }
@@ -77,6 +79,7 @@ struct WaitingRead {
     shard: ShardId,
     ticket: Ticket,
     body: PartBody,
+    class: RequestClass,
 }
 
 /// The reads that wait.
@@ -141,7 +144,7 @@ impl Reads {
 
 impl Store {
     /// Answers a read, or asks its group to confirm it first.
-    pub(super) fn read(&mut self, position: usize, ticket: Ticket, body: PartBody) {
+    pub(super) fn read(&mut self, position: usize, ticket: Ticket, body: PartBody, class: RequestClass) {
         let replica = &mut self.replicas[position];
 
         // This replica may have wrong counts, so another one has to answer.
@@ -161,12 +164,12 @@ impl Store {
                 replica.group.wake(self.now);
                 self.schedule.touch(replica);
             }
-            return self.read_immediately(position, ticket, body, ReadConsistency::Local);
+            return self.read_immediately(position, ticket, body, class, ReadConsistency::Local);
         }
 
         // A sole voter that has applied its log needs nobody's confirmation.
         if replica.group.sole_voter_read_index().is_some() {
-            return self.read_immediately(position, ticket, body, ReadConsistency::Linearizable);
+            return self.read_immediately(position, ticket, body, class, ReadConsistency::Linearizable);
         }
 
         // ReadIndex: the read waits until the leader has confirmed its commit index, and that index is applied here.
@@ -174,7 +177,7 @@ impl Store {
         let token = self.reads.last_token;
         match replica.group.read(token) {
             Ok(()) => {
-                let read = WaitingRead { token, shard: replica.shard, ticket, body };
+                let read = WaitingRead { token, shard: replica.shard, ticket, body, class };
                 self.reads.waiting.insert_unique(mix(token.0), read, |read| mix(read.token.0));
                 self.schedule.touch(replica);
             }
@@ -188,6 +191,7 @@ impl Store {
         position: usize,
         ticket: Ticket,
         body: PartBody,
+        class: RequestClass,
         reading: ReadConsistency,
         time: Option<UnixMillis>,
     ) {
@@ -267,17 +271,38 @@ impl Store {
             }
         };
 
+        let deadline = self.now.plus(match class {
+            RequestClass::Bulk { wait_micros } => wait_micros.into(),
+            RequestClass::Light => REQUEST_WAIT_MICROS_MAX,
+        });
         let ordered = OrderedRead::default();
-        self.reads.long.push_back(LongRead { shard, scope, ticket, kind, time, trends: None, ordered, steps: 0 });
+        self.reads.long.push_back(LongRead {
+            shard,
+            scope,
+            ticket,
+            kind,
+            time,
+            trends: None,
+            ordered,
+            deadline,
+            steps: 0,
+        });
     }
 
     /// Like `read_state`, for a read that has just arrived. An index answers as fast as a Get, so a read that may meet
     /// one gets its first step now, unless it would overtake others. A read that has waited does not: it may resume
     /// within the step of another job, which the budget has not been charged for yet.
     #[inline]
-    fn read_immediately(&mut self, position: usize, ticket: Ticket, body: PartBody, reading: ReadConsistency) {
+    fn read_immediately(
+        &mut self,
+        position: usize,
+        ticket: Ticket,
+        body: PartBody,
+        class: RequestClass,
+        reading: ReadConsistency,
+    ) {
         let is_first = !self.reads.has_long();
-        self.read_state(position, ticket, body, reading, None);
+        self.read_state(position, ticket, body, class, reading, None);
         if is_first
             && self.reads.long.front().is_some_and(|read| read.kind.may_use_index())
             && self.budget.allows(Job::LongReads)
@@ -315,16 +340,23 @@ impl Store {
         for (read, outcome) in self.replicas[position].sweeper.take_released() {
             let ready = read.resolve(outcome, &self.replicas[position], &mut self.output.replies);
             let Some(ConfirmedRead { ticket, scope, body, time, .. }) = ready else { continue };
-            self.read_state(position, ticket, body.within(scope), ReadConsistency::Linearizable, time);
+            self.read_state(
+                position,
+                ticket,
+                body.within(scope),
+                RequestClass::Light,
+                ReadConsistency::Linearizable,
+                time,
+            );
         }
     }
 
     /// A group has confirmed a read, and applied everything that it has to see; or it has refused the read.
     pub(super) fn read_confirmed(&mut self, position: usize, answer: ReadAnswer) {
         let waiting = self.reads.waiting.find_entry(mix(answer.token.0), |read| read.token == answer.token);
-        let Ok((WaitingRead { ticket, body, .. }, _)) = waiting.map(|entry| entry.remove()) else { return };
+        let Ok((WaitingRead { ticket, body, class, .. }, _)) = waiting.map(|entry| entry.remove()) else { return };
         match answer.result {
-            Ok(_) => self.read_state(position, ticket, body, ReadConsistency::Linearizable, None),
+            Ok(_) => self.read_state(position, ticket, body, class, ReadConsistency::Linearizable, None),
             Err(refusal) => self.refuse_read(position, ticket, body, refusal),
         }
     }
@@ -447,6 +479,11 @@ impl Store {
                 self.reply_without_due_keys(position, read, body);
             }
             Some(body) => self.output.replies.push(PartReply { ticket, shard, body }),
+            // A scan that has begun goes on, because completed scans make the table build an index.
+            None if read.deadline <= self.now && read.ordered.awaits_pass() => {
+                let body = PartResult::Refused { code: ErrorCode::Overloaded };
+                self.output.replies.push(PartReply { ticket, shard, body });
+            }
             None => self.reads.long.push_back(LongRead { steps: read.steps + 1, ..read }),
         }
         work + self.replicas[position].machine.take_work()

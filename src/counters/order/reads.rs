@@ -338,6 +338,12 @@ impl Counters {
 }
 
 impl OrderedRead {
+    /// Whether it needs a pass that has not begun.
+    #[must_use]
+    pub fn awaits_pass(&self) -> bool {
+        self.planned.is_some()
+    }
+
     /// How many rows a pass keeps for the error of an estimate, and for changes.
     fn spare_rows(&self, page_keys: usize) -> u64 {
         ((page_keys as u64) << self.misses).min(SPARE_ROWS_MAX)

@@ -6,7 +6,9 @@ use crate::store::StoreConfig;
 use crate::store::budget::TurnLength;
 use crate::store::input::Input;
 use crate::store::part::{PartBody, PartResult};
-use crate::types::limits::{INDEX_IDLE_MICROS_MAX, SCANS_BEFORE_INDEX, SHORT_TURN_WORK_MAX, TURN_WORK_MAX};
+use crate::types::limits::{
+    INDEX_IDLE_MICROS_MAX, PART_WAIT_MICROS_MAX, SCANS_BEFORE_INDEX, SHORT_TURN_WORK_MAX, TURN_WORK_MAX,
+};
 use crate::types::prng::mix;
 use crate::types::ranking::{Anchor, RankQuery, TieOrder};
 use crate::wire::client::ScanRequest;
@@ -65,6 +67,25 @@ fn indexed() -> Subject {
     run_index_work(&mut subject);
     assert_eq!(read_last_rank(&mut subject), 0);
     subject
+}
+
+#[test]
+fn a_rank_that_nobody_waits_for_any_more_begins_no_scan() {
+    let answers_after = |micros| {
+        let mut subject = filled();
+        for number in 0..30 {
+            let query = RankQuery { anchor: Anchor::Key(key(number).into()), ties: TieOrder::Descending, after: 0 };
+            subject.ask(PartBody::Rank(Box::new(query)));
+        }
+        subject.now = subject.now.plus(micros);
+        while subject.store.has_reads_waiting() {
+            subject.step(Input::RunLongReads);
+        }
+        let replies = subject.settle();
+        assert_eq!(replies.len(), 30);
+        replies.iter().filter(|reply| matches!(reply.body, PartResult::Ranked(_))).count()
+    };
+    assert_eq!([PART_WAIT_MICROS_MAX - 1, PART_WAIT_MICROS_MAX].map(answers_after), [30, 4]);
 }
 
 #[test]
