@@ -58,8 +58,20 @@ impl Walk {
     /// A walk over the keys of these tables that begin with a prefix.
     #[must_use]
     pub fn new(tables: RangeInclusive<TableKey>, prefix: Vec<u8>) -> Walk {
-        let request = Some(ReadRange { table: (*tables.start()).into(), from: RangePosition::default(), prefix });
+        let request = Some(ReadRange {
+            table: (*tables.start()).into(),
+            from: RangePosition::default(),
+            prefix,
+            omits_held_back: true,
+        });
         Walk { tables, request, range: None, next_table: None, is_split: false, end_table: None }
+    }
+
+    /// Includes the expired keys that are held back after a jump of the clock.
+    #[must_use]
+    pub fn with_held_back(mut self) -> Walk {
+        self.request.iter_mut().for_each(|request| request.omits_held_back = false);
+        self
     }
 
     /// The next request. `None` at the end.
@@ -128,7 +140,7 @@ impl Walk {
         let HashRange { first, last } = self.range?;
         let request = self.request.clone()?;
         let read = |table: TableKey, hash| {
-            Some(ReadRange { table: table.into(), from: RangePosition::at(hash), prefix: request.prefix.clone() })
+            Some(ReadRange { table: table.into(), from: RangePosition::at(hash), ..request.clone() })
         };
 
         // Each walk of this range ends where the next one begins.

@@ -11,7 +11,7 @@ use crate::types::cluster::{
 };
 use crate::types::ids::{
     EntryId, FormatLevel, Index, NamespaceId, NodeId, NodeNumber, Revision, SessionId, ShardId, StoreId, Term,
-    UnixSeconds,
+    UnixMillis, UnixSeconds,
 };
 use crate::types::limits::{NODES_MAX, SHARDS_MAX};
 use crate::types::location::StoreLocation;
@@ -148,7 +148,7 @@ macro_rules! encode_structs {
 pub(super) use encode_structs;
 
 encode_small! { u8 u16 u32 }
-encode_ids! { FormatLevel Index NamespaceId NodeId NodeNumber Revision SessionId ShardId StoreId Term UnixSeconds }
+encode_ids! { FormatLevel Index NamespaceId NodeId NodeNumber Revision SessionId ShardId StoreId Term UnixMillis UnixSeconds }
 encode_structs! {
     EntryId { index term }
     StoreLocation { node store }

@@ -698,13 +698,13 @@ impl Counters {
     /// Whether [`Counters::run_maintenance_slice`] has work. Even a read that was answered may leave some.
     #[must_use]
     pub fn needs_maintenance(&self) -> bool {
-        self.candidates.needs_maintenance()
+        self.candidates.needs_maintenance() || self.table.needs_survey()
     }
 
-    /// Does one slice of background work, about one page of it, if a table scan is under way. Returns whether there is
-    /// more to do. It changes no answers, only how soon they are available.
+    /// Does one slice of background work, about one page of it, if a table scan or a survey is under way. Returns
+    /// whether there is more to do. It changes no answers, only how soon they are available.
     pub fn run_maintenance_slice(&mut self) -> bool {
-        self.candidates.run_maintenance_slice(&mut self.table)
+        self.continue_survey().is_some() || self.candidates.run_maintenance_slice(&mut self.table)
     }
 
     /// Whether deletes or new deadlines have left memory that [`Counters::repack_page`] would free.

@@ -338,6 +338,7 @@ impl Gateway {
             Broadcast::UsersSaved(_)
             | Broadcast::SessionsExpired(_)
             | Broadcast::SessionsEnded(_)
+            | Broadcast::TimeAccepted
             | Broadcast::DiskFull => {}
         }
         if let Some(input) = broadcast.into_input() {

@@ -32,7 +32,7 @@ use crate::runtime::disk::Disk;
 use crate::runtime::links::{LinkEvent, Links};
 use crate::runtime::net::{ClientTurn, Clients, Listener, Security, TurnBudget};
 use crate::runtime::os::c_library::thread_cpu_micros;
-use crate::runtime::os::clock::Clock;
+use crate::runtime::os::clock::{Clock, SleepWatch, slept_micros};
 use crate::runtime::os::disk_space::DiskWatch;
 use crate::runtime::os::time_zones::ZoneReader;
 use crate::runtime::reactor::inbox::Inbox;
@@ -123,6 +123,7 @@ pub struct LoopState {
     wake_at: Micros,
     /// When the machine's clock was last read.
     clock_read_at: Option<Micros>,
+    sleep: SleepWatch,
     /// What was taken from the mailbox and not handled yet.
     mail: Mail,
     disk_done: Vec<DiskDone>,
@@ -209,7 +210,11 @@ impl Driver {
             self.state.clock_read_at = Some(now);
             self.links.set_timing(core.store.latencies().timing());
         }
-        core.begin_turn(now, reads_clock.then(|| self.clock.wall_clock()));
+        let wall_clock = reads_clock.then(|| self.clock.wall_clock());
+        if let Some(micros) = wall_clock.and_then(|clock| self.state.sleep.observe(clock, slept_micros)) {
+            core.store.note_sleep(micros);
+        }
+        core.begin_turn(now, wall_clock);
 
         // Disks and other stores come before clients: most clients wait for them, and the next log write can start in
         // this turn.

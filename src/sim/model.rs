@@ -598,7 +598,7 @@ impl Model {
         Ok(())
     }
 
-    /// A read must fit a table, or the table without the keys that a single server has hidden. Returns the totals of
+    /// A read must fit a table, or the table without the keys that a store has hidden. Returns the totals of
     /// what it fits, unless these are ambiguous.
     fn check_shown(
         &self,

@@ -18,6 +18,7 @@ use crate::store::counting::id_backups::{read_ids, read_keys, restore_ids, resto
 use crate::store::machine::ApplyError;
 use crate::store::meta::backups::{read_catalog, restore_names};
 use crate::store::meta::{MetaShard, calendars, quotas, restores, users};
+use crate::store::output::Broadcast;
 use crate::store::part::{PartBody, PartResult};
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
@@ -77,8 +78,8 @@ fn handler(call: &AnyControl) -> Handler<'_> {
             Handler::Local(Box::new(|store| Ok(QuotaUseList { quotas: store.quota_uses() }.encode())))
         }
 
-        // The clock of a single server.
-        AnyControl::AcceptTime(_) => Handler::Local(Box::new(|store| encoded(store.accept_time()))),
+        // The cluster's clock.
+        AnyControl::AcceptTime(call) => store_read(call, |store, _, _| store.accept_time()),
 
         // The gateway sends other parts for it.
         AnyControl::ReadRows(_) => Handler::Gateway,
@@ -170,13 +171,11 @@ impl Store {
         answer(read(self))
     }
 
+    /// As the leader of the meta shard. Other nodes learn of it with the time, after the next poll.
     fn accept_time(&mut self) -> Result<(), CallError> {
-        if !self.cluster.is_single_server() {
-            let text = "only a single server holds data back after a jump of its clock; a cluster follows the clocks of \
-                        most of its nodes";
-            return Err(CallError::Refused(ErrorCode::Unsupported, text.into()));
-        }
+        self.clock().ok_or(CallError::Postponed)?;
         self.clock.accept();
+        self.output.broadcast(Broadcast::TimeAccepted);
         Ok(())
     }
 

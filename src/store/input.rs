@@ -30,6 +30,8 @@ pub enum Input {
     Checkpoint(FileDone),
     /// A store of this node lacks disk space. It is repeated with each retry that fails.
     DiskFull,
+    /// An operator has confirmed the cluster's time: a store of this node says so.
+    TimeAccepted,
     /// The meta shard has expired all sessions up to this id. May be late, repeated or lost: a later one includes it.
     SessionsExpired(SessionId),
     /// Sessions in these ranges, which are ascending, have ended. May be late, repeated or lost: it is sent again.

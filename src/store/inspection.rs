@@ -133,7 +133,7 @@ impl Store {
         self.clock.steady_micros_min = micros;
     }
 
-    /// Releases what a single server holds back since a jump of its clock.
+    /// Releases what is held back since a jump of the clock.
     pub fn forget_clock_jumps(&mut self) {
         self.clock.forget_jumps();
     }
@@ -148,8 +148,10 @@ impl Store {
     /// For each table of a period here: when it can no longer be read, and its namespace.
     pub fn period_expiries(&self) -> impl Iterator<Item = (UnixSeconds, crate::types::ids::NamespaceId)> {
         let shards = self.replicas.iter().filter_map(|replica| replica.machine.counting());
-        shards.flat_map(|shard| shard.tables.iter()).filter_map(|(key, table)| {
-            let periods = table.periods?;
+        let tables = shards.flat_map(|shard| shard.tables.iter().map(|(key, _)| (&shard.tables.list, key)));
+        tables.filter_map(|(list, key)| {
+            // A table has the retention that it was created with, which may have changed since.
+            let periods = list.settings_of(key.namespace)?.periods?;
             Some((periods.start(key.period.saturating_add(u64::from(periods.kept) + 1)), key.namespace))
         })
     }

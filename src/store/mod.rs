@@ -331,6 +331,8 @@ pub struct Store {
     entry_results: EntryResults,
     /// What the entries of the leaders here have done to holds since the start.
     hold_counts: HoldCounts,
+    /// Frees held-back data when writes need its memory.
+    relief: counting::held_back::Relief,
     effects: Effects,
     poison_reported: bool,
     /// Applied entries, for the simulator. Each output drops them, unless they are to be kept.
@@ -423,6 +425,7 @@ impl Store {
             spare_output: Output::default(),
             entry_results: EntryResults::default(),
             hold_counts: HoldCounts::default(),
+            relief: counting::held_back::Relief::default(),
             effects: Effects::default(),
             poison_reported: false,
             #[cfg(any(test, feature = "sim"))]
@@ -473,6 +476,9 @@ impl Store {
         match input {
             Input::Tick => {
                 self.run_timers();
+                if self.relief.run_at.is_some_and(|at| at <= self.now) {
+                    self.review_held_back();
+                }
                 let requests = self.clock.tick(self.now, &self.cluster, MetaLeader::find(&self.replicas).is_some());
                 self.send_all(requests);
                 self.run_controller();
@@ -493,6 +499,7 @@ impl Store {
                 self.disk(done);
             }
             Input::DiskFull => self.wal.shrink_pool(self.now),
+            Input::TimeAccepted => self.clock.accept(),
             Input::Cluster(state) => self.learn_cluster(state),
             Input::UsersSaved(revision) => self.cluster.saved_users = self.cluster.saved_users.max(revision),
             Input::Peer(from, message) => self.peer(from, message),
@@ -567,8 +574,16 @@ impl Store {
         let clock = self.clock.deadline(self.now, &self.cluster);
         let controller = self.controller_deadline().into_iter().chain(clock).chain(self.announcements.deadline()).min();
         let flow = if self.wal.poisoned().is_none() { self.flow.deadline() } else { None };
-        let deadlines =
-            [own, self.wal.deadline(), self.sessions.deadline, checkpoints, commit_updates, controller, flow];
+        let deadlines = [
+            own,
+            self.wal.deadline(),
+            self.sessions.deadline,
+            checkpoints,
+            commit_updates,
+            controller,
+            flow,
+            self.relief.run_at,
+        ];
         let scans = self.reads.scanning().filter_map(|shard| self.replicas[self.position_of(shard)?].scans.deadline());
         output.deadline = deadlines.into_iter().flatten().chain(scans).chain(self.indexes.deadline()).min();
         if let Some(until) = self.lingers_until() {
@@ -623,6 +638,12 @@ impl Store {
         if self.clock.set_own(self.now, &self.cluster, own) && !mutant!("ages-outlast-a-clock-step") {
             self.replicas.iter_mut().for_each(|replica| replica.group.forget_age(self.now));
         }
+        self.relief.note_jumps(self.clock.at(self.now, &self.cluster));
+    }
+
+    /// The machine has slept for this long. Comes before the reading of its clock that shows it.
+    pub fn note_sleep(&mut self, micros: u64) {
+        self.clock.note_sleep(micros);
     }
 
     /// Takes what the last process has saved about the clock. Comes before the first turn.
@@ -630,9 +651,9 @@ impl Store {
         self.clock.restore(record);
     }
 
-    /// What a single server has to save about its clock, if that is due.
+    /// What the node has to save about the cluster's clock, if that is due.
     pub fn take_clock_record(&mut self, now: Micros) -> Option<ClockRecord> {
-        self.clock.take_record(now, &self.cluster)
+        self.clock.take_record(now)
     }
 
     /// No turn has run for longer than a store ever sleeps.

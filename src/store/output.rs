@@ -21,6 +21,7 @@ use crate::store::input::Input;
 use crate::store::part::PartReply;
 use crate::store::peer::PeerMessage;
 use crate::store::scrub::ScrubNotice;
+use crate::types::held_back::HeldBackKind;
 use crate::types::ids::{EntryId, Index, Micros, ReplicaId, Revision, SessionId, ShardId, StoreId, Term};
 use crate::types::location::StoreLocation;
 use crate::wal::DiskOp;
@@ -100,6 +101,13 @@ pub enum ReplicaEvent {
         /// The shard.
         shard: ShardId,
     },
+    /// A leader here deletes held-back data to make room for writes. A store reports each kind once a minute at most.
+    FreesHeldBack {
+        /// The shard.
+        shard: ShardId,
+        /// What it deletes.
+        kind: HeldBackKind,
+    },
     /// A leader here has finished a pass of replica checks over its shard.
     CheckPassEnded {
         /// The shard.
@@ -148,6 +156,8 @@ pub enum Broadcast {
     Leader(ShardId, StoreLocation),
     /// A disk operation of a store has failed for lack of space.
     DiskFull,
+    /// An operator has confirmed the cluster's time.
+    TimeAccepted,
 }
 
 impl Broadcast {
@@ -160,6 +170,7 @@ impl Broadcast {
             Broadcast::SessionsEnded(ranges) => Some(Input::SessionsEnded(ranges)),
             Broadcast::UsersSaved(revision) => Some(Input::UsersSaved(revision)),
             Broadcast::DiskFull => Some(Input::DiskFull),
+            Broadcast::TimeAccepted => Some(Input::TimeAccepted),
             Broadcast::Leader(..) => None,
         }
     }

@@ -62,8 +62,8 @@
 //! | X9 | a count that is set is reported like an increment | `set-not-reported` |
 //! | X10 | keys expire only by the cluster's time; a single server pauses its sweep after a jump | `keys-expire-by-the-own-clock` `deadlines-served-without-a-time` `sweeps-right-after-a-jump` |
 //! | X11 | full memory takes sweeps, and operations that create no key | `no-sweeps-when-memory-is-full` `operations-refused-when-memory-is-full` |
-//! | X12 | after a jump, a single server deletes older data only once it has expired by the old clock too | `keys-not-held` `ids-not-held` `periods-not-held` `jumps-forgotten-at-a-restart` `gets-delete-held-keys` |
-//! | X13 | reads omit held keys, and entries treat them as due | `held-keys-stay-candidates` `released-keys-stay-hidden` `held-keys-are-incremented` |
+//! | X12 | after a jump, older data is deleted only once it has expired by the old clock too, or writes need its memory | `jumps-not-passed-on` `held-back-data-refuses-writes` `closed-periods-are-freed` `keys-not-held` `ids-not-held` `periods-not-held` `jumps-forgotten-at-a-restart` `gets-delete-held-keys` |
+//! | X13 | reads omit held-back keys, and entries treat them as due | `held-keys-stay-candidates` `released-keys-stay-hidden` `held-keys-are-incremented` |
 //! | V1 | an event that is older than its TTL is refused if its id may have been forgotten, and an id is kept until then | `forgotten-events-count-again` `young-events-refused` `ttls-begin-at-arrival` `vague-times-expire-from-arrival` |
 //! | V2 | a key that loses an id gets a marker, which checkpoints, splits and backups keep; without one, only a time that no sweep has left unmarked is safe | `sweeps-leave-no-markers` `keyless-markers-ignored` `markers-not-in-checkpoints` `unmarked-keys-refused` `ids_that_were_forgotten_without_markers_make_the_old_events_of_all_keys_too_old` |
 //! | V3 | an event without a TTL of its own is judged by the shortest setting that its time has had | `earlier-id-ttls-ignored` |

@@ -9,6 +9,7 @@ use crate::store::counting::CountingShard;
 use crate::store::counting::namespaces::Admission;
 use crate::store::flow::FlowConditions;
 use crate::store::part::{PartBody, PartResult, RequestClass, Ticket};
+use crate::store::quotas::grown_namespace;
 use crate::store::replica::{ENTRY_OVERHEAD_BYTES, EntryTime, WaitingPart};
 use crate::store::{Store, command};
 use crate::types::error::ErrorCode;
@@ -119,8 +120,9 @@ impl Store {
         // on sharing entries. A new leader may not have applied a key yet that its predecessor has acknowledged.
         self.refresh_quotas();
         if self.quotas.is_any_reached() && self.exceeds_quota(position, &part) {
+            let waits = self.awaits_relief(grown_namespace(&part));
             let replica = &self.replicas[position];
-            if replica.group.has_applied_own_term() || mutant!("new-leaders-refuse-known-keys") {
+            if !waits && (replica.group.has_applied_own_term() || mutant!("new-leaders-refuse-known-keys")) {
                 return refused(ErrorCode::MemoryFull);
             }
             return Intake::Answered(replica.postpone(part.into_body()));
@@ -241,6 +243,11 @@ impl Store {
                 if replica.has_waiting() {
                     self.proposing.push_back(shard);
                 }
+                continue;
+            }
+
+            if refusal == Some(ErrorCode::MemoryFull) && self.awaits_relief(None) {
+                blocked.push(shard);
                 continue;
             }
 

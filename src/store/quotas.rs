@@ -206,6 +206,13 @@ impl Quotas {
         self.is_over_here(namespace) || (is_over_at_voter && !mutant!("quotas-of-followers-ignored"))
     }
 
+    /// The use of each quota that includes all these namespaces.
+    pub(super) fn including<const N: usize>(&self, namespaces: [NamespaceId; N]) -> impl Iterator<Item = &QuotaUse> {
+        let includes =
+            move |quota: &&TrackedQuota| namespaces.iter().all(|id| quota.namespaces.binary_search(id).is_ok());
+        self.tracked.values().filter(includes).map(|quota| &quota.usage)
+    }
+
     /// Whether one of the quotas with these revisions includes a namespace.
     fn any_includes(&self, revisions: &[Revision], namespace: NamespaceId) -> bool {
         let mut quotas = revisions.iter().filter_map(|revision| self.tracked.get(revision));
@@ -247,6 +254,18 @@ impl Quotas {
     }
 }
 
+/// The namespace to which a part may add keys or event ids.
+pub(super) fn grown_namespace(part: &WaitingPart) -> Option<NamespaceId> {
+    Some(match &part.body {
+        PartBody::Increment { .. } => {
+            command::scope_of_part(&part.encoded).map_or(NamespaceId::DEFAULT, |(scope, _)| scope.namespace)
+        }
+        PartBody::Call(call) if let AnyControl::RestoreEventIds(call) = &**call => call.table.0,
+        PartBody::Call(call) if let AnyControl::RestoreKeylessIds(call) = &**call => call.0.table.0,
+        _ => return None,
+    })
+}
+
 impl Store {
     /// Takes the quotas and the namespaces of the store's cluster state.
     pub(super) fn learn_quotas(&mut self) {
@@ -275,14 +294,7 @@ impl Store {
     /// As a leader: whether a part would add keys or event ids to a namespace that is over a quota.
     #[cold]
     pub(super) fn exceeds_quota(&self, position: usize, part: &WaitingPart) -> bool {
-        let namespace = match &part.body {
-            PartBody::Increment { .. } => {
-                command::scope_of_part(&part.encoded).map_or(NamespaceId::DEFAULT, |(scope, _)| scope.namespace)
-            }
-            PartBody::Call(call) if let AnyControl::RestoreEventIds(call) = &**call => call.table.0,
-            PartBody::Call(call) if let AnyControl::RestoreKeylessIds(call) = &**call => call.0.table.0,
-            _ => return false,
-        };
+        let Some(namespace) = grown_namespace(part) else { return false };
         let replica = &self.replicas[position];
         if !self.quotas.is_over(self.now, replica, namespace) {
             return false;

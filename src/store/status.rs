@@ -30,15 +30,15 @@ impl Store {
         let mut warnings = Vec::new();
 
         // The warnings about this store and its replicas.
-        if self.memory.is_full(self.config.memory_bytes_max) {
+        if self.memory.is_full(self.config.memory_bytes_max) && !self.relief.is_making_room(self.now) {
             let (_, id_bytes) = self.event_ids();
             let largest = self.largest_namespace(viewer);
             warnings.push(memory_warning(self.memory.used_bytes(), largest, self.session_bytes(), id_bytes));
         }
         warnings.extend(self.quotas.warning(viewer));
-        let time = self.clock.at(self.now, &self.cluster);
-        let clock_warning = time.warning().or_else(|| time.jump_warning().filter(|_| self.has_expiring_data()));
+        let clock_warning = self.clock.at(self.now, &self.cluster).warning();
         warnings.extend(clock_warning.map(|text| Warning { kind: WarningKind::ClockSkew, text }));
+        warnings.extend(self.held_back_warning());
         if self.checkpoints.transfers.lacks_disk_space(self.now) {
             let text = "not enough disk space to receive replicas: free or add space";
             warnings.push(Warning { kind: WarningKind::DiskSpace, text: text.into() });
@@ -68,13 +68,6 @@ impl Store {
             warnings.extend(calendars_warning(namespaces.calendars().len()));
         }
         warnings
-    }
-
-    /// Whether any replica here has keys with a deadline, periods or event ids.
-    fn has_expiring_data(&self) -> bool {
-        let shards = self.replicas.iter().filter_map(|replica| replica.machine.counting());
-        let mut tables = shards.flat_map(|shard| shard.tables.iter());
-        tables.any(|(_, table)| table.counters.deadline_count() > 0 || table.periods.is_some() || !table.ids.is_empty())
     }
 
     /// Whether the planner should send this store no replicas.

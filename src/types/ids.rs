@@ -207,6 +207,8 @@ impl FormatLevel {
     pub const CLOSING_WAITS: FormatLevel = FormatLevel(13);
     /// Checkpoints have the lengths of the keys that have holds.
     pub const HELD_KEYS: FormatLevel = FormatLevel(13);
+    /// A cluster holds data back after a jump of its clock, and sweeps shorten holds that a wrong clock has prolonged.
+    pub const CLUSTER_JUMPS: FormatLevel = FormatLevel(13);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(13);
 }

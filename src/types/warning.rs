@@ -11,7 +11,7 @@ pub enum WarningKind {
     MemoryLow,
     /// A store has no disk space to receive replicas.
     DiskSpace,
-    /// A node's clock differs from the cluster's.
+    /// A node's clock differs from the cluster's, or the cluster's has jumped ahead and data is held back.
     ClockSkew,
     /// A shard has no leader.
     Leaderless,
@@ -53,6 +53,8 @@ pub enum WarningKind {
     MemoryQuota,
     /// A node's data directory is a copy, and it waits until other nodes confirm that the copy is up to date.
     UnconfirmedCopy,
+    /// Data that expired during a shutdown or a sleep is held back. This is only a notice.
+    HeldBack,
 }
 
 impl WarningKind {
@@ -86,6 +88,7 @@ impl WarningKind {
             WarningKind::Namespaces,
             WarningKind::MemoryQuota,
             WarningKind::UnconfirmedCopy,
+            WarningKind::HeldBack,
         ])
     }
 
@@ -116,6 +119,7 @@ impl WarningKind {
             WarningKind::Namespaces => "namespaces",
             WarningKind::MemoryQuota => "memory_quota",
             WarningKind::UnconfirmedCopy => "unconfirmed_copy",
+            WarningKind::HeldBack => "held_back",
             WarningKind::Other => "other",
         }
     }

@@ -19121,6 +19121,7 @@ impl<'a> ReadRange<'a> {
   pub const VT_TABLE_ID: ::flatbuffers::VOffsetT = 4;
   pub const VT_FROM: ::flatbuffers::VOffsetT = 6;
   pub const VT_PREFIX: ::flatbuffers::VOffsetT = 8;
+  pub const VT_OMITS_HELD_BACK: ::flatbuffers::VOffsetT = 10;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -19135,6 +19136,7 @@ impl<'a> ReadRange<'a> {
     if let Some(x) = args.prefix { builder.add_prefix(x); }
     if let Some(x) = args.from { builder.add_from(x); }
     if let Some(x) = args.table_id { builder.add_table_id(x); }
+    builder.add_omits_held_back(args.omits_held_back);
     builder.finish()
   }
 
@@ -19162,6 +19164,14 @@ impl<'a> ReadRange<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(ReadRange::VT_PREFIX, None)}
   }
+  /// Omit the expired keys that are held back after a jump of the clock. A backup needs them.
+  #[inline]
+  pub fn omits_held_back(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(ReadRange::VT_OMITS_HELD_BACK, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ReadRange<'_> {
@@ -19174,6 +19184,7 @@ impl ::flatbuffers::Verifiable for ReadRange<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<TableId>>("table_id", Self::VT_TABLE_ID, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<RangePosition>>("from", Self::VT_FROM, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("prefix", Self::VT_PREFIX, false)?
+     .verify_field::<bool>("omits_held_back", Self::VT_OMITS_HELD_BACK, false)?
      .finish();
     Ok(())
   }
@@ -19182,6 +19193,7 @@ pub struct ReadRangeArgs<'a> {
     pub table_id: Option<::flatbuffers::WIPOffset<TableId<'a>>>,
     pub from: Option<::flatbuffers::WIPOffset<RangePosition<'a>>>,
     pub prefix: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub omits_held_back: bool,
 }
 impl<'a> Default for ReadRangeArgs<'a> {
   #[inline]
@@ -19190,6 +19202,7 @@ impl<'a> Default for ReadRangeArgs<'a> {
       table_id: None, // required field
       from: None, // required field
       prefix: None,
+      omits_held_back: false,
     }
   }
 }
@@ -19210,6 +19223,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ReadRangeBuilder<'a, 'b, A> {
   #[inline]
   pub fn add_prefix(&mut self, prefix: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ReadRange::VT_PREFIX, prefix);
+  }
+  #[inline]
+  pub fn add_omits_held_back(&mut self, omits_held_back: bool) {
+    self.fbb_.push_slot::<bool>(ReadRange::VT_OMITS_HELD_BACK, omits_held_back, false);
   }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ReadRangeBuilder<'a, 'b, A> {
@@ -19234,6 +19251,7 @@ impl ::core::fmt::Debug for ReadRange<'_> {
       ds.field("table_id", &self.table_id());
       ds.field("from", &self.from());
       ds.field("prefix", &self.prefix());
+      ds.field("omits_held_back", &self.omits_held_back());
       ds.finish()
   }
 }

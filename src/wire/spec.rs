@@ -223,7 +223,7 @@ impl AnyControl {
                 Spec::read(Access::AllNamespaces(Read), Route::Meta).reply_bytes(CatalogReply::BYTES_MAX)
             }
 
-            AnyControl::AcceptTime(_) => Spec::write(Access::Cluster(Admin), Route::OwnStores),
+            AnyControl::AcceptTime(_) => Spec::write(Access::Cluster(Admin), Route::Meta),
 
             // Memory quotas.
             AnyControl::ListQuotas(_) => {

@@ -215,6 +215,7 @@ impl Survey {
             WarningKind::Zones if self.status.as_ref().is_some_and(has_too_few_zones) => Severity::Notice,
             // It lasts for the rest of the cluster's life, and must not block the scripts that wait for health.
             WarningKind::NodeNumbers => Severity::Notice,
+            WarningKind::HeldBack => Severity::Notice,
             WarningKind::CommitsStalled => Severity::Critical,
             _ => Severity::Warning,
         }
@@ -622,6 +623,7 @@ mod tests {
     fn a_sick_node_is_a_warning_and_stalled_commits_are_critical() {
         let severity =
             |kind| health(&[], |store| store.warnings.push(Warning { kind, text: String::new() })).findings[0].severity;
+        assert_eq!(severity(WarningKind::HeldBack), Severity::Notice);
         assert_eq!(severity(WarningKind::SickNode), Severity::Warning);
         assert_eq!(severity(WarningKind::CommitsStalled), Severity::Critical);
     }

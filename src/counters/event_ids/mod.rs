@@ -38,6 +38,9 @@ use stored::{SortKey, is_due, release_time, sort_key};
 /// One search for due ids skips at most this many pages by their earliest deadline.
 const SKIPPED_PAGES_MAX: usize = 4_096;
 
+/// How many pages [`IdMap::has_deadline_within`] reads. Ids are spread by their hashes, so all pages are much alike.
+const PROBED_PAGES_MAX: usize = 32;
+
 /// How many ids [`IdMap::prefetch`] takes. Their leaves fit into the first-level cache together.
 pub const PREFETCHED_IDS_MAX: usize = 16;
 
@@ -245,6 +248,14 @@ impl IdMap {
             earliest: UnixSeconds(ids().map(|id| release_time(id, jump)).fold(u32::MAX, u32::min).into()),
         });
         (found, rest.first().and_then(|page| page.ids().next()).map(IdKey::of))
+    }
+
+    /// Whether an id has a deadline in this range. It looks into only the first pages whose bounds allow for that.
+    #[must_use]
+    pub fn has_deadline_within(&self, range: std::ops::Range<UnixSeconds>) -> bool {
+        let pages = self.pages.iter().filter(|page| is_due(page.earliest, range.end)).take(PROBED_PAGES_MAX);
+        let mut deadlines = pages.flat_map(IdPage::ids).map(stored::deadline);
+        deadlines.any(|deadline| is_due(deadline, range.end) && !is_due(deadline, range.start))
     }
 
     /// A lower bound of the deadlines in the pages that [`IdMap::find_due`] skips.

@@ -216,6 +216,22 @@ impl HoldMap {
         std::iter::from_fn(|| self.end(self.holds.first_due(seconds(time))?.id())).take(limit).count()
     }
 
+    /// Whether the deadline of any hold is after `time`.
+    #[must_use]
+    pub fn has_later(&self, time: UnixSeconds) -> bool {
+        self.holds.first_later(seconds(time)).is_some()
+    }
+
+    /// Gives the first holds whose deadline is after `latest` that deadline, at most `limit`. Returns their number.
+    pub fn shorten(&mut self, latest: UnixSeconds, limit: usize) -> usize {
+        let deadline = seconds(latest);
+        let shorten_next = || {
+            let hold = self.holds.first_later(deadline)?;
+            self.holds.edit(hold.key(), |_| Some(StoredHold { deadline, ..hold }))
+        };
+        std::iter::from_fn(shorten_next).take(limit).count()
+    }
+
     /// The holds of the keys below a hash, and the others.
     #[must_use]
     pub fn divide(self, upper_first: KeyHash) -> [HoldMap; 2] {

@@ -1,5 +1,5 @@
 //! A B+-tree of small items that is copied on write: a clone takes constant time, and shares all nodes until they
-//! change. Each subtree knows its size and its earliest deadline.
+//! change. Each subtree knows its size, and its earliest and latest deadline.
 
 use std::rc::Rc;
 
@@ -35,6 +35,7 @@ struct Subtree<T: Item> {
     /// None of its keys is lower, and all keys before it are.
     first: T::Key,
     earliest: u32,
+    latest: u32,
     len: usize,
     bytes: usize,
     node: Rc<Node<T>>,
@@ -75,6 +76,17 @@ impl<T: Item> Node<T> {
         }
     }
 
+    /// Its latest deadline, which is known not to be after `bound`.
+    fn latest(&self, bound: u32) -> u32 {
+        fn highest(deadlines: impl Iterator<Item = u32> + Clone, bound: u32) -> u32 {
+            deadlines.clone().find(|deadline| *deadline == bound).or_else(|| deadlines.max()).unwrap_or(0)
+        }
+        match self {
+            Node::Leaf(items) => highest(items.iter().map(T::deadline), bound),
+            Node::Inner(children) => highest(children.iter().map(|child| child.latest), bound),
+        }
+    }
+
     /// Takes out its items or children from a position on.
     fn split_off(&mut self, at: usize) -> Node<T> {
         fn split<E>(list: &mut Vec<E>, at: usize) -> Vec<E> {
@@ -105,7 +117,8 @@ impl<T: Item> Subtree<T> {
                 children.iter().map(|child| child.bytes).sum(),
             ),
         };
-        Some(Subtree { first, earliest: node.earliest(0), len, bytes: node.own_bytes() + below, node: Rc::new(node) })
+        let (earliest, latest) = (node.earliest(0), node.latest(u32::MAX));
+        Some(Subtree { first, earliest, latest, len, bytes: node.own_bytes() + below, node: Rc::new(node) })
     }
 
     fn into_node(self) -> Node<T> {
@@ -161,6 +174,10 @@ impl<T: Item> Subtree<T> {
         if let Some(after) = after {
             self.first = self.first.min(key);
             self.earliest = self.earliest.min(after.deadline());
+            self.latest = self.latest.max(after.deadline());
+        }
+        if before.is_some_and(|before| before.deadline() == self.latest) {
+            self.latest = node.latest(self.latest);
         }
         if before.is_some_and(|before| before.deadline() == self.earliest) {
             self.earliest = node.earliest(self.earliest);
@@ -310,6 +327,17 @@ impl<T: Item, const WIDTH: usize> Tree<T, WIDTH> {
         }
     }
 
+    /// The first item whose deadline is after `time`.
+    pub(super) fn first_later(&self, time: u32) -> Option<T> {
+        let mut node = &*self.0.as_ref().filter(|root| root.latest > time)?.node;
+        loop {
+            match node {
+                Node::Leaf(items) => return items.iter().copied().find(|item| item.deadline() > time),
+                Node::Inner(children) => node = &children.iter().find(|child| child.latest > time)?.node,
+            }
+        }
+    }
+
     /// The items from a key on, ascending.
     pub(super) fn iter_from(&self, from: T::Key) -> impl Iterator<Item = T> {
         let mut path = vec![self.0.as_slice().iter()];
@@ -371,6 +399,7 @@ mod tests {
         let exact = Subtree::of((*subtree.node).clone()).expect("no node is empty");
         let below = |subtree: &Subtree<Pair>| subtree.bytes - subtree.node.own_bytes();
         assert_eq!((subtree.len, subtree.earliest, below(subtree)), (exact.len, exact.earliest, below(&exact)));
+        assert_eq!(subtree.latest, exact.latest);
         assert!(subtree.first <= exact.first && subtree.node.width() <= 6);
         if let Node::Inner(children) = &*subtree.node {
             children.iter().for_each(check_summary);
@@ -384,6 +413,7 @@ mod tests {
         assert!(tree.iter_from(0).eq(pairs(0)) && tree.iter_from(from).eq(pairs(from)));
         assert!(pairs(0).all(|pair| tree.get(pair.0) == Some(pair)));
         assert_eq!(tree.first_due(time), pairs(0).find(|(_, deadline)| *deadline < time));
+        assert_eq!(tree.first_later(time), pairs(0).find(|(_, deadline)| *deadline > time));
     }
 
     #[test]

@@ -281,7 +281,11 @@ impl Subject {
     fn pass_time(&mut self) {
         self.now += 1;
         self.is_holding_back = self.prng.chance(1, 2);
-        let jump = self.is_holding_back.then_some(Jump { until: UnixMillis(self.now), delay_millis: 1_000 });
+        let jump = self.is_holding_back.then_some(Jump {
+            until: UnixMillis(self.now),
+            delay_millis: 1_000,
+            is_downtime: false,
+        });
         self.counters.hold_back(&jump.into_iter().collect::<Jumps>());
         self.observe();
     }

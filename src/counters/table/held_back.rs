@@ -8,15 +8,17 @@
 //! jumps before an entry whose time is before their end.
 //!
 //! When the jumps change, a *survey* visits all pages. It counts the hidden keys, takes them out of the candidate set,
-//! offers it the others, and resets the bounds. Until it ends, any key may be due, and top-k reads continue it.
+//! offers it the others, and resets the bounds. Until it ends, any key may be due. It runs in the
+//! background, and sweeps and top-k reads continue it.
 
 use super::{Cursor, EntryRef, Table};
-use crate::counters::Counters;
 use crate::counters::arena::TableEntry;
 use crate::counters::work::VISITED_KEYS_PER_WORK;
+use crate::counters::{Counters, PageCursor};
 use crate::mutant::mutant;
 use crate::types::held_back::Jumps;
 use crate::types::ids::{KeyHash, UnixMillis};
+use crate::types::keys::PackedKeys;
 use crate::types::totals::Totals;
 
 /// The clock jumps that a table knows, and its hidden keys.
@@ -103,6 +105,28 @@ impl Counters {
     pub fn visible_totals(&self) -> (Totals, u64) {
         let visible = self.table.visible_totals();
         (visible, self.deadline_count() - (self.len() - visible.keys))
+    }
+
+    /// The number of hidden keys that the survey has found.
+    #[must_use]
+    pub fn hidden_keys(&self) -> u64 {
+        self.table.held_back.as_ref().map_or(0, |held_back| held_back.hidden.keys)
+    }
+
+    /// Whether the survey may find more.
+    #[must_use]
+    pub fn may_find_hidden_keys(&self) -> bool {
+        self.table.needs_survey() && self.deadline_count() > 0
+    }
+
+    /// Appends the hidden keys of one page. Returns where the next page begins.
+    pub fn find_hidden(&self, from: PageCursor, keys: &mut PackedKeys) -> Option<PageCursor> {
+        let page = self.table.page_at(from.0);
+        if !page.deadlines().is_empty() {
+            let hidden = page.offsets().map(|offset| page.entry(offset)).filter(|entry| self.is_hidden(entry.deadline));
+            hidden.for_each(|entry| entry.key.with(|key| keys.push(key)));
+        }
+        self.table.end_of(page).map(PageCursor)
     }
 
     /// Visits the next page of the survey, and returns its number of keys. `None` if there is no survey.

@@ -316,7 +316,7 @@ fn a_range_read_goes_to_the_child_with_its_first_hash() {
     let mut subject = Subject::greeted(1);
     for (hash, child) in [(1 << 63, 3), (u64::MAX >> 1, 2)] {
         let from = RangePosition::at(KeyHash(hash));
-        let call = ReadRange { table: (NamespaceId::DEFAULT, 0), from, prefix: Vec::new() };
+        let call = ReadRange { table: (NamespaceId::DEFAULT, 0), from, ..ReadRange::default() };
         subject.send(|encoder, out| encoder.control(out, 1, &call.into()));
         assert_eq!(subject.shards_after(&[1]), [child]);
     }

@@ -1,5 +1,5 @@
-//! The file `clock.toml` in the data directory of a single server: the last time that it knew, and its jumps
-//! ([`crate::types::held_back`]). An outdated file only makes the next start hold expired data back for longer.
+//! The file `clock.toml` in the data directory: the last cluster time that the node knew, and the jumps that led to it
+//! ([`crate::types::held_back`]). An outdated file makes the downtime look longer, so it never lets data go early.
 
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::runtime::data_dir::checksummed_file::{FileError, read_optional, replace};
 use crate::runtime::os::helper_thread;
-use crate::types::held_back::{ClockRecord, Jump};
+use crate::types::held_back::{ClockRecord, DOWNTIME_MILLIS_MAX, Jump};
 use crate::types::ids::UnixMillis;
 
 const FILE: &str = "clock.toml";
@@ -21,12 +21,19 @@ struct Content {
     /// The end and the delay of each.
     #[serde(rename = "holds")]
     jumps: Vec<(u64, u64)>,
+    /// Whether a downtime explains each. Where that is missing, the length decides.
+    #[serde(default)]
+    is_downtime: Vec<bool>,
 }
 
 /// The saved record, if there is one.
 pub(crate) fn read(data_directory: &Path) -> Option<ClockRecord> {
-    let Content { time, jumps } = read_optional(&data_directory.join(FILE))?;
-    let jumps = jumps.into_iter().map(|(until, delay_millis)| Jump { until: UnixMillis(until), delay_millis });
+    let Content { time, jumps, is_downtime } = read_optional(&data_directory.join(FILE))?;
+    let jumps = jumps.into_iter().enumerate().map(|(at, (until, delay_millis))| Jump {
+        until: UnixMillis(until),
+        delay_millis,
+        is_downtime: is_downtime.get(at).copied().unwrap_or(delay_millis < DOWNTIME_MILLIS_MAX),
+    });
     Some(ClockRecord { time: UnixMillis(time), jumps: jumps.collect() })
 }
 
@@ -58,8 +65,11 @@ impl ClockFile {
         self.unsaved = newer().or(self.unsaved.take());
 
         let Some(ClockRecord { time, jumps }) = &self.unsaved else { return };
-        let content =
-            Content { time: time.0, jumps: jumps.iter().map(|one| (one.until.0, one.delay_millis)).collect() };
+        let content = Content {
+            time: time.0,
+            jumps: jumps.iter().map(|one| (one.until.0, one.delay_millis)).collect(),
+            is_downtime: jumps.iter().map(|one| one.is_downtime).collect(),
+        };
         let (directory, has_failed) = (self.data_directory.clone(), self.has_failed);
         // If no thread can be started, the next call tries again.
         self.writer = helper_thread::spawn("clock", move || write(&directory, &content, has_failed)).ok();
@@ -93,10 +103,19 @@ mod tests {
     }
 
     #[test]
+    fn a_file_that_names_no_causes_has_downtimes_unless_they_are_too_long() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let text = "time = 9\nholds = [[7, 40000000000], [8, 7200000]]\n";
+        assert!(replace(folder.path(), FILE, "clock.tmp", text).is_ok());
+        let jumps = read(folder.path()).expect("it is valid").jumps;
+        assert!(jumps.iter().map(|jump| jump.is_downtime).eq([false, true]));
+    }
+
+    #[test]
     fn a_record_is_read_as_it_was_saved_and_a_failed_write_is_repeated() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let (mut file, obstacle) = (ClockFile::new(folder.path()), folder.path().join("clock.toml.tmp"));
-        let jumps = [Jump { until: UnixMillis(7), delay_millis: 5 }].into_iter().collect();
+        let jumps = [Jump { until: UnixMillis(7), delay_millis: 5, is_downtime: false }].into_iter().collect();
         let record = ClockRecord { time: UnixMillis(9), jumps };
         std::fs::create_dir(&obstacle).expect("created");
         save(&mut file, Some(record.clone()));

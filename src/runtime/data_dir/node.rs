@@ -7,7 +7,7 @@
 //!   LOCK             held while a server runs (lock.rs)
 //!   node.toml        the node file, and node.toml.copy; node.toml.tmp while one of them is being replaced
 //!   cluster-state.toml  the nodes of the cluster, as this one last heard (nodes_file.rs)
-//!   clock.toml       the last time that a single server knew (clock_file.rs)
+//!   clock.toml       the last cluster time that the node knew (clock_file.rs)
 //!   peers.toml       the last starts of other nodes' stores (starts_file.rs)
 //!   copy-marker.toml  shows whether the directory was copied (copy_marker.rs)
 //!   zone.toml        the zone of this node (zone_file.rs)

@@ -58,6 +58,13 @@ pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent, number_of:
             "an older dkc reads all keys; its backups leave out event ids, so events may be counted twice after a \
              restore; upgrade that dkc"
         ),
+        ReplicaEvent::FreesHeldBack { shard, kind } => tracing::warn!(
+            store,
+            shard = shard.0,
+            ?kind,
+            "memory is short, so expired data that was held back after a clock jump or a downtime is being deleted; it \
+             will not come back if the clock is corrected"
+        ),
         ReplicaEvent::CheckPassEnded { shard } => tracing::debug!(store, shard = shard.0, "replica check pass ended"),
 
         // The normal life of a replica.

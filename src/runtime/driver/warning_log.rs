@@ -35,6 +35,8 @@ impl WarningLog {
         self.check_at = now.plus(CHECK_MICROS);
         for (kind, text) in self.changes(now, warnings) {
             match text {
+                Some(text) if kind == WarningKind::HeldBack => tracing::info!(store = id.0, "{text}"),
+                None if kind == WarningKind::HeldBack => {}
                 Some(text) => tracing::warn!(store = id.0, warning = kind.name(), "{text}"),
                 None => tracing::info!(store = id.0, warning = kind.name(), "the warning has ended"),
             }

@@ -277,6 +277,7 @@ impl Metrics {
             | ReplicaEvent::Ends { .. }
             | ReplicaEvent::Lost { .. }
             | ReplicaEvent::IdsLeftOut { .. }
+            | ReplicaEvent::FreesHeldBack { .. }
             | ReplicaEvent::DamagedCheckpoints { .. } => {}
         }
     }

@@ -38,7 +38,7 @@ pub(in crate::sim) struct ClockLog {
     /// From each mark to the next.
     spans: Vec<Option<TimeSpan>>,
     shown: BTreeSet<UnixMillis>,
-    /// The times up to which a single server has hidden keys after a jump of its clock.
+    /// The times up to which a store has hidden keys after a jump of the clock.
     hidden: BTreeSet<UnixMillis>,
     /// Whether any disk has been full or read-only.
     has_disk_failed: bool,

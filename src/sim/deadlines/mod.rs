@@ -1,7 +1,7 @@
 //! Deadlines and conditional operations: what they do, implemented a second time, and the laws of time.
 //!
 //! A linearizable read must equal the replayed log, due keys included. So it hides no key, and a key that was seen to be gone
-//! stays gone. Only a single server may omit all keys that a jump of its clock has made expire. The laws here add the clocks:
+//! stays gone. But a read may omit all keys that a jump of the clock has made expire. The laws here add the clocks:
 //!
 //! 1. the time of an entry is one that a store had for the cluster's time, while the entry's requests were under way;
 //! 2. an entry without a time touches no key that has a deadline, and none of its cases names a time;

@@ -187,7 +187,7 @@ pub(super) fn sweep<'t, 'a: 't>(
     sweep: &HoldSweep,
     tables: impl Iterator<Item = (&'t TableKey, &'t mut ModelIds<'a>)>,
 ) {
-    let mut left = sweep.limit as usize;
+    let (mut left, mut left_to_shorten) = (sweep.limit as usize, sweep.limit as usize);
     for (table, ModelIds { holds, .. }) in tables {
         let seed = table.namespace.routing_seed(map.routing_seed);
         let mut due: Vec<_> =
@@ -196,6 +196,13 @@ pub(super) fn sweep<'t, 'a: 't>(
         due.truncate(left);
         left -= due.len();
         holds.0.retain(|id, _| !due.contains(id));
+
+        let Some(latest) = sweep.latest else { continue };
+        let mut late: Vec<_> = holds.0.iter_mut().filter(|(_, hold)| hold.deadline > latest).collect();
+        late.sort_by_key(|((key, digest), _)| (KeyHash::of(seed, key), *digest));
+        late.truncate(left_to_shorten);
+        left_to_shorten -= late.len();
+        late.into_iter().for_each(|(_, hold)| hold.deadline = latest);
     }
 }
 

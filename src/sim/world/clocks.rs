@@ -10,14 +10,15 @@
 //! - While only a minority of the clocks is faulty, no store has a wrong time. It may have none.
 //! - In a healed world, a shifted machine gives no other node a wrong time, and gets the true time back. During faults it
 //!   may be the only node that another one can ask, so there a shift suspends the first law.
-//! - A single server deletes nothing by a time that has not held yet, and nothing that only a jump has made expire
-//!   (`clocks/wrong_clock.rs`).
+//! - A single server deletes nothing by a time that has not been steady yet, except to make room for writes.
+//! - With enough memory, nothing is deleted that only a jump has made expire (`clocks/wrong_clock.rs`).
 //! - No leader sweeps event ids by a time that it has not reached.
 //! - In a healed world every store gets the true time, and due keys and event ids go without any request.
 
 mod holds;
 mod wrong_clock;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::World;
@@ -69,11 +70,11 @@ pub(super) struct Clocks {
     shifted: Option<usize>,
     /// For how long a new time must hold before periods are deleted by it.
     pub(super) steady_micros_min: u64,
-    /// Whether a single server holds data back after a jump. Otherwise its operator accepts each jump at once: at a
+    /// Whether data is held back after a jump. Otherwise the operator accepts each jump at once: at a
     /// faster pace, every turn is one.
     pub(super) keeps_jumps: bool,
-    /// What a single server has saved about its clock.
-    pub(super) saved: Option<ClockRecord>,
+    /// What each node has saved about the cluster's clock.
+    pub(super) saved: BTreeMap<usize, ClockRecord>,
     /// How far the clocks that are not faulty are ahead.
     ahead_micros: i64,
 }
@@ -130,7 +131,7 @@ impl Clocks {
             shifted: None,
             steady_micros_min,
             keeps_jumps: pace == 1 && steady_micros_min > 0,
-            saved: None,
+            saved: BTreeMap::new(),
             ahead_micros: 0,
         }
     }
@@ -387,11 +388,11 @@ impl World {
         self.roster.find(self.nodes[node].id).is_some_and(|(_, record)| record.state != NodeState::Removed)
     }
 
-    /// How far the time of a running store is from the true time. `None` if it has none.
+    /// How far the time of a running store is from that of the clocks that are not faulty. `None` if it has none.
     fn time_error_micros(&self, site: usize) -> Option<u64> {
         let process = self.nodes[site / self.stores].process.as_ref()?;
         let shown = process.stores[site % self.stores].store.clock()?.unix_micros(process.clocks.monotonic(self.now));
-        Some(shown.abs_diff(self.clocks.true_micros(self.now)))
+        Some(shown.abs_diff(self.clocks.true_micros(self.now).saturating_add_signed(self.clocks.ahead_micros)))
     }
 
     /// Tells the model which time a running store has.
@@ -400,9 +401,10 @@ impl World {
             let store = &mut process.stores[site % self.stores].store;
             self.model.clocks.note(store.clock(), process.clocks.monotonic(self.now));
             self.model.clocks.note_hidden(store.hidden_until());
-            if site == 0 {
-                self.clocks.saved =
-                    store.take_clock_record(process.clocks.monotonic(self.now)).or(self.clocks.saved.take());
+            if site.is_multiple_of(self.stores)
+                && let Some(record) = store.take_clock_record(process.clocks.monotonic(self.now))
+            {
+                self.clocks.saved.insert(site / self.stores, record);
             }
             self.model.clocks.note_sweeps(store.is_disk_full() || store.is_read_only(), store.take_skipped_sweep());
         }
@@ -512,7 +514,7 @@ impl World {
 
     /// In a healed world with right clocks, leaders delete due keys, event ids and holds by themselves.
     pub(super) fn await_sweeps(&mut self) -> Result<(), String> {
-        // The operator of a single server accepts its time.
+        // The operator accepts the time.
         self.clocks.keeps_jumps = false;
         // A single server takes a faster time of day for one jump after another, and pauses its sweep.
         let has_ttls = self.workload.has_deadlines() || self.workload.has_events();

@@ -182,6 +182,7 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
         Command::Check(command::CheckEntry::Disputed(_) | command::CheckEntry::Settled) => {
             level = FormatLevel::DISPUTES;
         }
+        Command::HoldSweep(sweep) if sweep.latest.is_some() => level = FormatLevel::CLUSTER_JUMPS,
         Command::NoOp
         | Command::Map(_)
         | Command::Expire(_)

@@ -327,6 +327,7 @@ impl World {
                 Event::Gateway(message) => core.gateway.receive(now, message),
             }
             self.model.clocks.note(core.store.clock(), now);
+            self.model.clocks.note_hidden(core.store.hidden_until());
             latest_clock = latest_clock.max(core.store.clock());
         }
         core.tick(now);
@@ -755,7 +756,7 @@ impl World {
                 "the copy and the disk hold the same records"
             );
             store.set_clock_steady_micros(self.clocks.steady_micros_min);
-            self.clocks.saved.iter().for_each(|record| store.restore_clock(record.clone()));
+            self.clocks.saved.get(&node).into_iter().for_each(|record| store.restore_clock(record.clone()));
             let flipped = disk.has_flipped_bit();
             disk.restore_flipped_bit();
             check_restored(place, &found, flipped)?;

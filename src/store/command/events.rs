@@ -124,7 +124,7 @@ pub struct IdSweep {
     pub table: TableKey,
     /// About one page of the table's ids.
     pub range: RangeInclusive<IdKey>,
-    /// The ids that it holds back stay. Only written if there are any, from `FormatLevel::HELD_BACK_IDS` on.
+    /// The ids that it holds back stay. Only written if there are any.
     pub jump: Jump,
     /// Whether the keys that lose ids get markers. Only from `FormatLevel::ID_TTLS` on.
     pub leaves_markers: bool,
@@ -154,7 +154,7 @@ impl IdSweep {
         let leaves_markers = kind == KIND_MARKING_ID_SWEEP;
         let mut sweep = IdSweep { time, table, range, jump: Jump::default(), leaves_markers };
         if !rest.0.is_empty() {
-            sweep.jump = Jump { until: UnixMillis(rest.varint()?), delay_millis: rest.varint()? };
+            sweep.jump = Jump { until: UnixMillis(rest.varint()?), delay_millis: rest.varint()?, is_downtime: false };
         }
         if rest.0.is_empty() { Ok(sweep) } else { Err(CommandError("extra bytes after a sweep of event ids")) }
     }

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! holds       varint TTL of the holds in seconds, or 0 to release them │ events, with or without times
-//! hold sweep  an entry: varint seconds since 1970 │ varint limit
+//! hold sweep  an entry: varint seconds since 1970 │ varint limit │ from format level 13 on, optionally: varint
+//!             latest deadline
 //! ```
 
 use super::{
@@ -51,6 +52,9 @@ pub struct HoldSweep {
     pub time: UnixSeconds,
     /// At most this many holds end.
     pub limit: u32,
+    /// Then the first `limit` holds with a later deadline get this one, because a wrong clock has set theirs. Needs
+    /// `FormatLevel::CLUSTER_JUMPS`.
+    pub latest: Option<UnixSeconds>,
 }
 
 impl HoldSweep {
@@ -58,12 +62,16 @@ impl HoldSweep {
     #[must_use]
     pub fn entry(self) -> Vec<u8> {
         let mut entry = vec![COMMAND_FORMAT, KIND_HOLD_SWEEP];
-        [self.time.0, self.limit.into()].into_iter().for_each(|number| push_varint(&mut entry, number));
+        let numbers = [self.time.0, self.limit.into()].into_iter().chain(self.latest.map(|latest| latest.0));
+        numbers.for_each(|number| push_varint(&mut entry, number));
         entry
     }
 
     pub(super) fn read(mut rest: CommandReader<'_>) -> Result<HoldSweep, CommandError> {
-        let sweep = HoldSweep { time: UnixSeconds(rest.varint()?), limit: rest.count()? };
+        let mut sweep = HoldSweep { time: UnixSeconds(rest.varint()?), limit: rest.count()?, latest: None };
+        if !rest.0.is_empty() {
+            sweep.latest = Some(UnixSeconds(rest.varint()?));
+        }
         if rest.0.is_empty() { Ok(sweep) } else { Err(CommandError("extra bytes after a sweep of holds")) }
     }
 }

@@ -53,7 +53,9 @@ pub(super) fn tables_of_owner(replica: &Replica, hash: KeyHash) -> Result<&Table
 pub(super) fn keys_in_range<'a>(counters: &'a Counters, call: &ReadRange) -> RangeRead<'a> {
     let from = (call.from.hash, &call.from.key[..]);
     let mut read = counters.read_range(from, RangeReply::KEYS_MAX, RangeReply::KEY_BYTES_MAX);
-    read.counters.retain(|counter| !counters.is_hidden(counter.deadline));
+    if call.omits_held_back {
+        read.counters.retain(|counter| !counters.is_hidden(counter.deadline));
+    }
     if !call.prefix.is_empty() {
         read.counters.retain(|counter| counter.key.with(|key| key.starts_with(&call.prefix)));
     }

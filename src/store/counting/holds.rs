@@ -3,6 +3,8 @@
 //!
 //! A hold ends by the event with its id, by a release, with its table, by a forced closing, or by a sweep entry.
 //! Deleting a key keeps its holds. No other entry looks at their deadlines, because the times of entries may go back.
+//! A sweep also shortens the holds that would outlast the longest TTL, because they were reserved while the clock was
+//! ahead.
 
 use crate::counters::event_ids::IdKey;
 use crate::mutant::mutant;
@@ -16,7 +18,7 @@ use crate::store::machine::PartOutcome;
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventRecord, EventVerdict};
-use crate::types::ids::{Index, KeyHash, Micros};
+use crate::types::ids::{Index, KeyHash, Micros, UnixSeconds};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::PartScope;
 use crate::types::reservation::{EventAction, IdState};
@@ -128,7 +130,7 @@ impl HoldSweeper {
         *self = HoldSweeper::default();
     }
 
-    /// Proposes an entry if a hold is due.
+    /// Proposes an entry if a hold is due, or lasts too long.
     pub(crate) fn run(
         &mut self,
         conditions: &SweepConditions<'_>,
@@ -138,17 +140,17 @@ impl HoldSweeper {
     ) {
         let expected = std::mem::take(self).expected_holds;
         let may_run = conditions.is_readable && !conditions.is_stopping && !mutant!("holds-never-swept");
-        let Some(time) = conditions.time.entry_time().filter(|time| may_run && tables.has_due_holds(*time)) else {
-            return;
-        };
+        let latest = conditions.time.latest_hold_deadline().filter(|latest| tables.has_later_holds(*latest));
+        let has_work = |time: &UnixSeconds| latest.is_some() || tables.has_due_holds(*time);
+        let Some(time) = conditions.time.entry_time().filter(|time| may_run && has_work(time)) else { return };
 
         // The limit grows by the number of holds that were added since the last entry, so clients cannot outrun the sweep.
         let holds = tables.sizes().holds;
         let limit = (SWEEP_HOLDS + holds.saturating_sub(expected.unwrap_or(holds))).min(SWEEP_HOLDS_MAX);
-        let entry = HoldSweep { time, limit: limit as u32 }.entry();
+        let entry = HoldSweep { time, limit: limit as u32, latest }.entry();
         if (conditions.log_accepts)(entry.len() + RECORD_HEADER_BYTES) {
             self.entry = group.propose(entry, effects).ok();
-            self.expected_holds = self.entry.map(|_| holds.saturating_sub(limit));
+            self.expected_holds = self.entry.filter(|_| latest.is_none()).map(|_| holds.saturating_sub(limit));
         }
     }
 }

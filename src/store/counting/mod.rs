@@ -27,6 +27,7 @@ pub(super) mod checks;
 mod divide;
 pub(super) mod events;
 pub(super) mod expiry;
+pub(super) mod held_back;
 pub(super) mod holds;
 pub(super) mod id_backups;
 pub(super) mod idle_sessions;

@@ -86,7 +86,7 @@ fn is_unsettled(known: &Namespaces, shard: &CountingShard, id: NamespaceId) -> b
 }
 
 /// Whether the store knows a higher retention of a namespace that the shard has yet to learn.
-fn has_newer_retention(known: &Namespaces, shard: &CountingShard, id: NamespaceId) -> bool {
+pub(super) fn has_newer_retention(known: &Namespaces, shard: &CountingShard, id: NamespaceId) -> bool {
     let list = &shard.tables.list;
     let in_store = known.find(id).and_then(|namespace| Some(namespace.periods?.kept));
     let in_shard = list.settings_of(id).and_then(|settings| Some(settings.periods?.kept));

@@ -11,6 +11,7 @@
 
 mod division;
 mod dropped;
+mod held_back;
 mod holds;
 mod retention;
 mod summary;
@@ -37,6 +38,7 @@ use crate::types::namespace::{NamespaceList, PartScope, Periods, TableKey};
 use crate::types::prng::mix;
 use division::Division;
 pub(crate) use dropped::DroppedTables;
+pub(crate) use held_back::Freeable;
 use retention::{EXTRA_PERIODS, late_seconds, newest_period, unreadable_seconds};
 use summary::Marks;
 pub(crate) use summary::Sizes;
@@ -279,15 +281,6 @@ impl Tables {
         }
         self.entry_millis = time;
         self.default.counters.set_entry_millis(time);
-    }
-
-    /// Gives all counters the store's clock jumps, if they have changed. Comes before each read and each sweep of keys.
-    #[inline]
-    pub(crate) fn hold_back(&mut self, jumps: &Jumps) {
-        if self.jumps != *jumps {
-            self.jumps = jumps.clone();
-            self.values_mut().for_each(|table| table.counters.hold_back(jumps));
-        }
     }
 
     /// Prepares a table for the increments of an entry, and creates it if it does not exist.

@@ -1,8 +1,8 @@
-//! How a single server delays deletions after its clock has jumped ahead.
+//! How deletions are delayed after the cluster's clock has jumped ahead.
 //!
-//! The server cannot tell a wrong clock from a long shutdown. So whatever has expired because of the jump stays until
-//! it has also expired by the old clock, which runs on with the monotonic clock. If the jump is undone, it is all still
-//! there.
+//! Nobody can tell at once whether the new time is wrong. So whatever has expired because of the jump is *held back*
+//! until it has also expired by the old clock, which runs on with the monotonic clock. If the jump is undone, it is all
+//! still there, unless writes have needed its memory (`store/counting/held_back.rs`).
 //!
 //! ```text
 //!            old time                    new time = until
@@ -15,6 +15,8 @@ use crate::types::limits::CLOCK_SKEW_MICROS_MAX;
 
 /// With more jumps, the two oldest become one that covers both.
 const JUMPS_MAX: usize = 8;
+/// If the clock is this much later after a shutdown or a sleep, it is more likely wrong.
+pub const DOWNTIME_MILLIS_MAX: u64 = 35 * 86_400_000;
 
 /// One jump of the clock. The default holds nothing back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,6 +25,19 @@ pub struct Jump {
     pub until: UnixMillis,
     /// How far the clock is ahead of the clock from before the jump.
     pub delay_millis: u64,
+    /// Whether a shutdown or a sleep of ordinary length explains it.
+    pub is_downtime: bool,
+}
+
+/// What can be held back, in the order in which it is freed for writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HeldBackKind {
+    /// Keys with a deadline.
+    Keys,
+    /// Event ids.
+    Ids,
+    /// The tables of periods.
+    Periods,
 }
 
 impl Jump {
@@ -38,6 +53,9 @@ impl Jump {
 pub struct Jumps(Vec<Jump>);
 
 impl Jumps {
+    /// No jumps.
+    pub const NONE: &Jumps = &Jumps(Vec::new());
+
     /// Whether nothing is held back.
     #[inline]
     #[must_use]
@@ -60,7 +78,20 @@ impl Jumps {
     /// One jump that covers all.
     #[must_use]
     pub fn widest(&self) -> Jump {
-        Jump { until: self.until(), delay_millis: self.0.first().map_or(0, |jump| jump.delay_millis) }
+        let delay_millis = self.0.first().map_or(0, |jump| jump.delay_millis);
+        Jump { until: self.until(), delay_millis, is_downtime: false }
+    }
+
+    /// How far the clock has moved in one jump. Its delay includes the later jumps.
+    fn length_millis(&self, at: usize) -> u64 {
+        self.0[at].delay_millis.saturating_sub(self.0.get(at + 1).map_or(0, |next| next.delay_millis))
+    }
+
+    /// The length of the jumps that no downtime explains.
+    #[must_use]
+    pub fn unexplained_millis(&self) -> u64 {
+        let unexplained = (0..self.0.len()).filter(|at| !self.0[*at].is_downtime);
+        unexplained.map(|at| self.length_millis(at)).fold(0, u64::saturating_add)
     }
 
     /// When something with this deadline may be deleted.
@@ -72,14 +103,36 @@ impl Jumps {
 
     /// The clock has jumped to `now`, ahead or back. A jump back ends the jumps that it undoes.
     pub fn note_jump(&mut self, now: UnixMillis, millis_ahead: i64) {
+        self.shift(now, millis_ahead, false);
+    }
+
+    /// The clock shows `now` after a shutdown or a sleep, which is this much later or earlier than before.
+    pub fn note_downtime(&mut self, now: UnixMillis, millis_ahead: i64) {
+        let length = millis_ahead.unsigned_abs();
+        self.shift(now, millis_ahead, length < DOWNTIME_MILLIS_MAX);
+        if millis_ahead < 0 {
+            // The clock was corrected meanwhile. What remains of a jump is the length of the downtime.
+            let remains = self.0.iter_mut().filter(|jump| jump.delay_millis < length.min(DOWNTIME_MILLIS_MAX));
+            remains.for_each(|jump| jump.is_downtime = true);
+        }
+    }
+
+    fn shift(&mut self, now: UnixMillis, millis_ahead: i64, is_downtime: bool) {
         if millis_ahead > 0 {
-            self.0.push(Jump { until: now, delay_millis: 0 });
+            self.0.push(Jump { until: now, delay_millis: 0, is_downtime });
         }
         self.0.iter_mut().for_each(|jump| jump.delay_millis = jump.delay_millis.saturating_add_signed(millis_ahead));
         self.0.retain(|jump| jump.delay_millis >= CLOCK_SKEW_MICROS_MAX / 1_000);
         while self.0.len() > JUMPS_MAX {
+            let longer = usize::from(self.length_millis(1) > self.length_millis(0));
+            self.0[0].is_downtime = self.0[longer].is_downtime;
             self.0[0].until = self.0.remove(1).until;
         }
+    }
+
+    /// Forgets the jumps that a downtime explains.
+    pub fn forget_downtimes(&mut self) {
+        self.0.retain(|jump| !jump.is_downtime);
     }
 
     /// The clock shows `now`. A jump is forgotten when the old clock has reached the new time.
@@ -95,7 +148,7 @@ impl FromIterator<Jump> for Jumps {
     }
 }
 
-/// What a single server saves about its clock, so that it notices a jump across a restart.
+/// What a node saves about the cluster's clock, so that it notices a jump across a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClockRecord {
     /// What the clock showed. The server may have run for some minutes longer.
@@ -135,6 +188,17 @@ mod tests {
         assert!(!jumps.is_empty());
         jumps.advance(UnixMillis(210 * HOUR));
         assert!(jumps.is_empty());
+    }
+
+    #[test]
+    fn downtimes_do_not_add_up_to_an_unexplained_jump() {
+        let mut jumps = Jumps::default();
+        jumps.note_jump(UnixMillis(HOUR), 2_000);
+        (1..=100).for_each(|day| jumps.note_downtime(UnixMillis(24 * day * HOUR), 23 * HOUR as i64));
+        assert_eq!(jumps.unexplained_millis(), 0, "the short step has merged with a long downtime");
+        jumps.note_jump(UnixMillis(2_402 * HOUR), 2 * HOUR as i64);
+        jumps.note_downtime(UnixMillis(2_410 * HOUR), 8 * HOUR as i64);
+        assert_eq!(jumps.unexplained_millis(), 2 * HOUR);
     }
 
     #[test]

@@ -1,10 +1,10 @@
-//! The call with which an operator confirms the time of a single server.
+//! The call with which an operator confirms the cluster's time.
 
 use super::{Control, Payload};
 use crate::wire::payload::PayloadError;
 
-/// Tells a single server that its clock is correct. It then deletes the expired keys, periods and event ids that it has
-/// held back since a jump of the clock or a long shutdown. A cluster of several nodes refuses the call.
+/// Confirms that the cluster's clock is correct. The expired keys, periods and event ids that are held back since a
+/// jump of the clock or a long shutdown are then deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AcceptTime;
 

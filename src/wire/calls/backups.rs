@@ -45,6 +45,8 @@ pub struct ReadRange {
     pub from: RangePosition,
     /// Only keys that begin with these bytes.
     pub prefix: Vec<u8>,
+    /// Whether to omit the expired keys that are held back after a jump of the clock. A backup needs them.
+    pub omits_held_back: bool,
 }
 
 /// The reply to [`ReadRange`].
@@ -167,6 +169,7 @@ impl Payload for ReadRange {
             table_id: Some(create_table_id(&mut builder, self.table)),
             from: Some(create_position(&mut builder, &self.from)),
             prefix: Some(create_bytes(&mut builder, &self.prefix)),
+            omits_held_back: self.omits_held_back,
         };
         let table = fb::ReadRange::create(&mut builder, &args);
         finish(builder, table)
@@ -175,7 +178,12 @@ impl Payload for ReadRange {
     fn decode(bytes: &[u8]) -> Result<ReadRange, PayloadError> {
         let table: fb::ReadRange<'_> = root(bytes, 3)?;
         let prefix = limited(table.prefix(), "bytes of a prefix", KEY_BYTES_MAX)?;
-        Ok(ReadRange { table: table_id(table.table_id()), from: position(table.from())?, prefix })
+        Ok(ReadRange {
+            table: table_id(table.table_id()),
+            from: position(table.from())?,
+            prefix,
+            omits_held_back: table.omits_held_back(),
+        })
     }
 }
 

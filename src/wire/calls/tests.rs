@@ -97,7 +97,7 @@ fn reads_of_rows_round_trip_and_survive_damage() {
 #[test]
 fn the_calls_of_backups_round_trip_and_survive_damage() {
     let (table, from) = ((NamespaceId(2), 9), RangePosition { hash: KeyHash(5), key: b"k".to_vec() });
-    check(&AnyControl::from(ReadRange { table, from: from.clone(), prefix: b"p".to_vec() }));
+    check(&AnyControl::from(ReadRange { table, from: from.clone(), prefix: b"p".to_vec(), omits_held_back: true }));
     let keys = PackedKeys { bytes: b"ab".to_vec(), ends: vec![1, 2] };
     check(&RangeReply {
         keys,

@@ -140,11 +140,11 @@ fn a_single_server_that_starts_with_a_wrong_clock_deletes_nothing_until_its_time
     await_that("the time is saved", || saved().contains("holds = []"));
     drop(server);
 
-    // The second start has only the saved hold.
+    // The second start has only the saved jump.
     for _ in 0..2 {
         let server = start(400.0);
         assert!(!has_quota(&server));
-        await_that("the hold is saved", || saved().contains("holds = [["));
+        await_that("the jump is saved", || saved().contains("holds = [["));
     }
     assert!(has_quota(&start(0.0)));
 

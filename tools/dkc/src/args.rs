@@ -537,7 +537,7 @@ pub enum Cluster {
     /// assumed to have as many stores as most existing nodes. CSV output: replicas, bytes, bytes that the busiest store
     /// receives.
     Plan(PlanArgs),
-    /// Confirm that a single server's clock is correct, so that it deletes the expired data that it holds back
+    /// Confirm that the cluster's clock is correct, and delete the expired data that is held back
     ///
     /// After its clock jumps ahead, or after a long shutdown, a single server keeps the keys, periods and event ids that
     /// expired meanwhile, in case the clock is wrong. Check the server's time first: the deletion cannot be undone.

@@ -22,7 +22,7 @@ use dkc::client::{ClientError, DescribeNamespace, Namespace, Scope};
 use dkc::output_file::{Existing, OutputFile};
 use dkc::types::calendar::Calendars;
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::UnixSeconds;
+use dkc::types::ids::{NamespaceId, UnixSeconds};
 use dkc::types::limits::SESSION_NAMES_MAX;
 use dkc::types::namespace::{PartScope, TableKey};
 use dkc::types::plural::counted;
@@ -31,7 +31,7 @@ use dkc::wire::calls::closings::{ClosingList, ReadClosings};
 use dkc::wire::calls::history::ReadHistory;
 use dkc::wire::calls::users::ListUsers;
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::time::{Instant, SystemTime};
@@ -92,12 +92,13 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
     let progress = backups::progress("{wide_bar} {msg}, {elapsed}", u64::MAX);
     let periods = write_keys(client, &mut writer, header.routing_seed, start, &progress);
     progress.finish_and_clear();
-    let expired = expired_periods(client, &periods?)?;
+    let periods = periods?;
 
     let (after, calendars) = read_catalog(client)?;
     let CatalogReply { cluster, applied, settings, last_namespace, mut namespaces, mut names, .. } = after;
     ensure!(cluster == header.cluster, "another cluster replied; check --endpoints");
-    write_histories(client, &mut writer, &namespaces)?;
+    let deleted_below = write_histories(client, &mut writer, &namespaces)?;
+    let expired = expired_periods(client, &periods, &deleted_below)?;
     keep_lasting_closings(&mut namespaces, &closings, "backup");
     mark_names_in_doubt(&before.names, &mut names);
     let in_doubt = backups::warn_of_names_in_doubt(&names, &namespaces);
@@ -184,7 +185,7 @@ fn write_keys(
     start: Option<UnixSeconds>,
     progress: &ProgressBar,
 ) -> anyhow::Result<BTreeSet<PartScope>> {
-    let mut walk = ReadAhead::new(Walk::everything(), Wanted::KeysAndIds(routing_seed));
+    let mut walk = ReadAhead::new(Walk::everything().with_held_back(), Wanted::KeysAndIds(routing_seed));
     let mut block = Block::default();
     let mut periods = BTreeSet::new();
     let mut keys = 0;
@@ -218,18 +219,32 @@ fn write_keys(
 }
 
 /// Writes what the namespaces have forgotten. That follows the keys, because ids and periods may go during the backup.
-fn write_histories(client: &mut Client, writer: &mut Writer<&File>, namespaces: &[Namespace]) -> anyhow::Result<()> {
+/// Returns the period after the newest deleted one of each namespace.
+fn write_histories(
+    client: &mut Client,
+    writer: &mut Writer<&File>,
+    namespaces: &[Namespace],
+) -> anyhow::Result<BTreeMap<NamespaceId, u64>> {
     let periodic = namespaces.iter().filter(|namespace| namespace.periods.is_some());
+    let mut deleted_below = BTreeMap::new();
     for result in call_all(client, periodic.map(|namespace| (Scope::default(), ReadHistory(namespace.id).into()))) {
-        writer.add_history(&result.and_then(Answer::into_reply::<ReadHistory>)?)?;
+        let history = result.and_then(Answer::into_reply::<ReadHistory>)?;
+        writer.add_history(&history)?;
+        deleted_below.insert(history.namespace, history.deleted_below);
     }
-    Ok(())
+    Ok(deleted_below)
 }
 
-/// The periods that cannot be read any more. Shards may have deleted them during the backup.
-fn expired_periods(client: &mut Client, tables: &BTreeSet<PartScope>) -> anyhow::Result<Vec<TableKey>> {
+/// The periods that cannot be read any more, and that a shard may have deleted during the backup. A period that is held
+/// back after a jump of the clock cannot be read either, but it is complete.
+fn expired_periods(
+    client: &mut Client,
+    tables: &BTreeSet<PartScope>,
+    deleted_below: &BTreeMap<NamespaceId, u64>,
+) -> anyhow::Result<Vec<TableKey>> {
     let mut expired = Vec::new();
-    let tables = Vec::from_iter(tables);
+    let is_deleted = |table: &&PartScope| deleted_below.get(&table.namespace).is_some_and(|end| table.period < *end);
+    let tables = Vec::from_iter(tables.iter().filter(is_deleted));
     for tables in tables.chunk_by(|one, next| one.namespace == next.namespace) {
         let namespace = Namespace { id: tables[0].namespace, periods: tables[0].periods, ..Namespace::default() };
         // Periods expire in order.

@@ -170,7 +170,7 @@ pub(crate) fn event_entries() -> [(&'static str, Vec<u8>); 5] {
     [
         ("events", batch(EventAction::Count)),
         ("reserve", batch(EventAction::Reserve { ttl_seconds: 30 })),
-        ("hold-sweep", command::HoldSweep { time, limit: 64 }.entry()),
+        ("hold-sweep", command::HoldSweep { time, limit: 64, latest: None }.entry()),
         ("id-sweep", sweep.entry()),
         ("id-check", command::CheckEntry::Range(check).encode()),
     ]

@@ -1,7 +1,11 @@
-//! What a single server holds back after its clock has jumped ahead.
+//! What is held back after the clock has jumped ahead.
+
+mod clusters;
+mod memory;
 
 use super::clocks::clock_ahead;
 use super::*;
+use crate::types::reservation::{EventAction, IdState};
 use crate::types::totals::Totals;
 use crate::types::warning::WarningKind;
 use crate::wire::calls::backups::{RangeReply, ReadRange};
@@ -13,9 +17,33 @@ const DAY: u64 = 86_400 * SECOND;
 impl Rig {
     /// A single server that trusts a new time after a second.
     fn trusting() -> Rig {
-        let mut rig = Rig::new(1, 1);
-        rig.cluster.hosts[0].store.set_clock_steady_micros(SECOND);
-        rig
+        Rig::new(1, 1).trust()
+    }
+
+    fn trust(mut self) -> Rig {
+        self.cluster.hosts.iter_mut().for_each(|host| host.store.set_clock_steady_micros(SECOND));
+        self
+    }
+
+    /// Restarts some nodes with what they have saved, and lets all clocks be this far ahead.
+    fn restart_ahead(&mut self, nodes: std::ops::Range<usize>, micros: u64) {
+        let reconnects = nodes.contains(&self.node);
+        for node in nodes {
+            let record = self.cluster.hosts[node].store.take_clock_record(self.cluster.now).expect("a new record");
+            self.cluster.restart(node);
+            self.cluster.hosts[node].store.restore_clock(record);
+            self.cluster.hosts[node].store.set_clock_steady_micros(SECOND);
+        }
+        self.run_ahead(micros);
+        if reconnects {
+            let reply = self.ask(|encoder, out, id| encoder.hello(out, id, &Hello::new("")));
+            assert!(matches!(reply, Reply::Welcome(_)), "{reply:?}");
+        }
+    }
+
+    /// The kinds of the warnings of all nodes.
+    fn warnings(&self) -> Vec<WarningKind> {
+        self.cluster.stores().flat_map(|(_, store)| store.warnings()).map(|warning| warning.kind).collect()
     }
 
     /// Sets the clock, and waits until it is trusted.
@@ -49,7 +77,7 @@ impl Rig {
     fn listed(&mut self) -> [Vec<Vec<u8>>; 3] {
         let scan = ScanRequest { shard: SHARD, scan: self.last_id, piece: 0, cursor: 0 };
         let Reply::Scan(piece) = self.ask(|encoder, out, id| encoder.scan(out, id, &scan, b"")) else { panic!() };
-        let call = ReadRange::default().into();
+        let call = ReadRange { omits_held_back: true, ..ReadRange::default() }.into();
         let Reply::Call(bytes) = self.ask(|encoder, out, id| encoder.control(out, id, &call)) else { panic!() };
         [self.top().keys, piece.keys, RangeReply::decode(&bytes).expect("valid").keys].map(|keys| {
             let mut keys: Vec<Vec<u8>> = keys.iter().map(<[u8]>::to_vec).collect();
@@ -63,6 +91,8 @@ fn keys_are_read_by_a_wrong_clock() {
     let mut rig = Rig::trusting();
     rig.set("quota", 100, HOUR_MILLIS);
     assert_eq!(rig.increment("lasting"), Ok(1));
+    // The first reads come before the survey of the table.
+    rig.cluster.has_background_work = false;
     rig.cluster.wall_clock = Some(clock_ahead(400 * DAY));
     rig.pass(MILLI);
 
@@ -70,6 +100,7 @@ fn keys_are_read_by_a_wrong_clock() {
     assert_eq!((rig.get("quota"), rig.get_local("quota")), (Ok(None), None));
     assert_eq!(rig.top().counts, [1]);
     assert_eq!(rig.last_index(SHARD), last_index, "no read has waited for a sweep");
+    rig.cluster.has_background_work = true;
     rig.pass(3 * SECOND);
     assert_eq!(rig.listed().map(|keys| keys.concat()), [b"lasting"; 3]);
     let top = rig.top();
@@ -190,10 +221,61 @@ fn an_accepted_time_deletes_at_once() {
 }
 
 #[test]
-fn a_cluster_holds_nothing_back_and_refuses_to_accept_a_time() {
-    let mut rig = Rig::new(3, 1);
-    rig.set("quota", 100, HOUR_MILLIS);
-    rig.run_ahead(DAY);
-    assert_eq!(rig.stored_keys(), 0);
-    assert!(matches!(rig.accept_time(), Reply::Error { code: ErrorCode::Unsupported, .. }));
+fn only_data_that_is_really_held_back_is_reported() {
+    let mut rig = Rig::trusting();
+    rig.set("quota", 100, 24 * HOUR_MILLIS);
+    assert_eq!(rig.event("old", 86_400), ErrorCode::Ok);
+    rig.create(Namespace { periods: Some(Periods { seconds: 30 * 86_400, kept: 1 }), ..Namespace::default() });
+    assert_eq!(rig.increment("month"), Ok(1));
+    rig.restart_ahead(0..1, DAY / 12);
+    assert_eq!(rig.warnings(), []);
+    rig.run_ahead(DAY / 2);
+    assert_eq!(rig.warnings(), [], "nothing has expired in this jump either");
+}
+
+#[test]
+fn a_weekend_off_or_asleep_gives_a_notice_and_a_wrong_clock_a_warning() {
+    let fillings: [fn(&mut Rig); 3] = [
+        |rig| rig.set("quota", 100, HOUR_MILLIS),
+        |rig| assert_eq!(rig.event("old", 3_600), ErrorCode::Ok),
+        |rig| {
+            rig.create(Namespace { periods: Some(Periods { seconds: 3_600, kept: 1 }), ..Namespace::default() });
+            assert_eq!(rig.increment("hour"), Ok(1));
+        },
+    ];
+    for fill in fillings {
+        let mut rig = Rig::trusting();
+        fill(&mut rig);
+        rig.restart_ahead(0..1, 2 * DAY);
+        assert_eq!(rig.warnings(), [WarningKind::HeldBack]);
+        rig.cluster.hosts[0].store.note_sleep(2 * DAY);
+        rig.run_ahead(4 * DAY);
+        assert_eq!(rig.warnings(), [WarningKind::HeldBack]);
+        rig.restart_ahead(0..1, 400 * DAY);
+        assert_eq!(rig.warnings(), [WarningKind::ClockSkew]);
+    }
+}
+
+#[test]
+fn a_hold_from_a_wrong_clock_is_shortened_to_the_longest_ttl() {
+    for nodes in [1, 3] {
+        let mut rig = Rig::new(nodes, 1).trust();
+        rig.run_ahead(400 * DAY);
+        rig.act(EventAction::Reserve { ttl_seconds: 60 }, 0..200).expect("held");
+        rig.run_ahead(0);
+        rig.run_ahead(DAY - 60 * SECOND);
+        assert_eq!(rig.look_up(), Ok((200, IdState::Held)));
+        rig.run_ahead(DAY + 120 * SECOND);
+        assert_eq!(rig.look_up(), Ok((0, IdState::Unknown)));
+    }
+}
+
+#[test]
+fn a_clock_that_is_behind_for_a_moment_shortens_no_hold() {
+    let mut rig = Rig::new(1, 1);
+    rig.run_ahead(400 * DAY);
+    rig.act(EventAction::Reserve { ttl_seconds: 60 }, 0..1).expect("held");
+    rig.run_ahead(0);
+    rig.run_ahead(400 * DAY);
+    assert_eq!(rig.look_up(), Ok((1, IdState::Held)));
 }

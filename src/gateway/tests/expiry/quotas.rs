@@ -38,7 +38,7 @@ fn result(reply: Reply) -> Result<(), ErrorCode> {
 
 impl Rig {
     /// Creates a namespace, and returns it.
-    fn team(&mut self, name: &str) -> Scope {
+    pub(super) fn team(&mut self, name: &str) -> Scope {
         let request = NamespacesRequest::Create(Namespace { name: name.into(), ..Namespace::default() });
         let Reply::Namespaces(all) = self.ask(|encoder, out, id| encoder.namespaces(out, id, &request)) else {
             panic!("it is created");
@@ -47,7 +47,7 @@ impl Rig {
         all.iter().find(|namespace| namespace.name == name).expect("it is listed").scope()
     }
 
-    fn set_quota(&mut self, change: &str) {
+    pub(super) fn set_quota(&mut self, change: &str) {
         let leader = self.cluster.leader(ShardId::META).expect("a controller");
         let revision = self.cluster.hosts[leader].store.known_cluster().quotas().revision;
         let call = SetQuotas::new(vec![change.parse().expect("a change")], revision);
@@ -64,14 +64,14 @@ impl Rig {
         self.last_id
     }
 
-    fn add(&mut self, scope: Scope, numbers: Range<u64>) -> Result<(), ErrorCode> {
+    pub(super) fn add(&mut self, scope: Scope, numbers: Range<u64>) -> Result<(), ErrorCode> {
         let id = self.submit(self.node, scope, &keys(numbers));
         self.cluster.settle();
         result(self.reply(id))
     }
 
     /// Counts events of one key, with these ids.
-    fn events(&mut self, scope: Scope, ids: Range<u64>, ttl_seconds: u32) -> Result<(), ErrorCode> {
+    pub(super) fn events(&mut self, scope: Scope, ids: Range<u64>, ttl_seconds: u32) -> Result<(), ErrorCode> {
         let ids = keys(ids);
         let mut keys = PackedKeys::default();
         (0..ids.len()).for_each(|_| keys.push(b"customer"));
@@ -90,7 +90,10 @@ impl Rig {
     }
 
     /// Writes batches of 500 until one is refused. Returns the first number of that batch.
-    fn write_until_refused(&mut self, mut write: impl FnMut(&mut Rig, Range<u64>) -> Result<(), ErrorCode>) -> u64 {
+    pub(super) fn write_until_refused(
+        &mut self,
+        mut write: impl FnMut(&mut Rig, Range<u64>) -> Result<(), ErrorCode>,
+    ) -> u64 {
         let mut firsts = (0..200_000).step_by(500);
         let refused = firsts.find_map(|first| Some((first, write(self, first..first + 500).err()?)));
         let (first, code) = refused.expect("the quota is reached");
@@ -107,7 +110,7 @@ impl Rig {
         }
     }
 
-    fn quota_use(&self, node: usize) -> QuotaUse {
+    pub(super) fn quota_use(&self, node: usize) -> QuotaUse {
         self.cluster.hosts[node].store.quota_uses().remove(0)
     }
 

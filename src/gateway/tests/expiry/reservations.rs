@@ -24,7 +24,7 @@ impl Rig {
     }
 
     /// The held amount of the key `a`, and the state of the id 0.
-    fn look_up(&mut self) -> Result<(i64, IdState), ErrorCode> {
+    pub(super) fn look_up(&mut self) -> Result<(i64, IdState), ErrorCode> {
         match self.ask(|encoder, out, id| encoder.lookup(out, id, &packed("a"), &packed("\0\0\0\0\0\0\0\0"))) {
             Reply::Get(reply) => Ok(reply.lookup(0).expect("a lookup")),
             Reply::Error { code, .. } => Err(code),

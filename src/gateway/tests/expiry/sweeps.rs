@@ -5,7 +5,7 @@ use crate::types::limits::{MEMORY_BYTES_MIN, PAGE_KEYS_MAX, WAL_SEGMENT_BYTES_MI
 use crate::types::totals::Totals;
 
 impl Rig {
-    fn memory_bytes(&self) -> u64 {
+    pub(super) fn memory_bytes(&self) -> u64 {
         self.cluster.hosts[0].store.status().memory_bytes
     }
 

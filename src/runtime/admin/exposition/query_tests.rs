@@ -166,8 +166,9 @@ fn alerts_use_what_is_exported_and_have_a_command_and_a_test() {
         assert!(annotations.contains('`'), "{name} has no command");
         assert!(ALERT_TESTS.contains(&format!("alertname=\"{name}\"")), "{name} has no test");
     }
-    for kind in WarningKind::known().map(WarningKind::name) {
-        assert!(ALERTS.contains(&format!("dkc_warning{{kind=\"{kind}\"}}")), "the warning {kind} has no alert");
+    for kind in WarningKind::known() {
+        let has_alert = ALERTS.contains(&format!("dkc_warning{{kind=\"{}\"}}", kind.name()));
+        assert_eq!(has_alert, kind != WarningKind::HeldBack, "{kind:?}: every warning has an alert, and no notice has");
     }
 }
 

@@ -107,7 +107,7 @@ impl IdSweeper {
         let mut next = None;
         let jump = conditions.time.id_jump();
         // Full memory is no reason to trust the clock: an id that goes early lets its event count twice.
-        if let Some(Table { ids, periods, .. }) = tables.get(table)
+        if let Some(stored @ Table { ids, .. }) = tables.get(table)
             && let ttl_seconds = if mutant!("id-sweeps-ignore-ttls") { 0 } else { ids.ttl_seconds_max() }
             // Without a trusted time nothing is due, and the pass only finds the earliest deadline.
             && let time = conditions.time.id_sweep_time(ttl_seconds).unwrap_or_default()
@@ -117,8 +117,7 @@ impl IdSweeper {
             let is_dense = due * DUE_DIVISOR >= len;
             let has_waited = earliest.0 + ids.page_count() as u64 / SPARSE_ENTRIES_PER_SECOND < time.0;
             if due > 0 && (is_dense || has_waited || conditions.is_memory_full || conditions.are_ids_over_quota) {
-                // Only the events of periods have times, and can be too old.
-                let leaves_markers = periods.is_some() && conditions.time.cluster.level() >= FormatLevel::ID_TTLS;
+                let leaves_markers = stored.sweeps_leave_markers(conditions.time.cluster.level());
                 let entry = IdSweep { time, table, range, jump, leaves_markers }.entry();
                 let has_room = (conditions.log_accepts)(entry.len() + RECORD_HEADER_BYTES);
                 let Some(Ok(index)) = has_room.then(|| group.propose(entry, effects)) else { return };
@@ -148,6 +147,13 @@ impl IdSweeper {
             self.earliest.note(deadline);
         }
         (found, after)
+    }
+}
+
+impl Table {
+    /// Whether its keys get markers when they lose ids. Only the events of periods have times, and can be too old.
+    pub(in crate::store) fn sweeps_leave_markers(&self, level: FormatLevel) -> bool {
+        self.periods.is_some() && level >= FormatLevel::ID_TTLS
     }
 }
 

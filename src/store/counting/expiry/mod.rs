@@ -24,9 +24,9 @@
 //! **A backup needs no log write.** While disks keep sweeps from being committed, scans and range reads return due keys
 //! with their deadlines. Other reads of due keys are refused.
 //!
-//! **Held-back keys are the exception.** After a jump of its clock, a single server keeps the keys that the jump has made
-//! expire ([`crate::types::held_back`]). All reads omit them and none waits for them, because they are meant to come back if the
-//! clock is corrected. An entry that names such a key still deletes it.
+//! **Held-back keys are the exception.** After a jump of the clock, the keys that it has made expire stay
+//! ([`crate::types::held_back`]), because they are meant to come back if the clock is corrected. No read waits for them,
+//! and only backups return them. An entry that names such a key still deletes it.
 //!
 //! **Only the cluster's time counts.** A store that does not know it sets no deadline, and serves a key that has one
 //! only to local reads. Other keys are not affected (`expiry/untimed.rs`).
@@ -35,7 +35,7 @@ mod sweep;
 mod top;
 mod untimed;
 
-pub(crate) use sweep::{SweepConditions, SweepTotals, Sweeper};
+pub(crate) use sweep::{SweepConditions, SweepTotals, Sweeper, sweep_entry};
 
 use crate::counters::Counters;
 use crate::mutant::mutant;
@@ -149,7 +149,8 @@ impl ConfirmedRead {
                 if let AnyControl::ReadRange(range) | AnyControl::ReadKeys(ReadKeys(range)) = &**call =>
             {
                 let found = keys_in_range(counters, range).counters.into_iter();
-                let found = found.filter(|one| one.deadline.is_some_and(|at| at <= time));
+                let found =
+                    found.filter(|one| one.deadline.is_some_and(|at| at <= time) && !counters.is_hidden(one.deadline));
                 found.for_each(|one| one.key.with(|key| due.push(key)));
             }
             // The next keys may be due as well, so the search of the table goes on meanwhile.
@@ -232,7 +233,8 @@ impl Replica {
     /// Comes before each read and each sweep of keys.
     #[inline]
     pub(crate) fn update_jumps(&mut self, time: ClusterTime<'_>) {
-        if let Some(shard) = self.machine.counting_mut().filter(|_| !mutant!("keys-not-held")) {
+        let is_wanted = |shard: &&mut CountingShard| shard.is_consistent() && !mutant!("keys-not-held");
+        if let Some(shard) = self.machine.counting_mut().filter(is_wanted) {
             shard.tables.hold_back(time.jumps());
         }
     }

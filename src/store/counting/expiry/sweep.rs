@@ -176,6 +176,13 @@ impl SweepEntry {
         self.keys >= ENTRY_KEYS_MAX || self.parts.len() >= self.bytes_max
     }
 
+    fn payload(&self, shard: &CountingShard) -> Vec<u8> {
+        let mut payload = Vec::new();
+        command::begin_batch_at(&mut payload, shard.epoch, self.time);
+        payload.extend_from_slice(&self.parts);
+        payload
+    }
+
     /// Adds a part with the keys from position `first` on, as far as they fit. Returns the position of the first key
     /// left.
     fn add(&mut self, TableKey { namespace, period }: TableKey, keys: &PackedKeys, first: usize) -> usize {
@@ -201,6 +208,18 @@ impl SweepEntry {
         }
         end
     }
+}
+
+/// An entry that deletes the first of these keys, as many as fit, if they are due at `time`. Returns their number, too.
+pub(crate) fn sweep_entry(
+    shard: &CountingShard,
+    time: UnixMillis,
+    (table, keys): (TableKey, &PackedKeys),
+    record_bytes_max: usize,
+) -> (Vec<u8>, usize) {
+    let mut entry = SweepEntry { time, parts: Vec::new(), keys: 0, bytes_max: entry_bytes_max(record_bytes_max) };
+    let named = entry.add(table, keys, 0);
+    (entry.payload(shard), named)
 }
 
 impl Sweeper {
@@ -324,9 +343,7 @@ impl Sweeper {
 
         if entry.keys > 0 {
             // Full memory does not stop the entry, because it frees memory.
-            let mut payload = Vec::new();
-            command::begin_batch_at(&mut payload, shard.epoch, millis);
-            payload.append(&mut entry.parts);
+            let payload = entry.payload(shard);
             let bytes = payload.len();
             let has_room = (conditions.log_accepts)(bytes + RECORD_HEADER_BYTES);
             if !has_room && !conditions.log_can_grow {
@@ -474,7 +491,7 @@ impl Sweeper {
             visited += slice.map_or(0, |slice| slice.visited);
         }
         let due = search.found.len() - before;
-        // A survey of held keys changes the candidate set.
+        // A survey of held-back keys changes the candidate set.
         tables.account(search.table);
 
         if search.next.is_none() || search.found.len() >= ENTRY_KEYS_MAX {

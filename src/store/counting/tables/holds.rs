@@ -25,15 +25,20 @@ impl Tables {
         !self.default.holds.is_empty() || self.others_sizes.holds > 0
     }
 
-    /// The tables that have a hold whose deadline is before `time`, ascending.
-    fn with_due_holds(&self, time: UnixSeconds) -> impl Iterator<Item = TableKey> {
+    /// The tables whose holds are chosen, ascending.
+    fn with_holds(&self, is_chosen: impl Fn(&HoldMap) -> bool) -> impl Iterator<Item = TableKey> {
         let keys = iter::once(TableKey::DEFAULT).chain(self.marks.with_holds.iter().copied());
-        keys.filter(move |key| self.get(*key).is_some_and(|table| table.holds.has_due(time)))
+        keys.filter(move |key| self.get(*key).is_some_and(|table| is_chosen(&table.holds)))
     }
 
     /// Whether the deadline of any hold is before `time`.
     pub(crate) fn has_due_holds(&self, time: UnixSeconds) -> bool {
-        self.with_due_holds(time).next().is_some()
+        self.with_holds(|holds| holds.has_due(time)).next().is_some()
+    }
+
+    /// Whether the deadline of any hold is after `time`.
+    pub(crate) fn has_later_holds(&self, time: UnixSeconds) -> bool {
+        self.with_holds(|holds| holds.has_later(time)).next().is_some()
     }
 
     /// The tables with holds whose periods are closing, each with its start and that closing.
@@ -69,15 +74,23 @@ impl Tables {
     }
 
     /// Applies a sweep of holds. Returns how many have ended.
-    pub(crate) fn sweep_holds(&mut self, HoldSweep { time, limit }: HoldSweep) -> u64 {
+    pub(crate) fn sweep_holds(&mut self, HoldSweep { time, limit, latest }: HoldSweep) -> u64 {
         let time = UnixSeconds(time.0.saturating_add(mutant!("holds-swept-early").into()));
         let limit = limit as usize;
         let mut ended = 0;
-        for key in self.with_due_holds(time).take(limit).collect::<Vec<_>>() {
+        for key in self.with_holds(|holds| holds.has_due(time)).take(limit).collect::<Vec<_>>() {
             ended += self.get_mut(key).map_or(0, |table| table.holds.expire(time, limit - ended));
             self.account(key);
         }
-        self.charge(ended * EXPIRY_WORK + self.marks.with_holds.len() / TABLES_PER_WORK);
+
+        let mut shortened = 0;
+        if let Some(latest) = latest {
+            for key in self.with_holds(|holds| holds.has_later(latest)).take(limit).collect::<Vec<_>>() {
+                shortened += self.get_mut(key).map_or(0, |table| table.holds.shorten(latest, limit - shortened));
+                self.account(key);
+            }
+        }
+        self.charge((ended + shortened) * EXPIRY_WORK + self.marks.with_holds.len() / TABLES_PER_WORK);
         ended as u64
     }
 }

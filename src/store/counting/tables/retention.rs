@@ -3,7 +3,8 @@
 //! From format level 4 on, only an entry that names them deletes periods ([`ExpiredPeriods`]). The leader chooses them:
 //!
 //! - A period goes when it has expired by a clock that is trusted. After a start or a jump, the clock is not.
-//! - After a jump on a single server, an older period must also have expired by the clock from before the jump.
+//! - After a jump, an older period must also have expired by the clock from before the jump, unless writes need its
+//!   memory (`counting/held_back.rs`).
 //! - A period of the future was counted by a wrong clock, or the clock is wrong now. It goes when as much time has
 //!   passed as a true one would have been kept.
 //! - If too many wait for one of these, the last that were made go. So a wrong clock can only delete what it has
@@ -51,14 +52,14 @@ pub(super) fn newest_period(periods: Periods, time: UnixSeconds) -> u64 {
     periods.number(UnixSeconds(time.0.saturating_add(CLOCK_SKEW_SECONDS)))
 }
 
-fn has_expired(periods: Periods, period: u64, time: UnixSeconds) -> bool {
+pub(super) fn has_expired(periods: Periods, period: u64, time: UnixSeconds) -> bool {
     let grace = PERIOD_GRACE_SECONDS.min(2 * u64::from(periods.seconds));
     unreadable_seconds(periods, period, time).is_some_and(|over| over >= grace)
 }
 
 /// Whether a period has expired by `time` only because the clock has jumped. That is so if it has begun by the old
 /// clock, or had expired right after the jump.
-fn is_held_back(periods: Periods, period: u64, time: UnixSeconds, jumps: &Jumps) -> bool {
+pub(super) fn is_held_back(periods: Periods, period: u64, time: UnixSeconds, jumps: &Jumps) -> bool {
     jumps.iter().any(|jump| {
         let old_time = UnixSeconds(time.0.saturating_sub(jump.delay_millis.div_ceil(1_000)));
         let is_older =

@@ -72,7 +72,7 @@ fn a_paused_controller_that_is_elected_again_moves_no_other_clock() {
 
         // It leads again before any other node has told it the time.
         cluster.lose(move |sent| {
-            sent.to == paused && matches!(sent.message, PeerMessage::Control(ControlMessage::ClockReply(_)))
+            sent.to == paused && matches!(sent.message, PeerMessage::Control(ControlMessage::ClockReply(..)))
         });
         cluster.run_until(|cluster| !cluster.hosts[paused].store.is_controller());
         cluster.run_until(|cluster| cluster.hosts[paused].store.is_controller());
@@ -83,9 +83,14 @@ fn a_paused_controller_that_is_elected_again_moves_no_other_clock() {
         assert_stay_correct(&mut cluster, &others, 3 * SECOND);
         assert_eq!((cluster.leader(ShardId::META), error(&cluster, paused)), (Some(paused), Some(0)));
         assert!(has_warning(&cluster, paused, "behind the cluster's"));
+        assert!(
+            cluster.stores().all(|(_, store)| store.hidden_until().is_none()),
+            "the cluster's clock has not jumped"
+        );
     };
     check();
     assert_caught("new-controller-trusts-its-time", check);
+    assert_caught("a-paused-controller-sees-a-jump", check);
 }
 
 #[test]
@@ -118,7 +123,7 @@ fn a_lost_vote_does_not_let_a_jump_spread_while_two_of_five_nodes_are_down() {
         cluster.down.extend(down);
         cluster.advance(7 * SECOND);
         cluster.lose(move |sent| {
-            sent.from == third && matches!(sent.message, PeerMessage::Control(ControlMessage::ClockReply(_)))
+            sent.from == third && matches!(sent.message, PeerMessage::Control(ControlMessage::ClockReply(..)))
         });
         cluster.hosts[controller].clock_shift_micros = 3_600 * SECOND as i64;
         assert_stay_correct(&mut cluster, &[second, third], 8 * SECOND);
@@ -209,7 +214,7 @@ fn a_node_that_starts_gets_the_time_from_any_node_but_one_whose_clocks_have_jump
         for (seconds, taken) in [(0, Some(0)), (3_600, None)] {
             let (mut cluster, [controller, jumped, starting]) = start();
             cluster.lose(move |sent| {
-                sent.from == controller && matches!(sent.message, PeerMessage::Control(ControlMessage::ClockReply(_)))
+                sent.from == controller && matches!(sent.message, PeerMessage::Control(ControlMessage::ClockReply(..)))
             });
             cluster.hosts[jumped].clock_shift_micros = seconds * SECOND as i64;
             cluster.advance(SECOND / 2);

@@ -23,9 +23,8 @@
 //!   (`gateway/in_flight/parked.rs`). Only a single server trusts its own clock.
 //! - **A step of the node's own clock is like a start.** The machine may have been suspended, and the monotonic clock
 //!   with it.
-//! - **Nothing is deleted by a new time** until it has held for a while ([`ClusterTime::retention_time`]). A single
-//!   server cannot tell a wrong clock from a long stop, so it keeps older data until that has also expired by the
-//!   monotonic clock (`jumps.rs`).
+//! - **Nothing is deleted by a new time** until it has been steady for a while ([`ClusterTime::retention_time`]). What a
+//!   jump has made expire is held back until it has also expired by the old clock (`jumps.rs`).
 
 #[cfg(test)]
 mod cluster_tests;
@@ -46,7 +45,7 @@ use crate::store::meta::cluster_view::{ClusterView, MetaLeader, Outgoing};
 use crate::types::clock::{ClockBounds, WallClock};
 use crate::types::cluster::since;
 use crate::types::held_back::{ClockRecord, Jumps};
-use crate::types::ids::{Micros, NodeId, ShardId, Term};
+use crate::types::ids::{FormatLevel, Micros, NodeId, ShardId, Term};
 use crate::types::limits::{CLOCK_SKEW_MICROS_MAX, CLOCK_STEADY_MICROS};
 use crate::types::location::StoreLocation;
 use crate::types::prng::mix;
@@ -77,7 +76,6 @@ pub(crate) struct ClusterClock {
     state: Synchronization,
     /// Whether the own clock has ever stepped by more than [`CLOCK_SKEW_MICROS_MAX`] in this process.
     has_jumped: bool,
-    /// Empty unless this is a single server.
     tracker: JumpTracker,
     /// Differs after each start and each step of the own clock, so that earlier requests are not mistaken for new ones.
     epoch: u64,
@@ -91,11 +89,13 @@ pub(crate) struct ClusterClock {
 }
 
 /// What the controller knows of a node's own clock.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Sample {
     bounds: ClockBounds,
     /// What the node takes for the cluster's time, if it has one.
     cluster: Option<ClockBounds>,
+    /// The jumps that have led to that time.
+    jumps: Jumps,
     /// When the request was sent.
     sent: Micros,
     /// From this time until `sent`, no sample has shown a step. It may be after `sent` until a second sample agrees.
@@ -191,10 +191,10 @@ impl ClusterClock {
             self.confirmation.begin_round(now);
         }
         if cluster.is_single_server() {
-            self.tracker.note_reading(now, before, own);
+            self.tracker.note_time(now, own, cluster);
             self.correct(ClockBounds::exactly(own), 0);
-        } else {
-            self.tracker = JumpTracker::default();
+        } else if let Some(clock) = self.synchronized() {
+            self.tracker.advance(now, clock, cluster);
         }
         has_stepped
     }
@@ -204,9 +204,14 @@ impl ClusterClock {
         self.tracker.restored = Some(record);
     }
 
-    /// What a single server has to save, if that is due.
-    pub(crate) fn take_record(&mut self, now: Micros, cluster: &ClusterView) -> Option<ClockRecord> {
-        self.tracker.take_record(now, self.own.filter(|_| cluster.is_single_server())?)
+    /// The machine has slept for this long. Comes before the reading of its clock that shows it.
+    pub(crate) fn note_sleep(&mut self, micros: u64) {
+        self.tracker.note_sleep(micros);
+    }
+
+    /// What the node has to save, if that is due.
+    pub(crate) fn take_record(&mut self, now: Micros) -> Option<ClockRecord> {
+        self.tracker.take_record(now, self.synchronized()?)
     }
 
     /// Releases all that is held back since a jump.
@@ -217,8 +222,12 @@ impl ClusterClock {
     /// An operator confirms the time, so everything may be deleted by it.
     pub(crate) fn accept(&mut self) {
         self.forget_jumps();
+        self.raise_steady_micros(self.steady_micros_min);
+    }
+
+    fn raise_steady_micros(&mut self, micros: u64) {
         if let Synchronization::Synchronized { steady_micros, .. } = &mut self.state {
-            *steady_micros = self.steady_micros_min.max(*steady_micros);
+            *steady_micros = micros.max(*steady_micros);
         }
     }
 
@@ -379,7 +388,9 @@ impl ClusterClock {
             cluster: shared.map_or(0, |clock| clock.unix_micros(now)),
             steady_micros: self.steady_micros(now),
         };
-        messages.push((from, ControlMessage::ClockReply(reading)));
+        let shares_jumps = shared.is_some() && cluster.level() >= FormatLevel::CLUSTER_JUMPS;
+        let jumps = if shares_jumps { self.tracker.jumps.clone() } else { Jumps::default() };
+        messages.push((from, ControlMessage::ClockReply(reading, jumps)));
         messages
     }
 
@@ -394,7 +405,7 @@ impl ClusterClock {
         cluster: &ClusterView,
         meta: Option<MetaLeader<'_>>,
         from: StoreLocation,
-        reading: ClockReading,
+        (reading, jumps): (ClockReading, Jumps),
     ) -> Vec<Outgoing> {
         let sent = Micros(reading.probe.sent);
         if reading.probe.epoch != self.epoch || now < sent || !self.probes_clocks(cluster) {
@@ -416,6 +427,13 @@ impl ClusterClock {
         };
         if let Some(time) = offered.filter(is_accepted) {
             self.correct(time, reading.steady_micros);
+            if let Some(clock) = self.synchronized() {
+                // The operator may have accepted the time at the controller.
+                if jumps.is_empty() && !self.tracker.jumps.is_empty() {
+                    self.raise_steady_micros(reading.steady_micros);
+                }
+                self.tracker.adopt(now, clock, &jumps);
+            }
             // A first time ends all doubts, and so does the controller's reply to a request that was sent after they
             // arose.
             let is_first = was_searching && meta.is_none() && self.synchronized().is_some();
@@ -441,7 +459,7 @@ impl ClusterClock {
             _ if self.synchronized().is_none() && agrees && since(now, sent) <= CLOCK_SKEW_MICROS_MAX => sent,
             _ => now,
         };
-        self.samples.insert(from.node, Sample { bounds, cluster: offered, sent, steady_since });
+        self.samples.insert(from.node, Sample { bounds, cluster: offered, jumps, sent, steady_since });
         if was_searching || !self.confirmation.is_trusted() {
             self.follow_median(now, cluster, meta)
         } else {
@@ -456,8 +474,8 @@ impl ClusterClock {
         let Some(own) = self.own else { return Vec::new() };
         self.samples.retain(|_, sample| since(now, sample.sent) <= SAMPLE_POLLS_MAX * poll_micros);
         // A step of the own clock clears all samples.
-        let own_sample =
-            Sample { bounds: ClockBounds::exactly(own), cluster: None, sent: now, steady_since: Micros(0) };
+        let bounds = ClockBounds::exactly(own);
+        let own_sample = Sample { bounds, cluster: None, jumps: Jumps::default(), sent: now, steady_since: Micros(0) };
         self.samples.insert(cluster.here.node, own_sample);
 
         // The failure of a node without replicas must stop nothing. So it has no vote once it has had time to reply.
@@ -474,13 +492,22 @@ impl ClusterClock {
         let votes = |node: &NodeId| !has_waited || self.samples.contains_key(node) || with_replicas.contains(node);
         let voters: Vec<NodeId> = cluster.first_stores().map(|at| at.node).filter(votes).collect();
 
-        let samples: Vec<_> = voters.iter().filter_map(|node| self.samples.get(node)).copied().collect();
+        let samples: Vec<_> = voters.iter().filter_map(|node| self.samples.get(node)).cloned().collect();
         let voters = if mutant!("median-of-those-that-answer") { samples.len() } else { voters.len() };
         let was_searching = self.synchronized().is_none();
         self.correct_by_median(&samples, voters);
 
-        // Each store replies to a poll by asking for the time.
         let Some(clock) = self.synchronized() else { return Vec::new() };
+
+        // If another node has this time already, only this store was behind, and that node knows what has happened.
+        let is_near = |time: ClockBounds| time.gap_micros(ClockBounds::exactly(clock)) <= CLOCK_SKEW_MICROS_MAX;
+        let witness = samples.iter().find(|sample| sample.cluster.is_some_and(is_near));
+        match witness.filter(|_| self.tracker.is_new(clock) && !mutant!("a-paused-controller-sees-a-jump")) {
+            Some(witness) => self.tracker.adopt(now, clock, &witness.jumps),
+            None => self.tracker.note_time(now, clock, cluster),
+        }
+
+        // Each store replies to a poll by asking for the time.
         let mut waiting = self.confirmation.judge(now, clock, &samples, voters);
         if was_searching {
             waiting.extend(cluster.stores().iter());
@@ -491,7 +518,7 @@ impl ClusterClock {
     /// Brings the clock within the bounds of the median of `voters` clocks, if a majority has samples.
     fn correct_by_median(&mut self, samples: &[Sample], voters: usize) {
         let median = |counts: &dyn Fn(&Sample) -> bool| {
-            let bounds: Vec<_> = samples.iter().copied().filter(counts).map(|sample| sample.bounds).collect();
+            let bounds: Vec<_> = samples.iter().filter(|sample| counts(sample)).map(|sample| sample.bounds).collect();
             ClockBounds::of_median(&bounds, voters)
         };
         let Some(bounds) = median(&|_| true) else { return };

@@ -55,13 +55,10 @@ fn reply_to_poll(host: &mut StoreHost) -> ControlMessage {
         _ => None,
     });
     let (probe, time) = (probe.expect("it asks"), BOOT + host.now.0);
-    ControlMessage::ClockReply(ClockReading {
-        probe,
-        own: time,
-        is_synchronized: true,
-        cluster: time,
-        steady_micros: HOUR,
-    })
+    ControlMessage::ClockReply(
+        ClockReading { probe, own: time, is_synchronized: true, cluster: time, steady_micros: HOUR },
+        Jumps::default(),
+    )
 }
 
 fn warning(host: &StoreHost) -> Option<String> {
@@ -153,8 +150,8 @@ fn a_controller_with_a_wrong_clock_takes_the_median_and_then_polls_all_stores() 
     for (node, request) in clock.sample(NOW, &cluster, meta, true) {
         let ControlMessage::ClockRequest(probe) = request else { panic!("{request:?}") };
         let reply = clock_of(&cluster, 100).reply(NOW, &cluster, None, cluster.here, probe).pop();
-        let Some((_, ControlMessage::ClockReply(reading))) = reply else { panic!("{reply:?}") };
-        let polls = clock.take_reply(NOW, &cluster, Some(meta), node, reading);
+        let Some((_, ControlMessage::ClockReply(reading, _))) = reply else { panic!("{reply:?}") };
+        let polls = clock.take_reply(NOW, &cluster, Some(meta), node, (reading, Jumps::default()));
         steps.push((polls.len(), clock.at(NOW.plus(SECOND / 2), &cluster).entry_time()));
     }
     assert_eq!(steps, [(0, None), (3, Some(UnixSeconds(100)))]);
@@ -172,7 +169,13 @@ fn hours_off(nodes: u64, polls: &[&[(u64, i64)]]) -> Vec<Option<i64>> {
             now = now.plus(1_000);
             let own = right.unix_micros(now).saturating_add_signed(off * HOUR as i64);
             let reading = ClockReading { probe, own, is_synchronized: false, cluster: 0, steady_micros: 0 };
-            clock.take_reply(now, &cluster, Some(meta), StoreLocation { node: NodeId(node), ..CONTROLLER }, reading);
+            clock.take_reply(
+                now,
+                &cluster,
+                Some(meta),
+                StoreLocation { node: NodeId(node), ..CONTROLLER },
+                (reading, Jumps::default()),
+            );
             clock.sample(now, &cluster, meta, false);
         }
         hours
@@ -213,7 +216,7 @@ fn a_late_reply_gives_no_majority_for_the_first_time() {
             (clock_of(&cluster, BOOT / SECOND), MetaLeader { term: Term(4), state: &cluster.state });
         let probe = ClockProbe { epoch: clock.epoch, sent: NOW.0 };
         let reading = ClockReading { probe, own: BOOT + delay, is_synchronized: false, cluster: 0, steady_micros: 0 };
-        clock.take_reply(NOW.plus(delay), &cluster, Some(meta), CONTROLLER, reading);
+        clock.take_reply(NOW.plus(delay), &cluster, Some(meta), CONTROLLER, (reading, Jumps::default()));
         assert_eq!(clock.synchronized().is_some(), has_time);
     }
 }
@@ -224,12 +227,12 @@ fn a_former_controller_withholds_its_time_from_a_store_whose_clock_ran_on() {
     let (mut clock, meta) = (clock_of(&cluster, BOOT / SECOND), MetaLeader { term: Term(4), state: &cluster.state });
     let probe = ClockProbe { epoch: clock.epoch, sent: NOW.0 };
     let reading = ClockReading { probe, own: BOOT, is_synchronized: false, cluster: 0, steady_micros: 0 };
-    clock.take_reply(NOW, &cluster, Some(meta), CONTROLLER, reading);
+    clock.take_reply(NOW, &cluster, Some(meta), CONTROLLER, (reading, Jumps::default()));
 
     let asker = StoreLocation { node: NodeId(3), ..CONTROLLER };
     let shared = [(Some(meta), 0), (None, 0), (None, 20 * SECOND)].map(|(meta, sent)| {
         let reply = clock.reply(NOW, &cluster, meta, asker, ClockProbe { epoch: 7, sent }).pop();
-        matches!(reply, Some((_, ControlMessage::ClockReply(reading))) if reading.is_synchronized)
+        matches!(reply, Some((_, ControlMessage::ClockReply(reading, _))) if reading.is_synchronized)
     });
     assert_eq!(shared, [true, true, false]);
 
@@ -242,7 +245,7 @@ fn a_former_controller_withholds_its_time_from_a_store_whose_clock_ran_on() {
 fn shares_time(clock: &mut ClusterClock, cluster: &ClusterView, micros: u64) -> bool {
     let asker = StoreLocation { node: NodeId(3), ..CONTROLLER };
     let reply = clock.reply(NOW.plus(micros), cluster, None, asker, ClockProbe { epoch: 7, sent: 0 }).pop();
-    matches!(reply, Some((_, ControlMessage::ClockReply(reading))) if reading.is_synchronized)
+    matches!(reply, Some((_, ControlMessage::ClockReply(reading, _))) if reading.is_synchronized)
 }
 
 /// A controller with a confirmed time, which no store has asked yet.
@@ -250,7 +253,7 @@ fn new_controller(cluster: &ClusterView) -> ClusterClock {
     let (mut clock, meta) = (clock_of(cluster, BOOT / SECOND), MetaLeader { term: Term(4), state: &cluster.state });
     let probe = ClockProbe { epoch: clock.epoch, sent: NOW.0 };
     let reading = ClockReading { probe, own: BOOT, is_synchronized: false, cluster: 0, steady_micros: 0 };
-    clock.take_reply(NOW, cluster, Some(meta), CONTROLLER, reading);
+    clock.take_reply(NOW, cluster, Some(meta), CONTROLLER, (reading, Jumps::default()));
     clock
 }
 
@@ -267,7 +270,7 @@ fn a_controller_that_steps_down_in_a_jump_shares_no_time_until_its_successor_con
         let shared = [NOW, NOW.plus(HOUR)].map(|sent| {
             let probe = ClockProbe { epoch: clock.epoch, sent: sent.0 };
             let reading = ClockReading { probe, own: BOOT, is_synchronized: true, cluster: BOOT, steady_micros: 0 };
-            clock.take_reply(NOW.plus(HOUR), &cluster, None, CONTROLLER, reading);
+            clock.take_reply(NOW.plus(HOUR), &cluster, None, CONTROLLER, (reading, Jumps::default()));
             shares_time(&mut clock, &cluster, HOUR)
         });
         assert_eq!(shared, [false, true]);

@@ -7,15 +7,15 @@ use crate::store::meta::cluster_view::ClusterView;
 use crate::types::clock::WallClock;
 use crate::types::cluster::since;
 use crate::types::held_back::{Jump, Jumps};
-use crate::types::ids::{Micros, StoreId, UnixMillis, UnixSeconds};
-use crate::types::limits::CLOCK_SKEW_MICROS_MAX;
+use crate::types::ids::{FormatLevel, Micros, StoreId, UnixMillis, UnixSeconds};
+use crate::types::limits::{CLOCK_SKEW_MICROS_MAX, HOLD_TTL_SECONDS_MAX};
 use crate::types::namespace::Periods;
 
 /// A store warns once it has had no time for this number of poll intervals.
 const SEARCH_POLLS_MAX: u64 = 2;
 
-/// A single server warns of a jump that is at least this long. Shorter ones are over before an operator would act.
-const WARNED_JUMP_MILLIS_MIN: u64 = 3_600_000;
+/// A hold may have been reserved by a clock that was this far ahead, without being shortened.
+const HOLD_SKEW_SECONDS: u64 = 60;
 
 /// The cluster's clock at one moment.
 #[derive(Clone, Copy)]
@@ -65,9 +65,9 @@ impl<'a> ClusterTime<'a> {
         self.trusted_time(if mutant!("ids-swept-by-a-new-time") { 0 } else { u64::from(ttl_seconds) * 1_000_000 })
     }
 
-    /// What a single server holds back because its clock has jumped.
+    /// The jumps that hold data back. Without a time there are none, because reads could not tell which keys they hide.
     pub(crate) fn jumps(self) -> &'a Jumps {
-        &self.clock.tracker.jumps
+        if self.clock.synchronized().is_some() { &self.clock.tracker.jumps } else { Jumps::NONE }
     }
 
     /// The same for event ids.
@@ -75,18 +75,10 @@ impl<'a> ClusterTime<'a> {
         if mutant!("ids-not-held") { Jump::default() } else { self.jumps().widest() }
     }
 
-    /// A warning while data is held back after a long jump. Only the node's first store reports it.
-    pub(crate) fn jump_warning(self) -> Option<String> {
-        let millis = self.jumps().widest().delay_millis;
-        (millis >= WARNED_JUMP_MILLIS_MIN && self.cluster.here.store == StoreId(0)).then(|| {
-            let hours = millis / 3_600_000;
-            let length = if hours < 48 { format!("{hours} h") } else { format!("{} days", hours / 24) };
-            format!(
-                "the clock has jumped ahead by {length}, or the server was stopped for that long, so data that expired \
-                 meanwhile is hidden but not deleted yet: if the time is wrong, correct it; otherwise free the memory \
-                 with `dkc cluster accept-time`"
-            )
-        })
+    /// The latest deadline that a hold can have by a clock that is steady. A later one is from a wrong clock.
+    pub(crate) fn latest_hold_deadline(self) -> Option<UnixSeconds> {
+        let time = self.trusted_time(u64::MAX).filter(|_| self.cluster.level() >= FormatLevel::CLUSTER_JUMPS)?;
+        Some(UnixSeconds(time.0 + u64::from(HOLD_TTL_SECONDS_MAX) + HOLD_SKEW_SECONDS))
     }
 
     fn trusted_time(self, kept_micros: u64) -> Option<UnixSeconds> {

@@ -566,8 +566,9 @@ impl<'a> RecordContent<'a> {
                     let one = |TableKey { namespace, period }: &TableKey| format!("{period} of namespace {namespace}");
                     says(format!("periods expire: {}", expired.periods.iter().map(one).collect::<Vec<_>>().join(", ")))
                 }
-                Command::HoldSweep(command::HoldSweep { time, limit }) => {
-                    says(format!("up to {limit} holds expire before {}", time.0))
+                Command::HoldSweep(command::HoldSweep { time, limit, latest }) => {
+                    let shortened = latest.map(|latest| format!(", and as many are shortened to {}", latest.0));
+                    says(format!("up to {limit} holds expire before {}{}", time.0, shortened.unwrap_or_default()))
                 }
                 Command::IdSweep(command::IdSweep { time, table: TableKey { namespace, period }, .. }) => {
                     says(format!("event ids in period {period} of namespace {namespace} expire before {}", time.0))

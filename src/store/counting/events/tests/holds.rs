@@ -21,7 +21,7 @@ fn release(part: &[u8]) -> Vec<u8> {
 }
 
 fn expire(seconds: u64, limit: u32) -> Vec<u8> {
-    HoldSweep { time: UnixSeconds(seconds), limit }.entry()
+    HoldSweep { time: UnixSeconds(seconds), limit, latest: None }.entry()
 }
 
 impl Shard {

@@ -192,7 +192,7 @@ fn entry_with_markers(prng: &mut Prng, seconds: u64) -> Vec<u8> {
             let [one, other] = [position(prng), position(prng)];
             marking_sweep(seconds + prng.below(9), one.min(other)..=one.max(other))
         }
-        3 => HoldSweep { time: UnixSeconds(seconds), limit: 2 }.entry(),
+        3 => HoldSweep { time: UnixSeconds(seconds), limit: 2, latest: None }.entry(),
         _ => {
             let parts = [0; 6].map(|_| {
                 let ttl = (1 + prng.below(30), [RequestTtl, NamespaceTtl][prng.below(2) as usize]);

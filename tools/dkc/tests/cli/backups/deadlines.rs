@@ -2,10 +2,11 @@
 
 use std::fs;
 
+use dkc::sim::host::Server;
 use dkc::types::ids::UnixSeconds;
 use serde_json::{Value, json};
 
-use super::{START, Site};
+use super::{DAY, START, Site};
 
 const HOUR: u64 = 3_600;
 
@@ -220,4 +221,39 @@ fn a_wrong_throttle_says_why_and_changes_nothing() {
         site.assert_says(code, line, message);
     }
     assert_eq!([site.printed("-o csv list"), site.printed("ttl counter")], ["counter,7\n", "never\n"]);
+}
+
+#[test]
+fn a_backup_has_what_a_wrong_clock_has_made_expire() {
+    for nodes in [1, 3] {
+        let site = Site::of(Server::start_cluster(nodes, 2));
+        site.run_all(&["namespace create daily --every 1d --keep 2", "-n daily --at 1d incr bill 500"]);
+        site.run_all(&[
+            "namespace close daily --through 2020-06-14",
+            "incr quota 500 --ttl 1d",
+            "incr event --id once",
+        ]);
+        site.server.set_time(UnixSeconds(START + 400 * DAY));
+        assert_eq!(site.printed("list"), "event\t1\n");
+        site.server.pass(1);
+        assert!(site.run(1, "status").0.contains("jumped ahead by 400 days"));
+        site.printed("backup night.dkc");
+
+        let restored = Site::start();
+        restored.printed(&format!("restore {}", site.path("night.dkc")));
+        assert_eq!(["get quota", "-n daily --at 1d get bill"].map(|line| restored.printed(line)), ["500\n"; 2]);
+        restored.assert_ttl("quota", DAY);
+        restored.assert_says(4, "-n daily --at 1d incr bill", "closed");
+        restored.printed("incr event --id once");
+        assert_eq!(restored.printed("get event"), "1\n");
+    }
+}
+
+#[test]
+fn keys_that_are_held_back_do_not_keep_a_backup_from_being_restored() {
+    let site = Site::start();
+    site.run_all(&["incr old 5 --ttl 1h", "incr saved 7", "backup b", "delete saved"]);
+    site.server.set_time(UnixSeconds(START + 2 * HOUR));
+    site.printed("restore b");
+    assert_eq!(site.printed("list"), "saved\t7\n");
 }

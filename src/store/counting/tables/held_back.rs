@@ -1,0 +1,84 @@
+//! What the tables of a shard hold back after a jump of the clock ([`crate::types::held_back`]).
+
+use super::Tables;
+use super::retention::{has_expired, is_held_back};
+use crate::mutant::mutant;
+use crate::types::held_back::{HeldBackKind, Jumps};
+use crate::types::ids::UnixSeconds;
+use crate::types::namespace::{Periods, TableKey};
+
+/// Expired data of one kind in a table, which a jump may keep from being deleted.
+#[derive(Clone, Copy)]
+pub(crate) struct Freeable {
+    pub(crate) table: TableKey,
+    pub(crate) kind: HeldBackKind,
+    /// A positive number that changes whenever some of it is freed.
+    pub(crate) amount: u64,
+}
+
+impl Tables {
+    /// Gives all counters the store's clock jumps, if they have changed. Comes before each read and each sweep of keys.
+    #[inline]
+    pub(crate) fn hold_back(&mut self, jumps: &Jumps) {
+        if self.jumps != *jumps {
+            self.replace_jumps(jumps);
+        }
+    }
+
+    #[cold]
+    fn replace_jumps(&mut self, jumps: &Jumps) {
+        self.jumps = jumps.clone();
+        self.default.counters.hold_back(jumps);
+        for (key, table) in &mut self.others {
+            table.counters.hold_back(jumps);
+            self.marks.note(*key, Some(table));
+        }
+    }
+
+    /// Whether maintenance slices have to survey or scan a table.
+    pub(crate) fn has_table_to_scan(&self) -> bool {
+        self.default.counters.needs_maintenance() || !self.marks.scanning.is_empty()
+    }
+
+    /// Only ids with a deadline before this second can be held back.
+    pub(crate) fn end_of_held_back_ids(&self, time: UnixSeconds) -> UnixSeconds {
+        UnixSeconds(time.0.min(self.jumps.until().0 / 1_000 + 1))
+    }
+
+    /// The retention of a table, if its period has expired.
+    fn expired_retention(&self, key: TableKey, time: UnixSeconds) -> Option<Periods> {
+        self.list.settings_of(key.namespace)?.periods.filter(|periods| has_expired(*periods, key.period, time))
+    }
+
+    /// Whether there is anything that would be gone by now without the jumps.
+    pub(crate) fn has_held_back(&self, time: UnixSeconds) -> bool {
+        let old_time = UnixSeconds(time.0.saturating_sub(self.jumps.widest().delay_millis / 1_000));
+        !self.jumps.is_empty()
+            && self.iter().any(|(key, table)| {
+                let is_kept = |periods| is_held_back(periods, key.period, time, &self.jumps);
+                table.counters.hidden_keys() > 0
+                    || self.expired_retention(key, time).is_some_and(is_kept)
+                    || table.ids.has_deadline_within(old_time..self.end_of_held_back_ids(time))
+            })
+    }
+
+    /// What may be deleted to make room, ascending by table. A closed period never is: its counts are final, and
+    /// somebody has yet to bill them.
+    pub(crate) fn freeable(&self, time: UnixSeconds) -> impl Iterator<Item = Freeable> {
+        self.iter().take_while(|_| !self.jumps.is_empty()).flat_map(move |(key, table)| {
+            let keys = table.counters.hidden_keys() + u64::from(table.counters.may_find_hidden_keys());
+            let has_ids = table.ids.has_deadline_within(UnixSeconds(0)..self.end_of_held_back_ids(time));
+            let is_open = |periods: Periods| {
+                self.list.settings_of(key.namespace).is_some_and(|own| !own.closing.covers(periods.start(key.period)))
+                    || mutant!("closed-periods-are-freed")
+            };
+            let amounts = [
+                (HeldBackKind::Keys, keys),
+                (HeldBackKind::Ids, if has_ids { table.ids.len() } else { 0 }),
+                (HeldBackKind::Periods, self.expired_retention(key, time).is_some_and(is_open).into()),
+            ];
+            let present = amounts.into_iter().filter(|(_, amount)| *amount > 0);
+            present.map(move |(kind, amount)| Freeable { table: key, kind, amount })
+        })
+    }
+}
