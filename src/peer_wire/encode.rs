@@ -467,7 +467,7 @@ impl Encoder {
             other => self.answer(other),
         };
 
-        let totals = if let PartResult::Top { totals, .. } = body { *totals } else { None };
+        let totals = if let PartResult::Top { totals, .. } = body { Some(*totals) } else { None };
         let totals = totals.map(|totals| {
             let (low, high) = totals.sum_words();
             fb::Totals::new(totals.keys, low, high)

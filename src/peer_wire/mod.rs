@@ -585,7 +585,8 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartResult, PayloadError> {
         }
         fb::AnswerKind::Top => {
             let keys = keys(TOP_KEYS_MAX)?;
-            let totals = table.totals().map(|one| Totals::of_words(one.keys(), (one.sum_low(), one.sum_high())));
+            let totals = table.totals().ok_or_else(|| missing("the field `totals`"))?;
+            let totals = Totals::of_words(totals.keys(), (totals.sum_low(), totals.sum_high()));
             let window = match table.errors() {
                 None => None,
                 Some(errors) => {

@@ -147,7 +147,7 @@ impl InfoQuery {
     pub(super) fn take(&mut self, call: &Call, outcome: Outcome<'_>, replies: &mut Replies<'_>) -> ControlFlow<()> {
         match outcome {
             Outcome::Reply(Reply::TopK(top)) => {
-                self.keys = top.totals.map(|totals| KeyTotals { keys: totals.keys, expiring: top.expiring });
+                self.keys = Some(KeyTotals { keys: top.totals.keys, expiring: top.expiring });
             }
             Outcome::Reply(Reply::Status(status)) => replies.string(self.text(status).as_bytes()),
             _ if *call != Call::Status => {}

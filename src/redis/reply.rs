@@ -14,7 +14,6 @@ use crate::wire::resp::{Replies, RespVersion};
 
 /// The first word of the error for a missing right.
 pub(super) const LACKS_RIGHT: &str = "NOPERM";
-pub(super) const NO_TOTALS: &str = "ERR a node runs an older version that cannot report the number of keys";
 
 /// The result of a request for one key.
 #[derive(Clone, Copy, Debug)]

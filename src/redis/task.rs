@@ -14,6 +14,7 @@ use super::event::{NO_NAMESPACE, write_state};
 use super::node::{Context, period_start};
 use super::reply::{self, Failure, KeyResult, Outcome, ReadKind};
 use super::request::{Arguments, Call};
+use super::sorted_set::MemberRank;
 use super::throttle;
 use super::unsupported::is_tie_breaker;
 use super::words::session_word;
@@ -185,16 +186,8 @@ impl Task {
             }
             Work::Size(_) if arguments.set.is_none() => Call::counters_in(namespace),
             Work::Size(_) => Call::size_of(namespace, period),
-            Work::Range(range) => {
-                return range
-                    .call(namespace, period, context.node.level())
-                    .inspect_err(|text| replies.refusal(text))
-                    .ok();
-            }
-            Work::Rank(rank) => {
-                let call = rank.call(namespace, period, arguments.valid_keys().next(), context.node.level());
-                return call.inspect_err(|text| replies.refusal(text)).ok();
-            }
+            Work::Range(range) => range.call(namespace, period),
+            Work::Rank(_) => MemberRank::call(namespace, period, arguments.valid_keys().next()),
             Work::OpenSession => Call::OpenSession,
             Work::Resolve { number, credentials } => Call::Resolve(**credentials, *number),
             Work::Info(info) => info.call(context.node),
@@ -245,9 +238,7 @@ impl Task {
             }
             (Work::Info(info), outcome) => return info.take(call, outcome, replies),
             (Work::Event(event), outcome) => return event.take(call, outcome, replies),
-            (Work::Rank(rank), outcome) => {
-                return rank.take(arguments.keys().next().unwrap_or_default(), outcome, replies);
-            }
+            (Work::Rank(rank), outcome) => rank.take(outcome, replies),
             (Work::Range(range), Outcome::Reply(reply)) => return range.take(call, reply, replies),
             (_, Outcome::Failed(failure)) => failure.write(effect, replies),
             (work, outcome) => write_reply(work, outcome, arguments.set.is_some(), replies),
@@ -347,10 +338,9 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
 
         // The others get the gateway's whole reply.
         (Work::Top { .. }, Outcome::Reply(Reply::TopK(top))) => reply::top(top, replies),
-        (Work::Size(_), Outcome::Reply(Reply::TopK(top))) => match top.totals {
-            Some(totals) => replies.integer(totals.keys.try_into().unwrap_or(i64::MAX)),
-            None => replies.refusal(reply::NO_TOTALS),
-        },
+        (Work::Size(_), Outcome::Reply(Reply::TopK(top))) => {
+            replies.integer(top.totals.keys.try_into().unwrap_or(i64::MAX));
+        }
         (Work::OpenSession, Outcome::Reply(Reply::OpenSession(opened))) => {
             replies.string(session_word(&opened.credentials).as_bytes());
         }

@@ -674,11 +674,11 @@ impl Model {
     }
 }
 
-/// The totals of a TopK are the sums over its shards. Servers of the first release send none.
+/// The totals of a TopK are the sums over its shards.
 fn check_totals(op: &ModelRequest, totals: &TopTotals) -> Result<(), String> {
     let (ClientRequest::TopK { .. }, Some(Reply::TopK(reply))) = (&op.ask, &op.reply) else { return Ok(()) };
-    match reply.totals.map(|shown| (shown, reply.expiring)).zip(totals.get(&op.mark).and_then(Option::as_ref)) {
-        Some((shown, logged)) if shown != *logged => {
+    match ((reply.totals, reply.expiring), totals.get(&op.mark).and_then(Option::as_ref)) {
+        (shown, Some(logged)) if shown != *logged => {
             Err(format!("a TopK has the totals {shown:?}, the log says {logged:?}"))
         }
         _ => Ok(()),

@@ -156,7 +156,7 @@ impl<'a> History<'a> {
             let changes = self.changes_from(slice);
             let summed = changes.iter().rev().take(self.changes.len() - self.first_summed);
             let sum: i128 = summed.map(|change| i128::from(change.new) - i128::from(change.old)).sum();
-            if reply.totals.is_none_or(|totals| totals.sum != sum) {
+            if reply.totals.sum != sum {
                 return Err(format!("the sum of all counts changed by {sum}"));
             }
             let rises = rises(changes, state);
@@ -286,7 +286,7 @@ mod tests {
                 first_position: 0,
             }],
             counts: listed.iter().map(|(_, rise)| *rise).collect(),
-            totals: Some(Totals { keys: 1, sum: 5 }),
+            totals: Totals { keys: 1, sum: 5 },
             window: Some(TopWindow { since: UnixSeconds(since), errors: vec![0; listed.len()], unlisted_max }),
             ..TopKReply::default()
         };

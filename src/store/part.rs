@@ -467,9 +467,8 @@ pub enum PartResult {
         counts: Vec<i64>,
         /// Whether the shard has no further keys.
         exhausted: bool,
-        /// All keys of the shard. `None` from an older program. For a window, the sum is that by which the counts
-        /// changed.
-        totals: Option<Totals>,
+        /// All keys of the shard. For a window, the sum is that by which the counts changed.
+        totals: Totals,
         /// How many of its keys have a deadline.
         expiring: u64,
         /// If it is about a window: the counts are then by how much the keys rose.

@@ -8975,8 +8975,7 @@ impl<'a> TopKReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(TopKReply::VT_AGE_MICROS, Some(0)).unwrap()}
   }
-  /// Absent if any shard was read on a node that predates this field. For a TopRecentRequest, the sum is the net change
-  /// of all counts.
+  /// For a TopRecentRequest, the sum is the net change of all counts.
   #[inline]
   pub fn totals(&self) -> Option<&'a Totals> {
     // Safety:

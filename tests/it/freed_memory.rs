@@ -93,7 +93,7 @@ impl Loaded {
     fn create_with(&mut self, name: &str, keys: u64) -> (Namespace, Usage) {
         let namespace = self.create(name, None);
         fill(&mut self.client, keys);
-        assert_eq!(self.client.top_k(1).expect("read").totals.map(|totals| totals.keys), Some(keys));
+        assert_eq!(self.client.top_k(1).expect("read").totals.keys, keys);
         await_that("the first node has all keys", || usage(&self.cluster).keys >= keys);
         (namespace, usage(&self.cluster))
     }
@@ -178,7 +178,7 @@ fn a_large_period_ends_under_load_and_its_keys_go() {
     count_until(client, next_end() + window() / 4);
     fill(client, keys);
     let (full, first_end) = (usage(cluster), next_end());
-    let present = client.top_k(1).ok().and_then(|top| top.totals).map_or(0, |totals| totals.keys);
+    let present = client.top_k(1).map_or(0, |top| top.totals.keys);
     println!("\na period of {seconds} s has {present} of {keys} keys");
     if present < keys {
         println!("  it was too short for all; a lower DKC_FILL_RATE makes it longer");
@@ -242,7 +242,7 @@ fn half_of_all_keys_are_deleted_under_load_and_top_k_stays_exact() {
             left -= names.len() as u64;
             sum -= counts.into_iter().flatten().map(i128::from).sum::<i128>();
             let top = loaded.client.top_k(TOP as u32).expect("read");
-            assert_eq!(top.totals.map(|totals| (totals.keys, totals.sum)), Some((left, sum)));
+            assert_eq!((top.totals.keys, top.totals.sum), (left, sum));
             let expected = highest.iter().filter(|(_, number)| *number >= batch.end || !draw(*number).1).take(TOP);
             let expected = expected.map(|(count, number)| (key(*number).into_bytes(), count.0));
             assert!(top.keys.iter().map(<[u8]>::to_vec).zip(top.counts).eq(expected), "TopK after {batch:?}");

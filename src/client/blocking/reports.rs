@@ -31,8 +31,7 @@ impl Client {
     /// Finds a key's position in the order of [`Client::top_k`], at any depth; `None` if the key does not exist.
     ///
     /// # Errors
-    /// [`ErrorCode::TooLarge`]: the cluster is below format level 12, and the key is not among the first
-    /// [`limits::TOP_KEYS_MAX`].
+    /// See [`ClientError`].
     pub fn rank(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Rank>, ClientError> {
         self.report(RankReport::new(self.scope(), key.as_ref())?)
     }
@@ -41,7 +40,7 @@ impl Client {
     /// `offset + 1`. To show the keys around another, subtract from its [`Client::rank`].
     ///
     /// # Errors
-    /// `rows` is not from 1 to [`limits::TOP_KEYS_MAX`]. Otherwise as for [`Client::rank`].
+    /// `rows` is not from 1 to [`limits::TOP_KEYS_MAX`].
     pub fn range(&mut self, offset: u64, rows: u32) -> Result<Rows, ClientError> {
         self.report(RangeReport::new(self.scope(), offset, rows)?)
     }

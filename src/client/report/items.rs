@@ -6,14 +6,14 @@
 //! that is too large. Then no scan is open while the caller works, and a lost scan can start again. If an earlier page
 //! has rows of the lost scan, the listing fails: it never returns a key twice.
 
-use super::{Report, Scan, ShardStarts, get, into_rows, read_rows, refused};
+use super::{Report, Scan, ShardStarts, get, read_rows, refused};
 use crate::client::core::{Answer, AnyOp};
 use crate::client::{ClientError, Scope, pack, process};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{KEY_BYTES_MAX, LIST_PAGE_BYTES};
-use crate::wire::calls::rows::{RowList, WantedRows};
+use crate::wire::calls::rows::{ReadRows, RowList, WantedRows};
 use std::fmt;
 use std::str::FromStr;
 
@@ -106,7 +106,7 @@ impl Report for PageReport {
 
     fn step(&mut self, result: Result<Answer, ClientError>, shards: &ShardStarts) -> Result<Option<Page>, ClientError> {
         if std::mem::take(&mut self.reads_whole) {
-            let Some(RowList { keys, counts, period, needs_scan, .. }) = into_rows(result)? else { return Ok(None) };
+            let RowList { keys, counts, period, needs_scan, .. } = result?.into_reply::<ReadRows>()?;
             if !needs_scan {
                 return Ok(Some(Page { keys, counts, next: None }));
             }

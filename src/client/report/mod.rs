@@ -53,13 +53,8 @@ use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{KeyHash, ShardId};
 use crate::types::keys::PackedKeys;
-use crate::types::limits::TOP_KEYS_MAX;
 use crate::types::ranking::TieOrder;
-use crate::wire::calls::rows::{ReadRows, RowList, WantedRows};
-use crate::wire::client::TopKReply;
-
-/// If a TopK was too short, the next one has this many times as many keys.
-const DEPTH_FACTOR: u32 = 8;
+use crate::wire::calls::rows::{ReadRows, WantedRows};
 
 /// The shards in the order of their ranges, each with its first hash.
 #[doc(hidden)]
@@ -89,46 +84,6 @@ fn read_rows(scope: Scope, wanted: WantedRows) -> AnyOp {
     ReadRows { scope, ties: TieOrder::Ascending, wanted }.into()
 }
 
-/// The reply to [`read_rows`]. `None` if the cluster cannot answer it before its upgrade is finalized.
-fn into_rows(result: Result<Answer, ClientError>) -> Result<Option<RowList>, ClientError> {
-    match result {
-        Err(error) if error.code() == Some(ErrorCode::Unsupported) => Ok(None),
-        result => result?.into_reply::<ReadRows>().map(Some),
-    }
-}
-
-/// The error for a position that only [`read_rows`] could read.
-fn beyond_top() -> ClientError {
-    let text = format!(
-        "this cluster ranks only its {TOP_KEYS_MAX} highest counts; upgrade it, and run `dkc cluster finalize`"
-    );
-    refused(ErrorCode::TooLarge, text)
-}
-
 fn refused(code: ErrorCode, text: impl Into<String>) -> ClientError {
     ClientError::Refused { code, text: text.into() }
-}
-
-/// The `k` of a TopK that is repeated with more keys until it has enough.
-#[derive(Clone, Copy, Debug)]
-struct Depth(u32);
-
-impl Depth {
-    fn new(keys: u32) -> Depth {
-        Depth(keys.min(TOP_KEYS_MAX as u32))
-    }
-
-    fn request(self) -> Op {
-        Op::TopK { k: self.0, reading: ReadConsistency::Linearizable }
-    }
-
-    /// Whether the reply has all keys of its table.
-    fn covers(self, top: &TopKReply) -> bool {
-        top.keys.len() < self.0 as usize || top.totals.is_some_and(|totals| totals.keys == u64::from(self.0))
-    }
-
-    /// `None` at the limit.
-    fn deeper(self) -> Option<Depth> {
-        (self.0 < TOP_KEYS_MAX as u32).then(|| Depth::new(self.0 * DEPTH_FACTOR))
-    }
 }

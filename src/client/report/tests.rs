@@ -8,7 +8,7 @@ use crate::types::ids::UnixSeconds;
 use crate::types::limits::{KEY_BYTES_MAX, LIST_PAGE_BYTES};
 use crate::types::prng::Prng;
 use crate::types::totals::Totals;
-use crate::wire::client::{ExtraColumns, GetReply, ScanReply};
+use crate::wire::client::{ExtraColumns, GetReply, ScanReply, TopKReply};
 use crate::wire::frame::FrameKind;
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -52,11 +52,7 @@ fn run_counting_scans<R: Report>(
     let code = |error: ClientError| error.code().expect("a refusal");
     let (mut report, mut present, empty) = (report.map_err(code)?, tables.len() as u64, Table::new());
     loop {
-        let (scope, AnyOp::Op(op)) = report.request() else {
-            // The model is a cluster below format level 12.
-            assert!(report.step(Err(refused(ErrorCode::Unsupported, "level")), &[]).map_err(code)?.is_none());
-            continue;
-        };
+        let (scope, AnyOp::Op(op)) = report.request() else { panic!("the model has no calls") };
         let number = scope.at.map_or(present, |at| at.0.isqrt());
         present += u64::from(ticks);
         REQUESTS.set(REQUESTS.get() + 1);
@@ -82,7 +78,7 @@ fn run_counting_scans<R: Report>(
                 Ok(Answer::Counts(GetReply { counts, period, extra, ..GetReply::default() }))
             }
             Op::TopK { k, .. } => {
-                let totals = Some(Totals { keys: table.len() as u64, sum: 0 });
+                let totals = Totals { keys: table.len() as u64, sum: 0 };
                 let mut top = TopKReply { period, totals, ..TopKReply::default() };
                 for (key, count) in highest(table, k) {
                     top.keys.push(&key);
@@ -203,29 +199,6 @@ fn a_top_of_equal_counts_is_exact_and_an_overflow_is_refused() {
     assert_eq!(top(&[table([i64::MAX]), table([1])], 1), Err(ErrorCode::Overflow));
     assert_eq!(top(&[table([1; 10_001]), table([1; 10_001])], 2), Ok(highest(&table([2, 2]), 2)));
     assert_eq!(top(&[table([-1; 10_001])], 1), Ok(highest(&table([-1]), 1)));
-}
-
-#[test]
-fn below_level_12_the_first_ten_thousand_keys_have_a_rank() {
-    let tables = [table([7; 10_001])];
-    let rank = |key: &str| run(&tables, false, RankReport::new(Scope::default(), key.as_bytes()));
-    for (key, position) in [("00000", 1), ("00160", 161), ("09999", 10_000)] {
-        assert_eq!(rank(key), Ok(Some(Rank { position, count: 7 })));
-    }
-    assert_eq!([rank("10000"), rank("missing")], [Err(ErrorCode::TooLarge), Ok(None)]);
-}
-
-#[test]
-fn below_level_12_a_range_is_cut_from_the_first_ten_thousand_keys() {
-    let range = |keys: i64, offset, rows| {
-        let found = run(&[table((0..keys).rev())], false, RangeReport::new(Scope::default(), offset, rows))?;
-        assert_eq!(found.total, keys as u64);
-        Ok(Vec::from_iter(found.rows.into_iter().map(|(_, count)| count)))
-    };
-    assert_eq!(range(10_001, 1, 2), Ok(vec![9_999, 9_998]));
-    assert_eq!(range(10_001, 9_998, 2), Ok(vec![2, 1]));
-    assert_eq!(range(10_001, 9_999, 2), Err(ErrorCode::TooLarge));
-    assert_eq!([range(10_000, 9_999, 2), range(5, u64::MAX, 2)], [Ok(vec![0]), Ok(vec![])]);
 }
 
 #[test]

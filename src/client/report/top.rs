@@ -11,20 +11,23 @@
 
 use super::periods::PeriodWalk;
 use super::sums::{Row, SUM_BYTES, SUMS_BYTES_MAX, Sums, SumsReport};
-use super::{DEPTH_FACTOR, Depth, Report, ShardStarts, refused};
+use super::{Report, ShardStarts, refused};
 use crate::client::batch::check_key;
 use crate::client::core::{Answer, AnyOp, Op};
 use crate::client::{ClientError, Scope, check_top_k};
+use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::UnixSeconds;
 use crate::types::keys::PackedKeys;
-use crate::types::limits::BATCH_KEYS_MAX;
+use crate::types::limits::{BATCH_KEYS_MAX, TOP_KEYS_MAX};
 use crate::wire::client::{GetReply, TopKReply};
 use std::cmp::Reverse;
 use std::iter;
 
 /// The first round reads this many times `k` keys of each period.
 const FIRST_DEPTH_FACTOR: u32 = 4;
+/// If the lists were too short, the next round reads this many times as many keys.
+const DEPTH_FACTOR: u32 = 8;
 /// A request takes about as long as this many rows.
 const REQUEST_ROWS: u64 = 256;
 /// The counts that a round may read: candidates times truncated periods.
@@ -58,7 +61,7 @@ pub struct TopReport {
 struct Round {
     /// The candidates, with their sums so far.
     sums: Sums,
-    /// The periods that have keys, newest first, with the number of these. `u64::MAX` if an older server does not tell.
+    /// The periods that have keys, newest first, with the number of these.
     sizes: Vec<(UnixSeconds, u64)>,
     truncated: Vec<Truncated>,
     /// The candidates, divided into requests. Each is sent for each truncated period.
@@ -70,6 +73,30 @@ struct Round {
     unread: Vec<(UnixSeconds, u32)>,
     /// How many earlier periods a request may read besides its own.
     earlier_max: u32,
+}
+
+/// The `k` of a TopK that is repeated with more keys until it has enough.
+#[derive(Clone, Copy, Debug)]
+struct Depth(u32);
+
+impl Depth {
+    fn new(keys: u32) -> Depth {
+        Depth(keys.min(TOP_KEYS_MAX as u32))
+    }
+
+    fn request(self) -> Op {
+        Op::TopK { k: self.0, reading: ReadConsistency::Linearizable }
+    }
+
+    /// Whether the reply has all keys of its table.
+    fn covers(self, top: &TopKReply) -> bool {
+        top.keys.len() < self.0 as usize || top.totals.keys == u64::from(self.0)
+    }
+
+    /// `None` at the limit.
+    fn deeper(self) -> Option<Depth> {
+        (self.0 < TOP_KEYS_MAX as u32).then(|| Depth::new(self.0 * DEPTH_FACTOR))
+    }
 }
 
 /// A period that has more keys than its TopK.
@@ -97,7 +124,7 @@ impl Round {
         if is_complete {
             self.sizes.push((start, top.keys.len() as u64));
         } else {
-            self.sizes.push((start, top.totals.map_or(u64::MAX, |totals| totals.keys)));
+            self.sizes.push((start, top.totals.keys));
             self.truncated.push(Truncated { last_key: key.to_vec(), last_count });
             self.unread.push((start, older));
         }

@@ -122,7 +122,7 @@ impl Shards {
             PartBody::TopK { k, .. } => {
                 let (own, mut keys) = (self.highest(Some(shard)), PackedKeys::default());
                 let counts = own.iter().take(*k as usize).inspect(|(key, _)| keys.push(key)).map(|row| row.1).collect();
-                let totals = Some(Totals::of_words(own.len() as u64, (0, 0)));
+                let totals = Totals::of_words(own.len() as u64, (0, 0));
                 let exhausted = own.len() <= *k as usize;
                 PartResult::Top {
                     index,
@@ -189,7 +189,7 @@ fn counts_reads_and_top_lists_are_exact_while_shards_split() {
             subject.send(|encoder, out| encoder.within(SCOPE).top_k(out, 2, 8, ReadConsistency::Linearizable));
             let Reply::TopK(top) = shards.serve(&mut subject) else { panic!("seed {seed}") };
             assert!(top.keys.iter().zip(top.counts).eq(shards.highest(None).into_iter().take(8)), "seed {seed}");
-            assert_eq!(top.totals.map(|totals| totals.keys), Some(expected.len() as u64), "seed {seed}");
+            assert_eq!(top.totals.keys, expected.len() as u64, "seed {seed}");
 
             subject.send(|encoder, out| encoder.within(SCOPE).get(out, 3, &packed(&keys), ReadConsistency::Local));
             let Reply::Get(reply) = shards.serve(&mut subject) else { panic!("seed {seed}") };

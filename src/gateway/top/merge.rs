@@ -41,8 +41,8 @@ pub(super) struct ShardTop {
     pub(super) counts: Vec<i64>,
     /// Whether the shard has no more keys.
     pub(super) exhausted: bool,
-    /// All of its keys. `None` from an older program.
-    pub(super) totals: Option<Totals>,
+    /// All of its keys.
+    pub(super) totals: Totals,
     /// How many of its keys have a deadline.
     pub(super) expiring: u64,
     /// If a window of time was asked about.
@@ -306,8 +306,7 @@ impl TopKMerge {
             |List { top, .. }: &List| Part { shard: top.shard, keys: 0, applied_index: top.index, first_position: 0 };
         let parts = self.lists.iter().map(part).collect();
         reply.expiring = self.lists.iter().map(|list| list.top.expiring).fold(0, u64::saturating_add);
-        let totals = self.lists.iter().map(|list| list.top.totals);
-        reply.totals = totals.reduce(|one, other| Some(one? + other?)).flatten();
+        reply.totals = self.lists.iter().fold(Totals::default(), |sum, list| sum + list.top.totals);
         MergedTop { reply, parts, owners }
     }
 }
@@ -385,7 +384,7 @@ mod tests {
             counts,
             exhausted,
             highest_due: None,
-            totals: None,
+            totals: Totals::default(),
             window: None,
             expiring: 0,
         }

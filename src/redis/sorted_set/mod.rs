@@ -3,14 +3,12 @@
 //! Shards rank the highest score first, and ties in descending order, as `ZREVRANGE` does. `ZRANGE` and `ZRANK` count
 //! the same ranking from its end.
 
-mod from_top;
-
 use std::ops::ControlFlow;
 
-use super::reply::{self, Effect, Failure, KeyResult, Outcome};
+use super::reply::{self, Effect, Failure, Outcome};
 use super::request::Call;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, NamespaceId, UnixSeconds};
+use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::limits::TOP_KEYS_MAX;
 use crate::wire::calls::Payload;
 use crate::wire::calls::rows::{RowList, WantedRows, top_for_range};
@@ -20,8 +18,6 @@ use crate::wire::resp::Replies;
 /// Rows to fetch first if only the size of the set limits a range, as in `0 -1`. The gateway reserves memory for a key
 /// of the maximum size in each row.
 const OPEN_RANGE_ROWS: u32 = 256;
-const NO_ASCENDING: &str =
-    "UNSUPPORTED members are read from the highest score on until `dkc cluster finalize` finishes the upgrade";
 const TOO_MANY_ROWS: &str = "ERR a range has at most 10,000 members; read the set in several ranges";
 
 /// The members from one position to another.
@@ -62,23 +58,15 @@ impl RankRange {
         RankRange { at, ..self }
     }
 
-    /// The next request to send, or the error reply.
-    pub(super) fn call(
-        self,
-        namespace: NamespaceId,
-        at: Option<UnixSeconds>,
-        level: FormatLevel,
-    ) -> Result<Call, &'static str> {
-        if level < FormatLevel::RANKS {
-            return if self.is_ascending { Err(NO_ASCENDING) } else { Ok(self.call_for_top(namespace, at)) };
-        }
+    /// The next request to send.
+    pub(super) fn call(self, namespace: NamespaceId, at: Option<UnixSeconds>) -> Call {
         let length = self.length_max();
         let rows = self.rows.or(length).unwrap_or(OPEN_RANGE_ROWS);
-        Ok(match u64::try_from(self.start).ok().and_then(|skipped| top_for_range(skipped, rows)) {
+        match u64::try_from(self.start).ok().and_then(|skipped| top_for_range(skipped, rows)) {
             // Without exact totals, a TopK need not wait for due keys below it.
             Some(k) => Call::TopDescending { namespace, at, k, keys_only: length.is_some() },
             None => Call::Rows(namespace, at, WantedRows::Range { start: self.start, rows }),
-        })
+        }
     }
 
     /// How many rows cover the range in a set of any size, if one request can have that many.
@@ -107,15 +95,13 @@ impl RankRange {
             (&Call::TopDescending { k, .. }, Reply::TopK(top)) => {
                 // The totals may include due keys, but a short list is the whole set.
                 let found = top.counts.len() as u64;
-                let members =
-                    top.totals.filter(|_| found == u64::from(k)).map_or(found, |totals| totals.keys.max(found));
+                let members = if found == u64::from(k) { top.totals.keys.max(found) } else { found };
                 self.cut(members, 0, top.keys.iter().zip(top.counts.iter().copied()).collect())
             }
             (Call::Rows(..), Reply::Call(encoded)) if let Ok(decoded) = RowList::decode(encoded) => {
                 list = decoded;
                 self.cut(list.total, list.preceding as usize, list.rows().collect())
             }
-            (&Call::Top { k, .. }, Reply::TopK(top)) => self.search(top, k),
             _ => {
                 Failure::Code(ErrorCode::Unknown).write(Effect::Reads, replies);
                 return ControlFlow::Break(());
@@ -162,51 +148,30 @@ pub(super) struct MemberRank {
     with_score: bool,
     /// The option `AT`.
     pub(super) at: Option<UnixSeconds>,
-    /// Below format level 12: how many of the highest counts to fetch. `None` until the member is known to exist.
-    rows: Option<u32>,
 }
 
 impl MemberRank {
     pub(super) fn new(is_ascending: bool, with_score: bool, at: Option<UnixSeconds>) -> MemberRank {
-        MemberRank { is_ascending, with_score, at, rows: None }
+        MemberRank { is_ascending, with_score, at }
     }
 
-    /// The next request to send, or the error reply. `member` is `None` if it cannot exist.
-    pub(super) fn call(
-        &self,
-        namespace: NamespaceId,
-        at: Option<UnixSeconds>,
-        member: Option<&[u8]>,
-        level: FormatLevel,
-    ) -> Result<Call, &'static str> {
-        match member {
-            None => Ok(Call::Read(namespace, at)),
-            Some(member) if level >= FormatLevel::RANKS => {
-                Ok(Call::Rows(namespace, at, WantedRows::Key(member.to_vec())))
-            }
-            Some(_) if self.is_ascending => Err(NO_ASCENDING),
-            Some(_) => Ok(self.call_for_top(namespace, at)),
-        }
+    /// Its request. `member` is `None` if it cannot exist.
+    pub(super) fn call(namespace: NamespaceId, at: Option<UnixSeconds>, member: Option<&[u8]>) -> Call {
+        member.map_or(Call::Read(namespace, at), |member| Call::Rows(namespace, at, WantedRows::Key(member.to_vec())))
     }
 
-    /// Takes the outcome of its call. Breaks if it has written its reply.
-    pub(super) fn take(&mut self, member: &[u8], outcome: Outcome<'_>, replies: &mut Replies<'_>) -> ControlFlow<()> {
-        match (outcome, self.rows) {
-            (Outcome::Reply(Reply::Call(encoded)), _) if let Ok(row) = RowList::decode(encoded) => {
+    /// Writes the reply for the outcome of its call.
+    pub(super) fn take(&self, outcome: Outcome<'_>, replies: &mut Replies<'_>) {
+        match outcome {
+            Outcome::Reply(Reply::Call(encoded)) if let Ok(row) = RowList::decode(encoded) => {
                 let position =
                     if self.is_ascending { row.total.saturating_sub(row.preceding + 1) } else { row.preceding };
                 self.reply(row.counts.first().map(|score| (position as usize, *score)), replies);
             }
-            (Outcome::Reply(Reply::TopK(top)), Some(rows)) => return self.search(member, top, rows, replies),
-            (Outcome::Keys([KeyResult { code: ErrorCode::Ok, .. }], _), _) => {
-                self.rows = Some(OPEN_RANGE_ROWS);
-                return ControlFlow::Continue(());
-            }
-            (Outcome::Keys(..), _) => self.reply(None, replies),
-            (Outcome::Failed(failure), _) => failure.write(Effect::Reads, replies),
-            _ => Failure::Code(ErrorCode::Unknown).write(Effect::Reads, replies),
+            Outcome::Keys(..) => self.reply(None, replies),
+            Outcome::Failed(failure) => failure.write(Effect::Reads, replies),
+            Outcome::Reply(_) => Failure::Code(ErrorCode::Unknown).write(Effect::Reads, replies),
         }
-        ControlFlow::Break(())
     }
 
     /// Writes a position and a score; `None` if the member does not exist.
@@ -226,26 +191,21 @@ impl MemberRank {
 
 #[cfg(test)]
 mod tests {
-    use super::{Call, FormatLevel, NamespaceId, RankRange, WantedRows};
+    use super::{Call, NamespaceId, RankRange, WantedRows};
 
-    fn first_call((start, stop): (i64, i64), level: FormatLevel) -> Call {
-        RankRange::new(start, stop, false, false).call(NamespaceId(1), None, level).expect("it is descending")
+    fn first_call((start, stop): (i64, i64)) -> Call {
+        RankRange::new(start, stop, false, false).call(NamespaceId(1), None)
     }
 
     #[test]
     fn only_a_range_that_depends_on_the_size_of_its_set_waits_for_all_due_keys() {
-        for level in [FormatLevel::OLDEST, FormatLevel::RANKS] {
-            let waits = |range| {
-                let call = first_call(range, level);
-                !matches!(call, Call::Top { keys_only: true, .. } | Call::TopDescending { keys_only: true, .. })
-            };
-            assert_eq!([(0, 9), (5, 900), (0, -1), (-3, 9), (0, 10_000)].map(waits), [false, false, true, true, true]);
-        }
+        let waits = |range| !matches!(first_call(range), Call::TopDescending { keys_only: true, .. });
+        assert_eq!([(0, 9), (5, 900), (0, -1), (-3, 9), (0, 10_000)].map(waits), [false, false, true, true, true]);
     }
 
     #[test]
     fn a_range_fetches_few_rows_besides_its_own() {
-        let rows = |range| match first_call(range, FormatLevel::RANKS) {
+        let rows = |range| match first_call(range) {
             Call::TopDescending { k, .. } => (0, k),
             Call::Rows(_, _, WantedRows::Range { start, rows }) => (start, rows),
             other => panic!("{other:?}"),

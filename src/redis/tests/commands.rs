@@ -1,9 +1,8 @@
 //! What single commands do and reply.
 
-use super::{Subject, Table, array, named, talk};
+use super::{Subject, array, named, talk};
 use crate::redis::{command_table, unsupported};
-use crate::types::ids::FormatLevel;
-use crate::types::limits::{CLIENT_NAME_BYTES_MAX, KEY_BYTES_MAX, TOP_KEYS_MAX};
+use crate::types::limits::{CLIENT_NAME_BYTES_MAX, KEY_BYTES_MAX};
 use crate::types::namespace::{Namespace, Periods};
 use crate::types::update::Bounds;
 
@@ -91,42 +90,6 @@ fn scores_are_floats_in_resp_3() {
     let said =
         talk(&["hello 3", "zincrby views 2 a", "zscore views a", "zrevrange views 0 0 withscores", "zscore b b"]);
     assert_eq!(said[1..], [",2 ", ",2 ", "*1 *2 $1 a ,2 ", "_ "]);
-}
-
-/// Redis returns equal scores in descending order of the members, so all of them have to be known.
-#[test]
-fn below_level_12_a_rank_is_the_position_in_the_range() {
-    let mut subject = Subject::new();
-    subject.view.level = FormatLevel(11);
-    *subject.create(named("s")) =
-        (0..10_001).map(|number| (format!("{number:05}").into_bytes(), -(number / 3))).collect();
-    let mut ask = |command: &str| subject.ask(format!("{command}\n")).replace("\r\n", " ");
-    for (member, rank) in [("00000", 2), ("00002", 0), ("00255", 257), ("09996", 9_998), ("09999", 9_999)] {
-        assert_eq!(ask(&format!("zrevrank s {member}")), format!(":{rank} "));
-        assert_eq!(ask(&format!("zrevrange s {rank} {rank}")), format!("*1 $5 {member} "));
-    }
-    assert_eq!(ask("zrevrank s 00004 withscore"), "*2 :4 $2 -1 ");
-    assert_eq!(ask("zrevrank s x\nzrevrank s \"\"\nzrevrank other x\nzrevrank s x withscore"), "$-1 $-1 $-1 *-1 ");
-    assert!(ask("zrevrank s 10000").starts_with("-ERR only the 10,000 highest"));
-    assert!(["zrank s 00001", "zrange s 0 1"].iter().all(|read| ask(read).contains("`dkc cluster finalize`")));
-    assert!(ask("zrevrank s x withscores").starts_with("-ERR syntax"));
-}
-
-#[test]
-fn below_level_12_equal_scores_are_read_to_their_end() {
-    let mut subject = Subject::new();
-    subject.view.level = FormatLevel(11);
-    let member = |number: usize| format!("{number:05}").into_bytes();
-    let mut views: Table = (0..500).map(|number| (member(number), 1)).collect();
-    views.insert(b"first".to_vec(), 2);
-    *subject.create(named("views")) = views;
-    let said = subject.ask(b"zrevrange views 0 2\n").replace("\r\n", " ");
-    assert_eq!(said, "*3 $5 first $5 00499 $5 00498 ");
-    subject.set("views").expect("created").extend((500..TOP_KEYS_MAX).map(|number| (member(number), 1)));
-    assert_eq!(subject.ask(b"zrevrange views 0 0\n").replace("\r\n", " "), "*1 $5 first ");
-    let said = subject.ask(b"zrevrange views 0 2\n").replace("\r\n", " ");
-    assert_eq!(said, "*3 $5 first $5 00000 $5 00001 ", "there are more than can be read");
-    assert!(subject.ask(b"zrevrange views 0 -1\n").starts_with("-ERR only the 10,000 highest"));
 }
 
 #[test]

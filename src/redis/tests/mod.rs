@@ -384,7 +384,7 @@ fn write(table: &mut Table, request: &IncrementRequest<'_>, failing: Option<(&[u
 
 fn top(table: &Table, k: u32, ties: TieOrder) -> TopKReply {
     let mut all = ranks::sorted(table, ties);
-    let totals = Some(Totals { keys: all.len() as u64, sum: 0 });
+    let totals = Totals { keys: all.len() as u64, sum: 0 };
     all.truncate(k as usize);
     let parts = vec![Part { keys: all.len() as u32, ..Part::default() }];
     let mut reply = TopKReply { parts, totals, ..TopKReply::default() };

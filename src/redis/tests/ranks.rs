@@ -71,6 +71,8 @@ fn ranges_and_ranks_follow_the_order_of_redis_in_both_directions() {
                 assert_eq!(subject.say(format!("{command} s {member}\n")), format!(":{position} "));
             }
             assert_eq!(subject.say(format!("{command} s x\n{command} s \"\" withscore\n")), "$-1 *-1 ");
+            assert_eq!(subject.say(format!("{command} other x\n{command} s x withscore\n")), "$-1 *-1 ");
+            assert!(subject.say(format!("{command} s x withscores\n")).starts_with("-ERR syntax"));
         }
     }
 }

@@ -163,7 +163,7 @@ fn trends(top: TrendingTop, k: u32, ReadAt { index, age_micros }: ReadAt, totals
         exhausted: rises.len() < k as usize,
         keys,
         counts: rises,
-        totals: Some(Totals { sum: total, ..totals }),
+        totals: Totals { sum: total, ..totals },
         highest_due: None,
         window: Some(Box::new(TopWindow { since, errors, unlisted_max })),
         expiring,
@@ -174,7 +174,6 @@ fn trends(top: TrendingTop, k: u32, ReadAt { index, age_micros }: ReadAt, totals
 fn highest(top: Top, counters: Option<&Counters>, ReadAt { index, age_micros }: ReadAt) -> PartResult {
     let Top { keys, counts, exhausted } = top;
     let (totals, expiring) = counters.map(Counters::visible_totals).unwrap_or_default();
-    let totals = Some(totals);
     PartResult::Top { index, age_micros, keys, counts, exhausted, totals, highest_due: None, window: None, expiring }
 }
 

@@ -448,7 +448,7 @@ impl Encoder {
 
     /// Encodes the reply to a request for a TopK, of all counts or of a time window.
     pub fn top_k_reply(&mut self, out: &mut Vec<u8>, request_id: u64, reply: &TopKReply) {
-        let totals = reply.totals.map(totals);
+        let totals = totals(reply.totals);
         let window = reply.window.as_ref();
         let args = fb::TopKReplyArgs {
             parts: self.parts(&reply.parts),
@@ -457,7 +457,7 @@ impl Encoder {
             counts: Some(self.builder.create_vector(&reply.counts)),
             age_micros: reply.age_micros,
             period: reply.period.unwrap_or_default().0,
-            totals: totals.as_ref(),
+            totals: Some(&totals),
             expiring: reply.expiring,
             errors: window.map(|window| self.builder.create_vector(&window.errors)),
             unlisted_max: window.map_or(0, |window| window.unlisted_max),

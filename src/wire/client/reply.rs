@@ -269,9 +269,8 @@ pub struct TopKReply {
     pub counts: Vec<i64>,
     /// As in [`GetReply`].
     pub age_micros: u64,
-    /// All keys of the cluster. `None` if a server with an older version has replied for some of them. For a window,
-    /// the sum is that by which the counts changed.
-    pub totals: Option<Totals>,
+    /// All keys of the cluster. For a window, the sum is that by which the counts changed.
+    pub totals: Totals,
     /// If the reply is about a window of time: the counts are then by how much the keys rose.
     pub window: Option<TopWindow>,
     /// As in [`GetReply`].
@@ -632,7 +631,8 @@ fn decode_top_k(table: fb::TopKReply<'_>) -> Result<TopKReply, PayloadError> {
     expect_length("keys", keys.len(), count)?;
     expect_length("counts", table.counts().len(), count)?;
 
-    let totals = table.totals().map(|one| Totals::of_words(one.keys(), (one.sum_low(), one.sum_high())));
+    let totals = table.totals().ok_or_else(|| PayloadError::malformed("the totals of a TopK are missing"))?;
+    let totals = Totals::of_words(totals.keys(), (totals.sum_low(), totals.sum_high()));
     let window = match table.errors() {
         None => None,
         Some(errors) => {

@@ -64,7 +64,7 @@ fn every_namespace_counts_exactly_once_while_leaders_are_killed() {
     let mut client = cluster.client(TEST_TIMEOUT);
     for (which, scope) in [Scope::default(), today, yesterday, limited.scope()].into_iter().enumerate() {
         client.select(scope);
-        let totals = client.top_k(KEYS as u32).expect("read").totals.expect("a new server");
+        let totals = client.top_k(KEYS as u32).expect("read").totals;
         assert_eq!((totals.sum, totals.keys), (applied[which].into(), KEYS), "namespace {which}");
     }
     let counts = client.get(&(0..KEYS).map(key).collect::<Vec<_>>()).expect("read");

@@ -346,7 +346,7 @@ fn replies() -> Vec<Message> {
         keys: keys(&["x", "yy", "z"]),
         counts: vec![9, 5, 5],
         age_micros: 7,
-        totals: Some(Totals { keys: 3, sum: 19 }),
+        totals: Totals { keys: 3, sum: 19 },
         window: None,
         period: None,
         expiring: 0,

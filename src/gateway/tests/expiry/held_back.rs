@@ -104,7 +104,7 @@ fn keys_are_read_by_a_wrong_clock() {
     rig.pass(3 * SECOND);
     assert_eq!(rig.listed().map(|keys| keys.concat()), [b"lasting"; 3]);
     let top = rig.top();
-    assert_eq!((top.totals, top.expiring), (Some(Totals { keys: 1, sum: 1 }), 0));
+    assert_eq!((top.totals, top.expiring), (Totals { keys: 1, sum: 1 }, 0));
 
     rig.set("window", 1, 50);
     rig.pass_until_stored(2);
@@ -131,7 +131,7 @@ fn a_write_to_a_held_key_replaces_it() {
         rig.set("quota", 100, HOUR_MILLIS);
         rig.run_ahead(DAY);
         assert_eq!(rig.increment("quota"), Ok(1));
-        assert_eq!(rig.top().totals, Some(Totals { keys: 1, sum: 1 }));
+        assert_eq!(rig.top().totals, Totals { keys: 1, sum: 1 });
     };
     check();
     assert_caught("held-keys-are-incremented", check);

@@ -88,7 +88,7 @@ fn neither_a_read_nor_a_sweep_loses_a_key_that_was_renewed_in_time() {
 fn a_follower_is_read_in_each_way() {
     let mut rig = Rig::with_due_key();
     let top = rig.top();
-    assert_eq!((top.keys, top.totals, top.expiring), (packed("lasting"), Some(Totals { keys: 1, sum: 1 }), 1));
+    assert_eq!((top.keys, top.totals, top.expiring), (packed("lasting"), Totals { keys: 1, sum: 1 }, 1));
 
     rig.add_due_key();
     assert_eq!(rig.get("due"), Ok(None));
@@ -123,7 +123,7 @@ fn no_linearizable_read_shows_a_due_key() {
 fn a_size_is_exact_if_the_sweep_is_fast() {
     let mut rig = Rig::with_due_key();
     let size = rig.ask(|encoder, out, id| encoder.size(out, id, ReadConsistency::Linearizable));
-    assert!(matches!(size, Reply::TopK(top) if top.keys.is_empty() && top.totals == Some(Totals { keys: 1, sum: 1 })));
+    assert!(matches!(size, Reply::TopK(top) if top.keys.is_empty() && top.totals == Totals { keys: 1, sum: 1 }));
     assert!(rig.cluster.hosts[rig.leader()].store.sweep_scanned_keys() > 0);
 }
 
@@ -136,11 +136,11 @@ fn a_sweep_is_slow() {
     let tops = [(); 6].map(|()| rig.send(|encoder, out, id| encoder.top_k(out, id, 1, ReadConsistency::Linearizable)));
     let size = rig.send(|encoder, out, id| encoder.size(out, id, ReadConsistency::Linearizable));
     (0..13).for_each(|_| rig.pass(10 * MILLI));
-    assert!(matches!(rig.try_reply(size), Some(Reply::TopK(top)) if top.totals == Some(Totals { keys: 2, sum: 10 })));
+    assert!(matches!(rig.try_reply(size), Some(Reply::TopK(top)) if top.totals == Totals { keys: 2, sum: 10 }));
     rig.cluster.hosts[0].is_log_stalled = false;
     for id in tops {
         let Reply::TopK(top) = rig.reply(id) else { panic!("no TopK") };
-        assert_eq!((top.keys, top.totals), (packed("lasting"), Some(Totals { keys: 1, sum: 1 })));
+        assert_eq!((top.keys, top.totals), (packed("lasting"), Totals { keys: 1, sum: 1 }));
     }
 }
 
@@ -172,7 +172,7 @@ fn a_top_of_keys_does_not_wait_for_due_keys_below_its_answer() {
     assert_eq!(top.counts, [9_000, 8_000, 7_000]);
     assert!(rig.try_reply(exact).is_none(), "exact totals need the sweep");
     rig.cluster.hosts[0].is_log_stalled = false;
-    assert!(matches!(rig.reply(exact), Reply::TopK(top) if top.totals == Some(Totals { keys: 3, sum: 24_000 })));
+    assert!(matches!(rig.reply(exact), Reply::TopK(top) if top.totals == Totals { keys: 3, sum: 24_000 }));
 }
 
 fn a_top_of_keys_has_a_due_key() {

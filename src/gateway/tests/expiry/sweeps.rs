@@ -44,7 +44,7 @@ fn keys_share_a_deadline(keys: u64) {
     rig.pass((deadline.0 - rig.time().0) * MILLI);
     assert_eq!(rig.stored_keys(), keys);
     let top = rig.top();
-    assert_eq!((top.keys.len(), top.totals, top.expiring), (0, Some(Totals::default()), 0));
+    assert_eq!((top.keys.len(), top.totals, top.expiring), (0, Totals::default(), 0));
     assert_eq!(rig.cluster.hosts[0].store.swept_keys(), 2 * keys, "each key was named once");
     println!("{keys} keys with a deadline took {once} bytes");
 }

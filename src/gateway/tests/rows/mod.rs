@@ -112,7 +112,7 @@ impl Cluster {
                 assert_eq!(ties, self.ties);
                 let (keys, counts) = columns(&rows[..rows.len().min(k as usize)]);
                 let exhausted = rows.len() <= k as usize;
-                let (totals, highest_due, window) = (None, None, None);
+                let (totals, highest_due, window) = (Default::default(), None, None);
                 let index = Index(1);
                 PartResult::Top {
                     index,

@@ -66,8 +66,8 @@ fn list(reply: &TopKReply) -> Value {
     };
     json!({
         "rows": reply.keys.iter().zip(&reply.counts).enumerate().map(row).collect::<Value>(),
-        "keys": reply.totals.map(|totals| totals.keys),
-        "sum": reply.totals.map(|totals| totals.sum.to_string()),
+        "keys": reply.totals.keys,
+        "sum": reply.totals.sum.to_string(),
         "since": reply.window.as_ref().map(|window| window.since.0),
         "unlisted_max": reply.window.as_ref().map(|window| window.unlisted_max.to_string()),
         "age_micros": reply.age_micros,

@@ -116,7 +116,7 @@ pub(super) fn load(client: &mut Client, source: &Source, count: u64) -> anyhow::
     ensure!(tally.acknowledged > 0, "the load failed: {}", refusal.unwrap_or_default());
 
     let top = client.top_k(TOP_KEYS)?;
-    let Totals { keys, sum } = top.totals.context("the server does not report totals")?;
+    let Totals { keys, sum } = top.totals;
     let expected = tally.acknowledged..=tally.acknowledged + tally.unknown;
     let increments = u64::try_from(sum).ok().filter(|sum| expected.contains(sum));
     let increments =

@@ -179,7 +179,7 @@ fn run(args: &LargeArgs, server: &Path) -> anyhow::Result<(Vec<Step>, Status)> {
     }
     let top = client.top_k(TOP_KEYS)?;
     let expected = Totals { keys: loaded.keys, sum: i128::from(args.keys + hot + args.singles) };
-    ensure!(top.totals == Some(expected), "there are {:?} instead of {expected:?}", top.totals);
+    ensure!(top.totals == expected, "there are {:?} instead of {expected:?}", top.totals);
     drop((process, client));
 
     let (process, mut client) = dkc_server::start(&mut command, &folder, RESTART_TIMEOUT)?;

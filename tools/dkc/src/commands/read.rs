@@ -165,8 +165,8 @@ fn read_keys(client: &mut Client, keys: &[Vec<u8>], is_local: bool) -> anyhow::R
 
 fn read_top(client: &mut Client, k: u32, is_local: bool) -> anyhow::Result<Reading> {
     let top = if is_local { client.top_k_local(k)? } else { client.top_k(k)? };
-    let totals = top.totals.map(|Totals { keys, sum }| format!("{}, {sum} in all", counted(HumanCount(keys), "key")));
-    Ok(Reading::of_top(&top, is_local, totals.unwrap_or_default()))
+    let Totals { keys, sum } = top.totals;
+    Ok(Reading::of_top(&top, is_local, format!("{}, {sum} in all", counted(HumanCount(keys), "key"))))
 }
 
 fn print_age(reading: &Reading) {

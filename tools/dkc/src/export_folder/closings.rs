@@ -81,7 +81,7 @@ fn has_exported_keys(
     for start in kept.numbers().map(|number| kept.periods.start(number)).filter(|start| closing.covers(*start)) {
         let rows = files.iter().find(|(table, _)| table.period == Some(start)).map_or(0, |(_, rows)| *rows);
         unless_expired(client, namespace, start, |client| {
-            are_equal &= client.top_k(1)?.totals.is_none_or(|totals| totals.keys == rows);
+            are_equal &= client.top_k(1)?.totals.keys == rows;
             Ok(())
         })?;
     }

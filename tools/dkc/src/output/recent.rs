@@ -41,8 +41,7 @@ pub(crate) fn explanation(top: &TopKReply, k: u32) -> String {
         }
         rise => format!("no other key increased by more than {rise}"),
     };
-    let total = top.totals.map_or_else(String::new, |totals| format!("; total increase {}", totals.sum));
-    format!("since {}: {others}{total}", utc(window.since))
+    format!("since {}: {others}; total increase {}", utc(window.since), top.totals.sum)
 }
 
 /// A time as date and time of day, in UTC.
@@ -77,7 +76,7 @@ mod tests {
         keys.push(b"a,b");
         keys.push(b"c");
         let window = TopWindow { since: UnixSeconds(60), errors: vec![0, 3], unlisted_max: 2 };
-        let totals = Some(Totals { keys: 9, sum: 17 });
+        let totals = Totals { keys: 9, sum: 17 };
         let top = TopKReply { keys, counts: vec![8, 5], totals, window: Some(window), ..TopKReply::default() };
         let printed = |format| {
             let mut out = Vec::new();
