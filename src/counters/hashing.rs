@@ -123,6 +123,11 @@ impl Hashing {
         (self.route)(self.routing_seed, key)
     }
 
+    /// The routing hash of a key, unless another shard owns it.
+    pub(super) fn own_hash(&self, key: &[u8]) -> Option<KeyHash> {
+        Some(self.hash(key)).filter(|hash| (self.first..=self.last).contains(&hash.0))
+    }
+
     /// The secret hash of a key.
     pub(super) fn secret_hash(&self, key: &[u8]) -> u64 {
         SipHasher24::new_with_keys(self.secret.0[0], self.secret.0[1]).hash(key)

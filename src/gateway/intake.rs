@@ -186,7 +186,9 @@ impl Gateway {
         // A TopK that waits for memory needs no room for its reply yet. A small TopK may skip the queue.
         let is_top = matches!(
             request,
-            Request::TopK { .. } | Request::TopRecent { .. } | Request::Call(AnyControl::ReadRows(_))
+            Request::TopK { .. }
+                | Request::TopRecent { .. }
+                | Request::Call(AnyControl::ReadRows(_) | AnyControl::ReadRankings(_))
         );
         let awaits_memory = is_top && !self.in_flight.has_room_for_top(bytes);
         if !self.check_admission(context, &request, &spec, if awaits_memory { payload_bytes } else { bytes }) {
@@ -325,8 +327,8 @@ impl Gateway {
         let mut parts = sender.sent();
 
         // Some requests have sent no parts yet, or need a second deadline.
-        match &state {
-            &RequestState::AwaitsRound { kind, k, wants_parts } => {
+        match &mut state {
+            &mut RequestState::AwaitsRound { kind, k, wants_parts } => {
                 let member = Member { ticket, k, asker: Asker::Client { wants_parts } };
                 self.top_rounds.join(self.now, &mut self.in_flight, &mut self.router, kind, member);
                 // The round stands for its parts.
@@ -338,6 +340,12 @@ impl Gateway {
                     None => state = call.send(&mut self.router.sender(self.now, ticket), &self.view, None),
                 }
                 parts = 1;
+            }
+            // No query has a table.
+            RequestState::Rankings(rankings) if parts == 0 => {
+                self.in_flight.abandon(ticket);
+                rankings.reply(&mut self.reply_to(context));
+                return false;
             }
             RequestState::Finalize(finalization) if finalization.seeks_lost_nodes() => {
                 self.in_flight.add_deadline(ticket, self.now.plus(LOST_AFTER_MICROS));

@@ -497,6 +497,12 @@ impl Gateway {
         self.latest.is(&self.view.state)
     }
 
+    /// The cluster's time, if it is known.
+    #[must_use]
+    pub fn cluster_time(&self, now: Micros) -> Option<crate::types::ids::UnixSeconds> {
+        self.view.clock.map(|clock| clock.seconds(now))
+    }
+
     /// The calendar of a namespace, if it has one.
     #[must_use]
     pub fn calendar(&self, namespace: &Namespace) -> Option<&Calendar> {

@@ -11,6 +11,7 @@ use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::limits::EVENT_TTL_SECONDS_MAX;
 use crate::types::namespace::{Namespace, PartScope, Periods, Scope};
 use crate::types::operation::Case;
+use crate::wire::calls::AnyControl;
 use crate::wire::client::{IncrementRequest, NamespacesRequest, Request};
 
 /// The namespaces, as far as this node knows: from the cluster state, or from a newer answer of the meta shard.
@@ -64,8 +65,12 @@ impl KnownNamespaces {
 
     /// Whether a request needs the cluster's time, because it is about a window or a period.
     pub(crate) fn needs_time(&self, request: &Request<'_>) -> bool {
-        matches!(request, Request::TopRecent { .. })
-            || self.all.find(request.scope().namespace).is_some_and(|namespace| namespace.periods.is_some())
+        let has_periods = |scope: Scope| self.all.find(scope.namespace).is_some_and(|one| one.periods.is_some());
+        match request {
+            Request::TopRecent { .. } => true,
+            Request::Call(AnyControl::ReadRankings(call)) => call.queries.iter().any(|(scope, _)| has_periods(*scope)),
+            _ => has_periods(request.scope()),
+        }
     }
 
     /// The counters that a request is about in each shard.
@@ -146,7 +151,8 @@ impl KnownNamespaces {
     }
 
     /// The counters of a scope in each shard.
-    fn part_scope(
+    #[inline]
+    pub(crate) fn part_scope(
         &self,
         scope: Scope,
         may_be_retry: bool,

@@ -41,7 +41,11 @@ impl Gateway {
             // The links give these answers for a write or scan that they have lost, so the store may still be silent.
             PartResult::Refused { code: ErrorCode::Unknown | ErrorCode::Unavailable }
                 if !mutant!("lost-writes-taken-for-answers") => {}
-            PartResult::Counts { .. } | PartResult::Top { .. } | PartResult::Ranked(_) | PartResult::Matches(_) => {
+            PartResult::Counts { .. }
+            | PartResult::Top { .. }
+            | PartResult::Ranked(_)
+            | PartResult::Rankings(_)
+            | PartResult::Matches(_) => {
                 routes.read_answered(reply.shard);
             }
             // A follower may have answered it.
@@ -160,6 +164,7 @@ impl Gateway {
                 list.next_step(sender, &self.access.caller(self.now, &self.view, pending.context.connection))
             }
             RequestState::Rows(rows) if rows.may_continue() => return self.continue_rows(ticket),
+            RequestState::Rankings(rankings) if !rankings.refused.is_any() => return self.continue_rows(ticket),
             RequestState::Scan(scan) => {
                 if mutant!("scans-are-not-searched") || !scan.start_search(&mut self.router, ticket) {
                     return self.finish(ticket);
@@ -190,8 +195,11 @@ impl Gateway {
         };
         let sender = &mut self.router.sender(self.now, ticket);
         if let Some(pending) = self.in_flight.get(ticket)
-            && let RequestState::Rows(rows) = &mut pending.state
-            && rows.next_step(sender)
+            && match &mut pending.state {
+                RequestState::Rows(rows) => rows.next_step(sender),
+                RequestState::Rankings(rankings) => rankings.next_step(sender),
+                _ => false,
+            }
         {
             pending.redirects.clear();
             pending.parts_outstanding = sender.sent();
@@ -239,6 +247,7 @@ impl Gateway {
                 RequestState::AwaitsRound { .. } | RequestState::AwaitsZone(_) => unreachable!("it has a refusal"),
                 RequestState::Scan(scan) => scan.reply(to, &mut self.scans, &mut self.router),
                 RequestState::Rows(rows) => rows.reply(to),
+                RequestState::Rankings(mut rankings) => rankings.reply(to),
                 RequestState::Register(register) => register.reply(to, &self.view.config),
                 RequestState::SessionList(list) => list.reply(to),
                 RequestState::Attach(attach) => attach.reply(to),

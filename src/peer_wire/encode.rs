@@ -9,6 +9,7 @@ use crate::raft::snapshot_transfer::CheckpointId;
 use crate::raft::{Chunk, Entry, Envelope, Message};
 use crate::sessions::registry::Registered;
 use crate::sessions::window::RequestOutcome;
+use crate::store::part::ShardQueries;
 use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, RequestClass, Ticket};
 use crate::store::peer::PeerMessage;
 use crate::store::peer::handshake::RefusalKind;
@@ -18,10 +19,12 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{EntryId, Lsn, ReplicaId, Revision, SessionId, ShardId, Term};
 use crate::types::keys::PackedKeys;
 use crate::types::location::StoreLocation;
+use crate::types::namespace::Scope;
 use crate::types::namespace::{PartScope, Periods};
 use crate::types::ranking::{Anchor, RankQuery, TieOrder};
 use crate::types::session::{InputProgress, RequestSeq};
 use crate::wire::calls::Payload;
+use crate::wire::calls::rankings::ReadRankings;
 use crate::wire::client::{ScanReply, ScanRequest, SessionList};
 use crate::wire::frame::{FrameKind, push_frame};
 use crate::wire::payload::{create_bytes, create_deadlines, truncate_text};
@@ -398,6 +401,7 @@ impl Encoder {
                 fb::PartBodyArgs { scan, piece, cursor, bytes, ..kind(fb::PartKind::Scan) }
             }
             PartBody::Rank(query) => self.rank_query(query),
+            PartBody::Rankings(list) => self.shard_queries(list),
             PartBody::Prefix { prefix, bytes_max } => {
                 fb::PartBodyArgs { bytes: self.bytes(prefix), count: *bytes_max, ..kind(fb::PartKind::Prefix) }
             }
@@ -447,6 +451,17 @@ impl Encoder {
             }
             Anchor::Key(key) => fb::PartBodyArgs { bytes: self.bytes(key), ..fields },
         }
+    }
+
+    fn shard_queries(&mut self, ShardQueries { ties, queries }: &ShardQueries) -> fb::PartBodyArgs<'static> {
+        let tables = queries.iter().map(|(scope, _)| {
+            let (period_seconds, periods_kept) = Periods::numbers(scope.periods);
+            fb::QueryTable::new(scope.period, scope.namespace.0, period_seconds, periods_kept)
+        });
+        let tables = Some(self.builder.create_vector_from_iter(tables));
+        let queries = queries.iter().map(|(_, wanted)| (Scope::default(), wanted.clone())).collect();
+        let bytes = self.bytes(&Payload::encode(&ReadRankings { ties: *ties, queries }));
+        fb::PartBodyArgs { kind: fb::PartKind::Rankings, bytes, tables, ..Default::default() }
     }
 
     /// The answer to a part.
@@ -564,6 +579,7 @@ impl Encoder {
                 anchor_count: window.count,
                 ..self.listed(&window.keys, &window.counts)
             },
+            PartResult::Rankings(list) => self.content(fb::AnswerKind::Rankings, &Payload::encode(list)),
             PartResult::Matches(None) => kind(fb::AnswerKind::Matches),
             PartResult::Matches(Some(rows)) => {
                 let deadlines = create_deadlines(&mut self.builder, &rows.deadlines);

@@ -600,10 +600,10 @@ impl ::flatbuffers::SimpleToVerifyInSlice for NoteKind {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_PART_KIND: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_PART_KIND: u8 = 31;
+pub const ENUM_MAX_PART_KIND: u8 = 155;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_PART_KIND: [PartKind; 23] = [
+pub const ENUM_VALUES_PART_KIND: [PartKind; 24] = [
   PartKind::Increment,
   PartKind::Attach,
   PartKind::Resolve,
@@ -627,6 +627,7 @@ pub const ENUM_VALUES_PART_KIND: [PartKind; 23] = [
   PartKind::Lookup,
   PartKind::Rank,
   PartKind::Prefix,
+  PartKind::Rankings,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -676,9 +677,12 @@ impl PartKind {
   pub const Rank: Self = Self(30);
   /// Reads all keys with the prefix in `bytes`, if their rows take at most `count` bytes. Requires format level 12.
   pub const Prefix: Self = Self(31);
+  /// Answers queries in their order. `bytes` holds the ReadRankings from client.fbs, and `tables` the table of each
+  /// query. The shard leaves out the key of an Around. Requires format level 13.
+  pub const Rankings: Self = Self(155);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 31;
+  pub const ENUM_MAX: u8 = 155;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Increment,
     Self::Attach,
@@ -703,6 +707,7 @@ impl PartKind {
     Self::Lookup,
     Self::Rank,
     Self::Prefix,
+    Self::Rankings,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -730,6 +735,7 @@ impl PartKind {
       Self::Lookup => Some("Lookup"),
       Self::Rank => Some("Rank"),
       Self::Prefix => Some("Prefix"),
+      Self::Rankings => Some("Rankings"),
       _ => None,
     }
   }
@@ -876,10 +882,10 @@ impl ::flatbuffers::SimpleToVerifyInSlice for RequestClass {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ANSWER_KIND: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_ANSWER_KIND: u8 = 31;
+pub const ENUM_MAX_ANSWER_KIND: u8 = 155;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_ANSWER_KIND: [AnswerKind; 22] = [
+pub const ENUM_VALUES_ANSWER_KIND: [AnswerKind; 23] = [
   AnswerKind::Incremented,
   AnswerKind::Counts,
   AnswerKind::Top,
@@ -902,6 +908,7 @@ pub const ENUM_VALUES_ANSWER_KIND: [AnswerKind; 22] = [
   AnswerKind::Split,
   AnswerKind::Ranked,
   AnswerKind::Matches,
+  AnswerKind::Rankings,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -949,9 +956,11 @@ impl AnswerKind {
   pub const Ranked: Self = Self(30);
   /// The reply to Prefix. If the rows exceed one reply, it is empty and `last` is false.
   pub const Matches: Self = Self(31);
+  /// The reply to Rankings. `content` holds the RankingList from client.fbs.
+  pub const Rankings: Self = Self(155);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 31;
+  pub const ENUM_MAX: u8 = 155;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Incremented,
     Self::Counts,
@@ -975,6 +984,7 @@ impl AnswerKind {
     Self::Split,
     Self::Ranked,
     Self::Matches,
+    Self::Rankings,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -1001,6 +1011,7 @@ impl AnswerKind {
       Self::Split => Some("Split"),
       Self::Ranked => Some("Ranked"),
       Self::Matches => Some("Matches"),
+      Self::Rankings => Some("Rankings"),
       _ => None,
     }
   }
@@ -2704,6 +2715,198 @@ impl<'a> PartStamp {
       ::core::ptr::copy_nonoverlapping(
         &x_le as *const _ as *const u8,
         self.0[28..].as_mut_ptr(),
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+}
+
+/// The counters that a query reads. The fields are those of PartBody.
+// struct QueryTable, aligned to 8
+#[repr(transparent)]
+#[derive(Clone, Copy, PartialEq)]
+pub struct QueryTable(pub [u8; 24]);
+impl Default for QueryTable { 
+  fn default() -> Self { 
+    Self([0; 24])
+  }
+}
+impl ::core::fmt::Debug for QueryTable {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    f.debug_struct("QueryTable")
+      .field("period", &self.period())
+      .field("namespace", &self.namespace())
+      .field("period_seconds", &self.period_seconds())
+      .field("periods_kept", &self.periods_kept())
+      .finish()
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for QueryTable {}
+impl<'a> ::flatbuffers::Follow<'a> for QueryTable {
+  type Inner = &'a QueryTable;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { <&'a QueryTable>::follow(buf, loc) }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for &'a QueryTable {
+  type Inner = &'a QueryTable;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { ::flatbuffers::follow_cast_ref::<QueryTable>(buf, loc) }
+  }
+}
+impl<'b> ::flatbuffers::Push for QueryTable {
+    type Output = QueryTable;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        let src = unsafe { ::core::slice::from_raw_parts(self as *const QueryTable as *const u8, <Self as ::flatbuffers::Push>::size()) };
+        dst.copy_from_slice(src);
+    }
+    #[inline]
+    fn alignment() -> ::flatbuffers::PushAlignment {
+        ::flatbuffers::PushAlignment::new(8)
+    }
+}
+
+impl<'a> ::flatbuffers::Verifiable for QueryTable {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.in_buffer::<Self>(pos)
+  }
+}
+
+impl<'a> QueryTable {
+  #[allow(clippy::too_many_arguments)]
+  pub fn new(
+    period: u64,
+    namespace: u32,
+    period_seconds: u32,
+    periods_kept: u32,
+  ) -> Self {
+    let mut s = Self([0; 24]);
+    s.set_period(period);
+    s.set_namespace(namespace);
+    s.set_period_seconds(period_seconds);
+    s.set_periods_kept(periods_kept);
+    s
+  }
+
+  pub fn period(&self) -> u64 {
+    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[0..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_period(&mut self, x: u64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[0..].as_mut_ptr(),
+        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn namespace(&self) -> u32 {
+    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[8..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_namespace(&mut self, x: u32) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[8..].as_mut_ptr(),
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn period_seconds(&self) -> u32 {
+    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[12..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_period_seconds(&mut self, x: u32) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[12..].as_mut_ptr(),
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn periods_kept(&self) -> u32 {
+    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[16..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_periods_kept(&mut self, x: u32) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[16..].as_mut_ptr(),
         ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
       );
     }
@@ -4459,6 +4662,7 @@ impl<'a> PartBody<'a> {
   pub const VT_ANCHOR_COUNT: ::flatbuffers::VOffsetT = 58;
   pub const VT_EARLIER: ::flatbuffers::VOffsetT = 60;
   pub const VT_DIGESTS: ::flatbuffers::VOffsetT = 62;
+  pub const VT_TABLES: ::flatbuffers::VOffsetT = 64;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -4483,6 +4687,7 @@ impl<'a> PartBody<'a> {
     builder.add_scan(args.scan);
     builder.add_progress(args.progress);
     builder.add_session(args.session);
+    if let Some(x) = args.tables { builder.add_tables(x); }
     if let Some(x) = args.digests { builder.add_digests(x); }
     if let Some(x) = args.earlier { builder.add_earlier(x); }
     builder.add_periods_kept(args.periods_kept);
@@ -4733,6 +4938,14 @@ impl<'a> PartBody<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(PartBody::VT_DIGESTS, None)}
   }
+  /// See PartKind.Rankings.
+  #[inline]
+  pub fn tables(&self) -> Option<::flatbuffers::Vector<'a, QueryTable>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, QueryTable>>>(PartBody::VT_TABLES, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for PartBody<'_> {
@@ -4772,6 +4985,7 @@ impl ::flatbuffers::Verifiable for PartBody<'_> {
      .verify_field::<i64>("anchor_count", Self::VT_ANCHOR_COUNT, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("earlier", Self::VT_EARLIER, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("digests", Self::VT_DIGESTS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, QueryTable>>>("tables", Self::VT_TABLES, false)?
      .finish();
     Ok(())
   }
@@ -4807,6 +5021,7 @@ pub struct PartBodyArgs<'a> {
     pub anchor_count: Option<i64>,
     pub earlier: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
     pub digests: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub tables: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, QueryTable>>>,
 }
 impl<'a> Default for PartBodyArgs<'a> {
   #[inline]
@@ -4842,6 +5057,7 @@ impl<'a> Default for PartBodyArgs<'a> {
       anchor_count: None,
       earlier: None,
       digests: None,
+      tables: None,
     }
   }
 }
@@ -4972,6 +5188,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PartBodyBuilder<'a, 'b, A> {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(PartBody::VT_DIGESTS, digests);
   }
   #[inline]
+  pub fn add_tables(&mut self, tables: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , QueryTable>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(PartBody::VT_TABLES, tables);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PartBodyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     PartBodyBuilder {
@@ -5019,6 +5239,7 @@ impl ::core::fmt::Debug for PartBody<'_> {
       ds.field("anchor_count", &self.anchor_count());
       ds.field("earlier", &self.earlier());
       ds.field("digests", &self.digests());
+      ds.field("tables", &self.tables());
       ds.finish()
   }
 }

@@ -28,7 +28,7 @@ use crate::sessions::ended::SessionRange;
 use crate::sessions::registry::Registered;
 use crate::sessions::window::{Attachment, RequestOutcome};
 use crate::store::command::is_increment_part;
-use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, RequestClass, Ticket};
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, RequestClass, ShardQueries, Ticket};
 use crate::store::peer::handshake::RefusalKind;
 use crate::store::peer::starts::Start;
 use crate::store::peer::{BacklogReport, PeerMessage};
@@ -51,6 +51,7 @@ use crate::types::namespace::{Limit, PartScope, Periods};
 use crate::types::ranking::{Anchor, PrefixRows, RankQuery, RankWindow, TieOrder};
 use crate::types::session::{InputProgress, NamedSession, NamedState, RequestSeq};
 use crate::types::totals::{TopWindow, Totals};
+use crate::wire::calls::rankings::{RankingList, ReadRankings};
 use crate::wire::calls::{AnyControl, Payload as _};
 use crate::wire::client::{ScanReply, ScanRequest, SessionList};
 use crate::wire::frame::FrameKind;
@@ -503,6 +504,7 @@ fn question(shard: ShardId, table: fb::PartBody<'_>) -> Result<PartBody, Payload
             PartBody::Scan(request, key_or_prefix(&table)?)
         }
         fb::PartKind::Rank => PartBody::Rank(Box::new(rank_query(&table)?)),
+        fb::PartKind::Rankings => PartBody::Rankings(Arc::new(shard_queries(&table)?)),
         fb::PartKind::Prefix => {
             PartBody::Prefix { prefix: key_or_prefix(&table)?, bytes_max: table.count().min(PREFIX_SHARD_BYTES as u32) }
         }
@@ -539,6 +541,18 @@ fn rank_query(table: &fb::PartBody<'_>) -> Result<RankQuery, PayloadError> {
         None => Anchor::Key(key),
     };
     Ok(RankQuery { anchor, ties: TieOrder::of(table.descending_ties()), after: table.count() })
+}
+
+fn shard_queries(table: &fb::PartBody<'_>) -> Result<ShardQueries, PayloadError> {
+    let ReadRankings { ties, queries } = ReadRankings::decode_part(table.bytes().unwrap_or_default().bytes())?;
+    let tables = table.tables().unwrap_or_default();
+    expect_length("tables", tables.len(), queries.len())?;
+    let scopes = tables.iter().map(|one| PartScope {
+        namespace: NamespaceId(one.namespace()),
+        periods: Periods::of_numbers(one.period_seconds(), one.periods_kept()),
+        period: one.period(),
+    });
+    Ok(ShardQueries { ties, queries: scopes.zip(queries).map(|(scope, (_, wanted))| (scope, wanted)).collect() })
 }
 
 /// Decodes what the cluster's own codec has encoded.
@@ -642,6 +656,9 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartResult, PayloadError> {
             counts: counts(),
         }),
         fb::AnswerKind::Ranked | fb::AnswerKind::Matches => rows(&table, keys(PREFIX_SHARD_BYTES)?, counts())?,
+        fb::AnswerKind::Rankings => {
+            PartResult::Rankings(RankingList::decode(table.content().unwrap_or_default().bytes())?)
+        }
         fb::AnswerKind::Sessions => PartResult::Sessions(sessions(&table, &keys_of_names(&table)?)?),
         fb::AnswerKind::NamespacesLearned => PartResult::NamespacesLearned,
         fb::AnswerKind::Cluster

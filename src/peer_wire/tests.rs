@@ -5,7 +5,7 @@ use crate::store::command::{Original, begin_part, push_increment};
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription, NodeStatus};
 use crate::types::ids::ClusterId;
 use crate::types::ids::UnixMillis;
-use crate::types::ranking::{Anchor, PrefixRows, RankQuery, RankWindow, TieOrder};
+use crate::types::ranking::{Anchor, PrefixRows, RankQuery, RankWindow, TieOrder, Wanted};
 use crate::types::totals::{TopWindow, Totals};
 use crate::types::update::Update;
 use crate::wire::frame::Frame;
@@ -165,6 +165,13 @@ fn bodies() -> Vec<PartBody> {
         rank(Anchor::Pair(i64::MIN, b"a".to_vec()), TieOrder::Descending),
         rank(Anchor::Key(b"a".to_vec()), TieOrder::Descending),
         PartBody::Prefix { prefix: b"user:".to_vec(), bytes_max: 4_096 },
+        PartBody::Rankings(Arc::new(ShardQueries {
+            ties: TieOrder::Descending,
+            queries: vec![(
+                PartScope { namespace: NamespaceId(2), periods: Some(Periods { seconds: 60, kept: 1 }), period: 9 },
+                Wanted::Range { start: 5, rows: 0 },
+            )],
+        })),
         PartBody::TopRecent { k: 7, from: UnixSeconds(60), reading: ReadConsistency::Local },
         PartBody::Scan(ScanRequest { shard: ShardId(3), scan: u64::MAX, piece: 2, cursor: u64::MAX }, Vec::new()),
         PartBody::AskLevel(FormatLevel(2)),
@@ -275,6 +282,7 @@ fn answers() -> Vec<PartResult> {
             counts: vec![0, -1],
         })),
         PartResult::Matches(None),
+        PartResult::Rankings(RankingList(vec![Err(ErrorCode::NoPeriod), Ok(RankWindow::default().into())])),
         PartResult::Matches(Some(Box::default())),
         PartResult::Matches(Some(Box::new(PrefixRows {
             keys: packed(&["a", "ab"]),

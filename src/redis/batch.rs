@@ -5,7 +5,8 @@
 //! call, equal calls share a request, and the next round begins when all are answered. Most commands need one round.
 //!
 //! **Memory.** A batch has a limited number of commands and keys. A reply is held while an earlier command has none, so
-//! a command whose reply can be long runs only when it is the oldest.
+//! a command whose reply can be long runs only when it is the oldest. Reads of rankings may run together with it, up
+//! to a limit of rows (`rankings`).
 //!
 //! **Failures.** If a request finds no leader or gets no answer, the commands that were not sent yet are refused.
 //! Otherwise each wave would wait again, until the library sends the whole pipeline once more. And a later write could
@@ -13,6 +14,8 @@
 //! the meta shard. If it fails, so do the commands that need it, and no others.
 //!
 //! **Time.** A command may need many rounds, so the limit is on the time between two replies, not on a request.
+
+mod rankings;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -25,12 +28,13 @@ use super::order::Waves;
 use super::reply::{Failure, KeyResult, Outcome};
 use super::request::{Arguments, Call, Next, RequestScratch, Size};
 use super::script::HeldScripts;
-use super::task::Task;
+use super::sorted_set::transaction::{Member, MemberCommands};
+use super::task::{Listing, Task};
 use super::unsupported::CommandName;
 use super::words::is_valid_key;
 use super::work::Work;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, UnixMillis};
+use crate::types::ids::{FormatLevel, Micros, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, REDIS_REPLY_MICROS_MAX, REQUEST_BYTES_MAX};
 use crate::types::load::Load;
@@ -38,6 +42,7 @@ use crate::types::operation::KeyState;
 use crate::types::user::Right;
 use crate::wire::client::{IncrementReply, Reply};
 use crate::wire::resp::{Replies, RespVersion};
+use rankings::{Attachment, ListState};
 
 /// Maximum number of commands in a batch.
 const COMMANDS_MAX: usize = 4_096;
@@ -59,20 +64,22 @@ impl Answer<'_> {
         let found = |is_found| if is_found { ErrorCode::Ok } else { ErrorCode::NoKey };
         let result = match self {
             // An operation reports the state of its key before it. The command computes its reply from that.
-            Answer::Written(reply) if matches!(call, Call::Operate(_)) => match reply.outcome(position) {
-                ErrorCode::Ok => reply.operation(position).map(|outcome| {
-                    let KeyState { count, deadline } = outcome.before.unwrap_or_default();
-                    let result = KeyResult::of(found(outcome.before.is_some()), count);
-                    KeyResult { deadline, time: outcome.time, held: reply.held(position), ..result }
-                }),
-                code => {
-                    let before = reply.operation(position).and_then(|outcome| outcome.before);
-                    Some(KeyResult {
-                        held: reply.held(position),
-                        ..KeyResult::of(code, before.unwrap_or_default().count)
-                    })
+            Answer::Written(reply) if matches!(call, Call::Operate(_) | Call::Remove(..)) => {
+                match reply.outcome(position) {
+                    ErrorCode::Ok => reply.operation(position).map(|outcome| {
+                        let KeyState { count, deadline } = outcome.before.unwrap_or_default();
+                        let result = KeyResult::of(found(outcome.before.is_some()), count);
+                        KeyResult { deadline, time: outcome.time, held: reply.held(position), ..result }
+                    }),
+                    code => {
+                        let before = reply.operation(position).and_then(|outcome| outcome.before);
+                        Some(KeyResult {
+                            held: reply.held(position),
+                            ..KeyResult::of(code, before.unwrap_or_default().count)
+                        })
+                    }
                 }
-            },
+            }
 
             Answer::Written(reply) => reply.values.get(position).map(|value| KeyResult {
                 held: reply.held(position),
@@ -130,6 +137,13 @@ impl Unfinished {
 struct Request {
     call: Call,
     commands: Vec<u32>,
+    attachment: Option<Box<Attachment>>,
+}
+
+impl Request {
+    fn new(call: Call, position: u32) -> Request {
+        Request { call, commands: vec![position], attachment: None }
+    }
 }
 
 /// The commands of a connection that were read together.
@@ -145,6 +159,12 @@ pub(super) struct Batch {
     has_operations: bool,
     /// Whether its waves depend on merged commands (`task/merging.rs`).
     is_merged: bool,
+    /// How many commands read the ranking of a set.
+    ranking_reads: u32,
+    /// Whether they travel in lists.
+    has_lists: bool,
+    /// The position behind the last listed read whose long reply is held, or was.
+    held_rows_until: usize,
     /// Size of the replies that were known when their commands were read, and of what plans keep.
     held_bytes: usize,
     scripts: HeldScripts,
@@ -216,6 +236,19 @@ impl Batch {
         self.push(name, None, key.as_deref().into_iter(), Work::Plan(plan), version);
     }
 
+    /// Adds a transaction on one member.
+    pub(super) fn push_member_commands(
+        &mut self,
+        name: &[u8],
+        member: &Member,
+        commands: Box<MemberCommands>,
+        version: RespVersion,
+    ) {
+        self.held_bytes += commands.bytes;
+        self.scripts.add(commands.plans().flat_map(|plan| plan.invocations()));
+        self.push(name, Some(&member.set), iter::once(&member.name[..]), Work::Member(commands), version);
+    }
+
     /// Adds a command.
     pub(super) fn push<'a>(
         &mut self,
@@ -226,6 +259,7 @@ impl Batch {
         version: RespVersion,
     ) {
         let set = set.map(|name| {
+            self.ranking_reads += u32::from(work.reads_rows() || work.reads_positions());
             self.words.push(if name.len() <= NAMESPACE_NAME_BYTES_MAX { name } else { &[] });
             self.words.len() as u32 - 1
         });
@@ -256,6 +290,10 @@ impl Batch {
             self.change_tasks(Task::become_operation);
         }
 
+        if self.ranking_reads > 1 {
+            self.use_lists(node);
+        }
+
         // The usual pipelines repeat one command, and need no locks.
         let mut tasks = self.entries.iter().filter_map(|entry| match entry {
             Entry::Unfinished(command) => Some(&command.task),
@@ -268,11 +306,21 @@ impl Batch {
             let may_merge = !has_counters || node.may(Right::Read, self.login_namespace.as_deref());
             if self.assign_waves(|_| true, 0, if may_merge { 1 } else { usize::MAX }).is_none() {
                 self.is_merged = true;
+                if self.ranking_reads == 1 {
+                    self.use_lists(node);
+                }
                 self.change_tasks(Task::merge_write);
                 self.assign_waves(|_| true, 0, usize::MAX);
             }
         }
         self.list_planned();
+    }
+
+    fn use_lists(&mut self, node: &impl Node) {
+        self.has_lists = node.level() >= FormatLevel::RANKINGS;
+        if self.has_lists {
+            self.change_tasks(Task::join_lists);
+        }
     }
 
     fn change_tasks(&mut self, change: impl Fn(&mut Task, &Arguments<'_>)) {
@@ -286,7 +334,7 @@ impl Batch {
     /// Assigns waves from `first` on to the unfinished commands at the chosen positions. Returns the wave after them, or
     /// `None` as soon as they need more than `log_writes_max` log writes.
     fn assign_waves(&mut self, is_chosen: impl Fn(u32) -> bool, first: u32, log_writes_max: usize) -> Option<u32> {
-        let mut waves = Waves::new(self.is_merged);
+        let mut waves = Waves::new(self.is_merged, self.has_lists);
         let mut end = first;
         for (_, entry) in (0..).zip(&mut self.entries).filter(|(position, _)| is_chosen(*position)) {
             let Entry::Unfinished(command) = entry else { continue };
@@ -306,7 +354,7 @@ impl Batch {
         self.planned.reserve(self.entries.len());
         for (position, entry) in (0..).zip(&self.entries) {
             if let Entry::Unfinished(command) = entry
-                && !command.task.work.has_long_reply()
+                && !command.task.has_long_reply()
             {
                 self.planned.push((command.wave, position));
             }
@@ -360,7 +408,7 @@ impl Batch {
             self.abandon(now);
         }
 
-        while let Some(request) = self.unsent.pop_front() {
+        while let Some(mut request) = self.unsent.pop_front() {
             if let Some(failure) = self.refusal_of(&request.call) {
                 self.deliver(&request, &Err(failure), out);
                 continue;
@@ -383,8 +431,17 @@ impl Batch {
                 }
             }
 
+            let is_special = self.has_lists || matches!(request.call, Call::Query(..) | Call::Remove(..));
+            if is_special && !self.complete_request(&mut request, (now, node), scratch, out) {
+                continue;
+            }
+
             *last_request += 1;
-            let next = scratch.encode(*last_request, &request.call);
+            let next = match request.attachment.as_deref() {
+                None => scratch.encode(*last_request, &request.call),
+                Some(Attachment::List(list)) => scratch.encode_queries(*last_request, &list.call),
+                Some(Attachment::Writes(scope, _)) => scratch.encode_operations(*last_request, *scope),
+            };
             self.sent.insert(*last_request, request);
             self.note_replies(now);
             return Some(next);
@@ -425,6 +482,7 @@ impl Batch {
         let context = Context { node, has_looked_up: self.has_looked_up || node.knows_all_namespaces() };
         let mut shared: BTreeMap<Call, usize> = BTreeMap::new();
         let mut created = BTreeSet::new();
+        let mut list = ListState::default();
         for position in self.checked_round(&context) {
             if !created.is_empty() && self.waits_for_creation(position, &created) {
                 self.continuing.push(position);
@@ -433,7 +491,7 @@ impl Batch {
 
             let mut has_keys = false;
             let call = self.step(position, out, |task, arguments, replies, load| {
-                has_keys = arguments.valid_keys().next().is_some();
+                has_keys = arguments.valid_keys().next().is_some() || task.is_merged_rank();
                 task.call(&arguments, &context, replies, load).map(|call| task.merged_call(call))
             });
             let Some(call) = call else { continue };
@@ -441,10 +499,14 @@ impl Batch {
                 created.insert(name.clone().into_bytes());
             }
 
+            if (self.has_lists || matches!(call, Call::Query(..))) && self.enlist(position, &call, &mut list) {
+                continue;
+            }
+
             // None of its keys can exist, so they are all missing without a request.
             if call.has_keys() && !has_keys {
                 let nothing = IncrementReply::default();
-                self.deliver(&Request { call, commands: vec![position] }, &Ok(Answer::Written(&nothing)), out);
+                self.deliver(&Request::new(call, position), &Ok(Answer::Written(&nothing)), out);
                 continue;
             }
 
@@ -458,7 +520,7 @@ impl Batch {
             };
             match self.unsent.get_mut(at) {
                 Some(request) => request.commands.push(position),
-                None => self.unsent.push_back(Request { call, commands: vec![position] }),
+                None => self.unsent.push_back(Request::new(call, position)),
             }
         }
     }
@@ -475,8 +537,11 @@ impl Batch {
     /// The commands of the next round, in their order.
     fn round(&mut self) -> Vec<u32> {
         let mut round = mem::take(&mut self.continuing);
+        if self.has_lists {
+            round.retain(|position| self.listing(*position as usize) != Some(Listing::Long));
+        }
         let long = match self.entries.get(self.oldest) {
-            Some(Entry::Unfinished(oldest)) if oldest.task.work.has_long_reply() => Some(oldest.wave),
+            Some(Entry::Unfinished(oldest)) if oldest.task.has_long_reply() => Some(oldest.wave),
             _ => None,
         };
 
@@ -490,6 +555,9 @@ impl Batch {
         // A command with a long reply is not planned. It runs when it is the oldest.
         if long == Some(self.wave) {
             round.push(self.oldest as u32);
+        }
+        if self.has_lists {
+            round.extend(self.long_reads());
         }
         round.sort_unstable();
         round.dedup();
@@ -567,6 +635,13 @@ impl Batch {
 
     /// Gives each command of a request its share of the answer.
     fn deliver(&mut self, request: &Request, answer: &Result<Answer<'_>, Failure>, out: &mut Vec<u8>) {
+        if let Some(attachment) = &request.attachment {
+            match &**attachment {
+                Attachment::List(list) => return self.deliver_list(request, list, answer, out),
+                Attachment::Writes(scope, operations) => self.note_moments(request, (*scope, operations), answer),
+            }
+        }
+
         let mut results = mem::take(&mut self.results);
         let mut key_positions = 0..;
         for position in &request.commands {
@@ -584,6 +659,10 @@ impl Batch {
                         results.extend(arguments.keys().flat_map(|key| iter::repeat_n(key, per_key)).map(of_key));
                         task.complete_results(&mut results);
                         Outcome::Keys(&results, if let Answer::Written(reply) = answer { reply.limit } else { None })
+                    }
+                    Ok(answer @ Answer::Written(_)) if let Call::Remove(.., members) = request.call => {
+                        results = (0..members).map(|position| answer.of_key(&request.call, position)).collect();
+                        Outcome::Keys(&results, None)
                     }
                     Ok(Answer::Other(reply)) => Outcome::Reply(reply),
                     Ok(Answer::Written(_)) => Outcome::Failed(&Failure::Code(ErrorCode::Unknown)),

@@ -83,7 +83,7 @@ use command::{Command, Local};
 use local::ConnectionState;
 use login::LoginFailure;
 pub use node::Node;
-use prepare::{Preparer, Shared, Transaction};
+use prepare::{Preparer, Queued, Shared, Transaction};
 use reply::{Effect, Failure};
 pub use request::Next;
 use request::{Call, RequestScratch};
@@ -442,12 +442,16 @@ impl Session {
             // key: `prepare` refuses a second one.
             Command::Local(Local::Exec) if let Some(transaction) = self.connection.transaction.take() => {
                 match transaction.end() {
-                    Ok(plan) if mutant!("transactions-sent-in-pieces") => {
+                    Ok(Queued::Counter(plan)) if mutant!("transactions-sent-in-pieces") => {
                         let pieces = plan.pieces();
                         batch.reply(out, |out| Replies::new(out, version).array(pieces.len()));
                         pieces.for_each(|piece| batch.push_plan(name, piece, version));
                     }
-                    Ok(plan) => {
+                    Ok(Queued::Member(member, commands)) => {
+                        self.is_refusing = node.is_cut_off();
+                        batch.push_member_commands(name, &member, commands, version);
+                    }
+                    Ok(Queued::Counter(plan)) => {
                         // The caller has not set this, because `needs_cluster` is false for `EXEC`.
                         self.is_refusing = node.is_cut_off();
                         batch.push_plan(name, plan, version);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::types::calendar::Calendar;
-use crate::types::ids::{FormatLevel, UnixSeconds};
+use crate::types::ids::{FormatLevel, Micros, UnixSeconds};
 use crate::types::load::Load;
 use crate::types::namespace::Namespace;
 use crate::types::user::{LoginError, Right, Token};
@@ -18,6 +18,10 @@ pub trait Node {
     }
     /// The calendar of a namespace, if it has one.
     fn calendar(&self, _: &Namespace) -> Option<&Calendar> {
+        None
+    }
+    /// The cluster's time, if the node knows it.
+    fn time(&self, _now: Micros) -> Option<UnixSeconds> {
         None
     }
     /// The cluster's format level.

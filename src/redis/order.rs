@@ -18,14 +18,19 @@
 //!
 //! Unlike in a database, reads conflict with each other: other clients go on writing, so a read that overtakes an
 //! earlier one would show an older count. Two reads that cover one key share a request, or the later one waits.
+//! The reads of a set's ranking share a list of queries (`sorted_set::list`), and ranks can even join its writes
+//! (`groups`).
+
+mod groups;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::request::{Arguments, NUMBERED_MAX};
-use super::task::{Form, Task};
+use super::task::{Form, Listing, Task};
 use super::work::{SharedWrite, Work};
 use crate::mutant::mutant;
 use crate::types::ids::UnixSeconds;
+use groups::Groups;
 
 /// What a command locks. A table is named by its namespace; `None` is the default one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,6 +82,10 @@ enum SharedRequest {
     Counters,
     /// The size of a set for `EXISTS`, which reads it in a later round than `ZCARD` does.
     SetExists,
+    /// The list of queries of a round.
+    List {
+        is_long: bool,
+    },
 }
 
 impl SharedRequest {
@@ -84,6 +93,9 @@ impl SharedRequest {
     fn of(task: &Task, arguments: &Arguments<'_>, lock: &(Resource<'_>, Mode)) -> Option<SharedRequest> {
         let work = &task.work;
         match (lock, work) {
+            _ if task.listing != Listing::Alone => {
+                (!task.is_merged_rank()).then_some(SharedRequest::List { is_long: task.has_long_reply() })
+            }
             ((Resource::Key(..), Mode::Write), _) => task.shared_write().map(SharedRequest::Write),
             // A merged `DEL` gets a new wave before it looks at a set.
             ((_, Mode::Write), Work::Keyspace(_)) if task.form == Form::Merged => {
@@ -126,6 +138,8 @@ impl Holders {
 pub(super) struct Waves<'a> {
     /// Whether reads may become operations.
     merges_reads: bool,
+    /// Set if ranks may join the writes of their sets.
+    groups: Option<Groups>,
     /// The position of each resource in `holders`.
     resources: BTreeMap<Resource<'a>, usize>,
     holders: Vec<Holders>,
@@ -143,8 +157,8 @@ pub(super) struct Waves<'a> {
 }
 
 impl<'a> Waves<'a> {
-    pub(super) fn new(merges_reads: bool) -> Waves<'a> {
-        Waves { merges_reads, ..Waves::default() }
+    pub(super) fn new(merges_reads: bool, has_lists: bool) -> Waves<'a> {
+        Waves { merges_reads, groups: (merges_reads && has_lists).then(Groups::default), ..Waves::default() }
     }
 
     /// How many of the waves so far need a log write.
@@ -162,16 +176,25 @@ impl<'a> Waves<'a> {
             self.positions.push(position);
         }
 
-        let merged =
-            if self.merges_reads && task.is_mergeable_read() { self.merge_read(task, arguments) } else { None };
-        let mut wave = merged.unwrap_or_else(|| self.earliest(task, arguments));
+        let grouped = if self.groups.is_some() { self.join_group(task, arguments) } else { None };
+        let mut wave = match grouped {
+            Some(wave) => wave,
+            None if task.listing != Listing::Alone => self.join_list(task, arguments),
+            None if self.merges_reads
+                && task.is_mergeable_read()
+                && let Some(wave) = self.merge_read(task, arguments) =>
+            {
+                wave
+            }
+            None => self.earliest(task, arguments),
+        };
         let work = &task.work;
-        if work.has_long_reply() {
+        if task.has_long_reply() {
             // It is sent when all earlier commands have their replies.
             wave = wave.max(self.highest);
         }
         let writes = self.locks.iter().any(|(_, mode)| *mode == Mode::Write);
-        if writes && wave > 0 {
+        if writes && wave > 0 && grouped.is_none() {
             // It has to wait anyway, so it joins the next log write instead of causing another.
             wave = self.writing.range(wave..).next().copied().unwrap_or(wave);
         }
@@ -183,6 +206,14 @@ impl<'a> Waves<'a> {
         }
 
         // Record its locks for the commands that follow.
+        if let Some(groups) = &mut self.groups {
+            let tables =
+                self.locks.iter().zip(&self.positions).filter(|(lock, _)| matches!(lock.0, Resource::Table(_)));
+            tables.for_each(|(_, table)| groups.record(*table, wave, task, arguments));
+            if task.form == Form::Merged && arguments.set.is_some() && !task.is_mergeable_read() {
+                groups.record_write(&self.positions[1..], wave);
+            }
+        }
         for ((resource, mode), position) in self.locks.drain(..).zip(&self.positions) {
             let holders = &mut self.holders[*position];
             holders.free_from[mode as usize] = holders.free_from[mode as usize].max(wave + 1);
@@ -201,6 +232,43 @@ impl<'a> Waves<'a> {
             self.holders[*position].first_free(lock.1, SharedRequest::of(task, arguments, lock))
         };
         self.locks.iter().zip(&self.positions).map(first_free).max().unwrap_or(0)
+    }
+
+    /// The wave of a listed read. In the wave of a long read of its set it is long itself, or it would be sent first.
+    fn join_list(&self, task: &mut Task, arguments: &Arguments<'a>) -> u32 {
+        let holders = &self.holders[self.positions[0]];
+        let own = holders.first_free(Mode::Read, None);
+        let (joined, follows_long) = match holders.joinable {
+            Some(list @ SharedRequest::List { is_long }) => (holders.first_free(Mode::Read, Some(list)), is_long),
+            _ => (own, false),
+        };
+        task.join_lists(arguments);
+        if follows_long && joined < own && !mutant!("ranks-pass-a-range") {
+            task.listing = Listing::Long;
+        }
+        joined
+    }
+
+    /// The wave of a command that joins the merged commands of its set, although that has a rank.
+    fn join_group(&mut self, task: &mut Task, arguments: &Arguments<'a>) -> Option<u32> {
+        arguments.set?;
+        let is_rank = task.is_mergeable_rank(arguments);
+        let is_read = task.is_mergeable_read();
+        if !(is_rank || is_read || task.form == Form::Merged) {
+            return None;
+        }
+        let (groups, (table, keys)) = self.groups.as_ref().zip(self.positions.split_first())?;
+        let wave = groups.open_wave(*table, is_rank, arguments)?;
+        if is_read && !groups.are_written(keys, wave) {
+            return None;
+        }
+        task.form = Form::Merged;
+        if is_rank {
+            task.listing = Listing::Short;
+        } else {
+            self.lock_keys(Mode::Write);
+        }
+        Some(wave)
     }
 
     /// Makes the current read an operation, and returns its earliest wave. It does so only if the read follows a write
@@ -241,6 +309,8 @@ impl<'a> Waves<'a> {
                 }
                 if plan.writes { (Mode::IntentWrite, Mode::Write) } else { (Mode::IntentRead, Mode::Read) }
             }
+            Work::Member(commands) if commands.writes() => (Mode::IntentWrite, Mode::Write),
+            Work::Member(_) => (Mode::IntentRead, Mode::Read),
             Work::Keyspace(keyspace) => {
                 let (intent, mode) =
                     if keyspace.deletes { (Mode::IntentWrite, Mode::Write) } else { (Mode::IntentRead, Mode::Read) };
@@ -250,12 +320,19 @@ impl<'a> Waves<'a> {
             }
 
             // Commands on a whole table, or on none.
-            Work::Top { .. } | Work::Size(_) | Work::Range(_) | Work::Rank(_) => {
+            Work::Top { .. }
+            | Work::Size(_)
+            | Work::Range(_)
+            | Work::Rank(_)
+            | Work::Count(_)
+            | Work::Scores(_)
+            | Work::Around(_) => {
                 return self.locks.push((table, Mode::Read));
             }
             Work::Info(info) if info.lacks_keys => return self.locks.push((table, Mode::Read)),
             // It decides about an increment of any counter.
             Work::Resolve { .. } => return self.locks.push((table, Mode::Write)),
+            Work::Trim(_) => return self.locks.push((table, Mode::Write)),
             Work::OpenSession | Work::Info(_) | Work::Config(_) | Work::Commands(_) => return,
         };
 

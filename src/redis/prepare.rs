@@ -3,6 +3,8 @@
 //! A transaction has one operation for each command, all on one key and in one request. A shard applies them in one log
 //! entry. Keys that happen to share a shard are refused too: they would stop working after a split.
 
+use std::borrow::Cow;
+use std::mem;
 use std::sync::Arc;
 
 use super::command::Command;
@@ -12,12 +14,15 @@ use super::counter::command::Returned;
 use super::counter::plan::KeyedPlan;
 use super::counter::syntax::{ONE_KEY, Rejection};
 use super::node::Node;
+use super::parse::{self, sorted_set::ERRORS_OF_REDIS};
 use super::reply::{Effect, Failure};
 use super::request::Size;
 use super::script::{HeldScripts, NO_SCRIPT, STEPS_MAX, ScriptCall, Scripts};
+use super::sorted_set::transaction::{Member, MemberCommands};
 use super::unsupported;
-use super::words::{Refusal, readable, wrong_arity};
-use crate::types::limits::REQUEST_BYTES_MAX;
+use super::words::{Refusal, checked_key, readable, wrong_arity};
+use super::work::Work;
+use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::types::user::Right;
 use crate::wire::resp::WordsOf;
 
@@ -30,6 +35,9 @@ const SMALL_TRANSACTION_BYTES_MAX: usize = 32 << 10;
 /// How many large transactions the connections of a store may have open.
 pub(super) const LARGE_TRANSACTIONS_MAX: usize = 32;
 
+const ONE_COUNTER_OR_MEMBER: &str = "a transaction can only count, set and expire one counter, or use ZADD, ZINCRBY, \
+                                     ZREM and ZSCORE on one member of a sorted set";
+const QUEUED: Returned = Returned::Status(Cow::Borrowed("QUEUED"));
 const USE_A_PIPELINE: &str = "send a pipeline without MULTI (redis-py: pipeline(transaction=False))";
 
 /// Counts the large transactions of a store. Each holds a clone until it ends, or until its connection does.
@@ -45,11 +53,28 @@ impl LargeTransactions {
     }
 }
 
+/// The commands of a transaction.
+#[derive(Debug)]
+pub(super) enum Queued {
+    /// They are about one counter, or about no key so far.
+    Counter(KeyedPlan<'static>),
+    Member(Member, Box<MemberCommands>),
+}
+
+impl Queued {
+    fn size(&self) -> Size {
+        match self {
+            Queued::Counter(plan) => plan.size(),
+            Queued::Member(member, commands) => commands.size(&member.name),
+        }
+    }
+}
+
 /// The commands since `MULTI`.
 #[derive(Debug)]
 pub(super) enum Transaction {
     Open {
-        queued: KeyedPlan<'static>,
+        queued: Queued,
         scripts: HeldScripts,
         steps: usize,
         /// Once it is large.
@@ -61,7 +86,12 @@ pub(super) enum Transaction {
 
 impl Transaction {
     pub(super) fn new() -> Transaction {
-        Transaction::Open { queued: KeyedPlan::transaction(), scripts: HeldScripts::default(), steps: 0, permit: None }
+        Transaction::Open {
+            queued: Queued::Counter(KeyedPlan::transaction()),
+            scripts: HeldScripts::default(),
+            steps: 0,
+            permit: None,
+        }
     }
 
     /// Notes that a command was refused.
@@ -85,7 +115,7 @@ impl Transaction {
     }
 
     /// What `EXEC` runs, or its error. Many libraries show only this error, so it repeats what is not supported.
-    pub(super) fn end(self) -> Result<KeyedPlan<'static>, String> {
+    pub(super) fn end(self) -> Result<Queued, String> {
         const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors";
         match self {
             Transaction::Open { queued, .. } => Ok(queued),
@@ -97,19 +127,46 @@ impl Transaction {
     }
 
     fn append(&mut self, next: KeyedPlan<'_>, large: &LargeTransactions) -> Result<(), Refusal> {
-        let Transaction::Open { queued, scripts, steps, permit } = self else { return Ok(()) };
-        if queued.key.as_ref().zip(next.key.as_ref()).is_some_and(|(key, next)| key != next) {
-            return Err(format!("UNSUPPORTED {ONE_KEY}; {USE_A_PIPELINE}").into());
-        }
+        let Transaction::Open { queued, scripts, steps, .. } = self else { return Ok(()) };
         *steps += next.plan.steps();
         scripts.add(next.plan.invocations());
-        queued.append(next);
+        match (queued, &next.key) {
+            (Queued::Counter(KeyedPlan { key: Some(key), .. }), Some(next)) if **key != **next => {
+                return Err(format!("UNSUPPORTED {ONE_KEY}; {USE_A_PIPELINE}").into());
+            }
+            (Queued::Counter(plan), _) => plan.append(next),
+            (Queued::Member(_, commands), None) => commands.push(Work::Plan(next.plan)),
+            (Queued::Member(..), Some(_)) => return Err(more_than_one_key()),
+        }
+        self.check_size(large)
+    }
 
-        let plan = &queued.plan;
-        let is_too_large = !queued.size().fits()
-            || plan.held_bytes + scripts.bytes > REQUEST_BYTES_MAX
-            || *steps > TRANSACTION_STEPS_MAX;
-        if is_too_large || plan.operations().len() > TRANSACTION_COMMANDS_MAX {
+    fn append_on_member(&mut self, member: Member, next: Work, large: &LargeTransactions) -> Result<(), Refusal> {
+        let Transaction::Open { queued, .. } = self else { return Ok(()) };
+        match queued {
+            Queued::Member(known, commands) if *known == member => commands.push(next),
+            Queued::Counter(plan) if plan.key.is_none() => {
+                let mut commands = Box::<MemberCommands>::default();
+                mem::replace(plan, KeyedPlan::transaction())
+                    .pieces()
+                    .for_each(|piece| commands.push(Work::Plan(piece.plan)));
+                commands.push(next);
+                *queued = Queued::Member(member, commands);
+            }
+            _ => return Err(more_than_one_key()),
+        }
+        self.check_size(large)
+    }
+
+    fn check_size(&mut self, large: &LargeTransactions) -> Result<(), Refusal> {
+        let Transaction::Open { queued, scripts, steps, permit } = self else { return Ok(()) };
+        let (commands, held_bytes, memory_bytes) = match &*queued {
+            Queued::Counter(KeyedPlan { plan, .. }) => (plan.operations().len(), plan.held_bytes, plan.memory_bytes()),
+            Queued::Member(_, commands) => (commands.len(), commands.bytes, commands.bytes),
+        };
+        let is_too_large =
+            !queued.size().fits() || held_bytes + scripts.bytes > REQUEST_BYTES_MAX || *steps > TRANSACTION_STEPS_MAX;
+        if is_too_large || commands > TRANSACTION_COMMANDS_MAX {
             return Err(format!(
                 "UNSUPPORTED the transaction is too large: it has at most {TRANSACTION_COMMANDS_MAX} commands, and \
                  fewer with long keys or scripts; {USE_A_PIPELINE}"
@@ -117,10 +174,38 @@ impl Transaction {
             .into());
         }
 
-        if permit.is_none() && plan.memory_bytes() + scripts.bytes > SMALL_TRANSACTION_BYTES_MAX {
+        if permit.is_none() && memory_bytes + scripts.bytes > SMALL_TRANSACTION_BYTES_MAX {
             *permit = Some(large.permit()?);
         }
         Ok(())
+    }
+}
+
+fn more_than_one_key() -> Refusal {
+    format!("UNSUPPORTED {ONE_COUNTER_OR_MEMBER}; {USE_A_PIPELINE}").into()
+}
+
+/// The member and the work of a command that a transaction on a member can have.
+fn command_on_member(words: WordsOf<'_>) -> Result<(Member, Work), Rejection> {
+    match parse::command(words) {
+        Command::Task { set: Some(set), keys: Some(keys), work } if work.read_time().is_none() => {
+            match keys.step_by(work.words_per_key()).collect::<Vec<_>>()[..] {
+                [name] => {
+                    let name = checked_key(name).map_err(Rejection::Unsupported)?;
+                    Ok((
+                        Member {
+                            set: set[..set.len().min(NAMESPACE_NAME_BYTES_MAX + 1)].to_vec(),
+                            name: name.to_vec(),
+                        },
+                        work,
+                    ))
+                }
+                _ => Err(Rejection::Unsupported(more_than_one_key())),
+            }
+        }
+        Command::Refused(error) if ERRORS_OF_REDIS.contains(&&*error) => Err(Rejection::Invalid(error)),
+        Command::Refused(error) => Err(Rejection::Unsupported(error)),
+        _ => Err(Rejection::Unsupported(more_than_one_key())),
     }
 }
 
@@ -175,7 +260,7 @@ impl Preparer<'_> {
         transaction: &mut Transaction,
         words: WordsOf<'_>,
     ) -> Result<Command<'static>, Refusal> {
-        let words: Vec<_> = words.collect();
+        let (all, words) = (words.clone(), words.collect::<Vec<_>>());
         let Some((name, rest)) = words.split_first() else { return Ok(Command::Nothing) };
         let entry = command_table::find(name).ok_or_else(|| unsupported::refusal(name))?;
         if !entry.takes(words.len()) {
@@ -185,6 +270,13 @@ impl Preparer<'_> {
         let plan = match (entry.name, rest) {
             ("ping", []) => Ok(KeyedPlan::constant(Returned::Status("PONG".into()))),
             ("ping" | "echo", [text]) => Ok(KeyedPlan::constant(Returned::Text(text.to_vec()))),
+            ("zadd" | "zincrby" | "zrem" | "zscore", _) => match command_on_member(all) {
+                Ok((member, work)) => {
+                    transaction.append_on_member(member, work, &self.shared.large_transactions)?;
+                    return Ok(Command::Reply(QUEUED));
+                }
+                Err(rejection) => Err(rejection),
+            },
             _ => self.plan(entry, rest),
         };
         // An error that Redis has too becomes this command's reply in `EXEC`. Any other fails the whole transaction.
@@ -196,7 +288,7 @@ impl Preparer<'_> {
         };
 
         transaction.append(plan, &self.shared.large_transactions)?;
-        Ok(Command::Reply(Returned::Status("QUEUED".into())))
+        Ok(Command::Reply(QUEUED))
     }
 
     fn plan<'w>(&mut self, entry: &CommandEntry, words: &[&'w [u8]]) -> Result<KeyedPlan<'w>, Rejection> {
@@ -205,7 +297,7 @@ impl Preparer<'_> {
         }
         if !matches!(entry.name, "eval" | "evalsha") {
             let name = readable(entry.name.as_bytes()).to_uppercase();
-            let why = "a transaction can only count, set and expire one counter";
+            let why = ONE_COUNTER_OR_MEMBER;
             return Err(Rejection::Unsupported(format!("UNSUPPORTED {name} in MULTI: {why}; {USE_A_PIPELINE}").into()));
         }
         self.check_right(Right::Read, self.node.login_namespace()).map_err(Rejection::Unsupported)?;

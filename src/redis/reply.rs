@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use super::sorted_set::list::Found;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::UnixMillis;
 use crate::types::load::{Load, RefusalReason};
@@ -54,6 +55,8 @@ pub(super) enum Outcome<'a> {
     /// A result for each of its keys, and the namespace's limit if that refused any.
     Keys(&'a [KeyResult], Option<Limit>),
     Reply(&'a Reply),
+    /// Its share of the answer to a query.
+    Found(&'a Found<'a>),
     Failed(&'a Failure),
 }
 

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::scores::MEMBER_CASES;
+use super::sorted_set::list::Query;
 use super::words::{Refusal, is_valid_key};
 use crate::types::consistency::ReadConsistency::Linearizable;
 use crate::types::ids::{NamespaceId, Revision, Sequence, UnixSeconds};
@@ -14,6 +15,7 @@ use crate::types::ranking::TieOrder;
 use crate::types::reservation::EventAction;
 use crate::types::session::Credentials;
 use crate::types::update::Update;
+use crate::wire::calls::rankings::ReadRankings;
 use crate::wire::calls::rows::{ReadRows, WantedRows};
 use crate::wire::client::{
     Encoder, EventIds, Hello, IncrementRequest, NamespacesRequest, OperateOptions, SessionStamp,
@@ -159,6 +161,10 @@ pub(super) enum Call {
     },
     /// Rows by rank, with ties in the order of Redis. With the start of a period, it reads that period.
     Rows(NamespaceId, Option<UnixSeconds>, WantedRows),
+    /// A read that travels in the list of its round (`sorted_set::list`).
+    Query(NamespaceId, Option<UnixSeconds>, Query),
+    /// This many conditional deletes, in the period with this start.
+    Remove(NamespaceId, Option<UnixSeconds>, usize),
     OpenSession,
     Resolve(Credentials, u64),
     Status,
@@ -195,7 +201,7 @@ impl Call {
 
     /// Whether one request can serve several commands.
     pub(super) fn is_shared(&self) -> bool {
-        !matches!(self, Call::Numbered(..) | Call::OpenSession)
+        !matches!(self, Call::Numbered(..) | Call::Remove(..) | Call::OpenSession)
     }
 }
 
@@ -256,6 +262,18 @@ impl RequestScratch {
         Next::Increments(id, IncrementRequest::of_columns(&self.keys.bytes, &self.key_ends, &self.deltas, scope))
     }
 
+    /// The request for a list of queries.
+    pub(super) fn encode_queries(&mut self, id: u64, call: &ReadRankings) -> Next<'_> {
+        self.encoder.control(&mut self.frame, id, &call.clone().into());
+        Next::Request(whole(&self.frame))
+    }
+
+    /// The request for the operations that were gathered, in the period of a time.
+    pub(super) fn encode_operations(&mut self, id: u64, scope: Scope) -> Next<'_> {
+        self.encoder.within(scope).operate(&mut self.frame, id, &self.operations, OperateOptions::default());
+        Next::Request(whole(&self.frame))
+    }
+
     /// The request for a call, with the keys or operations that were gathered.
     pub(super) fn encode(&mut self, id: u64, call: &Call) -> Next<'_> {
         let scope = match *call {
@@ -264,6 +282,7 @@ impl RequestScratch {
             | Call::Top { namespace, at, .. }
             | Call::TopDescending { namespace, at, .. }
             | Call::Rows(namespace, at, _)
+            | Call::Remove(namespace, at, _)
             | Call::Events { namespace, at, .. } => Scope { namespace, at },
             Call::Write(namespace, _) | Call::Operate(namespace) | Call::Numbered(namespace, ..) => {
                 Scope { namespace, at: None }
@@ -290,7 +309,9 @@ impl RequestScratch {
             Call::Read(..) => encoder.get(frame, id, &self.keys, Linearizable),
             Call::ReadIds(..) => encoder.lookup(frame, id, &self.keys, &self.ids),
             Call::Write(_, update) => encoder.update(frame, id, (&self.keys, &deltas()), update, None),
-            Call::Operate(_) => encoder.operate(frame, id, &self.operations, OperateOptions::default()),
+            Call::Operate(_) | Call::Remove(..) => {
+                encoder.operate(frame, id, &self.operations, OperateOptions::default())
+            }
             Call::Numbered(_, credentials, number) => {
                 let stamp = stamp(credentials, number, NUMBERED_MAX as u64);
                 encoder.increment(frame, id, &self.keys, &deltas(), true, Some(&stamp));
@@ -317,6 +338,7 @@ impl RequestScratch {
                 let call = ReadRows { scope, ties: TieOrder::Descending, wanted: wanted.clone() };
                 encoder.control(frame, id, &call.into());
             }
+            Call::Query(..) => unreachable!("a query is sent with its list"),
             Call::OpenSession => encoder.open_session(frame, id, None),
             Call::Resolve(credentials, number) => encoder.resolve(frame, id, &stamp(credentials, number, 1), None),
             Call::Status => encoder.status(frame, id),

@@ -2,7 +2,7 @@
 //!
 //! The members are in different shards, so they are not set atomically.
 
-use super::reply::{Effect, Failure, KeyResult};
+use super::reply::{Effect, Failure, KeyResult, refused_count};
 use crate::types::error::ErrorCode;
 use crate::types::namespace::Limit;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Operations};
@@ -34,6 +34,8 @@ pub(super) struct NewScores {
     pub(super) replaces: Replaces,
     /// `CH`: the reply also counts the members whose score has changed.
     pub(super) counts_changes: bool,
+    /// `INCR`: its only score is added, and the reply is the sum.
+    pub(super) increments: bool,
 }
 
 impl NewScores {
@@ -43,7 +45,8 @@ impl NewScores {
         for (member, &score) in members.zip(&self.scores) {
             let missing = self.creates.then_some(Guard::Missing);
             let exists = self.replaced_by(score).map(|scores| Guard::Exists(scores, DeadlineGuard::Any));
-            let set = |guard| Case::new(guard, CountEffect::Set(score), DeadlineEffect::Keep);
+            let effect = if self.increments { CountEffect::Add(score) } else { CountEffect::Set(score) };
+            let set = |guard| Case::new(guard, effect, DeadlineEffect::Keep);
             cases.clear();
             cases.extend(missing.into_iter().chain(exists).map(set));
             operations.push(member, &cases);
@@ -55,13 +58,34 @@ impl NewScores {
         match self.replaces {
             Replaces::All => Some(Bounds::NONE),
             Replaces::None => None,
+            Replaces::Lower if self.increments => (score > 0).then_some(Bounds::NONE),
+            Replaces::Higher if self.increments => (score < 0).then_some(Bounds::NONE),
             Replaces::Lower => Some((..=score.checked_sub(1)?).into()),
             Replaces::Higher => Some((score.checked_add(1)?..).into()),
         }
     }
 
+    /// The amount that it adds, with `INCR`.
+    pub(super) fn delta(&self) -> Option<i64> {
+        self.scores.first().copied().filter(|_| self.increments)
+    }
+
+    /// Writes the new score, or nil if an option has kept it from changing.
+    fn reply_with_sum(&self, delta: i64, result: &KeyResult, limit: Option<Limit>, replies: &mut Replies<'_>) {
+        match result.code {
+            ErrorCode::NoKey if self.creates => replies.score(delta),
+            ErrorCode::Ok if self.replaced_by(delta).is_some() => replies.score(result.value.wrapping_add(delta)),
+            ErrorCode::NoKey | ErrorCode::Ok => replies.nil(),
+            ErrorCode::OutOfBounds => replies.error(&refused_count(result, Some(delta), limit)),
+            code => Failure::Code(code).write(Effect::Counts, replies),
+        }
+    }
+
     /// Writes the number of new or changed members. `limit` is that of the namespace, if it has refused a score.
     pub(super) fn reply(&self, results: &[KeyResult], limit: Option<Limit>, replies: &mut Replies<'_>) {
+        if let (true, [delta], [result]) = (self.increments, &self.scores[..], results) {
+            return self.reply_with_sum(*delta, result, limit, replies);
+        }
         let mut added = 0;
         let mut changed = 0;
         for (result, &score) in results.iter().zip(&self.scores) {

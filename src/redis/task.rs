@@ -7,6 +7,7 @@
 //! but never create it.
 
 mod merging;
+mod ranking;
 
 use std::ops::ControlFlow;
 
@@ -14,7 +15,9 @@ use super::event::{NO_NAMESPACE, write_state};
 use super::node::{Context, period_start};
 use super::reply::{self, Failure, KeyResult, Outcome, ReadKind};
 use super::request::{Arguments, Call};
-use super::sorted_set::MemberRank;
+use super::sorted_set::around;
+use super::sorted_set::list::Found;
+use super::sorted_set::timeline::Moment;
 use super::throttle;
 use super::unsupported::is_tie_breaker;
 use super::words::session_word;
@@ -22,7 +25,7 @@ use super::work::Work;
 use crate::types::error::ErrorCode;
 use crate::types::ids::NamespaceId;
 use crate::types::load::{Load, RefusalReason};
-use crate::types::namespace::Namespace;
+use crate::types::namespace::{Limit, Namespace};
 use crate::types::update::Update;
 use crate::types::user::Right;
 use crate::wire::client::Reply;
@@ -47,6 +50,17 @@ pub(super) enum Form {
     Refused,
 }
 
+/// Whether a read of a ranking may share its wave and its request with others of its set (`sorted_set::list`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Listing {
+    /// It may not, or it is another command.
+    Alone,
+    /// Its reply is short, so it is sent with its wave.
+    Short,
+    /// It reads rows, or follows a read that does. It is sent when the earlier commands are under way.
+    Long,
+}
+
 /// A command that needs the gateway.
 #[derive(Debug)]
 pub(super) struct Task {
@@ -57,11 +71,22 @@ pub(super) struct Task {
     /// The results of a merged read that only some shards have refused.
     read_before: Box<[KeyResult]>,
     restarts: u8,
+    pub(super) listing: Listing,
+    /// The point of a merged rank among the writes of its wave, once these are answered.
+    pub(super) moment: Option<Box<Moment>>,
 }
 
 impl Task {
     pub(super) fn new(work: Work) -> Task {
-        Task { work, is_stale: false, form: Form::Own, read_before: Box::default(), restarts: 0 }
+        Task {
+            work,
+            is_stale: false,
+            form: Form::Own,
+            read_before: Box::default(),
+            restarts: 0,
+            listing: Listing::Alone,
+            moment: None,
+        }
     }
 
     /// The name of the namespace that its next call needs. `None` for the default namespace, and if it needs none.
@@ -104,12 +129,15 @@ impl Task {
             _ if arguments.set.is_none() => refuse(&format!(
                 "ERR the namespace of this login does not exist: '{name}'; `dkc namespace create` creates it"
             )),
-            Work::Add(_) | Work::SetScores(_) if self.work.creates() => {
+            Work::Add(_) | Work::SetScores(_) | Work::Member(_) if self.work.creates() => {
                 return ControlFlow::Break(Some(Call::Create(name.into_owned())));
             }
             _ if self.work.read_time().is_some() => refuse(NO_PERIODS),
             Work::Read(kind, _) => reply::read(kind, &vec![KeyResult::MISSING; arguments.keys.len()], replies),
-            Work::Range(_) => replies.array(0),
+            Work::Range(_) | Work::Scores(_) => replies.array(0),
+            Work::Around(_) => replies.nil_array(),
+            Work::Member(ref commands) => commands.reply(&self.work, &[KeyResult::MISSING], None, replies),
+            Work::SetScores(ref scores) if scores.increments => replies.nil(),
             Work::Rank(ref rank) => rank.reply(None, replies),
             Work::Event(_) | Work::Lookup(_) => refuse(NO_NAMESPACE),
             _ => replies.integer(0),
@@ -185,9 +213,12 @@ impl Task {
                 Call::Top { namespace, at: None, k: *k, last_seconds: *last_seconds, keys_only: true }
             }
             Work::Size(_) if arguments.set.is_none() => Call::counters_in(namespace),
-            Work::Size(_) => Call::size_of(namespace, period),
-            Work::Range(range) => range.call(namespace, period),
-            Work::Rank(_) => MemberRank::call(namespace, period, arguments.valid_keys().next()),
+            Work::Size(_) | Work::Range(_) | Work::Rank(_) | Work::Count(_) | Work::Scores(_) | Work::Around(_) => {
+                self.ranking_call(namespace, period, arguments)
+            }
+            Work::Trim(trim) => trim.call(namespace),
+            Work::Member(commands) if commands.writes() => Call::Operate(namespace),
+            Work::Member(_) => Call::Read(namespace, None),
             Work::OpenSession => Call::OpenSession,
             Work::Resolve { number, credentials } => Call::Resolve(**credentials, *number),
             Work::Info(info) => info.call(context.node),
@@ -207,7 +238,8 @@ impl Task {
         arguments: &Arguments<'_>,
         replies: &mut Replies<'_>,
     ) -> ControlFlow<()> {
-        if self.note_refused_read(call, outcome) {
+        if self.note_refused_read(call, outcome) || (self.listing != Listing::Alone && self.reads_again(call, outcome))
+        {
             return ControlFlow::Continue(());
         }
         if matches!(call, Call::Operate(_)) && self.retries_without_room(outcome) {
@@ -238,6 +270,9 @@ impl Task {
             }
             (Work::Info(info), outcome) => return info.take(call, outcome, replies),
             (Work::Event(event), outcome) => return event.take(call, outcome, replies),
+            (Work::Trim(trim), outcome) => return trim.take(call, outcome, replies),
+            (Work::Range(range), Outcome::Found(Found::Rows(rows))) => return range.take_rows(rows, replies),
+            (Work::Scores(range), Outcome::Found(Found::Rows(rows))) => return range.take_rows(rows, replies),
             (Work::Rank(rank), outcome) => rank.take(outcome, replies),
             (Work::Range(range), Outcome::Reply(reply)) => return range.take(call, reply, replies),
             (_, Outcome::Failed(failure)) => failure.write(effect, replies),
@@ -279,7 +314,7 @@ impl Task {
                 }
             }
             (_, Outcome::Failed(failure)) => failure.count(self.keys(arguments), load),
-            (_, Outcome::Reply(_)) => {}
+            (_, Outcome::Reply(_) | Outcome::Found(_)) => {}
         }
     }
 
@@ -314,6 +349,11 @@ impl Task {
     }
 }
 
+/// Writes the reply to a command on one member, from the result of its operation.
+pub(super) fn write_member_reply(work: &Work, result: KeyResult, limit: Option<Limit>, replies: &mut Replies<'_>) {
+    write_reply(work, Outcome::Keys(&[merging::after_operation(work, result)], limit), true, replies);
+}
+
 /// Writes the reply to a command whose last request was answered.
 fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut Replies<'_>) {
     match (work, outcome) {
@@ -327,6 +367,8 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
         (Work::Plan(plan), Outcome::Keys(results, limit)) => plan.reply(results, limit, replies),
         (Work::Throttle(throttle), Outcome::Keys(&[result], _)) => throttle::reply(*throttle, result, replies),
         (Work::SetScores(scores), Outcome::Keys(results, limit)) => scores.reply(results, limit, replies),
+        (Work::Member(commands), Outcome::Keys(results, limit)) => commands.reply(work, results, limit, replies),
+        (Work::Around(_), Outcome::Keys(..)) => replies.nil_array(),
         (Work::Read(kind, _), Outcome::Keys(results, _)) => reply::read(*kind, results, replies),
         (Work::Lookup(_), Outcome::Keys(&[result], _)) if result.was_taken() => {
             write_state(result, result.id_state, replies);
@@ -341,6 +383,10 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
         (Work::Size(_), Outcome::Reply(Reply::TopK(top))) => {
             replies.integer(top.totals.keys.try_into().unwrap_or(i64::MAX));
         }
+        (Work::Size(_) | Work::Count(_), Outcome::Found(Found::Members(members))) => {
+            replies.integer(members.cast_signed())
+        }
+        (Work::Around(_), Outcome::Found(Found::Rows(rows))) => around::reply(rows, replies),
         (Work::OpenSession, Outcome::Reply(Reply::OpenSession(opened))) => {
             replies.string(session_word(&opened.credentials).as_bytes());
         }

@@ -43,10 +43,10 @@ const FAMILIES: &[Family] = &[
          has at most 1,024 sorted sets",
     ),
     data(
-        "zcount zlexcount zrangebyscore zrevrangebyscore zrangebylex zrevrangebylex zrangestore \
-         zremrangebyscore zremrangebyrank zremrangebylex zpopmax zpopmin zmpop bzpopmax bzpopmin bzmpop zscan \
-         zrandmember zunion zunionstore zinter zintercard zinterstore zdiff zdiffstore",
-        "sorted sets have ZINCRBY, ZADD, ZSCORE, ZMSCORE, ZRANGE, ZREVRANGE, ZRANK, ZREVRANK, ZCARD and ZREM",
+        "zlexcount zrangebylex zrevrangebylex zrangestore zremrangebylex zpopmax zpopmin zmpop bzpopmax bzpopmin \
+         bzmpop zscan zrandmember zunion zunionstore zinter zintercard zinterstore zdiff zdiffstore",
+        "sorted sets have ZINCRBY, ZADD, ZSCORE, ZMSCORE, ZRANK, ZREVRANK, ZCARD, ZCOUNT and ZREM, and ranges by \
+         position and by score",
     ),
     data("scan keys randomkey", "DKC.TOP returns the highest counts, and `dkc list` all keys"),
     data("wait waitaof", "every acknowledged write is already durable on a majority"),

@@ -7,6 +7,10 @@ use super::facts::{ConfigQuery, InfoQuery};
 use super::keyspace::Keyspace;
 use super::reply::{Effect, ReadKind};
 use super::scores::NewScores;
+use super::sorted_set::around::AroundMember;
+use super::sorted_set::by_score::{ScoreCount, ScoreRange};
+use super::sorted_set::transaction::MemberCommands;
+use super::sorted_set::trim::Trim;
 use super::sorted_set::{MemberRank, RankRange};
 use crate::mutant::mutant;
 use crate::types::ids::UnixSeconds;
@@ -54,6 +58,16 @@ pub(super) enum Work {
     /// Reads the members from one position to another.
     Range(RankRange),
     Rank(MemberRank),
+    /// `ZCOUNT`.
+    Count(ScoreCount),
+    /// Reads the members from one score to another.
+    Scores(Box<ScoreRange>),
+    /// `DKC.AROUND`.
+    Around(AroundMember),
+    /// Removes a range of members.
+    Trim(Box<Trim>),
+    /// A transaction on one member.
+    Member(Box<MemberCommands>),
     /// Opens a session for numbered increments.
     OpenSession,
     /// Finds out whether a numbered increment was applied, and cancels it if not.
@@ -108,6 +122,9 @@ impl Work {
             Work::Read(_, at) | Work::Size(at) => *at,
             Work::Range(range) => range.at,
             Work::Rank(rank) => rank.at,
+            Work::Count(count) => count.at,
+            Work::Scores(range) => range.at,
+            Work::Around(around) => around.at,
             _ => None,
         }
     }
@@ -124,6 +141,7 @@ impl Work {
             Work::Plan(plan) => plan.operations().flatten().any(Case::creates),
             Work::Throttle(throttle) => throttle.creates() && !mutant!("throttles-sent-again-without-room"),
             Work::SetScores(scores) => scores.creates,
+            Work::Member(commands) => commands.on_member().any(Work::creates),
             _ => false,
         }
     }
@@ -154,6 +172,7 @@ impl Work {
             Work::Plan(plan) if plan.writes => Some(SharedWrite::Operation),
             Work::Throttle(_) => Some(SharedWrite::Operation),
             Work::SetScores(scores) => Some(SharedWrite::Scores { creates: scores.creates }),
+            Work::Member(commands) if commands.writes() => Some(SharedWrite::Scores { creates: self.creates() }),
             Work::Keyspace(keyspace) if keyspace.is_operation => Some(SharedWrite::Operation),
             _ => None,
         }
@@ -168,6 +187,9 @@ impl Work {
             }
             Work::Throttle(throttle) => keys.for_each(|key| operations.push_any(key, Operation::Throttle(*throttle))),
             Work::SetScores(scores) => scores.push_operations(keys, operations),
+            Work::Member(commands) if commands.writes() => {
+                keys.for_each(|key| commands.push_operations(key, operations))
+            }
             Work::Add(delta) => keys.for_each(|key| operations.push(key, &always(CountEffect::Add(*delta)))),
             Work::Remove | Work::Keyspace(Keyspace { deletes: true, .. }) => {
                 keys.for_each(|key| operations.push(key, &always(CountEffect::Delete)));
@@ -180,13 +202,25 @@ impl Work {
     pub(super) fn results_per_key(&self) -> usize {
         match self {
             Work::Plan(plan) if plan.writes => plan.operations().len(),
+            Work::Member(commands) if commands.writes() => commands.on_member().count(),
             _ => 1,
         }
     }
 
     /// Whether its reply, or that of the gateway, can be much longer than the command.
     pub(super) fn has_long_reply(&self) -> bool {
-        matches!(self, Work::Top { .. } | Work::Range(_) | Work::Rank(_) | Work::Info(_) | Work::Commands(_))
+        self.reads_rows()
+            || matches!(self, Work::Top { .. } | Work::Rank(_) | Work::Trim(_) | Work::Info(_) | Work::Commands(_))
+    }
+
+    /// Whether it only reads consecutive members of a sorted set.
+    pub(super) fn reads_rows(&self) -> bool {
+        matches!(self, Work::Range(_) | Work::Scores(_) | Work::Around(_))
+    }
+
+    /// Whether it only counts the members of its table, or those that precede a place.
+    pub(super) fn reads_positions(&self) -> bool {
+        matches!(self, Work::Rank(_) | Work::Size(_) | Work::Count(_))
     }
 
     /// Whether it is about this node alone.
@@ -199,6 +233,10 @@ impl Work {
         match self {
             Work::Add(_) | Work::Numbered { .. } | Work::Event(_) => Right::to_write(self.delta() >= 0),
             Work::Plan(plan) if plan.writes => Right::to_write(plan.operations().flatten().all(Case::only_adds)),
+            Work::SetScores(scores) if let Some(delta) = scores.delta() => Right::to_write(delta >= 0),
+            Work::Member(commands) if commands.writes() => {
+                Right::to_write(commands.on_member().all(|command| command.right() != Right::Count))
+            }
             Work::OpenSession | Work::Resolve { .. } => Right::Increment,
             _ if self.effect() == Effect::Reads => Right::Read,
             _ => Right::Count,
@@ -211,8 +249,10 @@ impl Work {
             Work::Event(event) => event.effect(),
             Work::Plan(plan) => plan.effect(),
             Work::Numbered { .. } => Effect::CountsOnce,
+            Work::SetScores(scores) if scores.increments => Effect::Counts,
             Work::Throttle(_) | Work::SetScores(_) => Effect::Writes,
-            Work::Remove => Effect::Deletes,
+            Work::Member(commands) if commands.writes() => Effect::Writes,
+            Work::Remove | Work::Trim(_) => Effect::Deletes,
             Work::Resolve { .. } => Effect::Resolves,
             _ => Effect::Reads,
         }

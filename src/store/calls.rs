@@ -82,7 +82,7 @@ fn handler(call: &AnyControl) -> Handler<'_> {
         AnyControl::AcceptTime(call) => store_read(call, |store, _, _| store.accept_time()),
 
         // The gateway sends other parts for it.
-        AnyControl::ReadRows(_) => Handler::Gateway,
+        AnyControl::ReadRows(_) | AnyControl::ReadRankings(_) => Handler::Gateway,
 
         // A new node, and what a gateway knows by itself.
         AnyControl::Admit(_)

@@ -28,12 +28,13 @@ use crate::types::keys::PackedKeys;
 use crate::types::limits::{PART_WAIT_MICROS_MAX, STORE_REQUESTS_MAX, STORES_MAX};
 use crate::types::location::StoreLocation;
 use crate::types::namespace::{Limit, NamespaceList, PartScope};
-use crate::types::ranking::{PrefixRows, RankQuery, RankWindow, TieOrder};
+use crate::types::ranking::{PrefixRows, RankQuery, RankWindow, TieOrder, Wanted};
 use crate::types::session::{InputProgress, RequestSeq};
 use crate::types::status::StoreStatus;
 use crate::types::totals::{TopWindow, Totals};
 use crate::types::viewer::Viewer;
 use crate::wire::calls::AnyControl;
+use crate::wire::calls::rankings::RankingList;
 use crate::wire::client::{ScanReply, ScanRequest, SessionList};
 use crate::wire::spec::{Route, Spec};
 
@@ -116,7 +117,7 @@ impl PartRequest {
     pub fn new(ticket: Ticket, shard: ShardId, body: PartBody) -> PartRequest {
         let is_bulk = match body.unscoped() {
             PartBody::Increment { encoded, .. } => encoded.len() > UNCLASSIFIED_BYTES_MAX,
-            PartBody::Rank(_) | PartBody::Prefix { .. } => true,
+            PartBody::Rank(_) | PartBody::Rankings(_) | PartBody::Prefix { .. } => true,
             body => matches!(body, PartBody::TopK { .. } | PartBody::TopRecent { .. } | PartBody::Scan(..)),
         };
         let bulk = RequestClass::Bulk { wait_micros: PART_WAIT_MICROS_MAX as u32 };
@@ -130,6 +131,7 @@ impl PartRequest {
             PartBody::Increment { encoded, .. } => encoded.len(),
             PartBody::Get { keys, earlier, .. } => keys.size_bytes() + size_of_val(&**earlier),
             PartBody::Lookup { keys, digests } => keys.size_bytes() + size_of_val(&**digests),
+            PartBody::Rankings(list) => list.queries.iter().map(|(_, wanted)| wanted.bytes()).sum(),
             _ => 0,
         };
         size_of::<PartRequest>() + content_bytes
@@ -235,6 +237,8 @@ pub enum PartBody {
     Scan(ScanRequest, Vec<u8>),
     /// A read by rank.
     Rank(Box<RankQuery>),
+    /// Reads of the rankings of any tables.
+    Rankings(Arc<ShardQueries>),
     /// All keys with a prefix, in one reply.
     Prefix {
         /// The prefix.
@@ -267,6 +271,15 @@ pub enum PartBody {
     ChangeCluster(ClusterChange),
     /// A control request, as the client has sent it (`store/calls.rs`).
     Call(Arc<AnyControl>),
+}
+
+/// Queries that a shard answers in their order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardQueries {
+    /// The order of equal counts.
+    pub ties: TieOrder,
+    /// The counters of each query, and its question.
+    pub queries: Vec<(PartScope, Wanted)>,
 }
 
 /// Who answers a part.
@@ -357,6 +370,7 @@ impl PartBody {
             | PartBody::TopK { .. }
             | PartBody::TopRecent { .. }
             | PartBody::Scan(..) => read(Counting),
+            PartBody::Rankings(_) => PartSpec { level: FormatLevel::RANKINGS, ..read(Counting) },
             PartBody::Scoped(_, body) => body.spec(),
             PartBody::OpenSession { .. } | PartBody::CloseSession { .. } | PartBody::ForgetSession { .. } => {
                 write(Meta, oldest)
@@ -418,6 +432,7 @@ impl PartReply {
             }
             PartResult::Ranked(rows) => rows.keys.size_bytes() + size_of_val(rows.counts.as_slice()),
             PartResult::Matches(Some(rows)) => rows.keys.size_bytes() + size_of_val(rows.counts.as_slice()),
+            PartResult::Rankings(list) => list.bytes(),
             PartResult::Called(reply) => reply.len(),
             _ => 0,
         }
@@ -493,6 +508,8 @@ pub enum PartResult {
     Scanned(ScanReply),
     /// The reply to a read by rank.
     Ranked(Box<RankWindow>),
+    /// The answers to [`ShardQueries`].
+    Rankings(RankingList),
     /// The keys with a prefix. `None` if they do not fit.
     Matches(Option<Box<PrefixRows>>),
     /// The state of the store, and who has asked. The runtime adds its own warnings for that viewer.

@@ -13,6 +13,8 @@
 //! the budget (`budget.rs`). `run_long_reads` gives each at most one step in a turn. A read that an index may answer
 //! gets its first step immediately if it needs no confirmation and no other long read waits.
 
+mod rankings;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -30,7 +32,7 @@ use crate::store::counting::memory_use::MemoryUse;
 use crate::store::counting::namespaces::ReadObstacle;
 use crate::store::counting::reads::{OrderedQuery, TrendProgress};
 use crate::store::counting::tables::key_of;
-use crate::store::part::{PartBody, PartReply, PartResult, RequestClass, Ticket};
+use crate::store::part::{PartBody, PartReply, PartResult, RequestClass, ShardQueries, Ticket};
 use crate::store::replica::{Replica, position_of};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -40,6 +42,7 @@ use crate::types::namespace::PartScope;
 use crate::types::prng::mix;
 use crate::types::ranking::{RankQuery, TieOrder};
 use crate::wire::calls::AnyControl;
+use crate::wire::calls::rankings::RankingList;
 use crate::wire::client::ScanRequest;
 
 /// The search for an older read passes this many queued reads in one unit of work.
@@ -59,6 +62,8 @@ struct LongRead {
     ordered: OrderedRead,
     /// From this time on its client no longer waits, so it is refused instead of waiting for a table scan.
     deadline: Micros,
+    /// The answers so far, if it has many queries.
+    answers: RankingList,
     /// How many steps the read has had.
     steps: u64,
 }
@@ -68,6 +73,7 @@ enum LongReadKind {
     Top { k: u32, reading: ReadConsistency, floor: Option<i64>, ties: TieOrder },
     TopRecent { k: u32, from: UnixSeconds, reading: ReadConsistency },
     Rank(Box<RankQuery>),
+    Rankings(Arc<ShardQueries>),
     Prefix { prefix: Vec<u8>, bytes_max: u32 },
     Scan(ScanRequest, Vec<u8>),
     Call(Arc<AnyControl>),
@@ -248,6 +254,7 @@ impl Store {
             PartBody::TopK { k, floor, ties, .. } => LongReadKind::Top { k, reading, floor, ties },
             PartBody::TopRecent { k, from, .. } => LongReadKind::TopRecent { k, from, reading },
             PartBody::Rank(query) => LongReadKind::Rank(query),
+            PartBody::Rankings(list) => LongReadKind::Rankings(list),
             PartBody::Prefix { prefix, bytes_max } => LongReadKind::Prefix { prefix, bytes_max },
             PartBody::Scan(scan, prefix) => LongReadKind::Scan(scan, prefix),
             PartBody::Call(call) => LongReadKind::Call(call),
@@ -275,7 +282,7 @@ impl Store {
             RequestClass::Bulk { wait_micros } => wait_micros.into(),
             RequestClass::Light => REQUEST_WAIT_MICROS_MAX,
         });
-        let ordered = OrderedRead::default();
+        let (ordered, answers) = Default::default();
         self.reads.long.push_back(LongRead {
             shard,
             scope,
@@ -284,6 +291,7 @@ impl Store {
             time,
             trends: None,
             ordered,
+            answers,
             deadline,
             steps: 0,
         });
@@ -447,6 +455,9 @@ impl Store {
             LongReadKind::Rank(ref query) => {
                 (self.read_in_order(position, scope, OrderedQuery::Rank(query), linearizable, &mut read.ordered), 0)
             }
+            LongReadKind::Rankings(ref list) => {
+                (self.answer_queries(position, list, &mut read.answers, &mut read.ordered), 0)
+            }
             LongReadKind::Prefix { ref prefix, bytes_max } => {
                 let query = OrderedQuery::Prefix { prefix, bytes_max };
                 (self.read_in_order(position, scope, query, linearizable, &mut read.ordered), 0)
@@ -499,14 +510,20 @@ impl Store {
         progress: &mut OrderedRead,
     ) -> Option<PartResult> {
         let replica = &mut self.replicas[position];
-        let (shard, age_micros) = (replica.shard, replica.age_micros(self.now, reading));
+        let age_micros = replica.age_micros(self.now, reading);
         let answer = replica.read_in_order(scope, query, age_micros, progress, self.indexes.context(self.now));
+        self.note_ordered_read(position, scope);
+        answer
+    }
+
+    fn note_ordered_read(&mut self, position: usize, scope: PartScope) {
+        let replica = &mut self.replicas[position];
+        let shard = replica.shard;
         if let Some(counters) = replica.machine.counting_mut().and_then(|state| state.counters_of_mut(scope)) {
             self.reads.top_scanned_keys += counters.take_scanned_keys();
             self.checkpoints.unfinished_tables.extend(counters.needs_maintenance().then_some(shard));
             self.indexes.note_read(counters, (shard, key_of(scope)));
         }
-        answer
     }
 }
 
@@ -525,7 +542,7 @@ impl LongReadKind {
     /// The consistency of the read. `None` for a later piece of a scan, which shows the state at the first piece.
     fn consistency(&self) -> Option<ReadConsistency> {
         match *self {
-            LongReadKind::Call(_) | LongReadKind::Rank(_) | LongReadKind::Prefix { .. } => {
+            LongReadKind::Call(_) | LongReadKind::Rank(_) | LongReadKind::Rankings(_) | LongReadKind::Prefix { .. } => {
                 Some(ReadConsistency::Linearizable)
             }
             LongReadKind::Top { reading, .. } | LongReadKind::TopRecent { reading, .. } => Some(reading),
@@ -534,10 +551,8 @@ impl LongReadKind {
     }
 
     fn may_use_index(&self) -> bool {
-        matches!(
-            self,
-            LongReadKind::Rank(_) | LongReadKind::Prefix { .. } | LongReadKind::Top { ties: TieOrder::Descending, .. }
-        )
+        use LongReadKind::{Prefix, Rank, Rankings, Top};
+        matches!(self, Rank(_) | Rankings(_) | Prefix { .. } | Top { ties: TieOrder::Descending, .. })
     }
 
     fn body(self) -> PartBody {
@@ -545,6 +560,7 @@ impl LongReadKind {
             LongReadKind::Top { k, reading, floor, ties } => PartBody::TopK { k, reading, floor, ties },
             LongReadKind::TopRecent { k, from, reading } => PartBody::TopRecent { k, from, reading },
             LongReadKind::Rank(query) => PartBody::Rank(query),
+            LongReadKind::Rankings(list) => PartBody::Rankings(list),
             LongReadKind::Prefix { prefix, bytes_max } => PartBody::Prefix { prefix, bytes_max },
             LongReadKind::Scan(scan, prefix) => PartBody::Scan(scan, prefix),
             LongReadKind::Call(call) => PartBody::Call(call),

@@ -209,6 +209,8 @@ impl FormatLevel {
     pub const HELD_KEYS: FormatLevel = FormatLevel(13);
     /// A cluster holds data back after a jump of its clock, and sweeps shorten holds that a wrong clock has prolonged.
     pub const CLUSTER_JUMPS: FormatLevel = FormatLevel(13);
+    /// One request reads many ranks and ranges, and rows by their counts.
+    pub const RANKINGS: FormatLevel = FormatLevel(13);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(13);
 }

@@ -68,6 +68,14 @@ pub const BUCKET_REFILL_MILLIS_MAX: u64 = DEADLINE_MILLIS_MAX / 2;
 pub const TOP_KEYS_MAX: usize = 10_000;
 /// Maximum number of rows that a gateway reads from one shard by rank: a range of [`TOP_KEYS_MAX`] rows, and a margin.
 pub const RANK_ROWS_MAX: usize = TOP_KEYS_MAX + TOP_KEYS_MAX / 2;
+/// Maximum number of rows on either side of a key, in a read of the rows around it.
+pub const AROUND_ROWS_MAX: usize = (TOP_KEYS_MAX - 1) / 2;
+/// Maximum number of queries of one `ReadRankings`.
+pub const RANKING_QUERIES_MAX: usize = 512;
+/// Maximum number of keys of a query for positions. It has at most twice as many places. A shard answers it in one step.
+pub const POSITION_KEYS_MAX: usize = 256;
+/// Maximum size of the keys of one `ReadRankings`, bytes. Every shard gets a copy.
+pub const RANKING_KEY_BYTES_MAX: usize = 32 << 10;
 /// The keys with a prefix are read in one request if they take at most this many bytes. Otherwise they are scanned.
 pub const PREFIX_REPLY_BYTES: usize = 1 << 20;
 /// The same limit for the keys of one shard, which reads them in one step.

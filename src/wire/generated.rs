@@ -2337,6 +2337,99 @@ impl<'a> ::flatbuffers::Verifiable for RowsKind {
 }
 
 impl ::flatbuffers::SimpleToVerifyInSlice for RowsKind {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_RANKING_KIND: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_RANKING_KIND: u8 = 2;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_RANKING_KIND: [RankingKind; 3] = [
+  RankingKind::Range,
+  RankingKind::Positions,
+  RankingKind::Around,
+];
+
+/// What a RankingQuery asks for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct RankingKind(pub u8);
+#[allow(non_upper_case_globals)]
+impl RankingKind {
+  /// Up to `after` consecutive rows, from the position `start` on.
+  pub const Range: Self = Self(0);
+  /// How many rows precede each of `places`, and how many there are, as if `keys` did not exist.
+  pub const Positions: Self = Self(1);
+  /// Up to `before` and `after` rows on either side of a place. With a key in `keys`, the place is that key, which is
+  /// among the rows exactly once. Without one, it is where the empty key would be with `count`.
+  pub const Around: Self = Self(2);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 2;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Range,
+    Self::Positions,
+    Self::Around,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Range => Some("Range"),
+      Self::Positions => Some("Positions"),
+      Self::Around => Some("Around"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for RankingKind {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for RankingKind {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for RankingKind {
+    type Output = RankingKind;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for RankingKind {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for RankingKind {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for RankingKind {}
 /// The total number of keys, and the sum of their counts as a signed 128-bit integer.
 // struct Totals, aligned to 8
 #[repr(transparent)]
@@ -5980,6 +6073,168 @@ impl<'a> SplitShard {
         &x_le as *const _ as *const u8,
         self.0[16..].as_mut_ptr(),
         ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+}
+
+/// A place in a ranking: where a key is, or would be with a count.
+// struct RankingPlace, aligned to 8
+#[repr(transparent)]
+#[derive(Clone, Copy, PartialEq)]
+pub struct RankingPlace(pub [u8; 16]);
+impl Default for RankingPlace { 
+  fn default() -> Self { 
+    Self([0; 16])
+  }
+}
+impl ::core::fmt::Debug for RankingPlace {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    f.debug_struct("RankingPlace")
+      .field("count", &self.count())
+      .field("key", &self.key())
+      .field("has_count", &self.has_count())
+      .finish()
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for RankingPlace {}
+impl<'a> ::flatbuffers::Follow<'a> for RankingPlace {
+  type Inner = &'a RankingPlace;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { <&'a RankingPlace>::follow(buf, loc) }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for &'a RankingPlace {
+  type Inner = &'a RankingPlace;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { ::flatbuffers::follow_cast_ref::<RankingPlace>(buf, loc) }
+  }
+}
+impl<'b> ::flatbuffers::Push for RankingPlace {
+    type Output = RankingPlace;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        let src = unsafe { ::core::slice::from_raw_parts(self as *const RankingPlace as *const u8, <Self as ::flatbuffers::Push>::size()) };
+        dst.copy_from_slice(src);
+    }
+    #[inline]
+    fn alignment() -> ::flatbuffers::PushAlignment {
+        ::flatbuffers::PushAlignment::new(8)
+    }
+}
+
+impl<'a> ::flatbuffers::Verifiable for RankingPlace {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.in_buffer::<Self>(pos)
+  }
+}
+
+impl<'a> RankingPlace {
+  #[allow(clippy::too_many_arguments)]
+  pub fn new(
+    count: i64,
+    key: u32,
+    has_count: bool,
+  ) -> Self {
+    let mut s = Self([0; 16]);
+    s.set_count(count);
+    s.set_key(key);
+    s.set_has_count(has_count);
+    s
+  }
+
+  pub fn count(&self) -> i64 {
+    let mut mem = ::core::mem::MaybeUninit::<<i64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[0..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_count(&mut self, x: i64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[0..].as_mut_ptr(),
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  /// The index of the key in `keys`, plus 1. 0 stands for the empty key, and needs a count.
+  pub fn key(&self) -> u32 {
+    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[8..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_key(&mut self, x: u32) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[8..].as_mut_ptr(),
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  /// If false, the server reads the key's count, and returns it in `key_counts`.
+  pub fn has_count(&self) -> bool {
+    let mut mem = ::core::mem::MaybeUninit::<<bool as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[12..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<bool as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_has_count(&mut self, x: bool) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[12..].as_mut_ptr(),
+        ::core::mem::size_of::<<bool as ::flatbuffers::EndianScalar>::Scalar>(),
       );
     }
   }
@@ -24834,6 +25089,756 @@ impl ::core::fmt::Debug for RowList<'_> {
       ds.field("period", &self.period());
       ds.field("deadlines", &self.deadlines());
       ds.field("needs_scan", &self.needs_scan());
+      ds.finish()
+  }
+}
+pub enum RankingQueryOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct RankingQuery<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for RankingQuery<'a> {
+  type Inner = RankingQuery<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> RankingQuery<'a> {
+  pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 4;
+  pub const VT_AT: ::flatbuffers::VOffsetT = 6;
+  pub const VT_KIND: ::flatbuffers::VOffsetT = 8;
+  pub const VT_KEYS: ::flatbuffers::VOffsetT = 10;
+  pub const VT_KEY_ENDS: ::flatbuffers::VOffsetT = 12;
+  pub const VT_PLACES: ::flatbuffers::VOffsetT = 14;
+  pub const VT_START: ::flatbuffers::VOffsetT = 16;
+  pub const VT_BEFORE: ::flatbuffers::VOffsetT = 18;
+  pub const VT_AFTER: ::flatbuffers::VOffsetT = 20;
+  pub const VT_COUNT: ::flatbuffers::VOffsetT = 22;
+  pub const VT_MINIMUM: ::flatbuffers::VOffsetT = 24;
+  pub const VT_MAXIMUM: ::flatbuffers::VOffsetT = 26;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    RankingQuery { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args RankingQueryArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<RankingQuery<'bldr>> {
+    let mut builder = RankingQueryBuilder::new(_fbb);
+    if let Some(x) = args.maximum { builder.add_maximum(x); }
+    if let Some(x) = args.minimum { builder.add_minimum(x); }
+    if let Some(x) = args.count { builder.add_count(x); }
+    builder.add_start(args.start);
+    builder.add_at(args.at);
+    builder.add_after(args.after);
+    builder.add_before(args.before);
+    if let Some(x) = args.places { builder.add_places(x); }
+    if let Some(x) = args.key_ends { builder.add_key_ends(x); }
+    if let Some(x) = args.keys { builder.add_keys(x); }
+    builder.add_namespace(args.namespace);
+    builder.add_kind(args.kind);
+    builder.finish()
+  }
+
+
+  /// As in IncrementRequest.
+  #[inline]
+  pub fn namespace(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(RankingQuery::VT_NAMESPACE, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn at(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RankingQuery::VT_AT, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn kind(&self) -> RankingKind {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<RankingKind>(RankingQuery::VT_KIND, Some(RankingKind::Range)).unwrap()}
+  }
+  /// Up to 256 keys.
+  #[inline]
+  pub fn keys(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(RankingQuery::VT_KEYS, None)}
+  }
+  #[inline]
+  pub fn key_ends(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(RankingQuery::VT_KEY_ENDS, None)}
+  }
+  /// Up to 512 places.
+  #[inline]
+  pub fn places(&self) -> Option<::flatbuffers::Vector<'a, RankingPlace>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, RankingPlace>>>(RankingQuery::VT_PLACES, None)}
+  }
+  /// As in ReadRows.
+  #[inline]
+  pub fn start(&self) -> i64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<i64>(RankingQuery::VT_START, Some(0)).unwrap()}
+  }
+  /// Up to 10,001 together.
+  #[inline]
+  pub fn before(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(RankingQuery::VT_BEFORE, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn after(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(RankingQuery::VT_AFTER, Some(0)).unwrap()}
+  }
+  /// Around: the count of the place. If it is absent, the server reads the key's count.
+  #[inline]
+  pub fn count(&self) -> Option<i64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<i64>(RankingQuery::VT_COUNT, None)}
+  }
+  /// Around: the rows end early where their counts leave these bounds.
+  #[inline]
+  pub fn minimum(&self) -> Option<i64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<i64>(RankingQuery::VT_MINIMUM, None)}
+  }
+  #[inline]
+  pub fn maximum(&self) -> Option<i64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<i64>(RankingQuery::VT_MAXIMUM, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for RankingQuery<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<u64>("at", Self::VT_AT, false)?
+     .verify_field::<RankingKind>("kind", Self::VT_KIND, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, RankingPlace>>>("places", Self::VT_PLACES, false)?
+     .verify_field::<i64>("start", Self::VT_START, false)?
+     .verify_field::<u32>("before", Self::VT_BEFORE, false)?
+     .verify_field::<u32>("after", Self::VT_AFTER, false)?
+     .verify_field::<i64>("count", Self::VT_COUNT, false)?
+     .verify_field::<i64>("minimum", Self::VT_MINIMUM, false)?
+     .verify_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct RankingQueryArgs<'a> {
+    pub namespace: u32,
+    pub at: u64,
+    pub kind: RankingKind,
+    pub keys: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub key_ends: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+    pub places: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, RankingPlace>>>,
+    pub start: i64,
+    pub before: u32,
+    pub after: u32,
+    pub count: Option<i64>,
+    pub minimum: Option<i64>,
+    pub maximum: Option<i64>,
+}
+impl<'a> Default for RankingQueryArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    RankingQueryArgs {
+      namespace: 0,
+      at: 0,
+      kind: RankingKind::Range,
+      keys: None,
+      key_ends: None,
+      places: None,
+      start: 0,
+      before: 0,
+      after: 0,
+      count: None,
+      minimum: None,
+      maximum: None,
+    }
+  }
+}
+
+pub struct RankingQueryBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RankingQueryBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_namespace(&mut self, namespace: u32) {
+    self.fbb_.push_slot::<u32>(RankingQuery::VT_NAMESPACE, namespace, 0);
+  }
+  #[inline]
+  pub fn add_at(&mut self, at: u64) {
+    self.fbb_.push_slot::<u64>(RankingQuery::VT_AT, at, 0);
+  }
+  #[inline]
+  pub fn add_kind(&mut self, kind: RankingKind) {
+    self.fbb_.push_slot::<RankingKind>(RankingQuery::VT_KIND, kind, RankingKind::Range);
+  }
+  #[inline]
+  pub fn add_keys(&mut self, keys: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RankingQuery::VT_KEYS, keys);
+  }
+  #[inline]
+  pub fn add_key_ends(&mut self, key_ends: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RankingQuery::VT_KEY_ENDS, key_ends);
+  }
+  #[inline]
+  pub fn add_places(&mut self, places: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , RankingPlace>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RankingQuery::VT_PLACES, places);
+  }
+  #[inline]
+  pub fn add_start(&mut self, start: i64) {
+    self.fbb_.push_slot::<i64>(RankingQuery::VT_START, start, 0);
+  }
+  #[inline]
+  pub fn add_before(&mut self, before: u32) {
+    self.fbb_.push_slot::<u32>(RankingQuery::VT_BEFORE, before, 0);
+  }
+  #[inline]
+  pub fn add_after(&mut self, after: u32) {
+    self.fbb_.push_slot::<u32>(RankingQuery::VT_AFTER, after, 0);
+  }
+  #[inline]
+  pub fn add_count(&mut self, count: i64) {
+    self.fbb_.push_slot_always::<i64>(RankingQuery::VT_COUNT, count);
+  }
+  #[inline]
+  pub fn add_minimum(&mut self, minimum: i64) {
+    self.fbb_.push_slot_always::<i64>(RankingQuery::VT_MINIMUM, minimum);
+  }
+  #[inline]
+  pub fn add_maximum(&mut self, maximum: i64) {
+    self.fbb_.push_slot_always::<i64>(RankingQuery::VT_MAXIMUM, maximum);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RankingQueryBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    RankingQueryBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<RankingQuery<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for RankingQuery<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("RankingQuery");
+      ds.field("namespace", &self.namespace());
+      ds.field("at", &self.at());
+      ds.field("kind", &self.kind());
+      ds.field("keys", &self.keys());
+      ds.field("key_ends", &self.key_ends());
+      ds.field("places", &self.places());
+      ds.field("start", &self.start());
+      ds.field("before", &self.before());
+      ds.field("after", &self.after());
+      ds.field("count", &self.count());
+      ds.field("minimum", &self.minimum());
+      ds.field("maximum", &self.maximum());
+      ds.finish()
+  }
+}
+pub enum ReadRankingsOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 155. Reads the rankings of any tables, in the order of ReadRows. No query shows an older state of its table than
+/// an earlier query. Requires format level 13.
+pub struct ReadRankings<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for ReadRankings<'a> {
+  type Inner = ReadRankings<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> ReadRankings<'a> {
+  pub const VT_QUERIES: ::flatbuffers::VOffsetT = 4;
+  pub const VT_DESCENDING_TIES: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    ReadRankings { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ReadRankingsArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<ReadRankings<'bldr>> {
+    let mut builder = ReadRankingsBuilder::new(_fbb);
+    if let Some(x) = args.queries { builder.add_queries(x); }
+    builder.add_descending_ties(args.descending_ties);
+    builder.finish()
+  }
+
+
+  /// From 1 to 512, with at most 32 KiB of keys. README.md has the limit on their rows.
+  #[inline]
+  pub fn queries(&self) -> ::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<RankingQuery<'a>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<RankingQuery>>>>(ReadRankings::VT_QUERIES, None).unwrap()}
+  }
+  /// As in ReadRows.
+  #[inline]
+  pub fn descending_ties(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(ReadRankings::VT_DESCENDING_TIES, Some(false)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for ReadRankings<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<RankingQuery>>>>("queries", Self::VT_QUERIES, true)?
+     .verify_field::<bool>("descending_ties", Self::VT_DESCENDING_TIES, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ReadRankingsArgs<'a> {
+    pub queries: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<RankingQuery<'a>>>>>,
+    pub descending_ties: bool,
+}
+impl<'a> Default for ReadRankingsArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    ReadRankingsArgs {
+      queries: None, // required field
+      descending_ties: false,
+    }
+  }
+}
+
+pub struct ReadRankingsBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ReadRankingsBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_queries(&mut self, queries: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<RankingQuery<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ReadRankings::VT_QUERIES, queries);
+  }
+  #[inline]
+  pub fn add_descending_ties(&mut self, descending_ties: bool) {
+    self.fbb_.push_slot::<bool>(ReadRankings::VT_DESCENDING_TIES, descending_ties, false);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ReadRankingsBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ReadRankingsBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<ReadRankings<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, ReadRankings::VT_QUERIES,"queries");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for ReadRankings<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("ReadRankings");
+      ds.field("queries", &self.queries());
+      ds.field("descending_ties", &self.descending_ties());
+      ds.finish()
+  }
+}
+pub enum RankingOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// The answer to a RankingQuery.
+pub struct Ranking<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for Ranking<'a> {
+  type Inner = Ranking<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> Ranking<'a> {
+  pub const VT_CODE: ::flatbuffers::VOffsetT = 4;
+  pub const VT_TOTAL: ::flatbuffers::VOffsetT = 6;
+  pub const VT_KEYS: ::flatbuffers::VOffsetT = 8;
+  pub const VT_KEY_ENDS: ::flatbuffers::VOffsetT = 10;
+  pub const VT_COUNTS: ::flatbuffers::VOffsetT = 12;
+  pub const VT_POSITIONS: ::flatbuffers::VOffsetT = 14;
+  pub const VT_FOUND: ::flatbuffers::VOffsetT = 16;
+  pub const VT_KEY_COUNTS: ::flatbuffers::VOffsetT = 18;
+  pub const VT_PERIOD: ::flatbuffers::VOffsetT = 20;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    Ranking { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args RankingArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<Ranking<'bldr>> {
+    let mut builder = RankingBuilder::new(_fbb);
+    if let Some(x) = args.period { builder.add_period(x); }
+    builder.add_total(args.total);
+    if let Some(x) = args.key_counts { builder.add_key_counts(x); }
+    if let Some(x) = args.found { builder.add_found(x); }
+    if let Some(x) = args.positions { builder.add_positions(x); }
+    if let Some(x) = args.counts { builder.add_counts(x); }
+    if let Some(x) = args.key_ends { builder.add_key_ends(x); }
+    if let Some(x) = args.keys { builder.add_keys(x); }
+    builder.add_code(args.code);
+    builder.finish()
+  }
+
+
+  /// If it is not Ok, the other fields are absent.
+  #[inline]
+  pub fn code(&self) -> ErrorCode {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<ErrorCode>(Ranking::VT_CODE, Some(ErrorCode::Ok)).unwrap()}
+  }
+  /// The number of keys. For Positions, without those of the query.
+  #[inline]
+  pub fn total(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(Ranking::VT_TOTAL, Some(0)).unwrap()}
+  }
+  /// Consecutive rows.
+  #[inline]
+  pub fn keys(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(Ranking::VT_KEYS, None)}
+  }
+  #[inline]
+  pub fn key_ends(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(Ranking::VT_KEY_ENDS, None)}
+  }
+  #[inline]
+  pub fn counts(&self) -> Option<::flatbuffers::Vector<'a, i64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i64>>>(Ranking::VT_COUNTS, None)}
+  }
+  /// How many rows precede each place, or the first row of a Range. Absent for the rows around a missing key.
+  #[inline]
+  pub fn positions(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(Ranking::VT_POSITIONS, None)}
+  }
+  /// Positions: one element per key of the query. 1 and its count, if the server has read it and it exists; else 0.
+  #[inline]
+  pub fn found(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(Ranking::VT_FOUND, None)}
+  }
+  #[inline]
+  pub fn key_counts(&self) -> Option<::flatbuffers::Vector<'a, i64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i64>>>(Ranking::VT_KEY_COUNTS, None)}
+  }
+  /// As in RowList.
+  #[inline]
+  pub fn period(&self) -> Option<u64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(Ranking::VT_PERIOD, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for Ranking<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<ErrorCode>("code", Self::VT_CODE, false)?
+     .verify_field::<u64>("total", Self::VT_TOTAL, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("counts", Self::VT_COUNTS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("positions", Self::VT_POSITIONS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("found", Self::VT_FOUND, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("key_counts", Self::VT_KEY_COUNTS, false)?
+     .verify_field::<u64>("period", Self::VT_PERIOD, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct RankingArgs<'a> {
+    pub code: ErrorCode,
+    pub total: u64,
+    pub keys: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub key_ends: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+    pub counts: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
+    pub positions: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub found: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub key_counts: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
+    pub period: Option<u64>,
+}
+impl<'a> Default for RankingArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    RankingArgs {
+      code: ErrorCode::Ok,
+      total: 0,
+      keys: None,
+      key_ends: None,
+      counts: None,
+      positions: None,
+      found: None,
+      key_counts: None,
+      period: None,
+    }
+  }
+}
+
+pub struct RankingBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RankingBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_code(&mut self, code: ErrorCode) {
+    self.fbb_.push_slot::<ErrorCode>(Ranking::VT_CODE, code, ErrorCode::Ok);
+  }
+  #[inline]
+  pub fn add_total(&mut self, total: u64) {
+    self.fbb_.push_slot::<u64>(Ranking::VT_TOTAL, total, 0);
+  }
+  #[inline]
+  pub fn add_keys(&mut self, keys: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Ranking::VT_KEYS, keys);
+  }
+  #[inline]
+  pub fn add_key_ends(&mut self, key_ends: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Ranking::VT_KEY_ENDS, key_ends);
+  }
+  #[inline]
+  pub fn add_counts(&mut self, counts: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , i64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Ranking::VT_COUNTS, counts);
+  }
+  #[inline]
+  pub fn add_positions(&mut self, positions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Ranking::VT_POSITIONS, positions);
+  }
+  #[inline]
+  pub fn add_found(&mut self, found: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Ranking::VT_FOUND, found);
+  }
+  #[inline]
+  pub fn add_key_counts(&mut self, key_counts: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , i64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Ranking::VT_KEY_COUNTS, key_counts);
+  }
+  #[inline]
+  pub fn add_period(&mut self, period: u64) {
+    self.fbb_.push_slot_always::<u64>(Ranking::VT_PERIOD, period);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RankingBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    RankingBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<Ranking<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for Ranking<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("Ranking");
+      ds.field("code", &self.code());
+      ds.field("total", &self.total());
+      ds.field("keys", &self.keys());
+      ds.field("key_ends", &self.key_ends());
+      ds.field("counts", &self.counts());
+      ds.field("positions", &self.positions());
+      ds.field("found", &self.found());
+      ds.field("key_counts", &self.key_counts());
+      ds.field("period", &self.period());
+      ds.finish()
+  }
+}
+pub enum RankingListOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// The reply to call 155. If all queries fail with the same code, the reply is an error instead.
+pub struct RankingList<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for RankingList<'a> {
+  type Inner = RankingList<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> RankingList<'a> {
+  pub const VT_RANKINGS: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    RankingList { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args RankingListArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<RankingList<'bldr>> {
+    let mut builder = RankingListBuilder::new(_fbb);
+    if let Some(x) = args.rankings { builder.add_rankings(x); }
+    builder.finish()
+  }
+
+
+  /// One per query.
+  #[inline]
+  pub fn rankings(&self) -> ::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Ranking<'a>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Ranking>>>>(RankingList::VT_RANKINGS, None).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for RankingList<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Ranking>>>>("rankings", Self::VT_RANKINGS, true)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct RankingListArgs<'a> {
+    pub rankings: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Ranking<'a>>>>>,
+}
+impl<'a> Default for RankingListArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    RankingListArgs {
+      rankings: None, // required field
+    }
+  }
+}
+
+pub struct RankingListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RankingListBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_rankings(&mut self, rankings: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Ranking<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RankingList::VT_RANKINGS, rankings);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RankingListBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    RankingListBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<RankingList<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, RankingList::VT_RANKINGS,"rankings");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for RankingList<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("RankingList");
+      ds.field("rankings", &self.rankings());
       ds.finish()
   }
 }

@@ -28,6 +28,7 @@ use crate::wire::calls::history::History;
 use crate::wire::calls::hot_keys::HotKeyList;
 use crate::wire::calls::local_state::LocalState;
 use crate::wire::calls::quotas;
+use crate::wire::calls::rankings::ReadRankings;
 use crate::wire::calls::restores::RestoreList;
 use crate::wire::calls::user_load::UserLoadList;
 use crate::wire::client::{NamespacesRequest, NodeReadiness, Request};
@@ -54,6 +55,8 @@ pub enum Access<'a> {
     Cluster(Right),
     /// A user with this permission in the namespace.
     Namespace(Right, NamespaceId),
+    /// A user with `read` in the namespace of each query.
+    Queries(&'a ReadRankings),
     /// A user with this permission in the namespace of this name, whether it exists or not.
     NamespaceNamed(Right, &'a str),
     /// A user with this permission in all namespaces.
@@ -174,6 +177,11 @@ impl AnyControl {
                 .long()
                 .reply_bytes(call.reply_bytes())
                 .shard_bytes(TOP_PART_BYTES),
+            AnyControl::ReadRankings(call) => Spec::read(Access::Queries(call), Route::AllShards)
+                .needs(FormatLevel::RANKINGS)
+                .long()
+                .reply_bytes(call.reply_bytes())
+                .shard_bytes(TOP_PART_BYTES + call.shard_bytes()),
 
             // Backup and restore.
             AnyControl::ReadRange(call) => backup(call.from.hash, RangeReply::BYTES_MAX),

@@ -3,7 +3,8 @@
 use super::Client;
 use crate::client::ClientError;
 use crate::client::report::{
-    Listing, RangeReport, Rank, RankReport, Report, Rows, Series, SeriesReport, TopOfPeriods, TopReport,
+    AroundReport, Listing, RangeReport, Rank, RankReport, RanksReport, Report, Rows, RowsAround, Series, SeriesReport,
+    TopOfPeriods, TopReport,
 };
 #[cfg(doc)]
 use crate::types::{error::ErrorCode, limits};
@@ -36,8 +37,25 @@ impl Client {
         self.report(RankReport::new(self.scope(), key.as_ref())?)
     }
 
+    /// Finds the [`Client::rank`] of each key, in their order. Up to 256 keys take one request.
+    ///
+    /// # Errors
+    /// The keys break the limits of a batch. [`ErrorCode::Unsupported`]: the cluster is below format level 13.
+    pub fn ranks<K: AsRef<[u8]>>(&mut self, keys: &[K]) -> Result<Vec<Option<Rank>>, ClientError> {
+        if keys.is_empty() { Ok(Vec::new()) } else { self.report(RanksReport::new(self.scope(), keys)?) }
+    }
+
+    /// Reads a key's [`Client::rank`], and up to `rows` rows on either side of it; `None` if the key does not exist. The
+    /// key is among the rows exactly once, even while counts change.
+    ///
+    /// # Errors
+    /// `rows` exceeds [`limits::AROUND_ROWS_MAX`]. [`ErrorCode::Unsupported`]: the cluster is below format level 13.
+    pub fn around(&mut self, key: impl AsRef<[u8]>, rows: u32) -> Result<Option<RowsAround>, ClientError> {
+        self.report(AroundReport::new(self.scope(), key.as_ref(), rows)?)
+    }
+
     /// Reads up to `rows` rows in the order of [`Client::top_k`], after skipping `offset`. The first has the position
-    /// `offset + 1`. To show the keys around another, subtract from its [`Client::rank`].
+    /// `offset + 1`.
     ///
     /// # Errors
     /// `rows` is not from 1 to [`limits::TOP_KEYS_MAX`].

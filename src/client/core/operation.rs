@@ -22,6 +22,7 @@ use crate::types::session::{Credentials, InputProgress, Opened};
 use crate::types::update::Update;
 use crate::wire::calls::AnyControl;
 use crate::wire::calls::calendars::SetZone;
+use crate::wire::calls::rankings::ReadRankings;
 use crate::wire::calls::rows::WantedRows;
 use crate::wire::client::{NamespacesRequest, ScanRequest, SessionStamp};
 use crate::wire::spec::Route;
@@ -222,6 +223,9 @@ impl Pending {
             Request::Get { ref keys, earlier, .. } => {
                 self.bytes + (earlier as usize * keys.len()).min(BATCH_KEYS_MAX) * size_of::<i64>()
             }
+            _ if let Some(call) = self.rankings() => {
+                self.bytes + call.queries.iter().map(|(_, wanted)| wanted.rows()).sum::<usize>() * TOP_ENTRY_BYTES
+            }
             _ => match self.wanted_rows() {
                 Some(WantedRows::Range { rows, .. }) => *rows as usize * TOP_ENTRY_BYTES,
                 Some(WantedRows::Prefix(_)) => SCAN_PIECE_BYTES,
@@ -234,6 +238,14 @@ impl Pending {
     pub(super) fn wanted_rows(&self) -> Option<&WantedRows> {
         match &self.request {
             Request::Call(call) if let AnyControl::ReadRows(call) = &**call => Some(&call.wanted),
+            _ => None,
+        }
+    }
+
+    /// Its queries, if it is a `ReadRankings`.
+    pub(super) fn rankings(&self) -> Option<&ReadRankings> {
+        match &self.request {
+            Request::Call(call) if let AnyControl::ReadRankings(call) = &**call => Some(call),
             _ => None,
         }
     }
@@ -370,6 +382,7 @@ impl Pending {
             Request::Increment { delivery, .. } => delivery != Delivery::AtMostOnce,
             Request::Get { .. } | Request::TopK { .. } | Request::TopRecent { .. } => !self.is_local(),
             Request::Lookup(_) => true,
+            _ if self.rankings().is_some() => true,
             _ => matches!(self.wanted_rows(), Some(WantedRows::Key(_) | WantedRows::Range { .. })),
         }
     }

@@ -37,7 +37,7 @@ impl Pending {
                 // Of several attempts, the last refusal decides.
                 Request::Increment { delivery, .. } => delivery != Delivery::AtMostOnce && self.unanswered.is_empty(),
                 Request::Get { .. } | Request::Lookup(_) | Request::TopK { .. } | Request::Scan { .. } => true,
-                _ => self.wanted_rows().is_some(),
+                _ => self.wanted_rows().is_some() || self.rankings().is_some(),
             }
     }
 

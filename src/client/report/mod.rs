@@ -4,7 +4,8 @@
 //! |---|---|---|
 //! | `series` | a key's count in each of several periods | `series` |
 //! | `top_of_periods` | the keys with the highest sums over several periods | `top`, `sums` |
-//! | `rank` | a key's position in the ranking | `rank` |
+//! | `rank`, `ranks` | the positions of keys in the ranking | `rank` |
+//! | `around` | a key's position, and the rows on either side | `around` |
 //! | `range` | consecutive rows of the ranking | `range` |
 //! | `items` | all keys with a prefix | `items`, `scan` |
 //! | `describe_namespaces` | all namespaces with their calendars | `namespaces` |
@@ -15,6 +16,7 @@
 //! counts is linearizable and has the client's whole timeout, but a report is not a snapshot: counts can change between
 //! its requests.
 
+mod around;
 mod items;
 mod namespaces;
 mod periods;
@@ -29,6 +31,7 @@ mod top;
 #[cfg(all(test, feature = "sim"))]
 mod tests;
 
+pub use around::RowsAround;
 pub(super) use items::Listing;
 #[doc(hidden)]
 pub use items::{Cursor, Page, PageReport};
@@ -43,17 +46,18 @@ pub use settings::{CalendarReport, ClosingReport};
 pub use top::TopOfPeriods;
 #[doc(hidden)]
 pub use {
-    namespaces::NamespacesReport, range::RangeReport, rank::RankReport, scan::Scan, series::SeriesReport,
-    top::TopReport,
+    around::AroundReport, namespaces::NamespacesReport, range::RangeReport, rank::RankReport, rank::RanksReport,
+    scan::Scan, series::SeriesReport, top::TopReport,
 };
 
 use super::core::{Answer, AnyOp, Op};
-use super::{ClientError, Scope};
+use super::{ClientError, Scope, unexpected_reply};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{KeyHash, ShardId};
 use crate::types::keys::PackedKeys;
-use crate::types::ranking::TieOrder;
+use crate::types::ranking::{Ranking, TieOrder, Wanted};
+use crate::wire::calls::rankings::ReadRankings;
 use crate::wire::calls::rows::{ReadRows, WantedRows};
 
 /// The shards in the order of their ranges, each with its first hash.
@@ -82,6 +86,21 @@ fn get(keys: &PackedKeys) -> Op {
 
 fn read_rows(scope: Scope, wanted: WantedRows) -> AnyOp {
     ReadRows { scope, ties: TieOrder::Ascending, wanted }.into()
+}
+
+fn read_rankings(queries: Vec<(Scope, Wanted)>) -> AnyOp {
+    ReadRankings { ties: TieOrder::Ascending, queries }.into()
+}
+
+/// The answers to [`read_rankings`].
+fn into_rankings(answer: Answer) -> Result<impl Iterator<Item = Result<Ranking, ClientError>>, ClientError> {
+    let answers = Some(answer.into_reply::<ReadRankings>()?.0).filter(|answers| !answers.is_empty());
+    Ok(answers.ok_or_else(unexpected_reply)?.into_iter().map(|one| one.map_err(|code| refused(code, code.advice()))))
+}
+
+/// The answer to a single query.
+fn into_ranking(answer: Answer) -> Result<Ranking, ClientError> {
+    into_rankings(answer)?.next().ok_or_else(unexpected_reply)?
 }
 
 fn refused(code: ErrorCode, text: impl Into<String>) -> ClientError {

@@ -1,8 +1,15 @@
-//! A key's position in the ranking.
+//! The positions of keys in the ranking.
 
-use super::{Report, ShardStarts, read_rows};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::{Report, ShardStarts, into_ranking, read_rankings, read_rows, refused};
 use crate::client::core::{Answer, AnyOp};
-use crate::client::{ClientError, Scope, pack};
+use crate::client::{ClientError, Scope, pack, unexpected_reply};
+use crate::types::error::ErrorCode;
+use crate::types::keys::PackedKeys;
+use crate::types::limits::{POSITION_KEYS_MAX, RANKING_KEY_BYTES_MAX};
+use crate::types::ranking::{Place, Positions, TieOrder, Wanted};
 use crate::wire::calls::rows::{ReadRows, WantedRows};
 
 /// A key's place among all keys, in the order of a TopK.
@@ -43,5 +50,73 @@ impl Report for RankReport {
     ) -> Result<Option<Self::Output>, ClientError> {
         let row = result?.into_reply::<ReadRows>()?;
         Ok(Some(row.counts.first().map(|&count| Rank { position: row.preceding + 1, count })))
+    }
+}
+
+/// Finds the [`Rank`] of each of many keys, in one period. A request has as many keys as a query may.
+#[derive(Debug)]
+pub struct RanksReport {
+    scope: Scope,
+    /// For each key of the caller, its position among the distinct keys.
+    indexes: Vec<usize>,
+    distinct: PackedKeys,
+    /// Those of the distinct keys so far.
+    ranks: Vec<Option<Rank>>,
+}
+
+impl RanksReport {
+    /// Fails if there are no keys, or if they break the limits of a batch.
+    pub fn new<K: AsRef<[u8]>>(scope: Scope, keys: &[K]) -> Result<RanksReport, ClientError> {
+        if pack(keys)?.is_empty() {
+            return Err(refused(ErrorCode::Malformed, "there are no keys to rank"));
+        }
+        let (mut known, mut distinct) = (BTreeMap::new(), PackedKeys::default());
+        let index = |key| {
+            *known.entry(key).or_insert_with(|| {
+                distinct.push(key);
+                distinct.len() - 1
+            })
+        };
+        let indexes = keys.iter().map(AsRef::as_ref).map(index).collect();
+        Ok(RanksReport { scope, indexes, distinct, ranks: Vec::new() })
+    }
+
+    fn next_query(&self) -> Positions {
+        let mut query = Positions::default();
+        for key in (self.ranks.len()..self.distinct.len()).take(POSITION_KEYS_MAX).map(|index| self.distinct.key(index))
+        {
+            if query.keys.bytes.len() + key.len() > RANKING_KEY_BYTES_MAX {
+                break;
+            }
+            query.places.push(Place::Key(query.keys.len() as u32));
+            query.keys.push(key);
+        }
+        query
+    }
+}
+
+impl Report for RanksReport {
+    type Output = Vec<Option<Rank>>;
+
+    fn request(&self) -> (Scope, AnyOp) {
+        (self.scope, read_rankings(vec![(self.scope, Wanted::Positions(Arc::new(self.next_query())))]))
+    }
+
+    fn step(
+        &mut self,
+        result: Result<Answer, ClientError>,
+        _: &ShardStarts,
+    ) -> Result<Option<Self::Output>, ClientError> {
+        let (query, found) = (self.next_query(), into_ranking(result?)?);
+        if [found.positions.len(), found.key_counts.len()] != [query.keys.len(); 2] {
+            return Err(unexpected_reply());
+        }
+        for ((key, count), others) in query.keys.iter().zip(&found.key_counts).zip(&found.positions) {
+            let named = |count| query.keys_before(TieOrder::Ascending, &found.key_counts, (count, key));
+            self.ranks.push(count.map(|count| Rank { position: others + named(count) + 1, count }));
+        }
+        self.scope.at = found.period;
+        let is_done = self.ranks.len() == self.distinct.len();
+        Ok(is_done.then(|| self.indexes.iter().map(|index| self.ranks[*index]).collect()))
     }
 }

@@ -7,7 +7,10 @@ use crate::sim::host::Server;
 use crate::types::ids::UnixSeconds;
 use crate::types::limits::{KEY_BYTES_MAX, LIST_PAGE_BYTES};
 use crate::types::prng::Prng;
+use crate::types::ranking::model;
 use crate::types::totals::Totals;
+use crate::wire::calls::rankings::RankingList;
+use crate::wire::calls::{AnyControl, Payload};
 use crate::wire::client::{ExtraColumns, GetReply, ScanReply, TopKReply};
 use crate::wire::frame::FrameKind;
 use std::cell::Cell;
@@ -52,10 +55,16 @@ fn run_counting_scans<R: Report>(
     let code = |error: ClientError| error.code().expect("a refusal");
     let (mut report, mut present, empty) = (report.map_err(code)?, tables.len() as u64, Table::new());
     loop {
-        let (scope, AnyOp::Op(op)) = report.request() else { panic!("the model has no calls") };
+        REQUESTS.set(REQUESTS.get() + 1);
+        let (scope, op) = match report.request() {
+            (scope, AnyOp::Op(op)) => (scope, op),
+            (_, AnyOp::Control(call)) => match report.step(lists(tables, call), &[(ShardId(1), KeyHash(0))]) {
+                Ok(None) => continue,
+                result => return result.map(Option::unwrap).map_err(code),
+            },
+        };
         let number = scope.at.map_or(present, |at| at.0.isqrt());
         present += u64::from(ticks);
-        REQUESTS.set(REQUESTS.get() + 1);
         let table = tables.get((number as usize).wrapping_sub(1)).unwrap_or(&empty);
         let period = Some(UnixSeconds(number * number));
         let result = match op {
@@ -106,6 +115,20 @@ fn run_counting_scans<R: Report>(
     }
 }
 
+/// The reply to the lists of many periods. Only a cluster that returns whole series knows the call.
+fn lists(tables: &[Table], call: AnyControl) -> Result<Answer, ClientError> {
+    let (AnyControl::ReadRankings(call), u32::MAX) = (call, EARLIER_MAX.get()) else {
+        return Err(refused(ErrorCode::Unsupported, "level"));
+    };
+    let list = |(scope, wanted): &(Scope, Wanted)| {
+        let rows = highest(&tables[scope.at.unwrap().0.isqrt() as usize - 1], u32::MAX);
+        let rows: Vec<_> = rows.iter().map(|(key, count)| (*count, &key[..])).collect();
+        Ok(Ranking { period: scope.at, ..model::answer(&rows, call.ties, wanted, false) })
+    };
+    assert!(ReadRankings::decode(&call.encode()).is_ok(), "the queries fit into a request");
+    Ok(Answer::Called(RankingList(call.queries.iter().map(list).collect()).encode()))
+}
+
 fn top(tables: &[Table], k: u32) -> Result<Vec<(Vec<u8>, i64)>, ErrorCode> {
     run(tables, true, TopReport::new(Scope::default(), k, tables.len() as u32)).map(|top| top.rows)
 }
@@ -140,9 +163,9 @@ fn a_series_has_each_period_once_while_new_periods_begin() {
 }
 
 #[test]
-fn the_candidates_of_all_periods_are_read_in_one_request() {
+fn the_starts_the_lists_and_the_candidates_of_all_periods_take_one_request_each() {
     let tables = [table(0..100), table([7]), table(0..100), table(0..100)];
-    for (earlier_max, requests) in [(u32::MAX, 4 + 1), (0, 4 + 3)] {
+    for (earlier_max, requests) in [(u32::MAX, 3), (0, 4 + 1 + 4 + 3)] {
         EARLIER_MAX.set(earlier_max);
         REQUESTS.set(0);
         assert_eq!((top(&tables, 2), REQUESTS.get()), (Ok(highest(&sums(&tables), 2)), requests));
@@ -263,6 +286,20 @@ fn ranks_and_ranges_are_exact_at_any_depth() {
         assert_eq!((&range.rows[..], range.total), (&sorted[offset..(offset + 10).min(12_000)], 12_000));
         assert_eq!(range.period, Some(UnixSeconds(20_000 * DAY)));
     }
+    for offset in [0, 2, 5_000, 11_998_usize] {
+        let (around, first) = (client.around(&sorted[offset].0, 3).unwrap().unwrap(), offset.saturating_sub(3));
+        assert_eq!(around.rows, sorted[first..(offset + 4).min(12_000)]);
+        assert_eq!((around.rank.position, around.first_position), (offset as u64 + 1, first as u64 + 1));
+    }
+    assert_eq!(client.around("missing", 3), Ok(None));
+    assert_eq!(client.around("00001", 5_000).unwrap_err().code(), Some(ErrorCode::TooLarge));
+
+    // 300 distinct keys, and the first ten again.
+    let offsets = (0..12_000).step_by(40).chain((0..400).step_by(40));
+    let keys: Vec<_> = offsets.clone().map(|offset| &sorted[offset].0[..]).chain([&b"missing"[..]]).collect();
+    let ranks = offsets.map(|offset| Some(Rank { position: offset as u64 + 1, count: sorted[offset].1 }));
+    let before = client.round_trips();
+    assert_eq!((client.ranks(&keys), client.round_trips() - before), (Ok(ranks.chain([None]).collect()), 2));
     assert_eq!(client.range(1_999, 10_000).unwrap().rows, sorted[1_999..11_999]);
     assert_eq!((client.rank("missing"), client.range(u64::MAX, 1).unwrap().rows), (Ok(None), Vec::new()));
 
@@ -270,6 +307,7 @@ fn ranks_and_ranges_are_exact_at_any_depth() {
     assert_eq!((client.rank("00001"), client.range(5_000, 1).unwrap().total), (Ok(None), 0));
     client.select(Scope { at: Some(UnixSeconds(DAY)), ..client.scope() });
     assert_eq!(client.rank("00001").unwrap_err().code(), Some(ErrorCode::NoPeriod));
+    assert_eq!(client.around("00001", 1).unwrap_err().code(), Some(ErrorCode::NoPeriod));
 }
 
 #[test]
@@ -315,6 +353,8 @@ fn the_tokio_client_has_the_same_reports() {
         assert_eq!(client.series("00007", 3).await.unwrap_err().code(), Some(ErrorCode::NoPeriod));
         assert_eq!(client.top_of_periods(2, 2).await.unwrap(), blocking.top_of_periods(2, 2).unwrap());
         assert_eq!(client.rank("00028").await, Ok(Some(Rank { position: 2, count: 28 })));
+        assert_eq!(client.ranks(&["00028", "x"]).await, Ok(vec![Some(Rank { position: 2, count: 28 }), None]));
+        assert_eq!(client.around("00028", 1).await.unwrap().unwrap().rows, highest(&table(0..30), 3));
         assert_eq!(client.range(1, 2).await.unwrap(), blocking.range(1, 2).unwrap());
         server.split_after(FrameKind::Scan, 1);
         for (prefix, expected) in [("0001", 10..20), ("", 0..30)] {

@@ -6,12 +6,14 @@
 //! other key: that is the *threshold*. If the k-th candidate reaches it, the result is exact. Otherwise the next round
 //! reads longer lists.
 //!
+//! The lists of many periods share a request. That needs their starts, which a series reports first.
+//!
 //! Evenly spread counts never reach the threshold. So once another round is impossible or would cost more, the report
 //! lists all periods, and adds. If these sums do not fit into memory, the remaining rounds may still prove a result.
 
 use super::periods::PeriodWalk;
 use super::sums::{Row, SUM_BYTES, SUMS_BYTES_MAX, Sums, SumsReport};
-use super::{Report, ShardStarts, refused};
+use super::{Report, SeriesReport, ShardStarts, into_rankings, read_rankings, refused};
 use crate::client::batch::check_key;
 use crate::client::core::{Answer, AnyOp, Op};
 use crate::client::{ClientError, Scope, check_top_k};
@@ -20,6 +22,8 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::UnixSeconds;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{BATCH_KEYS_MAX, TOP_KEYS_MAX};
+use crate::types::ranking::{Ranking, Wanted};
+use crate::wire::calls::rankings::QueryCost;
 use crate::wire::client::{GetReply, TopKReply};
 use std::cmp::Reverse;
 use std::iter;
@@ -28,6 +32,8 @@ use std::iter;
 const FIRST_DEPTH_FACTOR: u32 = 4;
 /// If the lists were too short, the next round reads this many times as many keys.
 const DEPTH_FACTOR: u32 = 8;
+/// With fewer periods, a request for their starts would cost as much as it saves.
+const LISTED_PERIODS_MIN: u32 = 3;
 /// A request takes about as long as this many rows.
 const REQUEST_ROWS: u64 = 256;
 /// The counts that a round may read: candidates times truncated periods.
@@ -49,6 +55,10 @@ pub struct TopReport {
     k: usize,
     depth: Depth,
     walk: PeriodWalk,
+    /// Runs first, and finds `starts`.
+    series: Option<SeriesReport>,
+    /// The starts of all periods, newest first. Empty if each period has its own request, as below format level 13.
+    starts: Vec<UnixSeconds>,
     round: Round,
     /// While it runs, `round` is empty.
     listing: Option<SumsReport>,
@@ -89,8 +99,8 @@ impl Depth {
     }
 
     /// Whether the reply has all keys of its table.
-    fn covers(self, top: &TopKReply) -> bool {
-        top.keys.len() < self.0 as usize || top.totals.keys == u64::from(self.0)
+    fn covers(self, top: &Ranking) -> bool {
+        top.keys.len() < self.0 as usize || top.total == u64::from(self.0)
     }
 
     /// `None` at the limit.
@@ -110,21 +120,20 @@ impl Round {
     fn add_list(
         &mut self,
         (start, older): (UnixSeconds, u32),
-        top: &TopKReply,
+        top: &Ranking,
         is_complete: bool,
         bytes_max: usize,
     ) -> Result<(), ClientError> {
         // The counts of a truncated period are read later, for all candidates.
-        let rows = || top.keys.iter().zip(top.counts.iter().copied());
-        if !self.sums.add(rows().map(|(key, count)| (key, if is_complete { count } else { 0 })), bytes_max) {
+        if !self.sums.add(top.rows().map(|(key, count)| (key, if is_complete { count } else { 0 })), bytes_max) {
             return Err(too_many_candidates());
         }
 
-        let Some((key, last_count)) = rows().last() else { return Ok(()) };
+        let Some((key, last_count)) = top.rows().last() else { return Ok(()) };
         if is_complete {
             self.sizes.push((start, top.keys.len() as u64));
         } else {
-            self.sizes.push((start, top.totals.keys));
+            self.sizes.push((start, top.total));
             self.truncated.push(Truncated { last_key: key.to_vec(), last_count });
             self.unread.push((start, older));
         }
@@ -215,6 +224,8 @@ impl TopReport {
             k: k as usize,
             depth,
             walk,
+            series: (periods >= LISTED_PERIODS_MIN).then(|| SeriesReport::new(scope, b"?", periods)).transpose()?,
+            starts: Vec::new(),
             round: Round::default(),
             listing: None,
             has_listed: false,
@@ -226,6 +237,40 @@ impl TopReport {
     #[cfg(all(test, feature = "sim"))]
     pub(super) fn with_bytes_max(self, bytes_max: usize) -> TopReport {
         TopReport { bytes_max, ..self }
+    }
+
+    /// Reads the lists of as many further periods as a request can have.
+    fn next_lists(&self) -> AnyOp {
+        let wanted = Wanted::Range { start: 0, rows: self.depth.0 };
+        let mut cost = QueryCost::default();
+        let fits = |_: &&UnixSeconds| {
+            cost = cost.plus(QueryCost::of(&wanted));
+            cost.fits()
+        };
+        let unread = &self.starts[self.starts.len() - self.walk.remaining() as usize..];
+        read_rankings(unread.iter().take_while(fits).map(|start| (self.walk.at(*start), wanted.clone())).collect())
+    }
+
+    /// Takes the list of one period, or those of [`TopReport::next_lists`].
+    fn take_lists(&mut self, result: Result<Answer, ClientError>) -> Result<(), ClientError> {
+        let lists = match result {
+            Err(error) if error.code() == Some(ErrorCode::Unsupported) && !self.starts.is_empty() => {
+                self.starts.clear();
+                return Ok(());
+            }
+            Err(error) => vec![Err(error)],
+            Ok(answer) if self.starts.is_empty() => {
+                let TopKReply { keys, counts, totals, period, .. } = answer.into_top()?;
+                vec![Ok(Ranking { total: totals.keys, keys, counts, period, ..Ranking::default() })]
+            }
+            Ok(answer) => into_rankings(answer)?.take(self.walk.remaining() as usize).collect(),
+        };
+        for list in lists {
+            let list = list.map_err(|error| self.walk.explain(error))?;
+            let period = (self.walk.advance(list.period)?, self.walk.remaining());
+            self.round.add_list(period, &list, self.depth.covers(&list), self.bytes_max)?;
+        }
+        Ok(())
     }
 
     /// Returns the result, or begins the listing or the next round.
@@ -271,11 +316,15 @@ impl Report for TopReport {
         if let Some(listing) = &self.listing {
             return listing.request();
         }
+        if let Some(series) = &self.series {
+            return series.request();
+        }
         match self.round.next_read() {
             Some((start, earlier)) => {
                 (self.walk.at(start), Op::Series { keys: self.round.batches[self.round.batch].clone(), earlier }.into())
             }
-            None => (self.walk.scope(), self.depth.request().into()),
+            None if self.starts.is_empty() => (self.walk.scope(), self.depth.request().into()),
+            None => (self.walk.scope(), self.next_lists()),
         }
     }
 
@@ -293,12 +342,19 @@ impl Report for TopReport {
             };
         }
 
+        if let Some(series) = &mut self.series {
+            if let Some(series) = series.step(result, shards)? {
+                self.starts = series.periods.iter().rev().map(|period| period.start).collect();
+                self.walk = PeriodWalk::new(self.walk.at(self.starts[0]), self.starts.len() as u32)?;
+                self.series = None;
+            }
+            return Ok(None);
+        }
+
         if self.walk.is_done() {
             self.round.add_counts(&result?.into_counts()?);
         } else {
-            let top = result.map_err(|error| self.walk.explain(error))?.into_top()?;
-            let period = (self.walk.advance(top.period)?, self.walk.remaining());
-            self.round.add_list(period, &top, self.depth.covers(&top), self.bytes_max)?;
+            self.take_lists(result)?;
             if !self.walk.is_done() {
                 return Ok(None);
             }

@@ -5,7 +5,8 @@ use crate::client::ClientError;
 #[cfg(doc)]
 use crate::client::blocking;
 use crate::client::report::{
-    Listing, RangeReport, Rank, RankReport, Report, Rows, Series, SeriesReport, TopOfPeriods, TopReport,
+    AroundReport, Listing, RangeReport, Rank, RankReport, RanksReport, Report, Rows, RowsAround, Series, SeriesReport,
+    TopOfPeriods, TopReport,
 };
 use ::tokio::sync::oneshot;
 
@@ -32,6 +33,26 @@ impl Client {
     /// As for [`blocking::Client::rank`].
     pub async fn rank(&self, key: impl AsRef<[u8]>) -> Result<Option<Rank>, ClientError> {
         self.report(RankReport::new(self.scope, key.as_ref())?).await
+    }
+
+    /// Finds the [`Client::rank`] of each key, in their order.
+    ///
+    /// # Errors
+    /// As for [`blocking::Client::ranks`].
+    pub async fn ranks<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<Rank>>, ClientError> {
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        let report = RanksReport::new(self.scope, keys)?;
+        self.report(report).await
+    }
+
+    /// Reads a key's [`Client::rank`], and up to `rows` rows on either side of it; `None` if the key does not exist.
+    ///
+    /// # Errors
+    /// As for [`blocking::Client::around`].
+    pub async fn around(&self, key: impl AsRef<[u8]>, rows: u32) -> Result<Option<RowsAround>, ClientError> {
+        self.report(AroundReport::new(self.scope, key.as_ref(), rows)?).await
     }
 
     /// Reads up to `rows` rows in the order of [`Client::top_k`], after skipping `offset`.

@@ -3,6 +3,7 @@
 //! | file | what it holds |
 //! |---|---|
 //! | `reads` | the reads: which of them an index answers, and which passes the others need |
+//! | `rankings` | the same for the positions of many places, and for the rows around one |
 //! | `pass` | a table scan that answers one read |
 //! | `index` | an ordered index, its build, and how it follows the table |
 //! | `tree`, `leaf` | the B+ tree of an index |
@@ -21,6 +22,7 @@ mod index;
 mod leaf;
 mod ledger;
 mod pass;
+mod rankings;
 mod reads;
 #[cfg(test)]
 mod tests;

@@ -28,6 +28,7 @@ pub(super) struct Pass {
 pub(super) enum Found {
     Window(Window),
     Matches(Matches),
+    Tally(Tally),
 }
 
 impl Pass {
@@ -47,9 +48,12 @@ impl Pass {
         let (mut visited, mut decoded, mut kept) = (0, 0, 0);
         for entry in table.visible_at(cursor) {
             visited += 1;
-            if let Found::Window(window) = &mut self.found
-                && window.add_if_far(entry.count)
-            {
+            let needs_no_key = match &mut self.found {
+                Found::Window(window) => window.add_if_far(entry.count),
+                Found::Tally(tally) => tally.add_if_untied(entry.count),
+                Found::Matches(_) => false,
+            };
+            if needs_no_key {
                 continue;
             }
             decoded += 1;
@@ -80,6 +84,7 @@ impl Found {
         match self {
             Found::Window(window) => window.above_max + window.below_max,
             Found::Matches(matches) => matches.keys_max as u64,
+            Found::Tally(tally) => tally.places.len() as u64,
         }
     }
 
@@ -89,6 +94,10 @@ impl Found {
         match self {
             Found::Window(window) => window.add(count, key),
             Found::Matches(matches) => matches.add(key),
+            Found::Tally(tally) => {
+                *tally.gap_of(count, key) += 1;
+                false
+            }
         }
     }
 
@@ -96,6 +105,7 @@ impl Found {
         match self {
             Found::Window(window) => window.remove(count, key),
             Found::Matches(matches) => matches.remove(key),
+            Found::Tally(tally) => *tally.gap_of(count, key) -= 1,
         }
     }
 }
@@ -197,6 +207,39 @@ impl Window {
         if is_inside && self.rows.remove(&Row::new(self.ties, count, key)) {
             self.above -= u64::from(is_above);
         }
+    }
+}
+
+/// Counts the rows that precede each of many places.
+pub(super) struct Tally {
+    /// Sorted.
+    places: Vec<Row>,
+    /// How many rows precede each place but not the one before it. The last element has the rest.
+    gaps: Vec<u64>,
+}
+
+impl Tally {
+    pub(super) fn new(mut places: Vec<Row>) -> Tally {
+        places.sort_unstable();
+        Tally { gaps: vec![0; places.len() + 1], places }
+    }
+
+    /// Adds a row unless a place has its count. Returns whether it does.
+    #[inline]
+    fn add_if_untied(&mut self, count: i64) -> bool {
+        let gap = self.places.partition_point(|place| place.count > count);
+        let is_untied = self.places.get(gap).is_none_or(|place| place.count != count);
+        self.gaps[gap] += u64::from(is_untied);
+        is_untied
+    }
+
+    fn gap_of(&mut self, count: i64, key: &[u8]) -> &mut u64 {
+        &mut self.gaps[self.places.partition_point(|place| place.compare(count, key).is_le())]
+    }
+
+    /// How many rows precede one of its places.
+    pub(super) fn preceding(&self, count: i64, key: &[u8]) -> u64 {
+        self.gaps[..=self.places.partition_point(|place| place.compare(count, key).is_lt())].iter().sum()
     }
 }
 

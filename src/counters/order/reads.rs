@@ -22,25 +22,25 @@ const PASSES_MAX: usize = 4;
 /// Once the passes of a store may keep this many rows, further ones wait. That bounds their memory.
 const PASS_ROWS_MAX: u64 = 16_384;
 /// A read gives up after this many passes over the whole table.
-const MISSES_MAX: u32 = 24;
+pub(super) const MISSES_MAX: u32 = 24;
 /// Spare rows that a pass keeps on each side of its pivot, at most.
 const SPARE_ROWS_MAX: u64 = 16_384;
 /// Spare rows of a read's first pass, and of a read of the candidate set for the end of a tie.
-const SPARE_ROWS_FIRST: usize = 32;
+pub(super) const SPARE_ROWS_FIRST: usize = 32;
 /// Rows that are read from an index in one unit of work.
-const ROWS_PER_WORK: usize = 4;
+pub(super) const ROWS_PER_WORK: usize = 4;
 /// Keys that one step of a scan takes from an index, at most.
 const LISTED_KEYS_MAX: usize = 512;
 
 /// The progress of a read. Each of its steps gets the same one.
 #[derive(Default)]
 pub struct OrderedRead {
-    pass: Option<Rc<RefCell<Pass>>>,
+    pub(super) pass: Option<Rc<RefCell<Pass>>>,
     /// What its next pass collects, until that begins.
     planned: Option<Found>,
     /// Set if the pass only estimates a pivot: by how many rows that follows its own pivot.
     distance: Option<i64>,
-    misses: u32,
+    pub(super) misses: u32,
     /// Whether the candidate set has failed to show the end of a tie.
     is_tied: bool,
 }
@@ -128,9 +128,9 @@ impl Counters {
             Anchor::Offset(offset) if *offset >= total || after == 0 => return without_rows(total.min(*offset)),
             Anchor::Offset(offset) => (None, *offset),
             Anchor::Pair(count, key) => (Some((*count, key.as_slice())), 0),
-            Anchor::Key(key) => match self.state(self.table.hashing().hash(key), key) {
-                Some(state) if !self.is_hidden(state.deadline) => (Some((state.count, key.as_slice())), 0),
-                _ => return without_rows(0),
+            Anchor::Key(key) => match self.visible_count(key) {
+                Some(count) => (Some((count, key.as_slice())), 0),
+                None => return without_rows(0),
             },
         };
 
@@ -197,7 +197,7 @@ impl Counters {
     }
 
     /// Visits the next page of a read's pass, and begins the pass if need be. `None` if the read has to wait.
-    fn continue_pass(
+    pub(super) fn continue_pass(
         &mut self,
         read: &mut OrderedRead,
         ledger: &IndexLedger,
@@ -345,7 +345,7 @@ impl OrderedRead {
     }
 
     /// How many rows a pass keeps for the error of an estimate, and for changes.
-    fn spare_rows(&self, page_keys: usize) -> u64 {
+    pub(super) fn spare_rows(&self, page_keys: usize) -> u64 {
         ((page_keys as u64) << self.misses).min(SPARE_ROWS_MAX)
     }
 

@@ -9,7 +9,10 @@ use crate::types::held_back::{Jump, Jumps};
 use crate::types::ids::{HashRange, Micros};
 use crate::types::limits::{INDEX_IDLE_MICROS_MAX, PREFIX_KEYS_MAX, SCANS_BEFORE_INDEX};
 use crate::types::prng::Prng;
-use crate::types::ranking::{Anchor, PrefixRows, RankQuery, RankWindow, TieOrder};
+use crate::types::ranking::{
+    Anchor, Around, Place, Positions, PrefixRows, RankQuery, RankWindow, TieOrder, Wanted, model,
+};
+use crate::types::update::Bounds;
 
 type Rows = BTreeMap<Vec<u8>, KeyState>;
 
@@ -23,6 +26,7 @@ fn colliding_hash(_: u64, key: &[u8]) -> KeyHash {
 enum Query {
     Rank(RankQuery),
     Top(usize),
+    Ranking(TieOrder, Wanted),
     Prefix(Vec<u8>, usize),
 }
 
@@ -180,6 +184,27 @@ impl Subject {
         prefix
     }
 
+    /// A query about a row, an offset, or both.
+    fn wanted(&mut self, (count, key): (i64, Vec<u8>), offset: u64, rows: u32) -> Wanted {
+        match self.prng.below(5) {
+            0 => Wanted::Range { start: offset as i64, rows },
+            1 | 2 => {
+                let mut keys = PackedKeys::default();
+                [key, self.key(), self.key()].iter().for_each(|key| keys.push(key));
+                let places = [Place::Row(count, 0), Place::Count(count), Place::Key(1), Place::Row(self.count(), 2)];
+                Wanted::Positions(Positions { keys, places: places[..self.prng.below(5) as usize].to_vec() }.into())
+            }
+            kind => {
+                let (key, counts) = match kind {
+                    3 => (key, Bounds::NONE),
+                    _ => (Vec::new(), Bounds { minimum: count.saturating_sub(2), maximum: count.saturating_add(1) }),
+                };
+                let before = self.prng.below(8) as u32;
+                Wanted::Around(Around { key, count: Some(count), before, after: rows, counts }.into())
+            }
+        }
+    }
+
     fn begin_read(&mut self) {
         // Some runs stay near the top for a while, so that their index has a floor.
         let depth = if self.seed.is_multiple_of(2) && self.prng.chance(9, 10) { 3 } else { self.key_count + 3 };
@@ -188,7 +213,8 @@ impl Subject {
         let row = self.sorted(ties).get(offset as usize).map(|(count, key)| (*count, key.to_vec()));
         let (count, key) = row.filter(|_| self.prng.chance(9, 10)).unwrap_or_else(|| (self.count(), self.key()));
         let rank = |anchor| Query::Rank(RankQuery { anchor, ties, after });
-        let query = match self.prng.below(6) {
+        let query = match self.prng.below(9) {
+            6..=8 => Query::Ranking(ties, self.wanted((count, key), offset, after)),
             0 => rank(Anchor::Key(key)),
             1 => rank(Anchor::Pair(count, key)),
             2 | 3 => rank(Anchor::Offset(offset)),
@@ -207,6 +233,9 @@ impl Subject {
         let step = match &reader.query {
             Query::Rank(query) => self.counters.rank_step(query, progress, context).map(|window| {
                 assert!(window == self.expected(query, window.count, &reader.anchor_counts), "seed {}", self.seed);
+            }),
+            Query::Ranking(ties, wanted) => self.counters.ranking_step(*ties, wanted, progress, context).map(|found| {
+                assert!(found == model::answer(&self.sorted(*ties), *ties, wanted, true), "seed {}", self.seed);
             }),
             Query::Top(k) => self.counters.top_descending_step(*k, progress, context).map(|top| {
                 let sorted = self.sorted(TieOrder::Descending);
@@ -364,6 +393,8 @@ fn every_answer_is_that_of_a_sorted_model() {
 #[test]
 fn an_index_or_a_pass_that_loses_track_of_its_table_is_noticed() {
     for mutant in [
+        "positions-count-their-own-keys",
+        "rows-around-a-key-have-it-twice",
         "builds-miss-changes",
         "stale-copies-are-indexed",
         "deleted-keys-stay-indexed",

@@ -161,7 +161,7 @@ pub(crate) fn is_audited(spec: &Spec<'_>) -> bool {
         | Access::Namespace(right, _)
         | Access::NamespaceNamed(right, _)
         | Access::AllNamespaces(right) => right.includes(Right::Manage),
-        Access::AnyUser | Access::SessionName(..) => false,
+        Access::AnyUser | Access::SessionName(..) | Access::Queries(_) => false,
         Access::Anyone | Access::Operator | Access::OperatorKey(_) | Access::Join(_) => true,
     };
     is_privileged && !spec.is_read
@@ -181,6 +181,11 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
         | Request::Scan { .. }
         | Request::Call(AnyControl::ReadRows(_)) => {
             format!("read {counters}")
+        }
+        Request::Call(AnyControl::ReadRankings(call)) => {
+            let first = call.queries.first().map(|(scope, _)| scope.namespace).unwrap_or_default();
+            let has_others = call.queries.iter().any(|(scope, _)| scope.namespace != first);
+            format!("read {}{}", namespace(first), if has_others { " and others" } else { "" })
         }
 
         Request::Namespaces(NamespacesRequest::List) => "list namespaces".into(),

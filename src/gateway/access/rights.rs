@@ -132,6 +132,7 @@ impl Caller<'_> {
             | Access::AnyUser
             | Access::Cluster(_)
             | Access::Namespace(..)
+            | Access::Queries(_)
             | Access::NamespaceNamed(..)
             | Access::AllNamespaces(_)
             | Access::SessionName(..) => Ok(()),
@@ -151,6 +152,7 @@ impl Caller<'_> {
             Access::AnyUser
             | Access::Cluster(_)
             | Access::Namespace(..)
+            | Access::Queries(_)
             | Access::NamespaceNamed(..)
             | Access::AllNamespaces(_)
             | Access::SessionName(..)
@@ -186,6 +188,10 @@ impl Caller<'_> {
                     right,
                     if id == NamespaceId::DEFAULT { " in the default namespace" } else { " in this namespace" },
                 )
+            }
+            Access::Queries(call) => {
+                let mut namespaces = call.queries.iter().map(|(scope, _)| scope.namespace);
+                namespaces.try_for_each(|id| self.authorize_user(user, Access::Namespace(Right::Read, id)))
             }
             Access::SessionName(..) if mutant!("session-names-belong-to-all") => Ok(()),
             Access::SessionName(right, name) => {

@@ -147,6 +147,13 @@ impl InFlight {
         Ticket { origin: self.origin, slot, generation, part: 0 }
     }
 
+    /// Frees a slot that was opened for a request without parts.
+    #[cold]
+    pub(crate) fn abandon(&mut self, ticket: Ticket) {
+        self.slots[ticket.slot as usize].generation = ticket.generation.wrapping_add(1);
+        self.free.push(ticket.slot);
+    }
+
     /// Puts a request into its slot, and charges the budget and the write window.
     #[inline]
     pub(crate) fn insert(&mut self, ticket: Ticket, pending: Pending, window_bytes: usize) {

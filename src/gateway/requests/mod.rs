@@ -32,6 +32,7 @@ mod zones;
 use super::routing::PartSender;
 use super::routing::key_order::KeyParts;
 use super::rows::PendingRows;
+use super::rows::rankings::PendingRankings;
 use super::top::kind::{RoundKind, window_start};
 use super::top::round::TopRound;
 use super::view::GatewayView;
@@ -70,6 +71,7 @@ pub(crate) enum RequestState {
     },
     Scan(Box<PendingScan>),
     Rows(Box<PendingRows>),
+    Rankings(Box<PendingRankings>),
     Register(PendingRegister),
     SessionList(PendingSessionList),
     Attach(PendingAttach),
@@ -119,6 +121,9 @@ impl RequestState {
             }
             Request::Call(AnyControl::ReadRows(call)) => {
                 Self::Rows(Box::new(PendingRows::start(sender, call, scope, view.config.top_margin)))
+            }
+            Request::Call(AnyControl::ReadRankings(call)) => {
+                Self::Rankings(Box::new(PendingRankings::start(sender, view, call)))
             }
 
             // Sessions.
@@ -183,6 +188,7 @@ impl RequestState {
             Self::AwaitsRound { .. } | Self::AwaitsZone(_) => {}
             Self::Scan(scan) => scan.merge(answer),
             Self::Rows(rows) => rows.merge(shard, answer),
+            Self::Rankings(rankings) => rankings.merge(shard, answer),
             Self::Register(register) => register.merge(&answer),
             Self::SessionList(list) => list.merge(answer),
             Self::Attach(attach) => attach.merge(shard, &answer),
@@ -203,6 +209,7 @@ impl RequestState {
             Self::Increment(increment) => increment.refusal(),
             Self::Scan(scan) => scan.refused.code,
             Self::Rows(rows) => rows.refused.code,
+            Self::Rankings(rankings) => rankings.refused.code,
             Self::Get(PendingGet { refused, .. })
             | Self::SessionList(PendingSessionList { refused, .. })
             | Self::Attach(PendingAttach { refused, .. })

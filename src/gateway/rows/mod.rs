@@ -9,6 +9,9 @@
 //! Every shard contributes one linearizable read to the reply. A part whose shard was split goes to both children, and
 //! their replies replace that of the parent.
 
+mod merge;
+pub(crate) mod rankings;
+mod search;
 mod selection;
 
 use std::mem;

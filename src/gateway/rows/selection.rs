@@ -121,6 +121,11 @@ impl Selection {
         if self.start < 0 || self.misses > 0 { self.read_sizes() } else { self.plan() }
     }
 
+    /// Whether the reads that are under way can end the search. The others only prepare them.
+    pub(super) fn reads_windows(&self) -> bool {
+        matches!(self.step, Step::Windows)
+    }
+
     /// Takes the replies to all reads of a step.
     pub(super) fn advance(&mut self, map: &[PresentShard], replies: &[(ShardId, RankWindow)]) -> Progress {
         let queries = match std::mem::replace(&mut self.step, Step::Sizes) {

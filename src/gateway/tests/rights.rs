@@ -10,6 +10,7 @@ use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operatio
 use crate::types::operator::{InvitationPurpose, OperatorKey};
 use crate::types::quota::{QuotaSize, QuotaUse};
 use crate::types::ranking::TieOrder;
+use crate::types::ranking::Wanted;
 use crate::types::reservation::EventAction;
 use crate::types::throttle::Throttle;
 use crate::types::update::OwnBound;
@@ -22,6 +23,7 @@ use crate::wire::calls::history::{ReadHistory, RestoreHistory};
 use crate::wire::calls::hot_keys::SampleKeys;
 use crate::wire::calls::local_state::{LocalState, ReadLocalState};
 use crate::wire::calls::quotas::{ListQuotas, QuotaUseList, ReadQuotaUse, SetQuotas};
+use crate::wire::calls::rankings::ReadRankings;
 use crate::wire::calls::restores::{BeginRestore, ChangeRestore, ListRestores, RestoreChange};
 use crate::wire::calls::rows::WantedRows;
 use crate::wire::calls::user_load::ReadUserLoad;
@@ -212,6 +214,10 @@ fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyControl)> {
             Needs::InNamespace(Right::Read),
             super::rows::read(id, TieOrder::Ascending, WantedRows::Key(b"k".to_vec())).into(),
         ),
+        (Needs::InNamespace(Right::Read), {
+            let top = |namespace| (Scope { namespace, at: None }, Wanted::Range { start: 0, rows: 1 });
+            ReadRankings { ties: TieOrder::Ascending, queries: vec![top(id), top(id)] }.into()
+        }),
         (Needs::Anywhere(Right::Admin), RestoreNames { session: SessionId(1), names: Vec::new() }.into()),
         (Needs::Anywhere(Right::Admin), ResetWindows { namespaces: vec![OWN] }.into()),
         (Needs::Everywhere(Right::Read), ListRestores::default().into()),
@@ -251,7 +257,7 @@ fn expected(held: Right, needs: Needs, id: NamespaceId, frame: &[u8]) -> Option<
     };
     let is_foreign = held != Right::Admin && matches!(id, FOREIGN | NamespaceId::DEFAULT);
     let is_about_counters = (frame[5] != FrameKind::Namespaces as u8 && frame[5] != FrameKind::Call as u8)
-        || matches!(decoded(frame), Request::Call(AnyControl::ReadRows(_)));
+        || matches!(decoded(frame), Request::Call(AnyControl::ReadRows(_) | AnyControl::ReadRankings(_)));
     let forbidden_unless = |is_allowed: bool| (!is_allowed).then_some(ErrorCode::Forbidden);
     match needs {
         Needs::Nothing | Needs::Login => None,
@@ -444,4 +450,15 @@ fn the_local_state_has_the_numbers_of_all_nodes_and_only_namespaces_that_the_use
 
     let state = read(Right::Read, ReadLocalState::Nodes);
     assert_eq!([3, 4].map(|node| state.number_of(NodeId(node))), [Some(NodeNumber(3)), None]);
+}
+
+#[test]
+fn every_query_of_a_request_needs_the_permission() {
+    let mut subject = gateway(&cluster(limited(Right::Read)), true);
+    log_in(&mut subject, Some(TOKEN));
+    let top = |namespace| (Scope { namespace, at: None }, Wanted::Range { start: 0, rows: 1 });
+    let call = ReadRankings { ties: TieOrder::Ascending, queries: [OWN, FOREIGN, OWN].map(top).into() }.into();
+    subject.send(|encoder, out| encoder.control(out, 1, &call));
+    let (replies, parts) = subject.output();
+    assert!(parts.is_empty() && matches!(replies[..], [(1, Reply::Error { code: ErrorCode::Forbidden, .. })]));
 }

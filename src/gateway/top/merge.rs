@@ -117,12 +117,17 @@ fn unread(shard: ShardId) -> List {
     List { top: ShardTop { shard, ..ShardTop::default() }, is_whole: false }
 }
 
+/// How many of `k` rows each of this many shards is first asked for. The margin is in standard deviations of a shard's
+/// share, approximately.
+pub(in crate::gateway) fn first_share(k: usize, shards: usize, margin: usize) -> usize {
+    let share = k.div_ceil(shards.max(1));
+    if shards <= 1 { k } else { k.min(share + margin * (share.isqrt() + 1)) }
+}
+
 impl TopKMerge {
-    /// For the first `k` keys of this many shards. The margin is in standard deviations of a shard's share,
-    /// approximately.
+    /// For the first `k` keys of this many shards, with the margin of [`first_share`].
     pub(super) fn new(k: usize, shards: usize, margin: usize) -> TopKMerge {
-        let share = k.div_ceil(shards.max(1));
-        let asked = if shards <= 1 { k } else { k.min(share + margin * (share.isqrt() + 1)) };
+        let asked = first_share(k, shards, margin);
         TopKMerge {
             k,
             ties: TieOrder::Ascending,

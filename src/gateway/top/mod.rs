@@ -10,7 +10,7 @@
 //! | merge the lists, reply to each request | `TopRound::reply`, `TopKMerge::merge` | `round`, `merge` |
 
 pub(crate) mod kind;
-mod merge;
+pub(super) mod merge;
 pub(crate) mod passed;
 pub(crate) mod round;
 pub(crate) mod rounds;

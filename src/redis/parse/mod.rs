@@ -1,7 +1,7 @@
 //! Parses the words of a command. A command has a standard name only if its standard meaning holds in full.
 
 mod event;
-mod sorted_set;
+pub(super) mod sorted_set;
 
 use super::command::{Command, Local};
 use super::command_table::{self, CommandQuery};
@@ -129,6 +129,7 @@ fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Result<Command<'a>, Refusal>
         (b"DKC.SETTLE", 4..) => event::settle(rest),
         (b"DKC.RELEASE", 3..) => event::release(rest),
         (b"DKC.LOOKUP", 1..) => event::lookup(rest),
+        (name @ b"DKC.AROUND", _) if let Some(command) = sorted_set::parse(name, rest.clone()) => command,
         (b"CL.THROTTLE", 4 | 5) => throttle::parse(rest),
         (b"DKC.TOP", 1 | 3) => task(None, top(rest)?),
         (b"DKC.SESSION", 0) => task(None, Work::OpenSession),

@@ -4,15 +4,26 @@ use crate::redis::command::Command;
 use crate::redis::reply::ReadKind;
 use crate::redis::request::{Size, checked_keys};
 use crate::redis::scores::{NewScores, Replaces};
+use crate::redis::sorted_set::around::AroundMember;
+use crate::redis::sorted_set::by_score::{ScoreCount, ScoreRange};
+use crate::redis::sorted_set::trim::Trim;
 use crate::redis::sorted_set::{MemberRank, RankRange};
-use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, ends_with_time, is, is_valid_key, key, readable, unix_time};
+use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, ends_with_time, is, is_valid_key, key, unix_time};
 use crate::redis::work::Work;
 use crate::types::ids::UnixSeconds;
-use crate::types::limits::NAMESPACE_NAME_BYTES_MAX;
+use crate::types::limits::{AROUND_ROWS_MAX, NAMESPACE_NAME_BYTES_MAX};
+use crate::types::update::Bounds;
 use crate::wire::resp::{WordsOf, number};
 
 const WRITE_WITH_TIME: &str = "ERR AT is only for reads: ZADD, ZINCRBY and ZREM change the current period. For another \
                                period, use DKC.INCR or `dkc --at`";
+
+const XX_WITH_NX: &str = "ERR XX and NX options at the same time are not compatible";
+const GT_WITH_LT: &str = "ERR GT, LT, and/or NX options at the same time are not compatible";
+const INCR_WITH_PAIRS: &str = "ERR INCR option supports a single increment-element pair";
+const NOT_A_FLOAT: &str = "ERR value is not a valid float";
+/// The errors in the arguments of a write that Redis has, too.
+pub(in crate::redis) const ERRORS_OF_REDIS: [&str; 5] = [SYNTAX, XX_WITH_NX, GT_WITH_LT, INCR_WITH_PAIRS, NOT_A_FLOAT];
 
 /// The members of a command, and its work.
 type Parsed<'a> = Result<(Option<WordsOf<'a>>, Work), Refusal>;
@@ -32,8 +43,13 @@ pub(super) fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Option<Result<Com
         (b"ZMSCORE", 1..) => members(rest, at).map(|keys| (keys, Work::Read(ReadKind::Scores, at))),
         (b"ZREM", 1..) => checked_keys(rest).map(|keys| (keys, Work::Remove)),
         (b"ZCARD", 0) => Ok((None, Work::Size(at))),
-        (b"ZREVRANGE", 2..) => range(rest, true).map(|range| (None, Work::Range(range.at(at)))),
-        (b"ZRANGE", 2..) => range(rest, false).map(|range| (None, Work::Range(range.at(at)))),
+        (b"ZREVRANGE" | b"ZRANGE" | b"ZREVRANGEBYSCORE" | b"ZRANGEBYSCORE", 2..) => {
+            range(name, rest, at).map(|work| (None, work))
+        }
+        (b"ZCOUNT", 2) => score_bounds(rest, false).map(|scores| (None, Work::Count(ScoreCount { scores, at }))),
+        (b"ZREMRANGEBYSCORE", 2) => score_bounds(rest, false).map(|scores| trim(Trim::by_score(scores))),
+        (b"ZREMRANGEBYRANK", 2) => positions(rest).map(|(start, stop)| trim(Trim::by_rank(start, stop))),
+        (b"DKC.AROUND", 2) => around(rest, at),
         (b"ZREVRANK" | b"ZRANK", 1 | 2) => rank(rest, name == b"ZRANK", at),
         _ => return None,
     };
@@ -46,7 +62,7 @@ fn split_off_time<'a>(name: &[u8], rest: WordsOf<'a>) -> Result<(WordsOf<'a>, Op
     let arguments = match name {
         b"ZCARD" => 0,
         b"ZSCORE" | b"ZREVRANK" | b"ZRANK" => 1,
-        b"ZREVRANGE" | b"ZRANGE" => 2,
+        b"ZREVRANGE" | b"ZRANGE" | b"ZREVRANGEBYSCORE" | b"ZRANGEBYSCORE" | b"ZCOUNT" | b"DKC.AROUND" => 2,
         b"ZMSCORE" if ends_with_time(&rest) => 0,
         b"ZREM" | b"ZADD" | b"ZINCRBY" if ends_with_time(&rest) => return Err(WRITE_WITH_TIME.into()),
         _ => return Ok((rest, None)),
@@ -76,8 +92,8 @@ fn increment<'a>(set: &[u8], mut rest: WordsOf<'a>) -> Parsed<'a> {
     Ok((Some(rest), Work::Add(delta)))
 }
 
-/// `[NX | XX] [GT | LT] [CH] score member ...`. Its words begin with the first member, and have the scores between
-/// them.
+/// `[NX | XX] [GT | LT] [CH] [INCR] score member ...`. Its words begin with the first member, and have the scores
+/// between them.
 fn new_scores<'a>(set: &[u8], mut rest: WordsOf<'a>) -> Parsed<'a> {
     // The options come in any order, and may repeat. The errors are those of Redis, in its order.
     const OPTIONS: [&str; 6] = ["NX", "XX", "GT", "LT", "CH", "INCR"];
@@ -92,17 +108,17 @@ fn new_scores<'a>(set: &[u8], mut rest: WordsOf<'a>) -> Parsed<'a> {
         return Err(SYNTAX.into());
     }
     if only_new && only_existing {
-        return Err("ERR XX and NX options at the same time are not compatible".into());
+        return Err(XX_WITH_NX.into());
     }
     let replaces = match (only_new, greater, less) {
         (false, false, false) => Replaces::All,
         (true, false, false) => Replaces::None,
         (false, true, false) => Replaces::Lower,
         (false, false, true) => Replaces::Higher,
-        _ => return Err("ERR GT, LT, and/or NX options at the same time are not compatible".into()),
+        _ => return Err(GT_WITH_LT.into()),
     };
-    if increments {
-        return Err("UNSUPPORTED ZADD with INCR is not supported: use ZINCRBY".into());
+    if increments && rest.len() > 2 {
+        return Err(INCR_WITH_PAIRS.into());
     }
 
     // All pairs are checked first, so that a bad pair changes nothing.
@@ -119,7 +135,8 @@ fn new_scores<'a>(set: &[u8], mut rest: WordsOf<'a>) -> Parsed<'a> {
             "ERR too many members for one ZADD: send at most 5,000 per command, and fewer if they are long".into()
         );
     }
-    Ok((Some(members), Work::SetScores(NewScores { scores, creates: !only_existing, replaces, counts_changes })))
+    let scores = NewScores { scores, creates: !only_existing, replaces, counts_changes, increments };
+    Ok((Some(members), Work::SetScores(scores)))
 }
 
 /// A write creates its set if need be, so the name has to be one that a namespace can have.
@@ -144,25 +161,83 @@ fn rank(mut rest: WordsOf<'_>, is_ascending: bool, at: Option<UnixSeconds>) -> P
     }
 }
 
-/// `start stop [REV] [WITHSCORES]`. The options come first, because they decide what `start` and `stop` are.
-fn range(mut rest: WordsOf<'_>, mut is_reverse: bool) -> Result<RankRange, Refusal> {
-    let start = rest.next().and_then(number);
-    let stop = rest.next().and_then(number);
-    let mut with_scores = false;
-    for option in rest {
+/// `member rows`.
+fn around(mut rest: WordsOf<'_>, at: Option<UnixSeconds>) -> Parsed<'_> {
+    let member = members(rest.first_only(), at)?;
+    let rows = rest.nth(1).and_then(number).ok_or(NOT_A_NUMBER)?;
+    match u32::try_from(rows).ok().filter(|rows| *rows as usize <= AROUND_ROWS_MAX) {
+        Some(rows) => Ok((member, Work::Around(AroundMember { rows, at }))),
+        None => Err(format!("ERR DKC.AROUND reads from 0 to {AROUND_ROWS_MAX} members on either side").into()),
+    }
+}
+
+fn trim<'a>(trim: Trim) -> (Option<WordsOf<'a>>, Work) {
+    (None, Work::Trim(Box::new(trim)))
+}
+
+/// `start stop [BYSCORE] [REV] [LIMIT offset count] [WITHSCORES]`. Only `ZRANGE` has the first two options; the names of
+/// the other commands decide them. The options come first, because they decide what `start` and `stop` are.
+fn range(name: &[u8], rest: WordsOf<'_>, at: Option<UnixSeconds>) -> Result<Work, Refusal> {
+    let is_general = name == b"ZRANGE";
+    let (mut is_reverse, mut is_by_score) = (name.starts_with(b"ZREV"), name.ends_with(b"SCORE"));
+    let (mut with_scores, mut limit) = (false, (0, -1));
+    let mut options = rest.clone();
+    options.nth(1);
+    while let Some(option) = options.next() {
         match option {
             word if is(word, "WITHSCORES") => with_scores = true,
-            word if is(word, "REV") && !is_reverse => is_reverse = true,
-            word if ["BYSCORE", "BYLEX", "LIMIT"].iter().any(|name| is(word, name)) => {
-                let option = readable(word);
-                return Err(format!("UNSUPPORTED {option} is not supported: members are read by position").into());
+            word if is(word, "LIMIT") && options.len() >= 2 => {
+                let mut integer = || options.next().and_then(number).ok_or(NOT_A_NUMBER);
+                limit = (integer()?, integer()?);
+            }
+            word if is(word, "REV") && is_general && !is_reverse => is_reverse = true,
+            word if is(word, "BYSCORE") && is_general && !is_by_score => is_by_score = true,
+            word if is(word, "BYLEX") && is_general && !is_by_score => {
+                return Err("UNSUPPORTED BYLEX is not supported: members are read by position or by score".into());
             }
             _ => return Err(SYNTAX.into()),
         }
     }
 
-    let (start, stop) = start.zip(stop).ok_or(NOT_A_NUMBER)?;
-    Ok(RankRange::new(start, stop, !is_reverse, with_scores))
+    if is_by_score {
+        let range = ScoreRange::new(score_bounds(rest, is_reverse)?, limit, !is_reverse, with_scores, at);
+        return Ok(Work::Scores(Box::new(range)));
+    }
+    if limit.1 != -1 {
+        return Err("ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX".into());
+    }
+    let (start, stop) = positions(rest)?;
+    Ok(Work::Range(RankRange::new(start, stop, !is_reverse, with_scores).at(at)))
+}
+
+/// `start stop`.
+fn positions(mut words: WordsOf<'_>) -> Result<(i64, i64), Refusal> {
+    Ok(words.next().and_then(number).zip(words.next().and_then(number)).ok_or(NOT_A_NUMBER)?)
+}
+
+/// The integers within `min max`, or within `max min`. If there are none, the minimum is above the maximum.
+fn score_bounds(mut words: WordsOf<'_>, is_reverse: bool) -> Result<Bounds, Refusal> {
+    let mut ends = [(); 2].map(|()| words.next().unwrap_or_default());
+    if is_reverse {
+        ends.reverse();
+    }
+    let (minimum, maximum) = bound(ends[0], 1).zip(bound(ends[1], -1)).ok_or("ERR min or max is not a float")?;
+    let within = i64::try_from(minimum.max(i64::MIN.into())).ok().zip(maximum.min(i64::MAX.into()).try_into().ok());
+    Ok(within.map_or(Bounds { minimum: 1, maximum: 0 }, |(minimum, maximum)| Bounds { minimum, maximum }))
+}
+
+/// The first integer within a bound such as `5`, `(5.5` or `-inf`. `inwards` is 1 for a minimum, and -1 for a maximum.
+fn bound(word: &[u8], inwards: i128) -> Option<i128> {
+    let digits = word.strip_prefix(b"(");
+    let step = if digits.is_some() { inwards } else { 0 };
+    // Redis reads a bound without digits as 0.
+    let text = Some(std::str::from_utf8(digits.unwrap_or(word)).ok()?).filter(|text| !text.is_empty()).unwrap_or("0");
+    if let Ok(integer) = text.parse::<i128>() {
+        return Some(integer.saturating_add(step));
+    }
+    let float = text.parse::<f64>().ok().filter(|float| !float.is_nan())?;
+    let integer = if inwards > 0 { float.ceil() } else { float.floor() } as i128;
+    Some(integer.saturating_add(if float.fract() == 0.0 { step } else { 0 }))
 }
 
 /// A whole number. Libraries write `2.0` and `1e17`, too; these are read as Redis reads them, as floating-point
@@ -176,7 +251,7 @@ fn score(words: &mut WordsOf<'_>) -> Result<i64, Refusal> {
         None => match float() {
             Some(float) if float.fract() == 0.0 && float.abs() < -(i64::MIN as f64) => Ok(float as i64),
             Some(_) => Err("ERR scores are integers from -2^63 to 2^63 - 1".into()),
-            None => Err("ERR value is not a valid float".into()),
+            None => Err(NOT_A_FLOAT.into()),
         },
     }
 }

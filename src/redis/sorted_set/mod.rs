@@ -2,6 +2,22 @@
 //!
 //! Shards rank the highest score first, and ties in descending order, as `ZREVRANGE` does. `ZRANGE` and `ZRANK` count
 //! the same ranking from its end.
+//!
+//! | file | what it holds |
+//! |---|---|
+//! | `by_score` | `ZCOUNT`, and ranges by score |
+//! | `around` | `DKC.AROUND` |
+//! | `trim` | `ZREMRANGEBYSCORE` and `ZREMRANGEBYRANK` |
+//! | `transaction` | `MULTI` on one member |
+//! | `list` | the reads of a round as one request |
+//! | `timeline` | ranks between writes |
+
+pub(super) mod around;
+pub(super) mod by_score;
+pub(super) mod list;
+pub(super) mod timeline;
+pub(super) mod transaction;
+pub(super) mod trim;
 
 use std::ops::ControlFlow;
 
@@ -10,10 +26,12 @@ use super::request::Call;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::limits::TOP_KEYS_MAX;
+use crate::types::ranking::Ranking;
 use crate::wire::calls::Payload;
 use crate::wire::calls::rows::{RowList, WantedRows, top_for_range};
 use crate::wire::client::Reply;
 use crate::wire::resp::Replies;
+use list::{Found, Query};
 
 /// Rows to fetch first if only the size of the set limits a range, as in `0 -1`. The gateway reserves memory for a key
 /// of the maximum size in each row.
@@ -41,8 +59,8 @@ enum Ranked<'a> {
     Members(Vec<(&'a [u8], i64)>),
     /// This many rows have to be fetched.
     Wider(u32),
-    /// There is no answer.
-    Refused(&'static str),
+    /// It has more members than a reply may have.
+    TooMany,
 }
 
 impl RankRange {
@@ -60,13 +78,21 @@ impl RankRange {
 
     /// The next request to send.
     pub(super) fn call(self, namespace: NamespaceId, at: Option<UnixSeconds>) -> Call {
-        let length = self.length_max();
-        let rows = self.rows.or(length).unwrap_or(OPEN_RANGE_ROWS);
+        let rows = self.rows_to_fetch();
         match u64::try_from(self.start).ok().and_then(|skipped| top_for_range(skipped, rows)) {
             // Without exact totals, a TopK need not wait for due keys below it.
-            Some(k) => Call::TopDescending { namespace, at, k, keys_only: length.is_some() },
+            Some(k) => Call::TopDescending { namespace, at, k, keys_only: self.length_max().is_some() },
             None => Call::Rows(namespace, at, WantedRows::Range { start: self.start, rows }),
         }
+    }
+
+    /// The same as a query of a list.
+    pub(super) fn query(self) -> Query {
+        Query::Range { start: self.start, rows: self.rows_to_fetch() }
+    }
+
+    fn rows_to_fetch(self) -> u32 {
+        self.rows.or(self.length_max()).unwrap_or(OPEN_RANGE_ROWS)
     }
 
     /// How many rows cover the range in a set of any size, if one request can have that many.
@@ -96,24 +122,39 @@ impl RankRange {
                 // The totals may include due keys, but a short list is the whole set.
                 let found = top.counts.len() as u64;
                 let members = if found == u64::from(k) { top.totals.keys.max(found) } else { found };
-                self.cut(members, 0, top.keys.iter().zip(top.counts.iter().copied()).collect())
+                self.cut(members, 0, top.counts.len(), |place| (top.keys.key(place), top.counts[place]))
             }
             (Call::Rows(..), Reply::Call(encoded)) if let Ok(decoded) = RowList::decode(encoded) => {
                 list = decoded;
-                self.cut(list.total, list.preceding as usize, list.rows().collect())
+                let row = |place| (list.keys.key(place), list.counts[place]);
+                self.cut(list.total, list.preceding as usize, list.counts.len(), row)
             }
             _ => {
                 Failure::Code(ErrorCode::Unknown).write(Effect::Reads, replies);
                 return ControlFlow::Break(());
             }
         };
+        self.conclude(ranked, replies)
+    }
 
+    /// The same for the answer to its query.
+    pub(super) fn take_rows(&mut self, rows: &Ranking, replies: &mut Replies<'_>) -> ControlFlow<()> {
+        self.conclude(self.find_in(rows), replies)
+    }
+
+    fn find_in(self, rows: &Ranking) -> Ranked<'_> {
+        self.cut(rows.total, rows.position() as usize, rows.counts.len(), |place| {
+            (rows.keys.key(place), rows.counts[place])
+        })
+    }
+
+    fn conclude(&mut self, ranked: Ranked<'_>, replies: &mut Replies<'_>) -> ControlFlow<()> {
         match ranked {
             Ranked::Wider(rows) => {
-                self.rows = Some(rows.min(TOP_KEYS_MAX as u32));
+                self.rows = Some(rows);
                 return ControlFlow::Continue(());
             }
-            Ranked::Refused(text) => replies.refusal(text),
+            Ranked::TooMany => replies.refusal(TOO_MANY_ROWS),
             Ranked::Members(mut members) => {
                 if self.is_ascending {
                     members.reverse();
@@ -124,21 +165,35 @@ impl RankRange {
         ControlFlow::Break(())
     }
 
-    /// Cuts the range out of consecutive rows, which `preceding` others precede in a set of this many `members`.
-    fn cut(self, members: u64, preceding: usize, mut rows: Vec<(&[u8], i64)>) -> Ranked<'_> {
+    /// Cuts the range out of `rows` consecutive rows, which `preceding` others precede in a set of this many `members`.
+    fn cut<'a>(
+        self,
+        members: u64,
+        preceding: usize,
+        rows: usize,
+        row: impl Fn(usize) -> (&'a [u8], i64),
+    ) -> Ranked<'a> {
         let Some((start, stop)) = self.positions(members) else { return Ranked::Members(Vec::new()) };
         let length = stop - start + 1;
         if length > TOP_KEYS_MAX {
-            return Ranked::Refused(TOO_MANY_ROWS);
+            return Ranked::TooMany;
         }
-        if start < preceding || stop - preceding >= rows.len() {
+        if start < preceding || stop - preceding >= rows {
             // The set may grow until the next read.
-            return Ranked::Wider((length + length / 8) as u32);
+            return Ranked::Wider((length + length / 8).min(TOP_KEYS_MAX) as u32);
         }
-        rows.truncate(stop - preceding + 1);
-        rows.drain(..start - preceding);
-        Ranked::Members(rows)
+        Ranked::Members((start - preceding..=stop - preceding).map(row).collect())
     }
+}
+
+/// Where a member is in its set.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Standing {
+    /// From the highest score on.
+    position: u64,
+    score: i64,
+    /// The size of the set.
+    members: u64,
 }
 
 /// `ZREVRANK` and `ZRANK`: a member's position in `ZREVRANGE` or `ZRANGE`.
@@ -155,27 +210,36 @@ impl MemberRank {
         MemberRank { is_ascending, with_score, at }
     }
 
-    /// Its request. `member` is `None` if it cannot exist.
-    pub(super) fn call(namespace: NamespaceId, at: Option<UnixSeconds>, member: Option<&[u8]>) -> Call {
-        member.map_or(Call::Read(namespace, at), |member| Call::Rows(namespace, at, WantedRows::Key(member.to_vec())))
+    /// Its request, if it is not in a list.
+    pub(super) fn call(namespace: NamespaceId, at: Option<UnixSeconds>, member: &[u8]) -> Call {
+        Call::Rows(namespace, at, WantedRows::Key(member.to_vec()))
     }
 
     /// Writes the reply for the outcome of its call.
     pub(super) fn take(&self, outcome: Outcome<'_>, replies: &mut Replies<'_>) {
         match outcome {
             Outcome::Reply(Reply::Call(encoded)) if let Ok(row) = RowList::decode(encoded) => {
-                let position =
-                    if self.is_ascending { row.total.saturating_sub(row.preceding + 1) } else { row.preceding };
-                self.reply(row.counts.first().map(|score| (position as usize, *score)), replies);
+                self.reply(
+                    row.counts.first().map(|score| Standing {
+                        position: row.preceding,
+                        score: *score,
+                        members: row.total,
+                    }),
+                    replies,
+                );
             }
+            Outcome::Found(&Found::Standing(standing)) => self.reply(standing, replies),
             Outcome::Keys(..) => self.reply(None, replies),
             Outcome::Failed(failure) => failure.write(Effect::Reads, replies),
-            Outcome::Reply(_) => Failure::Code(ErrorCode::Unknown).write(Effect::Reads, replies),
+            Outcome::Reply(_) | Outcome::Found(_) => Failure::Code(ErrorCode::Unknown).write(Effect::Reads, replies),
         }
     }
 
     /// Writes a position and a score; `None` if the member does not exist.
-    pub(super) fn reply(&self, found: Option<(usize, i64)>, replies: &mut Replies<'_>) {
+    pub(super) fn reply(&self, found: Option<Standing>, replies: &mut Replies<'_>) {
+        let found = found.map(|Standing { position, score, members }| {
+            (if self.is_ascending { members.saturating_sub(position + 1) } else { position }, score)
+        });
         match (found, self.with_score) {
             (None, false) => replies.nil(),
             (None, true) => replies.nil_array(),

@@ -9,6 +9,8 @@
 //! merged         0        0       0        0       0        one
 //! ```
 //!
+//! Ranks and sizes can join the writes of their set in the same way (`sorted_set::timeline`).
+//!
 //! A batch is *merged* only if its writes would otherwise need several waves. Merging assumes that each command is done
 //! with its operation. If a set is missing, or a read is refused together with the writes, the batch *separates*: the
 //! unfinished commands get new waves, and requests of their own kinds. A refused operation has changed nothing, and a
@@ -21,6 +23,15 @@ use crate::redis::reply::{KeyResult, Outcome};
 use crate::redis::request::{Arguments, Call};
 use crate::redis::work::{SharedWrite, Work};
 use crate::types::error::ErrorCode;
+
+/// The result that a command's own call would have had. An operation reports the count before it.
+#[inline]
+pub(super) fn after_operation(work: &Work, result: KeyResult) -> KeyResult {
+    match work {
+        Work::Add(delta) if result.was_taken() => KeyResult::of(ErrorCode::Ok, result.value.wrapping_add(*delta)),
+        _ => result,
+    }
+}
 
 impl Task {
     /// Lets an increment or a delete of one counter share a request with operations.
@@ -39,6 +50,7 @@ impl Task {
         let is_merged = match &self.work {
             Work::Add(_) | Work::Remove => arguments.set.is_some() && arguments.keys.len() == 1,
             Work::SetScores(_) => true,
+            Work::Member(commands) => commands.writes(),
             Work::Keyspace(keyspace) => keyspace.is_operation,
             _ => false,
         };
@@ -52,6 +64,7 @@ impl Task {
         match &self.work {
             Work::Read(_, at) => at.is_none(),
             Work::Plan(plan) => !plan.writes,
+            Work::Member(commands) => !commands.writes(),
             Work::Keyspace(keyspace) => !keyspace.deletes,
             _ => false,
         }
@@ -87,11 +100,8 @@ impl Task {
 
     /// Turns the results of its operations into those of its own call.
     pub(in crate::redis) fn complete_results(&self, results: &mut [KeyResult]) {
-        if let (Work::Add(delta), [result]) = (&self.work, &mut *results)
-            && self.is_operation()
-            && result.was_taken()
-        {
-            *result = KeyResult::of(ErrorCode::Ok, result.value.wrapping_add(*delta));
+        if let (true, [result]) = (self.is_operation(), &mut *results) {
+            *result = after_operation(&self.work, *result);
         }
 
         // Later writes may have changed the keys that other shards have read already.
@@ -109,7 +119,7 @@ impl Task {
         match outcome {
             Outcome::Keys(results, _) if results.iter().all(KeyResult::was_taken) => return false,
             Outcome::Keys(results, _) => self.read_before = results.into(),
-            Outcome::Reply(_) | Outcome::Failed(_) => {}
+            Outcome::Reply(_) | Outcome::Found(_) | Outcome::Failed(_) => {}
         }
         self.form = Form::Refused;
         true

@@ -5,6 +5,7 @@ mod commands;
 mod events;
 mod expiry;
 mod failures;
+mod leaderboards;
 mod merging;
 mod pipelines;
 mod ranks;
@@ -210,7 +211,7 @@ impl Subject {
             request,
             Request::Get(_)
                 | Request::TopK { .. }
-                | Request::Call(AnyControl::ReadRows(_))
+                | Request::Call(AnyControl::ReadRows(_) | AnyControl::ReadRankings(_))
                 | Request::Status
                 | Request::Namespaces(NamespacesRequest::List)
         );
@@ -263,6 +264,12 @@ impl Subject {
             }
             (Request::Call(AnyControl::ReadRows(call)), Some(table)) => {
                 encoder.call_reply(&mut out, id, &ranks::read_rows(table, &call).encode());
+            }
+            (Request::Call(AnyControl::ReadRankings(_)), _) if self.view.level < FormatLevel::RANKINGS => {
+                encoder.error(&mut out, id, ErrorCode::Unsupported, "");
+            }
+            (Request::Call(AnyControl::ReadRankings(call)), _) => {
+                encoder.call_reply(&mut out, id, &ranks::read_rankings(&self.sets, &call).encode());
             }
             (Request::TopK { k, ties, .. }, Some(table)) => {
                 let reply = TopKReply { expiring: self.deadlines.len() as u64, ..top(table, k, ties) };

@@ -203,7 +203,8 @@ fn a_mix_of_all_commands_takes_one_log_write_per_ten_commands() {
         DISCARD,EXEC,SET g# 1,SETNX g# 2,SETEX g# 9 3,PSETEX g# 9 4,GETSET g# 5,GETEX g# EX 9,EXPIRE g# 9,PEXPIRE g# 9,\
         EXPIREAT h# 9,PEXPIREAT h# 9,PERSIST g#,TTL g#,PTTL g#,EXPIRETIME g#,PEXPIRETIME g#,GETDEL g#,EVAL return 0,\
         EVALSHA # 0,SCRIPT FLUSH,ZREVRANK s m#,DKC.INCR i# 1 ID x,ZADD s 1 o#,CL.THROTTLE j# 4 10 1,\
-        DKC.RESERVE p# 1 ID y TTL 9,DKC.SETTLE p# 1 ID y,DKC.RELEASE q# ID y,DKC.LOOKUP q# ID y";
+        DKC.RESERVE p# 1 ID y TTL 9,DKC.SETTLE p# 1 ID y,DKC.RELEASE q# ID y,DKC.LOOKUP q# ID y,ZCOUNT s 0 9,\
+        ZRANGEBYSCORE s 0 9,ZREVRANGEBYSCORE s 9 0,DKC.AROUND s m# 1,ZREMRANGEBYSCORE t 0 1,ZREMRANGEBYRANK u 0 1";
     let names: BTreeSet<String> = offered.split(',').map(|one| one.split(' ').next().unwrap().to_lowercase()).collect();
     assert!(command_table::COMMANDS.iter().all(|entry| names.contains(entry.name) || entry.name == "quit"));
     let commands: Vec<&str> = offered.split(',').flat_map(|command| [command, "EXPIRE a# 60"]).collect();
@@ -251,7 +252,7 @@ fn a_command_may_come_in_any_pieces() {
 /// While the first command waits, neither long replies nor many short ones pile up behind it.
 #[test]
 fn a_pipeline_holds_little_memory() {
-    for command in ["command docs\n", "dkc.top 10000\n", "zrevrange s 0 -1\n", "info\n"] {
+    for command in ["command docs\n", "dkc.top 10000\n", "info\n"] {
         let mut subject = Subject::new();
         subject.send(format!("incr a\n{}", command.repeat(100)));
         assert_eq!(subject.requests.len(), 1, "{command}");

@@ -1,8 +1,14 @@
 //! Ranges and ranks in both directions, against the definitions of Redis.
 
+use std::collections::BTreeMap;
+
 use super::{Subject, Table, named};
+use crate::types::error::ErrorCode;
+use crate::types::ids::NamespaceId;
+use crate::types::namespace::{Namespace, Scope};
 use crate::types::prng::Prng;
-use crate::types::ranking::TieOrder;
+use crate::types::ranking::{TieOrder, Wanted, model};
+use crate::wire::calls::rankings::{RankingList, ReadRankings};
 use crate::wire::calls::rows::{ReadRows, RowList, WantedRows};
 
 /// The rows of a table, the highest count first.
@@ -32,8 +38,18 @@ pub(super) fn read_rows(table: &Table, call: &ReadRows) -> RowList {
     list
 }
 
+/// The same for many queries.
+pub(super) fn read_rankings(sets: &BTreeMap<NamespaceId, (Namespace, Table)>, call: &ReadRankings) -> RankingList {
+    let answer = |(scope, wanted): &(Scope, Wanted)| {
+        let (_, table) = sets.get(&scope.namespace).ok_or(ErrorCode::NoNamespace)?;
+        let rows: Vec<_> = sorted(table, call.ties).into_iter().map(|(key, count)| (count, key)).collect();
+        Ok(model::answer(&rows, call.ties, wanted, false))
+    };
+    RankingList(call.queries.iter().map(answer).collect())
+}
+
 /// A set with many ties, and its members in the order of `ZRANGE`.
-fn set_of(members: usize) -> (Subject, Vec<String>) {
+pub(super) fn set_of(members: usize) -> (Subject, Vec<String>) {
     let mut rows: Vec<_> = (0..members).map(|number| (number as i64 % 7 - 3, format!("{number:05}"))).collect();
     let mut subject = Subject::new();
     *subject.create(named("s")) = rows.iter().map(|(score, member)| (member.clone().into_bytes(), *score)).collect();

@@ -181,10 +181,18 @@ fn a_member_may_be_named_at() {
 /// `AT` may name the present period.
 #[test]
 fn reads_with_and_without_a_time_do_not_overtake_each_other() {
-    for read in ["zscore hourly m", "zcard hourly"] {
-        let commands = format!("{read}\n{read} at 7200\n{read} at 7200\n{read}\n");
-        assert_eq!(rounds(&commands), [[None], [Some(7_200)], [None]], "{read}");
-    }
+    let commands = |read| format!("{read}\n{read} at 7200\n{read} at 7200\n{read}\n");
+    assert_eq!(rounds(&commands("zscore hourly m")), [[None], [Some(7_200)], [None]]);
+
+    // Sizes share a request, whose queries are answered in their order.
+    let mut subject = subject_with_periods();
+    subject.ask("zcard hourly\n");
+    subject.send(commands("zcard hourly"));
+    let frame = whole(&subject.requests[0]);
+    let request = decode_request(frame.kind, frame.payload);
+    let Ok(Request::Call(AnyControl::ReadRankings(call))) = request else { panic!("{request:?}") };
+    let times: Vec<_> = call.queries.iter().map(|(scope, _)| scope.at.map(|at| at.0)).collect();
+    assert_eq!((times, subject.requests.len()), (vec![None, Some(7_200), None], 1));
 }
 
 #[test]

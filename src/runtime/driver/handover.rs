@@ -79,7 +79,9 @@ impl Handover {
     pub(super) fn note_part(&mut self, body: &PartBody) {
         match body.unscoped() {
             PartBody::Increment { .. } => self.note_client_write(),
-            PartBody::Lookup { .. } | PartBody::Rank(_) | PartBody::Prefix { .. } => self.has_work = true,
+            PartBody::Lookup { .. } | PartBody::Rank(_) | PartBody::Rankings(_) | PartBody::Prefix { .. } => {
+                self.has_work = true
+            }
             PartBody::Get { .. } | PartBody::TopK { .. } | PartBody::TopRecent { .. } => {
                 self.has_work |= !body.is_local();
             }

@@ -9,7 +9,7 @@ use crate::gateway::{ConnectionId, Gateway};
 use crate::redis::facts::Statistics;
 use crate::redis::{self, Next, Scratch, Scripts, Session, Shed, unsupported};
 use crate::types::calendar::Calendar;
-use crate::types::ids::{FormatLevel, Micros, StoreId};
+use crate::types::ids::{FormatLevel, Micros, StoreId, UnixSeconds};
 use crate::types::load::Load;
 use crate::types::namespace::Namespace;
 use crate::types::user::{LoginError, Right, Token};
@@ -167,6 +167,10 @@ impl redis::Node for NodeView<'_> {
 
     fn calendar(&self, namespace: &Namespace) -> Option<&Calendar> {
         self.gateway.calendar(namespace)
+    }
+
+    fn time(&self, now: Micros) -> Option<UnixSeconds> {
+        self.gateway.cluster_time(now)
     }
 
     fn level(&self) -> FormatLevel {

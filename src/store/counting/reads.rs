@@ -11,7 +11,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{HashRange, Index, KeyHash, UnixMillis, UnixSeconds};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::PartScope;
-use crate::types::ranking::{PrefixRows, RankQuery, TieOrder};
+use crate::types::ranking::{PrefixRows, RankQuery, Ranking, TieOrder, Wanted};
 use crate::types::totals::{TopWindow, Totals};
 
 /// The state that a read sees.
@@ -116,6 +116,25 @@ impl CountingShard {
             OrderedStep::Unfinished => None,
             OrderedStep::Unsettled => Some(PartResult::Refused { code: ErrorCode::Overloaded }),
         }
+    }
+
+    /// Like [`CountingShard::read_in_order`], for one of many queries.
+    pub(crate) fn read_ranking(
+        &mut self,
+        scope: PartScope,
+        (ties, wanted): (TieOrder, &Wanted),
+        progress: &mut OrderedRead,
+        context: IndexContext<'_>,
+    ) -> Result<OrderedStep<Ranking>, ErrorCode> {
+        if self.tables.list.was_dropped(scope.namespace) {
+            return Err(ErrorCode::NoNamespace);
+        }
+        let Some(counters) = self.counters_of_mut(scope) else {
+            return Ok(OrderedStep::Answered(Ranking::of_nothing(wanted)));
+        };
+        let step = counters.ranking_step(ties, wanted, progress, context);
+        self.tables.account(key_of(scope));
+        Ok(step)
     }
 
     /// One bounded step of a read of the trending keys of a window that ends now. `None` if the read needs more steps;

@@ -128,6 +128,7 @@ impl WaitingPart {
             | PartBody::TopRecent { .. }
             | PartBody::Scan(..)
             | PartBody::Rank(_)
+            | PartBody::Rankings(_)
             | PartBody::Prefix { .. }
             | PartBody::AskLevel(_)
             | PartBody::AdoptLevel(_)

@@ -21,6 +21,7 @@ pub mod local_state;
 mod locate;
 mod plan;
 pub mod quotas;
+pub mod rankings;
 pub mod restores;
 pub mod rows;
 #[cfg(test)]
@@ -49,6 +50,7 @@ use history::{ReadHistory, RestoreHistory};
 use hot_keys::SampleKeys;
 use local_state::ReadLocalState;
 use quotas::{ListQuotas, ReadQuotaUse, SetQuotas};
+use rankings::ReadRankings;
 use restores::{BeginRestore, ChangeRestore, ListRestores};
 use rows::ReadRows;
 use user_load::ReadUserLoad;
@@ -188,6 +190,7 @@ calls! {
     140 => ListRestores,
     141 => BeginRestore,
     142 => ChangeRestore,
+    155 => ReadRankings,
 }
 
 /// A call has this one encoding in the frame of a client, between nodes, and in the log.

@@ -71,10 +71,15 @@ impl ReadRows {
     pub fn reply_bytes(&self) -> usize {
         match &self.wanted {
             WantedRows::Key(key) => key.len() + 12,
-            WantedRows::Range { rows, .. } => (*rows as usize * 3 / 2 + RANGE_SPARE_ROWS) * (KEY_BYTES_MAX + 12),
+            WantedRows::Range { rows, .. } => range_reserved_rows(*rows as usize) * (KEY_BYTES_MAX + 12),
             WantedRows::Prefix(_) => PREFIX_REPLY_BYTES,
         }
     }
+}
+
+/// How many rows a gateway may hold while it searches for a range.
+pub(super) const fn range_reserved_rows(rows: usize) -> usize {
+    rows * 3 / 2 + RANGE_SPARE_ROWS
 }
 
 /// The `k` of a TopK that has a range, if that is cheaper than [`ReadRows`]. A TopK needs no index in the shards, and

@@ -224,3 +224,44 @@ fn an_impossible_user_is_malformed() {
         assert_eq!(CreateUser::decode(&bytes).map_err(|error| error.code), Err(ErrorCode::Malformed), "{user:?}");
     }
 }
+
+#[test]
+fn reads_of_rankings_round_trip_and_survive_damage() {
+    use crate::types::ids::UnixSeconds;
+    use crate::types::keys::PackedKeys;
+    use crate::types::ranking::{Around, Place, Positions, Ranking, TieOrder, Wanted};
+    use crate::types::{namespace::Scope, update::Bounds};
+    use rankings::RankingList;
+
+    let scope = Scope { namespace: NamespaceId(3), at: Some(UnixSeconds(60)) };
+    let read = |all: Vec<Wanted>| ReadRankings {
+        ties: TieOrder::Descending,
+        queries: all.into_iter().map(|one| (scope, one)).collect(),
+    };
+    let keys = PackedKeys { bytes: b"k".to_vec(), ends: vec![1] };
+    let range = |rows| Wanted::Range { start: i64::MIN, rows };
+    let positions = |places| Wanted::Positions(Positions { keys: keys.clone(), places }.into());
+    let around = |key: &[u8], count| {
+        Wanted::Around(Around { key: key.to_vec(), count, before: 1, after: 2, counts: Bounds::from(-1..) }.into())
+    };
+    let places = vec![Place::Count(0), Place::Row(-1, 0), Place::Key(0)];
+    check(&AnyControl::from(read(vec![range(1), positions(places), around(b"k", None), around(b"", Some(0))])));
+    assert!(ReadRankings::decode(&read(vec![range(10_001)]).encode()).is_ok());
+    for queries in [
+        vec![],
+        vec![range(0)],
+        vec![range(10_002)],
+        vec![range(1); 16],
+        vec![positions(vec![Place::Key(1)])],
+        vec![positions(vec![Place::Count(0); 513])],
+        vec![positions(Vec::new()); 513],
+        vec![around(b"", None)],
+        vec![around(&[1; 1_024], None); 33],
+    ] {
+        assert!(ReadRankings::decode(&read(queries).encode()).is_err());
+    }
+
+    let (key_counts, period) = (vec![None, Some(0)], Some(UnixSeconds(0)));
+    let ranking = Ranking { total: 9, keys, counts: vec![-1], positions: vec![7, 0], key_counts, period };
+    check(&RankingList(vec![Ok(ranking), Err(ErrorCode::NoPeriod), Ok(Ranking::default())]));
+}

@@ -27,7 +27,7 @@
 // Calls with event ids, such as [Counters.IncrementOnce] and [Counters.Reserve], are safe to retry
 // after any error.
 //
-// Series, TopOfPeriods, Rank, Range and Items can make several requests. Use the context to limit
+// Series, TopOfPeriods, Ranks and Items can make several requests. Use the context to limit
 // their total time.
 package dkc
 

@@ -9,7 +9,7 @@ enum {
     GO_INCREMENT, GO_GET, GO_DELETE, GO_SET, GO_EXPIRE, GO_TOP, GO_RESOLVE, GO_CREATE_NAMESPACE,
     GO_SERIES, GO_TOP_OF_PERIODS, GO_RANK, GO_LIST, GO_LIST_NAMESPACES, GO_SET_NAMESPACE, GO_CLEAR_NAMESPACE, GO_DROP_NAMESPACE,
     GO_INCREMENT_ONCE, GO_THROTTLE, GO_RESERVE, GO_SETTLE, GO_RELEASE, GO_LOOKUP, GO_RANGE,
-    GO_CLOSE_PERIODS, GO_FORCE_CLOSE_PERIODS, GO_REOPEN_PERIOD, GO_REOPEN_ALL_PERIODS
+    GO_CLOSE_PERIODS, GO_FORCE_CLOSE_PERIODS, GO_REOPEN_PERIOD, GO_REOPEN_ALL_PERIODS, GO_RANKS, GO_AROUND
 };
 
 // Go may not pass a struct that points to Go's memory, so this function puts the pointers in.
@@ -43,6 +43,8 @@ static int32_t go_submit(dkc_client *client, int operation, dkc_request request,
     case GO_SERIES: return dkc_series(client, batch.keys, ends[0], periods, &request, tag);
     case GO_TOP_OF_PERIODS: return dkc_top_of_periods(client, k, periods, &request, tag);
     case GO_RANK: return dkc_rank(client, batch.keys, ends[0], &request, tag);
+    case GO_RANKS: return dkc_ranks(client, &batch, &request, tag);
+    case GO_AROUND: return dkc_around(client, batch.keys, ends[0], k, &request, tag);
     case GO_RANGE: return dkc_range(client, offset, k, &request, tag);
     case GO_LIST: return dkc_list(client, batch.keys, ends[0], id, &request, tag);
     case GO_LIST_NAMESPACES: return dkc_list_namespaces(client, &request, tag);
@@ -189,6 +191,8 @@ const (
 	opRelease          operation = C.GO_RELEASE
 	opLookup           operation = C.GO_LOOKUP
 	opRange            operation = C.GO_RANGE
+	opRanks            operation = C.GO_RANKS
+	opAround           operation = C.GO_AROUND
 	opClosePeriods     operation = C.GO_CLOSE_PERIODS
 	opForceClose       operation = C.GO_FORCE_CLOSE_PERIODS
 	opReopenPeriod     operation = C.GO_REOPEN_PERIOD
@@ -379,6 +383,9 @@ func (r *reply) copyColumns(result *C.dkc_result) {
 	}
 	for _, millis := range column(result.waits_ms, count) {
 		r.waits = append(r.waits, durationOf(millis, time.Millisecond))
+	}
+	for _, rank := range column(result.ranks, count) {
+		r.ranks = append(r.ranks, int(rank))
 	}
 	r.keys = unpack(result.keys, column(result.ends, count))
 	for i, start := range column(result.starts, count) {

@@ -44,6 +44,33 @@ func (c Counters) Rank(ctx context.Context, key string) (int, error) {
 	return reply.rank, err
 }
 
+// Ranks returns the [Counters.Rank] of each key, in their order. Up to 256 keys take one request.
+func (c Counters) Ranks(ctx context.Context, keys []string) ([]int, error) {
+	reply, err := c.doKeys(ctx, opRanks, keys, nil)
+	return reply.ranks, err
+}
+
+// RankedEntry is a key with its count and its position in [Counters.Top], from 1.
+type RankedEntry struct {
+	Rank  int
+	Key   string
+	Count int64
+}
+
+// Around returns a key and up to n keys on either side of it, in the order of [Counters.Top], or
+// nothing if the key does not exist. The key is among them exactly once, even while counts change.
+// n is 0 to 4,999.
+func (c Counters) Around(ctx context.Context, key string, n int) ([]RankedEntry, error) {
+	r := request{operation: opAround, batch: batchOfOne(key, 0), k: uint32(n)}
+	r.require(fitsUint32(int64(n)), "n is out of range")
+	reply, err := c.do(ctx, r, nil)
+	var entries []RankedEntry
+	for i, rank := range reply.ranks {
+		entries = append(entries, RankedEntry{Rank: rank, Key: reply.keys[i], Count: reply.results[i].Count})
+	}
+	return entries, err
+}
+
 // Range returns k keys in the order of [Counters.Top], after skipping offset keys. So the first one
 // has the rank offset + 1. The offset has no limit, and k is 1 to [MaxTopKeys].
 func (c Counters) Range(ctx context.Context, offset, k int) (Reading, error) {

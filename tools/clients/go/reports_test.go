@@ -51,6 +51,10 @@ func TestRanksAndRangesAreExactAtAnyDepth(t *testing.T) {
 	}
 	must(board.IncrementMany(background, batch))
 	equal(t, must(board.Rank(background, "12345")), 12_346)
+	equal(t, must(board.Ranks(background, []string{"12345", "missing", "00000"})), []int{12_346, 0, 1})
+	equal(t, must(board.Around(background, "12399", 1)), []RankedEntry{{12_399, "12398", -123}, {12_400, "12399", -123}, {12_401, "12400", -124}})
+	equal(t, len(must(board.Around(background, "missing", 1))), 0)
+	matches(t, failure(board.Around(background, "12399", -1)), ErrInvalid)
 	equal(t, must(board.Range(background, 12_399, 2)).Entries, []Entry{{Key: "12399", Count: -123, Exists: true}, {Key: "12400", Count: -124, Exists: true}})
 	equal(t, len(must(board.Range(background, 14_999, MaxTopKeys)).Entries), 1)
 	matches(t, failure(board.Range(background, -1, 1)), ErrInvalid)

@@ -46,7 +46,7 @@ func (r *request) require(condition bool, otherwise string) {
 
 func (o operation) writes() bool {
 	switch o {
-	case opGet, opTop, opResolve, opSeries, opTopOfPeriods, opRank, opRange, opList, opListNamespaces, opLookup:
+	case opGet, opTop, opResolve, opSeries, opTopOfPeriods, opRank, opRanks, opAround, opRange, opList, opListNamespaces, opLookup:
 		return false
 	}
 	return true
@@ -127,6 +127,7 @@ type reply struct {
 	resolution Resolution
 	limit      Limit
 	rank       int
+	ranks      []int
 	cursor     string
 	series     []PeriodCount
 	namespaces []NamespaceSettings

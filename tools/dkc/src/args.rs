@@ -236,7 +236,7 @@ pub enum Command {
             value_parser = clap::value_parser!(u32).range(1..=TOP_KEYS_MAX as i64)
         )]
         count: Option<u32>,
-        /// Skip the N highest counts, at any depth: `dkc top -k 11 --offset 74994` shows the keys around rank 75,000
+        /// Skip the N highest counts, at any depth: `dkc top --offset 75000` begins at rank 75,001
         #[arg(long, value_name = "N", conflicts_with_all = ["local", "last", "periods"])]
         offset: Option<u64>,
         /// Show trending keys: those with the largest increase in this time window, such as 5m, 2h or 7d (at most 30d)
@@ -264,10 +264,14 @@ pub enum Command {
     },
     /// Print the position of KEY in `dkc top`, starting at 1, or `missing` if it does not exist
     ///
-    /// CSV output: key, count, rank. To see the keys around it, use `dkc top --offset`.
+    /// CSV output: key, count, rank.
     Rank {
         /// The key
         key: OsString,
+        /// Print KEY and up to N keys on either side of it, each with its count and its rank
+        #[arg(long, value_name = "N")]
+        #[arg(value_parser = clap::value_parser!(u32).range(..=dkc::types::limits::AROUND_ROWS_MAX as i64))]
+        around: Option<u32>,
         /// KEY is in escaped form: \xNN for a byte, \\ for a backslash
         #[arg(long)]
         escaped: bool,

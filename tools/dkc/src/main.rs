@@ -202,7 +202,7 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
             let prefix = prefix.as_ref().map_or(Ok(Vec::new()), |prefix| keys::from_argument(prefix, *escaped))?;
             return export::list(client, format, prefix, *sorted);
         }
-        Command::Rank { key, escaped } => read::rank(client, &mut out, format, &keys::from_argument(key, *escaped)?)?,
+        Command::Rank { key, around, escaped } => read::rank(client, &mut out, format, (&**key, *escaped), *around)?,
         Command::Get { keys, escaped, periods: Some(periods), .. } => {
             read::series(client, &mut out, format, &parse(keys, *escaped)?, *periods)?;
         }

@@ -20,7 +20,7 @@ use crate::args::Format;
 pub(crate) use crate::output::spreadsheet::csv_field;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use dkc::client::report::Rank;
+use dkc::client::report::{Rank, RowsAround};
 use dkc::client::request_id::RequestId;
 use dkc::client::resolved::{Fate, Resolved};
 use dkc::types::escape::escape_for_display;
@@ -79,12 +79,29 @@ pub(crate) fn write_rank(out: &mut impl Write, format: Format, key: &[u8], rank:
     match format {
         Format::Text => writeln!(out, "{text}"),
         Format::Csv => writeln!(out, "{},{},{text}", csv_key(key), count.unwrap_or(0)),
+        Format::Json => writeln!(out, "{}", json_with_rank(&Row { key, count }, position)),
+    }
+}
+
+/// Prints the rows around a key, each with its rank; `None` if the key does not exist.
+pub(crate) fn write_around(out: &mut impl Write, format: Format, found: Option<&RowsAround>) -> io::Result<()> {
+    let mut rows = found.into_iter().flat_map(|found| found.rows.iter().zip(found.first_position..));
+    match format {
+        Format::Text if found.is_none() => writeln!(out, "missing"),
+        Format::Text => rows.try_for_each(|((key, count), rank)| writeln!(out, "{}\t{count}\t{rank}", escape(key))),
+        Format::Csv => rows.try_for_each(|((key, count), rank)| writeln!(out, "{},{count},{rank}", csv_key(key))),
         Format::Json => {
-            let mut object = json_of(&Row { key, count });
-            object["rank"] = json!(position);
-            writeln!(out, "{object}")
+            let objects =
+                rows.map(|((key, count), rank)| json_with_rank(&Row { key, count: Some(*count) }, Some(rank)));
+            writeln!(out, "{}", objects.collect::<Value>())
         }
     }
+}
+
+fn json_with_rank(row: &Row<'_>, rank: Option<u64>) -> Value {
+    let mut object = json_of(row);
+    object["rank"] = json!(rank);
+    object
 }
 
 /// Prints a key and its count as one of many lines. Only JSON has its deadline.

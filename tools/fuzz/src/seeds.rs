@@ -29,7 +29,7 @@ use dkc::types::location::{ShardRange, StoreAddress, StoreLocation};
 use dkc::types::namespace::{NamespaceChange, NamespaceList, NamespaceSettings, PartScope, Periods, TableKey};
 use dkc::types::operation::{Operation, Operations};
 use dkc::types::operator::{ClusterPlan, PlannedNode};
-use dkc::types::ranking::{Anchor, RankQuery, TieOrder};
+use dkc::types::ranking::{Anchor, Around, Place, Positions, RankQuery, TieOrder, Wanted};
 use dkc::types::reservation::{EventAction, IdState};
 use dkc::types::session::{Credentials, Opened};
 use dkc::types::status::{ShardStatus, StoreStatus};
@@ -42,6 +42,7 @@ use dkc::wal::record::{Chain, RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use dkc::wal::segment::{SegmentEnd, SegmentHeader};
 use dkc::wire::calls::closings::ReadClosings;
 use dkc::wire::calls::event_ids::{ReadEventIds, RestoreEventIds};
+use dkc::wire::calls::rankings::ReadRankings;
 use dkc::wire::calls::rows::{ReadRows, WantedRows};
 use dkc::wire::calls::users::{CreateUser, SetUser};
 use dkc::wire::client::{
@@ -186,6 +187,15 @@ fn stamp() -> SessionStamp {
     SessionStamp { credentials: credentials(), sequence: Sequence(9), acked_up_to: Sequence(3) }
 }
 
+fn rankings() -> ReadRankings {
+    let positions =
+        Positions { keys: keys(&["a", "bb"]), places: vec![Place::Key(0), Place::Row(1, 1), Place::Count(2)] };
+    let around = Around { key: b"a".to_vec(), count: None, before: 1, after: 2, counts: (0..).into() };
+    let all =
+        [Wanted::Range { start: -2, rows: 2 }, Wanted::Positions(positions.into()), Wanted::Around(around.into())];
+    ReadRankings { ties: TieOrder::Descending, queries: all.map(|wanted| (Default::default(), wanted)).into() }
+}
+
 /// A read, a throttle, and the refund of its token.
 fn throttles() -> Operations {
     let throttle = Throttle::of_numbers([7, 1_000, 5, 1]).expect("valid");
@@ -300,6 +310,7 @@ fn requests() -> Vec<Message> {
         message("series", |e, out| e.series(out, 49, &few, ReadConsistency::Linearizable, 2)),
         message("rank", |e, out| e.control(out, 50, &rows(WantedRows::Key(b"a".to_vec())))),
         message("range", |e, out| e.control(out, 51, &rows(WantedRows::Range { start: -2, rows: 2 }))),
+        message("rankings", |e, out| e.control(out, 53, &rankings().into())),
         message("prefix", |e, out| e.control(out, 52, &rows(WantedRows::Prefix(b"k".to_vec())))),
     ]
 }

@@ -1,5 +1,7 @@
 //! Reads by rank and by prefix, against sorted shards that split, change, and answer in any order or twice.
 
+mod rankings;
+
 use std::collections::BTreeMap;
 
 use super::splits::informed;
@@ -7,8 +9,9 @@ use crate::cluster::ShardMap;
 use crate::gateway::tests::*;
 use crate::types::limits::TOP_FIRST_MARGIN;
 use crate::types::prng::Prng;
-use crate::types::ranking::{Anchor, PrefixRows, RankQuery, RankWindow, TieOrder};
+use crate::types::ranking::{Anchor, PrefixRows, RankQuery, RankWindow, TieOrder, model};
 use crate::wire::calls::Payload;
+use crate::wire::calls::rankings::RankingList;
 use crate::wire::calls::rows::{ReadRows, RowList, WantedRows};
 
 const NAMESPACE: NamespaceId = NamespaceId(1);
@@ -90,6 +93,11 @@ impl Cluster {
         }
         let own = || self.all.iter().filter(|(_, key)| self.map.shard_of(hash(key)) == shard).cloned().collect();
         let rows = self.shards.entry(shard).or_insert_with(own);
+        if let PartBody::Rankings(list) = &body {
+            let rows: Vec<_> = rows.iter().map(|(count, key)| (*count, &key[..])).collect();
+            let answers = list.queries.iter().map(|(_, wanted)| Ok(model::answer(&rows, list.ties, wanted, true)));
+            return PartResult::Rankings(RankingList(answers.collect()));
+        }
         assert!(matches!(body, PartBody::Scoped(scope, _) if scope.namespace == NAMESPACE));
         match body.unscoped() {
             PartBody::Rank(query) => {
@@ -150,7 +158,9 @@ impl Cluster {
             self.cost.0 += 1;
 
             // The links drop a second answer, unless its ticket is in use again.
-            let is_repeated = self.has_faults && waiting.is_empty() && matches!(reply.body, PartResult::Ranked(_));
+            let is_repeated = self.has_faults
+                && waiting.is_empty()
+                && matches!(reply.body, PartResult::Ranked(_) | PartResult::Rankings(_));
             self.subject.gateway.on_reply(reply.clone());
             if is_repeated {
                 self.subject.gateway.on_reply(reply);

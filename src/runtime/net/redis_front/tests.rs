@@ -2,6 +2,7 @@
 
 mod holds;
 mod increment_only;
+mod leaderboards;
 mod login_namespace;
 mod refusals;
 mod sets;
@@ -157,10 +158,14 @@ const OF_COUNTERS: [(Right, &str); 3] = [
 const OF_SETS: [(Right, &str); 3] = [
     (
         Right::Read,
-        "ZSCORE # m,ZMSCORE # m,ZCARD #,ZREVRANGE # 0 1,ZRANGE # 0 1 REV,ZREVRANK # m,ZRANK # m,DKC.LOOKUP m IN #",
+        "ZSCORE # m,ZMSCORE # m,ZCARD #,ZREVRANGE # 0 1,ZRANGE # 0 1 REV,ZREVRANK # m,ZRANK # m,DKC.LOOKUP m IN #,\
+         ZCOUNT # 0 1,ZRANGEBYSCORE # 0 1,ZREVRANGEBYSCORE # 1 0,DKC.AROUND # m 1",
     ),
     (Right::Increment, "DKC.INCR m 1 ID x IN #,ZINCRBY # 1 m,DKC.RESERVE m 1 ID r TTL 9 IN #,DKC.RELEASE m ID r IN #"),
-    (Right::Count, "ZREM # x,DKC.INCR m -1 ID y IN #,ZINCRBY # -1 m,ZADD # 2 m"),
+    (
+        Right::Count,
+        "ZREM # x,DKC.INCR m -1 ID y IN #,ZINCRBY # -1 m,ZADD # 2 m,ZREMRANGEBYSCORE # 8 9,ZREMRANGEBYRANK # 8 9",
+    ),
 ];
 const OF_SESSIONS: &str = "DKC.SESSION,DKC.RESOLVE 1-1-0 1";
 

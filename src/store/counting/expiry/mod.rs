@@ -37,6 +37,8 @@ mod untimed;
 
 pub(crate) use sweep::{SweepConditions, SweepTotals, Sweeper, sweep_entry};
 
+use std::sync::Arc;
+
 use crate::counters::Counters;
 use crate::mutant::mutant;
 use crate::store::counting::CountingShard;
@@ -118,7 +120,24 @@ impl ConfirmedRead {
 
     /// Notes the time `now`, unless it has an earlier one. Returns what is due at its time.
     fn find_due(&mut self, shard: &CountingShard, routing_seed: u64, now: Option<UnixMillis>) -> Option<Due> {
-        let table = self.table()?;
+        if let PartBody::Rankings(list) = &self.body {
+            let list = Arc::clone(list);
+            return list
+                .queries
+                .iter()
+                .find_map(|(scope, _)| self.find_due_in(key_of(*scope), shard, routing_seed, now));
+        }
+        self.find_due_in(self.table()?, shard, routing_seed, now)
+    }
+
+    #[inline]
+    fn find_due_in(
+        &mut self,
+        table: TableKey,
+        shard: &CountingShard,
+        routing_seed: u64,
+        now: Option<UnixMillis>,
+    ) -> Option<Due> {
         let counters = &shard.tables.get(table).filter(|table| table.counters.deadline_count() > 0)?.counters;
         let seed = table.namespace.routing_seed(routing_seed);
         let Some(now) = now else {

@@ -13,6 +13,7 @@ use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, variable};
 
 const PIPELINE_COMMANDS_MAX: u64 = 3_000;
+const GAME_COMMANDS_MAX: u64 = 400;
 
 /// A running `redis-server`.
 struct Redis {
@@ -71,16 +72,27 @@ fn is_alike(ours: &str, theirs: &str) -> bool {
 /// does not get what is refused, so later replies differ if a refusal has changed anything. Returns the first reply that says
 /// that a shard did not answer. Goes on until it has sent `total` commands and `may_end`.
 fn compare(addresses: &[String], total: usize, seed: u64, may_end: impl Fn() -> bool) -> Result<(), String> {
+    compare_commands(addresses, total, (seed, false), may_end)
+}
+
+/// The same, with `is_game` for the commands of leaderboards alone.
+fn compare_commands(
+    addresses: &[String],
+    total: usize,
+    (seed, is_game): (u64, bool),
+    may_end: impl Fn() -> bool,
+) -> Result<(), String> {
     let redis = Redis::start();
     let has_increx = !redis.connect().ask("INCREX").starts_with("-ERR unknown command");
     let mut generator = Generator::new(seed, has_increx);
+    generator.is_game = is_game;
     let (mut sent, mut refused) = (0, 0);
     for address in addresses.iter().cycle() {
         if sent >= total && may_end() {
             break;
         }
         generator.has_sets = sent > total / 5;
-        let depth = 1 + generator.prng.below(PIPELINE_COMMANDS_MAX);
+        let depth = 1 + generator.prng.below(if is_game { GAME_COMMANDS_MAX } else { PIPELINE_COMMANDS_MAX });
         let units: Vec<Vec<Vec<u8>>> = (0..depth).map(|_| generator.commands()).collect();
         let (mut theirs, mut ours) = (redis.connect(), RedisClient::connect(address));
         let hello = generator.pick(&["HELLO 2", "HELLO 3"]);
@@ -142,10 +154,30 @@ fn deep_pipelines_get_the_replies_of_redis_across_a_split() {
     });
 }
 
-/// A leader may change on a busy machine, and leave commands without a result. Only then the test starts again.
+#[test]
+#[ignore = "it needs redis-server: cargo xtask long outsiders::"]
+fn pipelines_of_leaderboards_get_the_replies_of_redis() {
+    let data = tempfile::tempdir().unwrap();
+    let server = Server::start(data.path(), &["--stores", "2"]);
+    let (total, seed) = (variable("DKC_COMMANDS", 20_000) as usize, variable("DKC_SEED", 6));
+    compare_commands(std::slice::from_ref(&server.address), total, (seed, true), || true)
+        .expect("a single server answers");
+}
+
+#[test]
+#[ignore = "it needs redis-server: cargo xtask long outsiders::"]
+fn pipelines_of_leaderboards_get_the_replies_of_redis_in_a_cluster() {
+    compare_in_a_cluster(5_000, (variable("DKC_SEED", 7), true));
+}
+
 #[test]
 #[ignore = "it needs redis-server: cargo xtask long outsiders::"]
 fn deep_pipelines_get_the_replies_of_redis_in_a_cluster() {
+    compare_in_a_cluster(10_000, (variable("DKC_SEED", 2), false));
+}
+
+/// A leader may change on a busy machine, and leave commands without a result. Only then it starts again.
+fn compare_in_a_cluster(total: usize, commands: (u64, bool)) {
     for _ in 0..3 {
         let cluster = Cluster::start(Setup::default());
         let terms = || -> Vec<_> {
@@ -154,7 +186,7 @@ fn deep_pipelines_get_the_replies_of_redis_in_a_cluster() {
         };
         cluster.client(TEST_TIMEOUT).namespaces().expect("the cluster serves");
         let before = terms();
-        let Err(error) = compare(&cluster.endpoints(), 10_000, variable("DKC_SEED", 2), || true) else { return };
+        let Err(error) = compare_commands(&cluster.endpoints(), total, commands, || true) else { return };
         assert_ne!(terms(), before, "without an election: {error}");
         println!("after an election: {error}");
     }
@@ -185,7 +217,9 @@ fn ranks_and_ranges_of_a_large_set_are_those_of_redis() {
         let length = if prng.chance(1, 100) { 9_999 } else { prng.below(20) as i64 };
         let stop = if start < 0 { (start + length).min(-1) } else { start + length };
         let direction = ["Z", "ZREV"][prng.below(2) as usize];
-        match prng.below(8) {
+        match prng.below(10) {
+            8 => format!("ZCOUNT s ({} +inf", start % 3),
+            9 => format!("ZRANGE s 1 {} BYSCORE REV LIMIT {} 20", start % 2, member % 9_000),
             0 => format!("ZREM s m{member}"),
             1 | 2 => format!("ZINCRBY s {} m{member}", prng.below(5) as i64 - 2),
             3 | 4 => format!("{direction}RANK s m{member}"),

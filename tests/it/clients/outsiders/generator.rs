@@ -16,6 +16,8 @@ pub(super) struct Generator {
     has_increx: bool,
     /// Until the first set exists, `DBSIZE` is comparable: Redis counts sets, too.
     pub(super) has_sets: bool,
+    /// Whether it makes only commands on sorted sets, mostly those of leaderboards.
+    pub(super) is_game: bool,
     /// How many times it has made.
     times: u64,
     /// The last call of a script, until it is repeated.
@@ -24,7 +26,7 @@ pub(super) struct Generator {
 
 impl Generator {
     pub(super) fn new(seed: u64, has_increx: bool) -> Generator {
-        Generator { prng: Prng::new(seed), has_increx, has_sets: false, times: 0, last_script: None }
+        Generator { prng: Prng::new(seed), has_increx, has_sets: false, is_game: false, times: 0, last_script: None }
     }
 
     pub(super) fn pick<'a>(&mut self, words: &[&'a str]) -> &'a str {
@@ -85,6 +87,68 @@ impl Generator {
             _ => vec!["DEL", &set],
         };
         words.into_iter().map(str::to_owned).collect()
+    }
+
+    /// A bound of a range by score.
+    fn bound(&mut self) -> String {
+        match self.prng.below(12) {
+            0..3 => self.pick(&["-inf", "+inf", "inf", "(-inf", "(inf"]).into(),
+            3 => self.pick(&["x", "nan", "", "(", "1e1", "((1", "-1e300"]).into(),
+            _ => format!("{}{}{}", self.pick(&["", "("]), self.number(), self.pick(&["", "", ".0", ".5"])),
+        }
+    }
+
+    /// A command that a transaction on one member may have.
+    fn on_member(&mut self, set: &str, member: &str) -> Vec<String> {
+        let number = self.number();
+        let words: Vec<&str> = match self.prng.below(10) {
+            0..4 => vec!["ZINCRBY", set, &number, member],
+            4..8 => {
+                let mut words = vec!["ZADD", set];
+                words.extend(
+                    (0..self.prng.below(3)).map(|_| self.pick(&["NX", "XX", "GT", "LT", "CH", "INCR", "incr"])),
+                );
+                words.extend([if self.prng.chance(1, 30) { "x" } else { &number }, member]);
+                words
+            }
+            _ => vec![self.pick(&["ZSCORE", "ZSCORE", "ZREM"]), set, member],
+        };
+        words.into_iter().map(str::to_owned).collect()
+    }
+
+    /// A command or a transaction of a leaderboard. Most can share a log write.
+    fn leaderboard(&mut self) -> Vec<Vec<String>> {
+        let (set, member) = (format!("s{}", self.prng.below(3)), self.name("m"));
+        let [number, second, low, high] = [self.number(), self.number(), self.bound(), self.bound()];
+        let (mut words, options): (Vec<&str>, &[&[&str]]) = match self.prng.below(100) {
+            0..40 => return vec![self.on_member(&set, &member)],
+            40..46 => {
+                let queued: Vec<_> = (0..self.prng.below(4)).map(|_| self.on_member(&set, &member)).collect();
+                return [vec![vec!["MULTI".to_owned()]], queued, vec![vec!["EXEC".to_owned()]]].concat();
+            }
+            46..70 => (vec![self.pick(&["ZRANK", "ZREVRANK"]), &set, &member], &[]),
+            70..77 => (vec!["ZCARD", &set], &[]),
+            77..88 => (vec!["ZCOUNT", &set, &low, &high], &[]),
+            88..94 => (
+                vec![self.pick(&["ZRANGEBYSCORE", "ZREVRANGEBYSCORE", "ZRANGE"]), &set, &low, &high],
+                &[
+                    &["BYSCORE"],
+                    &["WITHSCORES"],
+                    &["LIMIT", &number, &second],
+                    &["LIMIT", "1", "3"],
+                    &["REV"],
+                    &["LIMIT"],
+                ],
+            ),
+            94..97 => (vec![self.pick(&["ZRANGE", "ZREVRANGE"]), &set, &number, &second], &[&["WITHSCORES"]]),
+            97 => (vec!["ZREMRANGEBYSCORE", &set, &low, &high], &[]),
+            98 => (vec!["ZREMRANGEBYRANK", &set, &number, &second], &[]),
+            _ => (vec!["ZADD", &set, self.pick(&["INCR", "CH"]), &number, &member, &second, "m0"], &[]),
+        };
+        for _ in 0..if options.is_empty() { 0 } else { self.prng.below(3) } {
+            words.extend(options[self.prng.below(options.len() as u64) as usize]);
+        }
+        vec![words.into_iter().map(str::to_owned).collect()]
     }
 
     /// A count or an increment: small, or near an end of the range. None is in [`TIMES`].
@@ -215,6 +279,7 @@ impl Generator {
     pub(super) fn commands(&mut self) -> Vec<Vec<u8>> {
         let (key, word) = (self.name("c"), |name: &str| vec![name.to_owned()]);
         let commands = match self.prng.below(10) {
+            _ if self.is_game || (self.has_sets && self.prng.chance(1, 10)) => self.leaderboard(),
             0..4 => vec![self.words()],
             4..7 => vec![self.on_key(&key)],
             7..9 => vec![self.script(&key)],

@@ -143,6 +143,7 @@ pub(crate) struct DkcResult {
     pub(crate) closed_through: *const u64,
     pub(crate) reopened: *const u64,
     pub(crate) id_ttl_seconds: *const u32,
+    pub(crate) ranks: *const u64,
 }
 
 impl DkcResult {
@@ -187,5 +188,6 @@ impl DkcResult {
         closed_through: std::ptr::null(),
         reopened: std::ptr::null(),
         id_ttl_seconds: std::ptr::null(),
+        ranks: std::ptr::null(),
     };
 }

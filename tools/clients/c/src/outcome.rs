@@ -5,7 +5,7 @@ mod holds;
 use crate::abi::{DkcResult, Fate, Status};
 use dkc::client::core::Answer;
 use dkc::client::expiry::ExpiringIncrement;
-use dkc::client::report::{Page, Rank, Rows, Series, TopOfPeriods};
+use dkc::client::report::{Page, Rank, Rows, RowsAround, Series, TopOfPeriods};
 use dkc::client::request_id::RequestId;
 use dkc::client::{
     BoundedCount, Calendar, ClientError, EventOptions, IncrementOptions, Limit, NamespaceInfo, Periods, ReserveOptions,
@@ -158,6 +158,7 @@ struct Listing {
     closed_through: Vec<u64>,
     reopened: Vec<u64>,
     id_ttl_seconds: Vec<u32>,
+    ranks: Vec<u64>,
 }
 
 impl Listing {
@@ -179,6 +180,7 @@ impl Listing {
         view.closed_through = column(&self.closed_through);
         view.reopened = column(&self.reopened);
         view.id_ttl_seconds = column(&self.id_ttl_seconds);
+        view.ranks = column(&self.ranks);
     }
 }
 
@@ -237,6 +239,24 @@ impl From<Option<Rank>> for Outcome {
             Some(rank) => Outcome { rank: rank.position, ..Outcome::of_rows(vec![rank.count]) },
             None => Outcome { codes: vec![NO_KEY], ..Outcome::of_rows(vec![0]) },
         }
+    }
+}
+
+impl From<Vec<Option<Rank>>> for Outcome {
+    fn from(all: Vec<Option<Rank>>) -> Outcome {
+        let (ranks, counts) = all.iter().map(|rank| rank.map_or((0, 0), |rank| (rank.position, rank.count))).unzip();
+        let codes = all.iter().map(|rank| if rank.is_some() { OK } else { NO_KEY }).collect();
+        Outcome { codes, ..Outcome::of_listing(counts, Listing { ranks, ..Listing::default() }) }
+    }
+}
+
+impl From<Option<RowsAround>> for Outcome {
+    fn from(found: Option<RowsAround>) -> Outcome {
+        let Some(RowsAround { rank, first_position, rows, period, .. }) = found else { return Outcome::default() };
+        let mut outcome =
+            Outcome { rank: rank.position, since: period.unwrap_or_default().0, ..Outcome::of_ranked(&rows) };
+        outcome.listing.get_or_insert_default().ranks = (first_position..).take(rows.len()).collect();
+        outcome
     }
 }
 

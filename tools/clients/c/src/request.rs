@@ -265,6 +265,11 @@ impl<'a> Parameters<'a> {
         Ok(self.with_work(work, Kind::Read, 0))
     }
 
+    pub(crate) fn ranks(mut self, columns: &Columns<'_>) -> Result<Request<'a>, Failure> {
+        let keys = columns.fill(self.empty_batch(Update::Add), |batch, key, _| batch.push(key, 0))?.into_keys();
+        self.report(Work::Ranks(keys))
+    }
+
     pub(crate) fn list(&self, prefix: &[u8], cursor: Option<&str>) -> Result<Request<'a>, Failure> {
         let cursor = cursor.map(str::parse).transpose().map_err(Failure::invalid)?;
         self.report(Work::Page { prefix: prefix.to_vec(), cursor })

@@ -4,12 +4,13 @@ use crate::outcome::{Failure, Outcome};
 use crate::request::At;
 use dkc::client::core::{Answer, AnyOp, Op};
 use dkc::client::report::{
-    CalendarReport, ClosingReport, Cursor, NamespacesReport, PageReport, RangeReport, RankReport, Report, SeriesReport,
-    ShardStarts, TopReport,
+    AroundReport, CalendarReport, ClosingReport, Cursor, NamespacesReport, PageReport, RangeReport, RankReport,
+    RanksReport, Report, SeriesReport, ShardStarts, TopReport,
 };
 use dkc::client::{ClientError, CreateCalendar, Namespace, NamespaceChange, NamespaceInfo, Scope};
 use dkc::types::consistency::ReadConsistency::Local;
 use dkc::types::error::ErrorCode;
+use dkc::types::keys::PackedKeys;
 use dkc::wire::client::NamespacesRequest;
 use std::ops::ControlFlow;
 
@@ -26,6 +27,11 @@ pub(crate) enum Work {
     },
     Rank {
         key: Vec<u8>,
+    },
+    Ranks(PackedKeys),
+    Around {
+        key: Vec<u8>,
+        rows: u32,
     },
     Range {
         offset: u64,
@@ -110,6 +116,8 @@ impl Work {
             Work::ListNamespaces => return start_report(Ok(NamespacesReport::all())),
             Work::TopOfPeriods { k, periods } => return start_report(TopReport::new(scope, k, periods)),
             Work::Rank { key } => return start_report(RankReport::new(scope, &key)),
+            Work::Ranks(keys) => return start_report(RanksReport::new(scope, &keys.iter().collect::<Vec<_>>())),
+            Work::Around { key, rows } => return start_report(AroundReport::new(scope, &key, rows)),
             Work::Range { offset, k } => return start_report(RangeReport::new(scope, offset, k)),
             Work::Page { prefix, cursor } => return start_report(PageReport::new(scope, &prefix, cursor)),
             Work::CreateCalendar(call) => return Ok(start_change(CalendarReport::new(*call))),

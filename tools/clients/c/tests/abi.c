@@ -158,6 +158,7 @@ FIELD(dkc_result, states, 256, const uint8_t*)
 FIELD(dkc_result, closed_through, 264, const uint64_t*)
 FIELD(dkc_result, reopened, 272, const uint64_t*)
 FIELD(dkc_result, id_ttl_seconds, 280, const uint32_t*)
+FIELD(dkc_result, ranks, 288, const uint64_t*)
 
 FUNCTION(dkc_version, uint32_t, void)
 FUNCTION(dkc_code_text, const char*, uint32_t)
@@ -199,6 +200,8 @@ FUNCTION(dkc_force_close_periods, int32_t, dkc_client*, const dkc_request*, uint
 FUNCTION(dkc_reopen_period, int32_t, dkc_client*, const dkc_request*, uint64_t)
 FUNCTION(dkc_reopen_all_periods, int32_t, dkc_client*, const dkc_request*, uint64_t)
 FUNCTION(dkc_range, int32_t, dkc_client*, uint64_t, uint32_t, const dkc_request*, uint64_t)
+FUNCTION(dkc_ranks, int32_t, dkc_client*, const dkc_batch*, const dkc_request*, uint64_t)
+FUNCTION(dkc_around, int32_t, dkc_client*, const void*, size_t, uint32_t, const dkc_request*, uint64_t)
 
 _Static_assert(sizeof(dkc_options) == OPTIONS_BYTES, "the header has other fields than the library");
 _Static_assert(sizeof(dkc_batch) == BATCH_BYTES, "the header has other fields than the library");

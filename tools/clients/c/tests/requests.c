@@ -188,6 +188,7 @@ static void a_report_has_one_result_and_checks_its_arguments(void) {
     CHECK(dkc_list(client, NULL, 0, "1.2.x", NULL, 0) == DKC_USAGE);
     CHECK(dkc_rank(client, "a", SIZE_MAX, NULL, 0) == DKC_REFUSED);
     CHECK(dkc_range(client, 1, 0, NULL, 0) == DKC_REFUSED && dkc_range(client, 1, DKC_TOP_KEYS_MAX + 1, NULL, 0) == DKC_REFUSED);
+    CHECK(dkc_around(client, "a", 1, 5000, NULL, 0) == DKC_REFUSED && dkc_ranks(client, NULL, NULL, 0) == DKC_USAGE);
     CHECK(dkc_series(client, "a", 1, 1, REQUEST(.flags = DKC_LOCAL), 0) == DKC_USAGE);
     CHECK(dkc_clear_namespace(client, NULL, 0) == DKC_USAGE);
     CHECK(dkc_clear_namespace(client, REQUEST(.namespace_name = "a", .at = 1), 0) == DKC_USAGE);

@@ -10,8 +10,5 @@ with dkc.Client() as client:
     for player, score in csv.reader(sys.stdin):
         best.increment_capped(player, 0, minimum=int(score))
 
-    # Without a score, the player sees the top of the list.
-    rank = best.rank(sys.argv[1]) or 1
-    offset = max(rank - 2, 0)
-    for position, (player, points) in enumerate(best.top(3, offset=offset), offset + 1):
-        print(f"{position}. {player}: {points}")
+    for rank, player, points in best.around(sys.argv[1], 1):
+        print(f"{rank}. {player}: {points}")

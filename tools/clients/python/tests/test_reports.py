@@ -68,6 +68,10 @@ def test_ranks_and_ranges_are_exact_at_any_depth(client: dkc.Client, key: str) -
     for offset in (0, 9_998, 17_000, 24_998):
         assert board.rank(rows[offset][0]) == offset + 1
         assert board.top(5, offset=offset) == rows[offset : offset + 5]
+        near = list(enumerate(rows, 1))[max(offset - 2, 0) : offset + 3]
+        assert board.around(rows[offset][0], 2) == [dkc.Ranked(rank, *row) for rank, row in near]
+    friends = {rows[offset][0]: offset + 1 for offset in range(0, 25_000, 50)} | {"missing": None}
+    assert (board.ranks(friends), board.ranks([]), board.around("missing", 2)) == (friends, {}, [])
     assert board.top(10_000, offset=12_000) == rows[12_000:22_000]
     assert board.top(5, offset=25_000) == []
 
@@ -97,6 +101,8 @@ def test_asyncio_has_the_reports_and_changes_namespaces(key: str) -> None:
             assert [count for _, count in await hour.series("a", periods=1)] == [2]
             assert await hour.top(1, periods=1) == [item async for item in hour.items("b")] == [("b", 3)]
             assert await hour.rank("a") == 2
+            assert await hour.ranks(["a", "c"]) == {"a": 2, "c": None}
+            assert await hour.around("a", 1) == [(1, "b", 3), (2, "a", 2)]
             assert await hour.top(5, offset=1) == [("a", 2)]
             await client.clear_namespace(key)
             assert await hour.rank("a") is None

@@ -1,5 +1,6 @@
 //! The cases: their data, their commands, and the correct replies.
 
+use super::pipelines;
 use super::server::Server;
 use crate::compare::redis::{Value, write_command};
 use anyhow::{bail, ensure};
@@ -16,8 +17,8 @@ const LOAD_KEYS: usize = 1_000;
 /// The keys of a customer, which share a prefix.
 const ITEMS: u64 = 100;
 const PIPELINE_PAIRS: u64 = 100;
-const DAYS: u64 = 365;
-const DAY_SECONDS: u64 = 86_400;
+pub(super) const DAYS: u64 = 365;
+pub(super) const DAY_SECONDS: u64 = 86_400;
 const NAMESPACES: u64 = 1_000;
 const QUOTAS: u64 = 250;
 
@@ -43,6 +44,36 @@ pub(super) enum Case {
     PrefixSmall,
     /// A pipeline that alternates INCR and GET of one key 100 times
     Pipeline,
+    /// A pipeline of 20 times ZINCRBY, ZREVRANK and ZCARD
+    SubmitAndRank,
+    /// A pipeline of 50 times ZINCRBY and ZCARD
+    SubmitAndSize,
+    /// A pipeline of the first 20 pages of 25 members
+    AdjacentPages,
+    /// A pipeline of 20 pages of 25 members, spread over the set
+    DeepPages,
+    /// A pipeline of 50 ZREVRANK, spread over the set
+    FriendRanks,
+    /// A pipeline of 100 ZADD that change nothing
+    UnchangedScores,
+    /// A member and five on either side: DKC.AROUND; ZREVRANK and then ZREVRANGE in Redis
+    Around,
+    /// A pipeline of 20 times ZSCORE and the ZCOUNT of the higher scores
+    SharedRanks,
+    /// ZREVRANGEBYSCORE with LIMIT 0 25, spread over the set
+    PageByScore,
+    /// A pipeline of ZREVRANK, ZSCORE, ZCARD and ZREVRANGE 0 9
+    Profile,
+    /// A pipeline of 20 times MULTI, ZINCRBY, ZSCORE and EXEC
+    MemberTransactions,
+    /// A pipeline of ZADD and a ZREMRANGEBYRANK that keeps 100 members
+    CappedBoard,
+    /// A pipeline of ZREVRANGE 0 9 in 100 sets
+    ManyTops,
+    /// A pipeline of ZINCRBY in 100 sets
+    ManySets,
+    /// The ten highest sums of 365 days with the Rust client; ZUNIONSTORE and ZREVRANGE in Redis
+    TopOfPeriods,
     /// A key's counts on 365 days with the Rust client; MGET in Redis
     Series,
     /// The same on three nodes; Redis has one
@@ -60,14 +91,17 @@ impl Case {
         self.to_possible_value().expect("no case is hidden").get_name().to_owned()
     }
 
-    pub(super) fn nodes(self) -> u8 {
-        if self == Case::SeriesCluster { 3 } else { 1 }
+    /// The number of nodes, if it needs a certain one.
+    pub(super) fn nodes(self) -> Option<u8> {
+        (self == Case::SeriesCluster).then_some(3)
     }
 
     /// Whether dkc builds an index once it is asked repeatedly.
     pub(super) fn uses_index(self) -> bool {
+        use Case::{Around, DeepPages, FriendRanks, PageByScore, Profile, SharedRanks, SubmitAndRank};
         use Case::{DeepRange, DeepRank, Prefix, PrefixSmall, Rank, RankWithWrites, Ties};
         matches!(self, Rank | DeepRank | RankWithWrites | DeepRange | Ties | Prefix | PrefixSmall)
+            || matches!(self, SubmitAndRank | DeepPages | FriendRanks | Around | SharedRanks | PageByScore | Profile)
     }
 
     /// Loads its data, unless an earlier case has.
@@ -81,6 +115,21 @@ impl Case {
             Case::Prefix => prefix(server, "items", keys / ITEMS),
             Case::PrefixSmall => prefix(server, "few-items", keys / ITEMS / 10),
             Case::Pipeline => Ok(pipeline()),
+            Case::SubmitAndRank => pipelines::submit(server, keys, 20, true),
+            Case::SubmitAndSize => pipelines::submit(server, keys, 50, false),
+            Case::AdjacentPages => pipelines::pages(server, keys, true),
+            Case::DeepPages => pipelines::pages(server, keys, false),
+            Case::FriendRanks => pipelines::friend_ranks(server, keys),
+            Case::UnchangedScores => pipelines::unchanged_scores(server, keys),
+            Case::Around => pipelines::around(server, keys),
+            Case::SharedRanks => pipelines::shared_ranks(server, keys),
+            Case::PageByScore => pipelines::page_by_score(server, keys),
+            Case::Profile => pipelines::profile(server, keys),
+            Case::MemberTransactions => pipelines::member_transactions(server, keys),
+            Case::CappedBoard => pipelines::capped_board(server),
+            Case::ManyTops => pipelines::many_tops(server, keys),
+            Case::ManySets => pipelines::many_sets(server, keys),
+            Case::TopOfPeriods => pipelines::top_of_periods(server, keys),
             Case::Series | Case::SeriesCluster => series(server, keys / DAYS),
             Case::ExistsMissing => {
                 create_sets(server)?;
@@ -95,43 +144,54 @@ impl Case {
     }
 }
 
-/// A command, encoded in advance, and its correct reply.
-struct Exchange {
-    command: Vec<u8>,
-    reply: Value,
+/// A command or a pipeline, encoded in advance, and its correct replies.
+#[derive(Default)]
+pub(super) struct Exchange {
+    commands: Vec<u8>,
+    replies: Vec<Value>,
 }
 
 impl Exchange {
-    fn new(words: &[impl AsRef<[u8]>], reply: Value) -> Exchange {
-        let mut command = Vec::new();
-        write_command(&mut command, words);
-        Exchange { command, reply }
+    pub(super) fn new(words: &[impl AsRef<[u8]>], reply: Value) -> Exchange {
+        Exchange::default().and(words, reply)
     }
 
-    fn run(&self, server: &mut Server) -> anyhow::Result<()> {
-        match &server.pipeline.ask(&self.command, 1)?[..] {
-            [reply] if *reply == self.reply => Ok(()),
-            other => bail!("the reply is {other:?} instead of {:?}", self.reply),
+    /// The same pipeline with one more command.
+    pub(super) fn and(mut self, words: &[impl AsRef<[u8]>], reply: Value) -> Exchange {
+        write_command(&mut self.commands, words);
+        self.replies.push(reply);
+        self
+    }
+
+    pub(super) fn run(&self, server: &mut Server) -> anyhow::Result<()> {
+        let replies = server.pipeline.ask(&self.commands, self.replies.len())?;
+        match replies.iter().zip(&self.replies).find(|(reply, correct)| reply != correct) {
+            None => Ok(()),
+            Some((reply, correct)) => bail!("a reply is {reply:?} instead of {correct:?}"),
         }
     }
 }
 
 /// Each step is the next exchange.
-fn in_turn(exchanges: Vec<Exchange>) -> Step {
+pub(super) fn in_turn(exchanges: Vec<Exchange>) -> Step {
     Box::new(move |server, step| exchanges[step as usize % exchanges.len()].run(server))
 }
 
 /// Each step is the next group of exchanges, one after another.
-fn groups_in_turn<const N: usize>(groups: Vec<[Exchange; N]>) -> Step {
+pub(super) fn groups_in_turn<const N: usize>(groups: Vec<[Exchange; N]>) -> Step {
     Box::new(move |server, step| groups[step as usize % groups.len()].iter().try_for_each(|one| one.run(server)))
 }
 
-fn text(value: impl std::fmt::Display) -> Value {
+pub(super) fn text(value: impl std::fmt::Display) -> Value {
     Value::Text(value.to_string())
 }
 
 /// Sends a command such as `ZADD name` for pairs of words, in portions.
-fn load(server: &mut Server, command: &[&str], pairs: impl Iterator<Item = [String; 2]>) -> anyhow::Result<()> {
+pub(super) fn load(
+    server: &mut Server,
+    command: &[&str],
+    pairs: impl Iterator<Item = [String; 2]>,
+) -> anyhow::Result<()> {
     let mut pairs = pairs.peekable();
     while pairs.peek().is_some() {
         let portion: Vec<String> = pairs.by_ref().take(LOAD_KEYS).flatten().collect();
@@ -143,12 +203,12 @@ fn load(server: &mut Server, command: &[&str], pairs: impl Iterator<Item = [Stri
 }
 
 /// The member at a rank. The factor is a prime above any number of keys, so names are distinct, and unrelated to ranks.
-fn member(keys: u64, rank: u64) -> String {
+pub(super) fn member(keys: u64, rank: u64) -> String {
     format!("player:{:08}", rank * 2_654_435_761 % keys)
 }
 
 /// The set `board`, in which the score at each rank is `keys - rank`.
-fn load_board(server: &mut Server, keys: u64) -> anyhow::Result<()> {
+pub(super) fn load_board(server: &mut Server, keys: u64) -> anyhow::Result<()> {
     if !server.loaded.insert("board") {
         return Ok(());
     }
@@ -298,6 +358,7 @@ fn series(server: &mut Server, pages: u64) -> anyhow::Result<Step> {
 
 fn create_sets(server: &mut Server) -> anyhow::Result<()> {
     if server.loaded.insert("sets") {
+        pipelines::drop_guilds(server)?;
         for number in 0..NAMESPACES {
             server.pipeline.call(&["ZINCRBY", &format!("team-{number:04}"), "1", "member"])?;
         }

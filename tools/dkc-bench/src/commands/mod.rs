@@ -4,6 +4,7 @@
 //! affects both alike.
 
 mod cases;
+mod pipelines;
 mod server;
 
 use crate::process::redis_server;
@@ -31,6 +32,10 @@ pub(crate) struct CommandsArgs {
     /// The cases to measure [default: all]
     #[arg(long, value_name = "NAME,...", value_enum, value_delimiter = ',')]
     cases: Vec<Case>,
+
+    /// The nodes of dkc, for the cases that do not name their own number
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u8).range(1..=9))]
+    nodes: u8,
 
     /// Keys in each case's data
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = value_parser!(u64).range(1_000..=100_000_000))]
@@ -97,9 +102,10 @@ pub(crate) fn execute(args: &CommandsArgs) -> anyhow::Result<bool> {
     let mut rows = Vec::new();
     let mut is_correct = true;
     for case in Case::value_variants().iter().filter(|case| args.cases.is_empty() || args.cases.contains(case)) {
-        let dkc = match clusters.entry(case.nodes()) {
+        let nodes = case.nodes().unwrap_or(args.nodes);
+        let dkc = match clusters.entry(nodes) {
             Entry::Occupied(running) => running.into_mut(),
-            Entry::Vacant(missing) => missing.insert(Server::start_dkc(args, case.nodes())?),
+            Entry::Vacant(missing) => missing.insert(Server::start_dkc(args, nodes)?),
         };
         match measure(args, *case, dkc, redis.as_mut()) {
             Ok(row) => rows.push(row),
@@ -114,7 +120,8 @@ pub(crate) fn execute(args: &CommandsArgs) -> anyhow::Result<bool> {
     let environment = environment.with_server(status.as_ref());
     let peer = redis.as_ref().map(|redis| redis.name.as_str());
     let cases: Value = rows.iter().map(json_of).collect();
-    let json = json!({ "environment": environment.json(), "keys": args.keys, "command_cases": cases });
+    let json =
+        json!({ "environment": environment.json(), "keys": args.keys, "nodes": args.nodes, "command_cases": cases });
     args.output.write(&json, |out| {
         environment.text(out)?;
         text(out, args.keys, peer, &rows)

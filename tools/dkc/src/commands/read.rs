@@ -12,6 +12,7 @@ use dkc::types::error::ErrorCode;
 use dkc::types::plural::counted;
 use dkc::types::totals::Totals;
 use indicatif::HumanCount;
+use std::ffi::OsStr;
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
@@ -122,8 +123,18 @@ pub(crate) fn series(
 }
 
 /// Runs `dkc rank`.
-pub(crate) fn rank(client: &mut Client, out: &mut impl Write, format: Format, key: &[u8]) -> anyhow::Result<()> {
-    Ok(output::write_rank(out, format, key, client.rank(key)?)?)
+pub(crate) fn rank(
+    client: &mut Client,
+    out: &mut impl Write,
+    format: Format,
+    (key, is_escaped): (&OsStr, bool),
+    around: Option<u32>,
+) -> anyhow::Result<()> {
+    let key = &output::keys::from_argument(key, is_escaped)?;
+    match around {
+        None => Ok(output::write_rank(out, format, key, client.rank(key)?)?),
+        Some(rows) => Ok(output::write_around(out, format, client.around(key, rows)?.as_ref())?),
+    }
 }
 
 fn read_top_of_periods(client: &mut Client, k: u32, periods: u32) -> anyhow::Result<Reading> {

@@ -720,6 +720,12 @@ fn ranks_ranges_and_prefixes_reach_all_keys_of_a_large_table() {
 
     assert_eq!(text("rank player:11000"), "11001\n");
     assert_eq!(text("top -k 2 --offset 10999"), "player:10999\t-10\nplayer:11000\t-11\n");
+    let around = "player:10999\t-10\t11000\nplayer:11000\t-11\t11001\nplayer:11001\t-11\t11002\n";
+    assert_eq!(text("rank player:11000 --around 1"), around);
+    assert_eq!(text("rank player:11999 --around 1 -o csv"), "player:11998,-11,11999\nplayer:11999,-11,12000\n");
+    assert!(text("rank player:11000 --around 0 -o json").contains(r#""rank":11001"#));
+    assert_eq!([text("rank nobody --around 2"), text("rank nobody --around 2 -o json")], ["missing\n", "[]\n"]);
+    assert_fails(&run("rank player:11000 --around 5000"), 2, "4999");
     assert_eq!(text("top --offset 11999"), "player:11999\t-11\n");
     assert_eq!(text("top --offset 12000"), "");
     assert_fails(&run("top --offset 1 --local"), 2, "--local");

@@ -125,7 +125,7 @@ fn render() -> Vec<String> {
         fields!(DkcResult = DkcResult::EMPTY; size status tag code count counts codes ttls_ms added keys ends errors age_us
             since resets_at fate refused text request_id minimum maximum rank cursor starts period_seconds periods_kept
             minimums maximums units zones zone_ends utc_offsets duplicates waits_ms held states closed_through reopened
-            id_ttl_seconds),
+            id_ttl_seconds ranks),
     ];
     let functions = functions! {
         dkc_version() dkc_code_text(_) dkc_open(_, _) dkc_close(_) dkc_error(_) dkc_add(_, _, _, _, _)
@@ -140,6 +140,7 @@ fn render() -> Vec<String> {
         dkc_reserve(_, _, _, _, _) dkc_settle(_, _, _, _, _) dkc_release(_, _, _, _, _) dkc_lookup(_, _, _, _, _)
         dkc_force_close_periods(_, _, _)
         dkc_close_periods(_, _, _) dkc_reopen_period(_, _, _) dkc_reopen_all_periods(_, _, _) dkc_range(_, _, _, _, _)
+        dkc_ranks(_, _, _, _) dkc_around(_, _, _, _, _, _)
     };
     [constants.to_vec(), fields.concat(), functions.to_vec()].concat()
 }

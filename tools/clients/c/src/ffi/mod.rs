@@ -401,6 +401,34 @@ unsafe extern "C" fn dkc_rank(
 }
 
 #[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_ranks(
+    client: *mut Client,
+    batch: *const DkcBatch,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a batch and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.ranks(&columns(batch, false)?)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_around(
+    client: *mut Client,
+    key: *const c_void,
+    key_bytes: usize,
+    rows: u32,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a key and a request.
+    unsafe {
+        submit(client, request, tag, |parameters| {
+            parameters.report(Work::Around { key: key_of(key, key_bytes)?.to_vec(), rows })
+        })
+    }
+}
+
+#[unsafe(no_mangle)]
 unsafe extern "C" fn dkc_range(
     client: *mut Client,
     offset: u64,

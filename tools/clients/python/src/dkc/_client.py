@@ -20,6 +20,7 @@ from dkc._types import (
     K,
     Key,
     Lookup,
+    Ranked,
     Reserved,
     Resolved,
     Settings,
@@ -34,7 +35,7 @@ class Namespace:
     is retried. Failures raise `Refused`, `Unreachable` or `Unknown`. A write that is refused for memory or disk space
     ends before its timeout if waiting would harm other calls.
 
-    `series`, `rank`, `items` and `top` with an offset or periods can make several reads, each with the full timeout.
+    `series`, `ranks`, `items` and `top` with an offset or periods can make several reads, each with the full timeout.
     """
 
     def __init__(self, driver: Driver, scope: Scope) -> None:
@@ -339,9 +340,24 @@ class Namespace:
     def rank(self, key: Key, *, timeout: Duration | None = None) -> int | None:
         """Returns the position of a key in `top`, from 1, or None if the key does not exist.
 
-        The rank is exact at any depth. `top(5, offset=max(rank - 3, 0))` returns the keys around it.
+        The rank is exact at any depth.
         """
         return self._driver.run(operations.rank(self._scope.request(lib.dkc_rank, timeout), key))
+
+    def ranks(self, keys: Iterable[K], *, timeout: Duration | None = None) -> dict[K, int | None]:
+        """Returns the position of each key, as `rank` does.
+
+        Up to 256 keys take one request, and a call has at most as many keys as a batch.
+        """
+        request = self._scope.request(lib.dkc_ranks, timeout)
+        return self._driver.run(operations.ranks(request, operations.distinct(keys)))
+
+    def around(self, key: Key, n: int, *, timeout: Duration | None = None) -> list[Ranked]:
+        """Returns a key and up to `n` keys on either side of it in `top`, or nothing if the key does not exist.
+
+        The key is among them exactly once, even while counts change. `n` can be up to 4,999.
+        """
+        return self._driver.run(operations.around(self._scope.request(lib.dkc_around, timeout), key, n))
 
     def items(self, prefix: Key = "", *, timeout: Duration | None = None) -> Iterator[tuple[str, int]]:
         """Yields the keys that begin with `prefix`, with their counts, in no particular order.

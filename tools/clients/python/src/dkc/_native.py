@@ -152,6 +152,7 @@ class Reply:
     resets_at: int = 0
     since: int = 0
     rank: int = 0
+    ranks: Sequence[int] = ()
     cursor: str | None = None
     starts: Sequence[int] = ()
     utc_offsets: Sequence[int] = ()
@@ -177,6 +178,8 @@ def copy_result(result: CData) -> Reply:
         if result.starts:
             reply.starts = ffi.unpack(result.starts, count)
             reply.utc_offsets = ffi.unpack(result.utc_offsets, count) if result.utc_offsets else [0] * count
+        if result.ranks:
+            reply.ranks = ffi.unpack(result.ranks, count)
         if result.duplicates:
             reply.duplicates = ffi.buffer(result.duplicates, count)[:]
         if result.held:

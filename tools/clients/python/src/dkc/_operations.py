@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 
 from dkc._errors import Code, Error, OutOfBounds, Partial, PeriodClosed, Refused, Unknown, Unreachable
 from dkc._native import CData, Reply, Request, c_string, ffi, integer, lib, read_string, seconds, total_seconds
-from dkc._types import CalendarUnit, Capped, Decision, Duration, Fate, K, Key, Resolved, Settings, T, Trend
+from dkc._types import CalendarUnit, Capped, Decision, Duration, Fate, K, Key, Ranked, Resolved, Settings, T, Trend
 
 Operation: TypeAlias = Generator[Request, Reply, T]
 
@@ -386,6 +386,23 @@ def rank(request: Request, key: Key) -> Operation[int | None]:
     """Returns the position of the key, if it exists."""
     request.arguments = key_arguments(key)
     return checked((yield request)).rank or None
+
+
+def ranks(request: Request, keys: list[K]) -> Operation[dict[K, int | None]]:
+    """Returns the position of each key, if it exists."""
+    if not keys:
+        return {}
+    reply = checked((yield with_keys(request, *encode_all(keys), None)))
+    return {key: rank or None for key, rank in zip(keys, reply.ranks, strict=True)}
+
+
+def around(request: Request, key: Key, n: int) -> Operation[list[Ranked]]:
+    """Returns the key and those on either side of it."""
+    if not 0 <= integer("n", n) < 1 << 32:
+        raise ValueError(f"{n} is not a valid number of keys")
+    request.arguments = (*key_arguments(key), n)
+    reply = checked((yield request))
+    return list(map(Ranked, reply.ranks, keys_of(reply), reply.counts))
 
 
 def page(request: Request, prefix: Key, cursor: str | None) -> Operation[tuple[Iterator[tuple[str, int]], str | None]]:

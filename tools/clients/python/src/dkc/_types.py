@@ -95,6 +95,14 @@ class Decision:
         return self.allowed
 
 
+class Ranked(NamedTuple):
+    """A key with its score, which is its count, and its position in `top`, from 1."""
+
+    rank: int
+    key: str
+    score: int
+
+
 class Trend(NamedTuple):
     """A trending key. Its count grew by at least `increase`, and by at most `increase + error`."""
 

@@ -24,6 +24,7 @@ from dkc._types import (
     K,
     Key,
     Lookup,
+    Ranked,
     Reserved,
     Resolved,
     Settings,
@@ -273,6 +274,21 @@ class Namespace:
         See `dkc.Namespace.rank`.
         """
         return await self._driver.run(operations.rank(self._scope.request(lib.dkc_rank, timeout), key))
+
+    async def ranks(self, keys: Iterable[K], *, timeout: Duration | None = None) -> dict[K, int | None]:
+        """Returns the position of each key, as `rank` does.
+
+        See `dkc.Namespace.ranks`.
+        """
+        request = self._scope.request(lib.dkc_ranks, timeout)
+        return await self._driver.run(operations.ranks(request, operations.distinct(keys)))
+
+    async def around(self, key: Key, n: int, *, timeout: Duration | None = None) -> list[Ranked]:
+        """Returns a key and up to `n` keys on either side of it in `top`, or nothing if the key does not exist.
+
+        See `dkc.Namespace.around`.
+        """
+        return await self._driver.run(operations.around(self._scope.request(lib.dkc_around, timeout), key, n))
 
     async def items(self, prefix: Key = "", *, timeout: Duration | None = None) -> AsyncIterator[tuple[str, int]]:
         """Yields the keys that begin with `prefix`, with their counts, in no particular order.

@@ -1,0 +1,206 @@
+//! A batch's reads of rankings: the list of each round, and the timelines of merged ranks.
+//!
+//! **Order.** The reads of one set in a wave must take effect in the order of their commands. The list has them in that
+//! order. Once a read has to wait for a later round, so do all reads behind it; and if one has to read again, so do the
+//! later ones of its set.
+//!
+//! **Memory.** A list has a limited number of rows. Its long reads follow the oldest command without a gap, so their
+//! replies are usually written at once. While one is held, only the oldest command may read further rows.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::{Answer, Batch, Entry, Request};
+use crate::mutant::mutant;
+use crate::redis::node::{Node, period_start};
+use crate::redis::reply::{Failure, Outcome};
+use crate::redis::request::{Call, RequestScratch};
+use crate::redis::sorted_set::list::QueryList;
+use crate::redis::sorted_set::timeline::{Moment, Timeline};
+use crate::redis::task::Listing;
+use crate::redis::work::Work;
+use crate::types::error::ErrorCode;
+use crate::types::ids::Micros;
+use crate::types::limits::RANKING_QUERIES_MAX;
+use crate::types::namespace::Scope;
+use crate::types::operation::Operations;
+use crate::wire::calls::Payload;
+use crate::wire::calls::rankings::RankingList;
+use crate::wire::client::Reply;
+
+/// What a request needs besides its call.
+#[derive(Debug)]
+pub(super) enum Attachment {
+    /// The queries of its commands. Its call is that of the first.
+    List(QueryList),
+    /// Its operations, because it has merged ranks. The scope has their period.
+    Writes(Scope, Operations),
+}
+
+/// The list of the round that is beginning.
+#[derive(Default)]
+pub(super) struct ListState {
+    /// Its position among the unsent requests.
+    request: Option<usize>,
+    /// Whether a read is left for a later round.
+    is_closed: bool,
+}
+
+impl Batch {
+    /// `None` if the command is finished.
+    pub(super) fn listing(&self, position: usize) -> Option<Listing> {
+        if let Entry::Unfinished(command) = &self.entries[position] { Some(command.task.listing) } else { None }
+    }
+
+    /// The long listed reads that may run in this round.
+    pub(super) fn long_reads(&self) -> impl Iterator<Item = u32> {
+        let end = if self.oldest < self.held_rows_until { self.oldest } else { self.entries.len() };
+        let unfinished = (self.oldest..end).filter_map(|position| match &self.entries[position] {
+            Entry::Unfinished(command) => Some((position, command)),
+            Entry::Finished(_) => None,
+        });
+        unfinished
+            .take_while(|(position, command)| {
+                let waits = command.task.listing == Listing::Alone && command.task.has_long_reply();
+                command.wave == self.wave && (*position == self.oldest || !waits)
+            })
+            .filter(|(_, command)| command.task.listing == Listing::Long)
+            .map(|(position, _)| position as u32)
+            .take(RANKING_QUERIES_MAX)
+    }
+
+    /// Adds a query to the round's list, or leaves it for the next round. Returns false for any other call.
+    pub(super) fn enlist(&mut self, position: u32, call: &Call, state: &mut ListState) -> bool {
+        let Entry::Unfinished(command) = &self.entries[position as usize] else { return false };
+        let &Call::Query(namespace, period, query) = call else {
+            state.is_closed |= *call == Call::Lookup && command.task.listing != Listing::Alone;
+            return false;
+        };
+
+        let member = command.arguments(&self.words, None).keys().next().unwrap_or_default();
+        let add = |list: &mut QueryList| list.add((namespace, period), query, member, command.task.moment.as_deref());
+        match state.request.map(|at| &mut self.unsent[at]) {
+            _ if state.is_closed => {}
+            Some(Request { commands, attachment: Some(attachment), .. }) => {
+                let Attachment::List(list) = &mut **attachment else { unreachable!("the request has the list") };
+                state.is_closed = !add(list);
+                commands.extend((!state.is_closed).then_some(position));
+            }
+            _ => {
+                let mut list = QueryList::new();
+                assert!(add(&mut list), "the limits of a command are within those of a list");
+                state.request = Some(self.unsent.len());
+                let attachment = Some(Box::new(Attachment::List(list)));
+                self.unsent.push_back(Request { attachment, ..Request::new(call.clone(), position) });
+            }
+        }
+        self.continuing.extend(state.is_closed.then_some(position));
+        true
+    }
+
+    /// Adds what the keys of a request's commands do not provide. Returns false if there is nothing to send.
+    pub(super) fn complete_request(
+        &mut self,
+        request: &mut Request,
+        (now, node): (Micros, &dyn Node),
+        scratch: &mut RequestScratch,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let mut commands = request.commands.iter().filter_map(|position| match &self.entries[*position as usize] {
+            Entry::Unfinished(command) => Some(command),
+            Entry::Finished(_) => None,
+        });
+        match request.call {
+            Call::Remove(..) if let Some(Work::Trim(trim)) = commands.next().map(|command| &command.task.work) => {
+                trim.push_operations(&mut scratch.operations);
+            }
+            Call::Operate(namespace) if let Some(rank) = commands.find(|command| command.task.is_merged_rank()) => {
+                // The writes were refused before they were sent, and only sizes are left.
+                if scratch.operations.is_empty() {
+                    self.deliver(request, &Err(Failure::Late), out);
+                    return false;
+                }
+
+                // The ranks have to read the period of the writes, so the gateway must not choose it.
+                let name = rank.arguments(&self.words, None).set.and_then(|name| std::str::from_utf8(name).ok());
+                let set =
+                    name.and_then(|name| node.namespace(name)).filter(|_| !mutant!("merged-ranks-choose-a-period"));
+                let at = set.zip(node.time(now)).and_then(|(set, time)| period_start(node, set, time));
+                request.attachment =
+                    Some(Box::new(Attachment::Writes(Scope { namespace, at }, scratch.operations.clone())));
+            }
+            _ => {}
+        }
+        true
+    }
+
+    /// Gives each merged rank of a request its point among the operations.
+    pub(super) fn note_moments(
+        &mut self,
+        request: &Request,
+        (scope, operations): (Scope, &Operations),
+        answer: &Result<Answer<'_>, Failure>,
+    ) {
+        let Ok(Answer::Written(reply)) = answer else { return };
+        let timeline = Arc::new(Timeline::new(operations, reply, scope));
+        let mut operations = 0;
+        for position in &request.commands {
+            let Entry::Unfinished(command) = &mut self.entries[*position as usize] else { continue };
+            if command.task.is_merged_rank() {
+                command.task.moment = Some(Box::new(Moment { timeline: Arc::clone(&timeline), operations }));
+            }
+            operations +=
+                command.arguments(&self.words, None).valid_keys().count() * command.task.work.results_per_key();
+        }
+    }
+
+    /// Gives each command of a list its share of the answer.
+    pub(super) fn deliver_list(
+        &mut self,
+        request: &Request,
+        list: &QueryList,
+        answer: &Result<Answer<'_>, Failure>,
+        out: &mut Vec<u8>,
+    ) {
+        let unknown = Failure::Code(ErrorCode::Unknown);
+        let answers = match answer {
+            Ok(Answer::Other(Reply::Call(encoded))) => RankingList::decode(encoded).unwrap_or_default().0,
+            _ => Vec::new(),
+        };
+
+        let mut repeated = BTreeSet::new();
+        for (nth, position) in request.commands.iter().copied().enumerate() {
+            let (namespace, number) = list.query_of(nth);
+            let found = match answers.get(number) {
+                Some(Ok(_)) if repeated.contains(&namespace) && !mutant!("reads-pass-a-wider-range") => {
+                    self.continuing.push(position);
+                    continue;
+                }
+                Some(Ok(ranking)) => list.share_of(nth, ranking).ok_or_else(|| unknown.clone()),
+                Some(Err(code)) => Err(Failure::Code(*code)),
+                None => Err(answer.as_ref().err().unwrap_or(&unknown).clone()),
+            };
+            let outcome = found.as_ref().map_or_else(Outcome::Failed, Outcome::Found);
+
+            // A task looks only at the kind and the namespace of the call.
+            let call = match request.call {
+                Call::Query(_, period, query) => Call::Query(namespace, period, query),
+                ref other => other.clone(),
+            };
+            let is_long = self.listing(position as usize) == Some(Listing::Long);
+            let continues = self.step(position, out, |task, arguments, replies, load| {
+                let continues = task.take(&call, outcome, &arguments, replies).is_continue();
+                if !continues {
+                    task.count_refusals(outcome, &arguments, load);
+                }
+                continues.then_some(position)
+            });
+            match continues {
+                Some(_) => _ = repeated.insert(namespace),
+                None if is_long => self.held_rows_until = self.held_rows_until.max(position as usize + 1),
+                None => {}
+            }
+            self.continuing.extend(continues);
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! The reads of a round as one `ReadRankings`.
+//!
+//! Each read becomes a query, in the order of the commands, so the gateway keeps a later read from showing an older
+//! state. Consecutive reads of one set share a query where they can: ranks, sizes and counts are places of one query for
+//! positions, and adjacent pages are one range.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Standing;
+use super::timeline::Moment;
+use crate::types::ids::{NamespaceId, UnixSeconds};
+use crate::types::limits::{POSITION_KEYS_MAX, TOP_KEYS_MAX};
+use crate::types::namespace::Scope;
+use crate::types::ranking::{Around, Place, Positions, Ranking, TieOrder, Wanted};
+use crate::types::update::Bounds;
+use crate::wire::calls::rankings::{QUERY_ROWS_MAX, QueryCost, ReadRankings};
+
+const TIES: TieOrder = TieOrder::Descending;
+
+/// What a command reads. A member is that of the command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::redis) enum Query {
+    /// As in [`Wanted::Range`].
+    Range {
+        start: i64,
+        rows: u32,
+    },
+    /// The first rows within these scores, from the highest or the lowest.
+    Scores {
+        scores: Bounds,
+        is_ascending: bool,
+        rows: u32,
+    },
+    /// The member, and this many rows on either side.
+    Around(u32),
+    Rank,
+    /// The number of members within these scores.
+    Count(Bounds),
+}
+
+impl Query {
+    /// The number of all members.
+    pub(in crate::redis) const SIZE: Query = Query::Count(Bounds::NONE);
+}
+
+/// A command's share of the answer to a query.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::redis) enum Found<'a> {
+    Rows(&'a Ranking),
+    /// `None` if the member is missing.
+    Standing(Option<Standing>),
+    Members(u64),
+}
+
+/// The queries of a request, and the commands that they serve.
+#[derive(Debug)]
+pub(in crate::redis) struct QueryList {
+    pub(in crate::redis) call: ReadRankings,
+    /// One for each command.
+    shares: Vec<Share>,
+    /// The last query of each set.
+    last: BTreeMap<NamespaceId, usize>,
+    cost: QueryCost,
+    /// The rows that the replies may have together.
+    reply_rows: usize,
+}
+
+#[derive(Debug)]
+struct Share {
+    /// The position of its query in the request.
+    number: usize,
+    query: Query,
+    /// In a query for positions: the index of its member, and that of its first place.
+    member: usize,
+    place: usize,
+    moment: Option<Moment>,
+}
+
+impl QueryList {
+    pub(in crate::redis) fn new() -> QueryList {
+        let call = ReadRankings { ties: TIES, queries: Vec::new() };
+        QueryList { call, shares: Vec::new(), last: BTreeMap::new(), cost: QueryCost::default(), reply_rows: 0 }
+    }
+
+    /// Adds the read of the next command. Returns false if there is no room, which never happens to the first.
+    pub(in crate::redis) fn add(
+        &mut self,
+        (namespace, at): (NamespaceId, Option<UnixSeconds>),
+        query: Query,
+        member: &[u8],
+        moment: Option<&Moment>,
+    ) -> bool {
+        let scope = Scope { namespace, at };
+        let last = self.last.get(&namespace).copied().filter(|last| self.call.queries[*last].0 == scope);
+        let around = |key: &[u8], count, [before, after]: [u32; 2], counts| {
+            Wanted::Around(Arc::new(Around { key: key.to_vec(), count, before, after, counts }))
+        };
+        let wanted = match query {
+            Query::Rank | Query::Count(_) => return self.add_places(scope, last, query, member, moment),
+            Query::Range { start, rows } => Wanted::Range { start, rows },
+            Query::Around(rows) => around(member, None, [rows; 2], Bounds::NONE),
+            // The place of a count follows all members that have it.
+            Query::Scores { scores, is_ascending: true, rows } => around(&[], Some(scores.minimum), [rows, 0], scores),
+            Query::Scores { scores, rows, .. } => {
+                around(&[], Some(scores.maximum.saturating_add(1)), [0, rows], scores)
+            }
+        };
+
+        let reply_rows = self.reply_rows + wanted.rows();
+        let joined = last.and_then(|last| Some((last, joined(&self.call.queries[last].1, &wanted)?)));
+        let (number, wanted) = joined.unwrap_or((self.call.queries.len(), wanted));
+        let replaced = self.call.queries.get(number).map(|(_, wanted)| QueryCost::of(wanted)).unwrap_or_default();
+        let cost = self.cost.minus(replaced).plus(QueryCost::of(&wanted));
+        if !cost.fits() || reply_rows > QUERY_ROWS_MAX {
+            return false;
+        }
+        (self.cost, self.reply_rows) = (cost, reply_rows);
+        match self.call.queries.get_mut(number) {
+            Some(query) => query.1 = wanted,
+            None => self.push_query(scope, wanted),
+        }
+        self.shares.push(Share { number, query, member: 0, place: 0, moment: None });
+        true
+    }
+
+    fn push_query(&mut self, scope: Scope, wanted: Wanted) {
+        self.last.insert(scope.namespace, self.call.queries.len());
+        self.call.queries.push((scope, wanted));
+    }
+
+    /// Adds a rank or a count. The commands of one table and round have the same timeline, or none.
+    fn add_places(
+        &mut self,
+        scope: Scope,
+        last: Option<usize>,
+        query: Query,
+        member: &[u8],
+        moment: Option<&Moment>,
+    ) -> bool {
+        let named = moment.map(|moment| &moment.timeline.members);
+        let is_open = |number: &usize| {
+            matches!(&self.call.queries[*number].1, Wanted::Positions(positions)
+                if positions.keys.len() < POSITION_KEYS_MAX.max(named.map_or(0, |named| named.len() + 1))
+                    && positions.places.len() + 2 <= 2 * POSITION_KEYS_MAX)
+        };
+        let number = last.filter(is_open);
+        let mut fresh = Positions::default();
+        let positions = match number.map(|number| &mut self.call.queries[number].1) {
+            Some(Wanted::Positions(positions)) => Arc::make_mut(positions),
+            _ => {
+                fresh.keys = named.cloned().unwrap_or_default();
+                &mut fresh
+            }
+        };
+        let before = if number.is_some() { QueryCost::of_positions(positions) } else { QueryCost::default() };
+
+        // A command adds at most a member and two places.
+        let known = if query == Query::Rank { positions.keys.iter().position(|key| key == member) } else { Some(0) };
+        let added = QueryCost { queries: 0, rows: 1, key_bytes: if known.is_none() { member.len() } else { 0 } };
+        if !self.cost.minus(before).plus(QueryCost::of_positions(positions)).plus(added).fits() {
+            return false;
+        }
+
+        let (index, place) = (known.unwrap_or(positions.keys.len()), positions.places.len());
+        match (query, moment) {
+            (Query::Count(scores), _) => {
+                positions.places.extend(limits_of(scores).into_iter().flatten().map(Place::Count))
+            }
+            (_, Some(moment)) if index < moment.timeline.members.len() => {
+                let mut scores = vec![None; moment.timeline.members.len()];
+                moment.fill_in(&mut scores);
+                positions.places.extend(scores[index].map(|score| Place::Row(score, index as u32)));
+            }
+            _ => {
+                known.is_none().then(|| positions.keys.push(member));
+                positions.places.push(Place::Key(index as u32));
+            }
+        }
+
+        self.cost = self.cost.minus(before).plus(QueryCost::of_positions(positions));
+        let number = number.unwrap_or_else(|| {
+            self.push_query(scope, Wanted::Positions(Arc::new(fresh)));
+            self.call.queries.len() - 1
+        });
+        self.shares.push(Share { number, query, member: index, place, moment: moment.cloned() });
+        true
+    }
+
+    /// The set of a command, by its place in the list, and the position of its query.
+    pub(in crate::redis) fn query_of(&self, command: usize) -> (NamespaceId, usize) {
+        let number = self.shares[command].number;
+        (self.call.queries[number].0.namespace, number)
+    }
+
+    /// A command's share of the answer to its query. `None` if the answer does not fit the query.
+    pub(in crate::redis) fn share_of<'a>(&self, command: usize, answer: &'a Ranking) -> Option<Found<'a>> {
+        let Share { number, query, member, place, ref moment } = self.shares[command];
+        let Wanted::Positions(positions) = &self.call.queries[number].1 else { return Some(Found::Rows(answer)) };
+
+        // The shards have left out the members of the query.
+        let mut scores = Some(answer.key_counts.clone()).filter(|scores| scores.len() == positions.keys.len())?;
+        moment.iter().for_each(|moment| moment.fill_in(&mut scores));
+        let members = answer.total + scores.iter().flatten().count() as u64;
+        let position =
+            |place: usize, row| Some(answer.positions.get(place)? + positions.keys_before(TIES, &scores, row));
+
+        let Query::Count(bounds) = query else {
+            let Some(score) = scores[member] else { return Some(Found::Standing(None)) };
+            let position = position(place, (score, positions.keys.key(member)))?;
+            return Some(Found::Standing(Some(Standing { position, score, members })));
+        };
+        let [lowest, beyond] = limits_of(bounds);
+        let at_least = lowest.map_or(Some(members), |score| position(place, (score, &[])))?;
+        let above = beyond.map_or(Some(0), |score| position(place + usize::from(lowest.is_some()), (score, &[])))?;
+        Some(Found::Members(at_least.saturating_sub(above)))
+    }
+}
+
+/// The lowest score within the bounds, and the lowest above them. `None` where all members or none would reach it.
+fn limits_of(scores: Bounds) -> [Option<i64>; 2] {
+    [Some(scores.minimum).filter(|minimum| *minimum > i64::MIN), scores.maximum.checked_add(1)]
+}
+
+/// One range for two that overlap or touch, and count from the same end.
+fn joined(one: &Wanted, other: &Wanted) -> Option<Wanted> {
+    let (&Wanted::Range { start, rows }, &Wanted::Range { start: other_start, rows: other_rows }) = (one, other) else {
+        return None;
+    };
+    let first = start.min(other_start);
+    let end = start.checked_add(rows.into())?.max(other_start.checked_add(other_rows.into())?);
+    let length = u32::try_from(end.checked_sub(first)?).ok()?;
+    let is_joined = (start < 0) == (other_start < 0) && length <= (rows + other_rows).min(TOP_KEYS_MAX as u32);
+    is_joined.then_some(Wanted::Range { start: first, rows: length })
+}

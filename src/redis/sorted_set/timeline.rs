@@ -1,0 +1,75 @@
+//! Ranks between writes, with one log write.
+//!
+//! ```text
+//! ZINCRBY s 5 a   ZREVRANK s a   ZINCRBY s 9 b   ZREVRANK s a
+//!     add 5          (read)         add 9           (read)       one request of operations
+//!                      │                              │
+//!                      └── positions without a and b ─┘          one query
+//! ```
+//!
+//! The writes travel as operations, and so does an empty operation for each member that is ranked. Their outcomes give
+//! the score of each of these *named* members at every point of the pipeline. The shards then count only the other
+//! members, and each reply adds the named ones as they were at its point. So it reflects all earlier writes of its
+//! connection, and no later one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::mutant::mutant;
+use crate::types::keys::PackedKeys;
+use crate::types::namespace::Scope;
+use crate::types::operation::Operations;
+use crate::wire::client::IncrementReply;
+
+/// The scores of the named members during a request of operations. A member whose shard has refused its operations is
+/// not named: it has not changed, so it counts like any other.
+#[derive(Debug, Default)]
+pub(in crate::redis) struct Timeline {
+    /// The set of the operations, and the start of their period.
+    pub(in crate::redis) scope: Scope,
+    pub(super) members: PackedKeys,
+    /// Their scores before the first operation.
+    initial: Vec<Option<i64>>,
+    /// For each operation that has run: its position, the index of its member, and the score after it.
+    changes: Vec<(usize, usize, Option<i64>)>,
+    /// Whether a shard has refused its operations.
+    pub(in crate::redis) has_refusals: bool,
+}
+
+/// The point of a command in a timeline.
+#[derive(Clone, Debug)]
+pub(in crate::redis) struct Moment {
+    pub(in crate::redis) timeline: Arc<Timeline>,
+    /// How many operations precede it.
+    pub(in crate::redis) operations: usize,
+}
+
+impl Timeline {
+    pub(in crate::redis) fn new(operations: &Operations, reply: &IncrementReply, scope: Scope) -> Timeline {
+        let mut timeline = Timeline { scope, ..Timeline::default() };
+        let mut indexes = BTreeMap::new();
+        for (position, (member, cases)) in operations.iter().enumerate() {
+            let Some(outcome) = reply.operation(position) else {
+                timeline.has_refusals = true;
+                continue;
+            };
+            let index = *indexes.entry(member).or_insert_with(|| {
+                timeline.members.push(member);
+                timeline.initial.push(outcome.before.map(|state| state.count));
+                timeline.initial.len() - 1
+            });
+            timeline.changes.push((position, index, outcome.after(cases).map(|state| state.count)));
+        }
+        timeline
+    }
+}
+
+impl Moment {
+    /// Writes the scores of the named members to the beginning of `scores`.
+    pub(super) fn fill_in(&self, scores: &mut [Option<i64>]) {
+        let Timeline { initial, changes, .. } = &*self.timeline;
+        scores[..initial.len()].copy_from_slice(initial);
+        let is_earlier = |position: usize| position < self.operations || mutant!("ranks-see-later-writes");
+        changes.iter().take_while(|change| is_earlier(change.0)).for_each(|(_, index, score)| scores[*index] = *score);
+    }
+}

@@ -1,0 +1,286 @@
+//! Pipelines on sorted sets: their replies and their requests. And the commands on scores, neighbours and one member.
+
+use super::ranks::set_of;
+use super::{Subject, array, named, talk};
+use crate::mutant::assert_caught;
+use crate::redis::request::whole;
+use crate::types::error::ErrorCode;
+use crate::types::ids::FormatLevel;
+use crate::types::prng::Prng;
+use crate::wire::frame::FrameKind;
+
+impl Subject {
+    /// The replies to a pipeline, and the number of its requests that write and that read.
+    fn count_requests(&mut self, commands: impl Iterator<Item = String>) -> (String, [usize; 2]) {
+        self.send(commands.map(|command| array(&command)).collect::<String>());
+        let (before, mut requests) = (self.writes, 0);
+        while !self.requests.is_empty() {
+            requests += 1;
+            self.answer(None);
+            self.run();
+        }
+        (self.take(), [self.writes - before, requests - (self.writes - before)])
+    }
+}
+
+/// The set `s` with the members a to e, whose scores are 10 to 50.
+fn five_members() -> Subject {
+    let mut subject = Subject::new();
+    subject.ask("ZADD s 10 a 20 b 30 c 40 d 50 e\n");
+    subject
+}
+
+/// A command on few sets and members. The first `kinds` of them are possible.
+fn random_command(prng: &mut Prng, kinds: u64) -> String {
+    let (set, member) = (["s", "s", "s", "t"][prng.below(4) as usize], format!("m{}", prng.below(8)));
+    let [one, other] = [(); 2].map(|()| prng.below(12) as i64 - 4);
+    match prng.below(kinds) {
+        0..=3 => format!("ZINCRBY {set} {one} {member}"),
+        4 | 5 => format!("ZREVRANK {set} {member} WITHSCORE"),
+        6 => format!("ZRANK {set} {member}"),
+        7 | 8 => format!("ZCARD {set}"),
+        9 => format!("ZREM {set} {member}"),
+        10 => format!("ZADD {set} {} {one} {member} {other} m0", ["GT", "XX", "NX", "CH"][prng.below(4) as usize]),
+        11 => format!("ZMSCORE {set} {member} m1"),
+        12 => format!("ZADD {set} GT INCR {one} {member}"),
+        13 => format!("MULTI\nZINCRBY {set} {one} {member}\nPING\nZSCORE {set} {member}\nEXEC"),
+        14 => format!("ZREVRANGE {set} {one} {other} WITHSCORES"),
+        15 => format!("ZRANGE {set} {one} {other}"),
+        16 => format!("ZREM {set} {member} m2"),
+        17 => ["DEL t", "EXISTS s", "INCR s", "ZRANK s ''"][prng.below(4) as usize].to_owned(),
+        // These need format level 13.
+        18 | 19 => format!("ZCOUNT {set} ({one} {other}"),
+        20 => format!("DKC.AROUND {set} {member} 2"),
+        21 => format!("ZRANGEBYSCORE {set} {one} +inf LIMIT 1 3"),
+        22 => format!("ZREVRANGEBYSCORE {set} {} {other}", ["+inf", "3"][prng.below(2) as usize]),
+        _ => format!("{} {set} {one} {}", ["ZREMRANGEBYRANK", "ZREMRANGEBYSCORE"][prng.below(2) as usize], one + 1),
+    }
+}
+
+/// Where they can, the single commands run at level 12, and use none of the arithmetic of lists and timelines.
+#[test]
+fn a_pipeline_on_sets_gets_the_replies_of_single_commands() {
+    for seed in 0..240 {
+        let mut prng = Prng::new(seed);
+        let kinds = [14, 18, 24][seed as usize % 3];
+        let length = if seed % 40 == 0 { 700 } else { 40 };
+        let commands: Vec<_> = (0..length).map(|_| random_command(&mut prng, kinds) + "\n").collect();
+        let [mut single, mut pipelined] = [(); 2].map(|()| {
+            let mut subject = Subject::new();
+            subject.ask(["ZADD s 1 m0 1 m5 2 x\nZADD t 3 m1\n", "PING\n"][usize::from(seed % 7 == 0)]);
+            subject
+        });
+        if kinds <= 18 {
+            single.view.level = FormatLevel::OLDEST;
+            pipelined.view.level = if seed % 5 == 4 { FormatLevel::OLDEST } else { FormatLevel::NEWEST };
+        }
+        let expected: String = commands.iter().map(|command| single.ask(command)).collect();
+        pipelined.send(commands.concat());
+        while !pipelined.requests.is_empty() {
+            pipelined.requests.swap(0, prng.below(pipelined.requests.len() as u64) as usize);
+            pipelined.answer(None);
+            pipelined.run();
+        }
+        assert!(!expected.contains("-ERR"), "seed {seed}: {expected}");
+        assert_eq!(pipelined.take(), expected, "seed {seed}: {commands:?}");
+    }
+}
+
+#[test]
+fn the_pipelines_of_games_take_few_requests() {
+    let (mut subject, _) = set_of(2_000);
+    (0..100).for_each(|guild| _ = subject.create(named(&format!("g{guild}"))));
+    subject.ask("ZCARD s\n");
+    for (commands, times, requests) in [
+        ("ZINCRBY s 1 m#,ZREVRANK s m#,ZCARD s", 20, [1, 1]),
+        ("ZINCRBY s 1 m#,ZCARD s", 50, [1, 1]),
+        ("ZINCRBY s 1 m#,ZSCORE s m#,ZRANK s m#,ZCOUNT s (1 +inf", 50, [1, 1]),
+        ("ZINCRBY s 1 m#,ZREVRANK s m#", 300, [3, 3]),
+        ("ZINCRBY s 1 m#,ZINCRBY g1 1 m#,ZREVRANK s m#,ZREVRANK g1 m#", 20, [2, 1]),
+        ("ZREVRANK s 000#", 50, [0, 1]),
+        ("ZREVRANGE s #0 #9", 100, [0, 1]),
+        ("ZREVRANGE g# 0 9,ZCARD g#,ZREVRANK g# m1", 100, [0, 1]),
+        ("ZREVRANGE s 0 3999", 5, [0, 3]),
+    ] {
+        let all =
+            (0..times).flat_map(|number| commands.split(',').map(move |one| one.replace('#', &number.to_string())));
+        assert_eq!(subject.count_requests(all).1, requests, "{commands}");
+    }
+}
+
+/// Another client adds a member before each request. The open range has to read twice.
+#[test]
+fn a_later_read_of_a_set_never_shows_fewer_members() {
+    let reads = ["ZCARD s", "ZREVRANGE s 0 -1", "ZRANGEBYSCORE s -inf +inf", "ZCOUNT s -9 9", "ZREVRANGE s 0 9000"];
+    for choice in 0..2 * reads.len().pow(3) {
+        let (mut subject, _) = set_of(300);
+        let pipeline = [0, 1, 2].map(|place| reads[choice / reads.len().pow(place) % reads.len()]).join("\n") + "\n";
+        // Ranges wait for the second `INFO`.
+        subject
+            .send(if choice < reads.len().pow(3) { "" } else { "INFO server\nINFO server\n" }.to_owned() + &pipeline);
+        while !subject.requests.is_empty() {
+            let set = subject.set("s").unwrap();
+            set.insert(format!("new{}", set.len()).into_bytes(), 0);
+            subject.requests.rotate_right(1);
+            subject.answer(None);
+            subject.run();
+        }
+        let replies = subject.take();
+        let sizes: Vec<u32> = replies.lines().filter_map(|line| line.strip_prefix([':', '*'])?.parse().ok()).collect();
+        assert!(sizes.len() == 3 && sizes.is_sorted(), "{pipeline}{sizes:?}");
+    }
+}
+
+#[test]
+fn ranks_are_answered_although_writes_around_them_are_refused() {
+    const PIPELINE: &str =
+        "ZINCRBY s 15 a\nZREVRANK s b\nZREVRANK s a\nZCARD s\nZINCRBY s 99 b\nZINCRBY s 99 f\nZREVRANK s c\n";
+    let codes =
+        |replies: String| replies.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ");
+    let mut subject = five_members();
+    subject.failing_key = Some((b"b", ErrorCode::Overloaded));
+    assert_eq!(codes(subject.ask(PIPELINE)), "$2 25 :4 :3 :5 -UNAVAILABLE $2 99 :3");
+
+    for (code, expected) in [
+        (ErrorCode::DiskFull, "-MISCONF :3 :4 :5 -MISCONF -MISCONF :2"),
+        (ErrorCode::Unknown, "-UNKNOWN -UNAVAILABLE -UNAVAILABLE -UNAVAILABLE -UNKNOWN -UNKNOWN -UNAVAILABLE"),
+    ] {
+        let mut subject = five_members();
+        subject.send(PIPELINE);
+        subject.answer(Some(code));
+        assert_eq!(codes(subject.ask("")), expected);
+    }
+
+    let overflow = format!("ZINCRBY s {} a\nZREVRANK s a\nZINCRBY s 99 a\nZREVRANK s a\n", i64::MAX);
+    assert_eq!(codes(five_members().ask(overflow)), "-ERR :4 $3 109 :0");
+}
+
+#[test]
+fn reads_that_overtake_others_in_a_set_are_noticed() {
+    for mutant in ["ranks-see-later-writes", "groups-ignore-other-commands"] {
+        assert_caught(mutant, a_pipeline_on_sets_gets_the_replies_of_single_commands);
+    }
+    for mutant in ["reads-pass-a-wider-range", "ranks-pass-a-range"] {
+        assert_caught(mutant, a_later_read_of_a_set_never_shows_fewer_members);
+    }
+    assert_caught("trims-delete-members-that-have-risen", a_member_that_rises_during_a_trim_stays);
+}
+
+#[test]
+fn commands_on_scores_and_neighbours_get_the_replies_of_redis() {
+    for (command, expected) in [
+        ("ZCOUNT s (20.0 40", ":2"),
+        ("ZCOUNT s -inf +inf", ":5"),
+        ("ZCOUNT s 19.5 (30.5", ":2"),
+        ("ZCOUNT s (9223372036854775807 inf", ":0"),
+        ("ZCOUNT s 40 20", ":0"),
+        ("ZCOUNT s nan 1", "-ERR min or max is not a float"),
+        ("ZCOUNT missing 0 1", ":0"),
+        ("ZRANGEBYSCORE s (10 30 WITHSCORES", "*4 $1 b $2 20 $1 c $2 30"),
+        ("ZREVRANGEBYSCORE s 40 -inf LIMIT 1 2", "*2 $1 c $1 b"),
+        ("ZRANGE s +inf (30 BYSCORE REV", "*2 $1 e $1 d"),
+        ("ZRANGEBYSCORE s -inf inf LIMIT 3 -1", "*2 $1 d $1 e"),
+        ("ZRANGEBYSCORE s -inf inf LIMIT -1 2", "*0"),
+        ("ZRANGEBYSCORE s 0 99 REV", "-ERR syntax error"),
+        ("DKC.AROUND s d 2", "*2 :1 *8 $1 e $2 50 $1 d $2 40 $1 c $2 30 $1 b $2 20"),
+        ("DKC.AROUND s a 0", "*2 :4 *2 $1 a $2 10"),
+        ("DKC.AROUND s x 1\nDKC.AROUND missing a 1\nDKC.AROUND s '' 1", "*-1 *-1 *-1"),
+        ("DKC.AROUND s a 5000", "-ERR DKC.AROUND reads from 0 to 4999 members on either side"),
+        ("ZADD s INCR 5 a\nZADD s NX INCR 5 a\nZADD s XX INCR 5 x\nZADD s GT INCR 0 a", "$2 15 $-1 $-1 $-1"),
+        ("ZADD s LT INCR -1 a\nZADD s GT INCR -1 x\nZADD missing XX INCR 1 a", "$1 9 $2 -1 $-1"),
+        ("ZADD s INCR 1 a 2 b", "-ERR INCR option supports a single increment-element pair"),
+        ("ZREMRANGEBYSCORE s 20 (40\nZRANGE s 0 -1", ":2 *3 $1 a $1 d $1 e"),
+        ("ZREMRANGEBYRANK s 0 -3\nZREMRANGEBYRANK s 0 -3\nZRANGE s 0 -1", ":3 :0 *2 $1 d $1 e"),
+    ] {
+        assert_eq!(five_members().say(format!("{command}\n")).trim_end(), expected, "{command}");
+    }
+}
+
+#[test]
+fn more_than_ten_thousand_members_are_refused_and_never_truncated() {
+    let mut subject = Subject::new();
+    *subject.create(named("s")) = (0..10_001).map(|number| (format!("{number:0200}").into_bytes(), number)).collect();
+    for command in [
+        "ZRANGEBYSCORE s 0 inf",
+        "ZREVRANGEBYSCORE s inf 0 LIMIT 9999 2",
+        "ZREMRANGEBYSCORE s 0 inf",
+        "ZREMRANGEBYRANK s 0 -1",
+    ] {
+        let reply = subject.ask(format!("{command}\n"));
+        assert!(reply.starts_with("-ERR") && reply.contains("10,000"), "{command}: {reply}");
+    }
+    assert!(subject.ask("ZRANGEBYSCORE s 1 inf LIMIT 0 99999\n").starts_with("*10000\r\n"));
+    assert_eq!(subject.say("ZREMRANGEBYRANK s 0 9999\nZCARD s\n"), ":10000 :1 ");
+    assert!(subject.writes > 1, "the members take several requests");
+}
+
+#[test]
+fn a_member_that_rises_during_a_trim_stays() {
+    for (command, score, expected) in [
+        ("ZREMRANGEBYRANK s 0 1", 11, ":1 "),
+        ("ZREMRANGEBYSCORE s 0 20", 21, ":1 "),
+        ("ZREMRANGEBYSCORE s 0 20", 11, ":2 "),
+    ] {
+        let mut subject = five_members();
+        subject.send(format!("{command}\n"));
+        subject.answer(None);
+        subject.set("s").unwrap().insert(b"a".to_vec(), score);
+        assert_eq!(subject.say(""), expected, "{command}");
+    }
+}
+
+#[test]
+fn a_transaction_on_one_member_is_one_request() {
+    let mut subject = five_members();
+    subject.batches.clear();
+    let replies =
+        subject.say("MULTI\nPING\nZADD s GT CH 15 a\nZINCRBY s x a\nZINCRBY s 1 a\nZREM s a\nZSCORE s a\nEXEC\n");
+    let (_, executed) = replies.split_once('*').expect("it has run");
+    assert_eq!(
+        (executed, &subject.batches[..]),
+        ("6 +PONG :1 -ERR value is not a valid float $2 16 :1 $-1 ", &[4][..])
+    );
+
+    let writes = subject.writes;
+    assert!(subject.say("MULTI\nZSCORE s b\nZSCORE s b\nEXEC\n").ends_with("*2 $2 20 $2 20 "));
+    assert!(subject.say("MULTI\nZREM new a\nZSCORE new a\nEXEC\n").ends_with("*2 :0 $-1 "));
+    assert_eq!(subject.writes, writes);
+    assert!(subject.say("MULTI\nZREM new a\nZINCRBY new 2 a\nEXEC\n").ends_with("*2 :0 $1 2 "));
+}
+
+#[test]
+fn a_transaction_that_could_not_be_atomic_applies_nothing() {
+    for second in ["ZINCRBY s 1 b", "ZINCRBY t 1 a", "ZADD s 1 a 1 b", "ZREVRANK s a", "INCR a", "ZADD s 1.5 a"] {
+        let said = talk(&["MULTI", "ZINCRBY s 1 a", second, "EXEC", "ZCARD s"]);
+        assert!(said[2].starts_with('-') && said[3].starts_with("-EXECABORT") && said[4] == ":0 ", "{said:?}");
+    }
+    assert!(talk(&["MULTI", "INCR a", "ZINCRBY s 1 a", "EXEC"])[3].starts_with("-EXECABORT"));
+}
+
+#[test]
+fn below_level_13_the_new_reads_say_what_to_do() {
+    let mut subject = five_members();
+    subject.view.level = FormatLevel::OLDEST;
+    for command in ["ZCOUNT s 0 1", "ZRANGEBYSCORE s 0 1", "DKC.AROUND s a 1", "ZREMRANGEBYRANK s 0 1"] {
+        let replies = subject.say(format!("{command}\nZCARD s\n"));
+        assert!(replies.contains("`dkc cluster finalize`") && replies.ends_with(" :5 "), "{replies}");
+    }
+}
+
+/// The `DEL` needs many rounds. Meanwhile the replies of the ranges behind it must not pile up.
+#[test]
+fn only_one_list_of_rows_waits_behind_a_slow_command() {
+    let (mut subject, _) = set_of(10);
+    (0..20).for_each(|guild| _ = subject.create(named(&format!("g{guild}"))).insert(b"m".to_vec(), 1));
+    subject.ask("ZCARD s\n");
+    let guilds: String = (0..20).map(|guild| format!(" g{guild}")).collect();
+    subject.send(format!("DEL{guilds}\n{}", "ZREVRANGE s 0 9999\n".repeat(50)));
+    let mut lists = 0;
+    while subject.out.is_empty() {
+        lists += usize::from(whole(&subject.requests[0]).kind == FrameKind::Call as u8);
+        subject.answer(None);
+        subject.run();
+    }
+    assert_eq!(lists, 1);
+    assert_eq!(subject.ask("").matches("*10\r\n").count(), 50);
+}
