@@ -102,10 +102,10 @@ impl Transaction {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        if let Transaction::Open { queued, scripts, .. } = self {
-            queued.plan.memory_bytes() + scripts.bytes
-        } else {
-            0
+        match self {
+            Transaction::Open { queued: Queued::Counter(plan), scripts, .. } => plan.memory_bytes() + scripts.bytes,
+            Transaction::Open { queued: Queued::Member(_, commands), scripts, .. } => commands.bytes + scripts.bytes,
+            _ => 0,
         }
     }
 

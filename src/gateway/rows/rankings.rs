@@ -63,7 +63,7 @@ impl PendingRankings {
         for (number, (scope, wanted)) in call.queries.into_iter().enumerate() {
             let scope = view.namespaces.part_scope(scope, false, || time);
             answers.push(Err(scope.err().unwrap_or(ErrorCode::Unavailable)));
-            if let Ok((scope, _)) = scope {
+            if let Ok(scope) = scope {
                 let (search, asks) = Search::begin(sender.map(), settings, scope.namespace, wanted);
                 running.push(Running { number, scope, search, asks, replies: None });
             }
