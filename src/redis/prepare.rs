@@ -103,7 +103,9 @@ impl Transaction {
 
     pub(super) fn memory_bytes(&self) -> usize {
         match self {
-            Transaction::Open { queued: Queued::Counter(plan), scripts, .. } => plan.memory_bytes() + scripts.bytes,
+            Transaction::Open { queued: Queued::Counter(plan), scripts, .. } => {
+                plan.plan.memory_bytes() + scripts.bytes
+            }
             Transaction::Open { queued: Queued::Member(_, commands), scripts, .. } => commands.bytes + scripts.bytes,
             _ => 0,
         }
