@@ -45,7 +45,7 @@ fn all_data_comes_back_after_all_clocks_were_ahead() {
             assert_eq!(rig.warnings(), [WarningKind::ClockSkew; 3]);
 
             rig.run_ahead(0);
-            assert_eq!((rig.top().totals.map(|totals| totals.keys), rig.warnings()), (Some(21), vec![]));
+            assert_eq!((rig.top().totals.keys, rig.warnings()), (21, vec![]));
             assert_eq!(rig.event("once", 86_400), ErrorCode::Duplicate);
             rig.scope = daily;
             assert_eq!(rig.increment("bill"), Ok(2));

@@ -38,7 +38,7 @@ fn a_part_time_server_takes_each_days_keys_and_only_gives_a_notice() {
             rig.restart_ahead(0..1, day * DAY);
             assert_eq!(rig.fill(day * keys..(day + 1) * keys, |_| DeadlineEffect::In(HOUR_MILLIS)), Ok(()));
             rig.pass(SECOND);
-            assert_eq!(rig.top().totals.map(|totals| totals.keys), Some(keys));
+            assert_eq!(rig.top().totals.keys, keys);
             assert!(rig.warnings().iter().all(|kind| *kind == WarningKind::HeldBack), "{:?}", rig.warnings());
             assert!(rig.memory_bytes() < MEMORY_BYTES_MAX * 85 / 100);
         }
@@ -64,7 +64,7 @@ fn leaders_free_keys_for_a_follower_that_is_full() {
         assert_eq!(rig.fill(first..first + 1_000, |_| DeadlineEffect::In(HOUR_MILLIS)), Ok(()));
         rig.pass(200 * MILLI);
     }
-    assert_eq!(rig.top().totals.map(|totals| totals.keys), Some(keys));
+    assert_eq!(rig.top().totals.keys, keys);
     assert!(rig.stored_keys() < 2 * keys);
 }
 
@@ -117,7 +117,7 @@ fn a_quota_frees_only_what_its_own_namespaces_hold_back() {
 
         rig.run_ahead(0);
         rig.scope = bills;
-        assert_eq!(rig.top().totals.map(|totals| totals.keys), Some(5_000));
+        assert_eq!(rig.top().totals.keys, 5_000);
     };
     check();
     assert_caught("held-back-data-refuses-writes", check);
