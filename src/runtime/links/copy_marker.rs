@@ -50,7 +50,7 @@ impl Identity {
         match magic {
             // ext2 to ext4, XFS.
             0x0000_ef53 | 0x5846_5342 => self,
-            // ZFS, tmpfs, overlayfs.
+            // ZFS, tmpfs, overlayfs. If that lies on btrfs, a power failure can at worst make a node wait for its peers.
             0x2fc1_2fc1 | 0x0102_1994 | 0x794c_7630 => Identity { generation: 0, ..self },
             // After a power failure, btrfs may recover a new file without its birth time. It reuses no inode numbers.
             0x9123_683e => Identity { inode: self.inode, ..Identity::default() },

@@ -54,7 +54,10 @@ impl Replica {
 
     /// Whether [`Replica::review_suspicion`] can find a change although no entry of replica checks was applied.
     pub(crate) fn is_in_dispute(&self) -> bool {
-        self.checks.is_suspect || self.machine.counting().is_some_and(|shard| shard.checks.dispute.is_some())
+        let is_found = self.checks.leads(&self.group) && matches!(self.checks.leader.decided, Some(Some(_)));
+        is_found
+            || self.checks.is_suspect
+            || self.machine.counting().is_some_and(|shard| shard.checks.dispute.is_some())
     }
 
     /// Decides whether this replica is a suspect.
