@@ -20087,7 +20087,7 @@ impl<'a> ReadCatalog<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(ReadCatalog::VT_AFTER, None)}
   }
-  /// Clients set it, because servers of 0.11.0 otherwise may refuse the call. Later servers ignore it.
+  /// Whether the client backs up closed periods. Otherwise the call is refused.
   #[inline]
   pub fn knows_closed_periods(&self) -> bool {
     // Safety:

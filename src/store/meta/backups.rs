@@ -10,6 +10,11 @@ use crate::types::warning::{Warning, WarningKind};
 use crate::wire::calls::backups::{CatalogReply, ReadFullCatalog, RestoreNames};
 
 pub(crate) fn read_catalog(store: &mut Store, position: usize, call: &ReadFullCatalog) -> Handled<ReadFullCatalog> {
+    if call.is_outdated {
+        let text = "this version of dkc would leave closed periods and other data out of a backup; upgrade dkc";
+        return Err(CallError::Refused(ErrorCode::Refused, text.to_owned()));
+    }
+
     let replica = &store.replicas[position];
     let MetaShard { registry, cluster, .. } = replica.machine.meta().ok_or(ErrorCode::WrongShard)?;
     let mut rest = registry.saved_names(&call.after);

@@ -26,6 +26,7 @@ use crate::types::ids::{
 use crate::types::location::StoreLocation;
 use crate::types::operator::{ClusterPlan, PlannedNode};
 use crate::types::user::{Right, Rights, TokenHash, User};
+use crate::wire::calls::backups::ReadFullCatalog;
 use crate::wire::calls::users::{ConfirmUsers, CreateUser, ListUsers, SetUser, UserList};
 use crate::wire::calls::{AnyControl, Control, Payload, PlanCluster};
 
@@ -111,6 +112,13 @@ fn users_outlive_a_restart_and_hashes_are_listed_only_on_request() {
     let mut users = |with_hashes| call(&mut host, ListUsers { with_hashes }).map(|UserList { users, .. }| users);
     assert_eq!(users(true), Ok(vec![web().user]));
     assert_eq!(users(false), Ok(vec![User { hash: TokenHash::default(), ..web().user }]));
+}
+
+#[test]
+fn a_client_whose_backup_would_be_incomplete_gets_no_catalog() {
+    let mut host = start(MemoryDir::default());
+    let mut read = |is_outdated| call(&mut host, ReadFullCatalog { after: Vec::new(), is_outdated }).err();
+    assert_eq!([read(true), read(false)], [Some(ErrorCode::Refused), None]);
 }
 
 #[test]

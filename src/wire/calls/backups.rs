@@ -98,6 +98,16 @@ impl RangeReply {
 pub struct ReadFullCatalog {
     /// Only names after this name.
     pub after: Vec<u8>,
+    /// Whether the client is too old to save all that a cluster has. It is refused.
+    pub is_outdated: bool,
+}
+
+impl ReadFullCatalog {
+    /// Reads the session names after this one.
+    #[must_use]
+    pub fn after(name: Vec<u8>) -> ReadFullCatalog {
+        ReadFullCatalog { after: name, is_outdated: false }
+    }
 }
 
 /// The reply to [`ReadFullCatalog`].
@@ -241,7 +251,7 @@ impl Payload for ReadFullCatalog {
     fn encode(&self) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::new();
         let after = Some(create_bytes(&mut builder, &self.after));
-        let args = fb::ReadCatalogArgs { after, knows_closed_periods: true };
+        let args = fb::ReadCatalogArgs { after, knows_closed_periods: !self.is_outdated };
         let table = fb::ReadCatalog::create(&mut builder, &args);
         finish(builder, table)
     }
@@ -249,7 +259,7 @@ impl Payload for ReadFullCatalog {
     fn decode(bytes: &[u8]) -> Result<ReadFullCatalog, PayloadError> {
         let table: fb::ReadCatalog<'_> = root(bytes, 1)?;
         let after = limited(table.after(), "bytes of a session name", SESSION_NAME_BYTES_MAX)?;
-        Ok(ReadFullCatalog { after })
+        Ok(ReadFullCatalog { after, is_outdated: !table.knows_closed_periods() })
     }
 }
 

@@ -109,7 +109,7 @@ fn the_calls_of_backups_round_trip_and_survive_damage() {
     let input = Some(InputProgress { digest: 8, is_complete: true });
     let saved = |closed| SavedName { name: b"job".to_vec(), session: SessionId(3), closed };
     let names = vec![saved(None), saved(Some(ClosedSession { progress: Sequence(4), input }))];
-    check(&AnyControl::from(ReadFullCatalog { after: b"a".to_vec() }));
+    check(&AnyControl::from(ReadFullCatalog { after: b"a".to_vec(), is_outdated: true }));
     let closing = Closing {
         through: Some(UnixSeconds(0)),
         reopened: None,

@@ -135,7 +135,7 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
 
 /// Reads the catalog with all session names. Its time and its last session are from before the first name was read.
 fn read_catalog(client: &mut Client) -> anyhow::Result<(CatalogReply, Calendars)> {
-    let mut read = |after: &[u8]| client.control(ReadFullCatalog { after: after.to_vec() });
+    let mut read = |after: &[u8]| client.control(ReadFullCatalog::after(after.to_vec()));
     let mut all = read(&[])?;
     while !all.is_last {
         let after = all.names.last().map(|last| last.name.clone()).unwrap_or_default();

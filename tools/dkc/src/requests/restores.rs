@@ -43,7 +43,7 @@ fn explain_level(error: ClientError) -> ClientError {
 /// # Errors
 /// Those of the cluster. Also if too few of its clocks agree.
 pub(crate) fn read_catalog(client: &mut Client, needs_time: bool) -> anyhow::Result<CatalogReply> {
-    let (call, started) = (ReadFullCatalog { after: vec![u8::MAX; SESSION_NAME_BYTES_MAX] }, Instant::now());
+    let (call, started) = (ReadFullCatalog::after(vec![u8::MAX; SESSION_NAME_BYTES_MAX]), Instant::now());
     loop {
         let catalog = client.control(call.clone())?;
         if catalog.time.is_some() || !needs_time {
