@@ -200,7 +200,7 @@ impl Store {
                 let TableKey { namespace, period } = item.table;
                 // The shard's log may not have the latest closing or retention yet.
                 let is_closed = known.find(namespace).is_some_and(|own| {
-                    own.periods.is_some_and(|periods| own.closing.covers(periods.start(period)))
+                    own.periods.is_some_and(|periods| own.closing.refuses_writes(periods.start(period)))
                         && !mutant!("closed-periods-are-freed")
                 });
                 if item.kind == HeldBackKind::Periods && (is_closed || has_newer_retention(known, shard, namespace)) {

@@ -17,12 +17,7 @@ pub(crate) struct DroppedTables {
 impl DroppedTables {
     /// Takes the parts of a table. A small part is freed at once. Returns the work of that.
     pub(super) fn push(&mut self, Table { counters, ids, holds, .. }: Table) -> usize {
-        let mut freed_bytes = 0;
-        if holds.len() > PAGE_KEYS_MAX as u64 {
-            self.holds.push(holds);
-        } else {
-            freed_bytes += holds.memory_bytes();
-        }
+        let mut freed_bytes = self.keep_or_free(holds);
         if ids.page_count() > 1 {
             self.ids.push(ids);
         } else {
@@ -34,6 +29,21 @@ impl DroppedTables {
             freed_bytes += counters.memory_bytes();
         }
         work_of_freeing(freed_bytes)
+    }
+
+    /// The same for the holds of a table that stays.
+    pub(super) fn push_holds(&mut self, holds: HoldMap) -> usize {
+        work_of_freeing(self.keep_or_free(holds))
+    }
+
+    /// Returns the bytes that were freed at once.
+    fn keep_or_free(&mut self, holds: HoldMap) -> u64 {
+        if holds.len() > PAGE_KEYS_MAX as u64 {
+            self.holds.push(holds);
+            0
+        } else {
+            holds.memory_bytes()
+        }
     }
 
     pub(super) fn append(&mut self, other: DroppedTables) {

@@ -62,14 +62,16 @@ impl Tables {
             })
     }
 
-    /// What may be deleted to make room, ascending by table. A closed period never is: its counts are final, and
-    /// somebody has yet to bill them.
+    /// What may be deleted to make room, ascending by table. A closed or closing period never is: somebody has yet
+    /// to bill its counts.
     pub(crate) fn freeable(&self, time: UnixSeconds) -> impl Iterator<Item = Freeable> {
         self.iter().take_while(|_| !self.jumps.is_empty()).flat_map(move |(key, table)| {
             let keys = table.counters.hidden_keys() + u64::from(table.counters.may_find_hidden_keys());
             let has_ids = table.ids.has_deadline_within(UnixSeconds(0)..self.end_of_held_back_ids(time));
             let is_open = |periods: Periods| {
-                self.list.settings_of(key.namespace).is_some_and(|own| !own.closing.covers(periods.start(key.period)))
+                self.list
+                    .settings_of(key.namespace)
+                    .is_some_and(|own| !own.closing.refuses_writes(periods.start(key.period)))
                     || mutant!("closed-periods-are-freed")
             };
             let amounts = [

@@ -67,8 +67,8 @@ impl Tables {
     pub(super) fn end_forced_holds(&mut self) {
         let forced = self.closing_with_holds().filter(|(.., pending)| pending.is_forced);
         for key in Vec::from_iter(forced.map(|(key, ..)| key)) {
-            let ended = self.get_mut(key).map_or(0, |table| std::mem::take(&mut table.holds).len());
-            self.charge(ended as usize);
+            let ended = self.get_mut(key).map(|table| std::mem::take(&mut table.holds)).unwrap_or_default();
+            self.work += self.dropped.push_holds(ended);
             self.account(key);
         }
     }

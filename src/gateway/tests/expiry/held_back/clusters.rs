@@ -8,15 +8,22 @@ pub(super) const DAILY: Periods = Periods { seconds: 86_400, kept: 2 };
 pub(super) const YESTERDAY: UnixSeconds = UnixSeconds((BOOT - DAY) / SECOND);
 
 impl Rig {
-    /// Creates and selects a daily namespace in which yesterday has the count 1, and is closed.
-    pub(super) fn close_yesterday(&mut self) {
+    /// Creates and selects a daily namespace in which yesterday has the count 1, and is closed. With a hold it stays
+    /// closing.
+    pub(super) fn close_yesterday(&mut self, has_hold: bool) {
         self.create(Namespace { periods: Some(DAILY), ..Namespace::default() });
         self.scope.at = Some(YESTERDAY);
         assert_eq!(self.increment("bill"), Ok(1));
+        if has_hold {
+            self.act(EventAction::Reserve { ttl_seconds: 60 }, 0..1).expect("held");
+        }
         self.scope.at = None;
         let (id, change) = (self.scope.namespace, ClosingChange::Close(YESTERDAY));
         let request = NamespacesRequest::Closing { id, change, after: Revision(0) };
-        assert!(matches!(self.ask(|encoder, out, id| encoder.namespaces(out, id, &request)), Reply::Namespaces(_)));
+        match (self.ask(|encoder, out, id| encoder.namespaces(out, id, &request)), has_hold) {
+            (Reply::Namespaces(_), false) | (Reply::Error { code: ErrorCode::HoldsRemain, .. }, true) => {}
+            other => panic!("{other:?}"),
+        }
     }
 
     fn with_twenty_keys() -> Rig {
@@ -32,7 +39,7 @@ fn all_data_comes_back_after_all_clocks_were_ahead() {
         for ahead in [4 * DAY, 400 * DAY] {
             let mut rig = Rig::with_twenty_keys();
             assert_eq!(rig.event("once", 86_400), ErrorCode::Ok);
-            rig.close_yesterday();
+            rig.close_yesterday(false);
             assert_eq!(rig.increment("bill"), Ok(1));
             let daily = std::mem::take(&mut rig.scope);
 

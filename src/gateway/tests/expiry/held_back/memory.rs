@@ -70,11 +70,11 @@ fn leaders_free_keys_for_a_follower_that_is_full() {
 
 #[test]
 fn keys_go_first_then_ids_then_open_periods_and_only_then_writes_are_refused() {
-    let check = || {
+    let check = |is_closing| {
         let mut rig = Rig::limited(1);
         rig.fill_to(MEMORY_BYTES_MAX / 4);
         assert_eq!(rig.events(Scope::default(), 0..4_000, 3_600), Ok(()));
-        rig.close_yesterday();
+        rig.close_yesterday(is_closing);
         let daily = rig.scope;
         assert_eq!(rig.add(daily, 0..4_000), Ok(()));
         rig.run_ahead(400 * DAY);
@@ -95,8 +95,9 @@ fn keys_go_first_then_ids_then_open_periods_and_only_then_writes_are_refused() {
         rig.scope = Scope { at: Some(YESTERDAY), ..daily };
         assert_eq!(rig.get("bill"), Ok(Some(1)));
     };
-    check();
-    assert_caught("closed-periods-are-freed", check);
+    check(false);
+    check(true);
+    assert_caught("closed-periods-are-freed", || check(true));
 }
 
 #[test]
