@@ -118,6 +118,15 @@ func TestAForbiddenDecrementDoesNotFailOtherCallers(t *testing.T) {
 	matches(t, (<-down).err, ErrRefused, ErrForbidden)
 }
 
+func TestAForcedClosingEndsLiveHolds(t *testing.T) {
+	client, then := open(t, plain(t)), time.Now().Add(-2*time.Hour)
+	hour := newNamespace(t, client, ResetEvery(time.Hour, 5)).At(then)
+	must(hour.Reserve(background, "a", 600, "x", time.Hour))
+	check(t, client.ForceClosePeriods(background, hour.scope.namespace, then))
+	_, _, err := hour.Settle(background, "a", 412, "x")
+	matches(t, err, ErrRefused, ErrPeriodClosed)
+}
+
 func TestAClosedMonthIsListedAndRefusesWrites(t *testing.T) {
 	client := open(t, plain(t))
 	months := newNamespace(t, client, Calendar(Month, "", DefaultRetention))

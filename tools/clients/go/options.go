@@ -31,14 +31,16 @@ func ExistOK() Option {
 	return func(r *request) { r.flags |= flagExistOK }
 }
 
-// Saturate caps a count at [Min] or [Max] instead of refusing it. A bound that is not given is the
-// namespace's, and does not pull back a count that is already beyond it. It does not work with [TTL].
+// Saturate caps a count at [Min] or [Max] instead of refusing it. The count never moves against the
+// sign of the delta. A bound that is not given is the namespace's, and does not pull back a count
+// that is already beyond it. It does not work with [TTL].
 func Saturate() Option {
 	return func(r *request) { r.flags |= flagSaturate }
 }
 
 // TTL deletes the key after this time, rounded up to milliseconds; 0 means never. An increment
-// sets the TTL only if the key has none. Keys in a namespace with periods have no TTL.
+// sets the TTL only if the key has none, even if it is refused. Keys in a namespace with periods
+// have no TTL.
 func TTL(ttl time.Duration) Option {
 	return func(r *request) {
 		r.require(ttl >= 0, "the TTL is negative")

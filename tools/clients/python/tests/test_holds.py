@@ -186,7 +186,7 @@ def test_asyncio_has_holds_and_closes_periods(key: str) -> None:
             assert await hour.reserve_many([Event("a", 2, "x")], ttl=HOUR) == [(8, 2, "held")]
             assert await hour.lookup_many([("a", held[0])]) == [(8, 2, "counted")]
 
-            await client.close_periods(key, through=then)
+            await client.close_periods(key, through=then, force=True)
             with pytest.raises(dkc.PeriodClosed):
                 await hour.settle("a", 1, id="x")
             await client.reopen_period(key, at=then)
