@@ -120,6 +120,7 @@ report! {
     torn_in_reused: "torn writes found among stale sectors",
     scans: "scans of a shard in several pieces",
     row_reads: "reads by rank or by prefix answered",
+    ranking_lists: "requests with many reads by rank answered",
     index_builds: "ordered indexes built",
     index_reads: "reads of shards answered by an ordered index",
     index_drops: "ordered indexes dropped",

@@ -16,7 +16,7 @@ use crate::types::limits::KEY_BYTES_MAX;
 use crate::types::namespace::{Scope, TableKey};
 use crate::types::operation::{Case, Operation, Operations};
 use crate::types::prng::Prng;
-use crate::types::ranking::TieOrder;
+use crate::types::ranking::{TieOrder, Wanted};
 use crate::types::reservation::EventAction;
 use crate::types::update::{Bounds, OwnBound, Update};
 use crate::wire::calls::rows::WantedRows;
@@ -99,6 +99,8 @@ pub enum ClientRequest {
     TopDescending(u32),
     /// Reads by rank or by prefix. Only raw clients send it.
     Rows(TieOrder, WantedRows),
+    /// Many reads by rank in one request. Only raw clients send it.
+    Rankings(TieOrder, Vec<Wanted>),
     /// Reads a piece of a scan.
     Scan(ScanRequest),
     /// Lists or changes the namespaces.
@@ -205,7 +207,9 @@ impl ClientRequest {
             ClientRequest::TopRecent { k, last_seconds, local } => {
                 Op::TopRecent { k: *k, last_seconds: *last_seconds, reading: ReadConsistency::of(*local) }
             }
-            ClientRequest::TopDescending(_) | ClientRequest::Rows(..) => unreachable!("only raw clients send it"),
+            ClientRequest::TopDescending(_) | ClientRequest::Rows(..) | ClientRequest::Rankings(..) => {
+                unreachable!("only raw clients send it")
+            }
             ClientRequest::Scan(scan) => Op::Scan(*scan),
             ClientRequest::Namespaces(request) => Op::Namespaces(request.clone()),
             ClientRequest::Closings => unreachable!("it is a call"),

@@ -15,8 +15,9 @@ use crate::sim::workload::ClientRequest;
 use crate::types::ids::{Index, ShardId};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::TableKey;
-use crate::types::ranking::TieOrder;
+use crate::types::ranking::{Ranking, TieOrder, Wanted};
 use crate::wire::calls::Payload;
+use crate::wire::calls::rankings::RankingList;
 use crate::wire::calls::rows::{RowList, WantedRows};
 use crate::wire::client::Reply;
 
@@ -31,14 +32,62 @@ pub(in crate::sim) fn prefix_of_scan(id: u64) -> &'static [u8] {
 /// How many of a shard's keys precede the rows of a reply, and how many keys it has.
 type Share = (u64, u64);
 
+/// What a read has asked for.
+#[derive(Clone, Copy)]
+enum Asked<'a> {
+    /// This many rows of a TopK, whose totals may include due keys.
+    Top(usize),
+    Range {
+        start: i64,
+        rows: usize,
+    },
+    Key(&'a [u8]),
+    /// A key, and this many rows before and after it. The shards count only the other keys.
+    Around(&'a [u8], [u64; 2]),
+    Prefix(&'a [u8]),
+}
+
+impl Asked<'_> {
+    fn of_rows(wanted: &WantedRows) -> Asked<'_> {
+        match wanted {
+            &WantedRows::Range { start, rows } => Asked::Range { start, rows: rows as usize },
+            WantedRows::Key(key) => Asked::Key(key),
+            WantedRows::Prefix(prefix) => Asked::Prefix(prefix),
+        }
+    }
+}
+
+/// A query of a list, and its answer as rows. The position of a key is that key with no rows around it.
+fn rows_of_query(wanted: &Wanted, answer: Ranking) -> (Asked<'_>, RowList) {
+    let (position, total) = (answer.position(), answer.total);
+    let mut rows =
+        RowList { preceding: position, total, keys: answer.keys, counts: answer.counts, ..RowList::default() };
+    let asked = match wanted {
+        &Wanted::Range { start, rows } => Asked::Range { start, rows: rows as usize },
+        Wanted::Around(around) => {
+            rows.preceding = position.saturating_sub(around.before.into());
+            Asked::Around(&around.key, [around.before, around.after].map(u64::from))
+        }
+        Wanted::Positions(positions) => {
+            let key = positions.keys.key(0);
+            if let [Some(count)] = answer.key_counts[..] {
+                rows.keys.push(key);
+                rows.counts.push(count);
+                rows.total += 1;
+            } else {
+                rows = RowList::default();
+            }
+            Asked::Around(key, [0, 0])
+        }
+    };
+    (asked, rows)
+}
+
 /// An answered read, and the states that fit it so far.
 struct RowsCheck<'a> {
     op: &'a ModelRequest,
     ties: TieOrder,
-    /// `None` for a TopK, whose totals may include due keys.
-    wanted: Option<&'a WantedRows>,
-    /// How many rows a range or a TopK has asked for.
-    rows_max: usize,
+    asked: Asked<'a>,
     reply: RowList,
     /// For each shard that is not split.
     shares: BTreeMap<ShardId, BTreeSet<Share>>,
@@ -67,23 +116,23 @@ impl<'a> RowsChecks<'a> {
         let mut checks = Vec::new();
         for op in requests.iter().filter(|op| !op.checked) {
             let Some(Reply::Call(encoded)) = &op.reply else { continue };
-            let (ties, wanted, rows_max) = match &op.ask {
-                ClientRequest::Rows(ties, wanted @ WantedRows::Range { rows, .. }) => (*ties, Some(wanted), *rows),
-                ClientRequest::Rows(ties, wanted) => (*ties, Some(wanted), 0),
-                ClientRequest::TopDescending(k) => (TieOrder::Descending, None, *k),
+            let rows = || RowList::decode(encoded).map_err(|error| error.text);
+            let (ties, reads) = match &op.ask {
+                ClientRequest::Rows(ties, wanted) => (*ties, vec![(Asked::of_rows(wanted), rows()?)]),
+                ClientRequest::TopDescending(k) => (TieOrder::Descending, vec![(Asked::Top(*k as usize), rows()?)]),
+                ClientRequest::Rankings(ties, queries) => {
+                    let RankingList(answers) = RankingList::decode(encoded).map_err(|error| error.text)?;
+                    if answers.len() != queries.len() {
+                        return Err(format!("{queries:?} have the answers {answers:?}"));
+                    }
+                    let answered = queries.iter().zip(answers);
+                    (*ties, answered.filter_map(|(wanted, answer)| Some(rows_of_query(wanted, answer.ok()?))).collect())
+                }
                 _ => continue,
             };
-            let reply = RowList::decode(encoded).map_err(|error| error.text)?;
-            let rows_max = rows_max as usize;
-            checks.push(RowsCheck {
-                op,
-                ties,
-                wanted,
-                rows_max,
-                reply,
-                shares: shards().collect(),
-                has_seen_key: false,
-            });
+            for (asked, reply) in reads {
+                checks.push(RowsCheck { op, ties, asked, reply, shares: shards().collect(), has_seen_key: false });
+            }
         }
         Ok(RowsChecks { map, clocks, checks })
     }
@@ -129,8 +178,8 @@ impl RowsCheck<'_> {
             check_none_due(rows.iter().filter_map(|(_, key)| table.deadlines.get(*key).copied()), clocks).is_ok()
         };
 
-        match self.wanted {
-            Some(WantedRows::Prefix(prefix)) => {
+        match self.asked {
+            Asked::Prefix(prefix) => {
                 own.retain(|(_, key)| key.starts_with(prefix));
                 listed.sort_by(|one, other| ties.compare(*one, *other));
                 let mut keys = PackedKeys::default();
@@ -140,24 +189,34 @@ impl RowsCheck<'_> {
             }
 
             // A shard may count the other keys later than it has read the key itself.
-            Some(WantedRows::Key(key)) => {
+            Asked::Key(key) => {
                 let count = all.first().map(|(count, _)| *count);
-                self.has_seen_key |= is_own(key) && table.counts.get(&key[..]).copied() == count;
+                self.has_seen_key |= is_own(key) && table.counts.get(key).copied() == count;
                 let Some(count) = count else { return Some((0, 0)) };
-                let precedes = |row: &&(i64, &[u8])| row.1 != key && ties.compare(**row, (count, &key[..])).is_lt();
+                let precedes = |row: &&(i64, &[u8])| row.1 != key && ties.compare(**row, (count, key)).is_lt();
                 none_due(&own).then(|| (own.iter().filter(precedes).count() as u64, own.len() as u64))
             }
 
-            Some(WantedRows::Range { .. }) | None => {
+            Asked::Range { .. } | Asked::Top(_) | Asked::Around(..) => {
+                // The key in the middle is read first, and adds nothing to the share of its shard.
+                if let Asked::Around(key, _) = self.asked {
+                    let count = all.iter().find(|row| row.1 == key).map(|row| row.0);
+                    self.has_seen_key |= is_own(key) && table.counts.get(key).copied() == count;
+                    if count.is_none() {
+                        return Some((0, 0));
+                    }
+                    own.retain(|row| row.1 != key);
+                    listed.retain(|row| row.1 != key);
+                }
                 let before = |row: &(i64, &[u8])| own.partition_point(|own| ties.compare(*own, *row).is_lt());
                 let through = |row: &(i64, &[u8])| own.partition_point(|own| ties.compare(*own, *row).is_le());
                 let first = all.first().map_or(0, before);
-                let is_whole = self.wanted.is_none() && all.len() < self.rows_max;
+                let is_whole = matches!(self.asked, Asked::Top(rows) if all.len() < rows);
                 let end = if is_whole { own.len() } else { all.last().map_or(0, through) };
                 let fits = own.get(first..end) == Some(&listed[..]);
-                match self.wanted {
-                    Some(_) => (fits && none_due(&own)).then_some((first as u64, own.len() as u64)),
-                    None => (fits && none_due(&listed)).then_some((first as u64, 0)),
+                match self.asked {
+                    Asked::Top(_) => (fits && none_due(&listed)).then_some((first as u64, 0)),
+                    _ => (fits && none_due(&own)).then_some((first as u64, own.len() as u64)),
                 }
             }
         }
@@ -167,25 +226,37 @@ impl RowsCheck<'_> {
         let RowList { preceding, total, needs_scan, .. } = self.reply;
         let rows: Vec<_> = self.reply.rows().map(|(key, count)| (count, key)).collect();
         let is_sorted = rows.is_sorted_by(|one, other| self.ties.compare(*one, *other).is_lt());
-        let is_well_formed = match self.wanted {
-            Some(WantedRows::Prefix(_)) => !needs_scan,
-            Some(WantedRows::Key(key)) => self.has_seen_key && rows.len() <= 1 && rows.iter().all(|row| row.1 == key),
-            Some(&WantedRows::Range { start, .. }) => {
-                let first = if start < 0 { start + total as i64 } else { start }.clamp(0, total as i64) as u64;
-                is_sorted && preceding == first && rows.len() == self.rows_max.min((total - first) as usize)
+        let is_well_formed = match self.asked {
+            Asked::Prefix(_) => !needs_scan,
+            Asked::Key(key) => self.has_seen_key && rows.len() <= 1 && rows.iter().all(|row| row.1 == key),
+            Asked::Around(..) if rows.is_empty() => self.has_seen_key && (preceding, total) == (0, 0),
+            Asked::Around(key, [before, after]) => {
+                // A side has fewer rows only at an end of the table.
+                let is_full =
+                    |found: u64, wanted: u64, is_at_end: bool| found == wanted || (found < wanted && is_at_end);
+                let places: Vec<_> = (0u64..).zip(&rows).filter(|(_, row)| row.1 == key).map(|(at, _)| at).collect();
+                let length = rows.len() as u64;
+                let has_sides = |at: u64| {
+                    is_full(at, before, preceding == 0) && is_full(length - 1 - at, after, preceding + length == total)
+                };
+                self.has_seen_key && is_sorted && matches!(places[..], [at] if has_sides(at))
             }
-            None => is_sorted && rows.len() <= self.rows_max,
+            Asked::Range { start, rows: rows_max } => {
+                let first = if start < 0 { start + total as i64 } else { start }.clamp(0, total as i64) as u64;
+                is_sorted && preceding == first && rows.len() == rows_max.min((total - first) as usize)
+            }
+            Asked::Top(rows_max) => is_sorted && rows.len() <= rows_max,
         };
         if !is_well_formed {
             return Err("has the wrong rows".into());
         }
 
         // For a missing key no other shard is read, and some may have applied no entry yet.
-        if matches!(self.wanted, Some(WantedRows::Key(_))) && rows.is_empty() && (preceding, total) == (0, 0) {
+        if matches!(self.asked, Asked::Key(_) | Asked::Around(..)) && rows.is_empty() && (preceding, total) == (0, 0) {
             return Ok(());
         }
 
-        let mut sums = BTreeSet::from([(0, 0)]);
+        let mut sums = BTreeSet::from([(0, u64::from(matches!(self.asked, Asked::Around(..))))]);
         for (shard, shares) in &self.shares {
             if shares.is_empty() {
                 return Err(format!("fits no state of shard {shard}"));

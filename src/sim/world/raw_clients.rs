@@ -19,6 +19,7 @@ use crate::types::keys::PackedKeys;
 use crate::types::limits::REPLY_BYTES_MAX;
 use crate::types::update::Update;
 use crate::wire::calls::closings::ReadClosings;
+use crate::wire::calls::rankings::ReadRankings;
 use crate::wire::calls::rows::ReadRows;
 use crate::wire::client::{Encoder, EventIds, Hello, OperateOptions, Reply, ScanRequest, decode_reply};
 use crate::wire::frame::{Frame, FrameKind};
@@ -193,6 +194,10 @@ impl World {
             ClientRequest::Rows(ties, wanted) => {
                 let call = ReadRows { scope: counters.scope, ties: *ties, wanted: wanted.clone() };
                 self.encoder.control(&mut frame, id, &call.into());
+            }
+            ClientRequest::Rankings(ties, queries) => {
+                let queries = queries.iter().map(|wanted| (counters.scope, wanted.clone())).collect();
+                self.encoder.control(&mut frame, id, &ReadRankings { ties: *ties, queries }.into());
             }
             ClientRequest::Scan(scan) => self.encoder.scan(&mut frame, id, scan, prefix_of_scan(scan.scan)),
             ClientRequest::Namespaces(request) => self.encoder.namespaces(&mut frame, id, request),

@@ -1,6 +1,7 @@
 //! In some worlds, raw clients read by rank and by prefix. They also fill the tables with more keys, whose counts tie.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::WAITING_MAX;
 use crate::sim::model::PREFIX_SCAN_IDS;
@@ -8,9 +9,10 @@ use crate::sim::workload::{ClientRequest, CountersAsked};
 use crate::sim::world::World;
 use crate::sim::world::slow::is_slow;
 use crate::types::ids::{FormatLevel, Index};
+use crate::types::keys::PackedKeys;
 use crate::types::prng::{Prng, mix};
-use crate::types::ranking::TieOrder;
-use crate::types::update::Update;
+use crate::types::ranking::{Around, Place, Positions, TieOrder, Wanted};
+use crate::types::update::{Bounds, Update};
 use crate::wire::calls::Payload;
 use crate::wire::calls::rows::{RowList, WantedRows};
 use crate::wire::client::Reply;
@@ -27,10 +29,29 @@ pub(in crate::sim::world) fn rows_prng(seed: u64) -> Option<Prng> {
     (prng.chance(1, 8) && !is_slow(seed)).then_some(prng)
 }
 
-fn choose_request(prng: &mut Prng, keys: &[Vec<u8>]) -> ClientRequest {
-    let tied_key = |prng: &mut Prng| format!("r{}", prng.below(TIED_KEYS)).into_bytes();
+fn tied_key(prng: &mut Prng) -> Vec<u8> {
+    format!("r{}", prng.below(TIED_KEYS)).into_bytes()
+}
+
+fn choose_query(prng: &mut Prng, keys: &[Vec<u8>]) -> Wanted {
+    let key = if prng.chance(1, 3) { keys[prng.below(keys.len() as u64) as usize].clone() } else { tied_key(prng) };
+    match prng.below(3) {
+        0 => Wanted::Range { start: prng.below(TIED_KEYS) as i64 - 30, rows: 1 + prng.below(12) as u32 },
+        1 => {
+            let mut keys = PackedKeys::default();
+            keys.push(&key);
+            Wanted::Positions(Arc::new(Positions { keys, places: vec![Place::Key(0)] }))
+        }
+        _ => {
+            let (before, after) = (prng.below(8) as u32, prng.below(8) as u32);
+            Wanted::Around(Arc::new(Around { key, count: None, before, after, counts: Bounds::NONE }))
+        }
+    }
+}
+
+fn choose_request(prng: &mut Prng, keys: &[Vec<u8>], level: FormatLevel) -> ClientRequest {
     let ties = TieOrder::of(prng.chance(1, 2));
-    let wanted = match prng.below(12) {
+    let wanted = match prng.below(if level < FormatLevel::RANKINGS { 12 } else { 14 }) {
         0..=3 => {
             let update = if prng.chance(1, 6) { Update::Delete } else { Update::Add };
             let deltas = if update == Update::Delete { 1 } else { 2 };
@@ -41,6 +62,7 @@ fn choose_request(prng: &mut Prng, keys: &[Vec<u8>]) -> ClientRequest {
         5 => WantedRows::Key(keys[prng.below(keys.len() as u64) as usize].clone()),
         6 | 7 => WantedRows::Key(tied_key(prng)),
         8 => WantedRows::Prefix([&b"k"[..], b"k1", b"r", b"r3", b"x"][prng.below(5) as usize].to_vec()),
+        12.. => return ClientRequest::Rankings(ties, (0..=prng.below(3)).map(|_| choose_query(prng, keys)).collect()),
         _ => WantedRows::Range { start: prng.below(TIED_KEYS) as i64 - 20, rows: 1 + prng.below(12) as u32 },
     };
     ClientRequest::Rows(ties, wanted)
@@ -53,7 +75,7 @@ impl World {
         // The model must know the period.
         let is_known = counters.period.is_some() || counters == CountersAsked::default();
         if is_known && self.raw_clients[client].waiting.len() < WAITING_MAX {
-            let ask = choose_request(prng, self.workload.keys());
+            let ask = choose_request(prng, self.workload.keys(), self.levels.present);
             self.ask(client, counters, ask);
         }
     }
@@ -99,11 +121,15 @@ impl World {
         self.prng.bits() | if has_prefix { PREFIX_SCAN_IDS } else { 0 }
     }
 
-    /// If the reply is to a read by rank or by prefix, notes how far the shards have come, and returns it as a
+    /// If the reply is to a read by rank or by prefix, notes how far the shards have come. A TopK becomes a
     /// [`RowList`].
     pub(super) fn note_rows(&mut self, op: usize, reply: Reply) -> Reply {
         let reply = match (&self.model.requests[op].ask, reply) {
             (ClientRequest::Rows(..), reply @ Reply::Call(_)) => reply,
+            (ClientRequest::Rankings(..), reply @ Reply::Call(_)) => {
+                self.report.ranking_lists += 1;
+                reply
+            }
             (ClientRequest::TopDescending(_), Reply::TopK(top)) => {
                 Reply::Call(RowList { keys: top.keys, counts: top.counts, ..RowList::default() }.encode())
             }
@@ -139,7 +165,8 @@ mod tests {
         for seed in (0..).filter(|seed| rows_prng(*seed).is_some()).take(8) {
             all.add(&run(seed).unwrap_or_else(|violation| panic!("{violation}")));
         }
-        let Report { row_reads, index_builds, index_reads, index_drops, .. } = all;
+        let Report { row_reads, ranking_lists, index_builds, index_reads, index_drops, .. } = all;
         assert!(row_reads > 100 && index_builds > 0 && index_reads > 100 && index_drops > 0, "{all:?}");
+        assert!(ranking_lists > 20, "{all:?}");
     }
 }
