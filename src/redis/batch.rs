@@ -165,6 +165,8 @@ pub(super) struct Batch {
     has_lists: bool,
     /// The position behind the last listed read whose long reply is held, or was.
     held_rows_until: usize,
+    /// The size of the held replies of such reads.
+    held_rows_bytes: usize,
     /// Size of the replies that were known when their commands were read, and of what plans keep.
     held_bytes: usize,
     scripts: HeldScripts,
@@ -213,7 +215,8 @@ impl Batch {
 
     /// About how much memory it takes. Rounds copy the keys, and replies may have to wait.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.entries.capacity() * size_of::<Entry>() + 2 * self.words.size_bytes() + self.size.bytes + self.held_bytes()
+        let commands = self.entries.capacity() * size_of::<Entry>() + 2 * self.words.size_bytes() + self.size.bytes;
+        commands + self.held_bytes() + self.rows_bytes()
     }
 
     /// Reserves space for a command that follows `read_bytes` of earlier commands. Returns false if the batch is full:

@@ -52,6 +52,26 @@ impl Batch {
         if let Entry::Unfinished(command) = &self.entries[position] { Some(command.task.listing) } else { None }
     }
 
+    /// The memory of the rows that it keeps: in replies that wait, and for a trim, which runs when it is the oldest.
+    pub(super) fn rows_bytes(&self) -> usize {
+        let held = if self.oldest < self.held_rows_until { self.held_rows_bytes } else { 0 };
+        match self.entries.get(self.oldest) {
+            Some(Entry::Unfinished(oldest)) if let Work::Trim(trim) = &oldest.task.work => held + trim.memory_bytes(),
+            _ => held,
+        }
+    }
+
+    /// Notes that a long listed read has its reply.
+    fn hold_rows(&mut self, position: usize) {
+        if self.oldest >= self.held_rows_until {
+            self.held_rows_bytes = 0;
+        }
+        if let Entry::Finished(reply) = &self.entries[position] {
+            self.held_rows_bytes += reply.capacity();
+        }
+        self.held_rows_until = self.held_rows_until.max(position + 1);
+    }
+
     /// The long listed reads that may run in this round.
     pub(super) fn long_reads(&self) -> impl Iterator<Item = u32> {
         let end = if self.oldest < self.held_rows_until { self.oldest } else { self.entries.len() };
@@ -197,7 +217,7 @@ impl Batch {
             });
             match continues {
                 Some(_) => _ = repeated.insert(namespace),
-                None if is_long => self.held_rows_until = self.held_rows_until.max(position as usize + 1),
+                None if is_long => self.hold_rows(position as usize),
                 None => {}
             }
             self.continuing.extend(continues);

@@ -54,6 +54,11 @@ impl Trim {
         Trim { range, table: None, members: Ranking::default(), done: 0, removed: 0 }
     }
 
+    /// About how much memory the members that it has read take.
+    pub(in crate::redis) fn memory_bytes(&self) -> usize {
+        self.members.keys.size_bytes() + size_of_val(self.members.counts.as_slice())
+    }
+
     /// The next request. It reads again if the set was dropped, and another has its name.
     pub(in crate::redis) fn call(&mut self, namespace: NamespaceId) -> Call {
         match (self.table, &self.range) {

@@ -284,3 +284,23 @@ fn only_one_list_of_rows_waits_behind_a_slow_command() {
     assert_eq!(lists, 1);
     assert_eq!(subject.ask("").matches("*10\r\n").count(), 50);
 }
+
+#[test]
+fn rows_that_a_pipeline_keeps_count_as_its_memory() {
+    const MEMBERS_BYTES: usize = 1_000 * 200;
+    for commands in ["ZREMRANGEBYRANK s 0 999\n", "DEL g0 g1 g2 g3\nZREVRANGE s 0 999\nZREVRANGE s 0 0\n"] {
+        let mut subject = Subject::new();
+        *subject.create(named("s")) = (0..1_000).map(|score| (format!("{score:0200}").into_bytes(), score)).collect();
+        (0..4).for_each(|guild| _ = subject.create(named(&format!("g{guild}"))).insert(b"m".to_vec(), 1));
+        subject.ask("ZCARD s\n");
+        subject.send(commands);
+        let mut most = 0;
+        while !subject.requests.is_empty() {
+            subject.answer(None);
+            subject.run();
+            most = most.max(subject.session.memory_bytes());
+        }
+        assert!((MEMBERS_BYTES..3 * MEMBERS_BYTES).contains(&most), "{commands}: {most}");
+        assert_eq!(subject.session.memory_bytes(), 0);
+    }
+}
