@@ -122,7 +122,7 @@ impl EventWriter<'_> {
     /// Whether an event with an unknown id is refused for its age.
     #[inline]
     fn is_too_old(&self, hash: KeyHash, time: EventTime) -> bool {
-        let is_older_than = |ttl_seconds| time.is_older_than(ttl_seconds, self.time);
+        let is_older_than_ttl = time.is_older_than(self.ttl_seconds, self.time);
         let is_old = match self.rule {
             // It cannot be counted anyway, and `PeriodClosed` would advise counting it in another period.
             AgeRule::RequestTtl | AgeRule::NamespaceTtl
@@ -130,11 +130,10 @@ impl EventWriter<'_> {
             {
                 true
             }
-            AgeRule::NamespaceTtl if is_older_than(0) && !mutant!("earlier-id-ttls-ignored") => {
-                let earlier = self.times.get(self.namespace).map_or(u32::MAX, |times| times.shortest_ttl(time));
-                is_older_than(self.ttl_seconds.min(earlier))
+            AgeRule::NamespaceTtl if !mutant!("earlier-id-ttls-ignored") => {
+                is_older_than_ttl || self.times.has_outlived_a_setting(self.namespace, time, self.time)
             }
-            _ => is_older_than(self.ttl_seconds),
+            _ => is_older_than_ttl,
         };
         (is_old || mutant!("young-events-refused"))
             && self.may_have_forgotten(hash, time)

@@ -3,18 +3,34 @@
 use std::collections::BTreeMap;
 
 use crate::archive::{EventTimesPiece, RefinementPiece};
-use crate::types::event_time::EventTimes;
-use crate::types::ids::NamespaceId;
+use crate::types::event_time::{EventTime, EventTimes};
+use crate::types::ids::{NamespaceId, UnixSeconds};
+use crate::types::limits::EVENT_TTL_SECONDS_DEFAULT;
 use crate::types::prng::mix;
 
 /// Only events of format level 12 and later add to it.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct ShardTimes {
     namespaces: BTreeMap<NamespaceId, EventTimes>,
     memory_bytes: u64,
+    /// No namespace has had a shorter id TTL. It only saves lookups, so replicas may differ.
+    shortest_ttl: u32,
+}
+
+impl Default for ShardTimes {
+    fn default() -> ShardTimes {
+        ShardTimes { namespaces: BTreeMap::new(), memory_bytes: 0, shortest_ttl: EVENT_TTL_SECONDS_DEFAULT }
+    }
 }
 
 impl ShardTimes {
+    /// Whether an event is older than a TTL that its namespace has applied to events of its time.
+    #[inline]
+    pub(crate) fn has_outlived_a_setting(&self, namespace: NamespaceId, time: EventTime, now: UnixSeconds) -> bool {
+        time.is_older_than(self.shortest_ttl, now)
+            && self.get(namespace).is_some_and(|times| time.is_older_than(times.shortest_ttl(time), now))
+    }
+
     pub(crate) fn get(&self, namespace: NamespaceId) -> Option<&EventTimes> {
         self.namespaces.get(&namespace)
     }
@@ -25,6 +41,7 @@ impl ShardTimes {
         self.memory_bytes -= times.memory_bytes();
         change(times);
         self.memory_bytes += times.memory_bytes();
+        self.shortest_ttl = self.shortest_ttl.min(times.shortest_ttl(EventTime::default()));
         if times.is_empty() {
             self.namespaces.remove(&namespace);
         }
@@ -61,8 +78,9 @@ impl ShardTimes {
 
     /// Adds a piece of a checkpoint. Salvage may have lost the times that it refines.
     pub(crate) fn load_refinement(&mut self, piece: &RefinementPiece) -> Result<(), &'static str> {
-        let Some(times) = self.namespaces.get_mut(&NamespaceId(piece.namespace)) else { return Ok(()) };
-        *times = times.clone().with_refinement(&piece.numbers).ok_or("the times of events are invalid")?;
+        let Some(times) = self.get(NamespaceId(piece.namespace)) else { return Ok(()) };
+        let refined = times.clone().with_refinement(&piece.numbers).ok_or("the times of events are invalid")?;
+        self.change(NamespaceId(piece.namespace), |times| *times = refined);
         Ok(())
     }
 
