@@ -127,8 +127,9 @@ fn start_window(outcome: &mut Outcome, after: Option<KeyState>, window: Deadline
     }
     let start = Case::new(Guard::Exists(Bounds::NONE, DeadlineGuard::Never), CountEffect::Keep, window);
     let (_, started) = evaluate([start], after, outcome.time, &Limits::NONE);
+    // A window that has ended already must not let a refused write delete the key.
     outcome.before = started.or(after);
-    started
+    outcome.before
 }
 
 /// Applies a throttle to a bucket that stores its rate. The outcome shows the bucket at the throttle's rate, so clients

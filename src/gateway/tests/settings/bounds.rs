@@ -150,3 +150,13 @@ fn a_refused_increment_with_a_ttl_starts_the_window_of_a_key_that_has_none() {
     test();
     mutant::assert_caught("refusals-start-no-window", test);
 }
+
+#[test]
+fn a_refused_increment_with_a_ttl_of_0_does_not_delete_its_key() {
+    let mut server = Server::at_level(FormatLevel::BOUNDS_RULE, Bounds::NONE);
+    server.add(OPERATOR, 100, None);
+    let increment = ExpiringIncrement::with_deadline(1, (..=100).into(), DeadlineEffect::In(0));
+    let outcome = server.operate_on_first(increment.cases(), OperateOptions::default());
+    assert_eq!((outcome.verdict, outcome.before), (Verdict::NoCase, Some(100.into())));
+    assert_eq!(server.count(OPERATOR), Ok(100));
+}
