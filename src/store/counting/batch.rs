@@ -151,7 +151,7 @@ impl CountingShard {
                         }
                         Decision::Apply if self.has_bounds_per_key(scope, update, bounds_from) => {
                             self.end_chunk(&mut chunk, &mut results.outcomes);
-                            self.apply_per_key(routing_seed, index, &mut batch, &head())?
+                            self.apply_per_key(routing_seed, index, &mut batch, &head(), &mut chunk.increments)?
                         }
                         Decision::Apply => {
                             let outcomes = &mut results.outcomes;

@@ -32,14 +32,16 @@ impl CountingShard {
             && !mutant!("increments-ignore-holds")
     }
 
-    /// Applies the increments that come next in a batch. Their session, if any, has admitted them.
+    /// Applies the increments that come next in a batch. Their session, if any, has admitted them. `run` is an empty
+    /// buffer.
     #[inline(never)]
-    pub(super) fn apply_per_key(
+    pub(super) fn apply_per_key<'a>(
         &mut self,
         routing_seed: u64,
         index: Index,
-        batch: &mut Batch<'_>,
+        batch: &mut Batch<'a>,
         head: &PartHead<'_>,
+        run: &mut Vec<Increment<'a>>,
     ) -> Result<PartOutcome, CommandError> {
         let PartHead { scope, update, bounds_from, count, stamped, .. } = *head;
         let seed = scope.namespace.routing_seed(routing_seed);
@@ -52,15 +54,14 @@ impl CountingShard {
         let table = self.tables.enter(scope, index, batch.time);
         let has_holds = !table.holds.is_empty();
 
-        let mut increments = Vec::with_capacity(count as usize);
-        batch.next_increments(seed, count as usize, &mut increments)?;
-        let mut values = Vec::with_capacity(3 * increments.len());
+        let count = count as usize;
+        let mut values = Vec::with_capacity(count * (2 + usize::from(has_holds)));
         let (mut refused, mut nth) = (Vec::new(), 0);
 
         // Keys are looked up together, unless holds or a replay make them differ.
-        let runs = increments.chunks(if has_holds || self.replay.is_some() { 1 } else { APPLY_CHUNK_KEYS });
-        let work = runs.len() * OPERATION_WORK;
-        for run in runs {
+        let run_keys = if has_holds || self.replay.is_some() { 1 } else { APPLY_CHUNK_KEYS };
+        for first in (0..count).step_by(run_keys) {
+            batch.next_increments(seed, run_keys.min(count - first), run)?;
             let Increment { hash, key, .. } = run[0];
             let held = table.held(hash, key);
             let mut push = |outcome: IncrementOutcome, new: Option<i64>| {
@@ -80,12 +81,13 @@ impl CountingShard {
             } else {
                 table.counters.add_within(&Limits::of(update, inherited, held, level), run, push);
             }
+            run.clear();
         }
 
         if stamped.is_some_and(|stamped| !stamped.want_values) {
             values.clear();
         }
-        self.tables.charge(work);
+        self.tables.charge(count.div_ceil(run_keys) * OPERATION_WORK);
         self.tables.account(key_of(scope));
         Ok(self.record_results(head, refused, values))
     }

@@ -1,5 +1,5 @@
-//! The two forms in which requests and log entries state the maximum of an operation (`schema/README.md`). Only their
-//! encoders and decoders use this module. Everything else sees a [`Guard::Maximum`].
+//! The two forms in which requests and log entries state the maximum of an operation (`schema/README.md`).
+//! Decoders turn both into a [`Guard::Maximum`], which is all that the rule for bounds sees.
 
 use super::Guard;
 #[cfg(feature = "engine")]
