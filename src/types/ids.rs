@@ -180,8 +180,6 @@ impl FormatLevel {
     /// The lowest level at which a cluster serves. Older data is migrated to it when it is opened, so only decoders and
     /// the replay of old entries need the levels below.
     pub const OLDEST: FormatLevel = FormatLevel(12);
-    /// Events carry their times into the log, and shards refuse those whose ids they may have forgotten.
-    pub const EVENT_TIMES: FormatLevel = FormatLevel(12);
     /// The cluster state records which namespaces Redis clients have created.
     pub const REDIS_SETS: FormatLevel = FormatLevel(12);
     /// Settings can change one by one, and a replication factor that nobody has chosen grows with the cluster.
@@ -191,14 +189,10 @@ impl FormatLevel {
     /// A cap never moves a count against its delta, a set sees holds, and a refused increment with a TTL starts its
     /// window.
     pub const BOUNDS_RULE: FormatLevel = FormatLevel(13);
-    /// Shards answer reads by rank and by prefix, and can order ties as Redis does.
-    pub const RANKS: FormatLevel = FormatLevel(12);
     /// The meta shard keeps a record of each restore, and a restore can block events.
     pub const RESTORE_RECORDS: FormatLevel = FormatLevel(13);
     /// Past periods of a namespace can be closed.
     pub const CLOSED_PERIODS: FormatLevel = FormatLevel(12);
-    /// Amounts can be reserved against the maximum of a key.
-    pub const HOLDS: FormatLevel = FormatLevel(12);
     /// Namespaces have an id TTL, and a key that loses an event id gets a marker.
     pub const ID_TTLS: FormatLevel = FormatLevel(13);
     /// Replicas that differ without a majority are logged as suspects.

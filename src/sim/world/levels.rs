@@ -20,9 +20,9 @@ use crate::gateway::ConnectionId;
 use crate::raft::{Entry, Message};
 use crate::store::command::{self, Command, CommandError, CommandPart, MetaPart};
 use crate::store::peer::PeerMessage;
+use crate::types::event_time::AgeRule;
 use crate::types::ids::FormatLevel;
 use crate::types::prng::Prng;
-use crate::types::reservation::EventAction;
 use crate::wire::calls::{self, AnyControl};
 use crate::wire::client::{FinalizeReply, Readiness};
 
@@ -183,6 +183,7 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
             level = FormatLevel::DISPUTES;
         }
         Command::HoldSweep(sweep) if sweep.latest.is_some() => level = FormatLevel::CLUSTER_JUMPS,
+        Command::IdSweep(sweep) if sweep.leaves_markers => level = FormatLevel::ID_TTLS,
         Command::NoOp
         | Command::Map(_)
         | Command::Expire(_)
@@ -199,13 +200,10 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                     CommandPart::Increments { bounds_from: command::BoundsFrom::Merged, .. } => {
                         FormatLevel::BOUNDS_RULE
                     }
-                    CommandPart::Increments { events: Some(events), .. } if events.action != EventAction::Count => {
-                        FormatLevel::HOLDS
+                    CommandPart::Increments { events: Some(events), .. } if events.rule != AgeRule::Level12 => {
+                        FormatLevel::ID_TTLS
                     }
                     CommandPart::Call(call) => of_call(call),
-                    CommandPart::Increments { events: Some(events), .. } if events.time(0).is_some() => {
-                        FormatLevel::EVENT_TIMES
-                    }
                     CommandPart::Increments { .. }
                     | CommandPart::Namespaces(_)
                     | CommandPart::Attach { .. }

@@ -263,7 +263,7 @@ mod tests {
         let [whole, divided] = [&b"abc"[..], b"ac"].map(|keys| part(9, keys, Update::Add, keys));
         for (times, selected) in [(&[5][..], &[5][..]), (&[5, 6, 7], &[5, 7])] {
             let whole = timed(times, &whole);
-            assert_eq!(level_of_part(&whole), FormatLevel::EVENT_TIMES);
+            assert_eq!(level_of_part(&whole), FormatLevel::OLDEST);
             assert_eq!(IncrementPart::decode(&whole).unwrap().select(&[0, 2]), timed(selected, &divided));
         }
         let nested = timed(&[5], &[PART_EVENTS, 1, 0]).repeat(100_000);
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn reservations_and_releases_need_their_level_and_keep_their_action_in_a_division() {
+    fn reservations_and_releases_keep_their_action_in_a_division() {
         let with = |action, part: &[u8]| {
             let mut prefix = Vec::new();
             crate::store::command::push_action(&mut prefix, action);
@@ -282,7 +282,7 @@ mod tests {
         for action in [EventAction::Reserve { ttl_seconds: 300 }, EventAction::Release] {
             let [whole, divided] =
                 [&b"abc"[..], b"ac"].map(|keys| with(action, &timed(&[5], &part(9, keys, Update::Add, keys))));
-            assert_eq!(level_of_part(&whole), FormatLevel::HOLDS);
+            assert_eq!(level_of_part(&whole), FormatLevel::OLDEST);
             assert_eq!(IncrementPart::decode(&whole).unwrap().select(&[0, 2]), divided);
             let nested = with(action, &[PART_EVENTS, 1, 0]).repeat(100_000);
             assert!(!is_increment_part(&with(action, &whole), 3, None) && !is_increment_part(&nested, 3, None));

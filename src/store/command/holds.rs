@@ -6,11 +6,8 @@
 //!             latest deadline
 //! ```
 
-use super::{
-    COMMAND_FORMAT, CommandError, CommandReader, KIND_HOLD_SWEEP, PART_HOLDS, PART_TIMES_NAMESPACE_TTL,
-    PART_TIMES_REQUEST_TTL, push_varint,
-};
-use crate::types::ids::{FormatLevel, UnixSeconds};
+use super::{COMMAND_FORMAT, CommandError, CommandReader, KIND_HOLD_SWEEP, PART_HOLDS, push_varint};
+use crate::types::ids::UnixSeconds;
 use crate::types::limits::HOLD_TTL_SECONDS_MAX;
 use crate::types::reservation::EventAction;
 
@@ -23,15 +20,6 @@ pub fn push_action(part: &mut Vec<u8>, action: EventAction) {
     };
     part.push(PART_HOLDS);
     push_varint(part, ttl_seconds.into());
-}
-
-/// [`super::level_of_part`] for a part of reservations or releases, without its first byte.
-pub(super) fn level_of_part(rest: &[u8]) -> FormatLevel {
-    let mut rest = CommandReader(rest);
-    match (rest.action(), rest.byte()) {
-        (Ok(_), Some(PART_TIMES_REQUEST_TTL | PART_TIMES_NAMESPACE_TTL)) => FormatLevel::ID_TTLS,
-        _ => FormatLevel::HOLDS,
-    }
 }
 
 impl CommandReader<'_> {

@@ -440,12 +440,15 @@ pub fn push_increment(encoded: &mut Vec<u8>, key: &[u8], delta: i64) {
 /// The format level from which on a log may have this part.
 #[must_use]
 pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
-    match encoded.first() {
-        Some(&PART_MERGED_BOUNDS) => FormatLevel::BOUNDS_RULE,
-        Some(&PART_OPERATIONS) => operations::level_of_part(&encoded[1..]),
-        Some(&PART_EVENT_TIMES) => FormatLevel::EVENT_TIMES,
-        Some(&(PART_TIMES_REQUEST_TTL | PART_TIMES_NAMESPACE_TTL)) => FormatLevel::ID_TTLS,
-        Some(&PART_HOLDS) => holds::level_of_part(&encoded[1..]),
+    let mut rest = CommandReader(encoded);
+    let kind = match rest.byte() {
+        Some(PART_OPERATIONS) => rest.sized().ok().and_then(|_| rest.byte()),
+        Some(PART_HOLDS) => rest.varint().ok().and_then(|_| rest.byte()),
+        kind => kind,
+    };
+    match kind {
+        Some(PART_MERGED_BOUNDS) => FormatLevel::BOUNDS_RULE,
+        Some(PART_TIMES_REQUEST_TTL | PART_TIMES_NAMESPACE_TTL) => FormatLevel::ID_TTLS,
         _ => FormatLevel::OLDEST,
     }
 }

@@ -18,7 +18,7 @@ use super::{
     Batch, CommandError, CommandReader, PART_BOUNDS_PER_KEY, PART_MERGED_BOUNDS, PART_NAMESPACE_BOUNDS,
     PART_OPERATIONS, PART_PLAIN, PART_REQUEST_BOUNDS, PART_SCOPED, PART_STAMPED, push_signed, push_varint,
 };
-use crate::types::ids::{FormatLevel, UnixMillis};
+use crate::types::ids::UnixMillis;
 use crate::types::limits::OPERATION_CASES_MAX;
 use crate::types::operation::forms::{ExpiringForm, decode_maximum, encode_maximum};
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Operation, Operations};
@@ -198,15 +198,6 @@ impl CaseListsReader<'_> {
             None => self.cases.iter_mut().for_each(|case| case.guard = decode_maximum(case.guard)),
         }
         Ok(())
-    }
-}
-
-/// [`super::level_of_part`] for a part of operations, without its first byte.
-#[inline(never)]
-pub(super) fn level_of_part(rest: &[u8]) -> FormatLevel {
-    match CommandReader(rest).case_lists() {
-        Ok((_, PART_MERGED_BOUNDS)) => FormatLevel::BOUNDS_RULE,
-        _ => FormatLevel::OLDEST,
     }
 }
 

@@ -83,7 +83,7 @@ impl World {
     /// Keeps one table busy with such requests, so that it builds, uses and drops ordered indexes while its keys change.
     /// The last requests are still under way afterwards.
     pub(in crate::sim::world) fn ask_about_rows_in_a_burst(&mut self) -> Result<(), String> {
-        if self.rows_prng.is_none() || self.levels.present < FormatLevel::RANKS {
+        if self.rows_prng.is_none() || self.levels.present < FormatLevel::OLDEST {
             return Ok(());
         }
         let counters = self.choose_counters(true);

@@ -80,7 +80,7 @@ impl EventWriter<'_> {
     /// Whether there is room for a new hold.
     fn fit(&self, count: i64, held: i64, amount: i64) -> ErrorCode {
         let held = if mutant!("reserves-ignore-holds") { 0 } else { held };
-        match Limits::of(self.update, self.bounds, held, FormatLevel::HOLDS).reserve(count, amount) {
+        match Limits::of(self.update, self.bounds, held, FormatLevel::OLDEST).reserve(count, amount) {
             Ok(()) => ErrorCode::Ok,
             Err(Refusal::OutOfBounds) => ErrorCode::OutOfBounds,
             Err(Refusal::Overflow) => ErrorCode::Overflow,
