@@ -149,6 +149,9 @@ fn renew_block(meta: &mut MetaShard, position: usize, renewed: UnixSeconds) {
     let record = &meta.restores.records[position];
     if blocks_events(record) {
         let RestoreRecord { number: restore, period, .. } = *record;
+        // A late copy of an earlier renewal must not shorten the block.
+        let present = meta.cluster.event_blocks().iter().find(|block| block.restore == restore);
+        let renewed = present.map_or(renewed, |block| block.renewed.max(renewed));
         let block = EventBlock { restore, namespaces: record.namespaces.clone(), period, renewed };
         meta.cluster.set_event_block(restore, Some(block));
     }

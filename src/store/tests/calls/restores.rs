@@ -49,7 +49,11 @@ fn of_two_restores_that_have_read_the_same_records_only_one_begins() {
     let mut host = start(host.dir);
     assert_eq!(state(&host), (vec![RestoreState::Unfinished], vec![NamedState::Closed], vec![1]));
 
-    // Late copies of its calls revive neither its block nor its record.
+    // Late copies of its calls do not shorten its block, and revive neither that nor its record.
+    for time in [90, 5] {
+        assert_eq!(call(&mut host, ChangeRestore(7, RestoreChange::Progress(UnixSeconds(time)))), Ok(()));
+    }
+    assert_eq!(meta(&host).cluster.event_blocks()[0].renewed, UnixSeconds(90));
     for _ in 0..2 {
         assert_eq!(call(&mut host, ChangeRestore(7, RestoreChange::Finish(Narrowing::default()))), Ok(()));
     }

@@ -15,6 +15,7 @@ use crate::{EXIT_OTHER, EXIT_REFUSED, EXIT_UNKNOWN, EXIT_UNREACHABLE, warn};
 use anyhow::{Context, bail, ensure};
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Namespace, Scope};
+use dkc::types::totals::Totals;
 use dkc_cli::reader::Options;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -42,6 +43,13 @@ impl CheckedFile {
     /// Opens the file again. An export may have more files than a process can keep open.
     fn open(&self) -> anyhow::Result<import::CheckedFile> {
         import::CheckedFile::reopen(&self.args.file, reading(&self.table), self.summary.content, self.summary.rows)
+    }
+
+    /// The totals of its rows, if its period was closed.
+    fn closed_totals(&self, interrupt: &Interrupt) -> anyhow::Result<Totals> {
+        let period = self.table.namespace.as_ref().zip(self.table.period);
+        let is_closed = period.is_some_and(|(namespace, start)| namespace.closing.covers(start));
+        if is_closed { self.open()?.totals(interrupt) } else { Ok(Totals::default()) }
     }
 }
 
@@ -141,8 +149,9 @@ fn load(
     }
 
     for files in files.chunk_by(|one, next| one.table.namespace == next.table.namespace) {
-        let rows: Vec<_> = files.iter().map(|file| (&file.table, file.summary.rows)).collect();
-        let closed = closings::restore(client, &rows, files[0].args.add);
+        let totals: anyhow::Result<Vec<_>> =
+            files.iter().map(|file| Ok((&file.table, file.closed_totals(interrupt)?))).collect();
+        let closed = totals.and_then(|totals| closings::restore(client, &totals, files[0].args.add));
         code = code.max(closed.map_err(|error| failed_after(has_imported, error))?);
     }
     Ok(code)

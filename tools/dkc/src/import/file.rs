@@ -9,6 +9,7 @@ use crate::input::source::{Observed, Source, Stoppable, shown};
 use crate::interrupt::Interrupt;
 use crate::warn;
 use anyhow::{Context, ensure};
+use dkc::types::totals::Totals;
 use dkc_cli::reader::decode::Decompressed;
 use dkc_cli::reader::{self, Error, Event, Options, Receiver};
 use rustix::event::{PollFd, PollFlags, poll};
@@ -134,6 +135,19 @@ impl CheckedFile {
             keys,
             notes,
         })
+    }
+
+    /// The number of rows, and the sum of their counts.
+    pub(crate) fn totals(&self, interrupt: &Interrupt) -> anyhow::Result<Totals> {
+        let mut totals = Totals::default();
+        self.read(interrupt, |_| {}, &mut |event| {
+            if let Event::Key { state, .. } = event {
+                totals.keys += 1;
+                totals.sum += i128::from(state.count);
+            }
+            Ok(())
+        })?;
+        Ok(totals)
     }
 
     /// Reads the file again, and calls `advance` with the number of bytes of each read. Returns whether the file still

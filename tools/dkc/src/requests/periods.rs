@@ -171,7 +171,7 @@ pub(crate) fn restore_closing(
     match closed
         .and_then(|()| closing.reopened.iter().try_for_each(|at| client.reopen_period(namespace, at.0).map(drop)))
     {
-        Err(ClientError::Refused { code: ErrorCode::Refused | ErrorCode::Unsupported, text }) => Ok(Some(text)),
+        Err(ClientError::Refused { code: ErrorCode::Refused, text }) => Ok(Some(text)),
         result => result.map(|()| None),
     }
 }

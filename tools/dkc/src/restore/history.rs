@@ -35,7 +35,11 @@ impl Restore<'_> {
         journal: &mut Journal,
     ) -> anyhow::Result<()> {
         let result = self.restore_ids(client, target, journal);
-        let code = result.as_ref().err().and_then(|error| code_of(error.downcast_ref()?));
+        // Only some shards may have refused the call.
+        let code = result.as_ref().err().and_then(|error| match error.downcast_ref()? {
+            ClientError::Unknown { last, .. } => *last,
+            error => error.code(),
+        });
         match code {
             Some(ErrorCode::MemoryFull) if self.args.partial => {
                 warn(&format!("memory is full, so some event ids of deleted keys are left out, {RISK}"));
@@ -46,7 +50,7 @@ impl Restore<'_> {
             _ => result.context("cannot restore the event ids of deleted keys")?,
         }
 
-        // The markers of deleted keys are among their ids.
+        // The markers of deleted keys are among their ids. Without them, the times of forgotten ids apply to all keys.
         let has_all_markers = self.sources.summaries.iter().all(|file| file.keyless_ids == 0)
             || (code.is_none() && self.part.has_all_keys() && !journal.record.omits_copies);
         for saved in &self.part.namespaces {
@@ -56,7 +60,12 @@ impl Restore<'_> {
                 saved @ 1.. if self.part.has_whole_namespaces() => deleted_below(client, to, saved)?,
                 _ => 0,
             };
-            send_history(client, history, has_all_markers)?;
+            if !has_all_markers {
+                history.event_times.coarsen();
+            }
+            if !history.is_empty() {
+                client.control(RestoreHistory(history))?;
+            }
             journal.note_progress(client)?;
         }
         Ok(())
@@ -129,26 +138,6 @@ impl Restore<'_> {
         }
         Ok(())
     }
-}
-
-/// Also for a call that only some shards have refused.
-fn code_of(error: &ClientError) -> Option<ErrorCode> {
-    match error {
-        ClientError::Unknown { last, .. } => *last,
-        error => error.code(),
-    }
-}
-
-/// Without `has_all_markers`, and below format level 13, the times of forgotten ids apply to all keys.
-fn send_history(client: &mut Client, mut history: History, has_all_markers: bool) -> Result<(), ClientError> {
-    if has_all_markers && history.event_times.is_refined() {
-        match client.control(RestoreHistory(history.clone())) {
-            Err(error) if code_of(&error) == Some(ErrorCode::Unsupported) => {}
-            result => return result,
-        }
-    }
-    history.event_times.coarsen();
-    if history.is_empty() { Ok(()) } else { client.control(RestoreHistory(history)) }
 }
 
 /// Lowers the saved mark of deleted periods, so that it hides no period that has keys in the cluster.

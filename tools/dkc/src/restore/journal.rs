@@ -81,6 +81,9 @@ impl Journal {
     pub(super) fn finish(&self, client: &mut Client) -> Result<(), ClientError> {
         let mut narrowing = Narrowing::default();
         if self.record.mode == RestoreMode::Missing {
+            if self.touched.is_empty() {
+                return self.change(client, RestoreChange::Forget);
+            }
             narrowing.untouched = &self.record.namespaces - &self.touched;
             if self.restored.len() < self.kept.len() {
                 narrowing.only.extend(&self.restored);
@@ -88,8 +91,6 @@ impl Journal {
                 narrowing.kept.extend(&self.kept);
             }
         }
-        let is_empty = narrowing.untouched == self.record.namespaces;
-        self.change(client, RestoreChange::Finish(narrowing))?;
-        if is_empty { self.change(client, RestoreChange::Forget) } else { Ok(()) }
+        self.change(client, RestoreChange::Finish(narrowing))
     }
 }

@@ -213,6 +213,9 @@ fn an_import_of_everything_closes_the_periods_that_have_exactly_the_exported_key
     assert_eq!(whole.printed("-n usage --at 2020-05 list"), "acme\t5\n");
     whole.printed("namespace reopen usage --all");
     whole.assert_says(4, &import, "periods were reopened");
+    whole.run_all(&["-n usage --at 2020-05 incr acme", "namespace close usage --through 2020-05"]);
+    whole.printed("namespace reopen usage --at 2020-04");
+    whole.assert_says(4, &import, "a closed period has other counts");
 
     for (month, option, code) in [("03", "", 4), ("05", "", 4), ("06", " --add", 0)] {
         let used = Site::start();
