@@ -10,6 +10,7 @@ mod file;
 mod target;
 mod undo;
 
+pub(crate) use claims::KeySample;
 pub(crate) use file::{CheckedFile, Content};
 
 use crate::args::{Format, ImportArgs};
@@ -52,13 +53,7 @@ pub(crate) fn run(client: &mut Client, format: Format, args: &ImportArgs) -> any
             }
 
             let choice = PeriodChoice::of_options(client);
-            let (job, claims) = begin(client, &file, args, choice).context("nothing was counted")?;
-            let result = check_and_send(client, &file, args, job, &claims, interrupt, started);
-            // Requests may still arrive, or another run of this import has taken over.
-            if !matches!(result, Ok(EXIT_UNKNOWN | EXIT_UNREACHABLE)) {
-                claims.release(client);
-            }
-            result
+            load(client, &file, args, choice, interrupt, started).context("nothing was counted")
         })
     })
 }
@@ -71,39 +66,40 @@ struct Job {
     target: PeriodTarget,
 }
 
-/// Selects the period and the session, and claims keys that have to be new.
-fn begin(
+/// Selects the period and the session, checks the keys that have to be new, and sends the rows. Returns the exit code.
+/// After an error, nothing was sent.
+fn load(
     client: &mut Client,
     file: &CheckedFile,
     args: &ImportArgs,
     choice: PeriodChoice,
-) -> anyhow::Result<(Job, Claims)> {
+    interrupt: &Interrupt,
+    started: Instant,
+) -> anyhow::Result<u8> {
     let target = if args.session.is_some() { PeriodTarget::select(client, false)? } else { PeriodTarget::default() };
     let session = prepare(client, file, args, choice)?;
     let claims = if needs_new_keys(args) { Claims::take(client, &file.keys, &session)? } else { Claims::default() };
-    Ok((Job { session, choice, target }, claims))
+    let check_and_send = || {
+        if needs_new_keys(args) {
+            existing::check(client, file, &session, claims.conflict(), interrupt)?;
+        }
+        if !args.all
+            && let Some(period) = describe_selected(client)?
+        {
+            warn(&format!("importing into {period}"));
+        }
+        anyhow::Ok(send(client, file, args, Job { session, choice, target }, interrupt, started))
+    };
+    let result = check_and_send();
+    // Requests may still arrive, or another run of this import has taken over.
+    if !matches!(result, Ok(EXIT_UNKNOWN | EXIT_UNREACHABLE)) {
+        claims.release(client);
+    }
+    result
 }
 
 fn needs_new_keys(args: &ImportArgs) -> bool {
     !args.add && args.session.is_none()
-}
-
-fn check_and_send(
-    client: &mut Client,
-    file: &CheckedFile,
-    args: &ImportArgs,
-    job: Job,
-    claims: &Claims,
-    interrupt: &Interrupt,
-    started: Instant,
-) -> anyhow::Result<u8> {
-    if needs_new_keys(args) {
-        existing::check(client, file, &job.session, claims.conflict(), interrupt).context("nothing was counted")?;
-    }
-    if let Some(period) = describe_selected(client)? {
-        warn(&format!("importing into {period}"));
-    }
-    Ok(send(client, file, args, job, interrupt, started))
 }
 
 /// Checks that a file of `dkc export --all` can be loaded into the selected namespace and period.
@@ -120,7 +116,7 @@ pub(crate) fn check_exported(
     if needs_new_keys(args) { existing::check(client, file, &session, None, interrupt) } else { Ok(()) }
 }
 
-/// Loads a file that has passed [`check_exported`]. Returns the exit code.
+/// Loads a file that has passed [`check_exported`], unless another import has come first. Returns the exit code.
 ///
 /// # Errors
 /// As for [`run`].
@@ -130,9 +126,7 @@ pub(crate) fn load_exported(
     args: &ImportArgs,
     interrupt: &Interrupt,
 ) -> anyhow::Result<u8> {
-    let choice = PeriodChoice::Absolute;
-    let session = target::select(client, Naming::Content(file), choice)?;
-    Ok(send(client, file, args, Job { session, choice, target: PeriodTarget::default() }, interrupt, Instant::now()))
+    load(client, file, args, PeriodChoice::Absolute, interrupt, Instant::now())
 }
 
 /// Runs the steps of an import. If they fail after a signal, that is reported as their cause.

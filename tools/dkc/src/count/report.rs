@@ -321,8 +321,7 @@ impl Report<'_> {
             }
             Difference::Changed { up_to } => {
                 format!(
-                    "they differ before or in {}, or in the selected columns, or an older version read other keys, or \
-                     its period has expired",
+                    "they differ before or in {}, or in the selected columns, or an older version read other keys",
                     position(up_to)
                 )
             }

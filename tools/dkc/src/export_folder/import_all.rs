@@ -35,6 +35,7 @@ type Namespaces = BTreeMap<String, Namespace>;
 struct CheckedFile {
     table: Table,
     summary: Summary,
+    keys: import::KeySample,
     /// The arguments that import it.
     args: ImportArgs,
 }
@@ -42,7 +43,8 @@ struct CheckedFile {
 impl CheckedFile {
     /// Opens the file again. An export may have more files than a process can keep open.
     fn open(&self) -> anyhow::Result<import::CheckedFile> {
-        import::CheckedFile::reopen(&self.args.file, reading(&self.table), self.summary.content, self.summary.rows)
+        let Summary { content, rows } = self.summary;
+        import::CheckedFile::reopen(&self.args.file, reading(&self.table), content, rows, self.keys.clone())
     }
 
     /// The totals of its rows, if its period was closed.
@@ -198,8 +200,8 @@ fn check_export(args: &ImportArgs, interrupt: &Interrupt) -> anyhow::Result<(Vec
     let check = |(number, (table, listed)): (usize, (Table, Option<Summary>))| {
         let name = table.file_name(number);
         let args = ImportArgs { file: folder.join(&name), ..args.clone() };
-        let summary = check_file(&args.file, &table, listed, interrupt).context(name)?;
-        Ok(CheckedFile { table, summary, args })
+        let (summary, keys) = check_file(&args.file, &table, listed, interrupt).context(name)?;
+        Ok(CheckedFile { table, summary, keys, args })
     };
     let files = entries.into_iter().enumerate().map(check).collect::<anyhow::Result<_>>()?;
     Ok((files, manifest::omits_event_ids(&text)))
@@ -218,7 +220,12 @@ fn open_regular(path: &Path) -> anyhow::Result<File> {
 }
 
 /// Reads a file, and compares it with what the manifest has `listed`.
-fn check_file(path: &Path, table: &Table, listed: Option<Summary>, interrupt: &Interrupt) -> anyhow::Result<Summary> {
+fn check_file(
+    path: &Path,
+    table: &Table,
+    listed: Option<Summary>,
+    interrupt: &Interrupt,
+) -> anyhow::Result<(Summary, import::KeySample)> {
     let file = open_regular(path)?;
     let content = Content::of_file(path)?;
     if let Some(Summary { content: listed, .. }) = listed {
@@ -230,11 +237,11 @@ fn check_file(path: &Path, table: &Table, listed: Option<Summary>, interrupt: &I
         file.read_exact_at(&mut byte, last)?;
         ensure!(byte == *b"\n", "it is truncated within a row");
     }
-    let rows = import::CheckedFile::open(path, reading(table), interrupt)?.rows;
+    let import::CheckedFile { rows, keys, .. } = import::CheckedFile::open(path, reading(table), interrupt)?;
     if let Some(listed) = listed {
         ensure!(rows == listed.rows, "{rows} rows were read, but {} were exported", listed.rows);
     }
-    Ok(Summary { rows, content })
+    Ok((Summary { rows, content }, keys))
 }
 
 /// Prints a line for each file: its name, its counters, and the number of its rows.

@@ -30,8 +30,8 @@ const CONTENDED: [ErrorCode; 2] = [ErrorCode::SessionTaken, ErrorCode::SessionEx
 const NOBODY: u64 = 0;
 
 /// The lowest hashes of the keys of a file, in ascending order.
-#[derive(Default)]
-pub(super) struct KeySample(Vec<u64>);
+#[derive(Clone, Default)]
+pub(crate) struct KeySample(Vec<u64>);
 
 impl KeySample {
     pub(super) fn add(&mut self, key: &[u8]) {

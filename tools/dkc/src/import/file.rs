@@ -56,7 +56,7 @@ pub(crate) struct CheckedFile {
     pub(super) columns: Option<String>,
     pub(crate) rows: u64,
     pub(super) has_deadlines: bool,
-    pub(super) keys: KeySample,
+    pub(crate) keys: KeySample,
     /// What the reader skips.
     pub(super) notes: Vec<String>,
 }
@@ -80,11 +80,17 @@ impl CheckedFile {
         check().with_context(|| format!("{}: nothing was counted", shown(path)))
     }
 
-    /// Opens a file of `dkc export --all` again, which had this `content` and this many `rows` when it was checked.
+    /// Opens a file of `dkc export --all` again, with what its check has found.
     ///
     /// # Errors
     /// It cannot be read, or has changed.
-    pub(crate) fn reopen(path: &Path, options: Options, content: Content, rows: u64) -> anyhow::Result<CheckedFile> {
+    pub(crate) fn reopen(
+        path: &Path,
+        options: Options,
+        content: Content,
+        rows: u64,
+        keys: KeySample,
+    ) -> anyhow::Result<CheckedFile> {
         let file = File::open(path).with_context(|| shown(path))?;
         ensure!(Content::of(&file)? == content, "{} was changed after it was checked", shown(path));
         // Only files without a period have deadlines, so those need no check.
@@ -97,7 +103,7 @@ impl CheckedFile {
             columns: None,
             rows,
             has_deadlines: false,
-            keys: KeySample::default(),
+            keys,
             notes,
         })
     }

@@ -73,6 +73,17 @@ fn a_session_is_refused_in_another_period() {
 }
 
 #[test]
+fn a_finished_session_counts_nothing_after_its_period_has_expired() {
+    let site = Site::start();
+    site.printed("namespace create hourly --every 1h --keep 0");
+    fs::write(site.path("t.csv"), "acme,1\n").expect("written");
+    site.printed("-n hourly import --session job t.csv");
+    site.server.set_time(JULY);
+    site.assert_says(0, "-n hourly import --session job t.csv", "has counted all of this");
+    assert_eq!(site.printed("-n hourly list"), "");
+}
+
+#[test]
 fn a_load_that_is_refused_as_a_whole_leaves_no_session() {
     let site = Site::of(Server::start_cluster(1, 3));
     site.run_all(&["namespace create usage --every month", "namespace close usage --through 2020-05"]);
@@ -111,6 +122,8 @@ fn an_import_is_refused_while_another_one_is_about_to_create_its_keys() {
     for (name, text) in [("a.csv", "tea,1\nmate,2\n"), ("b.csv", "mate;2\ntea;1\n"), ("c.csv", "chai,3\n")] {
         fs::write(site.path(name), text).expect("written");
     }
+    let other = Site::start();
+    other.run_all(&["incr tea 8", "export --all all"]);
     // Its rows are not applied yet.
     site.server.fill_memory_after(Some(0));
     let child = start_and_stall(&site, "import a.csv");
@@ -119,6 +132,7 @@ fn an_import_is_refused_while_another_one_is_about_to_create_its_keys() {
 
     let (_, said) = site.run(4, "import b.csv");
     assert!(said.contains("another import with some of these keys"), "{said}");
+    site.assert_says(4, &format!("import --all {}", other.path("all")), "another import with some of these keys");
     site.printed("import c.csv");
     site.printed(said.trim_end().split_once("give it up: dkc ").expect("a command").1);
     site.printed("import b.csv");

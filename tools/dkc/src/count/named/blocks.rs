@@ -150,7 +150,9 @@ impl Blocks {
     /// Makes the period a part of the digest. Call this before the first block.
     pub(crate) fn select_period(&mut self, period: Option<Period>, candidates: impl Iterator<Item = Period>) {
         self.period = period;
-        self.candidates.extend(candidates.map(|period| (period.hash(), Some(period))));
+        if !self.is_compared() {
+            self.candidates.extend(candidates.map(|period| (period.hash(), Some(period))));
+        }
     }
 
     pub(crate) fn period(&self) -> Option<Period> {

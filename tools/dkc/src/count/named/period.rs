@@ -1,7 +1,7 @@
 //! The period that a named session counts into.
 //!
 //! The period is a part of the digest of the input, so the cluster records it together with the first request. A later
-//! run finds it by trying each period that is still kept. If that is not the period which the run has selected:
+//! run finds it by trying each recent period. If that is not the period which the run has selected:
 //!
 //! | `--at` | the run |
 //! |---|---|
@@ -11,11 +11,13 @@
 use crate::input::sink::Difference;
 use crate::output::periods;
 use crate::requests::periods::{Retention, at_option, selected_namespace};
+use dkc::client::ClientError;
 use dkc::client::blocking::Client;
-use dkc::client::{Calendar, ClientError};
-use dkc::types::error::ErrorCode;
 use dkc::types::ids::UnixSeconds;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Periods before the retention in which a finished session is still recognized.
+const EXPIRED_PERIODS_MAX: usize = 10_000;
 
 /// A period, and how a run has selected it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,8 +40,7 @@ pub(crate) struct PeriodTarget {
     /// `None` if each request goes to the period that is current when it arrives.
     pub(super) selected: Option<Period>,
     is_named: bool,
-    kept: Vec<UnixSeconds>,
-    calendar: Option<Calendar>,
+    retention: Option<Retention>,
 }
 
 impl PeriodTarget {
@@ -49,26 +50,25 @@ impl PeriodTarget {
     /// Those of the cluster.
     pub(crate) fn select(client: &mut Client, is_live: bool) -> Result<PeriodTarget, ClientError> {
         let Some(namespace) = selected_namespace(client)? else { return Ok(PeriodTarget::default()) };
-        let Some(periods) = namespace.periods else { return Ok(PeriodTarget::default()) };
-        // A user who may only count cannot ask for the current period.
-        let retention = match Retention::of(client, &namespace) {
-            Err(error) if error.code() == Some(ErrorCode::Forbidden) => None,
-            retention => retention?,
-        };
-        let named = client.scope().at.map(|time| periods.start(periods.number(time)));
-        let current = retention.as_ref().filter(|_| !is_live).map(|kept| periods.start(kept.present));
-        let selected = named.or(current).map(|start| Period { start, is_named: named.is_some() });
+        let Some(kept) = Retention::of(client, &namespace)? else { return Ok(PeriodTarget::default()) };
+        let named = client.scope().at;
+        let time = named.or((!is_live).then(|| kept.periods.start(kept.present)));
+        let selected = time.map(|time| Period { start: kept.start_of(time), is_named: named.is_some() });
         if let Some(Period { start, .. }) = selected {
             client.select(namespace.at(start.0));
         }
-        let kept = retention.iter().flat_map(Retention::numbers).map(|number| periods.start(number));
-        let kept = kept.chain(named).collect();
-        Ok(PeriodTarget { selected, is_named: named.is_some(), kept, calendar: retention.and_then(|it| it.calendar) })
+        Ok(PeriodTarget { selected, is_named: named.is_some(), retention: Some(kept) })
     }
 
     /// The periods that an earlier run may have selected.
     pub(super) fn candidates(&self) -> impl Iterator<Item = Period> {
-        self.kept.iter().flat_map(|&start| [false, true].map(|is_named| Period { start, is_named }))
+        let recent = self.retention.iter().flat_map(|kept| {
+            let earlier = |start: &UnixSeconds| Some(kept.start_of(UnixSeconds(start.0.checked_sub(1)?)));
+            let current = kept.start_of(kept.periods.start(kept.present));
+            std::iter::successors(Some(current), earlier).take(kept.numbers().count() + EXPIRED_PERIODS_MAX)
+        });
+        let starts = recent.chain(self.selected.map(|period| period.start));
+        starts.flat_map(|start| [false, true].map(|is_named| Period { start, is_named }))
     }
 
     /// Decides about a session that began in the period `earlier`. Returns a note if the run has to move there.
@@ -76,7 +76,8 @@ impl PeriodTarget {
         if self.selected.is_some_and(|selected| selected.start == earlier.start) {
             return Ok(None);
         }
-        let since = periods::start(earlier.start, self.calendar.as_ref());
+        let calendar = self.retention.as_ref().and_then(|kept| kept.calendar.as_ref());
+        let since = periods::start(earlier.start, calendar);
         if self.is_named || earlier.is_named {
             return Err(Difference::OtherPeriod { since, at: at_option(earlier.start) });
         }
