@@ -836,6 +836,7 @@ fn the_gateway_chooses_the_period_and_leaves_the_settings_to_the_shard() {
     let limit = Namespace { name: "limit".into(), periods, bounds, ..Namespace::default() };
     nodes.apply(&ClusterCommand::Change(ClusterChange::CreateNamespace(limit))).expect("created");
     nodes.apply(&ClusterCommand::Change(ClusterChange::DropNamespace(NamespaceId(1)))).expect("dropped");
+    nodes.apply(&ClusterCommand::Change(ClusterChange::SettleNamespaces(nodes.revision()))).expect("settled");
     let again = Namespace { name: "limit".into(), periods, bounds, ..Namespace::default() };
     nodes.apply(&ClusterCommand::Change(ClusterChange::CreateNamespace(again))).expect("created");
     subject.gateway.cluster_changed(&Arc::new(nodes));
