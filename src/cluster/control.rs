@@ -9,7 +9,7 @@ use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::health::{HealthReport, Mark};
 use super::state::ClusterState;
 use crate::types::cluster::{LoadReport, NodeDescription, Placement};
-use crate::types::held_back::{Jump, Jumps};
+use crate::types::held_back::{ClockRecord, Jump, Jumps};
 use crate::types::ids::{EntryId, NodeId, Revision, SessionId, ShardId, Term};
 use crate::types::location::StoreLocation;
 
@@ -35,8 +35,9 @@ pub enum ControlMessage {
     /// A store asks another one what its clocks show.
     ClockRequest(ClockProbe),
     /// The reply to `ClockRequest`. The jumps travel with the time, so no store deletes by a new time before it knows
-    /// them. There are none below `FormatLevel::CLUSTER_JUMPS`.
-    ClockReply(ClockReading, Jumps),
+    /// them. A store that has had no time since its start sends what its node has saved. There is no record below
+    /// `FormatLevel::CLUSTER_JUMPS`.
+    ClockReply(ClockReading, Option<ClockRecord>),
     /// A store tells the controller that it has no disk space for replicas.
     DiskFull,
     /// The controller orders a shard's leader to split it.
@@ -100,6 +101,17 @@ encode_structs! {
     ClockProbe { epoch sent }
     ClockReading { probe own is_synchronized cluster steady_micros }
     Jump { until delay_millis is_downtime }
+    ClockRecord { time jumps }
+}
+
+impl Encode for Jumps {
+    fn put(&self, out: &mut Vec<u8>) {
+        Vec::from_iter(self.iter()).put(out);
+    }
+
+    fn take(rest: &mut Reader<'_>) -> Result<Jumps, DecodeError> {
+        Vec::<Jump>::take(rest).map(Jumps::from_iter)
+    }
 }
 
 const POLL: u8 = 0;
@@ -120,7 +132,7 @@ const IDLE_SESSIONS: u8 = 60;
 const HEALTH: u8 = 61;
 const MARKS: u8 = 62;
 const LARGE_PROBE: u8 = 63;
-const CLOCK_REPLY_WITH_JUMPS: u8 = 130;
+const CLOCK_REPLY_WITH_RECORD: u8 = 130;
 
 impl Encode for ControlMessage {
     fn put(&self, out: &mut Vec<u8>) {
@@ -154,14 +166,14 @@ impl Encode for ControlMessage {
                 out.push(CLOCK_REQUEST);
                 probe.put(out);
             }
-            ControlMessage::ClockReply(reading, jumps) if jumps.is_empty() => {
+            ControlMessage::ClockReply(reading, None) => {
                 out.push(CLOCK_REPLY);
                 reading.put(out);
             }
-            ControlMessage::ClockReply(reading, jumps) => {
-                CLOCK_REPLY_WITH_JUMPS.put(out);
+            ControlMessage::ClockReply(reading, Some(record)) => {
+                out.push(CLOCK_REPLY_WITH_RECORD);
                 reading.put(out);
-                Vec::from_iter(jumps.iter()).put(out);
+                record.put(out);
             }
             ControlMessage::DiskFull => out.push(DISK_FULL),
             ControlMessage::Announce(announcement) => {
@@ -208,11 +220,8 @@ impl Encode for ControlMessage {
             NAMESPACES_KNOWN => ControlMessage::NamespacesKnown(Encode::take(rest)?),
             DESCRIBE => ControlMessage::Describe(Encode::take(rest)?),
             CLOCK_REQUEST => ControlMessage::ClockRequest(Encode::take(rest)?),
-            CLOCK_REPLY => ControlMessage::ClockReply(Encode::take(rest)?, Jumps::default()),
-            CLOCK_REPLY_WITH_JUMPS => match Encode::take(rest)? {
-                (_, jumps) if Vec::is_empty(&jumps) => return Err(DecodeError("an empty list of clock jumps")),
-                (reading, jumps) => ControlMessage::ClockReply(reading, Jumps::from_iter::<Vec<Jump>>(jumps)),
-            },
+            CLOCK_REPLY => ControlMessage::ClockReply(Encode::take(rest)?, None),
+            CLOCK_REPLY_WITH_RECORD => ControlMessage::ClockReply(Encode::take(rest)?, Some(Encode::take(rest)?)),
             DISK_FULL => ControlMessage::DiskFull,
             ANNOUNCE => ControlMessage::Announce(Encode::take(rest)?),
             LEADERS => ControlMessage::Leaders(Encode::take(rest)?),

@@ -143,9 +143,9 @@ fn free_periods(shard: &CountingShard, time: UnixSeconds, tables: impl Iterator<
     ExpiredPeriods { time, revision: shard.tables.list.revision, periods }.entry()
 }
 
-/// Whether the jumps are long enough to be reported, and a downtime explains them.
+/// Whether a downtime explains the jumps, except for some that are too short to be reported.
 fn is_downtime(jumps: &Jumps) -> bool {
-    jumps.widest().delay_millis >= REPORTED_MILLIS_MIN && jumps.unexplained_millis() < REPORTED_MILLIS_MIN
+    jumps.unexplained_millis() < jumps.widest().delay_millis.min(REPORTED_MILLIS_MIN)
 }
 
 impl Store {
@@ -199,11 +199,12 @@ impl Store {
             for item in shard.tables.freeable(time) {
                 let TableKey { namespace, period } = item.table;
                 // The shard's log may not have the latest closing or retention yet.
-                let is_closed = known.find(namespace).is_some_and(|own| {
-                    own.periods.is_some_and(|periods| own.closing.refuses_writes(periods.start(period)))
-                        && !mutant!("closed-periods-are-freed")
-                });
-                if item.kind == HeldBackKind::Periods && (is_closed || has_newer_retention(known, shard, namespace)) {
+                let is_spared = || {
+                    known.find(namespace).is_some_and(|own| {
+                        own.periods.is_some_and(|periods| shard.tables.spares(period, periods, own.closing, time))
+                    })
+                };
+                if item.kind == HeldBackKind::Periods && (is_spared() || has_newer_retention(known, shard, namespace)) {
                     continue;
                 }
 

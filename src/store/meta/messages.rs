@@ -64,9 +64,9 @@ impl Store {
                 let messages = self.clock.reply(self.now, &self.cluster, meta, from, probe);
                 self.send_all(messages);
             }
-            ControlMessage::ClockReply(reading, jumps) => {
+            ControlMessage::ClockReply(reading, record) => {
                 let meta = MetaLeader::find(&self.replicas);
-                let polls = self.clock.take_reply(self.now, &self.cluster, meta, from, (reading, jumps));
+                let polls = self.clock.take_reply(self.now, &self.cluster, meta, from, (reading, record));
                 self.send_all(polls);
             }
         }

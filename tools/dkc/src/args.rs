@@ -543,8 +543,8 @@ pub enum Cluster {
     Plan(PlanArgs),
     /// Confirm that the cluster's clock is correct, and delete the expired data that is held back
     ///
-    /// After its clock jumps ahead, or after a long shutdown, a single server keeps the keys, periods and event ids that
-    /// expired meanwhile, in case the clock is wrong. Check the server's time first: the deletion cannot be undone.
+    /// After the clock jumps ahead, or after a long shutdown, the keys, periods and event ids that expired meanwhile are
+    /// kept, in case the clock is wrong. Check the time on the servers first: the deletion cannot be undone.
     AcceptTime,
 }
 

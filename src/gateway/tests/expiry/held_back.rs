@@ -5,6 +5,7 @@ mod memory;
 
 use super::clocks::clock_ahead;
 use super::*;
+use crate::types::held_back::ClockRecord;
 use crate::types::reservation::{EventAction, IdState};
 use crate::types::totals::Totals;
 use crate::types::warning::WarningKind;
@@ -27,9 +28,17 @@ impl Rig {
 
     /// Restarts some nodes with what they have saved, and lets all clocks be this far ahead.
     fn restart_ahead(&mut self, nodes: std::ops::Range<usize>, micros: u64) {
-        let reconnects = nodes.contains(&self.node);
-        for node in nodes {
-            let record = self.cluster.hosts[node].store.take_clock_record(self.cluster.now).expect("a new record");
+        let records = nodes.map(|node| (node, self.clock_record(node))).collect();
+        self.restart_with_records(records, micros);
+    }
+
+    fn clock_record(&mut self, node: usize) -> ClockRecord {
+        self.cluster.hosts[node].store.take_clock_record(self.cluster.now).expect("a new record")
+    }
+
+    fn restart_with_records(&mut self, records: Vec<(usize, ClockRecord)>, micros: u64) {
+        let reconnects = records.iter().any(|(node, _)| *node == self.node);
+        for (node, record) in records {
             self.cluster.restart(node);
             self.cluster.hosts[node].store.restore_clock(record);
             self.cluster.hosts[node].store.set_clock_steady_micros(SECOND);
@@ -267,6 +276,20 @@ fn a_hold_from_a_wrong_clock_is_shortened_to_the_longest_ttl() {
         assert_eq!(rig.look_up(), Ok((200, IdState::Held)));
         rig.run_ahead(DAY + 120 * SECOND);
         assert_eq!(rig.look_up(), Ok((0, IdState::Unknown)));
+    }
+}
+
+#[test]
+fn a_clock_that_is_behind_for_long_shortens_no_hold() {
+    for nodes in [1, 3] {
+        let mut rig = Rig::new(nodes, 1).trust();
+        rig.run_ahead(2 * DAY);
+        assert!(matches!(rig.accept_time(), Reply::Call(_)));
+        rig.pass(2 * SECOND);
+        rig.act(EventAction::Reserve { ttl_seconds: 60 }, 0..1).expect("held");
+        rig.run_ahead(0);
+        rig.run_ahead(2 * DAY);
+        assert_eq!(rig.look_up(), Ok((1, IdState::Held)));
     }
 }
 

@@ -3,6 +3,7 @@
 use super::Tables;
 use super::retention::{has_expired, is_held_back};
 use crate::mutant::mutant;
+use crate::types::closing::Closing;
 use crate::types::held_back::{HeldBackKind, Jumps};
 use crate::types::ids::UnixSeconds;
 use crate::types::namespace::{Periods, TableKey};
@@ -62,22 +63,35 @@ impl Tables {
             })
     }
 
-    /// What may be deleted to make room, ascending by table. A closed or closing period never is: somebody has yet
-    /// to bill its counts.
+    /// Whether an expired period must stay although memory is short. A shard remembers only the newest period that it
+    /// has deleted, so all periods after such a one stay too. These are:
+    ///
+    /// - A closed or closing period, because somebody has yet to bill its counts.
+    /// - The present period by the clock from before an unexplained jump. After the correction it would count from 0
+    ///   again in some shards.
+    pub(crate) fn spares(&self, period: u64, periods: Periods, closing: Closing, time: UnixSeconds) -> bool {
+        let is_for_closing = closing
+            .newest()
+            .map(|start| periods.number(start))
+            .is_some_and(|closed| period <= closed || is_held_back(periods, closed, time, &self.jumps));
+        let old_time = UnixSeconds(time.0.saturating_sub(self.jumps.unexplained_millis() / 1_000));
+        (is_for_closing && !mutant!("closed-periods-are-freed")) || period >= periods.number(old_time)
+    }
+
+    /// What may be deleted to make room, ascending by table.
     pub(crate) fn freeable(&self, time: UnixSeconds) -> impl Iterator<Item = Freeable> {
         self.iter().take_while(|_| !self.jumps.is_empty()).flat_map(move |(key, table)| {
             let keys = table.counters.hidden_keys() + u64::from(table.counters.may_find_hidden_keys());
             let has_ids = table.ids.has_deadline_within(UnixSeconds(0)..self.end_of_held_back_ids(time));
-            let is_open = |periods: Periods| {
+            let may_go = |periods: Periods| {
                 self.list
                     .settings_of(key.namespace)
-                    .is_some_and(|own| !own.closing.refuses_writes(periods.start(key.period)))
-                    || mutant!("closed-periods-are-freed")
+                    .is_some_and(|own| !self.spares(key.period, periods, own.closing, time))
             };
             let amounts = [
                 (HeldBackKind::Keys, keys),
                 (HeldBackKind::Ids, if has_ids { table.ids.len() } else { 0 }),
-                (HeldBackKind::Periods, self.expired_retention(key, time).is_some_and(is_open).into()),
+                (HeldBackKind::Periods, self.expired_retention(key, time).is_some_and(may_go).into()),
             ];
             let present = amounts.into_iter().filter(|(_, amount)| *amount > 0);
             present.map(move |(kind, amount)| Freeable { table: key, kind, amount })

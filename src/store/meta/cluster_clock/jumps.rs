@@ -4,6 +4,7 @@
 //! A store that finds a time by itself compares it with its last one. That is a store of a single server, or a
 //! controller that follows the median. A store that takes its time from another store takes the jumps with it. So a node
 //! that was down or paused does not mistake its own absence for a jump, and a new node learns of earlier jumps.
+//! After all nodes have restarted, the controller goes by the latest record among the nodes that reply to it.
 //!
 //! A single server has only one clock to start with, so it also holds back what has expired during a downtime. A
 //! cluster believes a downtime of ordinary length, because most of its clocks agree on it.
@@ -13,12 +14,14 @@ use crate::store::meta::cluster_view::ClusterView;
 use crate::types::clock::WallClock;
 use crate::types::held_back::{ClockRecord, DOWNTIME_MILLIS_MAX, Jumps};
 use crate::types::ids::{FormatLevel, Micros};
-use crate::types::limits::{CLOCK_SKEW_MICROS_MAX, CLOCK_STEADY_MICROS};
+use crate::types::limits::{CLOCK_SKEW_MICROS_MAX, CLOCK_STEADY_MICROS, HOLD_TTL_SECONDS_MAX};
 
 /// How often the time is saved.
 const SAVE_MICROS: u64 = 5 * 60 * 1_000_000;
 /// A single server believes a downtime of up to this length.
 const RESTART_MICROS_MAX: u64 = CLOCK_STEADY_MICROS;
+/// A hold may have been reserved by a clock that was this far ahead, without being shortened.
+pub(super) const HOLD_SKEW_SECONDS: u64 = 60;
 
 const _: () = assert!(2 * SAVE_MICROS < RESTART_MICROS_MAX);
 
@@ -30,13 +33,23 @@ pub(super) struct JumpTracker {
     last: Option<WallClock>,
     /// How long the machine has slept, as far as `last` does not show it yet.
     slept_micros: u64,
-    /// What the last process has saved, until the store has a time.
+    /// The latest record from before the start, until the store has a time.
     pub(super) restored: Option<ClockRecord>,
+    /// The clock has gone back further than it had jumped ahead, so it may be behind. Until this moment, holds from
+    /// before that may rightly be live.
+    pub(super) spares_holds_until: Micros,
     /// The last record that was taken, and when.
     saved: Option<(Micros, ClockRecord)>,
 }
 
 impl JumpTracker {
+    /// Takes a record that this node or another one has saved. It only matters for the first time.
+    pub(super) fn restore(&mut self, record: ClockRecord) {
+        if self.last.is_none() && self.restored.as_ref().is_none_or(|known| known.time < record.time) {
+            self.restored = Some(record);
+        }
+    }
+
     pub(super) fn note_sleep(&mut self, micros: u64) {
         self.slept_micros = self.slept_micros.saturating_add(micros);
     }
@@ -46,36 +59,44 @@ impl JumpTracker {
         self.last.is_none_or(|last| clock.micros_ahead_of(last).unsigned_abs() > CLOCK_SKEW_MICROS_MAX)
     }
 
-    /// Takes a new clock. Returns how far it is ahead of the last one, and whether a sleep explains that.
-    fn replace_clock(&mut self, clock: WallClock) -> (i64, bool) {
-        let micros = self.last.replace(clock).map_or(0, |last| clock.micros_ahead_of(last));
+    /// Takes a new clock. Returns how far it is ahead of the last one, and whether a downtime explains that.
+    fn replace_clock(&mut self, now: Micros, clock: WallClock) -> (i64, bool) {
+        let mut micros = self.last.replace(clock).map_or(0, |last| clock.micros_ahead_of(last));
         let slept_micros = self.slept_micros.min(micros.max(0).unsigned_abs());
         self.slept_micros -= slept_micros;
-        (micros, slept_micros > 0 && micros.abs_diff(slept_micros as i64) <= CLOCK_SKEW_MICROS_MAX)
-    }
-
-    /// The store has found the time by itself.
-    pub(super) fn note_time(&mut self, now: Micros, clock: WallClock, cluster: &ClusterView) {
-        let (mut micros, mut was_down) = self.replace_clock(clock);
+        let mut was_down = slept_micros > 0 && micros.abs_diff(slept_micros as i64) <= CLOCK_SKEW_MICROS_MAX;
         if let Some(record) = self.restored.take().filter(|_| !mutant!("jumps-forgotten-at-a-restart")) {
             self.jumps = record.jumps;
             micros = clock.micros_ahead_of(WallClock::showing(now, record.time.0.saturating_mul(1_000)));
             was_down = true;
         }
 
+        let explained_millis = self.jumps.widest().delay_millis.saturating_add(HOLD_SKEW_SECONDS * 1_000);
+        if micros < 0 && micros.unsigned_abs() / 1_000 > explained_millis {
+            self.spares_holds_until = now.plus(u64::from(HOLD_TTL_SECONDS_MAX) * 1_000_000);
+        }
+        (micros, was_down)
+    }
+
+    /// The store has found the time by itself.
+    pub(super) fn note_time(&mut self, now: Micros, clock: WallClock, cluster: &ClusterView) {
+        let (micros, was_down) = self.replace_clock(now, clock);
         let believed_micros = if cluster.is_single_server() { RESTART_MICROS_MAX } else { DOWNTIME_MILLIS_MAX * 1_000 };
         let is_believed = was_down && (0..=believed_micros as i64).contains(&micros);
         if micros.unsigned_abs() > CLOCK_SKEW_MICROS_MAX && !is_believed {
             let note = if was_down { Jumps::note_downtime } else { Jumps::note_jump };
             note(&mut self.jumps, clock.millis(now), micros / 1_000);
         }
+        // Only a controller is sure of the format level. The other stores follow it.
+        if !cluster.is_single_server() && cluster.level() < FormatLevel::CLUSTER_JUMPS {
+            self.jumps = Jumps::default();
+        }
         self.advance(now, clock, cluster);
     }
 
     /// The store has taken the time from a store with these jumps.
     pub(super) fn adopt(&mut self, now: Micros, clock: WallClock, jumps: &Jumps) {
-        self.replace_clock(clock);
-        self.restored = None;
+        self.replace_clock(now, clock);
         if !mutant!("jumps-not-passed-on") {
             self.jumps.clone_from(jumps);
         }
@@ -88,10 +109,8 @@ impl JumpTracker {
             return;
         }
         self.jumps.advance(clock.millis(now));
-        match cluster.is_single_server() {
-            true => {}
-            false if cluster.level() >= FormatLevel::CLUSTER_JUMPS => self.jumps.forget_downtimes(),
-            false => self.jumps = Jumps::default(),
+        if !cluster.is_single_server() {
+            self.jumps.forget_downtimes();
         }
     }
 
@@ -178,6 +197,16 @@ mod tests {
         view.founding_level = FormatLevel(12);
         [0, DAY].into_iter().for_each(|ahead| tracker.note_time(Micros(0), clock(ahead), &view));
         assert_eq!(minutes(&tracker), (0, 0));
+    }
+
+    #[test]
+    fn a_store_keeps_the_jumps_that_it_is_told_before_it_learns_the_format_level() {
+        let (mut controller, mut tracker, mut stale) = (JumpTracker::default(), JumpTracker::default(), view(3));
+        stale.founding_level = FormatLevel(12);
+        [0, DAY].into_iter().for_each(|ahead| controller.note_time(Micros(0), clock(ahead), &view(3)));
+        tracker.adopt(Micros(0), clock(DAY), &controller.jumps);
+        tracker.advance(Micros(0), clock(DAY), &stale);
+        assert_eq!(minutes(&tracker), (1_440, 1_440));
     }
 
     #[test]

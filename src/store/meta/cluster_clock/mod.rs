@@ -201,7 +201,7 @@ impl ClusterClock {
 
     /// Takes what the last process has saved. Comes before the clock is first set.
     pub(crate) fn restore(&mut self, record: ClockRecord) {
-        self.tracker.restored = Some(record);
+        self.tracker.restore(record);
     }
 
     /// The machine has slept for this long. Comes before the reading of its clock that shows it.
@@ -380,7 +380,9 @@ impl ClusterClock {
             !is_in_doubt || cluster.controller.is_some_and(|(_, at)| at == from)
         };
 
-        let shared = self.synchronized().filter(|_| shares_time);
+        // After a start, a store may learn of jumps before it learns the format level.
+        let (jumps, may_send_record) = (&self.tracker.jumps, cluster.level() >= FormatLevel::CLUSTER_JUMPS);
+        let shared = self.synchronized().filter(|_| shares_time && (may_send_record || jumps.is_empty()));
         let reading = ClockReading {
             probe,
             own: own.unix_micros(now),
@@ -388,9 +390,11 @@ impl ClusterClock {
             cluster: shared.map_or(0, |clock| clock.unix_micros(now)),
             steady_micros: self.steady_micros(now),
         };
-        let shares_jumps = shared.is_some() && cluster.level() >= FormatLevel::CLUSTER_JUMPS;
-        let jumps = if shares_jumps { self.tracker.jumps.clone() } else { Jumps::default() };
-        messages.push((from, ControlMessage::ClockReply(reading, jumps)));
+        let record = match shared {
+            Some(clock) => (!jumps.is_empty()).then(|| ClockRecord { time: clock.millis(now), jumps: jumps.clone() }),
+            None => self.tracker.restored.clone().filter(|_| may_send_record),
+        };
+        messages.push((from, ControlMessage::ClockReply(reading, record)));
         messages
     }
 
@@ -405,13 +409,17 @@ impl ClusterClock {
         cluster: &ClusterView,
         meta: Option<MetaLeader<'_>>,
         from: StoreLocation,
-        (reading, jumps): (ClockReading, Jumps),
+        (reading, mut record): (ClockReading, Option<ClockRecord>),
     ) -> Vec<Outgoing> {
         let sent = Micros(reading.probe.sent);
         if reading.probe.epoch != self.epoch || now < sent || !self.probes_clocks(cluster) {
             return Vec::new();
         }
         let sent = if mutant!("delay-of-the-time-ignored") { now } else { sent };
+        if let Some(saved) = record.take_if(|_| !reading.is_synchronized) {
+            self.tracker.restore(saved);
+        }
+        let jumps = record.map(|record| record.jumps).unwrap_or_default();
 
         // A store without a time takes it from any store. Afterwards it follows only the controller.
         let was_searching = self.synchronized().is_none();

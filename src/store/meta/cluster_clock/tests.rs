@@ -57,7 +57,7 @@ fn reply_to_poll(host: &mut StoreHost) -> ControlMessage {
     let (probe, time) = (probe.expect("it asks"), BOOT + host.now.0);
     ControlMessage::ClockReply(
         ClockReading { probe, own: time, is_synchronized: true, cluster: time, steady_micros: HOUR },
-        Jumps::default(),
+        None,
     )
 }
 
@@ -151,7 +151,7 @@ fn a_controller_with_a_wrong_clock_takes_the_median_and_then_polls_all_stores() 
         let ControlMessage::ClockRequest(probe) = request else { panic!("{request:?}") };
         let reply = clock_of(&cluster, 100).reply(NOW, &cluster, None, cluster.here, probe).pop();
         let Some((_, ControlMessage::ClockReply(reading, _))) = reply else { panic!("{reply:?}") };
-        let polls = clock.take_reply(NOW, &cluster, Some(meta), node, (reading, Jumps::default()));
+        let polls = clock.take_reply(NOW, &cluster, Some(meta), node, (reading, None));
         steps.push((polls.len(), clock.at(NOW.plus(SECOND / 2), &cluster).entry_time()));
     }
     assert_eq!(steps, [(0, None), (3, Some(UnixSeconds(100)))]);
@@ -169,13 +169,8 @@ fn hours_off(nodes: u64, polls: &[&[(u64, i64)]]) -> Vec<Option<i64>> {
             now = now.plus(1_000);
             let own = right.unix_micros(now).saturating_add_signed(off * HOUR as i64);
             let reading = ClockReading { probe, own, is_synchronized: false, cluster: 0, steady_micros: 0 };
-            clock.take_reply(
-                now,
-                &cluster,
-                Some(meta),
-                StoreLocation { node: NodeId(node), ..CONTROLLER },
-                (reading, Jumps::default()),
-            );
+            let from = StoreLocation { node: NodeId(node), ..CONTROLLER };
+            clock.take_reply(now, &cluster, Some(meta), from, (reading, None));
             clock.sample(now, &cluster, meta, false);
         }
         hours
@@ -216,7 +211,7 @@ fn a_late_reply_gives_no_majority_for_the_first_time() {
             (clock_of(&cluster, BOOT / SECOND), MetaLeader { term: Term(4), state: &cluster.state });
         let probe = ClockProbe { epoch: clock.epoch, sent: NOW.0 };
         let reading = ClockReading { probe, own: BOOT + delay, is_synchronized: false, cluster: 0, steady_micros: 0 };
-        clock.take_reply(NOW.plus(delay), &cluster, Some(meta), CONTROLLER, (reading, Jumps::default()));
+        clock.take_reply(NOW.plus(delay), &cluster, Some(meta), CONTROLLER, (reading, None));
         assert_eq!(clock.synchronized().is_some(), has_time);
     }
 }
@@ -227,7 +222,7 @@ fn a_former_controller_withholds_its_time_from_a_store_whose_clock_ran_on() {
     let (mut clock, meta) = (clock_of(&cluster, BOOT / SECOND), MetaLeader { term: Term(4), state: &cluster.state });
     let probe = ClockProbe { epoch: clock.epoch, sent: NOW.0 };
     let reading = ClockReading { probe, own: BOOT, is_synchronized: false, cluster: 0, steady_micros: 0 };
-    clock.take_reply(NOW, &cluster, Some(meta), CONTROLLER, (reading, Jumps::default()));
+    clock.take_reply(NOW, &cluster, Some(meta), CONTROLLER, (reading, None));
 
     let asker = StoreLocation { node: NodeId(3), ..CONTROLLER };
     let shared = [(Some(meta), 0), (None, 0), (None, 20 * SECOND)].map(|(meta, sent)| {
@@ -253,7 +248,7 @@ fn new_controller(cluster: &ClusterView) -> ClusterClock {
     let (mut clock, meta) = (clock_of(cluster, BOOT / SECOND), MetaLeader { term: Term(4), state: &cluster.state });
     let probe = ClockProbe { epoch: clock.epoch, sent: NOW.0 };
     let reading = ClockReading { probe, own: BOOT, is_synchronized: false, cluster: 0, steady_micros: 0 };
-    clock.take_reply(NOW, cluster, Some(meta), CONTROLLER, (reading, Jumps::default()));
+    clock.take_reply(NOW, cluster, Some(meta), CONTROLLER, (reading, None));
     clock
 }
 
@@ -270,7 +265,7 @@ fn a_controller_that_steps_down_in_a_jump_shares_no_time_until_its_successor_con
         let shared = [NOW, NOW.plus(HOUR)].map(|sent| {
             let probe = ClockProbe { epoch: clock.epoch, sent: sent.0 };
             let reading = ClockReading { probe, own: BOOT, is_synchronized: true, cluster: BOOT, steady_micros: 0 };
-            clock.take_reply(NOW.plus(HOUR), &cluster, None, CONTROLLER, (reading, Jumps::default()));
+            clock.take_reply(NOW.plus(HOUR), &cluster, None, CONTROLLER, (reading, None));
             shares_time(&mut clock, &cluster, HOUR)
         });
         assert_eq!(shared, [false, true]);

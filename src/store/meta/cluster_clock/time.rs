@@ -1,6 +1,7 @@
 //! Which time may be used for what: log entries, deadlines, and the deletion of periods and event ids.
 
 use super::confirmation::Verdict;
+use super::jumps::HOLD_SKEW_SECONDS;
 use super::{ClusterClock, Search, Synchronization};
 use crate::mutant::mutant;
 use crate::store::meta::cluster_view::ClusterView;
@@ -13,9 +14,6 @@ use crate::types::namespace::Periods;
 
 /// A store warns once it has had no time for this number of poll intervals.
 const SEARCH_POLLS_MAX: u64 = 2;
-
-/// A hold may have been reserved by a clock that was this far ahead, without being shortened.
-const HOLD_SKEW_SECONDS: u64 = 60;
 
 /// The cluster's clock at one moment.
 #[derive(Clone, Copy)]
@@ -77,7 +75,9 @@ impl<'a> ClusterTime<'a> {
 
     /// The latest deadline that a hold can have by a clock that is steady. A later one is from a wrong clock.
     pub(crate) fn latest_hold_deadline(self) -> Option<UnixSeconds> {
-        let time = self.trusted_time(u64::MAX).filter(|_| self.cluster.level() >= FormatLevel::CLUSTER_JUMPS)?;
+        let may_shorten =
+            self.cluster.level() >= FormatLevel::CLUSTER_JUMPS && self.clock.tracker.spares_holds_until <= self.now;
+        let time = self.trusted_time(u64::MAX).filter(|_| may_shorten)?;
         Some(UnixSeconds(time.0 + u64::from(HOLD_TTL_SECONDS_MAX) + HOLD_SKEW_SECONDS))
     }
 

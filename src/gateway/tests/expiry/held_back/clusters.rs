@@ -76,6 +76,18 @@ fn a_node_that_has_missed_the_jump_learns_of_it_with_the_time() {
 }
 
 #[test]
+fn a_jump_outlasts_a_restart_of_all_nodes_whichever_of_them_has_missed_it() {
+    for missed in 0..3 {
+        let mut rig = Rig::with_twenty_keys();
+        let mut records = vec![(missed, rig.clock_record(missed))];
+        rig.run_ahead(2 * DAY);
+        records.extend((0..3).filter(|node| *node != missed).map(|node| (node, rig.clock_record(node))));
+        rig.restart_with_records(records, 2 * DAY);
+        assert_eq!((rig.stored_keys(), rig.warnings()), (20, vec![WarningKind::ClockSkew; 3]), "{missed}");
+    }
+}
+
+#[test]
 fn any_node_accepts_the_time_for_the_whole_cluster() {
     for node in 0..3 {
         let mut rig = Rig::new(3, 4);

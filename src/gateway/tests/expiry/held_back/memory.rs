@@ -1,6 +1,6 @@
 //! Held-back data makes way for writes.
 
-use super::clusters::YESTERDAY;
+use super::clusters::{DAILY, YESTERDAY};
 use super::*;
 use crate::types::limits::PAGE_KEYS_MAX;
 
@@ -70,30 +70,48 @@ fn leaders_free_keys_for_a_follower_that_is_full() {
 
 #[test]
 fn keys_go_first_then_ids_then_open_periods_and_only_then_writes_are_refused() {
+    let mut rig = Rig::limited(1);
+    rig.fill_to(MEMORY_BYTES_MAX / 4);
+    assert_eq!(rig.events(Scope::default(), 0..4_000, 3_600), Ok(()));
+    rig.create(Namespace { periods: Some(DAILY), ..Namespace::default() });
+    let (today, yesterday) = (rig.scope, Scope { at: Some(YESTERDAY), ..rig.scope });
+    assert_eq!(rig.increment("bill"), Ok(1));
+    assert_eq!(rig.add(yesterday, 0..4_000), Ok(()));
+    rig.run_ahead(400 * DAY);
+
+    let mut left = vec![(true, true, true)];
+    rig.write_until_refused(|rig, numbers| {
+        let store = &rig.cluster.hosts[0].store;
+        left.push((store.expiring_keys() > 0, rig.stored_ids() > 0, store.namespace_sizes()[0].keys > 1));
+        assert!(store.expiring_keys() == 0 || rig.stored_ids() == 4_000, "keys go before any id");
+        assert!(rig.stored_ids() == 0 || store.namespace_sizes()[0].keys == 4_001, "ids go before any period");
+        rig.add(Scope::default(), numbers)
+    });
+    left.dedup();
+    assert_eq!(left[..2], [(true, true, true), (false, true, true)]);
+    assert_eq!(left.last(), Some(&(false, false, false)));
+
+    rig.run_ahead(0);
+    rig.scope = today;
+    assert_eq!(rig.get("bill"), Ok(Some(1)), "the true present period stays");
+    rig.scope = yesterday;
+    assert_eq!(rig.get("bill"), Err(ErrorCode::NoPeriod));
+}
+
+#[test]
+fn closed_periods_and_those_after_them_stay_when_memory_is_full() {
     let check = |is_closing| {
         let mut rig = Rig::limited(1);
-        rig.fill_to(MEMORY_BYTES_MAX / 4);
-        assert_eq!(rig.events(Scope::default(), 0..4_000, 3_600), Ok(()));
         rig.close_yesterday(is_closing);
         let daily = rig.scope;
         assert_eq!(rig.add(daily, 0..4_000), Ok(()));
-        rig.run_ahead(400 * DAY);
-
-        let mut left = vec![(true, true, true)];
-        rig.write_until_refused(|rig, numbers| {
-            let store = &rig.cluster.hosts[0].store;
-            left.push((store.expiring_keys() > 0, rig.stored_ids() > 0, store.namespace_sizes()[0].keys > 1));
-            assert!(store.expiring_keys() == 0 || rig.stored_ids() == 4_000, "keys go before any id");
-            assert!(rig.stored_ids() == 0 || store.namespace_sizes()[0].keys == 4_001, "ids go before any period");
-            rig.add(Scope::default(), numbers)
-        });
-        left.dedup();
-        assert_eq!(left[..2], [(true, true, true), (false, true, true)]);
-        assert_eq!(left.last(), Some(&(false, false, false)));
+        rig.restart_ahead(0..1, 10 * DAY);
+        rig.write_until_refused(|rig, numbers| rig.add(Scope::default(), numbers));
+        assert_eq!(rig.cluster.hosts[0].store.namespace_sizes()[0].keys, 4_001);
 
         rig.run_ahead(0);
         rig.scope = Scope { at: Some(YESTERDAY), ..daily };
-        assert_eq!(rig.get("bill"), Ok(Some(1)));
+        assert_eq!(rig.top().counts, [1]);
     };
     check(false);
     check(true);
