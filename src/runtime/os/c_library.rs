@@ -5,9 +5,19 @@
 
 /// The CPU time of this thread.
 pub(crate) fn thread_cpu_micros() -> u64 {
+    clock_micros(libc::CLOCK_THREAD_CPUTIME_ID)
+}
+
+/// How long the machine has been suspended since it booted: `CLOCK_BOOTTIME` counts that, and `CLOCK_MONOTONIC` does not.
+pub(crate) fn slept_micros() -> u64 {
+    let awake = clock_micros(libc::CLOCK_MONOTONIC);
+    clock_micros(libc::CLOCK_BOOTTIME).saturating_sub(awake)
+}
+
+fn clock_micros(clock: libc::clockid_t) -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the call writes only to `time`, which is valid. Every Linux has this clock, so it does not fail.
-    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
+    // SAFETY: the call writes only to `time`, which is valid. Every Linux has these clocks, so it does not fail.
+    unsafe { libc::clock_gettime(clock, &raw mut time) };
     time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1_000
 }
 

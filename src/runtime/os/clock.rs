@@ -1,8 +1,6 @@
 //! The clock that gives the engine its time.
 
-use std::time::{Duration, Instant, SystemTime};
-
-use rustix::time::{ClockId, clock_gettime};
+use std::time::{Instant, SystemTime};
 
 use crate::types::clock::WallClock;
 use crate::types::ids::{Micros, UnixSeconds};
@@ -53,12 +51,6 @@ impl Clock {
     }
 }
 
-/// How long the machine has been suspended since it booted: `CLOCK_BOOTTIME` counts that, and `CLOCK_MONOTONIC` does not.
-pub(crate) fn slept_micros() -> u64 {
-    let [awake, all] = [ClockId::Monotonic, ClockId::Boottime].map(clock_gettime);
-    Duration::try_from(all - awake).map_or(0, |slept| slept.as_micros() as u64)
-}
-
 /// Tells a sleep of the machine from a step of its wall clock.
 #[derive(Default)]
 pub(crate) struct SleepWatch {
@@ -68,7 +60,7 @@ pub(crate) struct SleepWatch {
 
 impl SleepWatch {
     /// Takes a reading of the wall clock. If that has stepped ahead, returns how long the machine has slept since the
-    /// reading before. `total` is [`slept_micros`], except in tests.
+    /// reading before. `total` is [`super::c_library::slept_micros`], except in tests.
     pub(crate) fn observe(&mut self, clock: WallClock, total: impl FnOnce() -> u64) -> Option<u64> {
         let last = self.last.replace(clock);
         if last.is_some_and(|last| clock.micros_ahead_of(last) <= SLEEP_MICROS_MIN) {

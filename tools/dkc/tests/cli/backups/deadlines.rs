@@ -240,9 +240,10 @@ fn a_backup_has_what_a_wrong_clock_has_made_expire() {
         site.printed("backup night.dkc");
 
         let restored = Site::start();
+        restored.server.set_time(UnixSeconds(START + HOUR));
         restored.printed(&format!("restore {}", site.path("night.dkc")));
         assert_eq!(["get quota", "-n daily --at 1d get bill"].map(|line| restored.printed(line)), ["500\n"; 2]);
-        restored.assert_ttl("quota", DAY);
+        restored.assert_ttl("quota", DAY - HOUR + 60);
         restored.assert_says(4, "-n daily --at 1d incr bill", "closed");
         restored.printed("incr event --id once");
         assert_eq!(restored.printed("get event"), "1\n");
