@@ -180,8 +180,8 @@ pub enum ChangeError {
     BadSetting(String),
     /// There is another namespace with this name.
     #[error(
-        "there is a namespace {0:?} with other settings; `dkc namespace set` changes its limits and its retention. \
-         For another length of periods, choose another name"
+        "there is a namespace {0:?} with other settings; `dkc namespace set` changes its limits, retention and \
+         id TTL. For another length of periods, choose another name"
     )]
     NamespaceExists(String),
     /// The namespace has settings, which only an explicit drop may discard.

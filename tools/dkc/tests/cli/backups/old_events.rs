@@ -124,7 +124,7 @@ fn an_id_ttl_is_limited_by_the_retention_and_survives_backups_and_exports() {
         "namespace create plain",
         "-n days incr acme 1 --id e --id-ttl 60d --at 2020-06-15",
     ]);
-    site.assert_says(4, "namespace create plain --id-ttl 7d", "exists");
+    site.assert_says(4, "namespace create plain --id-ttl 7d", "with other settings");
     site.assert_says(4, "namespace set plain --id-ttl 36d", "from 1 to 3024000 seconds");
     site.assert_says(4, "namespace set days --id-ttl 61d", "from 1 to 5184000 seconds");
     site.assert_says(4, "-n days incr acme 1 --id e --id-ttl 61d --at 2020-06-15", "retention");
@@ -146,7 +146,7 @@ fn an_id_ttl_is_limited_by_the_retention_and_survives_backups_and_exports() {
 fn only_the_keys_that_have_lost_ids_refuse_old_events_also_after_a_restore() {
     let (from, old) = (Site::with_months(), event("e", "2020-06-10T08:00"));
     let of = |key: &str| old.replace("acme", key);
-    from.run_all(&[&old, &of("gone")]);
+    from.run_all(&[&old, &of("gone"), &of("good")]);
     from.forget_ids();
     from.run_all(&["backup named.dkc", "-n usage delete gone", "backup nameless.dkc", &of("new")]);
 
