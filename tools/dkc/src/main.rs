@@ -66,7 +66,11 @@ fn start() -> anyhow::Result<u8> {
     programs::run_if_named()?;
     interrupt::ensure_default_effect()?;
     let (args, matches) = read_arguments();
-    args::refuse_paired_permissions(&matches)?;
+    if matches.subcommand_name() == Some("user") {
+        // clap copies a global --namespace into the subcommand, with a position that means nothing there.
+        let command = without_empty_variables(Args::command()).mut_arg("namespace", |option| option.global(false));
+        args::refuse_paired_permissions(command.try_get_matches().as_ref().unwrap_or(&matches))?;
+    }
     let options = connect::options(&args, &matches)?;
     let Args { command, scope, output, .. } = args;
     let mut client = connect::client(&connect::with_operator_login(options.clone(), command.as_ref(), &matches)?);

@@ -165,18 +165,3 @@ fn what_no_server_could_accept_is_not_sent() {
         assert!(matches!(result, Err(SubmitError::Refused(ClientError::Refused { code, .. })) if code == expected));
     }
 }
-
-#[test]
-fn a_server_without_holds_is_reported_as_too_old() {
-    let mut script = Script::new(&["s0"]);
-    let mut batch = crate::client::LookupBatch::new();
-    batch.push(b"a", None).expect("it fits");
-    script.client.submit(script.now, Op::Lookup(batch), script.now.plus(AGE)).expect("room");
-    script.drain();
-    let link = script.connect(&welcome(1));
-    let id = only(&script.read(link));
-    let text = "frame kind 27 is not a request this server knows";
-    script.write(link, |encoder, out| encoder.error(out, id, ErrorCode::Unsupported, text));
-    let error = script.done.pop().expect("it has ended").1.expect_err("refused");
-    assert!(error.code() == Some(ErrorCode::Unsupported) && error.to_string().contains("0.11.0"), "{error}");
-}

@@ -129,6 +129,7 @@ fn permissions_that_seem_to_have_their_own_namespaces_are_refused() {
         ("--may count -n usage --may count -n rate", false),
         ("--may count -n usage --may monitor", false),
         ("--may read --home rate --may count", false),
+        ("--may read --may count", false),
     ] {
         for command in ["user create", "user set", "-o json -n usage user create"] {
             // Without credentials, the others fail later.
