@@ -277,14 +277,18 @@ impl<'a> Detector<'a> {
         let words = line.split(|byte| b" \t".contains(byte)).filter(|word| !word.is_empty()).count();
         let mut readings = self.readings(line);
         let dialects = readings.iter().map(|(dialect, _)| *dialect).filter(|it| it.separator != Separator::Spaces);
-        let tables: Vec<Reading<'_>> = dialects.map(|dialect| self.read(dialect)).filter(shape::is_table).collect();
+        let mut tables: Vec<_> = dialects.map(|dialect| self.read(dialect)).filter(shape::is_table).collect();
+        // Between tabs, other separators are parts of cells.
+        if tables.first().is_some_and(|table| table.dialect.separator == Separator::TAB) {
+            tables.truncate(1);
+        }
         let is_table = |dialect: &Dialect| tables.iter().any(|table| table.dialect == *dialect);
         readings.retain(|(dialect, row)| match dialect.separator {
             _ if self.separator.is_some() => true,
             Separator::Spaces if tables.iter().any(shape::has_row_without_spaces) => false,
             // Without a space, these are the same fields as with tabs.
             Separator::Spaces => !is_csv && words > 1 && line.contains(&b' '),
-            _ if !is_csv && !line.contains(&b'\t') && is_table(dialect) => true,
+            _ if !is_csv && is_table(dialect) => true,
             Separator::COMMA if !is_csv && shape::begins_like_a_log(row) => false,
             Separator::TAB => row.width() > 1,
             // A sentence has more words than commas.

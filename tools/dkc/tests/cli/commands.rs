@@ -550,10 +550,10 @@ fn an_unknown_outcome_is_resolved() {
 /// Every request with an unknown outcome must be listed, not only the first.
 #[test]
 fn every_request_whose_outcome_is_unknown_is_named_and_can_be_resolved() {
-    let text = "a\n".repeat(3 * 1_024);
-    let (server, output) = timed_out(|| Server::start_breaking(1), &["count"], &text, "3,072 lines were sent");
+    let text = "a\n".repeat(2_400);
+    let (server, output) = timed_out(|| Server::start_breaking(1), &["count"], &text, "2,400 lines were sent");
     let endpoint = server.endpoint();
-    assert_fails(&output, 5, "3,072 lines were sent but got no reply");
+    assert_fails(&output, 5, "2,400 lines were sent but got no reply");
     let said = String::from_utf8(output.stderr).expect("text");
     let (lines, _) =
         said.split("\ndkc resolve - <<END\n").nth(1).and_then(|rest| rest.split_once("\nEND\n")).expect("ids");
@@ -562,7 +562,7 @@ fn every_request_whose_outcome_is_unknown_is_named_and_can_be_resolved() {
     let count = printed(&endpoint, &["get", "a"]).trim().to_owned();
     let resolved =
         String::from_utf8(dkc_with_input(&endpoint, &["resolve", "-"], lines.as_bytes()).stdout).expect("text");
-    assert!(resolved.starts_with(&format!("{count} of 3072 increments were counted")), "{count}: {resolved}");
+    assert!(resolved.starts_with(&format!("{count} of 2400 increments were counted")), "{count}: {resolved}");
     assert_eq!(printed(&endpoint, &["resolve", ids, "-o", "json"]).lines().count(), 3);
 }
 

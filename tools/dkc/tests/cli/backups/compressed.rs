@@ -2,7 +2,10 @@
 
 use std::fs;
 use std::io::Write;
+use std::time::Duration;
 
+use dkc::client::blocking::Client;
+use dkc::client::core::Op;
 use dkc::types::ids::UnixSeconds;
 use flate2::{Compression, GzBuilder};
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
@@ -81,9 +84,16 @@ fn a_finished_session_of_a_released_version_is_used() {
 #[test]
 fn an_unfinished_import_resumes_from_the_compressed_file_in_its_period() {
     let stored = gzip("key,1\n".repeat(5_000).as_bytes(), 1);
-    let released = format!("{} at {}", released_name(&stored), START / DAY * DAY);
-    for options in [&[][..], &["--session", &released]] {
-        let site = Site::interrupted_with("-n daily import rows.csv", options);
+    let begun_by_a_release = || {
+        let site = Site::start();
+        fs::write(site.path("rows.csv"), "key,1\n".repeat(5_000)).unwrap();
+        site.printed("namespace create daily --every 1d --keep 3");
+        let name = format!("{} at {} in namespace 1", released_name(&stored), START / DAY * DAY);
+        let mut client = Client::connect(&[site.server.endpoint()], Duration::from_secs(60)).unwrap();
+        client.call(Op::OpenTracked { name: name.into() }).unwrap();
+        site
+    };
+    for site in [Site::interrupted("-n daily import rows.csv"), begun_by_a_release()] {
         fs::write(site.path("rows.csv.gz"), &stored).unwrap();
         site.server.set_time(UnixSeconds(START + DAY));
         site.assert_says(0, "-n daily import rows.csv.gz", "is resumed there");

@@ -26,19 +26,14 @@ impl Site {
 
     /// A site in which a command has begun to count 5,000 rows with the count 1, and has stopped after the first
     /// request.
-    fn interrupted(line: &str) -> Site {
-        Site::interrupted_with(line, &[])
-    }
-
-    /// The same with further arguments, which may contain spaces.
-    pub(super) fn interrupted_with(line: &str, options: &[&str]) -> Site {
+    pub(super) fn interrupted(line: &str) -> Site {
         let (site, code, said) = with_short_timeout(2, |timeout| {
             let site = Site::start();
             fs::write(site.folder.path().join("rows.csv"), "key,1\n".repeat(5_000)).expect("written");
             site.printed("namespace create daily --every 1d --keep 3");
             site.server.fill_memory_after(Some(1));
             // The refused request is retried until the timeout.
-            let output = site.command(&format!("--timeout {timeout} {line}")).args(options).output().expect("dkc runs");
+            let output = site.command(&format!("--timeout {timeout} {line}")).output().expect("dkc runs");
             let (code, said) = (output.status.code(), String::from_utf8(output.stderr).expect("text"));
             if matches!(code, Some(3 | 5)) { Err(said) } else { Ok((site, code, said)) }
         });
@@ -176,7 +171,9 @@ fn an_import_that_was_finished_in_an_earlier_period_needs_a_date() {
         }
         assert_eq!(site.printed(&format!("-n bill{at} list")), "");
         site.printed(&format!("-n bill --at 2020-06-{} import bill.csv", first_day + days));
-        assert!(is_quiet("bill.csv") && is_quiet("--session job other.csv"), "they count nothing");
+        assert!(is_quiet("bill.csv"), "it counts nothing");
+        // With --at, the session would have to count into another period than before.
+        site.run(if at.is_empty() { 0 } else { 4 }, &format!("-n bill{at} import --session job other.csv"));
         assert_eq!(site.printed(&format!("-n bill{at} list")), "acme\t650\n");
 
         // Another file, a period that is named, and a namespace that was cleared.
@@ -202,8 +199,9 @@ fn a_relative_time_does_not_move_an_unfinished_import() {
 fn a_named_count_counts_nothing_twice_in_the_next_period() {
     let site = Site::interrupted("-n daily --at 1d count --session job rows.csv");
     site.server.set_time(UnixSeconds(START + DAY));
-    site.printed("-n daily --at 1d count --session job rows.csv");
-    assert_eq!(site.printed("-n daily --at 2d get key,1") + &site.printed("-n daily --at 1d get key,1"), "4096\n904\n");
+    site.assert_says(4, "-n daily --at 1d count --session job rows.csv", "use --at 2020-06-14T00:00:00Z");
+    site.printed("-n daily --at 2020-06-14 count --session job rows.csv");
+    assert_eq!([site.printed("-n daily --at 2d list"), site.printed("-n daily --at 1d list")], ["key,1\t5000\n", ""]);
 }
 
 #[test]

@@ -14,6 +14,8 @@ fn a_table_is_not_split_at_the_spaces_of_its_first_row() {
             found(text, &["<refused line 1: it can be read in several ways"]);
         }
     }
+    assert_found("--field 1 -", "green tea\tx,14\nassam,6\n", &["<refused line 1: it can be read in several ways"]);
+    assert_found("--field 1 -", "green,tea\t14\nassam,black\t6\n", &["green,tea", "assam,black"]);
     assert_found("--field 1 -", "Sales\ntea,5\nmate,2\n", &["<refused line 1 may be a title"]);
 }
 
