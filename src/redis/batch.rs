@@ -28,21 +28,22 @@ use super::order::Waves;
 use super::reply::{Failure, KeyResult, Outcome};
 use super::request::{Arguments, Call, Next, RequestScratch, Size};
 use super::script::HeldScripts;
-use super::sorted_set::transaction::{Member, MemberCommands};
+use super::sorted_set::list::QueryList;
+use super::sorted_set::transaction::Member;
 use super::task::{Listing, Task};
 use super::unsupported::CommandName;
 use super::words::is_valid_key;
-use super::work::Work;
+use super::work::{MemberCommands, Work};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, REDIS_REPLY_MICROS_MAX, REQUEST_BYTES_MAX};
 use crate::types::load::Load;
-use crate::types::operation::KeyState;
+use crate::types::namespace::Scope;
+use crate::types::operation::{KeyState, Operations};
 use crate::types::user::Right;
 use crate::wire::client::{IncrementReply, Reply};
 use crate::wire::resp::{Replies, RespVersion};
-use rankings::{Attachment, ListState};
 
 /// Maximum number of commands in a batch.
 const COMMANDS_MAX: usize = 4_096;
@@ -144,6 +145,24 @@ impl Request {
     fn new(call: Call, position: u32) -> Request {
         Request { call, commands: vec![position], attachment: None }
     }
+}
+
+/// What a request needs besides its call.
+#[derive(Debug)]
+enum Attachment {
+    /// The queries of its commands. Its call is that of the first.
+    List(QueryList),
+    /// Its operations, because it has merged ranks. The scope has their period.
+    Writes(Scope, Operations),
+}
+
+/// The list of the round that is beginning.
+#[derive(Default)]
+struct ListState {
+    /// Its position among the unsent requests.
+    request: Option<usize>,
+    /// Whether a read is left for a later round.
+    is_closed: bool,
 }
 
 /// The commands of a connection that were read together.

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::sorted_set::list::Found;
+use super::sorted_set::query::Found;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::UnixMillis;
 use crate::types::load::{Load, RefusalReason};

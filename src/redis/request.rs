@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::scores::MEMBER_CASES;
-use super::sorted_set::list::Query;
+use super::sorted_set::query::Query;
 use super::words::{Refusal, is_valid_key};
 use crate::types::consistency::ReadConsistency::Linearizable;
 use crate::types::ids::{NamespaceId, Revision, Sequence, UnixSeconds};

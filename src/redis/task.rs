@@ -16,7 +16,7 @@ use super::node::{Context, period_start};
 use super::reply::{self, Failure, KeyResult, Outcome, ReadKind};
 use super::request::{Arguments, Call};
 use super::sorted_set::around;
-use super::sorted_set::list::Found;
+use super::sorted_set::query::Found;
 use super::sorted_set::timeline::Moment;
 use super::throttle;
 use super::unsupported::is_tie_breaker;

@@ -9,7 +9,6 @@ use super::reply::{Effect, ReadKind};
 use super::scores::NewScores;
 use super::sorted_set::around::AroundMember;
 use super::sorted_set::by_score::{ScoreCount, ScoreRange};
-use super::sorted_set::transaction::MemberCommands;
 use super::sorted_set::trim::Trim;
 use super::sorted_set::{MemberRank, RankRange};
 use crate::mutant::mutant;
@@ -78,6 +77,14 @@ pub(super) enum Work {
     Info(Box<InfoQuery>),
     Config(ConfigQuery),
     Commands(CommandQuery),
+}
+
+/// The commands of a transaction on one member. A [`Work::Plan`] among them has no key, like `PING`.
+#[derive(Debug, Default)]
+pub(super) struct MemberCommands {
+    pub(super) commands: Vec<Work>,
+    /// About how much memory they take.
+    pub(super) bytes: usize,
 }
 
 /// A kind of write. Writes of one kind in a wave share a request, so they are applied in order.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::search::{Asks, Progress};
+use super::step::{Asks, Progress};
 use crate::cluster::ShardMap;
 use crate::gateway::top::merge::first_share;
 use crate::mutant::mutant;

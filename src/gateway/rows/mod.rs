@@ -13,6 +13,7 @@ mod merge;
 pub(crate) mod rankings;
 mod search;
 mod selection;
+mod step;
 
 use std::mem;
 

@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 
-use super::search::{Asks, Progress, Search, Settings};
+use super::search::{Search, Settings};
+use super::step::{Asks, Progress};
 use crate::cluster::ShardMap;
 use crate::gateway::connections::Responder;
 use crate::gateway::requests::refusals::Refusals;

@@ -14,22 +14,13 @@ use std::sync::Arc;
 
 use super::merge::{Merge, Origin};
 use super::selection::{self, Selection};
+use super::step::{Asks, Progress};
 use crate::cluster::ShardMap;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{KeyHash, NamespaceId, ShardId};
 use crate::types::keys::PackedKeys;
 use crate::types::ranking::{Anchor, Around, Place, Positions, RankQuery, RankWindow, Ranking, TieOrder, Wanted};
 use crate::wire::calls::rows::{RowList, top_for_range};
-
-/// The reads of one step.
-pub(super) type Asks = Vec<(ShardId, Wanted)>;
-
-/// What follows a step.
-pub(super) enum Progress {
-    Ask(Asks),
-    Found(Ranking),
-    Failed(ErrorCode),
-}
 
 /// What all queries of a request have in common.
 #[derive(Clone, Copy)]

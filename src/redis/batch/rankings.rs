@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Answer, Batch, Entry, Request};
+use super::{Answer, Attachment, Batch, Entry, ListState, Request};
 use crate::mutant::mutant;
 use crate::redis::node::{Node, period_start};
 use crate::redis::reply::{Failure, Outcome};
@@ -27,24 +27,6 @@ use crate::types::operation::Operations;
 use crate::wire::calls::Payload;
 use crate::wire::calls::rankings::RankingList;
 use crate::wire::client::Reply;
-
-/// What a request needs besides its call.
-#[derive(Debug)]
-pub(super) enum Attachment {
-    /// The queries of its commands. Its call is that of the first.
-    List(QueryList),
-    /// Its operations, because it has merged ranks. The scope has their period.
-    Writes(Scope, Operations),
-}
-
-/// The list of the round that is beginning.
-#[derive(Default)]
-pub(super) struct ListState {
-    /// Its position among the unsent requests.
-    request: Option<usize>,
-    /// Whether a read is left for a later round.
-    is_closed: bool,
-}
 
 impl Batch {
     /// `None` if the command is finished.

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use super::list::Query;
+use super::query::Query;
 use super::{OPEN_RANGE_ROWS, Ranked};
 use crate::redis::reply;
 use crate::types::ids::UnixSeconds;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::Standing;
+use super::query::{Found, Query, Standing};
 use super::timeline::Moment;
 use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::limits::{POSITION_KEYS_MAX, TOP_KEYS_MAX};
@@ -17,41 +17,6 @@ use crate::types::update::Bounds;
 use crate::wire::calls::rankings::{QUERY_ROWS_MAX, QueryCost, ReadRankings};
 
 const TIES: TieOrder = TieOrder::Descending;
-
-/// What a command reads. A member is that of the command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::redis) enum Query {
-    /// As in [`Wanted::Range`].
-    Range {
-        start: i64,
-        rows: u32,
-    },
-    /// The first rows within these scores, from the highest or the lowest.
-    Scores {
-        scores: Bounds,
-        is_ascending: bool,
-        rows: u32,
-    },
-    /// The member, and this many rows on either side.
-    Around(u32),
-    Rank,
-    /// The number of members within these scores.
-    Count(Bounds),
-}
-
-impl Query {
-    /// The number of all members.
-    pub(in crate::redis) const SIZE: Query = Query::Count(Bounds::NONE);
-}
-
-/// A command's share of the answer to a query.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::redis) enum Found<'a> {
-    Rows(&'a Ranking),
-    /// `None` if the member is missing.
-    Standing(Option<Standing>),
-    Members(u64),
-}
 
 /// The queries of a request, and the commands that they serve.
 #[derive(Debug)]

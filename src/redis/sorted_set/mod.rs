@@ -9,12 +9,13 @@
 //! | `around` | `DKC.AROUND` |
 //! | `trim` | `ZREMRANGEBYSCORE` and `ZREMRANGEBYRANK` |
 //! | `transaction` | `MULTI` on one member |
-//! | `list` | the reads of a round as one request |
+//! | `query`, `list` | the read of a command, and those of a round as one request |
 //! | `timeline` | ranks between writes |
 
 pub(super) mod around;
 pub(super) mod by_score;
 pub(super) mod list;
+pub(super) mod query;
 pub(super) mod timeline;
 pub(super) mod transaction;
 pub(super) mod trim;
@@ -31,7 +32,7 @@ use crate::wire::calls::Payload;
 use crate::wire::calls::rows::{RowList, WantedRows, top_for_range};
 use crate::wire::client::Reply;
 use crate::wire::resp::Replies;
-use list::{Found, Query};
+use query::{Found, Query, Standing};
 
 /// Rows to fetch first if only the size of the set limits a range, as in `0 -1`. The gateway reserves memory for a key
 /// of the maximum size in each row.
@@ -184,16 +185,6 @@ impl RankRange {
         }
         Ranked::Members((start - preceding..=stop - preceding).map(row).collect())
     }
-}
-
-/// Where a member is in its set.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Standing {
-    /// From the highest score on.
-    position: u64,
-    score: i64,
-    /// The size of the set.
-    members: u64,
 }
 
 /// `ZREVRANK` and `ZRANK`: a member's position in `ZREVRANGE` or `ZRANGE`.

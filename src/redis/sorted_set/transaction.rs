@@ -6,7 +6,7 @@ use crate::redis::reply::{Failure, KeyResult};
 use crate::redis::request::Size;
 use crate::redis::scores::MEMBER_CASES;
 use crate::redis::task::write_member_reply;
-use crate::redis::work::Work;
+use crate::redis::work::{MemberCommands, Work};
 use crate::types::error::ErrorCode;
 use crate::types::namespace::Limit;
 use crate::types::operation::Operations;
@@ -17,14 +17,6 @@ use crate::wire::resp::Replies;
 pub(in crate::redis) struct Member {
     pub(in crate::redis) set: Vec<u8>,
     pub(in crate::redis) name: Vec<u8>,
-}
-
-/// The commands of a transaction. A [`Work::Plan`] among them has no key, like `PING`.
-#[derive(Debug, Default)]
-pub(in crate::redis) struct MemberCommands {
-    commands: Vec<Work>,
-    /// About how much memory they take.
-    pub(in crate::redis) bytes: usize,
 }
 
 impl MemberCommands {

@@ -7,7 +7,7 @@
 use std::ops::ControlFlow;
 
 use super::by_score::ScoreRange;
-use super::list::Found;
+use super::query::Found;
 use super::{RankRange, Ranked};
 use crate::mutant::mutant;
 use crate::redis::reply::{self, Effect, Failure, KeyResult, Outcome};

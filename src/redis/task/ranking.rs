@@ -4,7 +4,7 @@ use super::{Form, Listing, Task};
 use crate::redis::reply::{Failure, Outcome};
 use crate::redis::request::{Arguments, Call};
 use crate::redis::sorted_set::MemberRank;
-use crate::redis::sorted_set::list::Query;
+use crate::redis::sorted_set::query::Query;
 use crate::redis::work::Work;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, UnixSeconds};

@@ -115,9 +115,8 @@ fn a_later_read_of_a_set_never_shows_fewer_members() {
     for choice in 0..2 * reads.len().pow(3) {
         let (mut subject, _) = set_of(300);
         let pipeline = [0, 1, 2].map(|place| reads[choice / reads.len().pow(place) % reads.len()]).join("\n") + "\n";
-        // Ranges wait for the second `INFO`.
-        subject
-            .send(if choice < reads.len().pow(3) { "" } else { "INFO server\nINFO server\n" }.to_owned() + &pipeline);
+        // Ranges wait for the last `INFO`. Other reads could be sent once the set is looked up.
+        subject.send("INFO server\n".repeat(if choice < reads.len().pow(3) { 0 } else { 4 }) + &pipeline);
         while !subject.requests.is_empty() {
             let set = subject.set("s").unwrap();
             set.insert(format!("new{}", set.len()).into_bytes(), 0);

@@ -225,9 +225,22 @@ fn the_true_top_100_survive_while_50_clients_trim() {
             world.turn();
         }
     }
-    for connection in 0..50 {
-        assert!(world.finish(connection, |_| {}).iter().all(|reply| !reply.starts_with('-')));
+    let finish_all = |world: &mut World| {
+        for connection in 0..50 {
+            assert!(world.finish(connection, |_| {}).iter().all(|reply| !reply.starts_with('-')));
+        }
+    };
+    finish_all(&mut world);
+
+    // In each turn of a trim, one of the members that it reads rises to the top.
+    world.ask(&(1..50).map(|late| format!("ZADD s 0 late{late}")).collect::<Vec<_>>());
+    world.send(0, &["ZREMRANGEBYRANK s 0 -101".into()]);
+    for late in 1..50 {
+        best.insert(format!("late{late}"), 1_000_000 + late);
+        world.send(late as usize, &[format!("ZADD s GT {} late{late}", 1_000_000 + late)]);
+        world.turn();
     }
+    finish_all(&mut world);
     world.ask(&["ZREMRANGEBYRANK s 0 -101".into()]);
     let mut top: Vec<_> = best.into_iter().collect();
     top.sort_by_key(|(_, score)| -score);
