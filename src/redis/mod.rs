@@ -88,7 +88,6 @@ use reply::{Effect, Failure};
 pub use request::Next;
 use request::{Call, RequestScratch};
 pub use script::Scripts;
-pub use shedding::Shed;
 
 /// How many bytes of replies a session writes, or holds for later, before it reads more commands.
 const REPLY_BYTES_AHEAD_MAX: usize = 256 << 10;
@@ -96,6 +95,9 @@ const REPLY_BYTES_AHEAD_MAX: usize = 256 << 10;
 const COMMAND_BYTES: usize = 256;
 /// How much work preparing the commands of a batch may take. Then other connections get their turn.
 const BATCH_STEPS_MAX: usize = 8 * script::STEPS_MAX;
+/// The error of a command that is shed.
+const NO_MEMORY: &str =
+    "UNAVAILABLE the server is short of memory, and the command was not applied; try again, or send less at a time";
 
 const NOT_HTTP: &str = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\n\r\n\
                         This is the client port, which does not speak HTTP. Metrics and status are on the admin port, \
@@ -158,6 +160,15 @@ enum Running {
         deadline: Micros,
     },
     Batch(Box<Batch>),
+}
+
+/// What [`Session::shed`] has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shed {
+    /// How many bytes it has taken.
+    pub taken: usize,
+    /// Whether it can go on when more bytes arrive.
+    pub lacks_bytes: bool,
 }
 
 /// A command that is being skipped.
@@ -582,7 +593,7 @@ impl Session {
         match skipping.rest.advance(bytes) {
             Ok((length, true)) => {
                 self.skipping = None;
-                let text = if skipping.is_shed { shedding::NO_MEMORY.into() } else { parse::oversized(skipping.rest) };
+                let text = if skipping.is_shed { NO_MEMORY.into() } else { parse::oversized(skipping.rest) };
                 Read::Command(Command::Refused(text), skipping.name.as_bytes(), length)
             }
             Ok((length, false)) => {

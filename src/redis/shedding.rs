@@ -7,24 +7,13 @@
 use super::command::{Command, Local};
 use super::prepare::Transaction;
 use super::reply::Failure;
-use super::{Read, Scratch, Session, Skipping, unsupported};
+use super::{NO_MEMORY, Read, Scratch, Session, Shed, Skipping, unsupported};
 use crate::types::error::ErrorCode;
 use crate::types::limits::BEFORE_LOGIN_BYTES_MAX;
 use crate::wire::resp::{Replies, Skip};
 
-pub(super) const NO_MEMORY: &str =
-    "UNAVAILABLE the server is short of memory, and the command was not applied; try again, or send less at a time";
 /// How many errors are written at a time.
 const REFUSALS_AT_ONCE: u64 = 128;
-
-/// What [`Session::shed`] has done.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shed {
-    /// How many bytes it has taken.
-    pub taken: usize,
-    /// Whether it can go on when more bytes arrive.
-    pub lacks_bytes: bool,
-}
 
 impl Session {
     /// Refuses the commands in `bytes`, including a large one that is incomplete. It stops at a command that changes the

@@ -351,7 +351,7 @@ impl Task {
 
 /// Writes the reply to a command on one member, from the result of its operation.
 pub(super) fn write_member_reply(work: &Work, result: KeyResult, limit: Option<Limit>, replies: &mut Replies<'_>) {
-    write_reply(work, Outcome::Keys(&[merging::after_operation(work, result)], limit), true, replies);
+    write_reply(work, Outcome::Keys(&[work.after_operation(result)], limit), true, replies);
 }
 
 /// Writes the reply to a command whose last request was answered.

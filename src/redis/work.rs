@@ -5,13 +5,14 @@ use super::counter::plan::Plan;
 use super::event::{Event, Lookup};
 use super::facts::{ConfigQuery, InfoQuery};
 use super::keyspace::Keyspace;
-use super::reply::{Effect, ReadKind};
+use super::reply::{Effect, KeyResult, ReadKind};
 use super::scores::NewScores;
 use super::sorted_set::around::AroundMember;
 use super::sorted_set::by_score::{ScoreCount, ScoreRange};
 use super::sorted_set::trim::Trim;
 use super::sorted_set::{MemberRank, RankRange};
 use crate::mutant::mutant;
+use crate::types::error::ErrorCode;
 use crate::types::ids::UnixSeconds;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
 use crate::types::reservation::EventAction;
@@ -202,6 +203,15 @@ impl Work {
                 keys.for_each(|key| operations.push(key, &always(CountEffect::Delete)));
             }
             _ => keys.for_each(|key| operations.push(key, &[])),
+        }
+    }
+
+    /// The result that its own call would have had. An operation reports the count before it.
+    #[inline]
+    pub(super) fn after_operation(&self, result: KeyResult) -> KeyResult {
+        match self {
+            Work::Add(delta) if result.was_taken() => KeyResult::of(ErrorCode::Ok, result.value.wrapping_add(*delta)),
+            _ => result,
         }
     }
 

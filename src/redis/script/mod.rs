@@ -25,7 +25,6 @@ mod parser;
 mod run;
 mod value;
 
-use std::borrow::Cow;
 use std::iter;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -42,13 +41,12 @@ use limits::{ARGUMENTS_MAX, LoadError, SOURCE_BYTES_MAX};
 pub(super) use limits::{STEPS_MAX, refusal, too_long};
 pub(super) use name_use::NameUse;
 use parser::{Parsed, Script};
+pub(super) use run::NO_SCRIPT;
 
 /// About how much memory the syntax tree takes for each token.
 const TOKEN_BYTES: usize = 96;
 /// Hexadecimal digits of a SHA-1.
 const NAME_BYTES: usize = 40;
-/// The error for a script that is not in the cache.
-pub(super) const NO_SCRIPT: Returned = Returned::Error(Cow::Borrowed("NOSCRIPT No matching script. Please use EVAL."));
 /// Stands for `KEYS[1]` in an invocation that serves all keys.
 const ANY_KEY: &[u8] = b"*";
 

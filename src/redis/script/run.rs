@@ -20,6 +20,9 @@ use crate::wire::resp;
 const BYTES_PER_STEP: usize = 64;
 /// Steps that a command counts for.
 const COMMAND_STEPS: usize = 16;
+/// The error for a script that is not in the cache.
+pub(in crate::redis) const NO_SCRIPT: Returned =
+    Returned::Error(Cow::Borrowed("NOSCRIPT No matching script. Please use EVAL."));
 
 /// Why a script ends before its last statement.
 enum Exit {
@@ -272,7 +275,7 @@ impl<'a> Run<'a, '_> {
             Ok((_, command)) if self.name.note_key(texts[1].clone()) => command.run(self.key),
             Ok(_) => Err(refused(ONE_KEY)),
             Err(Rejection::Invalid(text)) => Ok(Returned::Refused(text)),
-            Err(Rejection::NoScript) => Ok(super::NO_SCRIPT),
+            Err(Rejection::NoScript) => Ok(NO_SCRIPT),
             // The refusal of the script has a code of its own.
             Err(Rejection::Unsupported(text)) => Err(refused(text.split_once(' ').unwrap_or_default().1.to_owned())),
         }

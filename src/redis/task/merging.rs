@@ -22,16 +22,6 @@ use crate::redis::node::Context;
 use crate::redis::reply::{KeyResult, Outcome};
 use crate::redis::request::{Arguments, Call};
 use crate::redis::work::{SharedWrite, Work};
-use crate::types::error::ErrorCode;
-
-/// The result that a command's own call would have had. An operation reports the count before it.
-#[inline]
-pub(super) fn after_operation(work: &Work, result: KeyResult) -> KeyResult {
-    match work {
-        Work::Add(delta) if result.was_taken() => KeyResult::of(ErrorCode::Ok, result.value.wrapping_add(*delta)),
-        _ => result,
-    }
-}
 
 impl Task {
     /// Lets an increment or a delete of one counter share a request with operations.
@@ -101,7 +91,7 @@ impl Task {
     /// Turns the results of its operations into those of its own call.
     pub(in crate::redis) fn complete_results(&self, results: &mut [KeyResult]) {
         if let (true, [result]) = (self.is_operation(), &mut *results) {
-            *result = after_operation(&self.work, *result);
+            *result = self.work.after_operation(*result);
         }
 
         // Later writes may have changed the keys that other shards have read already.
