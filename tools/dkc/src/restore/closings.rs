@@ -4,7 +4,6 @@
 //! ones. Clients can write until it is closed, so its keys are compared with the files afterwards.
 
 use super::Restore;
-use super::sources::Content;
 use super::target::Target;
 use crate::output::keys::escape;
 use crate::output::periods;
@@ -132,12 +131,7 @@ impl Restore<'_> {
                 block.rows().for_each(|(key, state)| *digest ^= xxh3_64_with_seed(key, state.count.cast_unsigned()));
             }
         };
-        self.sources.read("comparing", &self.part, |content| {
-            if let Content::Keys(block) = content {
-                toggle(block.table.scope, &block);
-            }
-            Ok(())
-        })?;
+        self.sources.read_keys("comparing", &self.part, |block| toggle(block.table.scope, block))?;
         let mut oldest = BTreeMap::new();
         for (&saved, closing) in closed {
             let to = &target.namespaces[&saved];
@@ -150,11 +144,8 @@ impl Restore<'_> {
             oldest.extend(Retention::of(client, to)?.map(|kept| (saved, kept.oldest())));
         }
         let is_kept = |table: &PartScope| oldest.get(&table.namespace).is_some_and(|oldest| table.period >= *oldest);
-        Ok(differences
-            .into_values()
-            .filter(|(table, digest)| *digest != 0 && is_kept(table))
-            .map(|(table, _)| table)
-            .collect())
+        let differing = differences.into_values().filter(|(_, digest)| *digest != 0);
+        Ok(differing.map(|(table, _)| table).filter(is_kept).collect())
     }
 }
 

@@ -25,51 +25,13 @@ use indicatif::HumanCount;
 use std::collections::BTreeSet;
 
 /// How many keys a message lists.
-const KEYS_SHOWN_MAX: usize = 10;
+const KEYS_SHOWN_MAX: u64 = 10;
 
 /// A key, with the name of its namespace and the number of its period.
 type FullKey<'a> = (&'a str, u64, &'a [u8]);
 
-/// A key of the backup that has not expired.
-struct Compared<'a> {
-    table: PartScope,
-    key: FullKey<'a>,
-    saved: i64,
-    /// Its count in the cluster.
-    current: Option<i64>,
-}
-
-/// Keys for a message, and the commands that forget the restores which have dealt with them.
-#[derive(Default)]
-struct Found<'a> {
-    count: u64,
-    lines: String,
-    forget: BTreeSet<&'a str>,
-}
-
-impl<'a> Found<'a> {
-    fn push(
-        &mut self,
-        target: &Target,
-        Compared { table, key, saved, current }: &Compared<'_>,
-        by: Option<&'a Earlier>,
-    ) {
-        self.count += 1;
-        self.forget.extend(by.map(|one| &*one.forget));
-        if self.count <= KEYS_SHOWN_MAX as u64 {
-            let table = target.distinguish(*table).map(|table| format!(" ({table})")).unwrap_or_default();
-            let current = current.map(|current| format!(", now {current}")).unwrap_or_default();
-            self.lines += &format!("  {}{table}: saved {saved}{current}\n", escape(key.2));
-        }
-    }
-
-    /// The keys and the commands, if there are any keys.
-    fn describe(self) -> Option<(String, String)> {
-        let more = if self.count > KEYS_SHOWN_MAX as u64 { "  ...\n" } else { "" };
-        let keys = format!("{}:\n{}{more}", counted(HumanCount(self.count), "key"), self.lines);
-        (self.count > 0).then(|| (keys, Vec::from_iter(self.forget).join(" and ")))
-    }
-}
+/// Whether to list a key of the backup, by the key with its table, its saved count, and its present count.
+type IsListed<'a> = dyn FnMut((&[u8], Option<&str>), i64, Option<i64>) -> anyhow::Result<bool> + 'a;
 
 impl Restore<'_> {
     /// Describes the keys that exist, and that an earlier restore may have given their saved counts.
@@ -85,14 +47,9 @@ impl Restore<'_> {
             return Ok(None);
         }
         let covering = |key: FullKey<'_>| fate(earlier.iter().copied(), key).filter(|(_, it)| *it == KeyFate::Covered);
-        let mut found = Found::default();
-        self.compare(client, target, &|key| covering(key).is_some(), &mut |one| {
-            if one.current.is_some() {
-                found.push(target, &one, covering(one.key).map(|(by, _)| by));
-            }
-            Ok(())
-        })?;
-        Ok(found.describe().map(|(keys, forget)| {
+        let found =
+            self.compare(client, target, &|key| covering(key).map(|(by, _)| by), &mut |_, _, now| Ok(now.is_some()))?;
+        Ok(found.map(|(keys, forget)| {
             format!(
                 "--add would count twice, because an earlier restore has covered {keys}select other keys with --key, or \
                  use --missing; if you know that these keys lack their saved counts, first run {forget}"
@@ -100,23 +57,18 @@ impl Restore<'_> {
         }))
     }
 
-    /// Fails if keys of a finished restore do not exist any more. `forget` is the command that allows repeating it.
-    pub(super) fn check_none_gone(&self, client: &mut Client, target: &Target, forget: &str) -> anyhow::Result<()> {
-        let mut found = Found::default();
-        self.compare(client, target, &|_| true, &mut |one| {
-            if one.current.is_none() {
-                found.push(target, &one, None);
-            }
-            Ok(())
-        })?;
-        let what = match (target.absent.first(), found.describe()) {
+    /// Fails if keys of a finished restore do not exist any more.
+    pub(super) fn check_none_gone(&self, client: &mut Client, target: &Target, own: &Earlier) -> anyhow::Result<()> {
+        let found = self.compare(client, target, &|_| Some(own), &mut |_, _, now| Ok(now.is_none()))?;
+        let what = match (target.absent.first(), found) {
             (Some(id), _) => format!("namespace {} is gone; ", escape(target.namespaces[id].name.as_bytes())),
             (None, Some((keys, _))) => format!("the cluster lacks {keys}"),
             (None, None) => return Ok(()),
         };
         Err(refusal(format!(
             "this restore has finished before, but {what}--missing restores what was deleted since; to repeat all of it, \
-             first run {forget}"
+             first run {}",
+            own.forget
         )))
     }
 
@@ -129,16 +81,15 @@ impl Restore<'_> {
         earlier: &[Earlier],
         tally: &mut Tally,
     ) -> anyhow::Result<u8> {
-        let (files, mut found) = (self.sources.hasher().digest(), Found::default());
+        let (files, mut found) = (self.sources.hasher().digest(), None);
         if earlier.iter().any(|one| one.record.files == files && !one.record.skipped.is_empty()) {
-            self.compare(client, target, &|key| skipping(earlier.iter(), files, key).is_some(), &mut |one| {
-                found.push(target, &one, skipping(earlier.iter(), files, one.key));
-                let table = target.distinguish(one.table);
-                tally.list_skipped(one.key.2, one.saved, one.current.unwrap_or(0), table.as_deref())
+            let by = |key: FullKey<'_>| skipping(earlier.iter(), files, key);
+            found = self.compare(client, target, &by, &mut |(key, table), saved, now| {
+                tally.list_skipped(key, saved, now.unwrap_or(0), table).map(|()| true)
             })?;
         }
         tally.save_skipped()?;
-        let Some((keys, forget)) = found.describe() else { return Ok(0) };
+        let Some((keys, forget)) = found else { return Ok(0) };
         warn(&format!(
             "clients wrote before the restore did, so it has left out the saved counts of {keys}if the clients only \
              increment, add these counts with `{}`; otherwise list the keys with --skipped FILE, correct them with \
@@ -152,16 +103,12 @@ impl Restore<'_> {
     pub(super) fn find_skipped(&self, survey: &Survey, target: &Target) -> anyhow::Result<BTreeSet<u64>> {
         let (own, mut skipped) = (survey.own().map(|own| own.record.id), BTreeSet::new());
         let others = || survey.earlier.iter().filter(|one| Some(one.record.id) != own);
-        self.sources.read("searching", &self.part, |content| {
-            if let Content::Keys(Block { table, keys, .. }) = content
-                && target.selects(table.scope)
-            {
+        self.sources.read_keys("searching", &self.part, |Block { table, keys, .. }| {
+            if target.selects(table.scope) {
                 let (name, period) = (&*target.namespaces[&table.scope.namespace].name, table.scope.period);
-                let keys =
-                    keys.iter().filter(|key| skipping(others(), survey.wanted.files, (name, period, key)).is_some());
-                skipped.extend(keys.map(|key| RestoreRecord::key_hash(name, period, key)));
+                let is_skipped = |key: &&[u8]| skipping(others(), survey.wanted.files, (name, period, key)).is_some();
+                skipped.extend(keys.iter().filter(is_skipped).map(|key| RestoreRecord::key_hash(name, period, key)));
             }
-            Ok(())
         })?;
         Ok(skipped)
     }
@@ -190,16 +137,18 @@ impl Restore<'_> {
         crate::commands::operator::restores::command(self.args, start) + mode
     }
 
-    /// Reads the selected keys that are wanted. Leaves out the keys and the periods that have expired.
-    fn compare(
+    /// Reads the selected keys that a restore has dealt with, as `by` says, unless they have expired. If any is listed,
+    /// returns the list, and the commands that forget their restores.
+    fn compare<'a>(
         &self,
         client: &mut Client,
         target: &Target,
-        is_wanted: &dyn Fn(FullKey<'_>) -> bool,
-        each: &mut dyn FnMut(Compared<'_>) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+        by: &dyn Fn(FullKey<'_>) -> Option<&'a Earlier>,
+        is_listed: &mut IsListed<'_>,
+    ) -> anyhow::Result<Option<(String, String)>> {
+        let (mut count, mut lines, mut forget) = (0, String::new(), BTreeSet::<&str>::new());
         let name = |table: PartScope| &*target.namespaces[&table.namespace].name;
-        let mut read = |client: &mut Client, blocks: Vec<(Scope, Block)>| {
+        let mut read = |client: &mut Client, blocks: Vec<(Scope, Block)>| -> anyhow::Result<()> {
             let results = call_all(client, blocks.iter().map(|(scope, block)| read_of(*scope, block)));
 
             // The time is read last, so that a key that has just expired does not look deleted.
@@ -208,8 +157,18 @@ impl Restore<'_> {
             let now = UnixMillis(time.map_or(0, |time| (time.0 + 1) * 1_000));
             for ((_, block), result) in blocks.iter().zip(results) {
                 let (table, counts) = (block.table.scope, counts_of(result)?.unwrap_or_default());
+                let place = target.distinguish(table);
                 for ((key, saved), current) in block.rows().zip(counts).filter(|((_, saved), _)| !saved.is_due(now)) {
-                    each(Compared { table, key: (name(table), table.period, key), saved: saved.count, current })?;
+                    if !is_listed((key, place.as_deref()), saved.count, current)? {
+                        continue;
+                    }
+                    count += 1;
+                    forget.extend(by((name(table), table.period, key)).map(|one| &*one.forget));
+                    if count <= KEYS_SHOWN_MAX {
+                        let place = place.as_ref().map(|place| format!(" ({place})")).unwrap_or_default();
+                        let current = current.map(|current| format!(", now {current}")).unwrap_or_default();
+                        lines += &format!("  {}{place}: saved {}{current}\n", escape(key), saved.count);
+                    }
                 }
             }
             Ok(())
@@ -220,13 +179,17 @@ impl Restore<'_> {
             let Content::Keys(mut block) = content else { return Ok(()) };
             let table = block.table.scope;
             let Some(scope) = target.scope(table).filter(|_| !target.is_left_out(table)) else { return Ok(()) };
-            block.retain(|key| is_wanted((name(table), table.period, key)));
+            block.retain(|key| by((name(table), table.period, key)).is_some());
             round.extend((!block.keys.is_empty()).then_some((scope, block)));
             let keys: usize = round.iter().map(|(_, block)| block.keys.len()).sum();
             let is_full = keys >= 8 * BLOCK_KEYS_MAX || round.len() == ROUND_REQUESTS_MAX;
             if is_full { read(client, std::mem::take(&mut round)) } else { Ok(()) }
         })?;
-        read(client, round)
+        read(client, round)?;
+
+        let more = if count > KEYS_SHOWN_MAX { "  ...\n" } else { "" };
+        let keys = format!("{}:\n{lines}{more}", counted(HumanCount(count), "key"));
+        Ok((count > 0).then(|| (keys, Vec::from_iter(forget).join(" and "))))
     }
 }
 

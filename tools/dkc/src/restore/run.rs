@@ -93,14 +93,12 @@ impl Restore<'_> {
         if self.args.partial {
             self.leave_out_periods(client, &mut target, false)?;
         }
-        self.check_none_gone(client, &target, &own.forget)?;
+        self.check_none_gone(client, &target, own)?;
         let code = self.report_skipped(client, &target, &survey.earlier, &mut tally)?;
         let code = code.max(self.report_open_periods(&target)).max(report_doubled(&own.record));
         if code == 0 {
-            warn(&format!(
-                "this restore has finished before, so nothing was added; to repeat it, first run {}",
-                own.forget
-            ));
+            let forget = &own.forget;
+            warn(&format!("this restore has finished before, so nothing was added; to repeat it, first run {forget}"));
         }
         Ok(code)
     }
@@ -137,7 +135,7 @@ impl Restore<'_> {
         // Names come first, so that a job that starts meanwhile does not count again.
         let names = names::translate(&self.sources.selection, &self.part, &sender.target);
         for names in names.chunks(SESSIONS_LISTED_MAX) {
-            client.call(RestoreNames { session: sender.session(), names: names.to_vec() })?;
+            client.call(RestoreNames { session: sender.named.session, names: names.to_vec() })?;
             sender.journal.note_progress(client)?;
         }
 

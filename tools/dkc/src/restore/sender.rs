@@ -29,7 +29,7 @@ use dkc::client::core::{Answer, AnyOp, Delivery, Named, Op, OpId};
 use dkc::client::{ClientError, Scope};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::{Index, Sequence, SessionId};
+use dkc::types::ids::{Index, Sequence};
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::{
     CLIENT_SESSION_MICROS_MIN, CLIENT_WINDOW_BYTES_MAX, ROUND_REQUESTS_MAX, SESSION_AGE_MICROS_MAX,
@@ -58,7 +58,7 @@ const ADDS: u64 = CREATES + 1;
 pub(super) struct Sender {
     pub(super) target: Target,
     pub(super) journal: Journal,
-    named: Named,
+    pub(super) named: Named,
     /// When to continue in a new session, long before this one expires.
     renew_at: Instant,
     /// The number of the last block.
@@ -114,10 +114,6 @@ impl Sender {
             ids_after: None,
             failed: None,
         })
-    }
-
-    pub(super) fn session(&self) -> SessionId {
-        self.named.session
     }
 
     /// Takes the next content of the files. Call [`Sender::finish`] after the last.

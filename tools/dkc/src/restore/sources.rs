@@ -15,6 +15,7 @@ use dkc::types::namespace::PartScope;
 use dkc::types::plural::counted;
 use dkc::wire::calls::history::History;
 use indicatif::HumanCount;
+use std::collections::BTreeSet;
 use std::io::{BufReader, Seek};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -104,26 +105,18 @@ impl<'a> Sources<'a> {
     /// Fails if the options select no key, or the files lack a key of --key: in this period, or else in all. A whole
     /// namespace may be empty.
     pub(super) fn check_keys(&self, part: &Part, period: Option<u64>) -> anyhow::Result<()> {
-        if let Some(skipped) = &part.skipped {
-            ensure!(
-                !skipped.is_empty(),
-                "no restore of these files has skipped a key that still lacks its saved count"
-            );
-            return Ok(());
-        }
-        if part.has_whole_namespaces() {
+        let has_none = part.skipped.as_ref().is_some_and(BTreeSet::is_empty);
+        ensure!(!has_none, "no restore of these files has skipped a key that still lacks its saved count");
+        if part.skipped.is_some() || part.has_whole_namespaces() {
             return Ok(());
         }
         let mut absent = part.keys.clone();
         let mut has_matched = false;
-        self.read("searching", part, |content| {
-            if let Content::Keys(block) = content
-                && period.is_none_or(|period| period == block.table.scope.period)
-            {
+        self.read_keys("searching", part, |block| {
+            if period.is_none_or(|period| period == block.table.scope.period) {
                 has_matched |= !block.keys.is_empty();
                 block.keys.iter().for_each(|key| _ = absent.remove(key));
             }
-            Ok(())
         })?;
         let shown: Vec<_> = absent.iter().map(|key| format!("no key {}", escape(key))).collect();
         ensure!(shown.is_empty(), "the backup has {}{}", shown.join(", "), part.describe(&self.selection));
@@ -140,17 +133,9 @@ impl<'a> Sources<'a> {
     /// Describes how much of a part the selection has, in all periods.
     fn size(&self, part: &Part) -> anyhow::Result<String> {
         let mut keys = 0;
-        self.read("counting", part, |content| {
-            if let Content::Keys(block) = content {
-                keys += block.keys.len() as u64;
-            }
-            Ok(())
-        })?;
-        Ok(format!(
-            "{} and {}",
-            counted(HumanCount(keys), "key"),
-            counted(HumanCount(self.selection.names().count() as u64), "session name")
-        ))
+        self.read_keys("counting", part, |block| keys += block.keys.len() as u64)?;
+        let names = counted(HumanCount(self.selection.names().count() as u64), "session name");
+        Ok(format!("{} and {names}", counted(HumanCount(keys), "key")))
     }
 
     /// Prints where each range of hashes comes from, and what may be missing.
@@ -192,6 +177,16 @@ impl<'a> Sources<'a> {
              --partial"
         );
         Ok(())
+    }
+
+    /// Like [`Sources::read`], without the event ids.
+    pub(super) fn read_keys(&self, activity: &str, part: &Part, mut each: impl FnMut(&Block)) -> anyhow::Result<()> {
+        self.read(activity, part, |content| {
+            if let Content::Keys(block) = content {
+                each(&block);
+            }
+            Ok(())
+        })
     }
 
     /// Reads the files again. Calls `each` for every block, with only the keys that are selected and in `part`. Event

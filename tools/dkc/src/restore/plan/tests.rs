@@ -1,3 +1,5 @@
+//! The plan of a restore for each state of a cluster.
+
 use super::*;
 use crate::restore::survey::Contents;
 use RestoreMode::{Add, Empty, Missing};
