@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `reads` | the reads: which of them an index answers, and which passes the others need |
 //! | `rankings` | the same for the positions of many places, and for the rows around one |
-//! | `pass` | a table scan that answers one read |
+//! | `pass` | a table scan that answers a read, or the ranks that have waited together |
 //! | `index` | an ordered index, its build, and how it follows the table |
 //! | `tree`, `leaf` | the B+ tree of an index |
 //! | `ledger` | the memory of a store's indexes, and their freeing in slices |
@@ -100,7 +100,7 @@ struct Change<'a> {
 pub(super) struct Ordered {
     /// By [`IndexOrder`].
     demands: [Demand; 2],
-    /// Each belongs to its read, so a read that is abandoned needs no cleanup.
+    /// Each belongs to its reads, so a read that is abandoned needs no cleanup.
     passes: Vec<Weak<RefCell<Pass>>>,
 }
 

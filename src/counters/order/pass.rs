@@ -1,4 +1,4 @@
-//! A pass: a table scan that answers one read without an index.
+//! A pass: a table scan that answers a read without an index. Reads that only count rows can share one.
 //!
 //! It visits a page per step, and follows the changes of the keys that it has passed. So after the last page it describes
 //! the current state of the table, and it saves no old counts.
@@ -12,6 +12,9 @@ use crate::counters::table::{Cursor, Table};
 use crate::counters::work::VISITED_KEYS_PER_WORK;
 use crate::mutant::mutant;
 use crate::types::ranking::{PrefixRows, TieOrder};
+
+/// Reads join a tally up to this many places. Each answer sums its gaps.
+const SHARED_PLACES_MAX: usize = 1_024;
 
 pub(super) struct Pass {
     /// The next page; `None` after the last.
@@ -40,6 +43,22 @@ impl Pass {
 
     pub(super) fn is_done(&self) -> bool {
         self.cursor.is_none()
+    }
+
+    /// Counts the rows before the places of another read, too. Returns false if it has begun, or cannot take them.
+    pub(super) fn join(&mut self, other: &Found) -> bool {
+        let (Found::Tally(own), Found::Tally(other)) = (&mut self.found, other) else { return false };
+        let ties = |tally: &Tally| tally.places.first().map(|place| place.ties);
+        let joins = self.cursor == Some(Cursor::START)
+            && ties(own) == ties(other)
+            && own.places.len() + other.places.len() <= SHARED_PLACES_MAX;
+        if joins {
+            own.places.extend_from_slice(&other.places);
+            // It merges the two sorted runs.
+            own.places.sort();
+            own.gaps.resize(own.places.len() + 1, 0);
+        }
+        joins
     }
 
     pub(super) fn visit_page(&mut self, table: &Table) {

@@ -8,9 +8,9 @@
 
 use std::cell::RefCell;
 use std::ops::Range;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
-use super::pass::{Found, Matches, Pass, Row, Window};
+use super::pass::{Found, Matches, Pass, Row, Tally, Window};
 use super::{IndexContext, IndexLedger, IndexOrder};
 use crate::counters::{Counters, Top};
 use crate::types::keys::PackedKeys;
@@ -40,6 +40,8 @@ pub struct OrderedRead {
     planned: Option<Found>,
     /// Set if the pass only estimates a pivot: by how many rows that follows its own pivot.
     distance: Option<i64>,
+    /// The count of its anchor when its tally was planned.
+    anchor_count: i64,
     pub(super) misses: u32,
     /// Whether the candidate set has failed to show the end of a tie.
     is_tied: bool,
@@ -139,7 +141,10 @@ impl Counters {
             self.note_indexed_read(IndexOrder::ByCount, context);
             return OrderedStep::Answered(answer);
         }
-        let step = self.rank_by_pass(target, read, context.ledger);
+        let step = match pair {
+            Some(pair) if after == 0 => self.rank_by_tally(target, pair, read, context.ledger),
+            _ => self.rank_by_pass(target, read, context.ledger),
+        };
         match &step {
             OrderedStep::Answered(answer) => self.note_scan(IndexOrder::ByCount, answer.preceding + after, context),
             OrderedStep::Unsettled => self.note_scan(IndexOrder::ByCount, total, context),
@@ -154,6 +159,28 @@ impl Counters {
         let rows = index.rows(ties, target.positions(preceding))?;
         self.table.charge(rows.counts.len() / ROWS_PER_WORK);
         Some(target.answer(preceding, target.pair.map(|(count, _)| count), rows))
+    }
+
+    /// Visits a page for a read that wants the position of a row, and no rows.
+    fn rank_by_tally(
+        &mut self,
+        target: Target<'_>,
+        (count, key): (i64, &[u8]),
+        read: &mut OrderedRead,
+        ledger: &IndexLedger,
+    ) -> OrderedStep<RankWindow> {
+        let plan = |read: &mut OrderedRead| {
+            read.anchor_count = count;
+            Found::Tally(Tally::new(vec![Row::new(target.query.ties, count, key)]))
+        };
+        let pass = self.continue_pass(read, ledger, plan).filter(|pass| pass.borrow().is_done());
+        let Some(pass) = pass else { return OrderedStep::Unfinished };
+        let Found::Tally(tally) = &pass.borrow().found else { unreachable!("a read keeps its kind") };
+        read.pass = None;
+
+        // The key of an anchor may have risen during the pass. It keeps the count that the others were compared with.
+        let preceding = tally.preceding(read.anchor_count, key) - u64::from(count > read.anchor_count);
+        OrderedStep::Answered(target.answer(preceding, Some(read.anchor_count), RankWindow::default()))
     }
 
     /// Visits a page for a read by rank, and decides what follows if that ends the pass.
@@ -209,8 +236,14 @@ impl Counters {
         ordered.forget_ended_passes();
 
         if read.pass.is_none() {
+            let may_be_joined = matches!(read.planned, Some(Found::Tally(_)));
             let found = read.planned.take().unwrap_or_else(|| plan_first(read));
-            let needs_no_room = found.rows_max() == 0 || self.table.page_count() == 1;
+            read.pass = ordered.passes.iter().filter_map(Weak::upgrade).find(|pass| pass.borrow_mut().join(&found));
+            if read.pass.is_some() {
+                return None;
+            }
+
+            let needs_no_room = found.rows_max() <= 1 || self.table.page_count() == 1;
             if ordered.passes.len() >= PASSES_MAX || !(needs_no_room || ledger.totals().pass_rows < PASS_ROWS_MAX) {
                 read.planned = Some(found);
                 return None;
@@ -219,6 +252,11 @@ impl Counters {
             ordered.passes.push(Rc::downgrade(&pass));
             read.pass = Some(pass);
             self.update_watch();
+
+            // Reads take turns, so all that have waited with this one can join it before its next step.
+            if may_be_joined {
+                return None;
+            }
         }
         read.pass.clone().inspect(|pass| pass.borrow_mut().visit_page(&self.table))
     }
@@ -355,8 +393,7 @@ impl OrderedRead {
         let margin = if self.misses == 0 { spare.min(SPARE_ROWS_FIRST as u64) + target.after / 4 } else { spare };
         self.distance = None;
         if let Some((count, key)) = target.pair {
-            let below = if target.after == 0 { 0 } else { target.after + margin };
-            return Found::Window(Window::new(ties, Some(Row::new(ties, count, key)), 0, below));
+            return Found::Window(Window::new(ties, Some(Row::new(ties, count, key)), 0, target.after + margin));
         }
 
         let (above, below) = (preceding.saturating_sub(target.offset), target.offset.saturating_sub(preceding));

@@ -540,6 +540,30 @@ fn passes_that_keep_many_rows_wait_for_each_other_but_a_rank_does_not() {
 }
 
 #[test]
+fn ranks_that_wait_for_a_pass_share_the_next_one() {
+    let mut large = Large::new(|number| number as i64);
+    let ledger = IndexLedger::new(u32::MAX);
+    let context = IndexContext { ledger: &ledger, now: Micros(0) };
+    let mut reads: Vec<_> = (0..300).map(|number| (number * 100, OrderedRead::default())).collect();
+    let mut steps = 0;
+    while !reads.is_empty() {
+        steps += 1;
+        reads.retain_mut(|(number, read)| {
+            let ties = TieOrder::of(*number % 200 == 0);
+            let query = RankQuery { anchor: Anchor::Key(large_key(*number)), ties, after: 0 };
+            let OrderedStep::Answered(window) = large.counters.rank_step(&query, read, context) else { return true };
+            assert_eq!((window.preceding, window.count), (LARGE_KEYS - 1 - *number, Some(*number as i64)));
+            false
+        });
+        // A key that rises during its pass is ranked by its earlier count.
+        if steps == 1 {
+            large.add(0, 50);
+        }
+    }
+    assert!(steps < large.counters.page_count() + 10, "{steps} steps");
+}
+
+#[test]
 fn only_a_long_tie_makes_a_descending_top_build_an_index() {
     for (tie, builds) in [(5, 0), (LARGE_KEYS, 1)] {
         let mut large = Large::new(|number| (number / tie) as i64);
