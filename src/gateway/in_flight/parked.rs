@@ -9,7 +9,7 @@ use crate::gateway::wait::Wait;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::Micros;
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{LEADER_WAIT_MICROS_MAX, REQUEST_BYTES_MAX, STORE_REQUEST_BYTES_MAX};
+use crate::types::limits::{LEADER_WAIT_MICROS_MAX, REPLY_BYTES_MAX, REQUEST_BYTES_MAX, STORE_REQUEST_BYTES_MAX};
 use crate::types::update::Update;
 use crate::wire::client::{Encoder, Request, decode_request};
 use crate::wire::frame::Frame;
@@ -28,6 +28,8 @@ pub struct ReadRoom {
 }
 
 impl ReadRoom {
+    /// This much room admits any read that can wait, even one that reserves more for its parts in many shards.
+    pub(crate) const LARGEST_READ_BYTES: usize = REPLY_BYTES_MAX + REQUEST_BYTES_MAX;
     pub(crate) const UNLIMITED: ReadRoom = ReadRoom { queued_bytes: usize::MAX, other_bytes: usize::MAX };
 
     pub(crate) fn take(&mut self, bytes: usize) {
@@ -107,7 +109,8 @@ impl InFlight {
     pub(crate) const TOP_BYTES_MAX: usize = STORE_REQUEST_BYTES_MAX / 8 * 7;
 
     pub(crate) fn has_room_for_top(&self, bytes: usize) -> bool {
-        self.reserved_bytes() + bytes <= InFlight::TOP_BYTES_MAX && bytes <= self.read_room.queued_bytes
+        self.reserved_bytes() + bytes <= InFlight::TOP_BYTES_MAX
+            && bytes.min(ReadRoom::LARGEST_READ_BYTES) <= self.read_room.queued_bytes
     }
 
     pub(crate) fn awaits_memory(&self) -> bool {

@@ -19,9 +19,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::connection::Connection;
 use crate::gateway::ReadRoom;
-use crate::types::limits::{
-    CONNECTION_RECEIVE_BYTES, CONNECTION_REQUEST_BYTES_MAX, REPLY_BYTES_MAX, REQUEST_BYTES_MAX,
-};
+use crate::types::limits::{CONNECTION_RECEIVE_BYTES, CONNECTION_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX};
 
 /// A store publishes its balance when that has changed by this much. So small requests touch nothing that stores share.
 const STEP_BYTES_MAX: usize = 64 << 10;
@@ -99,7 +97,7 @@ impl Terms {
 
         // A read that can wait takes at most half of what is free, so large ones leave room for smaller ones and for
         // writes. But the largest one fits into an account that is nearly empty.
-        let idle_bytes = if used_bytes <= limit_bytes / 4 { REPLY_BYTES_MAX + REQUEST_BYTES_MAX } else { 0 };
+        let idle_bytes = if used_bytes <= limit_bytes / 4 { ReadRoom::LARGEST_READ_BYTES } else { 0 };
         let read_room = ReadRoom {
             queued_bytes: (free_bytes / COPIES / 2).max(idle_bytes),
             other_bytes: size_bytes.saturating_sub(used_bytes) / COPIES,
@@ -204,7 +202,7 @@ impl StoreAccount {
 mod tests {
     use super::*;
     use crate::runtime::os::memory::budget::ACCOUNT_BYTES_MIN;
-    use crate::types::limits::{REDIS_REPLY_BYTES_MAX, STORE_CONNECTIONS_MAX};
+    use crate::types::limits::{REDIS_REPLY_BYTES_MAX, REPLY_BYTES_MAX, STORE_CONNECTIONS_MAX};
 
     fn terms(used_bytes: usize, connections: usize) -> Terms {
         Terms::new(ACCOUNT_BYTES_MIN, Balance { used_bytes, connections })

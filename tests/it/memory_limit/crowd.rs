@@ -18,6 +18,7 @@ use super::{PATIENCE, add_members, can_show_memory};
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::operator::SECURE;
 use crate::harness::redis_client::{RedisClient, array, repeated};
+use crate::harness::server::await_that;
 use crate::harness::tls::{Keys, TlsStream};
 
 /// After this time without a reply, redis-py sends its pipeline again.
@@ -150,7 +151,8 @@ fn run_client(
     assert!(greeting.as_ref().is_ok_and(|reply| reply.starts_with('+')), "{greeting:?}");
     match (stalls, number % 20 < 10) {
         (false, _) => (0..rounds).for_each(|_| pipeline_in_redis(&mut client, number, &mut tally)),
-        (true, true) => client.send(repeated("ZRANGE large 0 -1", 10).concat()),
+        // If all its ranges are refused, it has no unread replies. So it also stops inside a command.
+        (true, true) => client.send([repeated("ZRANGE large 0 -1", 10).concat(), b"*1\r\n".to_vec()].concat()),
         (true, false) => client.send(&array(["ECHO", &"x".repeat(1_000_000)])[..900_000]),
     }
     (tally, stalls.then_some(client))
@@ -159,6 +161,16 @@ fn run_client(
 fn terms(cluster: &Cluster) -> Vec<Term> {
     let stores = (0..cluster.len()).flat_map(|node| cluster.connect(node).status().expect("it answers").stores);
     stores.flat_map(|store| store.shards).map(|shard| shard.term).collect()
+}
+
+/// Waits until each node has only the connection that asks.
+fn await_disconnections(cluster: &Cluster) {
+    for node in 0..cluster.len() {
+        let mut observer = cluster.connect(node);
+        await_that("the clients that stall are disconnected", || {
+            observer.status().expect("it answers").stores.iter().map(|store| store.connections).sum::<u32>() <= 1
+        });
+    }
 }
 
 fn serve_a_crowd(mebibytes: u64, nodes: usize, has_stalls: bool) {
@@ -191,6 +203,7 @@ fn serve_a_crowd(mebibytes: u64, nodes: usize, has_stalls: bool) {
         threads.into_iter().map(|thread| thread.join().expect("it is served")).collect()
     });
 
+    await_disconnections(&cluster);
     let peak = cluster.servers().iter().map(|server| server.peak_resident_bytes() >> 20).max().expect("a node");
     let silence = clients.iter().map(|(tally, _)| tally.longest_silence).max().expect("a client");
     let sum = |of: fn(&Tally) -> usize| clients.iter().map(|(tally, _)| of(tally)).sum::<usize>();
