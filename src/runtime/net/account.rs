@@ -17,8 +17,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::connection::Connection;
 use crate::gateway::ReadRoom;
+use crate::types::ids::Micros;
 use crate::types::limits::{CONNECTION_RECEIVE_BYTES, CONNECTION_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX};
 
 /// A store publishes its balance when that has changed by this much. So small requests touch nothing that stores share.
@@ -111,10 +111,17 @@ impl Terms {
     }
 }
 
+/// A large request that is not read further until the account has room for all of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RoomWait {
+    pub(super) since: Micros,
+    pub(super) request_bytes: usize,
+}
+
 /// A store's part of the account.
 pub(super) struct StoreAccount {
     node: Arc<MemoryAccount>,
-    /// The sum of [`Connection::charged_bytes`].
+    /// What its connections are charged.
     pub(super) connection_bytes: usize,
     /// What the gateway has reserved for requests in flight.
     pub(super) request_bytes: usize,
@@ -152,17 +159,9 @@ impl StoreAccount {
         self.node.connections.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn remove_connection(&mut self, connection: &Connection) {
+    pub(super) fn remove_connection(&mut self, charged_bytes: usize) {
         self.node.connections.fetch_sub(1, Ordering::Relaxed);
-        self.connection_bytes -= connection.charged_bytes;
-    }
-
-    /// Charges a connection for what it holds now.
-    #[inline]
-    pub(super) fn charge(&mut self, connection: &mut Connection) {
-        let bytes = connection.memory_bytes();
-        self.connection_bytes = self.connection_bytes + bytes - connection.charged_bytes;
-        connection.charged_bytes = bytes;
+        self.connection_bytes -= charged_bytes;
     }
 
     #[inline]

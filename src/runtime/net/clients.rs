@@ -423,7 +423,7 @@ impl Clients {
         // The visit has changed the buffers and timeouts of the connection. The limits of the store must know.
         schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
         mark_dirty(&mut self.dirty, id, connection, false);
-        self.account.charge(connection);
+        connection.charge(&mut self.account);
         if connection.awaits_login {
             self.check_login(id, gateway);
         }
@@ -505,7 +505,7 @@ impl Clients {
             if waits || !connection.send(now) {
                 wake_deferred(&self.inbox, id, connection);
             }
-            self.account.charge(connection);
+            connection.charge(&mut self.account);
             if connection.is_over() {
                 self.end(now, id, gateway);
                 continue;
@@ -537,7 +537,7 @@ impl Clients {
         connection.report_load(id, gateway, &self.redis);
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(slot_index(id) as u32);
-        self.account.remove_connection(&connection);
+        self.account.remove_connection(connection.charged_bytes);
         self.evictable.remove(&(connection.accepted_at, id));
         if connection.is_refused {
             self.refusals.slots -= 1;

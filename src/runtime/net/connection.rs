@@ -1,11 +1,11 @@
 //! One client connection: the replies it still has to send, its timeouts, and whether it may be read.
 
-pub(super) mod memory;
+mod memory;
 mod stop;
 
 use std::net::{Shutdown, SocketAddr};
 
-use super::account::UNLIMITED;
+use super::account::{RoomWait, UNLIMITED};
 use super::buffered_socket::{BufferedSocket, Received};
 use super::last_pipeline::{ClientWrite, LastPipeline};
 use super::partial_frames::PartialFrame;
@@ -21,7 +21,6 @@ use crate::types::limits::{
     CONNECTION_SEND_BYTES_MAX, REDIS_REPLY_BYTES_MAX,
 };
 use crate::wire::frame::Decoder;
-use memory::RoomWait;
 
 /// Why a node with a copied data directory refuses a client.
 pub(super) const UNCONFIRMED_COPY: &str =

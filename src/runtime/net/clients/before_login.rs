@@ -54,7 +54,7 @@ impl Clients {
         if has_worked && connection.state == ConnectionPhase::Open {
             self.inbox.wake(Source::Connection(id));
         }
-        self.account.charge(connection);
+        connection.charge(&mut self.account);
         schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
         mark_dirty(&mut self.dirty, id, connection, false);
         has_worked

@@ -10,8 +10,8 @@
 
 use super::{Clients, connection_mut, mark_dirty, wake_deferred};
 use crate::gateway::{ConnectionId, Gateway};
+use crate::runtime::net::account::RoomWait;
 use crate::runtime::net::cause::Cause;
-use crate::runtime::net::connection::memory::RoomWait;
 use crate::runtime::reactor::source::Source;
 use crate::types::ids::Micros;
 use crate::types::limits::{MEMORY_STALL_MICROS, MEMORY_WAIT_MICROS_MAX};
@@ -92,7 +92,7 @@ impl Clients {
         } else if had_room || !connection.has_room() {
             return;
         }
-        self.account.charge(connection);
+        connection.charge(&mut self.account);
         mark_dirty(&mut self.dirty, id, connection, true);
     }
 
@@ -109,7 +109,7 @@ impl Clients {
             self.account.has_waiters = true;
             return;
         }
-        self.account.charge(connection);
+        connection.charge(&mut self.account);
         mark_dirty(&mut self.dirty, id, connection, true);
     }
 

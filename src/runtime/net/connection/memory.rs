@@ -1,7 +1,7 @@
 //! What a connection holds of the node's memory account, and how it gets by with its share (`account.rs`).
 
 use super::{Connection, Protocol};
-use crate::runtime::net::account::{StoreAccount, Terms, UNLIMITED};
+use crate::runtime::net::account::{RoomWait, StoreAccount, Terms, UNLIMITED};
 use crate::runtime::net::partial_frames::PartialFrame;
 use crate::runtime::net::redis_front::RedisFront;
 use crate::types::error::ErrorCode;
@@ -13,19 +13,14 @@ use crate::wire::resp::COMMAND_BYTES_MAX;
 
 const NO_MEMORY: &str = "the server is short of memory for large requests; try again later, or send smaller ones";
 
-/// A large request that is not read further until the account has room for all of it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::runtime::net) struct RoomWait {
-    pub(in crate::runtime::net) since: Micros,
-    pub(in crate::runtime::net) request_bytes: usize,
-}
-
 impl Connection {
-    /// What it holds, without its requests in flight. The gateway counts those, because they can outlast it.
+    /// Charges the account for what it holds now. The gateway counts its requests in flight, which can outlast it.
     #[inline]
-    pub(in crate::runtime::net) fn memory_bytes(&self) -> usize {
+    pub(in crate::runtime::net) fn charge(&mut self, account: &mut StoreAccount) {
         let parsed_bytes = if let Protocol::Redis(session) = &self.protocol { session.memory_bytes() } else { 0 };
-        self.unfinished.memory_bytes().max(self.granted_bytes) + parsed_bytes + self.queue_bytes()
+        let bytes = self.unfinished.memory_bytes().max(self.granted_bytes) + parsed_bytes + self.queue_bytes();
+        account.connection_bytes = account.connection_bytes + bytes - self.charged_bytes;
+        self.charged_bytes = bytes;
     }
 
     #[inline]

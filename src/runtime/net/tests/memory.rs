@@ -198,7 +198,9 @@ fn only_a_client_that_reads_nothing_is_disconnected_and_only_while_memory_is_sho
     for (account_bytes, expected) in [(SMALL_BYTES, vec![Cause::UnreadReplies]), (76 << 20, vec![])] {
         let mut node = Node::new(account_bytes);
         let (_stalled, mut steady) = (node.fill(), node.fill());
-        for _ in 0..2 * MEMORY_STALL_MICROS / 1_000_000 {
+        // The kernel's last acknowledgements for the stalled client come in real time, and each restarts its limit.
+        for micros in (0..6 * MEMORY_STALL_MICROS).step_by(1_000_000) {
+            assert!(micros > MEMORY_STALL_MICROS || node.causes().is_empty());
             node.store.pass(1_000_000);
             steady.read_a_little();
         }

@@ -202,8 +202,13 @@ impl Model {
             Cause::TimedOut(Timeout::Hello) => self.replies == 0 && is_older(limits.hello_micros),
             Cause::TimedOut(Timeout::Login) => may_lack_login && is_older(limits.hello_micros),
             Cause::TimedOut(Timeout::Frame) => {
-                let unanswered = self.outcomes.iter().position(Option::is_none).and_then(|at| self.sent_at.get(at));
-                let since = if self.replies == 0 { Some(&self.connected_at) } else { unanswered };
+                // A frame that is refused for memory has its reply before it is whole.
+                let answered = self.outcomes.iter().take_while(|outcome| outcome.is_some()).count();
+                let may_be_partial = !self.script.is_redis
+                    && self.may_lack_memory(scene)
+                    && self.outcomes[..answered].last() == Some(&Some(Outcome::NotApplied));
+                let unfinished = self.sent_at.get(answered - usize::from(may_be_partial));
+                let since = if self.replies == 0 { Some(&self.connected_at) } else { unfinished };
                 since.is_some_and(|since| since.plus(limits.frame_micros) <= now)
             }
             Cause::TimedOut(Timeout::Reply) => {
