@@ -18,8 +18,8 @@
 //!
 //! Unlike in a database, reads conflict with each other: other clients go on writing, so a read that overtakes an
 //! earlier one would show an older count. Two reads that cover one key share a request, or the later one waits.
-//! The reads of a set's ranking share a list of queries (`sorted_set::list`), and ranks can even join its writes
-//! (`groups`).
+//! The reads of a set's ranking share a list of queries (`sorted_set::list`), and so do scores between them. Ranks can
+//! even join the writes of their set (`groups`).
 
 mod groups;
 
@@ -138,6 +138,9 @@ impl Holders {
 pub(super) struct Waves<'a> {
     /// Whether reads may become operations.
     merges_reads: bool,
+    has_lists: bool,
+    /// The positions in `holders` of the tables that listed reads search by score.
+    searched: BTreeSet<usize>,
     /// Set if ranks may join the writes of their sets.
     groups: Option<Groups>,
     /// The position of each resource in `holders`.
@@ -158,7 +161,7 @@ pub(super) struct Waves<'a> {
 
 impl<'a> Waves<'a> {
     pub(super) fn new(merges_reads: bool, has_lists: bool) -> Waves<'a> {
-        Waves { merges_reads, groups: (merges_reads && has_lists).then(Groups::default), ..Waves::default() }
+        Waves { merges_reads, has_lists, groups: (merges_reads && has_lists).then(Groups::default), ..Waves::default() }
     }
 
     /// How many of the waves so far need a log write.
@@ -176,10 +179,15 @@ impl<'a> Waves<'a> {
             self.positions.push(position);
         }
 
+        // Each plan decides anew whether a score is listed.
+        let is_score = self.has_lists && task.is_listable_score(arguments);
+        if is_score {
+            task.listing = Listing::Alone;
+        }
         let grouped = if self.groups.is_some() { self.join_group(task, arguments) } else { None };
         let mut wave = match grouped {
             Some(wave) => wave,
-            None if task.listing != Listing::Alone => self.join_list(task, arguments),
+            None if task.listing != Listing::Alone || (is_score && self.follows_search()) => self.join_list(task),
             None if self.merges_reads
                 && task.is_mergeable_read()
                 && let Some(wave) = self.merge_read(task, arguments) =>
@@ -234,18 +242,33 @@ impl<'a> Waves<'a> {
         self.locks.iter().zip(&self.positions).map(first_free).max().unwrap_or(0)
     }
 
+    /// Whether the current command can join a list that searches its table anyway. A listed score is read as a rank,
+    /// which would otherwise cause a scan.
+    fn follows_search(&self) -> bool {
+        let holders = &self.holders[self.positions[0]];
+        let list = holders.joinable.filter(|request| matches!(request, SharedRequest::List { .. }));
+        self.searched.contains(&self.positions[0])
+            && holders.first_free(Mode::Read, list) < holders.first_free(Mode::Read, None)
+    }
+
     /// The wave of a listed read. In the wave of a long read of its set it is long itself, or it would be sent first.
-    fn join_list(&self, task: &mut Task, arguments: &Arguments<'a>) -> u32 {
+    fn join_list(&mut self, task: &mut Task) -> u32 {
+        // Even a score locks the whole table.
+        self.locks.truncate(1);
+        self.positions.truncate(1);
+        self.locks[0].1 = Mode::Read;
+        if task.searches_present() {
+            self.searched.insert(self.positions[0]);
+        }
+
         let holders = &self.holders[self.positions[0]];
         let own = holders.first_free(Mode::Read, None);
         let (joined, follows_long) = match holders.joinable {
             Some(list @ SharedRequest::List { is_long }) => (holders.first_free(Mode::Read, Some(list)), is_long),
             _ => (own, false),
         };
-        task.join_lists(arguments);
-        if follows_long && joined < own && !mutant!("ranks-pass-a-range") {
-            task.listing = Listing::Long;
-        }
+        let is_long = task.work.reads_rows() || (follows_long && joined < own && !mutant!("ranks-pass-a-range"));
+        task.listing = if is_long { Listing::Long } else { Listing::Short };
         joined
     }
 

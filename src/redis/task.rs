@@ -16,7 +16,7 @@ use super::node::{Context, period_start};
 use super::reply::{self, Failure, KeyResult, Outcome, ReadKind};
 use super::request::{Arguments, Call};
 use super::sorted_set::around;
-use super::sorted_set::query::Found;
+use super::sorted_set::query::{Found, Query};
 use super::sorted_set::timeline::Moment;
 use super::throttle;
 use super::unsupported::is_tie_breaker;
@@ -207,7 +207,8 @@ impl Task {
             Work::Lookup(lookup) => {
                 return lookup.call(context.node, set).inspect_err(|text| replies.refusal(text)).ok();
             }
-            Work::Read(..) => Call::Read(namespace, period),
+            Work::Read(..) if self.listing == Listing::Alone => Call::Read(namespace, period),
+            Work::Read(..) => Call::Query(namespace, period, Query::Rank),
             Work::Keyspace(keyspace) => return keyspace.call(namespace, arguments, context, replies, load),
             Work::Top { k, last_seconds } => {
                 Call::Top { namespace, at: None, k: *k, last_seconds: *last_seconds, keys_only: true }
@@ -386,6 +387,10 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
         (Work::Size(_) | Work::Count(_), Outcome::Found(Found::Members(members))) => {
             replies.integer(members.cast_signed())
         }
+        (Work::Read(..), Outcome::Found(Found::Standing(standing))) => match standing {
+            Some(standing) => replies.score(standing.score),
+            None => replies.nil(),
+        },
         (Work::Around(_), Outcome::Found(Found::Rows(rows))) => around::reply(rows, replies),
         (Work::OpenSession, Outcome::Reply(Reply::OpenSession(opened))) => {
             replies.string(session_word(&opened.credentials).as_bytes());

@@ -127,7 +127,7 @@ impl QueryList {
             return false;
         }
 
-        let (index, place) = (known.unwrap_or(positions.keys.len()), positions.places.len());
+        let (index, mut place) = (known.unwrap_or(positions.keys.len()), positions.places.len());
         match (query, moment) {
             (Query::Count(scores), _) => {
                 positions.places.extend(limits_of(scores).into_iter().flatten().map(Place::Count))
@@ -136,6 +136,10 @@ impl QueryList {
                 let mut scores = vec![None; moment.timeline.members.len()];
                 moment.fill_in(&mut scores);
                 positions.places.extend(scores[index].map(|score| Place::Row(score, index as u32)));
+            }
+            // The rank and the score of a member have one place.
+            _ if let Some(same) = positions.places.iter().position(|place| *place == Place::Key(index as u32)) => {
+                place = same;
             }
             _ => {
                 known.is_none().then(|| positions.keys.push(member));

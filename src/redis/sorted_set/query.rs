@@ -43,7 +43,7 @@ pub(in crate::redis) enum Found<'a> {
 pub(in crate::redis) struct Standing {
     /// From the highest score on.
     pub(super) position: u64,
-    pub(super) score: i64,
+    pub(in crate::redis) score: i64,
     /// The size of the set.
     pub(super) members: u64,
 }

@@ -1,7 +1,7 @@
 //! How a read of a ranking is sent: alone, in the list of its round, or first among the writes of its set.
 
 use super::{Form, Listing, Task};
-use crate::redis::reply::{Failure, Outcome};
+use crate::redis::reply::{Failure, Outcome, ReadKind};
 use crate::redis::request::{Arguments, Call};
 use crate::redis::sorted_set::MemberRank;
 use crate::redis::sorted_set::query::Query;
@@ -17,6 +17,16 @@ impl Task {
             work if work.reads_positions() && arguments.set.is_some() => Listing::Short,
             _ => Listing::Alone,
         };
+    }
+
+    /// Whether it is a `ZSCORE` that a query for the member's rank can answer.
+    pub(in crate::redis) fn is_listable_score(&self, arguments: &Arguments<'_>) -> bool {
+        matches!(self.work, Work::Read(ReadKind::Score, None)) && arguments.valid_keys().next().is_some()
+    }
+
+    /// Whether it searches the current period by score, without a timeline.
+    pub(in crate::redis) fn searches_present(&self) -> bool {
+        matches!(self.work, Work::Rank(_) | Work::Count(_)) && self.work.read_time().is_none() && self.moment.is_none()
     }
 
     /// Whether it is sent only when the earlier commands have their replies, or are about to.

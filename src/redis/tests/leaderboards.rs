@@ -37,6 +37,7 @@ fn random_command(prng: &mut Prng, kinds: u64) -> String {
     match prng.below(kinds) {
         0..=3 => format!("ZINCRBY {set} {one} {member}"),
         4 | 5 => format!("ZREVRANK {set} {member} WITHSCORE"),
+        6 | 11 if one < 2 => format!("ZSCORE {set} {member}"),
         6 => format!("ZRANK {set} {member}"),
         7 | 8 => format!("ZCARD {set}"),
         9 => format!("ZREM {set} {member}"),
@@ -98,6 +99,11 @@ fn the_pipelines_of_games_take_few_requests() {
         ("ZINCRBY s 1 m#,ZREVRANK s m#", 300, [3, 3]),
         ("ZINCRBY s 1 m#,ZINCRBY g1 1 m#,ZREVRANK s m#,ZREVRANK g1 m#", 20, [2, 1]),
         ("ZREVRANK s 000#", 50, [0, 1]),
+        ("ZREVRANK s 000#,ZSCORE s 000#", 50, [0, 1]),
+        ("ZSCORE s 000#,ZCOUNT s (# +inf", 20, [0, 2]),
+        ("ZREVRANK s 000#,ZSCORE s 000#,ZCARD s,ZREVRANGE s 0 9", 3, [0, 1]),
+        // A score does not cause a search.
+        ("ZCARD s,ZSCORE s 000#", 2, [0, 4]),
         ("ZREVRANGE s #0 #9", 100, [0, 1]),
         ("ZREVRANGE g# 0 9,ZCARD g#,ZREVRANK g# m1", 100, [0, 1]),
         ("ZREVRANGE s 0 3999", 5, [0, 3]),

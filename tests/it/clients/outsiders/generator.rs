@@ -126,7 +126,7 @@ impl Generator {
                 let queued: Vec<_> = (0..self.prng.below(4)).map(|_| self.on_member(&set, &member)).collect();
                 return [vec![vec!["MULTI".to_owned()]], queued, vec![vec!["EXEC".to_owned()]]].concat();
             }
-            46..70 => (vec![self.pick(&["ZRANK", "ZREVRANK"]), &set, &member], &[]),
+            46..70 => (vec![self.pick(&["ZRANK", "ZREVRANK", "ZSCORE"]), &set, &member], &[]),
             70..77 => (vec!["ZCARD", &set], &[]),
             77..88 => (vec!["ZCOUNT", &set, &low, &high], &[]),
             88..94 => (
