@@ -87,7 +87,10 @@ pub enum ErrorCode {
 }
 
 impl ErrorCode {
-    const ALL: [ErrorCode; 33] = [
+    /// How many codes there are. Their numbers begin at 0, and have no gaps.
+    pub const COUNT: usize = 33;
+
+    const ALL: [ErrorCode; ErrorCode::COUNT] = [
         ErrorCode::Ok,
         ErrorCode::Malformed,
         ErrorCode::TooLarge,

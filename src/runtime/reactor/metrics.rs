@@ -31,8 +31,6 @@ pub const KINDS: [(FrameKind, &str); 10] = [
     (FrameKind::Resolve, "resolve"),
     (FrameKind::Scan, "scan"),
 ];
-/// Number of error codes that can be counted.
-const CODES: usize = 32;
 /// Significant decimal digits of recorded times.
 const DIGITS: u8 = 2;
 
@@ -116,11 +114,21 @@ pub struct StoreReport {
     pub reaches_leader: bool,
 }
 
+/// A count for each error code.
+#[derive(Clone, Debug)]
+struct CodeCounts([u64; ErrorCode::COUNT]);
+
+impl Default for CodeCounts {
+    fn default() -> CodeCounts {
+        CodeCounts([0; _])
+    }
+}
+
 /// What a store has counted since the server was started.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
     /// Answers to requests, by kind and error code. Kind 0 is anything that is no known request.
-    answers: [[u64; CODES]; KINDS.len() + 1],
+    answers: [CodeCounts; KINDS.len() + 1],
     /// Keys in requests that were not refused, by kind.
     keys: [u64; KINDS.len() + 1],
     /// Times of increments, gets and TopKs, from reading the request until its answer was ready.
@@ -231,7 +239,7 @@ impl Metrics {
             });
             let kind = if kind <= KINDS.len() { kind } else { 0 };
             let code = frame.refused.unwrap_or(ErrorCode::Ok);
-            self.answers[kind][code as usize % CODES] += 1;
+            self.answers[kind].0[code as usize] += 1;
             if frame.refused.is_none() {
                 self.keys[kind] += u64::from(frame.asked.keys);
             }
@@ -286,7 +294,7 @@ impl Metrics {
     pub fn answers(&self) -> impl Iterator<Item = (&'static str, ErrorCode, u64)> {
         let kinds = [(None, "other")].into_iter().chain(KINDS.map(|(kind, name)| (Some(kind), name)));
         kinds.flat_map(|(kind, name)| {
-            let counts = &self.answers[kind.map_or(0, |kind| kind as usize)];
+            let counts = &self.answers[kind.map_or(0, |kind| kind as usize)].0;
             let codes = (0..).zip(counts).filter(|(_, count)| **count > 0);
             codes.filter_map(move |(code, count)| Some((name, ErrorCode::from_u8(code)?, *count)))
         })
@@ -317,7 +325,6 @@ mod tests {
     #[test]
     fn request_kinds_are_listed_in_numeric_order() {
         assert!((1..).zip(KINDS).all(|(number, (kind, _))| kind as usize == number));
-        assert!((0..=u8::MAX).filter_map(ErrorCode::from_u8).count() <= CODES);
     }
 
     #[test]
@@ -341,11 +348,13 @@ mod tests {
             frame(increment, None, false),
             frame(FrameKind::TopRecent as u8, None, true),
             frame(200, Some(ErrorCode::Unsupported), true),
+            frame(200, Some(ErrorCode::HoldsRemain), true),
         ];
         assert_eq!(metrics.answered(Micros(3_000), &frames), Micros(1_000));
         let answers: Vec<_> = metrics.answers().collect();
         let expected = [
             ("other", ErrorCode::Unsupported, 1),
+            ("other", ErrorCode::HoldsRemain, 1),
             ("increment", ErrorCode::Ok, 2),
             ("increment", ErrorCode::Overloaded, 1),
             ("top", ErrorCode::Ok, 1),
