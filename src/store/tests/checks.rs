@@ -219,7 +219,7 @@ fn a_quarantine_outlasts_a_restart() {
         cluster.advance(micros);
         cluster.restart(forged);
         assert_eq!(cluster.warned(), [forged]);
-        assert!(!cluster.is_read(forged, ReadConsistency::Local));
+        assert!(cluster.hosts[forged].store.is_quarantined(SHARD) && !cluster.is_read(forged, ReadConsistency::Local));
     }
     let (in_the_log, in_a_checkpoint) = (|| outlasts(|config| config, 0), || outlasts(with_snapshots, 2 * PASS_MICROS));
     in_the_log();
@@ -406,7 +406,8 @@ fn no_suspect_sends_a_snapshot_until_the_operator_has_chosen() {
 
         cluster.decommission(forged);
         cluster.down.insert(forged);
-        cluster.run_until(|cluster| cluster.has_installed_snapshot() && cluster.warned() == [forged]);
+        cluster.run_until(|cluster| cluster.has_installed_snapshot() && cluster.leader(SHARD) == Some(healthy));
+        assert_eq!(cluster.warned(), [forged]);
         assert!(!cluster.has_sent_snapshot(forged));
         cluster.count_in(PartScope::DEFAULT);
     };

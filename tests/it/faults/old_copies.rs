@@ -132,7 +132,7 @@ fn a_cluster_starts_after_all_nodes_have_moved_to_new_disks() {
     let status = Command::new(dkc()).args(["status", "--endpoints", &node.address]).output().expect("dkc runs");
     let status = String::from_utf8_lossy(&status.stdout);
     assert!(status.contains(&format!("{WAITS} that the copy is up to date: [3]")), "{status}");
-    assert!(status.contains("Node 3 is unreachable") && !status.contains("salvage"), "{status}");
+    assert!(status.contains("2 of 3 nodes are reachable") && !status.contains("salvage"), "{status}");
     std::fs::remove_file(cluster.data_dir(1).join("copy-marker.toml")).expect("removed");
     cluster.terminate(1);
     cluster.start_node(1);

@@ -152,7 +152,9 @@ fn wrong_metrics_labels_and_values_are_found() {
 fn alerts_use_what_is_exported_and_have_a_command_and_a_test() {
     let mut exported = Exported::by_a_node();
     assert!(BACKUP_PAGE.contains(BACKUP_METRIC));
-    exported.0.insert(BACKUP_METRIC.into(), BTreeMap::new());
+    // Prometheus renames the recipe's label if the target has one of the same name.
+    let labels = ["cluster", "exported_cluster"].map(|label| (label.into(), Default::default()));
+    exported.0.insert(BACKUP_METRIC.into(), labels.into());
     let alerts: Vec<_> = ALERTS.split("- alert: ").skip(1).collect();
     assert!(alerts.len() > WarningKind::known().count());
     for alert in alerts {

@@ -100,7 +100,7 @@ fn keys_go_first_then_ids_then_open_periods_and_only_then_writes_are_refused() {
 
 #[test]
 fn closed_periods_and_those_after_them_stay_when_memory_is_full() {
-    let check = |is_closing| {
+    fn check(is_closing: bool) {
         let mut rig = Rig::limited(1);
         rig.close_yesterday(is_closing);
         let daily = rig.scope;
@@ -112,7 +112,7 @@ fn closed_periods_and_those_after_them_stay_when_memory_is_full() {
         rig.run_ahead(0);
         rig.scope = Scope { at: Some(YESTERDAY), ..daily };
         assert_eq!(rig.top().counts, [1]);
-    };
+    }
     check(false);
     check(true);
     assert_caught("closed-periods-are-freed", || check(true));
