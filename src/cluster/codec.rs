@@ -364,7 +364,7 @@ impl Encode for ClusterChange {
             ClusterChange::DeleteSet { id, after } => (DELETE_SET, (*id, *after)).put(out),
             ClusterChange::ChangeSettings(change) => (CHANGE_SETTINGS, *change).put(out),
             ClusterChange::CompleteClosing { id, through, after } => {
-                (COMPLETE_CLOSING, (*id, (*through, *after))).put(out)
+                (COMPLETE_CLOSING, (*id, (*through, *after))).put(out);
             }
             ClusterChange::ChangeClosing { id, change, after, now } => {
                 (CHANGE_CLOSING, ((*id, *change), (*after, *now))).put(out);

@@ -836,7 +836,7 @@ impl Table {
         let mut cursor = Some(Cursor::START);
         while let Some(start) = cursor {
             let page = self.page_at(start);
-            page.invariants(&self.shared, Some(&self.jumps()).filter(|_| !self.needs_survey()));
+            page.invariants(&self.shared, (!self.needs_survey()).then_some(&self.jumps()));
             assert_eq!(self.start_of(page), start, "pages tile the positions");
             let directory =
                 page.subtable().map_or(&self.directory, |subtable| &self.subtables[subtable as usize].directory);

@@ -315,7 +315,7 @@ impl Configuration {
             return Err(unreadable);
         }
 
-        let member = |bytes: &[u8]| {
+        let member = |bytes: &[u8; MEMBER_BYTES]| {
             let (replica, rest) = bytes.split_first_chunk::<8>()?;
             let (node, rest) = rest.split_first_chunk::<8>()?;
             let (store, rest) = rest.split_first_chunk::<2>()?;
@@ -330,7 +330,7 @@ impl Configuration {
                 outgoing: flags & FLAG_OUTGOING != 0,
             })
         };
-        let members: Option<Vec<Member>> = rest.chunks_exact(MEMBER_BYTES).map(member).collect();
+        let members: Option<Vec<Member>> = rest.as_chunks::<MEMBER_BYTES>().0.iter().map(member).collect();
         let next = ReplicaId(u64::from_le_bytes(*next));
         Configuration { members: members.ok_or(unreadable)?, next, placement }.checked().map_err(|_| unreadable)
     }

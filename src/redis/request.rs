@@ -310,7 +310,7 @@ impl RequestScratch {
             Call::ReadIds(..) => encoder.lookup(frame, id, &self.keys, &self.ids),
             Call::Write(_, update) => encoder.update(frame, id, (&self.keys, &deltas()), update, None),
             Call::Operate(_) | Call::Remove(..) => {
-                encoder.operate(frame, id, &self.operations, OperateOptions::default())
+                encoder.operate(frame, id, &self.operations, OperateOptions::default());
             }
             Call::Numbered(_, credentials, number) => {
                 let stamp = stamp(credentials, number, NUMBERED_MAX as u64);

@@ -385,7 +385,7 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
             replies.integer(top.totals.keys.try_into().unwrap_or(i64::MAX));
         }
         (Work::Size(_) | Work::Count(_), Outcome::Found(Found::Members(members))) => {
-            replies.integer(members.cast_signed())
+            replies.integer(members.cast_signed());
         }
         (Work::Read(..), Outcome::Found(Found::Standing(standing))) => match standing {
             Some(standing) => replies.score(standing.score),

@@ -196,7 +196,7 @@ impl Work {
             Work::Throttle(throttle) => keys.for_each(|key| operations.push_any(key, Operation::Throttle(*throttle))),
             Work::SetScores(scores) => scores.push_operations(keys, operations),
             Work::Member(commands) if commands.writes() => {
-                keys.for_each(|key| commands.push_operations(key, operations))
+                keys.for_each(|key| commands.push_operations(key, operations));
             }
             Work::Add(delta) => keys.for_each(|key| operations.push(key, &always(CountEffect::Add(*delta)))),
             Work::Remove | Work::Keyspace(Keyspace { deletes: true, .. }) => {

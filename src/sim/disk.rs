@@ -173,7 +173,7 @@ impl SimDisk {
     /// Whether the block after the end of a log has a sector of the file's previous use.
     pub(super) fn has_stale_sector_at(&self, store: StoreId, end: SegmentEnd) -> bool {
         let file = self.content(&ScrubFile::Segment(end.epoch)).unwrap_or_default();
-        let sectors = (0..).zip(file.chunks_exact(WAL_SECTOR_BYTES)).skip(end.offset as usize / WAL_SECTOR_BYTES);
+        let sectors = (0..).zip(file.as_chunks::<WAL_SECTOR_BYTES>().0).skip(end.offset as usize / WAL_SECTOR_BYTES);
         let mut block = sectors.take(WAL_BLOCK_BYTES / WAL_SECTOR_BYTES);
         self.flipped.is_none()
             && block.any(|(number, sector)| inspect(sector, store, end.epoch, number) == Sector::Foreign)

@@ -127,7 +127,7 @@ fn store_of(dir: &mut dyn SegmentDir, epoch: SegmentEpoch) -> Result<Option<Stor
     dir.read(epoch, 0, &mut block).map_err(|error| refusal(RecoveryCase::Io, epoch, 0, error.to_string()))?;
     // Any sector of a torn header may be missing.
     let stamped = |store: &StoreId| {
-        let mut sectors = (0..).zip(block.chunks_exact(WAL_SECTOR_BYTES));
+        let mut sectors = (0..).zip(block.as_chunks::<WAL_SECTOR_BYTES>().0);
         sectors.any(|(number, sector)| matches!(inspect(sector, *store, epoch, number), Sector::Start | Sector::Within))
     };
     Ok((0..STORES_MAX as u16).map(StoreId).find(stamped))

@@ -41,7 +41,7 @@ impl SegmentCheck {
     /// # Errors
     /// What is damaged.
     pub fn feed(&mut self, chunk: &[u8]) -> Result<bool, &'static str> {
-        for sector in chunk.chunks_exact(WAL_SECTOR_BYTES) {
+        for sector in chunk.as_chunks::<WAL_SECTOR_BYTES>().0 {
             if self.add_sector(sector)? && self.check_write()? {
                 return Ok(true);
             }

@@ -85,7 +85,7 @@ pub fn spread(stream: &[u8], disk: &mut [u8], store: StoreId, epoch: SegmentEpoc
     debug_assert_eq!(disk.len(), disk_bytes(stream.len()), "a write is as long as its stream needs");
     let first = offset / WAL_SECTOR_BYTES as u64;
     let mut pieces = stream.chunks(SECTOR_DATA_BYTES);
-    for (number, sector) in disk.chunks_exact_mut(WAL_SECTOR_BYTES).enumerate() {
+    for (number, sector) in disk.as_chunks_mut::<WAL_SECTOR_BYTES>().0.iter_mut().enumerate() {
         sector[..STAMP_BYTES].copy_from_slice(&stamp(store, epoch, first + number as u64, number == 0).to_le_bytes());
         let data = &mut sector[STAMP_BYTES..];
         let piece = pieces.next().unwrap_or_default();
@@ -101,7 +101,7 @@ pub fn spread(stream: &[u8], disk: &mut [u8], store: StoreId, epoch: SegmentEpoc
 /// Collects the stream bytes of whole sectors, padding included: the reverse of [`spread`].
 pub fn gather(disk: &[u8], stream: &mut Vec<u8>) {
     stream.clear();
-    for sector in disk.chunks_exact(WAL_SECTOR_BYTES) {
+    for sector in disk.as_chunks::<WAL_SECTOR_BYTES>().0 {
         stream.extend_from_slice(&sector[STAMP_BYTES..]);
     }
 }

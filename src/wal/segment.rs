@@ -184,7 +184,9 @@ impl SegmentHeader {
         // The length is right, so no read below is out of bounds.
         let number = |at| u64_at(bytes, at);
         let groups = bytes[FIXED_BYTES..]
-            .chunks_exact(GROUP_BYTES)
+            .as_chunks::<GROUP_BYTES>()
+            .0
+            .iter()
             .map(|group| {
                 let number = |place: usize| u64_at(group, place * 8);
                 let shard =

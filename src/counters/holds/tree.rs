@@ -238,7 +238,7 @@ fn edit_leaf<T: Item>(items: &mut Vec<T>, key: T::Key, change: impl FnOnce(Optio
 fn rebalance<T: Item>(children: &mut Vec<Subtree<T>>, at: usize, width: usize) {
     let own = children[at].node.width();
     if own == 0 || own > width {
-        let child = Some(children.remove(at)).filter(|_| own > 0);
+        let child = (own > 0).then_some(children.remove(at));
         children.splice(at..at, child.into_iter().flat_map(|child| child.halves(width)));
         return;
     }

@@ -408,7 +408,7 @@ fn push_events(
     match times {
         Times::Shared(time) => command::push_event_times(encoded, rule, time.iter().copied()),
         Times::Each(times) => {
-            command::push_event_times(encoded, rule, positions.clone().map(|position| times[position]))
+            command::push_event_times(encoded, rule, positions.clone().map(|position| times[position]));
         }
     }
     let digest = |position: usize| {

@@ -130,7 +130,7 @@ impl QueryList {
         let (index, mut place) = (known.unwrap_or(positions.keys.len()), positions.places.len());
         match (query, moment) {
             (Query::Count(scores), _) => {
-                positions.places.extend(limits_of(scores).into_iter().flatten().map(Place::Count))
+                positions.places.extend(limits_of(scores).into_iter().flatten().map(Place::Count));
             }
             (_, Some(moment)) if index < moment.timeline.members.len() => {
                 let mut scores = vec![None; moment.timeline.members.len()];

@@ -80,7 +80,7 @@ impl Handover {
         match body.unscoped() {
             PartBody::Increment { .. } => self.note_client_write(),
             PartBody::Lookup { .. } | PartBody::Rank(_) | PartBody::Rankings(_) | PartBody::Prefix { .. } => {
-                self.has_work = true
+                self.has_work = true;
             }
             PartBody::Get { .. } | PartBody::TopK { .. } | PartBody::TopRecent { .. } => {
                 self.has_work |= !body.is_local();

@@ -113,7 +113,6 @@ pub fn end_after_panic(panic: &PanicHookInfo<'_>) {
 /// handshake aborts the process.
 ///
 /// It returns only in an instrumented build, which writes its profile during a normal exit.
-#[must_use]
 pub fn exit_without_destructors(code: u8) -> ExitCode {
     if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
         return ExitCode::from(code);

@@ -708,7 +708,7 @@ impl World {
                 Notice::Faulty(what) => return Err(format!("a replica is faulty: {what}")),
             }
         }
-        let sent: Vec<Envelope> = effects.send_now.drain(..).collect();
+        let sent: Vec<Envelope> = std::mem::take(&mut effects.send_now);
         for envelope in sent {
             if let Message::VoteReply { granted: true } = envelope.message {
                 self.models[group].votes(envelope.term, envelope.from, envelope.to)?;

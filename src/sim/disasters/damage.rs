@@ -13,7 +13,7 @@ use crate::wal::{parse_segment_file_name, segment_file_name};
 pub(super) fn inflict(dir: &mut MemoryDir, store: StoreId, end: SegmentEnd, prng: &mut Prng) {
     // Junk could complete a torn write, whose records are not in the true log. Stale sectors stay.
     if let Some(newest) = dir.files.get_mut(&segment_file_name(end.epoch)) {
-        let sectors = (0..).zip(newest.chunks_exact_mut(WAL_SECTOR_BYTES));
+        let sectors = (0..).zip(newest.as_chunks_mut::<WAL_SECTOR_BYTES>().0);
         for (number, sector) in sectors.skip(end.offset as usize / WAL_SECTOR_BYTES) {
             if inspect(sector, store, end.epoch, number) != Sector::Foreign {
                 sector.fill(0);

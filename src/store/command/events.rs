@@ -49,7 +49,6 @@ pub struct PartEvents<'a> {
 
 impl PartEvents<'_> {
     /// The digest of each increment, in order.
-    #[must_use]
     pub fn digests(self) -> impl ExactSizeIterator<Item = EventDigest> + Clone {
         self.digests.iter().copied().map(EventDigest)
     }
@@ -61,7 +60,6 @@ impl PartEvents<'_> {
     }
 
     /// The times as they are encoded: none, one for all increments, or one for each.
-    #[must_use]
     pub fn times(self) -> impl ExactSizeIterator<Item = EventTime> {
         self.times.iter().copied().map(EventTime::of_bytes)
     }

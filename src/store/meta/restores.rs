@@ -53,7 +53,7 @@ pub(crate) fn begin(meta: &mut MetaShard, BeginRestore { record, replaces }: &Be
     }
     let list = Arc::make_mut(&mut meta.restores);
     list.last = record.number;
-    list.records.push(record.clone());
+    list.records.push(RestoreRecord::clone(record));
     set_session(&mut meta.registry, record);
     renew_block(meta, meta.restores.records.len() - 1, record.began);
     Ok(RestoreBegun(true))

@@ -234,7 +234,7 @@ pub struct ListRestores {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BeginRestore {
     /// The record. Its number follows the last one that the client has read.
-    pub record: RestoreRecord,
+    pub record: Box<RestoreRecord>,
     /// The id of an unfinished restore that is abandoned in the same step.
     pub replaces: Option<u64>,
 }
@@ -325,7 +325,7 @@ impl Payload for BeginRestore {
 
     fn decode(bytes: &[u8]) -> Result<BeginRestore, PayloadError> {
         let table: fb::BeginRestore<'_> = root(bytes, 2)?;
-        Ok(BeginRestore { record: decode_record(table.record())?, replaces: table.replaces() })
+        Ok(BeginRestore { record: Box::new(decode_record(table.record())?), replaces: table.replaces() })
     }
 }
 

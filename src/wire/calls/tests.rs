@@ -143,7 +143,7 @@ fn the_records_of_restores_round_trip_and_survive_damage() {
         ..RestoreRecord::default()
     };
     check(&RestoreList { records: vec![record.clone()], last: 4 });
-    check(&BeginRestore { record, replaces: Some(0) });
+    check(&BeginRestore { record: Box::new(record), replaces: Some(0) });
     check(&RestoreBegun(true));
     let finish = RestoreChange::Finish(Narrowing { untouched: namespaces.clone(), only: [1].into(), kept: [2].into() });
     for change in [RestoreChange::Progress(UnixSeconds(5)), RestoreChange::Skip([7].into()), finish] {

@@ -63,7 +63,6 @@ impl<'a> EventIds<'a> {
 
 impl EventColumn<'_> {
     /// The timestamp of each event. Empty if all events use the request's timestamp.
-    #[must_use]
     pub fn times(&self) -> impl ExactSizeIterator<Item = UnixSeconds> {
         self.times.iter().map(|time| UnixSeconds(u64::from_le_bytes(*time)))
     }

@@ -154,7 +154,7 @@ fn sums_are_exact_through_kills_while_checkpoints_are_written() {
     stop.store(true, Ordering::SeqCst);
     let (mut client, batches) = worker.join().expect("every batch is counted");
     for (group, keys) in (0..).zip(KEYS.iter()) {
-        let count = Some(expected(group, batches)).filter(|_| batches > group);
+        let count = (batches > group).then_some(expected(group, batches));
         assert_eq!(client.get(keys).unwrap(), vec![count; keys.len()], "group {group} after {batches} batches");
     }
     let acknowledged = acknowledged.load(Ordering::SeqCst);

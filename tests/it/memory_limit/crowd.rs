@@ -184,7 +184,7 @@ fn serve_a_crowd(mebibytes: u64, nodes: usize, has_stalls: bool) {
     cluster.await_leaders();
     match &keys {
         Some(keys) => {
-            addresses.iter().for_each(|address| add_members(&mut keys.log_in(address), "large", 2_000, 1_000))
+            addresses.iter().for_each(|address| add_members(&mut keys.log_in(address), "large", 2_000, 1_000));
         }
         None => add_members(&mut RedisClient::connect(&addresses[0]), "large", 2_000, 1_000),
     }

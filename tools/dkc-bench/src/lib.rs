@@ -91,7 +91,6 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 }
 
 /// Runs the program.
-#[must_use]
 pub fn main() -> ExitCode {
     let matches = without_empty_variables(command()).get_matches();
     let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());

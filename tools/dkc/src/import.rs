@@ -161,12 +161,12 @@ fn prepare(client: &mut Client, file: &CheckedFile, args: &ImportArgs, choice: P
 
 /// Opens a session. `None` if a signal came.
 fn open_session(client: &mut Client, interrupt: &Interrupt, name: &str) -> Option<Result<Named, ClientError>> {
-    Some(call(client, interrupt, Op::OpenTracked { name: name.into() })?.and_then(opened))
+    Some(call(client, interrupt, Op::OpenTracked { name: name.into() })?.and_then(|answer| opened(&answer)))
 }
 
-fn opened(answer: Answer) -> Result<Named, ClientError> {
+fn opened(answer: &Answer) -> Result<Named, ClientError> {
     match answer {
-        Answer::Opened(named) => Ok(named),
+        Answer::Opened(named) => Ok(*named),
         _ => Err(ClientError::Protocol { reason: "unexpected reply to the opening of a session".to_owned() }),
     }
 }

@@ -17,7 +17,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 /// Spreadsheets run a field that begins with one of these as a formula.
-pub const FORMULA_STARTS: [u8; 4] = [b'=', b'+', b'-', b'@'];
+pub const FORMULA_STARTS: [u8; 4] = *b"=+-@";
 
 /// Whether all bytes of a key pass a test. Unlike [`Iterator::all`], it has no early exit, so it is vectorized.
 #[inline]

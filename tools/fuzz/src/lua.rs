@@ -83,7 +83,7 @@ fn call(mut command: &[u8], state: Option<KeyState>, scratch: &mut Scratch, faul
                 let outcome: Outcome = evaluate(cases, state, TIME, &Limits::NONE).0;
                 assert!(!outcome.is_refused(), "guards leave no overflow");
                 // The planted fault: the outcome is lost.
-                let operations = vec![Some(outcome).filter(|_| !fault.is_planted())];
+                let operations = vec![(!fault.is_planted()).then_some(outcome)];
                 let reply = IncrementReply { parts, operations, ..IncrementReply::default() };
                 session.incremented(Micros(0), frame.request_id, &reply, &mut written);
             }

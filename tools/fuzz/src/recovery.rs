@@ -357,7 +357,7 @@ pub(crate) fn dir_of(files: &Files) -> MemoryDir {
 fn hide_damage(files: &mut Files, store: StoreId) {
     for (name, file) in files {
         let Some(epoch) = parse_segment_file_name(name) else { continue };
-        for (number, sector) in (0..).zip(file.chunks_exact_mut(WAL_SECTOR_BYTES)) {
+        for (number, sector) in (0..).zip(file.as_chunks_mut::<WAL_SECTOR_BYTES>().0) {
             if inspect(sector, store, epoch, number) == Sector::Foreign {
                 sector.fill(0);
             }
@@ -372,7 +372,7 @@ pub(crate) fn is_excused(log: &Log, files: &Files, lost: LogWrite) -> bool {
     let header = &file[..4_096.min(file.len())];
     let write = file.get(lost.offset..lost.offset + lost.bytes).unwrap_or_default();
     let has_stale_sector = log.previous_use(lost.epoch).is_some_and(|previous| {
-        let mut sectors = ((lost.offset / WAL_SECTOR_BYTES) as u64..).zip(write.chunks_exact(WAL_SECTOR_BYTES));
+        let mut sectors = ((lost.offset / WAL_SECTOR_BYTES) as u64..).zip(write.as_chunks::<WAL_SECTOR_BYTES>().0);
         sectors.any(|(number, sector)| inspect(sector, log.identity.store, previous, number) != Sector::Foreign)
     });
     has_stale_sector || header.chunks(WAL_SECTOR_BYTES).chain(write.chunks(WAL_SECTOR_BYTES)).any(is_zero)

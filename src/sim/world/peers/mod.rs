@@ -643,7 +643,7 @@ impl World {
                 self.aim_fault_sometimes(site / self.stores);
             }
             StoreEvent::CheckPassEnded { .. } | StoreEvent::Mismatch { .. } | StoreEvent::Disputed { .. } => {
-                self.note_check_event(event)?
+                self.note_check_event(event)?;
             }
             StoreEvent::CaughtUpByCheckpoint { shard, .. } => self.note_snapshot(shard),
             // Bits may have flipped in two checkpoints of the leader. The replica must still catch up in the end.

@@ -236,7 +236,7 @@ impl CheckpointDir for ZerosForErrors<'_> {
     fn read(&mut self, file: CheckpointFile, offset: u64, into: &mut AlignedBuffer) -> Result<(), DiskError> {
         if self.0.read(file, offset, into).is_err() {
             let mut block = AlignedBuffer::zeroed(WAL_BLOCK_BYTES);
-            for (offset, part) in (offset..).step_by(WAL_BLOCK_BYTES).zip(into.chunks_exact_mut(WAL_BLOCK_BYTES)) {
+            for (offset, part) in (offset..).step_by(WAL_BLOCK_BYTES).zip(into.as_chunks_mut::<WAL_BLOCK_BYTES>().0) {
                 match self.0.read(file, offset, &mut block) {
                     Ok(()) => part.copy_from_slice(&block),
                     Err(_) => part.fill(0),

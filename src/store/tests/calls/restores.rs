@@ -23,7 +23,7 @@ use crate::wire::calls::restores::{
 fn begin(number: u64, id: u64, namespaces: &[&str]) -> BeginRestore {
     let namespaces = namespaces.iter().map(|name| (*name).to_owned()).collect();
     let record = RestoreRecord { id, number, namespaces, fills: true, has_ids: true, ..RestoreRecord::default() };
-    BeginRestore { record, replaces: None }
+    BeginRestore { record: Box::new(record), replaces: None }
 }
 
 fn meta(host: &StoreHost) -> &MetaShard {

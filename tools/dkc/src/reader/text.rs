@@ -229,7 +229,7 @@ impl<'a> Text<'a> {
         loop {
             match self.line_length(cr_ends, ROW_BYTES_MAX)? {
                 Some(length) => {
-                    return Ok(Line { number, text: Some(self.take_lines(length, 1)).filter(|_| !is_long) });
+                    return Ok(Line { number, text: (!is_long).then_some(self.take_lines(length, 1)) });
                 }
                 None => self.start += ROW_BYTES_MAX,
             }

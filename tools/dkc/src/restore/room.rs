@@ -29,7 +29,7 @@ impl Restore<'_> {
         self.sources.read("measuring", &self.part, |content| {
             let (table, copied, shared) = match content {
                 Content::Keys(block) => {
-                    last = Some(block.table.scope).filter(|_| !block.keys.is_empty());
+                    last = (!block.keys.is_empty()).then_some(block.table.scope);
                     (last, 0, block.keys.bytes.len() as u64 + KEY_BYTES * block.keys.len() as u64)
                 }
                 Content::Ids(ids) => (last, 0, ID_BYTES * ids.id_count()),

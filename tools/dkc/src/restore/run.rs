@@ -47,7 +47,7 @@ impl Restore<'_> {
             }
         }
         let replaces = replaces.map(|replaced| replaced.record.id);
-        if !client.control(BeginRestore { record: journal.record.clone(), replaces })?.0 {
+        if !client.control(BeginRestore { record: Box::new(journal.record.clone()), replaces })?.0 {
             return Ok(None);
         }
 

@@ -63,7 +63,8 @@ fn each_mode_after_each_earlier_restore_has_its_plan() {
     const UNFINISHED: &[RestoreState] = &[Unfinished, Stranded];
 
     // The selection, mode and state of the earlier restore, and the plans without an option, with --add and --missing.
-    let table: [(&[Selection], &[RestoreMode], &[RestoreState], [&str; 3]); 10] = [
+    type Row<'a> = (&'a [Selection], &'a [RestoreMode], &'a [RestoreState], [&'a str; 3]);
+    let table: [Row<'_>; 10] = [
         (SAME, COUNTING, &[Unfinished], ["resume", "resume", "overlaps"]),
         (SAME, COUNTING, &[Stranded], ["stranded", "stranded", "overlaps"]),
         (SAME, COUNTING, &[Finished], ["finished", "finished", "begin"]),
