@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{answer, call, config, start};
+use super::{answer, call, config, start, start_with};
 use crate::counters::Pool;
 use crate::sim::host::{MemoryDir, StoreHost};
 use crate::store::StoreConfig;
@@ -15,6 +15,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, Revision, ShardId, UnixSeconds};
 use crate::types::namespace::Namespace;
 use crate::types::session::NamedState;
+use crate::wal::WalConfig;
 use crate::wire::calls::restores::{
     BeginRestore, ChangeRestore, ListRestores, Narrowing, RestoreBegun, RestoreChange, RestoreList, RestoreRecord,
     RestoreState,
@@ -88,7 +89,9 @@ fn a_clear_or_a_drop_ends_the_records_of_its_namespace_and_strands_a_restore_of_
 
 #[test]
 fn records_are_listed_in_pages_and_outlive_a_checkpoint() {
-    let mut host = start(MemoryDir::default());
+    // The usual log of these tests takes no call of this size.
+    let config = || StoreConfig { wal: WalConfig::with_segments_of(16 << 20), ..config() };
+    let mut host = start_with(config(), MemoryDir::default());
     for number in 1..=3 {
         call(&mut host, begin(number, number, &[""])).expect("begun");
         let keys = BTreeSet::from_iter(0..20_000);
@@ -110,7 +113,7 @@ fn records_are_listed_in_pages_and_outlive_a_checkpoint() {
         host.step(Input::Idle);
         while host.turn().had_work {}
     }
-    let host = start(host.dir);
+    let host = start_with(config(), host.dir);
     assert!(host.found.shards.iter().any(|one| one.shard == ShardId::META && one.checkpoint.is_some()));
     assert_eq!((&*meta(&host).restores, state(&host).2), (&listed, vec![1, 2, 3]));
 }
