@@ -100,13 +100,14 @@ impl Claims {
 fn swap(client: &mut Client, claim: &str, expected: u64, new: u64) -> Result<u64, ClientError> {
     let mut attempt = 0;
     loop {
-        let result = client.call(Op::OpenTracked { name: claim.into() }).and_then(opened).and_then(|named| {
-            let holder = named.input.map_or(NOBODY, |input| input.digest);
-            let digest = if holder == expected { new } else { holder };
-            // A complete session without requests is forgotten.
-            client.call(Op::CloseTracked { input: InputProgress { digest, is_complete: digest == NOBODY } })?;
-            Ok(holder)
-        });
+        let result =
+            client.call(Op::OpenTracked { name: claim.into() }).and_then(|answer| opened(&answer)).and_then(|named| {
+                let holder = named.input.map_or(NOBODY, |input| input.digest);
+                let digest = if holder == expected { new } else { holder };
+                // A complete session without requests is forgotten.
+                client.call(Op::CloseTracked { input: InputProgress { digest, is_complete: digest == NOBODY } })?;
+                Ok(holder)
+            });
         attempt += 1;
         match result {
             Err(error) if attempt < ATTEMPTS && error.code().is_some_and(|code| CONTENDED.contains(&code)) => {
