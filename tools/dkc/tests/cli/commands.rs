@@ -272,10 +272,10 @@ fn what_is_never_answered_is_unknown() {
     assert_fails(&output, 5, "may have been applied");
     assert_fails(&output, 5, "to find out whether it was applied: dkc resolve 1_1_1_1_");
     // The second request is never answered, so only the first is acknowledged.
-    let text = format!("{}{}", "a\n".repeat(1_024), "b\n".repeat(1_024));
-    let (_, output) = timed_out(|| start_holding(FrameKind::Increment, 1), &["count"], &text, "1,024 lines counted");
-    assert_fails(&output, 5, "1,024 lines counted");
-    assert_fails(&output, 5, "1,024 lines were sent but got no reply");
+    let text = format!("{}{}", "a\n".repeat(896), "b\n".repeat(500));
+    let (_, output) = timed_out(|| start_holding(FrameKind::Increment, 1), &["count"], &text, "896 lines counted");
+    assert_fails(&output, 5, "896 lines counted");
+    assert_fails(&output, 5, "500 lines were sent but got no reply");
 }
 
 #[test]
