@@ -191,7 +191,7 @@ fn stalled_native_readers_stay_within_the_memory_limit() {
         }
         other.send(&top(3, 10));
         assert!(matches!(other.reply(), Some((3, Reply::TopK(_)))));
-        server.log().contains("too many bytes of unread replies")
+        server.log().contains("are nearly used up")
     });
     let peak = server.peak_resident_bytes();
     println!("{} readers: {} MiB", readers.len(), peak >> 20);

@@ -116,7 +116,9 @@ fn settles_take_no_more_memory_than_their_holds_were_charged() {
         command::push_increment(&mut part, &key, 1);
         part
     };
-    let mut shard = Shard::new();
+    // Pages have their usual size here, because those of three keys would mostly be overhead.
+    let machine = StateMachine::new(ShardId(1), Some(CountersConfig::of_shard(RANGE, SEED, 1)));
+    let mut shard = Shard { machine, ..Shard::new() };
     (0..500).for_each(|number| drop(shard.apply(&batch(Some(100), &reserve(&of_key(number))))));
     let held = shard.state().memory_bytes();
     (0..500).for_each(|number| drop(shard.apply(&batch(Some(100), &of_key(number)))));
