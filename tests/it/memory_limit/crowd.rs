@@ -182,6 +182,8 @@ fn serve_a_crowd(mebibytes: u64, nodes: usize, has_stalls: bool) {
     let cluster = if nodes > 1 { Cluster::with_login(Setup { flags: SECURE, ..setup }) } else { Cluster::start(setup) };
     let (keys, addresses) = ((nodes > 1).then(|| Keys::of(&cluster.data_dir(0))), cluster.endpoints());
     cluster.await_leaders();
+    // A transfer of leadership begins a term, too.
+    await_that("the leaders are spread", || (0..nodes).all(|node| cluster.led_by(node).len() >= 2));
     match &keys {
         Some(keys) => {
             addresses.iter().for_each(|address| add_members(&mut keys.log_in(address), "large", 2_000, 1_000));
