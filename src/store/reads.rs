@@ -406,7 +406,10 @@ impl Store {
         // The check of a range read for due keys costs as much as the read.
         let check_work = if matches!(read.kind, LongReadKind::Call(_)) { self.config.page_keys_max } else { 0 };
         let work = self.check_long_read(position, read).map_or(check_work, |read| self.step_long_read(position, read));
-        self.budget.charge(Job::LongReads, work);
+        // A list of queries that has spent the budget has charged them itself.
+        if work > 0 || self.budget.allows(Job::LongReads) {
+            self.budget.charge(Job::LongReads, work);
+        }
     }
 
     /// Returns a long read if the present state can serve it. The state may have changed while the read was queued.
