@@ -114,8 +114,20 @@ impl World {
             self.open_all()?;
             self.await_true_time()?;
             self.fast_forward("the replicas do not catch up after a jump of all clocks", World::agree)?;
+            self.return_client_to_a_member();
         }
         Ok(())
+    }
+
+    /// When its node crashes, the client moves to any other, even to a spare one that serves nothing.
+    fn return_client_to_a_member(&mut self) {
+        let serves = |node: &usize| self.is_member(*node) && self.nodes[*node].process.is_some();
+        if !serves(&(self.raw_clients[0].store / self.stores))
+            && let Some(node) = (0..self.nodes.len()).find(serves)
+        {
+            self.raw_clients[0].store = node * self.stores;
+            self.connect_raw_clients();
+        }
     }
 
     /// Repeats a request that a cluster has refused as a whole, because its leaders may just have changed.
