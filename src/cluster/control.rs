@@ -171,7 +171,8 @@ impl Encode for ControlMessage {
                 reading.put(out);
             }
             ControlMessage::ClockReply(reading, Some(record)) => {
-                out.push(CLOCK_REPLY_WITH_RECORD);
+                // A tag above 127 takes two bytes.
+                CLOCK_REPLY_WITH_RECORD.put(out);
                 reading.put(out);
                 record.put(out);
             }
