@@ -134,7 +134,7 @@ fn an_id_ttl_is_limited_by_the_retention_and_survives_backups_and_exports() {
     let listed = site.printed("-o json namespace list");
     assert!(listed.contains(r#""id_ttl_seconds":31536000"#), "{listed}");
     site.run_all(&["backup night.dkc", "export --all all"]);
-    for (command, file) in [("restore", "night.dkc"), ("import --all", "all")] {
+    for (command, file) in [("restore", "night.dkc"), ("import --all --without-event-ids", "all")] {
         let to = Site::start();
         to.printed(&format!("{command} {}", site.path(file)));
         let sorted = |text: &str| std::collections::BTreeSet::from_iter(text.lines().map(str::to_owned));
