@@ -3,7 +3,6 @@
 
 use super::{ClientTurn, Clients, TurnBudget, connection_mut, mark_dirty};
 use crate::gateway::{ConnectionId, Gateway};
-use crate::mutant::mutant;
 use crate::runtime::net::partial_frames::PartialFrame;
 use crate::runtime::reactor::mailbox::{MeshMessage, MovedSocket};
 use crate::runtime::reactor::source::Source;
@@ -86,7 +85,7 @@ impl Clients {
     /// Gives up a connection that another store will serve. Returns the socket, and what the client has sent. A
     /// connection that is being closed stays: its bytes are gone, and the next store would not know that.
     pub fn release(&mut self, id: ConnectionId, gateway: &mut Gateway) -> Option<(MovedSocket, Vec<u8>)> {
-        if connection_mut(&mut self.slots, id)?.is_ending() && !mutant!("closed-connections-move") {
+        if connection_mut(&mut self.slots, id)?.is_ending() {
             return None;
         }
         let (connection, place) = self.free_slot(id, gateway)?;
