@@ -46,7 +46,7 @@ fn a_stop_owes_no_replies_to_a_client_that_has_logged_out_without_using_its_logi
 #[test]
 fn the_seeds_find_the_bugs_that_released_versions_had() {
     // These seeds have found the mutants before. If they become stale, the search only takes longer.
-    const FIRST_SEEDS: [u64; mutant::CONNECTIONS.len()] = [12, 208, 328, 364];
+    const FIRST_SEEDS: [u64; mutant::CONNECTIONS.len()] = [12, 208, 125, 501];
     for (mutant, first) in mutant::CONNECTIONS.iter().zip(FIRST_SEEDS) {
         let search = mutant::search(mutant, [first].into_iter().chain(0..SEEDS_MAX), |seed| {
             let _stalled = World::new(&mut Run::new(seed), Duration::from_millis(50)).run();
