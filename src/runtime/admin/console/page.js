@@ -767,7 +767,7 @@ function periodTitle({ period }) {
     const shown = periods.find(([start]) => start === period);
     if (!shown) return [];
     const [, name, state] = shown;
-    const [label, color, title] = {
+    const [label = "", color, title = ""] = {
         open: ["Open", "notice", "The counts can still change."],
         closing: ["Closing", "notice", "The counts can still change, until dkc namespace close succeeds."],
         closed: ["Closed", "good", "The counts are final."],
