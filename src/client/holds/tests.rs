@@ -221,6 +221,7 @@ fn a_hold_and_its_settle_stay_in_their_period() {
 }
 
 #[test]
+#[allow(clippy::disallowed_methods, reason = "a blocking call waits on another thread")]
 fn closing_a_period_waits_for_its_running_work() {
     const TIME: u64 = 500_000 * 3_600;
     let server = Server::start();

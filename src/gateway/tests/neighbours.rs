@@ -138,8 +138,8 @@ fn a_small_cluster_keeps_its_direct_links() {
 
 /// Sends one increment that another store has to forward. Returns the first gateway, and the part as it has left the node.
 fn forwarded_increment(node: &mut Node) -> (usize, (usize, StoreLocation, PartRequest)) {
-    for store in 0..2 {
-        node.gateways[store].increment(5, &keys(1));
+    for gateway in &mut node.gateways[..2] {
+        gateway.increment(5, &keys(1));
     }
     let mut parts = node.take_parts();
     let position = parts.iter().position(|(.., part)| part.ticket.first_ticket().is_some()).expect("one of two");

@@ -726,7 +726,11 @@ function drawChoices() {
     const start = linkedTime() && String(keys.value?.period ?? linkedTime());
     const position = start ? periods.findIndex((period) => String(period[0]) === start) : 0;
     const option = (/** @type {Period} */ [start, name, state], /** @type {number} */ age) =>
-        h("option", { value: age ? start : "" }, `${name}${age ? "" : " (current)"}${state === "open" ? "" : ` (${state})`}`);
+        h(
+            "option",
+            { value: age ? start : "" },
+            `${name}${age ? "" : " (current)"}${state === "open" ? "" : ` (${state})`}`,
+        );
     const isListed = position >= 0 && periods.length > 0;
     draw(
         periodSelect,

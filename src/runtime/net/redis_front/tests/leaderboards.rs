@@ -36,7 +36,7 @@ impl World {
     }
 
     fn send(&mut self, connection: usize, commands: &[String]) {
-        self.connections[connection].unread.extend(commands.iter().flat_map(|one| one.bytes().chain([b'\n'])));
+        self.connections[connection].unread.extend(commands.iter().flat_map(|one| one.bytes().chain(*b"\n")));
     }
 
     fn is_idle(&self, connection: usize) -> bool {
