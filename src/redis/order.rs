@@ -179,7 +179,7 @@ impl<'a> Waves<'a> {
             self.positions.push(position);
         }
 
-        // Each plan decides anew whether a score is listed.
+        // Each plan decides again whether a score is listed.
         let is_score = self.has_lists && task.is_listable_score(arguments);
         if is_score {
             task.listing = Listing::Alone;

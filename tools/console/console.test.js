@@ -350,7 +350,7 @@ test("a secure node", async (t) => {
         assert.ok(!(await has(/salaries|\(default\)|No status/)));
         assert.deepEqual([await page.title(), refused], ["DistributedKeyCounter", []]);
 
-        await cluster.dkc("user", "set", "web", "--may", "monitor");
+        await cluster.dkc("user", "set", "web", "--may", "monitor", "--all-namespaces", "--home", "");
         await shows(page, "#login", "This user does not have the read permission");
         assert.ok(!(await has(/key of views/)));
         await cluster.dkc("user", "set", "web", "--may", "read", "--namespace", "views");

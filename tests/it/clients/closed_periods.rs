@@ -150,7 +150,8 @@ fn redis_clients_are_refused_and_the_closing_survives_a_kill_and_salvage() {
         get(&admin, "/metrics").1.lines().any(|line| line.contains("reason=\"closed\"") && line.ends_with(" 1"))
     });
 
-    // The next entry of each shard marks the closing as committed in the logs.
+    // The next entry of each shard marks the closing as committed, in the log of a replica that knows that by then.
+    cluster.await_agreement();
     client.increment_many(&Vec::from_iter((0..100).map(|key| (key.to_string(), 1)))).expect("counted");
     cluster.await_agreement();
     cluster.kill(2);

@@ -15,7 +15,7 @@ Permissions:
   manage     also creating, changing, clearing and dropping namespaces
   admin      everything, including monitor, users, nodes and settings
 
-Every permission applies to every namespace of the user. For different permissions in different
+Every permission applies to every namespace of the user. For different permissions in different \
 namespaces, create a user for each.
 
 Examples:
