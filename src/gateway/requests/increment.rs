@@ -244,7 +244,7 @@ impl PendingIncrement {
             reply.values = values;
         } else if !values.is_empty() {
             reply.values.resize(order.total, 0);
-            values.into_iter().enumerate().for_each(|(offset, value)| reply.values[order.position(offset)] = value);
+            order.scatter(&mut reply.values, &values);
         }
     }
 

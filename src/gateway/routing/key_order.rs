@@ -27,6 +27,14 @@ impl Positions<'_> {
         self.own.map_or(offset, |own| own[offset] as usize)
     }
 
+    /// Writes a value for each key of the part into a column that has the length of the request.
+    pub(crate) fn scatter<T: Copy>(&self, column: &mut [T], values: &[T]) {
+        match self.own {
+            Some(own) => own.iter().zip(values).for_each(|(position, value)| column[*position as usize] = *value),
+            None => column[..values.len()].copy_from_slice(values),
+        }
+    }
+
     /// Sets the value of the key at an offset, in a column of the reply that is empty as long as all its values are 0.
     pub(crate) fn set<T: Clone + Default>(&self, column: &mut Vec<T>, offset: usize, value: T) {
         column.resize(self.total, T::default());
