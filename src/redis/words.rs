@@ -20,6 +20,7 @@ pub(super) const SYNTAX: &str = "ERR syntax error";
 pub(super) type Refusal = Cow<'static, str>;
 
 /// Whether a word is this name, in any case.
+#[inline(always)]
 pub(super) fn is(word: &[u8], name: &str) -> bool {
     word.eq_ignore_ascii_case(name.as_bytes())
 }
