@@ -35,7 +35,7 @@ impl Reader<'_> {
         self.0.is_empty()
     }
 
-    /// Takes the next byte if it is this one.
+    /// Consumes the next byte if it has the given value.
     pub(super) fn skip(&mut self, byte: u8) -> bool {
         self.0.strip_prefix(&[byte]).map(|rest| self.0 = rest).is_some()
     }

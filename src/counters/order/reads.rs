@@ -253,7 +253,7 @@ impl Counters {
             read.pass = Some(pass);
             self.update_watch();
 
-            // Reads take turns, so all that have waited with this one can join it before its next step.
+            // Reads take turns, so every waiting read can join this scan before its next step.
             if may_be_joined {
                 return None;
             }

@@ -215,7 +215,7 @@ fn positions(mut words: WordsOf<'_>) -> Result<(i64, i64), Refusal> {
     Ok(words.next().and_then(number).zip(words.next().and_then(number)).ok_or(NOT_A_NUMBER)?)
 }
 
-/// The integers within `min max`, or within `max min`. If there are none, the minimum is above the maximum.
+/// The integers within `min max`, or within `max min`. An empty range has its minimum above its maximum.
 fn score_bounds(mut words: WordsOf<'_>, is_reverse: bool) -> Result<Bounds, Refusal> {
     let mut ends = [(); 2].map(|()| words.next().unwrap_or_default());
     if is_reverse {

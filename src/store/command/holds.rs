@@ -40,7 +40,7 @@ pub struct HoldSweep {
     pub time: UnixSeconds,
     /// At most this many holds end.
     pub limit: u32,
-    /// Then the first `limit` holds with a later deadline get this one, because a wrong clock has set theirs. Needs
+    /// Then the first `limit` holds with a later deadline are cut to it, because a wrong clock set theirs. Needs
     /// `FormatLevel::CLUSTER_JUMPS`.
     pub latest: Option<UnixSeconds>,
 }

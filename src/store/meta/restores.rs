@@ -122,7 +122,7 @@ pub(super) fn note_forgotten_name(meta: &mut MetaShard, name: &[u8]) {
     }
 }
 
-/// The pages of a checkpoint, each made when the iterator gets to it. There are none before the first restore.
+/// The pages of a checkpoint, each made when the iterator gets to it. Empty before the first restore.
 pub(crate) fn pages(list: &Arc<RestoreList>) -> impl Iterator<Item = RestoreList> + use<> {
     let list = Arc::clone(list);
     let first = (list.last > 0).then(|| list.page_after(0));

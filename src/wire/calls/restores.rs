@@ -210,7 +210,7 @@ pub struct EventBlock {
 }
 
 impl EventBlock {
-    /// A block lapses after so many seconds without progress.
+    /// The time without progress after which a block expires, in seconds.
     pub const LAPSE_SECONDS: u64 = 60;
 
     /// Whether it refuses events in a period of a namespace. A clock that is set back does not prolong it.

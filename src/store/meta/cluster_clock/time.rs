@@ -63,7 +63,7 @@ impl<'a> ClusterTime<'a> {
         self.trusted_time(if mutant!("ids-swept-by-a-new-time") { 0 } else { u64::from(ttl_seconds) * 1_000_000 })
     }
 
-    /// The jumps that hold data back. Without a time there are none, because reads could not tell which keys they hide.
+    /// The jumps that hold data back. Empty without a time, because reads could not tell which keys they hide.
     pub(crate) fn jumps(self) -> &'a Jumps {
         if self.clock.synchronized().is_some() { &self.clock.tracker.jumps } else { Jumps::NONE }
     }

@@ -66,7 +66,7 @@ impl Refinement {
         other.ttls.iter().for_each(|&[ttl_seconds, time]| self.note_ttl(ttl_seconds, time));
     }
 
-    /// The unmarked times, or 1 and 0 if there are none. Then each TTL with its time.
+    /// The unmarked times, or 1 and 0 for an empty range. Then each TTL with its time.
     pub(super) fn to_numbers(&self) -> Vec<u32> {
         [&self.unmarked.unwrap_or([1, 0]), self.ttls.as_flattened()].concat()
     }
