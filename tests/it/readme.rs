@@ -17,6 +17,7 @@ use crate::harness::time_zones::zone_or_utc;
 const README: &str = concat!(
     include_str!("../../README.md"),
     include_str!("../../docs/counting.md"),
+    include_str!("../../docs/rate-limits.md"),
     include_str!("../../docs/event-ids.md"),
     include_str!("../../docs/holds.md"),
     include_str!("../../docs/reports.md"),

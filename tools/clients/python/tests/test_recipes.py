@@ -1,4 +1,4 @@
-"""Runs the programs and the commands of docs/recipes.md."""
+"""Runs the programs and the commands of the manual's pages on metering, rate limits and leaderboards."""
 
 import importlib.util
 import io
@@ -24,7 +24,8 @@ from cluster import PATIENCE, TLS
 
 import dkc
 
-PAGE = (RECIPES.parents[3] / "docs/recipes.md").read_text()
+DOCS = RECIPES.parents[3] / "docs"
+PAGE = "".join((DOCS / f"{name}.md").read_text() for name in ("metering", "rate-limits", "leaderboards"))
 AT_TIME = [sys.executable, str(Path(__file__).with_name("at_time.py"))]
 
 
@@ -43,7 +44,8 @@ def test_the_page_has_the_text_of_each_recipe() -> None:
 
 def test_the_commands_print_what_the_page_shows(client: dkc.Client, tmp_path: Path) -> None:
     shutil.copytree(RECIPES, tmp_path, dirs_exist_ok=True)
-    blocks = "".join(re.findall(r"```console\n(.*?)```", PAGE, re.DOTALL))
+    # tests/it/readme.rs runs the blocks that only call `dkc`.
+    blocks = "".join(block for block in re.findall(r"```console\n(.*?)```", PAGE, re.DOTALL) if "python " in block)
     command = re.compile(r"^\$ (.*<<END\n(?:.*\n)*?END\n|.*\n)", re.MULTILINE)
     script = f'python() {{ {shlex.quote(sys.executable)} "$@"; }}\n' + "".join(command.findall(blocks))
     printed = subprocess.check_output(["sh", "-e", "-c", script], cwd=tmp_path, text=True, timeout=PATIENCE)
@@ -134,7 +136,7 @@ def test_an_invoiced_month_is_saved_corrected_and_merged_once(client: dkc.Client
     month = usage.at(day)
     for customer, units in (("4711", 650), ("old", 300), ("new", 600)):
         month.increment_once(customer, units, id="e1")
-    (block,) = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
+    (block,) = re.findall(r"```sh\n(.*?)```", (DOCS / "metering.md").read_text(), re.DOTALL)
     script = 'dkc() { "$DKC_TEST_CLI" "$@"; }\n' + block.replace("usage", key).replace("2026-12", f"{day:%Y-%m}")
     script = script.replace("acme", "4711")  # A numeric customer could be taken for the count.
 
