@@ -314,6 +314,22 @@ pub struct VerdictsPiece {
     pub codes: Vec<u8>,
 }
 
+/// The limits that have refused or capped increments and operations between A and B. From format level 13 on.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct SeenLimitsPiece {
+    /// For each, ascending and as varints: the index of its entry, its position in that entry, and the limit.
+    pub records: Vec<u8>,
+}
+
+/// Announces a table of a metered namespace or of a companion. From format level 13 on.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct MeteredTablePiece {
+    /// The table.
+    pub table: TablePiece,
+    /// The number of its [role](crate::types::metering::Metering).
+    pub metering: u8,
+}
+
 /// The pages that follow belong to this table, until the next one. All tables of namespaces that existed at A are
 /// there.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
@@ -412,7 +428,7 @@ macro_rules! archived {
 }
 
 archived! {
-    RestoresPiece
+    RestoresPiece SeenLimitsPiece MeteredTablePiece
     CheckpointHeader DedupPiece PagePiece PageImage RegistryPiece EndedPiece InputsPiece ClusterPiece SlicePiece
     NamespacesPiece TablePiece ChecksPiece DisputePiece DeadlinePagePiece SplitPiece CheckpointFooter
     EventIdsPiece VerdictsPiece EventTimesPiece RefinementPiece HoldsPiece HeldKeysPiece

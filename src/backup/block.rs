@@ -72,7 +72,7 @@ pub(super) fn put_table(out: &mut Vec<u8>, Table { scope, cleared }: Table) {
 pub(super) fn take_table(rest: &mut &[u8]) -> Result<Table, &'static str> {
     let namespace = NamespaceId(u32::from_le_bytes(take(rest)?));
     let periods = Periods::of_numbers(u32::from_le_bytes(take(rest)?), u32::from_le_bytes(take(rest)?));
-    let scope = PartScope { namespace, periods, period: u64::from_le_bytes(take(rest)?) };
+    let scope = PartScope { namespace, periods, period: u64::from_le_bytes(take(rest)?), ..PartScope::DEFAULT };
     let table = Table { scope, cleared: Revision(u64::from_le_bytes(take(rest)?)) };
     if (scope.is_default() && table != Table::default()) || (periods.is_none() && scope.period != 0) {
         return Err("a block names a table that cannot exist");

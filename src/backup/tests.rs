@@ -350,7 +350,12 @@ fn dropped_cleared_and_expired_tables_are_left_out_and_unknown_namespaces_get_a_
 fn months_stay_months_without_a_catalog() {
     let lost = Calendar::new(CalendarUnit::Month, 12, "East", UtcOffsets::new([(0, 4)]).unwrap());
     let (now, slots) = (UnixSeconds(1_700_000_000), lost.slots());
-    let scope = PartScope { namespace: NamespaceId(1), periods: Some(slots), period: slots.number(lost.start(now, 0)) };
+    let scope = PartScope {
+        namespace: NamespaceId(1),
+        periods: Some(slots),
+        period: slots.number(lost.start(now, 0)),
+        ..PartScope::DEFAULT
+    };
     let counts = counts(&[Table { scope, ..Table::default() }], 1);
     let files = summaries(&[&file(&[(range(0, u64::MAX, freshness(1, 1)), counts)], None)]);
     assert_eq!(Selection::of(&files).unwrap().calendars[&scope.namespace].period(now), lost.period(now));

@@ -1,5 +1,6 @@
 //! A batch: increments that are sent in one request.
 
+use super::{Calls, EventError};
 use crate::types::error::ErrorCode;
 use crate::types::event_time::TimePrecision;
 use crate::types::ids::UnixMillis;
@@ -8,6 +9,7 @@ use crate::types::limits::{
     BATCH_KEYS_MAX, FLATBUFFER_TABLE_OVERHEAD_BYTES, KEY_BYTES_MAX, OPERATION_CASES_MAX, OPERATIONS_BYTES_MAX,
     REQUEST_BYTES_MAX,
 };
+use crate::types::metering::check_linked;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
 use crate::types::reservation::EventAction;
 use crate::types::throttle::Throttle;
@@ -26,11 +28,14 @@ pub struct Batch {
     operations: Option<Box<Operations>>,
     /// Only in a batch from an [`EventBatch`](super::EventBatch).
     events: Option<Box<Events>>,
+    ignores_limits: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Events {
     ids: PackedKeys,
+    /// As in [`EventIds::links`].
+    links: Vec<u8>,
     ttl_seconds: Option<u32>,
     precision: TimePrecision,
     action: EventAction,
@@ -50,6 +55,7 @@ impl From<Batch> for BatchBuffers {
         let mut events = batch.events.take();
         if let Some(events) = &mut events {
             events.ids.clear();
+            events.links.clear();
         }
         batch.clear();
         BatchBuffers { keys: batch.keys, deltas: batch.deltas, events }
@@ -60,7 +66,7 @@ impl BatchBuffers {
     /// Like [`Batch::of`], but reuses these buffers.
     #[must_use]
     pub fn into_batch(self, update: Update) -> Batch {
-        Batch { update, keys: self.keys, deltas: self.deltas, operations: None, events: None }
+        Batch { update, keys: self.keys, deltas: self.deltas, operations: None, events: None, ignores_limits: false }
     }
 
     /// An empty batch for [`Batch::push_event`].
@@ -116,10 +122,23 @@ impl Batch {
         Batch { update, ..Batch::default() }
     }
 
+    /// Sets whether its additions and operations ignore the limits of a metered namespace and its bounds, as an import
+    /// does. That needs the `count` permission.
+    #[must_use]
+    pub fn ignoring_limits(self, ignores_limits: bool) -> Batch {
+        Batch { ignores_limits, ..self }
+    }
+
+    /// As set by [`Batch::ignoring_limits`].
+    #[must_use]
+    pub fn ignores_limits(&self) -> bool {
+        self.ignores_limits
+    }
+
     /// Returns the batch, and leaves an empty one that does the same to its keys.
     #[must_use]
     pub fn take(&mut self) -> Batch {
-        let empty = Batch::of(self.update);
+        let empty = Batch::of(self.update).ignoring_limits(self.ignores_limits);
         std::mem::replace(self, empty)
     }
 
@@ -159,12 +178,54 @@ impl Batch {
 
     /// Adds an increment with an id, whose length was checked.
     pub(crate) fn push_event(&mut self, key: &[u8], delta: i64, id: &[u8]) -> Result<(), BatchError> {
-        let ids = &mut self.events.as_mut().expect("the batch is from `into_events`").ids;
-        check_key_beside(&self.keys, key, ids.size_bytes() + id.len() + size_of::<u32>())?;
+        let Events { ids, links, .. } = self.events.as_deref_mut().expect("the batch is from `into_events`");
+        // One byte per key is left for links, which a later call may add.
+        check_key_beside(&self.keys, key, ids.size_bytes() + id.len() + size_of::<u32>() + self.deltas.len() + 1)?;
         ids.push(id);
+        if !links.is_empty() {
+            links.push(0);
+        }
         self.keys.push(key);
         self.deltas.push(delta);
         Ok(())
+    }
+
+    /// Like [`Batch::push_event`], for all keys of a call, or none.
+    #[inline]
+    pub(crate) fn push_call<'a>(
+        &mut self,
+        keys: impl Iterator<Item = &'a [u8]> + Clone,
+        delta: i64,
+        id: &[u8],
+    ) -> Result<(), EventError> {
+        check_linked(keys.clone())?;
+        let first = self.len();
+        let pushed = keys.into_iter().try_for_each(|key| self.push_event(key, delta, id));
+        if self.len() > first + usize::from(pushed.is_ok()) {
+            self.end_linked_call(first, pushed.is_ok());
+        }
+        Ok(pushed?)
+    }
+
+    /// Links the keys from a position on if their call `is_whole`, and removes them otherwise.
+    fn end_linked_call(&mut self, first: usize, is_whole: bool) {
+        let Events { ids, links, .. } = self.events.as_deref_mut().expect("the batch is from `into_events`");
+        if is_whole {
+            links.resize(first + 1, 0);
+            return links.resize(self.deltas.len(), 1);
+        }
+        for column in [ids, &mut self.keys] {
+            column.ends.truncate(first);
+            column.bytes.truncate(column.ends.last().map_or(0, |end| *end as usize));
+        }
+        links.truncate(first);
+        self.deltas.truncate(first);
+    }
+
+    /// Which of its keys form a call. Without links, each key is one.
+    #[must_use]
+    pub fn calls(&self) -> Calls {
+        Calls { links: self.events.as_ref().map(|events| events.links.clone()).unwrap_or_default(), keys: self.len() }
     }
 
     /// Adds a row of an export. If it creates its key, the key gets the deadline. If the deadline has passed by the
@@ -254,13 +315,13 @@ impl Batch {
 
     /// Whether it has reservations or releases.
     pub(super) fn changes_holds(&self) -> bool {
-        self.events.as_ref().is_some_and(|events| events.action != EventAction::Count)
+        self.events.as_ref().is_some_and(|events| !events.action.counts())
     }
 
     /// The ids with their options.
     pub(super) fn events(&self) -> Option<EventIds<'_>> {
-        let &Events { ref ids, ttl_seconds, precision, action } = self.events.as_deref()?;
-        Some(EventIds { ids, ttl_seconds, precision, times: &[], action })
+        let &Events { ref ids, ref links, ttl_seconds, precision, action } = self.events.as_deref()?;
+        Some(EventIds { ids, ttl_seconds, precision, times: &[], action, links })
     }
 
     /// Number of increments.

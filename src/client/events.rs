@@ -6,11 +6,14 @@ mod tests;
 
 use super::batch::{Batch, BatchBuffers, BatchError};
 use super::{BoundedCount, ClientError, IncrementOptions, Limit, unexpected_reply, whole_seconds};
+use super::{CallKeys, Calls};
 use crate::types::error::ErrorCode;
 use crate::types::event_time::TimePrecision;
 use crate::types::limits::EVENT_ID_BYTES_MAX;
+use crate::types::metering::LinkError;
 use crate::types::reservation::EventAction;
 use crate::wire::client::IncrementReply;
+use std::ops::Range;
 use std::time::Duration;
 use thiserror::Error;
 
@@ -23,7 +26,7 @@ pub struct EventOptions {
     settles: bool,
 }
 
-/// The result of an event.
+/// The result of an event, which may have linked keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EventOutcome {
@@ -35,6 +38,9 @@ pub struct EventOutcome {
     pub limit: Option<Limit>,
     /// The sum of the key's holds afterwards.
     pub held: i64,
+    /// Which of the call's keys the count, the limit and the held amount belong to: the one that has no room, or else
+    /// the first, which is 0.
+    pub key_index: usize,
 }
 
 /// Events of one period that fit in one request.
@@ -63,12 +69,19 @@ pub enum EventError {
     /// A settle counts at least 0.
     #[error("the amount to settle must be at least 0, not {0}")]
     AmountNegative(i64),
+    /// The keys of a call cannot be linked.
+    #[error(transparent)]
+    Link(#[from] LinkError),
 }
 
 impl From<EventError> for ClientError {
     fn from(error: EventError) -> Self {
-        let is_amount = matches!(error, EventError::AmountNotPositive(_) | EventError::AmountNegative(_));
-        let code = if is_amount { ErrorCode::Malformed } else { ErrorCode::TooLarge };
+        let code = match error {
+            EventError::AmountNotPositive(_) | EventError::AmountNegative(_) | EventError::Link(_) => {
+                ErrorCode::Malformed
+            }
+            EventError::Batch(_) | EventError::IdEmpty | EventError::IdTooLong(_) => ErrorCode::TooLarge,
+        };
         ClientError::Refused { code, text: error.to_string() }
     }
 }
@@ -113,27 +126,67 @@ impl EventOptions {
     /// older than its TTL, and may have been counted. [`ErrorCode::PeriodClosed`]: the event is new, and its period is
     /// closed. Otherwise the count would overflow, or the shard has refused its part of the batch.
     pub fn outcome(self, reply: &IncrementReply, position: usize) -> Result<EventOutcome, ClientError> {
+        self.call_outcome(reply, position..position + 1)
+    }
+
+    /// Like [`EventOptions::outcome`], for the call whose keys are at these positions (see [`Batch::calls`]).
+    ///
+    /// # Errors
+    /// As for [`EventOptions::outcome`].
+    #[inline]
+    pub fn call_outcome(self, reply: &IncrementReply, call: Range<usize>) -> Result<EventOutcome, ClientError> {
+        let (code, position) = decisive_key(reply, &call);
         let count = *reply.values.get(position).ok_or_else(unexpected_reply)?;
-        let (count, is_new, limit) = match reply.outcome(position) {
+        let (count, is_new, limit) = match code {
             ErrorCode::Ok => (BoundedCount::Applied(count), true, None),
             ErrorCode::Duplicate => (BoundedCount::Applied(count), false, None),
-            ErrorCode::OutOfBounds => (BoundedCount::OutOfBounds(count), true, Some(self.bounds.limit(reply.limit))),
+            ErrorCode::OutOfBounds => {
+                (BoundedCount::OutOfBounds(count), true, Some(self.bounds.limit(reply.limit_at(position))))
+            }
             ErrorCode::RefusedBefore => (BoundedCount::OutOfBounds(count), false, None),
             code @ ErrorCode::OtherDelta => {
                 return Err(ClientError::Refused { code: ErrorCode::OtherContent, text: code.advice().to_owned() });
             }
             code => return Err(ClientError::from_code(code, code.advice().to_owned(), 1)),
         };
-        Ok(EventOutcome { count, is_new, limit, held: reply.held(position) })
+        Ok(EventOutcome { count, is_new, limit, held: reply.held(position), key_index: position - call.start })
     }
 
-    pub(super) fn outcomes(self, reply: &IncrementReply) -> Vec<Result<EventOutcome, ClientError>> {
-        (0..reply.values.len()).map(|position| self.outcome(reply, position)).collect()
+    pub(super) fn outcomes(self, calls: &Calls, reply: &IncrementReply) -> Vec<Result<EventOutcome, ClientError>> {
+        calls.iter().map(|call| self.call_outcome(reply, call)).collect()
     }
 
-    pub(super) fn single(self, key: &[u8], delta: i64, id: &[u8]) -> Result<Batch, ClientError> {
+    /// The result of a batch with one call.
+    pub(super) fn only_outcome(self, reply: &IncrementReply) -> Result<EventOutcome, ClientError> {
+        self.call_outcome(reply, 0..reply.values.len())
+    }
+
+    pub(super) fn single(self, keys: &impl CallKeys, delta: i64, id: &[u8]) -> Result<Batch, ClientError> {
         let mut events = EventBatch::new(self)?;
-        events.push(key, delta, id)?;
+        events.push_call(keys, delta, id)?;
+        Ok(events.into())
+    }
+}
+
+/// The outcome of a call, and the position of the key that reports it. Keys that knew the id are skipped, so the call is
+/// a duplicate only if all of them did.
+#[inline]
+pub(super) fn decisive_key(reply: &IncrementReply, call: &Range<usize>) -> (ErrorCode, usize) {
+    let code = call.clone().map(|position| reply.outcome(position)).find(|code| *code != ErrorCode::Duplicate);
+    let without_room = || call.clone().find(|position| reply.lacks_room(*position));
+    let position = if code == Some(ErrorCode::OutOfBounds) { without_room() } else { None };
+    (code.unwrap_or(ErrorCode::Duplicate), position.unwrap_or(call.start))
+}
+
+impl Batch {
+    /// A *correction* adds any amount to the keys of a call, once per id. It ignores bounds and limits, and works in
+    /// closed periods. Read the reply with [`EventOptions::call_outcome`].
+    ///
+    /// # Errors
+    /// A key or the id breaks a limit, or the keys cannot be linked.
+    pub fn correction(keys: &impl CallKeys, amount: i64, id: &[u8]) -> Result<Batch, ClientError> {
+        let mut events = EventBatch::of_action(EventAction::Correct, EventOptions::default(), BatchBuffers::default())?;
+        events.push_call(keys, amount, id)?;
         Ok(events.into())
     }
 }
@@ -175,14 +228,22 @@ impl EventBatch {
     /// # Errors
     /// The key or the id breaks a limit, or the batch is full. The batch is unchanged.
     pub fn push(&mut self, key: &[u8], delta: i64, id: &[u8]) -> Result<(), EventError> {
+        self.push_call(&key, delta, id)
+    }
+
+    /// Like [`EventBatch::push`], for keys that may be [`Linked`](super::Linked).
+    ///
+    /// # Errors
+    /// As for [`EventBatch::push`], or the keys cannot be linked.
+    pub fn push_call(&mut self, keys: &impl CallKeys, delta: i64, id: &[u8]) -> Result<(), EventError> {
         if self.options.settles && delta < 0 {
             return Err(EventError::AmountNegative(delta));
         }
         check_id(id)?;
-        Ok(self.batch.push_event(key, delta, id)?)
+        self.batch.push_call(keys.call_keys(), delta, id)
     }
 
-    /// Number of events.
+    /// Number of events, with one for each linked key.
     #[must_use]
     pub fn len(&self) -> usize {
         self.batch.len()

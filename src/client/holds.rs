@@ -4,16 +4,18 @@
 #[cfg(all(test, feature = "sim"))]
 mod tests;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::batch::{Batch, BatchBuffers, check_key_beside};
-use super::events::check_id;
+use super::events::{check_id, decisive_key};
+use super::{CallKeys, Calls, Linked, Scope};
 use super::{ClientError, EventBatch, EventError, EventOptions, Limit, unexpected_reply, whole_seconds};
 use crate::types::error::ErrorCode;
 use crate::types::event_time::TimePrecision;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::HOLD_TTL_SECONDS_MAX;
-use crate::types::reservation::{EventAction, IdState};
+use crate::types::reservation::{EventAction, HoldHandle, IdState};
 use crate::types::update::Update;
 use crate::wire::client::{GetReply, IncrementReply};
 
@@ -37,6 +39,32 @@ pub struct Reserved {
     /// Set if the amount does not fit. Then nothing is stored, and the same id may succeed later. An id that is
     /// [`IdState::Refused`] without a limit belongs to an event that was refused.
     pub limit: Option<Limit>,
+    /// As [`EventOutcome::key_index`](super::EventOutcome::key_index).
+    pub key_index: usize,
+}
+
+/// A reservation with everything that its settle or release needs: the keys, the id and the time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use = "a hold blocks its amount until it is settled or released, or expires"]
+pub struct Hold {
+    /// The result of the reservation.
+    pub reserved: Reserved,
+    pub(super) keys: Linked,
+    pub(super) id: Vec<u8>,
+    pub(super) scope: Scope,
+    pub(super) options: EventOptions,
+}
+
+impl Hold {
+    pub(super) fn new(reserved: Reserved, keys: Linked, id: &[u8], scope: Scope, options: ReserveOptions) -> Hold {
+        Hold { reserved, keys, id: id.to_vec(), scope, options: options.event }
+    }
+
+    /// Whether the amount is held, so that the work may begin.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.reserved.state == IdState::Held
+    }
 }
 
 /// The result of a lookup.
@@ -49,6 +77,8 @@ pub struct Lookup {
     pub held: i64,
     /// What has become of the id. [`IdState::Unknown`] if none was given.
     pub state: IdState,
+    /// In the current period of a metered namespace: the key's limit including its top-ups, unless it has none.
+    pub limit: Option<i64>,
 }
 
 /// Reservations of one period that fit in one request.
@@ -101,26 +131,46 @@ impl ReserveOptions {
     /// than the id's TTL, so the id may have been settled and forgotten. Otherwise the sum would overflow, the period is
     /// closed, or the shard has refused its part of the batch.
     pub fn outcome(self, reply: &IncrementReply, position: usize) -> Result<Reserved, ClientError> {
-        if reply.outcome(position) == ErrorCode::OtherDelta {
+        self.call_outcome(reply, position..position + 1)
+    }
+
+    /// Like [`ReserveOptions::outcome`], for the call whose keys are at these positions (see [`Batch::calls`]).
+    ///
+    /// # Errors
+    /// As for [`ReserveOptions::outcome`].
+    pub fn call_outcome(self, reply: &IncrementReply, call: Range<usize>) -> Result<Reserved, ClientError> {
+        let (code, position) = decisive_key(reply, &call);
+        if code == ErrorCode::OtherDelta {
             let text = "the id already holds a different amount; release it first, or use another id".to_owned();
             return Err(ClientError::Refused { code: ErrorCode::OtherContent, text });
         }
-        let event = self.event.outcome(reply, position)?;
-        let state = match reply.outcome(position) {
+        let event = self.event.call_outcome(reply, call)?;
+        let state = match code {
             ErrorCode::Ok => IdState::Held,
             ErrorCode::Duplicate => IdState::Counted,
             _ => IdState::Refused,
         };
-        Ok(Reserved { count: reply.values[position], held: event.held, state, limit: event.limit })
+        Ok(Reserved {
+            count: reply.values[position],
+            held: event.held,
+            state,
+            limit: event.limit,
+            key_index: event.key_index,
+        })
     }
 
-    pub(super) fn outcomes(self, reply: &IncrementReply) -> Vec<Result<Reserved, ClientError>> {
-        (0..reply.values.len()).map(|position| self.outcome(reply, position)).collect()
+    pub(super) fn outcomes(self, calls: &Calls, reply: &IncrementReply) -> Vec<Result<Reserved, ClientError>> {
+        calls.iter().map(|call| self.call_outcome(reply, call)).collect()
     }
 
-    pub(super) fn single(self, key: &[u8], amount: i64, id: &[u8]) -> Result<Batch, ClientError> {
+    /// The result of a batch with one call.
+    pub(super) fn only_outcome(self, reply: &IncrementReply) -> Result<Reserved, ClientError> {
+        self.call_outcome(reply, 0..reply.values.len())
+    }
+
+    pub(super) fn single(self, keys: &impl CallKeys, amount: i64, id: &[u8]) -> Result<Batch, ClientError> {
         let mut batch = ReserveBatch::new(self)?;
-        batch.push(key, amount, id)?;
+        batch.push_call(keys, amount, id)?;
         Ok(batch.into())
     }
 }
@@ -155,10 +205,18 @@ impl ReserveBatch {
     /// # Errors
     /// The amount is not positive, the key or the id breaks a limit, or the batch is full. The batch is unchanged.
     pub fn push(&mut self, key: &[u8], amount: i64, id: &[u8]) -> Result<(), EventError> {
+        self.push_call(&key, amount, id)
+    }
+
+    /// Like [`ReserveBatch::push`], for keys that may be [`Linked`].
+    ///
+    /// # Errors
+    /// As for [`ReserveBatch::push`], or the keys cannot be linked.
+    pub fn push_call(&mut self, keys: &impl CallKeys, amount: i64, id: &[u8]) -> Result<(), EventError> {
         if amount <= 0 {
             return Err(EventError::AmountNotPositive(amount));
         }
-        self.events.push(key, amount, id)
+        self.events.push_call(keys, amount, id)
     }
 
     /// Number of reservations.
@@ -214,8 +272,27 @@ impl ReleaseBatch {
     /// # Errors
     /// The key or the id breaks a limit, or the batch is full. The batch is unchanged.
     pub fn push(&mut self, key: &[u8], id: &[u8]) -> Result<(), EventError> {
+        self.push_call(&key, id)
+    }
+
+    /// Like [`ReleaseBatch::push`], for keys that may be [`Linked`].
+    ///
+    /// # Errors
+    /// As for [`ReleaseBatch::push`], or the keys cannot be linked.
+    pub fn push_call(&mut self, keys: &impl CallKeys, id: &[u8]) -> Result<(), EventError> {
         check_id(id)?;
-        Ok(self.0.push_event(key, 0, id)?)
+        self.0.push_call(keys.call_keys(), 0, id)
+    }
+
+    /// The batch that releases a key's hold by its handle, and all holds that are linked with it. Read the reply with
+    /// [`ReleaseBatch::outcome`].
+    ///
+    /// # Errors
+    /// The key breaks a limit.
+    pub fn of_handle(key: &[u8], handle: HoldHandle) -> Result<Batch, ClientError> {
+        let mut batch = ReleaseBatch::new().0.with_action(EventAction::ReleaseHandle);
+        batch.push_event(key, 0, &handle.0)?;
+        Ok(batch)
     }
 
     /// Number of releases.
@@ -243,13 +320,26 @@ impl ReleaseBatch {
         }
     }
 
-    pub(super) fn outcomes(reply: &IncrementReply) -> Vec<Result<bool, ClientError>> {
-        (0..reply.values.len()).map(|position| ReleaseBatch::outcome(reply, position)).collect()
+    /// Whether the call whose keys are at these positions has ended a hold on any of them.
+    ///
+    /// # Errors
+    /// As for [`ReleaseBatch::outcome`].
+    pub fn call_outcome(reply: &IncrementReply, mut call: Range<usize>) -> Result<bool, ClientError> {
+        call.try_fold(false, |has_ended, position| Ok(ReleaseBatch::outcome(reply, position)? || has_ended))
     }
 
-    pub(super) fn single(key: &[u8], id: &[u8]) -> Result<Batch, ClientError> {
+    pub(super) fn outcomes(calls: &Calls, reply: &IncrementReply) -> Vec<Result<bool, ClientError>> {
+        calls.iter().map(|call| ReleaseBatch::call_outcome(reply, call)).collect()
+    }
+
+    /// The result of a batch with one call.
+    pub(super) fn only_outcome(reply: &IncrementReply) -> Result<bool, ClientError> {
+        ReleaseBatch::call_outcome(reply, 0..reply.len())
+    }
+
+    pub(super) fn single(keys: &impl CallKeys, id: &[u8]) -> Result<Batch, ClientError> {
         let mut batch = ReleaseBatch::new();
-        batch.push(key, id)?;
+        batch.push_call(keys, id)?;
         Ok(batch.into())
     }
 }
@@ -321,7 +411,8 @@ impl Lookup {
     pub fn of(reply: &GetReply, position: usize) -> Result<Lookup, ClientError> {
         let (&count, (held, state)) =
             reply.counts.get(position).zip(reply.lookup(position)).ok_or_else(unexpected_reply)?;
-        Ok(Lookup { count, held, state })
+        let limit = reply.extra().limits.get(position).copied().filter(|limit| *limit != i64::MAX);
+        Ok(Lookup { count, held, state, limit })
     }
 
     pub(super) fn all_of(reply: &GetReply) -> Result<Vec<Lookup>, ClientError> {

@@ -160,7 +160,9 @@ impl IncrementOptions {
     #[must_use]
     pub fn limit(self, reported: Option<Limit>) -> Limit {
         let Limit { bounds, resets_at } = reported.unwrap_or(Limit { bounds: Bounds::NONE, resets_at: None });
-        Limit { bounds: self.update().bounds_in(bounds), resets_at }
+        // The reported maximum is the lower one only if it is a key's limit, which a request cannot raise.
+        let own = self.update().bounds_in(bounds);
+        Limit { bounds: Bounds { maximum: own.maximum.min(bounds.maximum), ..own }, resets_at }
     }
 
     /// The conditional operation for a step of `delta`, if there is a TTL.

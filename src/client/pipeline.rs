@@ -188,6 +188,11 @@ impl Pipeline {
         self.encoder.within(scope);
     }
 
+    /// Sets whether the next request ignores the limits of a metered namespace.
+    pub(super) fn ignoring_limits(&mut self, ignores_limits: bool) {
+        self.encoder.ignoring_limits(ignores_limits);
+    }
+
     /// Appends a request of any kind, and returns its id.
     pub(super) fn request(&mut self, expected: Expected, write: impl FnOnce(&mut Encoder, &mut Vec<u8>, u64)) -> u64 {
         self.last_id += 1;

@@ -11,6 +11,7 @@
 
 mod calendars;
 mod closing;
+mod companions;
 mod differences;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ use crate::types::limits::{
     EVENT_TTL_SECONDS_DEFAULT, NAMESPACE_NAME_BYTES_MAX, NAMESPACE_PERIOD_SECONDS_MAX, NAMESPACE_PERIODS_MAX,
     NAMESPACES_MAX,
 };
+use crate::types::metering::Metering;
 use crate::types::namespace::{Namespace, NamespaceChange, NamespaceList, NamespaceSettings, Periods};
 use crate::types::update::Bounds;
 use crate::wire::calls::Payload;
@@ -101,26 +103,28 @@ impl Encode for Namespace {
     fn put(&self, out: &mut Vec<u8>) {
         self.id.put(out);
         self.name.put(out);
+        self.metering.put(out);
         IdTtl(Some(self.id_ttl_seconds).filter(|seconds| *seconds != EVENT_TTL_SECONDS_DEFAULT)).put(out);
         (ClosablePeriods(self.periods, self.closing), (self.bounds, self.cleared)).put(out);
     }
 
     fn take(rest: &mut Reader<'_>) -> Result<Namespace, DecodeError> {
-        let (id, name) = Encode::take(rest)?;
+        let ((id, name), metering) = Encode::take(rest)?;
         let id_ttl_seconds = IdTtl::take(rest)?.0.unwrap_or(EVENT_TTL_SECONDS_DEFAULT);
         let (ClosablePeriods(periods, closing), (bounds, cleared)) = Encode::take(rest)?;
-        Ok(Namespace { id, name, periods, bounds, id_ttl_seconds, cleared, closing })
+        Ok(Namespace { id, name, periods, bounds, id_ttl_seconds, cleared, closing, metering })
     }
 }
 
 impl Encode for NamespaceSettings {
     fn put(&self, out: &mut Vec<u8>) {
-        ((self.id, ClosablePeriods(self.periods, self.closing)), (self.bounds, self.first_kept)).put(out);
+        (((self.id, self.metering), ClosablePeriods(self.periods, self.closing)), (self.bounds, self.first_kept))
+            .put(out);
     }
 
     fn take(rest: &mut Reader<'_>) -> Result<NamespaceSettings, DecodeError> {
-        let ((id, ClosablePeriods(periods, closing)), (bounds, first_kept)) = Encode::take(rest)?;
-        Ok(NamespaceSettings { id, periods, bounds, first_kept, closing })
+        let (((id, metering), ClosablePeriods(periods, closing)), (bounds, first_kept)) = Encode::take(rest)?;
+        Ok(NamespaceSettings { id, periods, bounds, first_kept, closing, metering })
     }
 }
 
@@ -210,9 +214,9 @@ impl Namespaces {
         let settings = |changes: &Changes| {
             let first_kept: BTreeMap<NamespaceId, u32> = changes.first_kept.iter().copied().collect();
             let of = |namespace: &Namespace| {
-                let Namespace { id, periods, bounds, closing, .. } = *namespace;
+                let Namespace { id, periods, bounds, closing, metering, .. } = *namespace;
                 let first_kept = first_kept.get(&id).copied();
-                let settings = NamespaceSettings { id, periods, bounds, first_kept, closing };
+                let settings = NamespaceSettings { id, periods, bounds, first_kept, closing, metering };
                 (!namespace.is_plain() || first_kept.is_some()).then_some(settings)
             };
             self.staying().filter_map(of).collect()
@@ -294,10 +298,15 @@ impl Namespaces {
 
     /// Applies a change that is about namespaces. Returns whether anything has changed.
     pub(super) fn apply(&mut self, revision: Revision, change: &ClusterChange) -> Result<bool, ChangeError> {
+        let subject = companions::subject_of(change);
+        subject.map_or(Ok(()), |id| self.check_not_companion(id))?;
         let has_changed = match *change {
             ClusterChange::CreateNamespace(ref wanted) => self.create(wanted)?,
             ClusterChange::ClearNamespace { id, after } => self.clear(revision, id, after)?,
-            ClusterChange::DropNamespace(id) => self.remove(revision, id),
+            ClusterChange::DropNamespace(id) => {
+                self.companions_of(id).for_each(|companion| _ = self.remove(revision, companion));
+                self.remove(revision, id)
+            }
             ClusterChange::DropPlainNamespace(id) => match self.find(id).filter(|one| !one.is_plain()) {
                 Some(namespace) => return Err(ChangeError::NamespaceNotPlain(namespace.name.clone())),
                 None => self.remove(revision, id),
@@ -316,6 +325,7 @@ impl Namespaces {
         };
         if has_changed {
             self.revision = revision;
+            subject.into_iter().for_each(|id| self.align_top_ups(id));
         }
         Ok(has_changed)
     }
@@ -331,7 +341,8 @@ impl Namespaces {
                 known.bounds = wanted.bounds;
             }
             // A retry, or somebody was faster.
-            let is_same = (known.periods, known.bounds) == (wanted.periods, wanted.bounds)
+            let is_same = (known.periods, known.bounds, known.metering)
+                == (wanted.periods, wanted.bounds, wanted.metering)
                 && known.accepts_id_ttl(wanted.id_ttl_seconds)
                 && !self.calendars.contains_key(&known.id);
             return if is_same { Ok(false) } else { Err(ChangeError::NamespaceExists(wanted.name.clone())) };
@@ -342,33 +353,39 @@ impl Namespaces {
     /// Adds a namespace whose name is free.
     fn add(&mut self, wanted: &Namespace, calendar: Option<Calendar>) -> Result<bool, ChangeError> {
         check(wanted)?;
-        if self.existing.len() >= NAMESPACES_MAX {
+        let id = NamespaceId(self.last.0 + 1);
+        let created = Namespace { id, cleared: Revision(0), closing: Closing::default(), ..wanted.clone() };
+        let companions = self.new_companions(&created)?;
+        if self.existing.len() + companions.len() >= NAMESPACES_MAX {
             return Err(ChangeError::BadSetting(format!(
                 "a cluster has at most {NAMESPACES_MAX} namespaces; drop one that is not needed"
             )));
         }
-        let id = NamespaceId(self.last.0 + 1);
-        let created = Namespace { id, cleared: Revision(0), closing: Closing::default(), ..wanted.clone() };
         self.check_periods(&created, calendar.as_ref())?;
-        self.calendars.extend(calendar.map(|calendar| (created.id, calendar)));
-        self.last = created.id;
+        self.calendars.extend(calendar.map(|calendar| (id, calendar)));
+        self.last = companions.last().map_or(id, |last| last.id);
         self.existing.push(created);
+        self.existing.extend(companions);
+        self.align_top_ups(id);
         Ok(true)
     }
 
-    /// Checks that the periods of a namespace fit beside those of the others.
+    /// Checks that the periods of a namespace and its companions fit beside those of the others.
     fn check_periods(&self, wanted: &Namespace, calendar: Option<&Calendar>) -> Result<(), ChangeError> {
-        let others = self.existing.iter().filter(|other| other.id != wanted.id);
+        let others = self.existing.iter().filter(|other| other.metering.parent(other.id) != wanted.id);
         let others: usize = others.map(|other| period_count(other, self.calendars.get(&other.id))).sum();
-        let advice = match NAMESPACE_PERIODS_MAX.saturating_sub(others) {
-            free if period_count(wanted, calendar) <= free => return Ok(()),
+        // The top-ups have the same periods, and the limits take one.
+        let (copies, limits) = if wanted.metering == Metering::Usage { (2, 1) } else { (1, 0) };
+        let own = period_count(wanted, calendar);
+        let advice = match NAMESPACE_PERIODS_MAX.saturating_sub(others + limits) / copies {
+            free if own <= free => return Ok(()),
             0 => "lower the retention of another one with `dkc namespace set NAME --keep`".to_owned(),
             free => format!("keep at most {}", free - 1),
         };
         Err(ChangeError::BadSetting(format!(
             "all namespaces together have at most {NAMESPACE_PERIODS_MAX} periods, including the current ones; the \
              others have {others}, and this one would have {}; {advice}",
-            period_count(wanted, calendar)
+            own * copies + limits
         )))
     }
 

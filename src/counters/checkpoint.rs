@@ -223,7 +223,8 @@ impl CountersRestore {
     /// Begins without pages. `setup` must have the secret with which the pages were saved.
     #[must_use]
     pub fn new(setup: CountersConfig) -> CountersRestore {
-        CountersRestore::hashed_by(setup, KeyHash::of)
+        let route = setup.route();
+        CountersRestore::hashed_by(setup, route)
     }
 
     pub(super) fn hashed_by(setup: CountersConfig, route: RoutingHash) -> CountersRestore {

@@ -94,6 +94,7 @@ use crate::types::keys::PackedKeys;
 #[cfg(doc)]
 use crate::types::limits::KEY_INLINE_BYTES_MAX;
 use crate::types::limits::{KEY_BYTES_MAX, PAGE_KEYS_MAX, TOP_SLICE_MEMBERS};
+use crate::types::metering::KeyHasher;
 use crate::types::operation::KeyState;
 use crate::types::prng::mix;
 use crate::types::totals::Totals;
@@ -276,6 +277,8 @@ pub struct CountersConfig {
     pub founding_shards: Option<usize>,
     /// The cluster's seed for hashing keys with [`KeyHash::of`].
     pub routing_seed: u64,
+    /// Whether keys are hashed with [`KeyHash::grouped`] instead.
+    pub is_grouped: bool,
     /// Random bits of the process, unknown outside it. They protect against hash flooding. No answer depends on them,
     /// except for the scan order of keys that were chosen so that their hashes collide.
     pub secret: HashSecret,
@@ -298,6 +301,16 @@ pub struct CountersConfig {
 }
 
 impl CountersConfig {
+    /// This configuration for a table whose keys have this hasher.
+    #[must_use]
+    pub fn hashed_by(&self, KeyHasher { seed, is_grouped }: KeyHasher) -> CountersConfig {
+        CountersConfig { routing_seed: seed, is_grouped, ..self.clone() }
+    }
+
+    fn route(&self) -> RoutingHash {
+        if self.is_grouped { KeyHash::grouped } else { KeyHash::of }
+    }
+
     /// The default configuration for one of this many founding shards of a cluster.
     #[must_use]
     pub fn of_shard(hashes: HashRange, routing_seed: u64, shards: usize) -> CountersConfig {
@@ -318,6 +331,7 @@ impl CountersConfig {
             founding_hashes: None,
             founding_shards: None,
             routing_seed,
+            is_grouped: false,
             secret: HashSecret::default(),
             candidates,
             candidates_if_large: 0,
@@ -349,7 +363,8 @@ impl Counters {
     /// An empty set of counters.
     #[must_use]
     pub fn new(setup: CountersConfig) -> Counters {
-        Counters::hashed_by(setup, KeyHash::of)
+        let route = setup.route();
+        Counters::hashed_by(setup, route)
     }
 
     /// Like [`Counters::new`], with another routing hash, such as one that an attacker would like.
@@ -405,7 +420,7 @@ impl Counters {
     ) {
         match update {
             Update::Add if inherited == Bounds::NONE => self.apply_batch(batch, outcomes),
-            Update::Delete => self.delete(batch, outcomes),
+            Update::Delete | Update::Erase => self.delete(batch, outcomes),
             _ => {
                 let limits = Limits::of(update, inherited, held, FormatLevel::FIRST);
                 self.add_within(&limits, batch, |outcome, _| outcomes.push(outcome));

@@ -125,7 +125,9 @@ pub fn updated(update: Update, count: Option<i64>, delta: i64) -> (Option<i64>, 
 
     let fits = (lowest..=highest).contains(&(before + wanted));
     let added = match update {
-        Update::Delete => return (None, count.map_or(IncrementOutcome::NoKey, IncrementOutcome::Deleted)),
+        Update::Delete | Update::Erase => {
+            return (None, count.map_or(IncrementOutcome::NoKey, IncrementOutcome::Deleted));
+        }
         Update::Add if !fits => return (count, IncrementOutcome::Overflow),
         Update::AddWithin(_) | Update::AddInheriting(_) if !fits => {
             return (count, IncrementOutcome::OutOfBounds(before as i64));

@@ -318,6 +318,12 @@ impl Gateway {
             return false;
         }
 
+        if let Request::Increment(write) = &request
+            && write.amends()
+        {
+            self.access.audit_amendment(self.now, &self.view, context.connection, write, scope);
+        }
+
         // Each part carries the ticket, by which its answer finds the request.
         let ticket = self.in_flight.open(now);
         let window_bytes = if writes_keys(&request) { context.payload_bytes } else { 0 };

@@ -2,7 +2,7 @@
 
 use super::Gateway;
 use super::connections::ReplyContext;
-use crate::types::ids::{KeyHash, NamespaceId};
+use crate::types::ids::NamespaceId;
 use crate::types::user::Right;
 use crate::wire::calls::hot_keys::{HotKey, HotKeyList, SampleKeys};
 use crate::wire::calls::local_state::{LocalState, ReadLocalState};
@@ -42,7 +42,8 @@ impl Gateway {
                 NamespaceId::DEFAULT => None,
                 _ => Some(self.view.namespaces.all().find(id)?.name.clone()),
             };
-            let shard = map.shard_of(KeyHash::of(id.routing_seed(map.founding().routing_seed), &key));
+            let metering = self.view.namespaces.all().find(id).map(|one| one.metering).unwrap_or_default();
+            let shard = map.shard_of(metering.hasher(id, map.founding().routing_seed).hash(&key));
             Some(HotKey { namespace, key, shard, requests })
         };
         sampling.read(self.now, describe)

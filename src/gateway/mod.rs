@@ -40,6 +40,7 @@ mod hot_keys;
 mod in_flight;
 mod intake;
 mod local_calls;
+mod metering;
 mod namespaces;
 mod neighbours;
 mod output;

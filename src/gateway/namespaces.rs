@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::cluster::namespaces::Namespaces;
+use crate::gateway::metering;
 use crate::mutant::mutant;
 use crate::types::calendar::Calendar;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::limits::EVENT_TTL_SECONDS_MAX;
+use crate::types::metering::Metering;
 use crate::types::namespace::{Namespace, PartScope, Periods, Scope};
 use crate::types::operation::Case;
+use crate::types::reservation::EventAction;
 use crate::wire::calls::AnyControl;
 use crate::wire::client::{IncrementRequest, NamespacesRequest, Request};
 
@@ -47,6 +50,13 @@ impl KnownNamespaces {
 
     pub(crate) fn named(&self, name: &str) -> Option<&Namespace> {
         self.all.find(*self.by_name.get(name)?)
+    }
+
+    /// The name by which permissions judge the namespace with this name, and whether that is a companion.
+    pub(crate) fn owner_of<'a>(&'a self, name: &'a str) -> (&'a str, bool) {
+        let may_be_companion = Metering::COMPANIONS.iter().any(|role| name.ends_with(role.suffix()));
+        let found = may_be_companion.then(|| self.named(name)).flatten();
+        found.map_or((name, false), |namespace| (namespace.owner_name(), namespace.metering.is_companion()))
     }
 
     pub(crate) fn calendar(&self, id: NamespaceId) -> Option<&Calendar> {
@@ -137,7 +147,9 @@ impl KnownNamespaces {
         }
 
         let has_ids = || match request {
-            Request::Increment(request) => request.events.is_some(),
+            Request::Increment(request) => {
+                request.events.is_some_and(|events| events.action != EventAction::ReleaseHandle)
+            }
             Request::Get(request) => request.ids.is_some_and(|ids| !ids.is_empty()),
             _ => false,
         };
@@ -147,7 +159,7 @@ impl KnownNamespaces {
                         duplicate would be applied in the next period";
             return Err((ErrorCode::Unsupported, text));
         }
-        Ok(scope)
+        metering::refusal(request, scope.metering).map_or(Ok(scope), |text| Err((ErrorCode::Refused, text)))
     }
 
     /// The counters of a scope in each shard.
@@ -169,6 +181,7 @@ impl KnownNamespaces {
             return Err(if is_new { ErrorCode::Unavailable } else { ErrorCode::NoNamespace });
         };
 
+        let metering = namespace.metering;
         let period = match namespace.periods {
             None => 0,
             Some(periods) => {
@@ -184,19 +197,19 @@ impl KnownNamespaces {
                 // The retention may have been raised, so the shards decide. The part says how much it needs.
                 if let Some(kept) = age.filter(|age| *age > periods.kept && namespaces.has_settings()) {
                     let periods = Some(Periods { kept, ..periods });
-                    return Ok(PartScope { namespace: namespace.id, periods, period });
+                    return Ok(PartScope { namespace: namespace.id, periods, period, metering });
                 }
 
                 // Shards keep a calendar period longer than its retention, because periods differ in length.
                 let has_expired = calendar.zip(at).is_some_and(|(calendar, at)| at < calendar.oldest(now));
                 if has_expired || period > present || present - period > periods.kept.into() {
                     // Only the shards know whether an earlier attempt was counted.
-                    let scope = PartScope { namespace: namespace.id, periods: namespace.periods, period };
+                    let scope = PartScope { namespace: namespace.id, periods: namespace.periods, period, metering };
                     return may_be_retry.then_some(scope.for_retries_only()).ok_or(ErrorCode::NoPeriod);
                 }
                 period
             }
         };
-        Ok(PartScope { namespace: namespace.id, periods: namespace.periods, period })
+        Ok(PartScope { namespace: namespace.id, periods: namespace.periods, period, metering })
     }
 }

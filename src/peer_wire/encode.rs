@@ -435,6 +435,7 @@ impl Encoder {
             period_seconds,
             periods_kept,
             period: scope.period,
+            metering: scope.metering as u8,
             ..fields
         };
         fb::PartBody::create(&mut self.builder, &args)
@@ -456,7 +457,7 @@ impl Encoder {
     fn shard_queries(&mut self, ShardQueries { ties, queries }: &ShardQueries) -> fb::PartBodyArgs<'static> {
         let tables = queries.iter().map(|(scope, _)| {
             let (period_seconds, periods_kept) = Periods::numbers(scope.periods);
-            fb::QueryTable::new(scope.period, scope.namespace.0, period_seconds, periods_kept)
+            fb::QueryTable::new(scope.period, scope.namespace.0, period_seconds, periods_kept, scope.metering as u8)
         });
         let tables = Some(self.builder.create_vector_from_iter(tables));
         let queries = queries.iter().map(|(_, wanted)| (Scope::default(), wanted.clone())).collect();

@@ -2739,6 +2739,7 @@ impl ::core::fmt::Debug for QueryTable {
       .field("namespace", &self.namespace())
       .field("period_seconds", &self.period_seconds())
       .field("periods_kept", &self.periods_kept())
+      .field("metering", &self.metering())
       .finish()
   }
 }
@@ -2787,12 +2788,14 @@ impl<'a> QueryTable {
     namespace: u32,
     period_seconds: u32,
     periods_kept: u32,
+    metering: u8,
   ) -> Self {
     let mut s = Self([0; 24]);
     s.set_period(period);
     s.set_namespace(namespace);
     s.set_period_seconds(period_seconds);
     s.set_periods_kept(periods_kept);
+    s.set_metering(metering);
     s
   }
 
@@ -2908,6 +2911,35 @@ impl<'a> QueryTable {
         &x_le as *const _ as *const u8,
         self.0[16..].as_mut_ptr(),
         ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn metering(&self) -> u8 {
+    let mut mem = ::core::mem::MaybeUninit::<<u8 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[20..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u8 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_metering(&mut self, x: u8) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[20..].as_mut_ptr(),
+        ::core::mem::size_of::<<u8 as ::flatbuffers::EndianScalar>::Scalar>(),
       );
     }
   }
@@ -4663,6 +4695,7 @@ impl<'a> PartBody<'a> {
   pub const VT_EARLIER: ::flatbuffers::VOffsetT = 60;
   pub const VT_DIGESTS: ::flatbuffers::VOffsetT = 62;
   pub const VT_TABLES: ::flatbuffers::VOffsetT = 64;
+  pub const VT_METERING: ::flatbuffers::VOffsetT = 66;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -4699,6 +4732,7 @@ impl<'a> PartBody<'a> {
     if let Some(x) = args.key_ends { builder.add_key_ends(x); }
     if let Some(x) = args.bytes { builder.add_bytes(x); }
     builder.add_count(args.count);
+    builder.add_metering(args.metering);
     builder.add_descending_ties(args.descending_ties);
     builder.add_input_complete(args.input_complete);
     builder.add_tracks_input(args.tracks_input);
@@ -4946,6 +4980,14 @@ impl<'a> PartBody<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, QueryTable>>>(PartBody::VT_TABLES, None)}
   }
+  /// For counter reads: the namespace's role, as Metering in client.fbs.
+  #[inline]
+  pub fn metering(&self) -> u8 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u8>(PartBody::VT_METERING, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for PartBody<'_> {
@@ -4986,6 +5028,7 @@ impl ::flatbuffers::Verifiable for PartBody<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("earlier", Self::VT_EARLIER, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("digests", Self::VT_DIGESTS, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, QueryTable>>>("tables", Self::VT_TABLES, false)?
+     .verify_field::<u8>("metering", Self::VT_METERING, false)?
      .finish();
     Ok(())
   }
@@ -5022,6 +5065,7 @@ pub struct PartBodyArgs<'a> {
     pub earlier: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
     pub digests: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub tables: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, QueryTable>>>,
+    pub metering: u8,
 }
 impl<'a> Default for PartBodyArgs<'a> {
   #[inline]
@@ -5058,6 +5102,7 @@ impl<'a> Default for PartBodyArgs<'a> {
       earlier: None,
       digests: None,
       tables: None,
+      metering: 0,
     }
   }
 }
@@ -5192,6 +5237,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PartBodyBuilder<'a, 'b, A> {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(PartBody::VT_TABLES, tables);
   }
   #[inline]
+  pub fn add_metering(&mut self, metering: u8) {
+    self.fbb_.push_slot::<u8>(PartBody::VT_METERING, metering, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PartBodyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     PartBodyBuilder {
@@ -5240,6 +5289,7 @@ impl ::core::fmt::Debug for PartBody<'_> {
       ds.field("earlier", &self.earlier());
       ds.field("digests", &self.digests());
       ds.field("tables", &self.tables());
+      ds.field("metering", &self.metering());
       ds.finish()
   }
 }

@@ -53,6 +53,7 @@ use crate::types::session::{InputProgress, NamedSession, NamedState, RequestSeq}
 use crate::types::totals::{TopWindow, Totals};
 use crate::wire::calls::rankings::{RankingList, ReadRankings};
 use crate::wire::calls::{AnyControl, Payload as _};
+use crate::wire::client::namespaces::decode_metering;
 use crate::wire::client::{ScanReply, ScanRequest, SessionList};
 use crate::wire::frame::FrameKind;
 use crate::wire::payload::{
@@ -422,7 +423,8 @@ fn stamp(stamp: &fb::PartStamp) -> Result<RequestSeq, PayloadError> {
 
 fn part(shard: ShardId, table: fb::PartBody<'_>) -> Result<PartBody, PayloadError> {
     let periods = Periods::of_numbers(table.period_seconds(), table.periods_kept());
-    let scope = PartScope { namespace: NamespaceId(table.namespace()), periods, period: table.period() };
+    let metering = decode_metering(table.metering())?;
+    let scope = PartScope { namespace: NamespaceId(table.namespace()), periods, period: table.period(), metering };
     let body = question(shard, table)?;
     match body {
         PartBody::Get { .. } | PartBody::TopK { .. } | PartBody::TopRecent { .. } | PartBody::Scan(..) => {
@@ -547,12 +549,16 @@ fn shard_queries(table: &fb::PartBody<'_>) -> Result<ShardQueries, PayloadError>
     let ReadRankings { ties, queries } = ReadRankings::decode_part(table.bytes().unwrap_or_default().bytes())?;
     let tables = table.tables().unwrap_or_default();
     expect_length("tables", tables.len(), queries.len())?;
-    let scopes = tables.iter().map(|one| PartScope {
-        namespace: NamespaceId(one.namespace()),
-        periods: Periods::of_numbers(one.period_seconds(), one.periods_kept()),
-        period: one.period(),
-    });
-    Ok(ShardQueries { ties, queries: scopes.zip(queries).map(|(scope, (_, wanted))| (scope, wanted)).collect() })
+    let query = |(table, (_, wanted)): (&fb::QueryTable, _)| {
+        let scope = PartScope {
+            namespace: NamespaceId(table.namespace()),
+            periods: Periods::of_numbers(table.period_seconds(), table.periods_kept()),
+            period: table.period(),
+            metering: decode_metering(table.metering())?,
+        };
+        Ok((scope, wanted))
+    };
+    Ok(ShardQueries { ties, queries: tables.iter().zip(queries).map(query).collect::<Result<_, PayloadError>>()? })
 }
 
 /// Decodes what the cluster's own codec has encoded.

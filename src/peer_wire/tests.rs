@@ -168,7 +168,12 @@ fn bodies() -> Vec<PartBody> {
         PartBody::Rankings(Arc::new(ShardQueries {
             ties: TieOrder::Descending,
             queries: vec![(
-                PartScope { namespace: NamespaceId(2), periods: Some(Periods { seconds: 60, kept: 1 }), period: 9 },
+                PartScope {
+                    namespace: NamespaceId(2),
+                    periods: Some(Periods { seconds: 60, kept: 1 }),
+                    period: 9,
+                    ..PartScope::DEFAULT
+                },
                 Wanted::Range { start: 5, rows: 0 },
             )],
         })),

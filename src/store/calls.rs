@@ -13,7 +13,7 @@ use std::sync::Arc;
 use crate::store::Store;
 use crate::store::counting::CountingShard;
 use crate::store::counting::backups::{read_closings, read_history, reset_windows, restore_history};
-use crate::store::counting::holds::count_remaining;
+use crate::store::counting::holds::{count_remaining, list_holds};
 use crate::store::counting::id_backups::{read_ids, read_keys, restore_ids, restore_keyless_ids};
 use crate::store::machine::ApplyError;
 use crate::store::meta::backups::{read_catalog, restore_names};
@@ -41,7 +41,8 @@ fn handler(call: &AnyControl) -> Handler<'_> {
         AnyControl::SetZone(call) => meta_write(call, calendars::set_zone),
         AnyControl::DescribeNamespace(call) => meta_read(call, calendars::describe),
 
-        // Closed periods.
+        // Holds, and closed periods.
+        AnyControl::ListHolds(call) => store_read(call, |store, at, call| list_holds(&store.replicas[at], call)),
         AnyControl::CountHolds(call) => store_read(call, |store, at, call| count_remaining(&store.replicas[at], *call)),
 
         // Users.

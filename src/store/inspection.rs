@@ -9,7 +9,7 @@ use crate::store::counting::events::{IdKey, StoredId};
 use crate::store::counting::tables::Table;
 use crate::store::meta::cluster_view::MetaLeader;
 use crate::types::cluster::ClusterStatus;
-use crate::types::ids::{FormatLevel, KeyHash, SessionId, ShardId, UnixMillis, UnixSeconds};
+use crate::types::ids::{FormatLevel, SessionId, ShardId, UnixMillis, UnixSeconds};
 use crate::types::namespace::{PartScope, Periods};
 use crate::types::update::Update;
 
@@ -33,22 +33,22 @@ impl Store {
         let Some(shard) = replica.machine.counting_mut() else { return };
         let tables: Vec<_> = shard.tables.iter().map(|(key, _)| key).collect();
         let (table, choice) = (tables[choice as usize % tables.len()], choice as usize / tables.len());
-        let Some(Table { counters, ids, .. }) = shard.tables.get_mut(table) else { return };
+        let Some(Table { counters, ids, metering, .. }) = shard.tables.get_mut(table) else { return };
         let id = ids.iter_from(IdKey::FIRST).nth(choice % (2 * ids.len() as usize + 1));
         if let Some(mut id) = id.filter(|id| id.record.deadline < u32::MAX) {
             id.record.deadline = u32::MAX;
             return ids.entry(id.key()).set(id, 0);
         }
-        let seed = table.namespace.routing_seed(self.cluster.map().routing_seed);
+        let hasher = metering.hasher(table.namespace, self.cluster.map().routing_seed);
         let existing = counters.counters_in(range).nth(choice / 3 % counters.len().max(1) as usize);
         let mut new_keys = (0u64..).map(|number| format!("forged {number}").into_bytes());
         let (update, key, delta) = match (existing, choice % 3) {
             (Some(counter), 0) => (Update::Add, Some(counter.key.to_vec()), if counter.count > 0 { -1 } else { 1 }),
             (Some(counter), 1) => (Update::Delete, Some(counter.key.to_vec()), 0),
-            _ => (Update::Add, new_keys.find(|key| range.contains(KeyHash::of(seed, key))), 1),
+            _ => (Update::Add, new_keys.find(|key| range.contains(hasher.hash(key))), 1),
         };
         let key = key.unwrap_or_default();
-        counters.update(update, &[Increment { hash: KeyHash::of(seed, &key), key: &key, delta }], &mut Vec::new());
+        counters.update(update, &[Increment { hash: hasher.hash(&key), key: &key, delta }], &mut Vec::new());
     }
 
     /// Whether the replica of a shard is quarantined here.

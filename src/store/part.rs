@@ -206,6 +206,7 @@ pub enum PartBody {
     },
     /// A linearizable read of counts, held amounts and event ids. Its [`PartResult::Counts`] has three numbers for each
     /// key: all counts, then all held amounts, then the [`IdState`](crate::types::reservation::IdState) of each id.
+    /// In a metered namespace, each key's limit follows, or `None` if the shard does not know the namespace yet.
     Lookup {
         /// Keys to read.
         keys: PackedKeys,

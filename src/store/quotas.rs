@@ -85,7 +85,7 @@ impl Quotas {
             // A namespace keeps its name, so only one that comes or goes changes what a quota includes.
             let Some(namespace) = old.xor(new) else { continue };
             let quotas = self.tracked.values_mut();
-            for quota in quotas.filter(|quota| quota.usage.quota.pattern.matches(Some(&namespace.name))) {
+            for quota in quotas.filter(|quota| quota.usage.quota.pattern.matches(Some(namespace.owner_name()))) {
                 match quota.namespaces.binary_search(&namespace.id) {
                     Ok(position) => _ = quota.namespaces.remove(position),
                     Err(position) => quota.namespaces.insert(position, namespace.id),
@@ -101,7 +101,7 @@ impl Quotas {
         self.tracked.clear();
         for quota in &state.quotas().quotas {
             let default = quota.pattern.matches(None).then_some(NamespaceId::DEFAULT);
-            let named = state.namespaces().all().iter().filter(|one| quota.pattern.matches(Some(&one.name)));
+            let named = state.namespaces().all().iter().filter(|one| quota.pattern.matches(Some(one.owner_name())));
             let namespaces = default.into_iter().chain(named.map(|namespace| namespace.id)).collect();
             let bytes_max = quota.size.store_bytes(config.description.stores, config.memory_bytes_max);
             let usage = QuotaUse { quota: quota.clone(), store: config.store, used_bytes: 0, bytes_max };

@@ -160,7 +160,8 @@ impl Store {
         let default_tables = shards.filter_map(|shard| shard.tables.get(TableKey::DEFAULT));
         let default_bytes: u64 = default_tables.map(Table::memory_bytes).sum();
         if named.memory_bytes > default_bytes {
-            viewer.may_see(Some(&named.name)).then(|| (format!("{:?}", named.name), named.memory_bytes))
+            let owner = self.cluster.state.namespaces().named(&named.name)?.owner_name();
+            viewer.may_see(Some(owner)).then(|| (format!("{:?}", named.name), named.memory_bytes))
         } else {
             viewer.may_see(None).then(|| ("the default one".to_owned(), default_bytes))
         }

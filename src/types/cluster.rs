@@ -5,6 +5,7 @@ use super::ids::{FormatLevel, Micros, NamespaceId, NodeId, NodeNumber, Revision,
 use super::limits::EVENT_TTL_SECONDS_DEFAULT;
 use super::limits::{DEAD_AFTER_MICROS_DEFAULT, ZONE_BYTES_MAX};
 use super::location::{StoreAddress, StoreLocation};
+use super::metering::Metering;
 use super::namespace::{Namespace, NamespaceChange};
 
 /// What a node says about itself.
@@ -240,6 +241,7 @@ impl ClusterChange {
     #[must_use]
     pub fn level(&self) -> FormatLevel {
         match self {
+            ClusterChange::CreateNamespace(wanted) if wanted.metering != Metering::Off => FormatLevel::METERING,
             ClusterChange::CreateNamespace(wanted) if wanted.id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT => {
                 FormatLevel::ID_TTLS
             }

@@ -205,6 +205,8 @@ impl FormatLevel {
     pub const CLUSTER_JUMPS: FormatLevel = FormatLevel(13);
     /// One request reads many ranks and ranges, and rows by their counts.
     pub const RANKINGS: FormatLevel = FormatLevel(13);
+    /// Metered namespaces, linked calls, corrections, erasures, handles of holds, and the `bill` permission.
+    pub const METERING: FormatLevel = FormatLevel(13);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(13);
 }

@@ -54,6 +54,10 @@ pub const EVENT_TTL_SECONDS_DEFAULT: u32 = 86_400;
 pub const EVENT_TTL_SECONDS_MAX: u32 = 35 * 86_400;
 /// Maximum TTL of a hold.
 pub const HOLD_TTL_SECONDS_MAX: u32 = 86_400;
+/// Keys of one linked call, including its first key.
+pub const LINKED_KEYS_MAX: usize = 9;
+/// Holds in one reply to a listing.
+pub const HOLDS_LISTED_MAX: usize = 4_096;
 /// Maximum number of cases of one operation.
 pub const OPERATION_CASES_MAX: usize = 64;
 /// Size of one case in a request, bytes.

@@ -27,7 +27,7 @@ pub mod warning;
 pub(crate) mod window;
 
 pub use counting::{
-    bounds, calendar, closing, consistency, event, event_time, held_back, keys, namespace, operation, ranking,
-    reservation, throttle, totals, update,
+    bounds, calendar, closing, consistency, event, event_time, held_back, keys, metering, namespace, operation,
+    ranking, reservation, throttle, totals, update,
 };
 pub use text::{escape, plural, units};

@@ -24,7 +24,9 @@ pub enum Right {
     Increment = 5,
     /// Also change counts in any other way.
     Count = 2,
-    /// Also create, change, clear and drop namespaces.
+    /// Also close periods, correct and erase counts, and write limits and top-ups.
+    Bill = 6,
+    /// Also create, change, clear and drop namespaces, and reopen periods.
     Manage = 3,
     /// Everything, including users, nodes and settings.
     Admin = 4,
@@ -32,8 +34,8 @@ pub enum Right {
 
 impl Right {
     /// All permissions. None includes a later one.
-    pub const ALL: [Right; 6] =
-        [Right::Monitor, Right::Read, Right::Increment, Right::Count, Right::Manage, Right::Admin];
+    pub const ALL: [Right; 7] =
+        [Right::Monitor, Right::Read, Right::Increment, Right::Count, Right::Bill, Right::Manage, Right::Admin];
 
     /// The name in commands and messages.
     #[must_use]
@@ -43,6 +45,7 @@ impl Right {
             Right::Read => "read",
             Right::Increment => "increment",
             Right::Count => "count",
+            Right::Bill => "bill",
             Right::Manage => "manage",
             Right::Admin => "admin",
         }
@@ -55,9 +58,16 @@ impl Right {
             Right::Monitor | Right::Read => other == self,
             Right::Increment => matches!(other, Right::Read | Right::Increment),
             Right::Count => matches!(other, Right::Read | Right::Increment | Right::Count),
+            Right::Bill => other == self || Right::Count.includes(other),
             Right::Manage => !matches!(other, Right::Monitor | Right::Admin),
             Right::Admin => true,
         }
+    }
+
+    /// What a request needs in a companion of a metered namespace, if it needs this permission elsewhere.
+    #[must_use]
+    pub fn in_companion(self) -> Right {
+        if matches!(self, Right::Increment | Right::Count) { Right::Bill } else { self }
     }
 
     /// The permission that a write needs, depending on whether it can only add to counts.
@@ -66,7 +76,7 @@ impl Right {
     }
 }
 
-/// The namespaces to which the `read`, `increment`, `count` and `manage` permissions are limited.
+/// The namespaces to which the `read`, `increment`, `count`, `bill` and `manage` permissions are limited.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NamespaceFilter {
     /// Names of namespaces. A `*` at the end matches any ending.
@@ -146,7 +156,9 @@ impl Rights {
         }
         let Some(NamespaceFilter { patterns, has_default }) = &self.namespaces else { return Ok(()) };
         if self.has(Right::Admin) || !self.has(Right::Read) {
-            return Err("only the read, increment, count and manage permissions can be limited to namespaces".into());
+            return Err(
+                "only the read, increment, count, bill and manage permissions can be limited to namespaces".into()
+            );
         }
         if patterns.len() > USER_PATTERNS_MAX || (patterns.is_empty() && !has_default) {
             return Err(format!("a user can be limited to between 1 and {USER_PATTERNS_MAX} names of namespaces"));

@@ -17,7 +17,7 @@ pub(super) mod cluster;
 mod encode;
 mod events;
 mod lookups;
-pub(super) mod namespaces;
+pub(crate) mod namespaces;
 mod operations;
 mod reply;
 #[cfg(test)]
@@ -32,8 +32,8 @@ pub use lookups::LookupIds;
 pub use operations::{OperateOptions, OperateRequest};
 pub(crate) use reply::StatusExtras;
 pub use reply::{
-    AttachReply, ExtraColumns, FinalizeReply, GetReply, IncrementReply, NodeReadiness, Part, Readiness, Reply,
-    Resolution, ResolveReply, ResolvedPart, ScanReply, SessionList, Status, TopKReply, Welcome, decode_reply,
+    AttachReply, ExtraColumns, FinalizeReply, GetReply, IncrementReply, KeyLimits, NodeReadiness, Part, Readiness,
+    Reply, Resolution, ResolveReply, ResolvedPart, ScanReply, SessionList, Status, TopKReply, Welcome, decode_reply,
 };
 
 use crate::mutant::mutant;
@@ -53,6 +53,7 @@ use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operator::{OperatorKey, PlannedNode};
 use crate::types::prng::mix;
 use crate::types::ranking::TieOrder;
+use crate::types::reservation::EventAction;
 use crate::types::update::{Bounds, OwnBound, Update};
 use crate::types::user::{LoginError, Token};
 use crate::wire::calls::{AnyControl, Payload as _, PlanCluster};
@@ -210,6 +211,7 @@ impl Request<'_> {
             Request::Get(get) => get.scope,
             Request::TopK { scope, .. } | Request::Scan { scope, .. } => *scope,
             Request::Call(AnyControl::ReadRows(call)) => call.scope,
+            Request::Call(AnyControl::ListHolds(call)) => call.scope,
             Request::TopRecent { namespace, .. } => Scope { namespace: *namespace, at: None },
             _ => Scope::default(),
         }
@@ -269,6 +271,8 @@ pub struct IncrementRequest<'a> {
     pub scope: Scope,
     /// Whether counts may leave the bounds of the namespace.
     pub unbounded: bool,
+    /// Whether they may also leave the limits of a metered namespace.
+    pub ignores_limits: bool,
     /// The ids, if the increments are events. Then `update` neither caps nor deletes.
     pub events: Option<EventColumn<'a>>,
 }
@@ -341,6 +345,13 @@ impl<'a> IncrementRequest<'a> {
         i64::from_le_bytes(self.deltas[position])
     }
 
+    /// Whether it is a correction or an erasure. They change closed periods, so they need `bill` and are audited.
+    #[inline]
+    #[must_use]
+    pub fn amends(&self) -> bool {
+        self.update == Update::Erase || self.events.as_ref().is_some_and(|events| events.action == EventAction::Correct)
+    }
+
     /// Whether it can only keep or raise counts. A cap may be below the count, and a sum that overflows is refused.
     #[inline]
     #[must_use]
@@ -348,7 +359,7 @@ impl<'a> IncrementRequest<'a> {
         let adds = match self.update {
             Update::Add | Update::AddWithin(_) | Update::AddInheriting(_) => true,
             Update::Saturate(_) | Update::SaturateInheriting(_) if mutant!("caps-taken-for-increments") => true,
-            Update::Saturate(_) | Update::SaturateInheriting(_) | Update::Delete => false,
+            Update::Saturate(_) | Update::SaturateInheriting(_) | Update::Delete | Update::Erase => false,
         };
         let checked = if mutant!("only-the-first-delta-checked") { 1 } else { self.deltas.len() };
         // Collecting the sign bits takes no branch for each key.
@@ -440,7 +451,7 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
         Some(FrameKind::Increment) => decode_increment(root(payload, 1)?),
         Some(FrameKind::Update) => decode_update(root(payload, 1)?),
         Some(FrameKind::Operate) => operations::decode_request(root(payload, 1)?),
-        Some(kind @ (FrameKind::Events | FrameKind::Reserve | FrameKind::Release)) => {
+        Some(kind @ (FrameKind::Events | FrameKind::Reserve | FrameKind::Release | FrameKind::LinkedEvents)) => {
             events::decode_request(kind, root(payload, 1)?)
         }
 
@@ -584,8 +595,8 @@ fn decode_increment(table: fb::IncrementRequest<'_>) -> Result<Request<'_>, Payl
     let want_values = table.want_values();
     let input_digest = NonZero::new(table.input_digest());
     let scope = scope(table.namespace(), table.at());
-    let unbounded = table.unbounded();
-    Ok(Request::Increment(IncrementRequest { want_values, input_digest, scope, unbounded, ..request }))
+    let (unbounded, ignores_limits) = (table.unbounded(), table.ignores_limits());
+    Ok(Request::Increment(IncrementRequest { want_values, input_digest, scope, unbounded, ignores_limits, ..request }))
 }
 
 fn decode_update(table: fb::UpdateRequest<'_>) -> Result<Request<'_>, PayloadError> {
@@ -600,8 +611,11 @@ fn decode_update(table: fb::UpdateRequest<'_>) -> Result<Request<'_>, PayloadErr
         fb::UpdateKind::Saturate => Update::Saturate(bounds),
         fb::UpdateKind::AddInheriting if let Some(own) = own => Update::AddInheriting(own),
         fb::UpdateKind::SaturateInheriting if let Some(own) = own => Update::SaturateInheriting(own),
-        fb::UpdateKind::Delete if request.deltas().all(|delta| delta == 0) => Update::Delete,
-        fb::UpdateKind::Delete => return Err(PayloadError::malformed("a delete has a delta other than 0")),
+        fb::UpdateKind::Delete | fb::UpdateKind::Erase if request.deltas().any(|delta| delta != 0) => {
+            return Err(PayloadError::malformed("a delete has a delta other than 0"));
+        }
+        fb::UpdateKind::Delete => Update::Delete,
+        fb::UpdateKind::Erase => Update::Erase,
         _ => {
             let text = "this kind of update is not known to this server; upgrade it".to_owned();
             return Err(PayloadError { code: ErrorCode::Unsupported, text });
@@ -612,7 +626,8 @@ fn decode_update(table: fb::UpdateRequest<'_>) -> Result<Request<'_>, PayloadErr
     }
 
     let scope = scope(table.namespace(), table.at());
-    Ok(Request::Increment(IncrementRequest { update, want_values: true, scope, ..request }))
+    let ignores_limits = table.ignores_limits() && matches!(update, Update::AddWithin(_));
+    Ok(Request::Increment(IncrementRequest { update, want_values: true, scope, ignores_limits, ..request }))
 }
 
 fn increments<'a>(
@@ -629,7 +644,18 @@ fn increments<'a>(
     let unbounded = false;
     let want_values = false;
     let input_digest = None;
-    Ok(IncrementRequest { keys, deltas, want_values, update, stamp, input_digest, scope, unbounded, events: None })
+    Ok(IncrementRequest {
+        keys,
+        deltas,
+        want_values,
+        update,
+        stamp,
+        input_digest,
+        scope,
+        unbounded,
+        ignores_limits: false,
+        events: None,
+    })
 }
 
 /// The number of an update on the wire.
@@ -638,6 +664,7 @@ fn update_kind(update: Update) -> fb::UpdateKind {
         Update::Add | Update::AddWithin(_) => fb::UpdateKind::AddWithin,
         Update::Saturate(_) => fb::UpdateKind::Saturate,
         Update::Delete => fb::UpdateKind::Delete,
+        Update::Erase => fb::UpdateKind::Erase,
         Update::AddInheriting(_) => fb::UpdateKind::AddInheriting,
         Update::SaturateInheriting(_) => fb::UpdateKind::SaturateInheriting,
     }

@@ -79,6 +79,8 @@ pub enum FrameKind {
     Release = 26,
     /// Read counts, held amounts and the states of event ids.
     Lookup = 27,
+    /// `EventsRequest` with an action and links.
+    LinkedEvents = 28,
     /// The first frame of a store that connects to another. Kinds 64 to 70 are only for stores; clients send none of
     /// them.
     PeerHello = 64,
@@ -143,7 +145,7 @@ pub enum FrameKind {
 }
 
 impl FrameKind {
-    const ALL: [FrameKind; 55] = [
+    const ALL: [FrameKind; 56] = [
         FrameKind::Hello,
         FrameKind::Increment,
         FrameKind::Get,
@@ -199,6 +201,7 @@ impl FrameKind {
         FrameKind::Reserve,
         FrameKind::Release,
         FrameKind::Lookup,
+        FrameKind::LinkedEvents,
     ];
 
     /// The kind with this number, if this version knows it.

@@ -263,15 +263,16 @@ impl ::flatbuffers::SimpleToVerifyInSlice for ErrorCode {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_UPDATE_KIND: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_UPDATE_KIND: u8 = 4;
+pub const ENUM_MAX_UPDATE_KIND: u8 = 5;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_UPDATE_KIND: [UpdateKind; 5] = [
+pub const ENUM_VALUES_UPDATE_KIND: [UpdateKind; 6] = [
   UpdateKind::AddWithin,
   UpdateKind::Saturate,
   UpdateKind::Delete,
   UpdateKind::AddInheriting,
   UpdateKind::SaturateInheriting,
+  UpdateKind::Erase,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -293,15 +294,19 @@ impl UpdateKind {
   /// bound takes precedence. At format level 12 and above, the namespace's bounds are first widened to include the key's
   /// count, so a count that is beyond them is not pulled back. The new counts are in the reply's `capped_counts`.
   pub const SaturateInheriting: Self = Self(4);
+  /// Like Delete, but also ends the key's holds, and works in closed periods. In a metered namespace, erasing a key
+  /// without a `/` also ends the holds that are linked with its own. Requires format level 13 and Bill.
+  pub const Erase: Self = Self(5);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 4;
+  pub const ENUM_MAX: u8 = 5;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::AddWithin,
     Self::Saturate,
     Self::Delete,
     Self::AddInheriting,
     Self::SaturateInheriting,
+    Self::Erase,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -311,6 +316,7 @@ impl UpdateKind {
       Self::Delete => Some("Delete"),
       Self::AddInheriting => Some("AddInheriting"),
       Self::SaturateInheriting => Some("SaturateInheriting"),
+      Self::Erase => Some("Erase"),
       _ => None,
     }
   }
@@ -549,6 +555,108 @@ impl<'a> ::flatbuffers::Verifiable for TimePrecision {
 }
 
 impl ::flatbuffers::SimpleToVerifyInSlice for TimePrecision {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_EVENT_ACTION: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_EVENT_ACTION: u8 = 4;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_EVENT_ACTION: [EventAction; 5] = [
+  EventAction::Count,
+  EventAction::Reserve,
+  EventAction::Release,
+  EventAction::ReleaseHandle,
+  EventAction::Correct,
+];
+
+/// What a request of kind 28 does with its ids.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct EventAction(pub u8);
+#[allow(non_upper_case_globals)]
+impl EventAction {
+  /// As in kinds 24, 25 and 26.
+  pub const Count: Self = Self(0);
+  pub const Reserve: Self = Self(1);
+  pub const Release: Self = Self(2);
+  /// Like Release, for a single key whose id is the 6 bytes of a handle (see ListHolds). It ends the holds of all keys of
+  /// that call. Without `at`, it is about the current period. Requires Count.
+  pub const ReleaseHandle: Self = Self(3);
+  /// Like Count, for a single call. It ignores bounds, limits and closings, and its ids last as long as their period.
+  /// Requires Bill.
+  pub const Correct: Self = Self(4);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 4;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Count,
+    Self::Reserve,
+    Self::Release,
+    Self::ReleaseHandle,
+    Self::Correct,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Count => Some("Count"),
+      Self::Reserve => Some("Reserve"),
+      Self::Release => Some("Release"),
+      Self::ReleaseHandle => Some("ReleaseHandle"),
+      Self::Correct => Some("Correct"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for EventAction {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for EventAction {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for EventAction {
+    type Output = EventAction;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for EventAction {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for EventAction {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for EventAction {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ID_STATE: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
@@ -1238,10 +1346,10 @@ impl ::flatbuffers::SimpleToVerifyInSlice for Resolution {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_NAMESPACES_VERB: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_NAMESPACES_VERB: u8 = 115;
+pub const ENUM_MAX_NAMESPACES_VERB: u8 = 116;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 14] = [
+pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 15] = [
   NamespacesVerb::List,
   NamespacesVerb::Create,
   NamespacesVerb::Clear,
@@ -1256,6 +1364,7 @@ pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 14] = [
   NamespacesVerb::CreateWithIdTtl,
   NamespacesVerb::SetWithIdTtl,
   NamespacesVerb::ForceClose,
+  NamespacesVerb::CreateMetered,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -1294,9 +1403,11 @@ impl NamespacesVerb {
   pub const SetWithIdTtl: Self = Self(106);
   /// Like Close, but ends the holds of these periods. Requires format level 13.
   pub const ForceClose: Self = Self(115);
+  /// Like CreateWithIdTtl, but the namespace is metered. It needs periods. Requires format level 13.
+  pub const CreateMetered: Self = Self(116);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 115;
+  pub const ENUM_MAX: u8 = 116;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::List,
     Self::Create,
@@ -1312,6 +1423,7 @@ impl NamespacesVerb {
     Self::CreateWithIdTtl,
     Self::SetWithIdTtl,
     Self::ForceClose,
+    Self::CreateMetered,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -1330,6 +1442,7 @@ impl NamespacesVerb {
       Self::CreateWithIdTtl => Some("CreateWithIdTtl"),
       Self::SetWithIdTtl => Some("SetWithIdTtl"),
       Self::ForceClose => Some("ForceClose"),
+      Self::CreateMetered => Some("CreateMetered"),
       _ => None,
     }
   }
@@ -1384,6 +1497,102 @@ impl<'a> ::flatbuffers::Verifiable for NamespacesVerb {
 }
 
 impl ::flatbuffers::SimpleToVerifyInSlice for NamespacesVerb {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_METERING: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_METERING: u8 = 3;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_METERING: [Metering; 4] = [
+  Metering::Off,
+  Metering::Usage,
+  Metering::Limits,
+  Metering::TopUps,
+];
+
+/// The role of a namespace in metering. All but Off route a key by its group (see README.md).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct Metering(pub u8);
+#[allow(non_upper_case_globals)]
+impl Metering {
+  pub const Off: Self = Self(0);
+  /// A metered namespace. Its companions have the next two numbers.
+  pub const Usage: Self = Self(1);
+  /// The companion NAME:limits.
+  pub const Limits: Self = Self(2);
+  /// The companion NAME:topups.
+  pub const TopUps: Self = Self(3);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 3;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Off,
+    Self::Usage,
+    Self::Limits,
+    Self::TopUps,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Off => Some("Off"),
+      Self::Usage => Some("Usage"),
+      Self::Limits => Some("Limits"),
+      Self::TopUps => Some("TopUps"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for Metering {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for Metering {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for Metering {
+    type Output = Metering;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for Metering {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for Metering {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for Metering {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_PORTS_STATUS: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
@@ -1774,16 +1983,17 @@ impl ::flatbuffers::SimpleToVerifyInSlice for ClusterChangeKind {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_RIGHT: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_RIGHT: u8 = 5;
+pub const ENUM_MAX_RIGHT: u8 = 6;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_RIGHT: [Right; 6] = [
+pub const ENUM_VALUES_RIGHT: [Right; 7] = [
   Right::Monitor,
   Right::Read,
   Right::Count,
   Right::Manage,
   Right::Admin,
   Right::Increment,
+  Right::Bill,
 ];
 
 /// A user's permission. Admin includes all the others, Manage includes Count, Count includes Increment, and
@@ -1800,9 +2010,11 @@ impl Right {
   pub const Admin: Self = Self(4);
   /// Allows sessions, and writes that cannot lower, set, expire or delete a count.
   pub const Increment: Self = Self(5);
+  /// Adds closing, correcting, erasing and writing companions to Count. Requires format level 13.
+  pub const Bill: Self = Self(6);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 5;
+  pub const ENUM_MAX: u8 = 6;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Monitor,
     Self::Read,
@@ -1810,6 +2022,7 @@ impl Right {
     Self::Manage,
     Self::Admin,
     Self::Increment,
+    Self::Bill,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -1820,6 +2033,7 @@ impl Right {
       Self::Manage => Some("Manage"),
       Self::Admin => Some("Admin"),
       Self::Increment => Some("Increment"),
+      Self::Bill => Some("Bill"),
       _ => None,
     }
   }
@@ -6241,6 +6455,152 @@ impl<'a> RankingPlace {
 
 }
 
+// struct ListedHold, aligned to 8
+#[repr(transparent)]
+#[derive(Clone, Copy, PartialEq)]
+pub struct ListedHold(pub [u8; 24]);
+impl Default for ListedHold { 
+  fn default() -> Self { 
+    Self([0; 24])
+  }
+}
+impl ::core::fmt::Debug for ListedHold {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    f.debug_struct("ListedHold")
+      .field("amount", &self.amount())
+      .field("deadline", &self.deadline())
+      .field("handle", &self.handle())
+      .finish()
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for ListedHold {}
+impl<'a> ::flatbuffers::Follow<'a> for ListedHold {
+  type Inner = &'a ListedHold;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { <&'a ListedHold>::follow(buf, loc) }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for &'a ListedHold {
+  type Inner = &'a ListedHold;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    unsafe { ::flatbuffers::follow_cast_ref::<ListedHold>(buf, loc) }
+  }
+}
+impl<'b> ::flatbuffers::Push for ListedHold {
+    type Output = ListedHold;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        let src = unsafe { ::core::slice::from_raw_parts(self as *const ListedHold as *const u8, <Self as ::flatbuffers::Push>::size()) };
+        dst.copy_from_slice(src);
+    }
+    #[inline]
+    fn alignment() -> ::flatbuffers::PushAlignment {
+        ::flatbuffers::PushAlignment::new(8)
+    }
+}
+
+impl<'a> ::flatbuffers::Verifiable for ListedHold {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.in_buffer::<Self>(pos)
+  }
+}
+
+impl<'a> ListedHold {
+  #[allow(clippy::too_many_arguments)]
+  pub fn new(
+    amount: i64,
+    deadline: u32,
+    handle: &[u8; 6],
+  ) -> Self {
+    let mut s = Self([0; 24]);
+    s.set_amount(amount);
+    s.set_deadline(deadline);
+    s.set_handle(handle);
+    s
+  }
+
+  pub fn amount(&self) -> i64 {
+    let mut mem = ::core::mem::MaybeUninit::<<i64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[0..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_amount(&mut self, x: i64) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[0..].as_mut_ptr(),
+        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  /// The hold lasts at least until the end of this second.
+  pub fn deadline(&self) -> u32 {
+    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        self.0[8..].as_ptr(),
+        mem.as_mut_ptr() as *mut u8,
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+      mem.assume_init()
+    })
+  }
+
+  pub fn set_deadline(&mut self, x: u32) {
+    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid value in this slot
+    unsafe {
+      ::core::ptr::copy_nonoverlapping(
+        &x_le as *const _ as *const u8,
+        self.0[8..].as_mut_ptr(),
+        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+      );
+    }
+  }
+
+  pub fn handle(&'a self) -> ::flatbuffers::Array<'a, u8, 6> {
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid array in this slot
+    use ::flatbuffers::Follow;
+    unsafe { ::flatbuffers::Array::follow(&self.0, 12) }
+  }
+
+  pub fn set_handle(&mut self, items: &[u8; 6]) {
+    // Safety:
+    // Created from a valid Table for this object
+    // Which contains a valid array in this slot
+    unsafe { ::flatbuffers::emplace_scalar_array(&mut self.0, 12, items) };
+  }
+
+}
+
 pub enum HelloOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
@@ -6815,6 +7175,7 @@ impl<'a> IncrementRequest<'a> {
   pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 16;
   pub const VT_AT: ::flatbuffers::VOffsetT = 18;
   pub const VT_UNBOUNDED: ::flatbuffers::VOffsetT = 20;
+  pub const VT_IGNORES_LIMITS: ::flatbuffers::VOffsetT = 22;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -6833,6 +7194,7 @@ impl<'a> IncrementRequest<'a> {
     if let Some(x) = args.deltas { builder.add_deltas(x); }
     if let Some(x) = args.key_ends { builder.add_key_ends(x); }
     if let Some(x) = args.keys { builder.add_keys(x); }
+    builder.add_ignores_limits(args.ignores_limits);
     builder.add_unbounded(args.unbounded);
     builder.add_want_values(args.want_values);
     builder.finish()
@@ -6903,13 +7265,22 @@ impl<'a> IncrementRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(IncrementRequest::VT_AT, Some(0)).unwrap()}
   }
-  /// Whether to ignore the namespace's bounds. Intended for restoring an export.
+  /// Whether to ignore the namespace's bounds. Intended for restoring an export. In a metered namespace, it has no effect.
   #[inline]
   pub fn unbounded(&self) -> bool {
     // Safety:
     // Created from valid Table for this object
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(IncrementRequest::VT_UNBOUNDED, Some(false)).unwrap()}
+  }
+  /// Whether to ignore the namespace's bounds and the limits of its keys, for imports and restores. It also allows adding
+  /// to a stored limit. Requires Count.
+  #[inline]
+  pub fn ignores_limits(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(IncrementRequest::VT_IGNORES_LIMITS, Some(false)).unwrap()}
   }
 }
 
@@ -6929,6 +7300,7 @@ impl ::flatbuffers::Verifiable for IncrementRequest<'_> {
      .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .verify_field::<u64>("at", Self::VT_AT, false)?
      .verify_field::<bool>("unbounded", Self::VT_UNBOUNDED, false)?
+     .verify_field::<bool>("ignores_limits", Self::VT_IGNORES_LIMITS, false)?
      .finish();
     Ok(())
   }
@@ -6943,6 +7315,7 @@ pub struct IncrementRequestArgs<'a> {
     pub namespace: u32,
     pub at: u64,
     pub unbounded: bool,
+    pub ignores_limits: bool,
 }
 impl<'a> Default for IncrementRequestArgs<'a> {
   #[inline]
@@ -6957,6 +7330,7 @@ impl<'a> Default for IncrementRequestArgs<'a> {
       namespace: 0,
       at: 0,
       unbounded: false,
+      ignores_limits: false,
     }
   }
 }
@@ -7003,6 +7377,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> IncrementRequestBuilder<'a, '
     self.fbb_.push_slot::<bool>(IncrementRequest::VT_UNBOUNDED, unbounded, false);
   }
   #[inline]
+  pub fn add_ignores_limits(&mut self, ignores_limits: bool) {
+    self.fbb_.push_slot::<bool>(IncrementRequest::VT_IGNORES_LIMITS, ignores_limits, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> IncrementRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     IncrementRequestBuilder {
@@ -7032,6 +7410,7 @@ impl ::core::fmt::Debug for IncrementRequest<'_> {
       ds.field("namespace", &self.namespace());
       ds.field("at", &self.at());
       ds.field("unbounded", &self.unbounded());
+      ds.field("ignores_limits", &self.ignores_limits());
       ds.finish()
   }
 }
@@ -7071,6 +7450,7 @@ impl<'a> UpdateRequest<'a> {
   pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 18;
   pub const VT_AT: ::flatbuffers::VOffsetT = 20;
   pub const VT_OWN_BOUND: ::flatbuffers::VOffsetT = 22;
+  pub const VT_IGNORES_LIMITS: ::flatbuffers::VOffsetT = 24;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -7090,6 +7470,7 @@ impl<'a> UpdateRequest<'a> {
     if let Some(x) = args.deltas { builder.add_deltas(x); }
     if let Some(x) = args.key_ends { builder.add_key_ends(x); }
     if let Some(x) = args.keys { builder.add_keys(x); }
+    builder.add_ignores_limits(args.ignores_limits);
     builder.add_own_bound(args.own_bound);
     builder.add_kind(args.kind);
     builder.finish()
@@ -7171,6 +7552,14 @@ impl<'a> UpdateRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<OwnBound>(UpdateRequest::VT_OWN_BOUND, Some(OwnBound::Neither)).unwrap()}
   }
+  /// As in IncrementRequest. Only for AddWithin.
+  #[inline]
+  pub fn ignores_limits(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(UpdateRequest::VT_IGNORES_LIMITS, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for UpdateRequest<'_> {
@@ -7190,6 +7579,7 @@ impl ::flatbuffers::Verifiable for UpdateRequest<'_> {
      .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .verify_field::<u64>("at", Self::VT_AT, false)?
      .verify_field::<OwnBound>("own_bound", Self::VT_OWN_BOUND, false)?
+     .verify_field::<bool>("ignores_limits", Self::VT_IGNORES_LIMITS, false)?
      .finish();
     Ok(())
   }
@@ -7205,6 +7595,7 @@ pub struct UpdateRequestArgs<'a> {
     pub namespace: u32,
     pub at: u64,
     pub own_bound: OwnBound,
+    pub ignores_limits: bool,
 }
 impl<'a> Default for UpdateRequestArgs<'a> {
   #[inline]
@@ -7220,6 +7611,7 @@ impl<'a> Default for UpdateRequestArgs<'a> {
       namespace: 0,
       at: 0,
       own_bound: OwnBound::Neither,
+      ignores_limits: false,
     }
   }
 }
@@ -7270,6 +7662,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> UpdateRequestBuilder<'a, 'b, 
     self.fbb_.push_slot::<OwnBound>(UpdateRequest::VT_OWN_BOUND, own_bound, OwnBound::Neither);
   }
   #[inline]
+  pub fn add_ignores_limits(&mut self, ignores_limits: bool) {
+    self.fbb_.push_slot::<bool>(UpdateRequest::VT_IGNORES_LIMITS, ignores_limits, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> UpdateRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     UpdateRequestBuilder {
@@ -7300,6 +7696,7 @@ impl ::core::fmt::Debug for UpdateRequest<'_> {
       ds.field("namespace", &self.namespace());
       ds.field("at", &self.at());
       ds.field("own_bound", &self.own_bound());
+      ds.field("ignores_limits", &self.ignores_limits());
       ds.finish()
   }
 }
@@ -7311,11 +7708,14 @@ pub enum EventsRequestOffset {}
 /// Duplicate, RefusedBefore or OtherDelta, or Overflow if the original event overflowed. Each event first ends the hold
 /// with its id.
 ///
-/// Two more requests use this table:
+/// Three more requests use this table:
 /// - Kind 25 reserves: it holds each delta, which must be positive. It has no `minimum`. The outcome is Ok if the id has
 ///   a hold now, OutOfBounds if the delta does not fit, OtherDelta if the id holds another amount, and Duplicate or
 ///   RefusedBefore if the id belongs to an event.
 /// - Kind 26 releases holds. Its deltas are 0, and it has no bounds. The outcome is NoKey if there was no such hold.
+/// - Kind 28 has an `action`, and can have `links`. Requires format level 13.
+///
+/// In a metered namespace, an event with both bounds at their extremes is a settle, which no limit refuses.
 pub struct EventsRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -7345,6 +7745,8 @@ impl<'a> EventsRequest<'a> {
   pub const VT_KNOWS_TOO_OLD: ::flatbuffers::VOffsetT = 30;
   pub const VT_HOLD_TTL_SECONDS: ::flatbuffers::VOffsetT = 32;
   pub const VT_INHERITS_ID_TTL: ::flatbuffers::VOffsetT = 34;
+  pub const VT_ACTION: ::flatbuffers::VOffsetT = 36;
+  pub const VT_LINKS: ::flatbuffers::VOffsetT = 38;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -7359,6 +7761,7 @@ impl<'a> EventsRequest<'a> {
     builder.add_at(args.at);
     if let Some(x) = args.maximum { builder.add_maximum(x); }
     if let Some(x) = args.minimum { builder.add_minimum(x); }
+    if let Some(x) = args.links { builder.add_links(x); }
     builder.add_hold_ttl_seconds(args.hold_ttl_seconds);
     if let Some(x) = args.times { builder.add_times(x); }
     builder.add_namespace(args.namespace);
@@ -7369,6 +7772,7 @@ impl<'a> EventsRequest<'a> {
     if let Some(x) = args.deltas { builder.add_deltas(x); }
     if let Some(x) = args.key_ends { builder.add_key_ends(x); }
     if let Some(x) = args.keys { builder.add_keys(x); }
+    builder.add_action(args.action);
     builder.add_inherits_id_ttl(args.inherits_id_ttl);
     builder.add_knows_too_old(args.knows_too_old);
     builder.add_precision(args.precision);
@@ -7498,6 +7902,24 @@ impl<'a> EventsRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(EventsRequest::VT_INHERITS_ID_TTL, Some(false)).unwrap()}
   }
+  /// Only in kind 28.
+  #[inline]
+  pub fn action(&self) -> EventAction {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<EventAction>(EventsRequest::VT_ACTION, Some(EventAction::Count)).unwrap()}
+  }
+  /// Only in kind 28, in a metered namespace. One byte per key: 1 if the key belongs to the call of the key before it,
+  /// otherwise 0. A call has up to 9 different keys of one group, including the group's own key, with equal deltas and
+  /// ids. It changes all keys that lack its id, or none.
+  #[inline]
+  pub fn links(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(EventsRequest::VT_LINKS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for EventsRequest<'_> {
@@ -7523,6 +7945,8 @@ impl ::flatbuffers::Verifiable for EventsRequest<'_> {
      .verify_field::<bool>("knows_too_old", Self::VT_KNOWS_TOO_OLD, false)?
      .verify_field::<u32>("hold_ttl_seconds", Self::VT_HOLD_TTL_SECONDS, false)?
      .verify_field::<bool>("inherits_id_ttl", Self::VT_INHERITS_ID_TTL, false)?
+     .verify_field::<EventAction>("action", Self::VT_ACTION, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("links", Self::VT_LINKS, false)?
      .finish();
     Ok(())
   }
@@ -7544,6 +7968,8 @@ pub struct EventsRequestArgs<'a> {
     pub knows_too_old: bool,
     pub hold_ttl_seconds: u32,
     pub inherits_id_ttl: bool,
+    pub action: EventAction,
+    pub links: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
 }
 impl<'a> Default for EventsRequestArgs<'a> {
   #[inline]
@@ -7565,6 +7991,8 @@ impl<'a> Default for EventsRequestArgs<'a> {
       knows_too_old: false,
       hold_ttl_seconds: 0,
       inherits_id_ttl: false,
+      action: EventAction::Count,
+      links: None,
     }
   }
 }
@@ -7639,6 +8067,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> EventsRequestBuilder<'a, 'b, 
     self.fbb_.push_slot::<bool>(EventsRequest::VT_INHERITS_ID_TTL, inherits_id_ttl, false);
   }
   #[inline]
+  pub fn add_action(&mut self, action: EventAction) {
+    self.fbb_.push_slot::<EventAction>(EventsRequest::VT_ACTION, action, EventAction::Count);
+  }
+  #[inline]
+  pub fn add_links(&mut self, links: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(EventsRequest::VT_LINKS, links);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> EventsRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     EventsRequestBuilder {
@@ -7677,6 +8113,8 @@ impl ::core::fmt::Debug for EventsRequest<'_> {
       ds.field("knows_too_old", &self.knows_too_old());
       ds.field("hold_ttl_seconds", &self.hold_ttl_seconds());
       ds.field("inherits_id_ttl", &self.inherits_id_ttl());
+      ds.field("action", &self.action());
+      ds.field("links", &self.links());
       ds.finish()
   }
 }
@@ -7900,6 +8338,7 @@ impl<'a> OperateRequest<'a> {
   pub const VT_AT: ::flatbuffers::VOffsetT = 18;
   pub const VT_UNBOUNDED: ::flatbuffers::VOffsetT = 20;
   pub const VT_OWN_BOUND: ::flatbuffers::VOffsetT = 22;
+  pub const VT_IGNORES_LIMITS: ::flatbuffers::VOffsetT = 24;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -7919,6 +8358,7 @@ impl<'a> OperateRequest<'a> {
     if let Some(x) = args.cases { builder.add_cases(x); }
     if let Some(x) = args.key_ends { builder.add_key_ends(x); }
     if let Some(x) = args.keys { builder.add_keys(x); }
+    builder.add_ignores_limits(args.ignores_limits);
     builder.add_own_bound(args.own_bound);
     builder.add_unbounded(args.unbounded);
     builder.finish()
@@ -8000,6 +8440,14 @@ impl<'a> OperateRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<OwnBound>(OperateRequest::VT_OWN_BOUND, Some(OwnBound::Neither)).unwrap()}
   }
+  /// As in IncrementRequest.
+  #[inline]
+  pub fn ignores_limits(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(OperateRequest::VT_IGNORES_LIMITS, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for OperateRequest<'_> {
@@ -8019,6 +8467,7 @@ impl ::flatbuffers::Verifiable for OperateRequest<'_> {
      .verify_field::<u64>("at", Self::VT_AT, false)?
      .verify_field::<bool>("unbounded", Self::VT_UNBOUNDED, false)?
      .verify_field::<OwnBound>("own_bound", Self::VT_OWN_BOUND, false)?
+     .verify_field::<bool>("ignores_limits", Self::VT_IGNORES_LIMITS, false)?
      .finish();
     Ok(())
   }
@@ -8034,6 +8483,7 @@ pub struct OperateRequestArgs<'a> {
     pub at: u64,
     pub unbounded: bool,
     pub own_bound: OwnBound,
+    pub ignores_limits: bool,
 }
 impl<'a> Default for OperateRequestArgs<'a> {
   #[inline]
@@ -8049,6 +8499,7 @@ impl<'a> Default for OperateRequestArgs<'a> {
       at: 0,
       unbounded: false,
       own_bound: OwnBound::Neither,
+      ignores_limits: false,
     }
   }
 }
@@ -8099,6 +8550,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> OperateRequestBuilder<'a, 'b,
     self.fbb_.push_slot::<OwnBound>(OperateRequest::VT_OWN_BOUND, own_bound, OwnBound::Neither);
   }
   #[inline]
+  pub fn add_ignores_limits(&mut self, ignores_limits: bool) {
+    self.fbb_.push_slot::<bool>(OperateRequest::VT_IGNORES_LIMITS, ignores_limits, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> OperateRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     OperateRequestBuilder {
@@ -8130,6 +8585,7 @@ impl ::core::fmt::Debug for OperateRequest<'_> {
       ds.field("at", &self.at());
       ds.field("unbounded", &self.unbounded());
       ds.field("own_bound", &self.own_bound());
+      ds.field("ignores_limits", &self.ignores_limits());
       ds.finish()
   }
 }
@@ -8160,6 +8616,8 @@ impl<'a> IncrementReply<'a> {
   pub const VT_OPERATIONS: ::flatbuffers::VOffsetT = 18;
   pub const VT_CAPPED_COUNTS: ::flatbuffers::VOffsetT = 20;
   pub const VT_HELD: ::flatbuffers::VOffsetT = 22;
+  pub const VT_MAXIMA: ::flatbuffers::VOffsetT = 24;
+  pub const VT_LACKS_ROOM: ::flatbuffers::VOffsetT = 26;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -8174,6 +8632,8 @@ impl<'a> IncrementReply<'a> {
     builder.add_resets_at(args.resets_at);
     builder.add_maximum(args.maximum);
     builder.add_minimum(args.minimum);
+    if let Some(x) = args.lacks_room { builder.add_lacks_room(x); }
+    if let Some(x) = args.maxima { builder.add_maxima(x); }
     if let Some(x) = args.held { builder.add_held(x); }
     if let Some(x) = args.capped_counts { builder.add_capped_counts(x); }
     if let Some(x) = args.operations { builder.add_operations(x); }
@@ -8270,6 +8730,23 @@ impl<'a> IncrementReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i64>>>(IncrementReply::VT_HELD, None)}
   }
+  /// In a metered namespace, if a limit has refused or capped a write: the maximum of each key, in request order. The
+  /// field `maximum` has that of the first such key.
+  #[inline]
+  pub fn maxima(&self) -> Option<::flatbuffers::Vector<'a, i64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i64>>>(IncrementReply::VT_MAXIMA, None)}
+  }
+  /// With `maxima`, one byte per key: 1 if the key itself has no room. The other keys of a linked call share its outcome.
+  #[inline]
+  pub fn lacks_room(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(IncrementReply::VT_LACKS_ROOM, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for IncrementReply<'_> {
@@ -8289,6 +8766,8 @@ impl ::flatbuffers::Verifiable for IncrementReply<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, OperationOutcome>>>("operations", Self::VT_OPERATIONS, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("capped_counts", Self::VT_CAPPED_COUNTS, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("held", Self::VT_HELD, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("maxima", Self::VT_MAXIMA, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("lacks_room", Self::VT_LACKS_ROOM, false)?
      .finish();
     Ok(())
   }
@@ -8304,6 +8783,8 @@ pub struct IncrementReplyArgs<'a> {
     pub operations: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, OperationOutcome>>>,
     pub capped_counts: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
     pub held: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
+    pub maxima: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
+    pub lacks_room: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
 }
 impl<'a> Default for IncrementReplyArgs<'a> {
   #[inline]
@@ -8319,6 +8800,8 @@ impl<'a> Default for IncrementReplyArgs<'a> {
       operations: None,
       capped_counts: None,
       held: None,
+      maxima: None,
+      lacks_room: None,
     }
   }
 }
@@ -8369,6 +8852,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> IncrementReplyBuilder<'a, 'b,
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(IncrementReply::VT_HELD, held);
   }
   #[inline]
+  pub fn add_maxima(&mut self, maxima: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , i64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(IncrementReply::VT_MAXIMA, maxima);
+  }
+  #[inline]
+  pub fn add_lacks_room(&mut self, lacks_room: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(IncrementReply::VT_LACKS_ROOM, lacks_room);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> IncrementReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     IncrementReplyBuilder {
@@ -8397,6 +8888,8 @@ impl ::core::fmt::Debug for IncrementReply<'_> {
       ds.field("operations", &self.operations());
       ds.field("capped_counts", &self.capped_counts());
       ds.field("held", &self.held());
+      ds.field("maxima", &self.maxima());
+      ds.field("lacks_room", &self.lacks_room());
       ds.finish()
   }
 }
@@ -8621,6 +9114,7 @@ impl<'a> GetReply<'a> {
   pub const VT_EARLIER_COUNTS: ::flatbuffers::VOffsetT = 24;
   pub const VT_HELD: ::flatbuffers::VOffsetT = 26;
   pub const VT_STATES: ::flatbuffers::VOffsetT = 28;
+  pub const VT_LIMITS: ::flatbuffers::VOffsetT = 30;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -8635,6 +9129,7 @@ impl<'a> GetReply<'a> {
     builder.add_time(args.time);
     builder.add_period(args.period);
     builder.add_age_micros(args.age_micros);
+    if let Some(x) = args.limits { builder.add_limits(x); }
     if let Some(x) = args.states { builder.add_states(x); }
     if let Some(x) = args.held { builder.add_held(x); }
     if let Some(x) = args.earlier_counts { builder.add_earlier_counts(x); }
@@ -8757,6 +9252,15 @@ impl<'a> GetReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(GetReply::VT_STATES, None)}
   }
+  /// In the reply to a LookupRequest in the current period of a metered namespace: each key's limit, or 2^63 - 1 if it
+  /// has none.
+  #[inline]
+  pub fn limits(&self) -> Option<::flatbuffers::Vector<'a, i64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i64>>>(GetReply::VT_LIMITS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for GetReply<'_> {
@@ -8779,6 +9283,7 @@ impl ::flatbuffers::Verifiable for GetReply<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("earlier_counts", Self::VT_EARLIER_COUNTS, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("held", Self::VT_HELD, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("states", Self::VT_STATES, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("limits", Self::VT_LIMITS, false)?
      .finish();
     Ok(())
   }
@@ -8797,6 +9302,7 @@ pub struct GetReplyArgs<'a> {
     pub earlier_counts: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
     pub held: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
     pub states: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub limits: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
 }
 impl<'a> Default for GetReplyArgs<'a> {
   #[inline]
@@ -8815,6 +9321,7 @@ impl<'a> Default for GetReplyArgs<'a> {
       earlier_counts: None,
       held: None,
       states: None,
+      limits: None,
     }
   }
 }
@@ -8877,6 +9384,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GetReplyBuilder<'a, 'b, A> {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GetReply::VT_STATES, states);
   }
   #[inline]
+  pub fn add_limits(&mut self, limits: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , i64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GetReply::VT_LIMITS, limits);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GetReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     GetReplyBuilder {
@@ -8910,6 +9421,7 @@ impl ::core::fmt::Debug for GetReply<'_> {
       ds.field("earlier_counts", &self.earlier_counts());
       ds.field("held", &self.held());
       ds.field("states", &self.states());
+      ds.field("limits", &self.limits());
       ds.finish()
   }
 }
@@ -12251,6 +12763,7 @@ impl<'a> Namespace<'a> {
   pub const VT_CLOSING: ::flatbuffers::VOffsetT = 18;
   pub const VT_ID_TTL_SECONDS: ::flatbuffers::VOffsetT = 20;
   pub const VT_PENDING_CLOSING: ::flatbuffers::VOffsetT = 22;
+  pub const VT_METERING: ::flatbuffers::VOffsetT = 24;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -12272,6 +12785,7 @@ impl<'a> Namespace<'a> {
     builder.add_period_seconds(args.period_seconds);
     if let Some(x) = args.name { builder.add_name(x); }
     builder.add_namespace(args.namespace);
+    builder.add_metering(args.metering);
     builder.finish()
   }
 
@@ -12350,6 +12864,13 @@ impl<'a> Namespace<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<PendingClosing>(Namespace::VT_PENDING_CLOSING, None)}
   }
+  #[inline]
+  pub fn metering(&self) -> Metering {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<Metering>(Namespace::VT_METERING, Some(Metering::Off)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for Namespace<'_> {
@@ -12369,6 +12890,7 @@ impl ::flatbuffers::Verifiable for Namespace<'_> {
      .verify_field::<Closing>("closing", Self::VT_CLOSING, false)?
      .verify_field::<u32>("id_ttl_seconds", Self::VT_ID_TTL_SECONDS, false)?
      .verify_field::<PendingClosing>("pending_closing", Self::VT_PENDING_CLOSING, false)?
+     .verify_field::<Metering>("metering", Self::VT_METERING, false)?
      .finish();
     Ok(())
   }
@@ -12384,6 +12906,7 @@ pub struct NamespaceArgs<'a> {
     pub closing: Option<&'a Closing>,
     pub id_ttl_seconds: u32,
     pub pending_closing: Option<&'a PendingClosing>,
+    pub metering: Metering,
 }
 impl<'a> Default for NamespaceArgs<'a> {
   #[inline]
@@ -12399,6 +12922,7 @@ impl<'a> Default for NamespaceArgs<'a> {
       closing: None,
       id_ttl_seconds: 86400,
       pending_closing: None,
+      metering: Metering::Off,
     }
   }
 }
@@ -12449,6 +12973,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> NamespaceBuilder<'a, 'b, A> {
     self.fbb_.push_slot_always::<&PendingClosing>(Namespace::VT_PENDING_CLOSING, pending_closing);
   }
   #[inline]
+  pub fn add_metering(&mut self, metering: Metering) {
+    self.fbb_.push_slot::<Metering>(Namespace::VT_METERING, metering, Metering::Off);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> NamespaceBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     NamespaceBuilder {
@@ -12476,6 +13004,7 @@ impl ::core::fmt::Debug for Namespace<'_> {
       ds.field("closing", &self.closing());
       ds.field("id_ttl_seconds", &self.id_ttl_seconds());
       ds.field("pending_closing", &self.pending_closing());
+      ds.field("metering", &self.metering());
       ds.finish()
   }
 }
@@ -18321,6 +18850,7 @@ impl<'a> CreateCalendar<'a> {
   pub const VT_MAXIMUM: ::flatbuffers::VOffsetT = 14;
   pub const VT_ACCEPTS_CHANGES: ::flatbuffers::VOffsetT = 16;
   pub const VT_ID_TTL_SECONDS: ::flatbuffers::VOffsetT = 18;
+  pub const VT_IS_METERED: ::flatbuffers::VOffsetT = 20;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -18338,6 +18868,7 @@ impl<'a> CreateCalendar<'a> {
     builder.add_kept(args.kept);
     if let Some(x) = args.zone { builder.add_zone(x); }
     if let Some(x) = args.name { builder.add_name(x); }
+    builder.add_is_metered(args.is_metered);
     builder.add_accepts_changes(args.accepts_changes);
     builder.add_unit(args.unit);
     builder.finish()
@@ -18403,6 +18934,14 @@ impl<'a> CreateCalendar<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(CreateCalendar::VT_ID_TTL_SECONDS, Some(86400)).unwrap()}
   }
+  /// Whether the namespace is metered. If so, send it as call 105.
+  #[inline]
+  pub fn is_metered(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(CreateCalendar::VT_IS_METERED, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for CreateCalendar<'_> {
@@ -18420,6 +18959,7 @@ impl ::flatbuffers::Verifiable for CreateCalendar<'_> {
      .verify_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
      .verify_field::<bool>("accepts_changes", Self::VT_ACCEPTS_CHANGES, false)?
      .verify_field::<u32>("id_ttl_seconds", Self::VT_ID_TTL_SECONDS, false)?
+     .verify_field::<bool>("is_metered", Self::VT_IS_METERED, false)?
      .finish();
     Ok(())
   }
@@ -18433,6 +18973,7 @@ pub struct CreateCalendarArgs<'a> {
     pub maximum: i64,
     pub accepts_changes: bool,
     pub id_ttl_seconds: u32,
+    pub is_metered: bool,
 }
 impl<'a> Default for CreateCalendarArgs<'a> {
   #[inline]
@@ -18446,6 +18987,7 @@ impl<'a> Default for CreateCalendarArgs<'a> {
       maximum: 9223372036854775807,
       accepts_changes: false,
       id_ttl_seconds: 86400,
+      is_metered: false,
     }
   }
 }
@@ -18488,6 +19030,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> CreateCalendarBuilder<'a, 'b,
     self.fbb_.push_slot::<u32>(CreateCalendar::VT_ID_TTL_SECONDS, id_ttl_seconds, 86400);
   }
   #[inline]
+  pub fn add_is_metered(&mut self, is_metered: bool) {
+    self.fbb_.push_slot::<bool>(CreateCalendar::VT_IS_METERED, is_metered, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> CreateCalendarBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     CreateCalendarBuilder {
@@ -18515,6 +19061,7 @@ impl ::core::fmt::Debug for CreateCalendar<'_> {
       ds.field("maximum", &self.maximum());
       ds.field("accepts_changes", &self.accepts_changes());
       ds.field("id_ttl_seconds", &self.id_ttl_seconds());
+      ds.field("is_metered", &self.is_metered());
       ds.finish()
   }
 }
@@ -25839,6 +26386,310 @@ impl ::core::fmt::Debug for RankingList<'_> {
   fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
     let mut ds = f.debug_struct("RankingList");
       ds.field("rankings", &self.rankings());
+      ds.finish()
+  }
+}
+pub enum ListHoldsOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 160: lists the live holds of a key. The reply is a HoldList. Requires format level 13.
+pub struct ListHolds<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for ListHolds<'a> {
+  type Inner = ListHolds<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> ListHolds<'a> {
+  pub const VT_KEY: ::flatbuffers::VOffsetT = 4;
+  pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 6;
+  pub const VT_AT: ::flatbuffers::VOffsetT = 8;
+  pub const VT_FROM: ::flatbuffers::VOffsetT = 10;
+  pub const VT_PERIOD: ::flatbuffers::VOffsetT = 12;
+  pub const VT_HASH: ::flatbuffers::VOffsetT = 14;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    ListHolds { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ListHoldsArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<ListHolds<'bldr>> {
+    let mut builder = ListHoldsBuilder::new(_fbb);
+    builder.add_hash(args.hash);
+    builder.add_period(args.period);
+    builder.add_at(args.at);
+    if let Some(x) = args.from { builder.add_from(x); }
+    builder.add_namespace(args.namespace);
+    if let Some(x) = args.key { builder.add_key(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn key(&self) -> ::flatbuffers::Vector<'a, u8> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(ListHolds::VT_KEY, None).unwrap()}
+  }
+  /// As in IncrementRequest.
+  #[inline]
+  pub fn namespace(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(ListHolds::VT_NAMESPACE, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn at(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ListHolds::VT_AT, Some(0)).unwrap()}
+  }
+  /// Absent for the first page, and otherwise the `next` of the previous one.
+  #[inline]
+  pub fn from(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(ListHolds::VT_FROM, None)}
+  }
+  /// The number of the period, and the hash of the key. The gateway sets them.
+  #[inline]
+  pub fn period(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ListHolds::VT_PERIOD, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn hash(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ListHolds::VT_HASH, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for ListHolds<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("key", Self::VT_KEY, true)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<u64>("at", Self::VT_AT, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("from", Self::VT_FROM, false)?
+     .verify_field::<u64>("period", Self::VT_PERIOD, false)?
+     .verify_field::<u64>("hash", Self::VT_HASH, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ListHoldsArgs<'a> {
+    pub key: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub namespace: u32,
+    pub at: u64,
+    pub from: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub period: u64,
+    pub hash: u64,
+}
+impl<'a> Default for ListHoldsArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    ListHoldsArgs {
+      key: None, // required field
+      namespace: 0,
+      at: 0,
+      from: None,
+      period: 0,
+      hash: 0,
+    }
+  }
+}
+
+pub struct ListHoldsBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ListHoldsBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_key(&mut self, key: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ListHolds::VT_KEY, key);
+  }
+  #[inline]
+  pub fn add_namespace(&mut self, namespace: u32) {
+    self.fbb_.push_slot::<u32>(ListHolds::VT_NAMESPACE, namespace, 0);
+  }
+  #[inline]
+  pub fn add_at(&mut self, at: u64) {
+    self.fbb_.push_slot::<u64>(ListHolds::VT_AT, at, 0);
+  }
+  #[inline]
+  pub fn add_from(&mut self, from: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ListHolds::VT_FROM, from);
+  }
+  #[inline]
+  pub fn add_period(&mut self, period: u64) {
+    self.fbb_.push_slot::<u64>(ListHolds::VT_PERIOD, period, 0);
+  }
+  #[inline]
+  pub fn add_hash(&mut self, hash: u64) {
+    self.fbb_.push_slot::<u64>(ListHolds::VT_HASH, hash, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ListHoldsBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ListHoldsBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<ListHolds<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, ListHolds::VT_KEY,"key");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for ListHolds<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("ListHolds");
+      ds.field("key", &self.key());
+      ds.field("namespace", &self.namespace());
+      ds.field("at", &self.at());
+      ds.field("from", &self.from());
+      ds.field("period", &self.period());
+      ds.field("hash", &self.hash());
+      ds.finish()
+  }
+}
+pub enum HoldListOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Up to 4,096 holds of a key, in the order of their handles.
+pub struct HoldList<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for HoldList<'a> {
+  type Inner = HoldList<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> HoldList<'a> {
+  pub const VT_HOLDS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_NEXT: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    HoldList { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args HoldListArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<HoldList<'bldr>> {
+    let mut builder = HoldListBuilder::new(_fbb);
+    if let Some(x) = args.next { builder.add_next(x); }
+    if let Some(x) = args.holds { builder.add_holds(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn holds(&self) -> ::flatbuffers::Vector<'a, ListedHold> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ListedHold>>>(HoldList::VT_HOLDS, None).unwrap()}
+  }
+  /// Absent on the last page.
+  #[inline]
+  pub fn next(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(HoldList::VT_NEXT, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for HoldList<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ListedHold>>>("holds", Self::VT_HOLDS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("next", Self::VT_NEXT, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct HoldListArgs<'a> {
+    pub holds: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ListedHold>>>,
+    pub next: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+}
+impl<'a> Default for HoldListArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    HoldListArgs {
+      holds: None, // required field
+      next: None,
+    }
+  }
+}
+
+pub struct HoldListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HoldListBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_holds(&mut self, holds: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ListedHold>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HoldList::VT_HOLDS, holds);
+  }
+  #[inline]
+  pub fn add_next(&mut self, next: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HoldList::VT_NEXT, next);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HoldListBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    HoldListBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<HoldList<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, HoldList::VT_HOLDS,"holds");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for HoldList<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("HoldList");
+      ds.field("holds", &self.holds());
+      ds.field("next", &self.next());
       ds.finish()
   }
 }

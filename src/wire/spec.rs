@@ -13,11 +13,13 @@ use crate::types::limits::{
     EVENT_TTL_SECONDS_MAX, KEY_BYTES_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, SCAN_REPLY_BYTES_MAX,
     SESSION_NAME_BYTES_MAX, USERS_BYTES_MAX,
 };
+use crate::types::metering::Metering;
 use crate::types::namespace::{Namespace, Scope};
 use crate::types::operation::{Case, CountEffect, Operation, Operations};
 use crate::types::operator::OperatorKey;
 use crate::types::reservation::EventAction;
-use crate::types::user::Right::{self, Admin, Count, Increment, Manage, Monitor, Read};
+use crate::types::user::Right::{self, Admin, Bill, Count, Increment, Manage, Monitor, Read};
+use crate::types::user::User;
 use crate::wire::calls::AnyControl;
 use crate::wire::calls::admission::Admit;
 use crate::wire::calls::backups::{CatalogReply, RangeReply};
@@ -25,13 +27,14 @@ use crate::wire::calls::calendars;
 use crate::wire::calls::closings::ClosingList;
 use crate::wire::calls::event_ids::{EventIdsReply, ReadKeys};
 use crate::wire::calls::history::History;
+use crate::wire::calls::holds::HoldList;
 use crate::wire::calls::hot_keys::HotKeyList;
 use crate::wire::calls::local_state::LocalState;
 use crate::wire::calls::quotas;
 use crate::wire::calls::rankings::ReadRankings;
 use crate::wire::calls::restores::RestoreList;
 use crate::wire::calls::user_load::UserLoadList;
-use crate::wire::client::{NamespacesRequest, NodeReadiness, Request};
+use crate::wire::client::{IncrementRequest, NamespacesRequest, NodeReadiness, Request};
 
 /// Bytes of a reply for each conditional operation: its outcome, its error code and its position.
 const OPERATION_REPLY_BYTES: usize = 40;
@@ -166,11 +169,16 @@ impl AnyControl {
 
             // Users.
             AnyControl::ListUsers(_) => Spec::read(Access::Operator, Route::Meta).reply_bytes(USERS_BYTES_MAX),
-            AnyControl::CreateUser(_)
-            | AnyControl::SetUser(_)
-            | AnyControl::DropUser(_)
-            | AnyControl::RestoreUsers(_) => {
-                Spec::write(Access::Operator, Route::MetaThenAllStores).reply_bytes(USERS_BYTES_MAX)
+            AnyControl::CreateUser(call) => change_users(std::slice::from_ref(&call.user)),
+            AnyControl::SetUser(call) => change_users(std::slice::from_ref(&call.user)),
+            AnyControl::RestoreUsers(call) => change_users(&call.users),
+            AnyControl::DropUser(_) => change_users(&[]),
+
+            AnyControl::ListHolds(call) => {
+                Spec::read(Access::Namespace(Read, call.scope.namespace), Route::Owner(call.hash))
+                    .needs(FormatLevel::METERING)
+                    .long()
+                    .reply_bytes(HoldList::BYTES_MAX)
             }
 
             AnyControl::ReadRows(call) => Spec::read(Access::Namespace(Read, call.scope.namespace), Route::AllShards)
@@ -219,7 +227,7 @@ impl AnyControl {
 
             // Namespaces with calendars.
             AnyControl::CreateCalendar(call) => Spec::write(Access::NamespaceNamed(Manage, &call.name), Route::Meta)
-                .needs_id_ttls_if(call.id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT)
+                .needs(call.level())
                 .reply_bytes(calendars::REPLY_BYTES_MAX),
             AnyControl::SetZone(call) => {
                 Spec::write(Access::Namespace(Manage, call.id), Route::Meta).reply_bytes(calendars::REPLY_BYTES_MAX)
@@ -269,21 +277,9 @@ impl Request<'_> {
 
         match self {
             // Writes and reads of counters.
-            Request::Increment(request) => {
-                let access = Access::Namespace(Right::to_write(request.only_adds()), request.scope.namespace);
-                let columns = usize::from(request.want_values) + usize::from(request.update.saturates());
-                let spec =
-                    |columns| Spec::write(access, Route::Keys).reply_bytes(request.keys.len() * (4 + 8 * columns));
-                match request.events {
-                    Some(events) if events.ttl_seconds > EVENT_TTL_SECONDS_MAX => {
-                        spec(columns + 1).needs(FormatLevel::ID_TTLS)
-                    }
-                    Some(events) if events.action != EventAction::Count => spec(columns + 1),
-                    _ => spec(columns),
-                }
-            }
+            Request::Increment(request) => request.spec(),
             Request::Operate(request) => {
-                let right = right_for(&request.operations);
+                let right = if request.ignores_limits { Count } else { right_for(&request.operations) };
                 Spec::write(Access::Namespace(right, request.scope.namespace), Route::Keys)
                     .reply_bytes(request.keys.len() * OPERATION_REPLY_BYTES)
             }
@@ -338,21 +334,51 @@ impl Request<'_> {
     }
 }
 
+impl IncrementRequest<'_> {
+    #[inline]
+    fn spec(&self) -> Spec<'static> {
+        let columns = usize::from(self.want_values) + usize::from(self.update.saturates());
+        let spec = |right, columns| {
+            let access = Access::Namespace(right, self.scope.namespace);
+            Spec::write(access, Route::Keys).reply_bytes(self.keys.len() * (4 + 8 * columns))
+        };
+        let right = Right::to_write(self.only_adds() && !self.ignores_limits);
+        match &self.events {
+            _ if self.amends() => spec(Bill, columns + 1).needs(FormatLevel::METERING),
+            None => spec(right, columns),
+            // It ends the hold of another caller.
+            Some(events) if events.action == EventAction::ReleaseHandle => {
+                spec(Count, columns + 1).needs(FormatLevel::METERING)
+            }
+            Some(events) if !events.links.is_empty() => spec(right, columns + 2).needs(FormatLevel::METERING),
+            Some(events) if events.ttl_seconds > EVENT_TTL_SECONDS_MAX => {
+                spec(right, columns + 1).needs(FormatLevel::ID_TTLS)
+            }
+            Some(events) => spec(right, columns + usize::from(events.action != EventAction::Count)),
+        }
+    }
+}
+
 impl NamespacesRequest {
     fn spec(&self) -> Spec<'_> {
         let manage = |id: &NamespaceId| Spec::write(Access::Namespace(Manage, *id), Route::Meta);
+        let close = |id: &NamespaceId| Spec::write(Access::Namespace(Bill, *id), Route::Meta);
         let create = |name| Spec::write(Access::NamespaceNamed(Manage, name), Route::Meta);
         match self {
             // The reply lists only the namespaces that the user may read.
             NamespacesRequest::List => Spec::read(Access::AnyUser, Route::Meta),
+            NamespacesRequest::Create(Namespace { name, metering: Metering::Usage, .. }) => {
+                create(name).needs(FormatLevel::METERING)
+            }
             NamespacesRequest::Create(Namespace { name, id_ttl_seconds, .. }) => {
                 create(name).needs_id_ttls_if(*id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT)
             }
             NamespacesRequest::CreateSet(name) => create(name),
             NamespacesRequest::Set { id, change, .. } => manage(id).needs_id_ttls_if(change.id_ttl_seconds.is_some()),
             NamespacesRequest::Closing { id, change: ClosingChange::ForceClose(_), .. } => {
-                manage(id).needs(FormatLevel::CLOSING_WAITS)
+                close(id).needs(FormatLevel::CLOSING_WAITS)
             }
+            NamespacesRequest::Closing { id, change: ClosingChange::Close(_), .. } => close(id),
             NamespacesRequest::Clear { id, .. }
             | NamespacesRequest::Drop(id)
             | NamespacesRequest::DropPlain(id)
@@ -376,6 +402,12 @@ fn right_for(operations: &Operations) -> Right {
         Operation::Throttle(_) => false,
     };
     if only_reads { Read } else { Right::to_write(operations.all().all(only_adds)) }
+}
+
+/// The row of a call that changes users, and stores these.
+fn change_users(stored: &[User]) -> Spec<'static> {
+    let spec = Spec::write(Access::Operator, Route::MetaThenAllStores).reply_bytes(USERS_BYTES_MAX);
+    if stored.iter().any(|user| user.rights.may.contains(&Bill)) { spec.needs(FormatLevel::METERING) } else { spec }
 }
 
 /// The row of a backup's read that begins at this hash.

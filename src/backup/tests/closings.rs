@@ -16,7 +16,14 @@ fn closed(minute: u64, revision: u64, opened: u64) -> Closing {
 /// The salvage of a node with one replica, whose last entry has brought this closing.
 #[allow(clippy::needless_pass_by_value, reason = "callers build the range in place")]
 fn salvaged(hashes: Range, closing: Closing, is_committed: bool) -> Vec<u8> {
-    let settings = NamespaceSettings { id: ID, periods: MINUTES, bounds: Bounds::NONE, first_kept: None, closing };
+    let settings = NamespaceSettings {
+        id: ID,
+        periods: MINUTES,
+        bounds: Bounds::NONE,
+        first_kept: None,
+        closing,
+        metering: Default::default(),
+    };
     let existing = vec![(ID, Revision(0))];
     let namespaces = NamespaceList { revision: closing.revision, last: ID, existing, settings: Some(vec![settings]) };
     let committed_list = Revision(closing.revision.0 - u64::from(!is_committed));
@@ -62,7 +69,14 @@ fn a_period_is_closed_only_if_every_source_has_its_final_counts() {
 /// The salvage of one of three voters. Its last entry closes minute 5, and it knows only that of minute 4 as committed.
 fn voter(node: u64, freshness: Freshness) -> Vec<u8> {
     let closing = closed(5, 8, 0);
-    let settings = NamespaceSettings { id: ID, periods: MINUTES, bounds: Bounds::NONE, first_kept: None, closing };
+    let settings = NamespaceSettings {
+        id: ID,
+        periods: MINUTES,
+        bounds: Bounds::NONE,
+        first_kept: None,
+        closing,
+        metering: Default::default(),
+    };
     let existing = vec![(ID, Revision(0))];
     let namespaces = NamespaceList { revision: closing.revision, last: ID, existing, settings: Some(vec![settings]) };
     let committed_closings = [(ID, closed(4, 7, 0))].into();

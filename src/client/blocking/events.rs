@@ -1,7 +1,8 @@
 //! The calls of the blocking client for increments with ids. They need a cluster of format level 7.
 
 use super::Client;
-use crate::client::{ClientError, EventBatch, EventOptions, EventOutcome};
+use crate::client::batch::Batch;
+use crate::client::{CallKeys, ClientError, EventBatch, EventOptions, EventOutcome};
 
 impl Client {
     /// Adds to the count of a key, unless the key has had an event with this id. In a namespace with periods,
@@ -22,12 +23,12 @@ impl Client {
     /// As for [`Client::increment`] and [`EventOptions::outcome`]. After any error, it is safe to send the event again.
     pub fn increment_once(
         &mut self,
-        key: impl AsRef<[u8]>,
+        key: impl CallKeys,
         delta: i64,
         id: impl AsRef<[u8]>,
         options: EventOptions,
     ) -> Result<EventOutcome, ClientError> {
-        options.outcome(&self.update(options.single(key.as_ref(), delta, id.as_ref())?)?, 0)
+        options.only_outcome(&self.update(options.single(&key, delta, id.as_ref())?)?)
     }
 
     /// Sends many events in one request. Each has its own result, in the order of the batch.
@@ -38,6 +39,22 @@ impl Client {
         &mut self,
         events: EventBatch,
     ) -> Result<Vec<Result<EventOutcome, ClientError>>, ClientError> {
-        Ok(events.options().outcomes(&self.update(events.into())?))
+        let (options, batch) = (events.options(), Batch::from(events));
+        Ok(options.outcomes(&batch.calls(), &self.update(batch)?))
+    }
+
+    /// Adds any amount to a count, once per id, whatever its bounds and limits are, and even in a closed period. The
+    /// keys may be [`Linked`](crate::client::Linked). It needs the `bill` permission, and is audited.
+    ///
+    /// # Errors
+    /// As for [`Client::increment_once`].
+    pub fn correct(
+        &mut self,
+        key: impl CallKeys,
+        amount: i64,
+        id: impl AsRef<[u8]>,
+    ) -> Result<EventOutcome, ClientError> {
+        let batch = Batch::correction(&key, amount, id.as_ref())?;
+        EventOptions::default().only_outcome(&self.update(batch)?)
     }
 }

@@ -1,9 +1,12 @@
 //! The calls of the blocking client for holds. They need a cluster of format level 12.
 
 use super::Client;
+use crate::client::batch::Batch;
 use crate::client::core::Op;
+use crate::client::report::HoldsReport;
 use crate::client::{
-    ClientError, EventOptions, EventOutcome, Lookup, LookupBatch, ReleaseBatch, ReserveBatch, ReserveOptions, Reserved,
+    CallKeys, ClientError, EventOptions, EventOutcome, Hold, HoldHandle, Linked, ListedHold, Lookup, LookupBatch,
+    ReleaseBatch, ReserveBatch, ReserveOptions, Reserved,
 };
 
 impl Client {
@@ -28,12 +31,12 @@ impl Client {
     /// As for [`Client::increment`] and [`ReserveOptions::outcome`]. After any error, it is safe to reserve again.
     pub fn reserve(
         &mut self,
-        key: impl AsRef<[u8]>,
+        key: impl CallKeys,
         amount: i64,
         id: impl AsRef<[u8]>,
         options: ReserveOptions,
     ) -> Result<Reserved, ClientError> {
-        options.outcome(&self.update(options.single(key.as_ref(), amount, id.as_ref())?)?, 0)
+        options.only_outcome(&self.update(options.single(&key, amount, id.as_ref())?)?)
     }
 
     /// Ends the hold with this id, and counts the true amount exactly once, whatever the bounds are. The amount counts
@@ -43,7 +46,7 @@ impl Client {
     /// As for [`Client::increment_once`].
     pub fn settle(
         &mut self,
-        key: impl AsRef<[u8]>,
+        key: impl CallKeys,
         amount: i64,
         id: impl AsRef<[u8]>,
         options: EventOptions,
@@ -55,8 +58,58 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Client::increment`]. After any error, it is safe to release again.
-    pub fn release(&mut self, key: impl AsRef<[u8]>, id: impl AsRef<[u8]>) -> Result<bool, ClientError> {
-        ReleaseBatch::outcome(&self.update(ReleaseBatch::single(key.as_ref(), id.as_ref())?)?, 0)
+    pub fn release(&mut self, key: impl CallKeys, id: impl AsRef<[u8]>) -> Result<bool, ClientError> {
+        ReleaseBatch::only_outcome(&self.update(ReleaseBatch::single(&key, id.as_ref())?)?)
+    }
+
+    /// Like [`Client::reserve`], but the result remembers the keys, the id and the time. Do the work only if it
+    /// [`is_held`](Hold::is_held).
+    ///
+    /// # Errors
+    /// As for [`Client::reserve`].
+    pub fn hold(
+        &mut self,
+        key: impl CallKeys,
+        amount: i64,
+        id: impl AsRef<[u8]>,
+        options: ReserveOptions,
+    ) -> Result<Hold, ClientError> {
+        let (keys, id) = (Linked::of(&key), id.as_ref());
+        let reserved = self.reserve(&keys, amount, id, options)?;
+        Ok(Hold::new(reserved, keys, id, self.scope(), options))
+    }
+
+    /// Settles a hold in the namespace and the period of its reservation.
+    ///
+    /// # Errors
+    /// As for [`Client::settle`].
+    pub fn settle_hold(&mut self, hold: &Hold, amount: i64) -> Result<EventOutcome, ClientError> {
+        self.in_scope(hold.scope, |client| client.settle(&hold.keys, amount, &hold.id, hold.options))
+    }
+
+    /// Releases a hold in the namespace and the period of its reservation. Returns whether it was still there.
+    ///
+    /// # Errors
+    /// As for [`Client::release`].
+    pub fn release_hold(&mut self, hold: &Hold) -> Result<bool, ClientError> {
+        self.in_scope(hold.scope, |client| client.release(&hold.keys, &hold.id))
+    }
+
+    /// Lists the live holds of a key, in the order of their handles.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub fn holds(&mut self, key: impl AsRef<[u8]>) -> Result<Vec<ListedHold>, ClientError> {
+        self.report(HoldsReport::new(self.scope(), key.as_ref())?)
+    }
+
+    /// Ends a hold from [`Client::holds`], and all that are linked with it. Returns whether it was still there. It needs
+    /// the `count` permission.
+    ///
+    /// # Errors
+    /// As for [`Client::release`].
+    pub fn release_handle(&mut self, key: impl AsRef<[u8]>, handle: HoldHandle) -> Result<bool, ClientError> {
+        ReleaseBatch::only_outcome(&self.update(ReleaseBatch::of_handle(key.as_ref(), handle)?)?)
     }
 
     /// Reads a key's count and held amount, and what has become of one of its event ids. It is linearizable.
@@ -72,7 +125,8 @@ impl Client {
     /// # Errors
     /// As for [`Client::increment`], for all of them together.
     pub fn reserve_many(&mut self, batch: ReserveBatch) -> Result<Vec<Result<Reserved, ClientError>>, ClientError> {
-        Ok(batch.options().outcomes(&self.update(batch.into())?))
+        let (options, batch) = (batch.options(), Batch::from(batch));
+        Ok(options.outcomes(&batch.calls(), &self.update(batch)?))
     }
 
     /// Sends many releases in one request. Each has its own result, in the order of the batch.
@@ -80,7 +134,8 @@ impl Client {
     /// # Errors
     /// As for [`Client::increment`], for all of them together.
     pub fn release_many(&mut self, batch: ReleaseBatch) -> Result<Vec<Result<bool, ClientError>>, ClientError> {
-        Ok(ReleaseBatch::outcomes(&self.update(batch.into())?))
+        let batch = Batch::from(batch);
+        Ok(ReleaseBatch::outcomes(&batch.calls(), &self.update(batch)?))
     }
 
     /// Sends many lookups in one request. The results are in the order of the batch.

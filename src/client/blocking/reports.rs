@@ -1,11 +1,11 @@
 //! The [reports](crate::client::report) of the blocking client.
 
 use super::Client;
-use crate::client::ClientError;
 use crate::client::report::{
-    AroundReport, Listing, RangeReport, Rank, RankReport, RanksReport, Report, Rows, RowsAround, Series, SeriesReport,
-    TopOfPeriods, TopReport,
+    AroundReport, EraseReport, Listing, RangeReport, Rank, RankReport, RanksReport, Report, Rows, RowsAround, Series,
+    SeriesReport, TopOfPeriods, TopReport, Usage, UsageFilter, UsageReport,
 };
+use crate::client::{ClientError, Scope};
 #[cfg(doc)]
 use crate::types::{error::ErrorCode, limits};
 
@@ -69,13 +69,38 @@ impl Client {
         Items { listing: Listing::new(self.scope(), prefix.as_ref()), client: self }
     }
 
-    pub(super) fn report<R: Report>(&mut self, mut report: R) -> Result<R::Output, ClientError> {
+    /// Lists the keys of a metered namespace that pass a filter, with their counts, held amounts and limits. Those
+    /// closest to their limits come first. It misses a key that has only holds and no stored limit.
+    ///
+    /// # Errors
+    /// The namespace is not metered, or as for [`Client::items`].
+    pub fn usage(&mut self, filter: UsageFilter) -> Result<Vec<Usage>, ClientError> {
+        self.report(UsageReport::new(self.scope(), filter))
+    }
+
+    /// Removes a key and the keys below `KEY/` from all periods, even closed ones, with their holds, limits and top-ups.
+    /// Their event ids stay. Returns how many counts, limits and top-ups it has removed. It needs the `bill` permission,
+    /// and is audited.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. It is not atomic, so call it again after any error.
+    pub fn erase(&mut self, key: impl AsRef<[u8]>) -> Result<u64, ClientError> {
+        self.report(EraseReport::new(self.scope().namespace, key.as_ref())?)
+    }
+
+    /// Makes calls in another scope than the selected one.
+    pub(super) fn in_scope<T>(&mut self, scope: Scope, calls: impl FnOnce(&mut Client) -> T) -> T {
         let selected = self.scope();
+        self.select(scope);
+        let result = calls(self);
+        self.select(selected);
+        result
+    }
+
+    pub(super) fn report<R: Report>(&mut self, mut report: R) -> Result<R::Output, ClientError> {
         loop {
             let (scope, op) = report.request();
-            self.select(scope);
-            let result = self.run(op);
-            self.select(selected);
+            let result = self.in_scope(scope, |client| client.run(op));
             if let Some(output) = report.step(result, &self.shard_starts())? {
                 return Ok(output);
             }

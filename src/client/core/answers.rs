@@ -5,6 +5,7 @@
 //! sequence number close to overflow.
 
 use super::links::ReplyKind;
+use super::metering::learn_metering;
 use super::numbers::SequenceNumbers;
 use super::operation::{Attempt, Request, Stage};
 use super::verdict::Verdict;
@@ -151,7 +152,12 @@ impl Client {
                 self.refused(now, id, code, text);
                 Ok(())
             }
-            reply => self.read(now, id, attempt, reply).map_err(violation),
+            reply => {
+                if matches!(reply, Reply::Namespaces(_) | Reply::Call(_)) {
+                    learn_metering(&mut self.links.metering, &pending.request, &reply);
+                }
+                self.read(now, id, attempt, reply).map_err(violation)
+            }
         }
     }
 

@@ -42,6 +42,7 @@ use crate::types::limits::{
     CLIENT_DIAL_BACK_OFF_MICROS_MIN, CLIENT_DIAL_MICROS_MAX, CLIENT_DIAL_STAGGER_MICROS, CLIENT_SEEDS_MAX,
     CLIENT_SILENCE_MICROS_MAX, CONNECTION_REQUESTS_MAX,
 };
+use crate::types::metering::Metering;
 use crate::types::prng::Prng;
 use crate::types::ring_map::RingMap;
 use crate::wire::client::{PROTOCOL_VERSION, ShardRange, Welcome};
@@ -271,6 +272,8 @@ pub(super) struct Links {
     prng: Prng,
     cluster: ClusterId,
     map: Option<Map>,
+    /// The metered namespaces and companions that replies have named. A key of an unknown one takes an extra hop.
+    pub(super) metering: BTreeMap<NamespaceId, Metering>,
     advertised: Advertised,
     endpoints: BTreeMap<Arc<str>, Endpoint>,
     /// The order in which endpoints are dialled.
@@ -303,6 +306,7 @@ impl Links {
             options,
             prng,
             map: None,
+            metering: BTreeMap::new(),
             advertised: Advertised::Ignored,
             endpoints: BTreeMap::new(),
             order: Vec::new(),
@@ -634,7 +638,8 @@ impl Links {
     /// Position in the shard map of the shard that owns a key of a namespace, if the map is known.
     pub(super) fn shard_of(&self, namespace: NamespaceId, key: &[u8]) -> Option<usize> {
         let map = self.map.as_ref()?;
-        map.position_of(KeyHash::of(namespace.routing_seed(map.routing_seed), key))
+        let metering = self.metering.get(&namespace).copied().unwrap_or_default();
+        map.position_of(metering.hasher(namespace, map.routing_seed).hash(key))
     }
 
     /// The shard that owns all these keys, judged by a sample of them.

@@ -58,6 +58,7 @@ mod flow;
 mod hedging;
 mod inputs;
 mod links;
+mod metering;
 mod numbers;
 mod operation;
 mod outcome;

@@ -429,6 +429,7 @@ impl Pending {
         // A batch with conditional operations is a request of another kind, whatever its delivery is. For other
         // batches `operate` returns `None`. The digest 0 means that the input is not tracked.
         if let Request::Increment { batch, delivery, .. } = &self.request {
+            pipeline.ignoring_limits(batch.ignores_limits());
             let input_digest = if let Delivery::Tracked { input_digest, .. } = delivery { *input_digest } else { 0 };
             if let Some(id) = pipeline.operate(batch, stamp, input_digest) {
                 return id;

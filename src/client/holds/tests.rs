@@ -49,7 +49,7 @@ impl Meter {
     }
 
     fn lookup(&mut self, id: &str) -> (i64, i64, IdState) {
-        let Lookup { count, held, state } = self.0.lookup("a", Some(id.as_bytes())).expect("read");
+        let Lookup { count, held, state, .. } = self.0.lookup("a", Some(id.as_bytes())).expect("read");
         (count, held, state)
     }
 }
@@ -306,5 +306,5 @@ fn the_tokio_client_reserves_settles_and_releases() {
         client.settle("a", 800, "settled", EventOptions::default().maximum(1)).await?;
         Ok((client.release("a", "released").await?, client.lookup("a", Some(b"live")).await?))
     });
-    assert_eq!(result, Ok((true, Lookup { count: 800, held: 200, state: Held })));
+    assert_eq!(result, Ok((true, Lookup { count: 800, held: 200, state: Held, limit: None })));
 }

@@ -145,6 +145,54 @@ impl Report for PageReport {
     }
 }
 
+/// The keys with a prefix, for a report that sends requests of its own about them. They come in portions that fit a
+/// request.
+#[derive(Debug)]
+pub(super) struct KeyWalk {
+    listing: Listing,
+    /// Reads the next page.
+    report: Option<PageReport>,
+}
+
+impl KeyWalk {
+    /// Keys of a portion. They fit a request at any length.
+    const PORTION_KEYS: usize = 512;
+
+    pub(super) fn new(scope: Scope, prefix: &[u8]) -> Result<KeyWalk, ClientError> {
+        let listing = Listing::new(scope, prefix);
+        Ok(KeyWalk { report: listing.report().transpose()?, listing })
+    }
+
+    /// The request that has to be sent before [`KeyWalk::next_portion`], if any.
+    pub(super) fn request(&self) -> Option<(Scope, AnyOp)> {
+        self.report.as_ref().map(Report::request)
+    }
+
+    /// Takes the result of that request.
+    pub(super) fn step(
+        &mut self,
+        result: Result<Answer, ClientError>,
+        shards: &ShardStarts,
+    ) -> Result<(), ClientError> {
+        let Some(report) = &mut self.report else { return Ok(()) };
+        if let Some(page) = report.step(result, shards)? {
+            self.report = None;
+            self.listing.turn_page(Ok(page))?;
+        }
+        Ok(())
+    }
+
+    /// The next keys that are wanted. If there are none, the walk has ended, unless it has a request.
+    pub(super) fn next_portion(&mut self, is_wanted: impl Fn(&[u8]) -> bool) -> Result<Vec<Vec<u8>>, ClientError> {
+        let keys = std::iter::from_fn(|| self.listing.next_row()).map(|(key, _)| key);
+        let portion: Vec<_> = keys.filter(|key| is_wanted(key)).take(KeyWalk::PORTION_KEYS).collect();
+        if portion.is_empty() && self.report.is_none() {
+            self.report = self.listing.report().transpose()?;
+        }
+        Ok(portion)
+    }
+}
+
 /// Returns the rows of all pages, one by one.
 #[derive(Debug)]
 pub(in crate::client) struct Listing {

@@ -8,6 +8,9 @@
 //! | `around` | a key's position, and the rows on either side | `around` |
 //! | `range` | consecutive rows of the ranking | `range` |
 //! | `items` | all keys with a prefix | `items`, `scan` |
+//! | `holds` | the holds of a key | `holds` |
+//! | `usage` | the keys of a metered namespace, with their limits | `usage` |
+//! | `erase` | how many counts were removed; the only report that writes counts | `erase` |
 //! | `describe_namespaces` | all namespaces with their calendars | `namespaces` |
 //! | `namespace_local` | a namespace as one node knows it | `namespaces` |
 //! | `create_calendar`, `close_periods`, `reopen_period` | the namespace after a change | `settings` |
@@ -17,6 +20,8 @@
 //! its requests.
 
 mod around;
+mod erase;
+mod holds;
 mod items;
 mod namespaces;
 mod periods;
@@ -27,6 +32,7 @@ mod series;
 mod settings;
 mod sums;
 mod top;
+mod usage;
 
 #[cfg(all(test, feature = "sim"))]
 mod tests;
@@ -44,10 +50,11 @@ pub use series::{PeriodCount, Series};
 #[doc(hidden)]
 pub use settings::{CalendarReport, ClosingReport};
 pub use top::TopOfPeriods;
+pub use usage::{Usage, UsageFilter};
 #[doc(hidden)]
 pub use {
-    around::AroundReport, namespaces::NamespacesReport, range::RangeReport, rank::RankReport, rank::RanksReport,
-    scan::Scan, series::SeriesReport, top::TopReport,
+    around::AroundReport, erase::EraseReport, holds::HoldsReport, namespaces::NamespacesReport, range::RangeReport,
+    rank::RankReport, rank::RanksReport, scan::Scan, series::SeriesReport, top::TopReport, usage::UsageReport,
 };
 
 use super::core::{Answer, AnyOp, Op};

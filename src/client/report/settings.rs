@@ -6,6 +6,7 @@ use crate::client::{ClientError, CreateCalendar, DescribeNamespace, Namespace, N
 use crate::types::closing::ClosingChange;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
+use crate::types::metering::Metering;
 use crate::wire::client::NamespacesRequest;
 
 /// Closes or reopens periods. It first reads the present closing, so that a late attempt cannot undo a later change.
@@ -85,11 +86,12 @@ impl CalendarReport {
     }
 
     fn accepts(&self, NamespaceInfo { namespace, calendar }: &NamespaceInfo) -> bool {
-        let CreateCalendar { unit, zone, bounds, id_ttl_seconds, accepts_changes, .. } = &self.call;
+        let CreateCalendar { unit, zone, bounds, id_ttl_seconds, accepts_changes, is_metered, .. } = &self.call;
         calendar.as_ref().is_some_and(|calendar| {
             let is_same =
                 (&calendar.zone, namespace.bounds) == (zone, *bounds) && namespace.accepts_id_ttl(*id_ttl_seconds);
-            calendar.unit == *unit && (*accepts_changes || is_same)
+            (calendar.unit, namespace.metering == Metering::Usage) == (*unit, *is_metered)
+                && (*accepts_changes || is_same)
         })
     }
 }

@@ -1,11 +1,14 @@
 //! The calls of the tokio client for holds.
 
 use super::Client;
+use crate::client::batch::Batch;
 #[cfg(doc)]
 use crate::client::blocking;
 use crate::client::core::Op;
+use crate::client::report::HoldsReport;
 use crate::client::{
-    ClientError, EventOptions, EventOutcome, Lookup, LookupBatch, ReleaseBatch, ReserveBatch, ReserveOptions, Reserved,
+    CallKeys, ClientError, EventOptions, EventOutcome, Hold, HoldHandle, Linked, ListedHold, Lookup, LookupBatch,
+    ReleaseBatch, ReserveBatch, ReserveOptions, Reserved,
 };
 
 impl Client {
@@ -17,13 +20,13 @@ impl Client {
     /// As for [`blocking::Client::reserve`].
     pub async fn reserve(
         &self,
-        key: impl AsRef<[u8]>,
+        key: impl CallKeys,
         amount: i64,
         id: impl AsRef<[u8]>,
         options: ReserveOptions,
     ) -> Result<Reserved, ClientError> {
-        let batch = options.single(key.as_ref(), amount, id.as_ref())?;
-        options.outcome(&self.update(batch).await?, 0)
+        let batch = options.single(&key, amount, id.as_ref())?;
+        options.only_outcome(&self.update(batch).await?)
     }
 
     /// Ends the hold with this id, and counts the true amount exactly once, whatever the bounds are. The amount counts
@@ -33,7 +36,7 @@ impl Client {
     /// As for [`blocking::Client::settle`].
     pub async fn settle(
         &self,
-        key: impl AsRef<[u8]>,
+        key: impl CallKeys,
         amount: i64,
         id: impl AsRef<[u8]>,
         options: EventOptions,
@@ -45,8 +48,58 @@ impl Client {
     ///
     /// # Errors
     /// As for [`blocking::Client::release`].
-    pub async fn release(&self, key: impl AsRef<[u8]>, id: impl AsRef<[u8]>) -> Result<bool, ClientError> {
-        ReleaseBatch::outcome(&self.update(ReleaseBatch::single(key.as_ref(), id.as_ref())?).await?, 0)
+    pub async fn release(&self, key: impl CallKeys, id: impl AsRef<[u8]>) -> Result<bool, ClientError> {
+        ReleaseBatch::only_outcome(&self.update(ReleaseBatch::single(&key, id.as_ref())?).await?)
+    }
+
+    /// Like [`Client::reserve`], but the result remembers the keys, the id and the time. Do the work only if it
+    /// [`is_held`](Hold::is_held).
+    ///
+    /// # Errors
+    /// As for [`Client::reserve`].
+    pub async fn hold(
+        &self,
+        key: impl CallKeys,
+        amount: i64,
+        id: impl AsRef<[u8]>,
+        options: ReserveOptions,
+    ) -> Result<Hold, ClientError> {
+        let (keys, id) = (Linked::of(&key), id.as_ref());
+        let reserved = self.reserve(&keys, amount, id, options).await?;
+        Ok(Hold::new(reserved, keys, id, self.scope, options))
+    }
+
+    /// Settles a hold in the namespace and the period of its reservation.
+    ///
+    /// # Errors
+    /// As for [`Client::settle`].
+    pub async fn settle_hold(&self, hold: &Hold, amount: i64) -> Result<EventOutcome, ClientError> {
+        self.within(hold.scope).settle(&hold.keys, amount, &hold.id, hold.options).await
+    }
+
+    /// Releases a hold in the namespace and the period of its reservation. Returns whether it was still there.
+    ///
+    /// # Errors
+    /// As for [`Client::release`].
+    pub async fn release_hold(&self, hold: &Hold) -> Result<bool, ClientError> {
+        self.within(hold.scope).release(&hold.keys, &hold.id).await
+    }
+
+    /// Lists the live holds of a key, in the order of their handles.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn holds(&self, key: impl AsRef<[u8]>) -> Result<Vec<ListedHold>, ClientError> {
+        self.report(HoldsReport::new(self.scope, key.as_ref())?).await
+    }
+
+    /// Ends a hold from [`Client::holds`], and all that are linked with it. Returns whether it was still there. It needs
+    /// the `count` permission.
+    ///
+    /// # Errors
+    /// As for [`Client::release`].
+    pub async fn release_handle(&self, key: impl AsRef<[u8]>, handle: HoldHandle) -> Result<bool, ClientError> {
+        ReleaseBatch::only_outcome(&self.update(ReleaseBatch::of_handle(key.as_ref(), handle)?).await?)
     }
 
     /// Reads a key's count and held amount, and what has become of one of its event ids. It is linearizable.
@@ -62,7 +115,8 @@ impl Client {
     /// # Errors
     /// As for [`blocking::Client::reserve_many`].
     pub async fn reserve_many(&self, batch: ReserveBatch) -> Result<Vec<Result<Reserved, ClientError>>, ClientError> {
-        Ok(batch.options().outcomes(&self.update(batch.into()).await?))
+        let (options, batch) = (batch.options(), Batch::from(batch));
+        Ok(options.outcomes(&batch.calls(), &self.update(batch).await?))
     }
 
     /// Sends many releases in one request. Each has its own result, in the order of the batch.
@@ -70,7 +124,8 @@ impl Client {
     /// # Errors
     /// As for [`blocking::Client::release_many`].
     pub async fn release_many(&self, batch: ReleaseBatch) -> Result<Vec<Result<bool, ClientError>>, ClientError> {
-        Ok(ReleaseBatch::outcomes(&self.update(batch.into()).await?))
+        let batch = Batch::from(batch);
+        Ok(ReleaseBatch::outcomes(&batch.calls(), &self.update(batch).await?))
     }
 
     /// Sends many lookups in one request. The results are in the order of the batch.

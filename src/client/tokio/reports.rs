@@ -5,8 +5,8 @@ use crate::client::ClientError;
 #[cfg(doc)]
 use crate::client::blocking;
 use crate::client::report::{
-    AroundReport, Listing, RangeReport, Rank, RankReport, RanksReport, Report, Rows, RowsAround, Series, SeriesReport,
-    TopOfPeriods, TopReport,
+    AroundReport, EraseReport, Listing, RangeReport, Rank, RankReport, RanksReport, Report, Rows, RowsAround, Series,
+    SeriesReport, TopOfPeriods, TopReport, Usage, UsageFilter, UsageReport,
 };
 use ::tokio::sync::oneshot;
 
@@ -66,6 +66,25 @@ impl Client {
     /// Lists the keys that begin with `prefix`, as [`blocking::Client::items`] does.
     pub fn items(&self, prefix: impl AsRef<[u8]>) -> Items {
         Items { client: self.clone(), listing: Listing::new(self.scope, prefix.as_ref()) }
+    }
+
+    /// Lists the keys of a metered namespace that pass a filter, with their counts, held amounts and limits. Those
+    /// closest to their limits come first. It misses a key that has only holds and no stored limit.
+    ///
+    /// # Errors
+    /// The namespace is not metered, or as for [`Client::items`].
+    pub async fn usage(&self, filter: UsageFilter) -> Result<Vec<Usage>, ClientError> {
+        self.report(UsageReport::new(self.scope, filter)).await
+    }
+
+    /// Removes a key and the keys below `KEY/` from all periods, even closed ones, with their holds, limits and top-ups.
+    /// Their event ids stay. Returns how many counts, limits and top-ups it has removed. It needs the `bill` permission,
+    /// and is audited.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. It is not atomic, so call it again after any error.
+    pub async fn erase(&self, key: impl AsRef<[u8]>) -> Result<u64, ClientError> {
+        self.report(EraseReport::new(self.scope.namespace, key.as_ref())?).await
     }
 
     pub(super) async fn report<R: Report>(&self, mut report: R) -> Result<R::Output, ClientError> {

@@ -6,6 +6,7 @@ use crate::mutant::mutant;
 use crate::types::calendar::{Calendar, Calendars, NamespaceInfo, UTC, UtcOffsets};
 use crate::types::ids::NamespaceId;
 use crate::types::limits::{CALENDARS_MAX, TIME_ZONE_CHANGES_MAX};
+use crate::types::metering::Metering;
 use crate::types::namespace::{Namespace, NamespaceChange};
 use crate::wire::calls::calendars::{CreateCalendar, SetZone};
 
@@ -27,6 +28,7 @@ impl Namespaces {
     /// # Errors
     /// It exists with other settings, its zone is unknown, or it breaks a limit.
     pub fn create_calendar(&mut self, call: &CreateCalendar) -> Result<bool, ChangeError> {
+        let metering = if call.is_metered { Metering::Usage } else { Metering::Off };
         if let Some(known) = self.named(&call.name) {
             if self.is_dropping(known.id) {
                 return Err(ChangeError::NamespaceDropping(call.name.clone()));
@@ -35,11 +37,11 @@ impl Namespaces {
             let fits = self.calendars.get(&known.id).is_some_and(|Calendar { unit, kept, zone, .. }| {
                 let is_same = (*kept, zone, known.bounds) == (call.kept, &call.zone, call.bounds)
                     && known.accepts_id_ttl(call.id_ttl_seconds);
-                *unit == call.unit && (is_same || call.accepts_changes)
+                (*unit, known.metering) == (call.unit, metering) && (is_same || call.accepts_changes)
             });
             return if fits { Ok(false) } else { Err(ChangeError::NamespaceExists(call.name.clone())) };
         }
-        if self.calendars.len() >= CALENDARS_MAX {
+        if self.calendars.len() + usize::from(call.is_metered) >= CALENDARS_MAX {
             return Err(ChangeError::BadSetting(format!(
                 "a cluster has at most {CALENDARS_MAX} calendar namespaces; drop one that is not needed"
             )));
@@ -48,7 +50,7 @@ impl Namespaces {
         let name = call.name.clone();
         let periods = Some(calendar.slots());
         let CreateCalendar { bounds, id_ttl_seconds, .. } = *call;
-        self.add(&Namespace { name, periods, bounds, id_ttl_seconds, ..Namespace::default() }, Some(calendar))
+        self.add(&Namespace { name, periods, bounds, id_ttl_seconds, metering, ..Namespace::default() }, Some(calendar))
     }
 
     /// Changes the zone of a calendar, unless this is a retry. The periods so far and the next period stay as they are:
@@ -60,6 +62,7 @@ impl Namespaces {
         if self.is_retry(call.nonce) {
             return Ok(false);
         }
+        self.check_not_companion(call.id)?;
         let name = &self.find(call.id).ok_or(ChangeError::NoSuchNamespace)?.name;
         let old = self.calendars.get(&call.id).ok_or_else(|| {
             ChangeError::BadSetting(format!("namespace {name:?} has no calendar periods, so it has no time zone"))
@@ -72,6 +75,7 @@ impl Namespaces {
         })?;
         let calendar = Calendar::new(old.unit, old.kept, &call.zone, offsets);
         self.set(call.id, NamespaceChange::default(), Some(calendar), call.nonce)
+            .inspect(|_| self.align_top_ups(call.id))
     }
 }
 

@@ -18,6 +18,7 @@ use crate::mutant::mutant;
 use crate::types::event::EventDigest;
 use crate::types::ids::{HashRange, KeyHash, UnixSeconds};
 use crate::types::limits::KEY_BYTES_MAX;
+use crate::types::reservation::HoldHandle;
 use tree::{Item, Tree};
 
 /// Identifies a key among the holds of its table. It differs between replicas.
@@ -55,6 +56,12 @@ impl StoredHold {
     #[must_use]
     pub fn new(owner: HeldKey, digest: EventDigest, amount: i64, deadline: UnixSeconds) -> StoredHold {
         StoredHold { owner, digest, deadline: seconds(deadline), amount }
+    }
+
+    /// Names it, together with the holds that are linked with it.
+    #[must_use]
+    pub fn handle(&self) -> HoldHandle {
+        HoldHandle::of(self.digest)
     }
 
     /// Its key's hash, and its digest.
@@ -153,6 +160,17 @@ impl HoldMap {
     /// The holds from a position on, ascending.
     pub fn iter_from(&self, from: IdKey) -> impl Iterator<Item = StoredHold> {
         self.holds.iter_from(from.sort_key())
+    }
+
+    /// The holds of a key from a digest on, ascending.
+    pub fn of_key(&self, owner: HeldKey, from: EventDigest) -> impl Iterator<Item = StoredHold> {
+        let same_hash = self.iter_from(IdKey { hash: owner.hash, digest: from });
+        same_hash.take_while(move |hold| hold.owner.hash == owner.hash).filter(move |hold| hold.owner == owner)
+    }
+
+    /// The holds of the keys with these hashes, ascending.
+    pub fn in_range(&self, hashes: HashRange) -> impl Iterator<Item = StoredHold> {
+        self.iter_from(IdKey::first_of(hashes.first)).take_while(move |hold| hold.owner.hash <= hashes.last)
     }
 
     /// Adds a hold. If its id has one already, that only gets the later of the two deadlines. Returns the key's sum, and

@@ -1,8 +1,9 @@
-//! The audit log: logins, failed logins, refused requests, and changes of users, nodes and namespaces.
+//! The audit log: logins, failed logins, refused requests, changes of users, nodes and namespaces, corrections and
+//! erasures.
 //!
 //! Every change is reported. Any client can cause failures without end, so of each kind of failure at most one in a
 //! second is reported, with the number of those that were left out. The same limit applies to restored event ids, which
-//! take thousands of requests. No event has a key, a token or a hash.
+//! take thousands of requests. No event has a token or a hash, and only a correction has keys.
 //!
 //! Of the logins of one user from one host, the first in an hour is reported. If there are too many such pairs, the
 //! logins of further ones are limited like failures.
@@ -15,12 +16,12 @@ use crate::types::calendar::period_name;
 use crate::types::closing::ClosingChange;
 use crate::types::cluster::{ClusterChange, ClusterSettings, SettingsChange, host_of};
 use crate::types::ids::{Micros, NamespaceId, Revision};
-use crate::types::namespace::NamespaceChange;
+use crate::types::namespace::{NamespaceChange, PartScope};
 use crate::types::user::{Right, Rights, User};
 use crate::wire::calls::AnyControl;
 use crate::wire::calls::restores::{ChangeRestore, RestoreChange};
-use crate::wire::client::{NamespacesRequest, Request};
-use crate::wire::spec::{Access, Spec};
+use crate::wire::client::{IncrementRequest, NamespacesRequest, Request};
+use crate::wire::spec::{Access, Route, Spec};
 
 /// Shortest time between two reports of one kind, except changes.
 const REPORT_INTERVAL_MICROS: u64 = 1_000_000;
@@ -154,13 +155,14 @@ impl AuditTrail {
 }
 
 /// Whether a request with this row in `wire::spec` changes users, nodes, settings or namespaces, or restores event ids.
+/// Corrections and erasures are reported before they are forwarded instead: see [`describe_amendment`].
 #[inline]
 pub(crate) fn is_audited(spec: &Spec<'_>) -> bool {
     let is_privileged = match spec.access {
         Access::Cluster(right)
         | Access::Namespace(right, _)
         | Access::NamespaceNamed(right, _)
-        | Access::AllNamespaces(right) => right.includes(Right::Manage),
+        | Access::AllNamespaces(right) => right.includes(Right::Bill) && spec.route != Route::Keys,
         Access::AnyUser | Access::SessionName(..) | Access::Queries(_) => false,
         Access::Anyone | Access::Operator | Access::OperatorKey(_) | Access::Join(_) => true,
     };
@@ -174,12 +176,13 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
 
     match request {
         Request::Hello(_) | Request::Login(..) => "log in".into(),
+        Request::Increment(request) if request.amends() => format!("correct or erase in {counters}"),
         Request::Increment(_) | Request::Operate(_) => format!("count in {counters}"),
         Request::Get(_)
         | Request::TopK { .. }
         | Request::TopRecent { .. }
         | Request::Scan { .. }
-        | Request::Call(AnyControl::ReadRows(_)) => {
+        | Request::Call(AnyControl::ReadRows(_) | AnyControl::ListHolds(_)) => {
             format!("read {counters}")
         }
         Request::Call(AnyControl::ReadRankings(call)) => {
@@ -241,6 +244,21 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
             format!("{verb} the restore with id {id:016x}")
         }
         Request::Call(call) => call.name().into(),
+    }
+}
+
+/// Describes a correction or an erasure of these counters. An erasure leaves no key in the log.
+pub(super) fn describe_amendment(namespaces: &Namespaces, request: &IncrementRequest<'_>, scope: PartScope) -> String {
+    let period = scope.period_start().zip(namespaces.describe(scope.namespace));
+    let period = period.map(|(start, info)| format!(", period {}", info.period_name(start))).unwrap_or_default();
+    let counters = format!("{}{period}", describe_namespace(namespaces, scope.namespace));
+    let quoted = |bytes: &[u8]| format!("\"{}\"", bytes.escape_ascii());
+    match &request.events {
+        Some(events) => {
+            let keys = list(request.keys.iter().map(quoted), "no keys");
+            format!("correct {counters}: id {}, amount {}, keys {keys}", quoted(events.ids.key(0)), request.delta(0))
+        }
+        None => format!("erase in {counters}: {} of its keys", request.keys.len()),
     }
 }
 

@@ -25,8 +25,9 @@ use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
+use crate::types::namespace::PartScope;
 use crate::types::user::LoginError;
-use crate::wire::client::Request;
+use crate::wire::client::{IncrementRequest, Request};
 use audit::{AuditEvent, AuditKind, AuditTrail, describe};
 use login::{ClientOrigin, Identity, Login};
 use rights::Caller;
@@ -157,6 +158,22 @@ impl AccessControl {
         let user = self.user_of(connection);
         let detail = describe(view.namespaces.all(), request);
         Box::new(AuditEvent::new(AuditKind::of(request), user, self.address_of(connection), detail))
+    }
+
+    /// Reports a correction or an erasure that is about to be forwarded. A line after its reply would be lost if this
+    /// node died while a shard applied it.
+    #[cold]
+    pub(crate) fn audit_amendment(
+        &mut self,
+        now: Micros,
+        view: &GatewayView,
+        connection: ConnectionId,
+        request: &IncrementRequest<'_>,
+        scope: PartScope,
+    ) {
+        let detail = audit::describe_amendment(view.namespaces.all(), request, scope);
+        let event = AuditEvent::new(AuditKind::Change, self.user_of(connection), self.address_of(connection), detail);
+        self.audit(now, event);
     }
 
     /// Reports an event, with the error code of its reply.

@@ -10,6 +10,7 @@ use crate::gateway::view::GatewayView;
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NamespaceId};
+use crate::types::namespace::Namespace;
 use crate::types::operator::OperatorKey;
 use crate::types::session::namespace_of_session;
 use crate::types::user::{LoginError, Right, Rights};
@@ -34,6 +35,7 @@ impl Denial {
         let only_increments = user.rights.has(Right::Increment) && !user.rights.has(Right::Count);
         let why = match right {
             Right::Count if only_increments => ", which is needed to lower, cap, set, expire or delete",
+            Right::Bill => ", which is needed to close, correct or erase, and to change limits and top-ups",
             _ => "",
         };
         let text = format!(
@@ -80,7 +82,10 @@ impl Caller<'_> {
 
     /// Whether the connection has a right in the namespace with this name; `None` is the default namespace.
     pub(crate) fn may(&self, right: Right, namespace: Option<&str>) -> bool {
-        self.satisfies(|rights| rights.has_in(right, namespace))
+        self.satisfies(|rights| {
+            let (owner, is_companion) = namespace.map(|name| self.view.namespaces.owner_of(name)).unzip();
+            rights.has_in(if is_companion == Some(true) { right.in_companion() } else { right }, owner)
+        })
     }
 
     /// For each of [`Right::ALL`], whether the user is known to lack it. A provisional login may still gain all.
@@ -181,6 +186,7 @@ impl Caller<'_> {
                 require(rights.has_in(right, Some(name)), right, " in this namespace")
             }
             Access::Namespace(right, id) => {
+                let right = self.needed_in(rights, right, id)?;
                 // The number of a dropped namespace is never used again. The request gets the usual reply.
                 let has_it = self.has_in(rights, right, id)?.unwrap_or(true);
                 require(
@@ -214,12 +220,32 @@ impl Caller<'_> {
         if id == NamespaceId::DEFAULT || rights.has_everywhere(right) || !rights.has(right) {
             return Ok(Some(rights.has_in(right, None)));
         }
+        Ok(self.find(id)?.map(|namespace| rights.has_in(right, Some(namespace.owner_name()))))
+    }
+
+    /// The right that a request needs in a namespace, if it needs `right` in an ordinary one.
+    ///
+    /// # Errors
+    /// It depends on the role of the namespace, which this node has not learned yet.
+    #[inline]
+    fn needed_in(&self, rights: &Rights, right: Right, id: NamespaceId) -> Result<Right, Denial> {
+        if id == NamespaceId::DEFAULT || right.in_companion() == right || !rights.has(right) || rights.has(Right::Bill)
+        {
+            return Ok(right);
+        }
+        Ok(if self.find(id)?.is_some_and(|one| one.metering.is_companion()) { right.in_companion() } else { right })
+    }
+
+    /// A namespace, or `None` if it was dropped.
+    ///
+    /// # Errors
+    /// This node has not learned of it yet.
+    fn find(&self, id: NamespaceId) -> Result<Option<&Namespace>, Denial> {
         match self.view.namespaces.all().find(id) {
-            Some(namespace) => Ok(Some(rights.has_in(right, Some(&namespace.name)))),
-            None if self.view.namespaces.all().was_dropped(id) || mutant!("unknown-namespaces-passed-on") => Ok(None),
-            None => {
+            None if !self.view.namespaces.all().was_dropped(id) && !mutant!("unknown-namespaces-passed-on") => {
                 Err(Denial::new(ErrorCode::Unavailable, "this node has not yet learned of the namespace; try again"))
             }
+            found => Ok(found),
         }
     }
 

@@ -14,8 +14,10 @@ use crate::gateway::view::GatewayView;
 use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
 use crate::types::event::EventDigest;
+use crate::types::ids::UnixSeconds;
 use crate::types::keys::PackedKeys;
-use crate::types::namespace::PartScope;
+use crate::types::metering::{Metering, limit_of};
+use crate::types::namespace::{PartScope, Scope};
 use crate::types::reservation::IdState;
 use crate::wire::client::{ExtraColumns, GetReply, GetRequest, Reply};
 
@@ -36,7 +38,7 @@ impl PendingGet {
         let reading = request.reading;
 
         // Group the keys by shard. The split has counted their bytes, so each buffer is allocated once.
-        sender.split_keys(scope.namespace, keys);
+        sender.split_keys(scope, keys);
         let empty = |part: &SplitPart| PackedKeys::with_capacity(part.keys as usize, part.key_bytes as usize);
         let mut packed: Vec<PackedKeys> = sender.split().parts.iter().map(empty).collect();
         for (position, key) in keys.iter().enumerate() {
@@ -63,6 +65,9 @@ impl PendingGet {
                 earlier_counts: vec![0; earlier.len() * keys.len()],
                 held: vec![0; lookups],
                 states: vec![IdState::Unknown; lookups],
+                limits: time
+                    .filter(|_| lookups > 0)
+                    .map_or_else(Vec::new, |now| default_limits(view, request, scope, now)),
             })
         });
         let reply = GetReply {
@@ -93,7 +98,7 @@ impl PendingGet {
         };
         let is_lookup = !reply.extra().states.is_empty();
         let fits = if is_lookup {
-            more.len() == 2 * keys
+            more.len() == 2 * keys || more.len() == 3 * keys
         } else {
             more.is_empty() || (reply.extra.is_some() && more.len().is_multiple_of(keys))
         };
@@ -124,10 +129,15 @@ impl PendingGet {
 
         let Some(extra) = &mut reply.extra else { return };
         if is_lookup {
-            for (offset, (held, state)) in more.iter().zip(&more[keys..]).enumerate() {
+            for (offset, (held, state)) in more[..keys].iter().zip(&more[keys..]).enumerate() {
                 let position = order.position(offset);
                 extra.held[position] = held.unwrap_or(0);
                 extra.states[position] = state.and_then(|state| IdState::of_number(state as u8)).unwrap_or_default();
+                if let (Some(limit), Some(Some(reported))) =
+                    (extra.limits.get_mut(position), more.get(2 * keys + offset))
+                {
+                    *limit = *reported;
+                }
             }
         } else {
             series::merge(&mut extra.earlier_periods, &mut extra.earlier_counts, &order, keys, more);
@@ -148,6 +158,16 @@ impl PendingGet {
     }
 }
 
+/// The limits of a lookup's keys while nothing is stored for them. Empty unless it is about the current period of a
+/// metered namespace, because limits have no history.
+#[inline(never)]
+fn default_limits(view: &GatewayView, request: &GetRequest<'_>, scope: PartScope, now: UnixSeconds) -> Vec<i64> {
+    let current = || view.namespaces.part_scope(Scope { at: None, ..request.scope }, false, || now);
+    let is_shown = scope.metering == Metering::Usage && current().is_ok_and(|current| current.period == scope.period);
+    let Some(namespace) = view.namespaces.all().find(scope.namespace).filter(|_| is_shown) else { return Vec::new() };
+    request.keys.iter().map(|key| limit_of(key, None, 0, namespace.bounds.maximum)).collect()
+}
+
 /// Sends the keys of each part with the digests of their ids. `asked` has the request's keys and ids, in order.
 #[inline(never)]
 fn send_lookups<'a>(
@@ -158,7 +178,7 @@ fn send_lookups<'a>(
 ) {
     let mut digests: Vec<Vec<EventDigest>> = parts.iter().map(|keys| Vec::with_capacity(keys.len())).collect();
     for (position, (key, id)) in asked.enumerate() {
-        let digest = if id.is_empty() { EventDigest::default() } else { EventDigest::of(key, id) };
+        let digest = if id.is_empty() { EventDigest::default() } else { scope.metering.digest(key, id) };
         digests[sender.split().part(position)].push(digest);
     }
     for (part, (keys, digests)) in parts.into_iter().zip(digests).enumerate() {

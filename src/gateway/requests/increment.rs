@@ -18,13 +18,16 @@ use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventOutcome};
 use crate::types::event_time::{AgeRule, EventTime, period_of};
 use crate::types::ids::{FormatLevel, Index, NamespaceId, ShardId, UnixSeconds};
+use crate::types::limits::EVENT_TTL_SECONDS_MAX;
 use crate::types::load::{Load, RefusalReason};
-use crate::types::namespace::PartScope;
+use crate::types::metering::{Metering, digest_in_group, group_of};
+use crate::types::namespace::{Limit, PartScope};
 use crate::types::operation::forms::ExpiringForm;
 use crate::types::operation::{Outcome, Verdict};
+use crate::types::reservation::{EventAction, HoldHandle};
 use crate::types::throttle::Throttle;
 use crate::types::update::{Bounds, Update};
-use crate::wire::client::{EventColumn, IncrementReply, IncrementRequest, Keys, OperateOptions, OperateRequest};
+use crate::wire::client::{EventColumn, IncrementReply, IncrementRequest, Keys, OperateRequest};
 
 pub(crate) struct PendingIncrement {
     namespace: NamespaceId,
@@ -40,6 +43,8 @@ pub(crate) struct PendingIncrement {
     /// Whether its operations are increments with bounds and a TTL. Then a failed guard means a bound.
     guards_are_bounds: bool,
     kind: ResultKind,
+    /// Whether each key has a limit of its own.
+    uses_limits: bool,
     refused: Refusals,
 }
 
@@ -51,8 +56,8 @@ impl PendingIncrement {
         scope: PartScope,
     ) -> Self {
         // Group the keys by shard. `order` has the position of each key in the request, part after part.
-        let (update, bounds_from) = (request.update, bounds_from(view, request));
-        let parts = sender.split_keys(scope.namespace, &request.keys);
+        let (update, bounds_from) = (request.update, bounds_from(view, request, scope));
+        let parts = sender.split_keys(scope, &request.keys);
         let want_values = request.want_values;
         let (order, ends) = sender.split().order();
 
@@ -72,7 +77,7 @@ impl PendingIncrement {
             let stamped = stamp.as_ref().map(|stamp| (stamp, Original { digest, want_values, positions }));
             let mut encoded = Vec::with_capacity(command::part_bytes_usual(count as usize, key_bytes as usize));
             if let (Some(events), Some((times, ttl))) = (&request.events, &times) {
-                push_events(&mut encoded, &request.keys, events, times, *ttl, positions);
+                push_events(&mut encoded, (&request.keys, scope.metering), events, times, *ttl, positions);
             }
             command::push_bounds_from(&mut encoded, bounds_from);
             command::push_scope(&mut encoded, scope);
@@ -103,6 +108,7 @@ impl PendingIncrement {
             throttles: Vec::new(),
             guards_are_bounds: false,
             kind,
+            uses_limits: bounds_from.uses_limits(scope),
             refused: Refusals::default(),
         }
     }
@@ -115,10 +121,10 @@ impl PendingIncrement {
         scope: PartScope,
     ) -> Self {
         let OperateRequest { operations, keys, options, .. } = &request;
-        let (update, bounds_from) = bounds_of_operations(view, options, scope);
+        let (update, bounds_from) = bounds_of_operations(view, &request, scope);
 
         // Group the keys by shard, and stamp them, as for increments.
-        let parts = sender.split_keys(scope.namespace, keys);
+        let parts = sender.split_keys(scope, keys);
         let (order, ends) = sender.split().order();
         let stamp = options.stamp.as_ref().map(part_stamp);
         let digest = if stamp.is_some() { request.digest() } else { 0 };
@@ -163,6 +169,7 @@ impl PendingIncrement {
             throttles: request.operations.into_throttles(),
             guards_are_bounds,
             kind: ResultKind::Operations,
+            uses_limits: bounds_from.uses_limits(scope),
             refused: Refusals::default(),
         }
     }
@@ -174,10 +181,12 @@ impl PendingIncrement {
 
         // The answer may come from another node, so its lengths are checked before they are used as indexes.
         let keys = self.reply.parts[part].keys;
-        let results = Results::decode(self.kind, keys as usize, values);
+        let results = Results::decode(self.kind, self.uses_limits, keys as usize, values);
         let Some(results) = results.filter(|_| refused.iter().all(|offset| *offset < keys)) else {
             return self.refuse(part, ErrorCode::Unknown);
         };
+
+        let limit = if self.uses_limits { self.merge_limits(part, &results, &refused, limit) } else { limit };
 
         // While the settings change, shards may differ. The choice must not depend on which one answers first.
         let reply = &mut self.reply;
@@ -233,7 +242,8 @@ impl PendingIncrement {
                 for &offset in &refused {
                     // The bounds may have changed since the first attempt, so those that the shard has recorded decide.
                     let has_bounds = limit.map_or(self.has_bounds, |limit| limit.bounds != Bounds::NONE);
-                    refuse(offset as usize, refusal_code(self.update, has_bounds));
+                    let has_limit = self.uses_limits && results.maximum(offset as usize) != Some(i64::MAX);
+                    refuse(offset as usize, refusal_code(self.update, has_bounds || has_limit));
                 }
                 results.into_values()
             }
@@ -246,6 +256,22 @@ impl PendingIncrement {
             reply.values.resize(order.total, 0);
             order.scatter(&mut reply.values, &values);
         }
+    }
+
+    /// Notes the limits of a part's keys in a metered namespace, if any key was `refused`. Returns the part's `limit` with
+    /// the lowest maximum of such a key.
+    #[inline(never)]
+    fn merge_limits(&mut self, part: usize, results: &Results, refused: &[u32], limit: Option<Limit>) -> Option<Limit> {
+        let refused = refused.iter().map(|offset| *offset as usize);
+        let (limit, maximum) = limit.zip(refused.clone().filter_map(|offset| results.maximum(offset)).min())?;
+        let IncrementReply { parts, order, key_limits, .. } = &mut self.reply;
+        let (order, key_limits) = (self.ends.positions(parts, order, part), key_limits.get_or_insert_default());
+        key_limits.maxima.resize(order.total, i64::MAX);
+        for offset in refused {
+            key_limits.maxima[order.position(offset)] = results.maximum(offset)?;
+            order.set(&mut key_limits.lacks_room, offset, 1);
+        }
+        Some(Limit { bounds: Bounds { maximum, ..limit.bounds }, ..limit })
     }
 
     /// Gives all keys of a part this outcome.
@@ -312,10 +338,22 @@ impl PendingIncrement {
 }
 
 /// Whose bounds apply to a request. Those of a namespace can change, so only the shard knows them.
-fn bounds_from(view: &GatewayView, request: &IncrementRequest<'_>) -> BoundsFrom {
+fn bounds_from(view: &GatewayView, request: &IncrementRequest<'_>, scope: PartScope) -> BoundsFrom {
     let namespace = request.scope.namespace;
     let seems_unbounded = || view.namespaces.all().find(namespace).is_some_and(|one| one.bounds == Bounds::NONE);
+    let action = request.events.map(|events| events.action);
     match request.update {
+        _ if request.ignores_limits || request.amends() => BoundsFrom::Request,
+        // A settle is never refused, and neither are deletes and releases. All other writes obey the key's limit.
+        Update::AddWithin(Bounds::NONE) if action == Some(EventAction::Count) && !scope.is_default() => {
+            BoundsFrom::Request
+        }
+        update if scope.metering == Metering::Usage => {
+            match update.deletes() || action.is_some_and(EventAction::releases) {
+                true => BoundsFrom::Request,
+                false => BoundsFrom::Merged,
+            }
+        }
         update if update.saturates() && view.level() >= FormatLevel::BOUNDS_RULE => BoundsFrom::Merged,
         Update::SaturateInheriting(_) => BoundsFrom::NamespacePerKey,
         Update::AddInheriting(_) => BoundsFrom::Namespace,
@@ -329,7 +367,11 @@ fn bounds_from(view: &GatewayView, request: &IncrementRequest<'_>) -> BoundsFrom
 }
 
 /// The same for operations, with the update that says which bounds of the namespace they override.
-fn bounds_of_operations(view: &GatewayView, options: &OperateOptions, scope: PartScope) -> (Update, BoundsFrom) {
+fn bounds_of_operations(view: &GatewayView, request: &OperateRequest<'_>, scope: PartScope) -> (Update, BoundsFrom) {
+    if request.ignores_limits {
+        return (Update::Add, BoundsFrom::Request);
+    }
+    let options = &request.options;
     let merges = view.level() >= FormatLevel::BOUNDS_RULE;
     let (update, earlier) = match (options.unbounded, options.own_bound) {
         _ if scope.is_default() => (Update::Add, BoundsFrom::Gateway),
@@ -358,10 +400,12 @@ enum Times {
     Each(Vec<EventTime>),
 }
 
-/// Only events in a namespace with periods have times.
+/// Only events in a namespace with periods have times. Top-ups and corrections need none, because their ids are never
+/// forgotten.
 #[inline(never)]
 fn times_of(view: &GatewayView, events: &EventColumn<'_>, at: Option<UnixSeconds>, scope: PartScope) -> Times {
-    let Some((periods, at)) = scope.periods.zip(at) else {
+    let keeps_ids = scope.metering == Metering::TopUps || events.action == EventAction::Correct;
+    let Some((periods, at)) = scope.periods.zip(at).filter(|_| !keeps_ids) else {
         return Times::Shared(None);
     };
     let calendar = view.namespaces.calendar(scope.namespace);
@@ -396,7 +440,7 @@ fn ttl_of(view: &GatewayView, events: &EventColumn<'_>, namespace: NamespaceId) 
 #[inline(never)]
 fn push_events(
     encoded: &mut Vec<u8>,
-    keys: &Keys<'_>,
+    (keys, metering): (&Keys<'_>, Metering),
     events: &EventColumn<'_>,
     times: &Times,
     (ttl_seconds, rule): (u32, AgeRule),
@@ -404,6 +448,9 @@ fn push_events(
 ) {
     let count = positions.map_or(keys.len(), <[u32]>::len);
     let positions = (0..count).map(|nth| positions.map_or(nth, |positions| positions[nth] as usize));
+    if !events.links.is_empty() {
+        command::push_links(encoded, positions.clone().map(|position| events.links[position]));
+    }
     command::push_action(encoded, events.action);
     match times {
         Times::Shared(time) => command::push_event_times(encoded, rule, time.iter().copied()),
@@ -411,9 +458,27 @@ fn push_events(
             command::push_event_times(encoded, rule, positions.clone().map(|position| times[position]));
         }
     }
+    // The log allows a longer TTL only together with times.
+    let ttl_seconds =
+        if matches!(times, Times::Shared(None)) { ttl_seconds.min(EVENT_TTL_SECONDS_MAX) } else { ttl_seconds };
+
+    // The keys of a call share the digest of their group, which is computed once.
+    let mut of_group = EventDigest::default();
     let digest = |position: usize| {
         let key = if mutant!("ids-without-their-key") { &[][..] } else { keys.key(position) };
-        EventDigest::of(key, events.ids.key(position))
+        let id = events.ids.key(position);
+        match metering {
+            _ if events.action == EventAction::ReleaseHandle => {
+                HoldHandle(id.try_into().unwrap_or_default()).first_digest()
+            }
+            Metering::Usage => {
+                if events.links.get(position) != Some(&1) {
+                    of_group = EventDigest::of(group_of(key), id);
+                }
+                digest_in_group(of_group, key)
+            }
+            _ => EventDigest::of(key, id),
+        }
     };
     command::push_events(encoded, ttl_seconds, positions.map(digest));
 }
@@ -422,7 +487,7 @@ fn push_events(
 fn refusal_code(update: Update, namespace_has_bounds: bool) -> ErrorCode {
     match update {
         Update::Add if !namespace_has_bounds => ErrorCode::Overflow,
-        Update::Delete => ErrorCode::NoKey,
+        Update::Delete | Update::Erase => ErrorCode::NoKey,
         _ => ErrorCode::OutOfBounds,
     }
 }

@@ -42,6 +42,7 @@ use crate::types::ids::ShardId;
 use crate::types::namespace::PartScope;
 use crate::types::session::Credentials;
 use crate::types::viewer::Viewer;
+use crate::wire::calls::holds::ListHolds;
 use crate::wire::calls::{AnyControl, PlanCluster};
 use crate::wire::client::Request;
 use crate::wire::frame::FrameKind;
@@ -121,6 +122,11 @@ impl RequestState {
             }
             Request::Call(AnyControl::ReadRows(call)) => {
                 Self::Rows(Box::new(PendingRows::start(sender, call, scope, view.config.top_margin)))
+            }
+            Request::Call(AnyControl::ListHolds(call)) => {
+                let hash = scope.hasher(sender.map().founding().routing_seed).hash(&call.key);
+                let call = ListHolds { period: scope.period, hash, ..call }.into();
+                Self::Call(PendingCall::start(sender, view, call, FrameKind::CallReply))
             }
             Request::Call(AnyControl::ReadRankings(call)) => {
                 Self::Rankings(Box::new(PendingRankings::start(sender, view, call)))

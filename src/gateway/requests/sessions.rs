@@ -14,8 +14,9 @@ use crate::sessions::registry::Registered;
 use crate::sessions::window::RequestOutcome;
 use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{NameVersion, NamespaceId, SessionId, ShardId};
+use crate::types::ids::{NameVersion, SessionId, ShardId};
 use crate::types::limits::SESSIONS_LISTED_MAX;
+use crate::types::namespace::PartScope;
 use crate::types::session::{Credentials, InputProgress, Opened, RequestSeq};
 use crate::wire::client::{AttachReply, Keys, Part, Resolution, ResolveReply, ResolvedPart, SessionList, SessionStamp};
 
@@ -193,7 +194,7 @@ impl PendingResolve {
         let has_splits = sender.map().splits().len() > 0 && !mutant!("resolve-follows-keys-after-a-split");
         match keys {
             Some(keys) if !view.namespaces.were_used() && !has_splits => {
-                let parts = sender.split_keys(NamespaceId::DEFAULT, keys);
+                let parts = sender.split_keys(PartScope::DEFAULT, keys);
                 (0..parts).for_each(|part| sender.send_to_owner(part, body.clone()));
             }
             _ => sender.send_to_all_shards(&body),

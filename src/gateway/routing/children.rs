@@ -20,9 +20,10 @@ use crate::mutant::mutant;
 use crate::store::command::IncrementPart;
 use crate::store::part::{PartBody, PartRequest, Ticket};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{KeyHash, NamespaceId, ShardId};
+use crate::types::ids::ShardId;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::SHARDS_MAX;
+use crate::types::namespace::PartScope;
 use crate::wire::spec::Route;
 
 /// A part without keys that goes to a child has this number plus the child's, which no other part of its request has.
@@ -88,7 +89,7 @@ fn divide_increments(
 ) -> Option<Vec<PartRequest>> {
     let PartBody::Increment { encoded, want_values, stamp, .. } = body else { return None };
     let part = IncrementPart::decode(encoded)?;
-    let shares = shares(map, part.namespace, part.increments.iter().map(|(key, _)| *key));
+    let shares = shares(map, part.scope, part.increments.iter().map(|(key, _)| *key));
     divide(reply?, ticket, &shares, |offsets| PartBody::Increment {
         count: offsets.len() as u32,
         encoded: part.select(offsets),
@@ -105,7 +106,7 @@ fn divide_gets(
 ) -> Option<Vec<PartRequest>> {
     let (scope, body) = body.scope_and_read();
     let (PartBody::Get { keys, .. } | PartBody::Lookup { keys, .. }) = &body else { return None };
-    let shares = shares(map, scope.namespace, keys.iter());
+    let shares = shares(map, scope, keys.iter());
     divide(reply?, ticket, &shares, |offsets| {
         let mut own = PackedKeys::default();
         offsets.iter().for_each(|&offset| own.push(keys.key(offset as usize)));
@@ -123,12 +124,12 @@ fn divide_gets(
     })
 }
 
-fn shares<'a>(map: &ShardMap, namespace: NamespaceId, keys: impl Iterator<Item = &'a [u8]>) -> Shares {
-    let namespace = if mutant!("keys-divided-by-the-default-seed") { NamespaceId::DEFAULT } else { namespace };
-    let seed = namespace.routing_seed(map.founding().routing_seed);
+fn shares<'a>(map: &ShardMap, scope: PartScope, keys: impl Iterator<Item = &'a [u8]>) -> Shares {
+    let scope = if mutant!("keys-divided-by-the-default-seed") { PartScope::DEFAULT } else { scope };
+    let hasher = scope.hasher(map.founding().routing_seed);
     let mut shares = BTreeMap::<ShardId, Vec<u32>>::new();
     for (offset, key) in (0..).zip(keys) {
-        shares.entry(map.shard_of(KeyHash::of(seed, key))).or_default().push(offset);
+        shares.entry(map.shard_of(hasher.hash(key))).or_default().push(offset);
     }
     shares.into_iter().collect()
 }

@@ -17,9 +17,10 @@ use super::neighbours::Neighbours;
 use crate::cluster::ShardMap;
 use crate::gateway::GatewayConfig;
 use crate::store::part::{PartBody, PartRequest, Ticket};
-use crate::types::ids::{Index, Micros, NamespaceId, ShardId};
+use crate::types::ids::{Index, Micros, ShardId};
 use crate::types::limits::GROUP_MEMBERS_MAX;
 use crate::types::location::StoreLocation;
+use crate::types::namespace::PartScope;
 use crate::wire::client::{Keys, Part};
 use lookups::Lookups;
 use routes::Routes;
@@ -130,8 +131,8 @@ impl PartSender<'_> {
 
     /// Assigns keys to parts, for the methods below. Returns the number of parts.
     #[inline]
-    pub(crate) fn split_keys(&mut self, namespace: NamespaceId, keys: &Keys<'_>) -> usize {
-        self.router.split.keys(self.router.routes.map(), namespace, keys);
+    pub(crate) fn split_keys(&mut self, scope: PartScope, keys: &Keys<'_>) -> usize {
+        self.router.split.keys(self.router.routes.map(), scope, keys);
         self.split().parts.len()
     }
 

@@ -3,8 +3,10 @@
 use super::key_order::PartEnds;
 use crate::cluster::ShardMap;
 use crate::mutant::mutant;
-use crate::types::ids::{KeyHash, NamespaceId};
+use crate::types::ids::KeyHash;
 use crate::types::limits::SHARDS_MAX;
+use crate::types::metering::KeyHasher;
+use crate::types::namespace::PartScope;
 use crate::wire::client::Keys;
 
 /// Which key of a request belongs to which shard. The buffers are reused for the next request.
@@ -32,7 +34,7 @@ const _: () = assert!(SHARDS_MAX < NO_PART as usize);
 
 impl Split {
     /// Assigns each key of a namespace to a part.
-    pub(crate) fn keys(&mut self, map: &ShardMap, namespace: NamespaceId, keys: &Keys<'_>) {
+    pub(crate) fn keys(&mut self, map: &ShardMap, scope: PartScope, keys: &Keys<'_>) {
         // Forget the last request. Only the shards of its parts have to be reset.
         self.part_of_shard.resize(map.shards().len(), NO_PART);
         for SplitPart { position, .. } in self.parts.drain(..) {
@@ -47,12 +49,20 @@ impl Split {
             return;
         }
 
-        let namespace = if mutant!("namespaces-share-a-seed") { NamespaceId::DEFAULT } else { namespace };
-        let seed = namespace.routing_seed(map.founding().routing_seed);
+        let scope = if mutant!("namespaces-share-a-seed") { PartScope::DEFAULT } else { scope };
+        match scope.hasher(map.founding().routing_seed) {
+            // Most requests get a loop that does not ask each key how to hash it.
+            KeyHasher { seed, is_grouped: false } => self.assign(map, keys, |key| KeyHash::of(seed, key)),
+            KeyHasher { seed, is_grouped: true } => self.assign(map, keys, |key| KeyHash::grouped(seed, key)),
+        }
+    }
+
+    #[inline]
+    fn assign(&mut self, map: &ShardMap, keys: &Keys<'_>, hash: impl Fn(&[u8]) -> KeyHash) {
         self.part_of.resize(keys.len(), 0);
         let part_of_shard = &mut self.part_of_shard[..];
         for (key, part_of_key) in keys.iter().zip(&mut self.part_of) {
-            let position = map.position_of(KeyHash::of(seed, key));
+            let position = map.position_of(hash(key));
             *part_of_key = part_of_shard[position];
             let bytes = key.len() as u32;
             match self.parts.get_mut(usize::from(*part_of_key)) {

@@ -23,7 +23,7 @@ use super::routing::PartSender;
 use crate::mutant::mutant;
 use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{KeyHash, ShardId};
+use crate::types::ids::ShardId;
 use crate::types::limits::{PREFIX_REPLY_BYTES, PREFIX_SHARD_BYTES};
 use crate::types::namespace::PartScope;
 use crate::types::ranking::{Anchor, PrefixRows, RankQuery, RankWindow, TieOrder};
@@ -56,8 +56,8 @@ impl PendingRows {
         let ties = call.ties;
         let stage = match call.wanted {
             WantedRows::Key(key) => {
-                let seed = scope.namespace.routing_seed(sender.map().founding().routing_seed);
-                let owner = sender.map().shard_of(KeyHash::of(seed, &key));
+                let hasher = scope.hasher(sender.map().founding().routing_seed);
+                let owner = sender.map().shard_of(hasher.hash(&key));
                 send(sender, scope, [(owner, RankQuery { anchor: Anchor::Key(key.clone()), ties, after: 0 })]);
                 Stage::Owner(key)
             }

@@ -65,7 +65,7 @@ impl PendingRankings {
             let scope = view.namespaces.part_scope(scope, false, || time);
             answers.push(Err(scope.err().unwrap_or(ErrorCode::Unavailable)));
             if let Ok(scope) = scope {
-                let (search, asks) = Search::begin(sender.map(), settings, scope.namespace, wanted);
+                let (search, asks) = Search::begin(sender.map(), settings, scope, wanted);
                 running.push(Running { number, scope, search, asks, replies: None });
             }
         }

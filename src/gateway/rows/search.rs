@@ -17,8 +17,9 @@ use super::selection::{self, Selection};
 use super::step::{Asks, Progress};
 use crate::cluster::ShardMap;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{KeyHash, NamespaceId, ShardId};
+use crate::types::ids::ShardId;
 use crate::types::keys::PackedKeys;
+use crate::types::namespace::PartScope;
 use crate::types::ranking::{Anchor, Around, Place, Positions, RankQuery, RankWindow, Ranking, TieOrder, Wanted};
 use crate::wire::calls::rows::{RowList, top_for_range};
 
@@ -43,10 +44,10 @@ pub(super) enum Search {
 }
 
 impl Search {
-    pub(super) fn begin(map: &ShardMap, settings: Settings, namespace: NamespaceId, wanted: Wanted) -> (Search, Asks) {
+    pub(super) fn begin(map: &ShardMap, settings: Settings, scope: PartScope, wanted: Wanted) -> (Search, Asks) {
         let Settings { ties, margin } = settings;
-        let seed = namespace.routing_seed(map.founding().routing_seed);
-        let owner = |key: &[u8]| map.shard_of(KeyHash::of(seed, key));
+        let hasher = scope.hasher(map.founding().routing_seed);
+        let owner = |key: &[u8]| map.shard_of(hasher.hash(key));
         match wanted {
             Wanted::Range { start, rows } => {
                 if let Some(k) = u64::try_from(start).ok().and_then(|start| top_for_range(start, rows)) {

@@ -20,6 +20,7 @@ use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use crate::wire::calls::closings::{CountHolds, ReadClosings};
 use crate::wire::calls::event_ids::{ReadEventIds, ReadKeys, RestoreEventIds, RestoreKeylessIds};
 use crate::wire::calls::history::{ReadHistory, RestoreHistory};
+use crate::wire::calls::holds::ListHolds;
 use crate::wire::calls::hot_keys::SampleKeys;
 use crate::wire::calls::local_state::{LocalState, ReadLocalState};
 use crate::wire::calls::quotas::{ListQuotas, QuotaUseList, ReadQuotaUse, SetQuotas};
@@ -77,7 +78,8 @@ pub(super) fn limited(right: Right) -> Rights {
     let filter = NamespaceFilter { patterns: vec!["ow*".into()], has_default: false };
     Rights {
         may: vec![right],
-        namespaces: matches!(right, Right::Read | Right::Increment | Right::Count | Right::Manage).then_some(filter),
+        namespaces: matches!(right, Right::Read | Right::Increment | Right::Count | Right::Bill | Right::Manage)
+            .then_some(filter),
     }
 }
 
@@ -99,7 +101,7 @@ enum Needs {
 /// One request of each kind about a namespace, as frames.
 fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
     use Needs::{AdminLogin, Anywhere, ByName, InNamespace, Login, SessionName};
-    use Right::{Admin, Count, Increment, Manage, Monitor, Read};
+    use Right::{Admin, Bill, Count, Increment, Manage, Monitor, Read};
     let mut all = Vec::new();
     let mut add = |needs, write: &dyn Fn(&mut Encoder, &mut Vec<u8>)| {
         let mut frame = Vec::new();
@@ -125,6 +127,7 @@ fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
         (Count, Update::Saturate((..=0).into())),
         (Count, Update::SaturateInheriting(OwnBound::Maximum(0))),
         (Count, Update::Delete),
+        (Bill, Update::Erase),
     ] {
         add(InNamespace(right), &|e, out| e.update(out, 1, (&keys, &[0]), update, None));
     }
@@ -147,6 +150,13 @@ fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
         let ids = EventIds { action, ..(&keys, 60).into() };
         add(InNamespace(Increment), &|e, out| e.events(out, 1, (&keys, &[amount]), ids, Update::Add, None));
     }
+    let mut handle = PackedKeys::default();
+    handle.push(b"handle");
+    for (right, action) in [(Count, EventAction::ReleaseHandle), (Bill, EventAction::Correct)] {
+        let ids = EventIds { action, ..(&handle, 60).into() };
+        add(InNamespace(right), &|e, out| e.events(out, 1, (&keys, &[0]), ids, Update::Add, None));
+    }
+    add(InNamespace(Count), &|e, out| e.ignoring_limits(true).increment(out, 1, &keys, &[1], true, None));
     add(InNamespace(Read), &|e, out| e.lookup(out, 1, &keys, &keys));
     let mut throttle = Operations::default();
     throttle.push_any(b"key", Operation::Throttle(Throttle::of_numbers([1; 4]).expect("valid")));
@@ -177,6 +187,10 @@ fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
         (InNamespace(Manage), NamespacesRequest::Drop(id)),
         (InNamespace(Manage), NamespacesRequest::DropPlain(id)),
         (InNamespace(Manage), NamespacesRequest::Closing { id, change: ClosingChange::ReopenAll, after: Revision(0) }),
+        (
+            InNamespace(Bill),
+            NamespacesRequest::Closing { id, change: ClosingChange::Close(UnixSeconds(1)), after: Revision(0) },
+        ),
         (InNamespace(Manage), NamespacesRequest::Set { id, change: NamespaceChange::default(), nonce: 1 }),
     ] {
         add(needs, &|e, out| e.namespaces(out, 1, &request));
@@ -208,6 +222,7 @@ fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyControl)> {
         (Needs::Everywhere(Right::Read), ReadFullCatalog::default().into()),
         (Needs::ByName(Right::Manage), CreateCalendar::new(name, CalendarUnit::Day, "UTC").into()),
         (Needs::InNamespace(Right::Manage), SetZone { nonce: 1, ..SetZone::new(id, "UTC") }.into()),
+        (Needs::InNamespace(Right::Read), ListHolds::new(Scope { namespace: id, at: None }, b"key").into()),
         (Needs::InNamespace(Right::Read), DescribeNamespace(id).into()),
         (Needs::InNamespace(Right::Read), CountHolds { namespace: id, ..CountHolds::default() }.into()),
         (
@@ -250,14 +265,18 @@ fn refusal(subject: &mut Subject, frame: &[u8]) -> Option<ErrorCode> {
 fn expected(held: Right, needs: Needs, id: NamespaceId, frame: &[u8]) -> Option<ErrorCode> {
     let has = |right| match held {
         Right::Admin => true,
-        Right::Manage => [Right::Read, Right::Increment, Right::Count, Right::Manage].contains(&right),
+        Right::Manage => [Right::Read, Right::Increment, Right::Count, Right::Bill, Right::Manage].contains(&right),
+        Right::Bill => [Right::Read, Right::Increment, Right::Count, Right::Bill].contains(&right),
         Right::Count => [Right::Read, Right::Increment, Right::Count].contains(&right),
         Right::Increment => [Right::Read, Right::Increment].contains(&right),
         Right::Read | Right::Monitor => right == held,
     };
     let is_foreign = held != Right::Admin && matches!(id, FOREIGN | NamespaceId::DEFAULT);
     let is_about_counters = (frame[5] != FrameKind::Namespaces as u8 && frame[5] != FrameKind::Call as u8)
-        || matches!(decoded(frame), Request::Call(AnyControl::ReadRows(_) | AnyControl::ReadRankings(_)));
+        || matches!(
+            decoded(frame),
+            Request::Call(AnyControl::ReadRows(_) | AnyControl::ReadRankings(_) | AnyControl::ListHolds(_))
+        );
     let forbidden_unless = |is_allowed: bool| (!is_allowed).then_some(ErrorCode::Forbidden);
     match needs {
         Needs::Nothing | Needs::Login => None,

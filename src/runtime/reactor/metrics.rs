@@ -227,6 +227,7 @@ impl Metrics {
                     FrameKind::Events,
                     FrameKind::Reserve,
                     FrameKind::Release,
+                    FrameKind::LinkedEvents,
                 ]
                 .iter()
                 .any(|write| *write as u8 == kind) =>

@@ -104,9 +104,9 @@ impl<'a> ModelIds<'a> {
         let now = UnixSeconds(item.millis.unwrap_or_default().0 / 1_000);
         let deadline = match action {
             EventAction::Release if self.holds.end(&item.key, digest) => return reply(before, ErrorCode::Ok),
-            EventAction::Release => return reply(before, ErrorCode::NoKey),
+            EventAction::Release | EventAction::ReleaseHandle => return reply(before, ErrorCode::NoKey),
             EventAction::Reserve { ttl_seconds } => Some(UnixSeconds(now.0 + u64::from(ttl_seconds))),
-            EventAction::Count => None,
+            EventAction::Count | EventAction::Correct => None,
         };
         if let Some(first) = self.known.get(&(&item.key[..], digest)) {
             let is_same = first.delta == item.delta || deadline.is_some();

@@ -13,8 +13,8 @@ use super::envelope::{EnvelopeCursor, EnvelopeKind, Preamble};
 use crate::archive::{
     CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DeadlinePagePiece, DedupPiece, DisputePiece,
     EndedPiece, EnvelopeContent, EventIdsPiece, EventTimesPiece, HeldKeysPiece, HoldsPiece, InputsPiece,
-    NamespacesPiece, PageImage, RefinementPiece, RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece,
-    VerdictsPiece,
+    MeteredTablePiece, NamespacesPiece, PageImage, RefinementPiece, RegistryPiece, RestoresPiece, SeenLimitsPiece,
+    SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
 };
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
@@ -26,11 +26,13 @@ use crate::sessions::ended;
 use crate::sessions::window::DedupTable;
 use crate::store::counting::CountingShard;
 use crate::store::counting::events::{IdKey, Recording, StoredId};
+use crate::store::counting::seen_limits::LimitsRecording;
 use crate::store::counting::tables::Table;
 use crate::store::machine::StateMachine;
 use crate::store::meta::restores;
 use crate::types::ids::{CheckpointNumber, EntryId, FormatLevel, HashRange, Index, Revision};
 use crate::types::limits::{ARCHIVE_PIECE_BYTES, CHECKPOINT_WRITE_BYTES, WAL_BLOCK_BYTES};
+use crate::types::metering::Metering;
 use crate::types::namespace::{Periods, TableKey};
 use crate::wal::{AlignedBuffer, CheckpointRef};
 use crate::wire::calls::Payload;
@@ -66,11 +68,13 @@ pub struct CheckpointBuilder {
     /// How many of the pages are images.
     images: u64,
     /// The tables that existed at A and are not finished, in reverse order: the pages of the last one are being copied.
-    tables: Vec<(TableKey, TablePiece)>,
+    tables: Vec<(TableKey, TablePiece, Metering)>,
     /// Whether an earlier table was divided too finely.
     is_out_of_proportion: bool,
     /// The verdicts of the events since A.
     verdicts: Recording,
+    /// The limits that have refused or capped other writes since A.
+    seen_limits: LimitsRecording,
 }
 
 /// What the next step writes.
@@ -105,6 +109,7 @@ enum SessionPiece {
     Dispute(DisputePiece),
     Split(SplitPiece),
     Verdicts(VerdictsPiece),
+    SeenLimits(SeenLimitsPiece),
     EventTimes(EventTimesPiece),
     Refinement(RefinementPiece),
     Holds(HoldsPiece),
@@ -120,13 +125,13 @@ fn cluster_pieces(state: &ClusterState) -> Vec<SessionPiece> {
 }
 
 /// The tables, in reverse order.
-fn tables(shard: &CountingShard) -> Vec<(TableKey, TablePiece)> {
+fn tables(shard: &CountingShard) -> Vec<(TableKey, TablePiece, Metering)> {
     let piece = |(key, table): (TableKey, &Table)| {
         let TableKey { namespace, period } = key;
         let (period_seconds, periods_kept) = Periods::numbers(table.periods);
         let born = table.born.0;
         let piece = TablePiece { namespace: namespace.0, period, period_seconds, periods_kept, born, is_gone: 0 };
-        (key, piece)
+        (key, piece, table.metering)
     };
     let mut all: Vec<_> = shard.tables.iter().map(piece).collect();
     all.reverse();
@@ -233,6 +238,7 @@ impl CheckpointBuilder {
             tables: machine.counting().map(tables).unwrap_or_default(),
             is_out_of_proportion: false,
             verdicts: machine.counting().map(|shard| shard.verdicts.begin_recording()).unwrap_or_default(),
+            seen_limits: machine.counting().map(|shard| shard.seen_limits.begin_recording()).unwrap_or_default(),
         };
         builder.seal(EnvelopeKind::CheckpointHeader, &head);
         builder
@@ -325,7 +331,7 @@ impl CheckpointBuilder {
 
     /// Copies a page of the current table. Returns the next stage.
     fn next_page(&mut self, shard: &CountingShard, cursor: PageCursor, applied: Index) -> Stage {
-        let Some((key, piece)) = self.tables.last() else { return Stage::Table };
+        let Some((key, piece, _)) = self.tables.last() else { return Stage::Table };
         match same_table(shard, *key, piece) {
             Some(table @ Table { counters, ids, .. }) => {
                 let after = if ids.is_empty() { Stage::Table } else { Stage::Ids(IdKey::FIRST) };
@@ -333,7 +339,7 @@ impl CheckpointBuilder {
             }
             // It has gone since its last page. There may be another one of the same namespace by now.
             None => {
-                self.seal(EnvelopeKind::Table, &TablePiece { is_gone: 1, ..piece.clone() });
+                self.announce_table(true);
                 Stage::Table
             }
         }
@@ -341,7 +347,7 @@ impl CheckpointBuilder {
 
     /// Copies about a page of the current table's event ids. Returns the next stage.
     fn next_ids(&mut self, shard: &CountingShard, from: IdKey) -> Stage {
-        let Some((key, piece)) = self.tables.last() else { return Stage::Table };
+        let Some((key, piece, _)) = self.tables.last() else { return Stage::Table };
         // If the table has gone, replay drops it before B.
         let Some(table @ Table { ids: map, .. }) = same_table(shard, *key, piece) else { return Stage::Table };
 
@@ -370,20 +376,31 @@ impl CheckpointBuilder {
     fn next_table(&mut self, shard: &CountingShard, at: EntryId) -> Stage {
         self.is_out_of_proportion |= !std::mem::take(&mut self.proportion).is_within_limit();
         self.tables.pop();
-        let Some((key, piece)) = self.tables.last() else {
+        let Some((key, piece, _)) = self.tables.last() else {
             // That was the last table, so this entry is B.
             self.to = at;
             let pieces = (at != self.from).then(|| sessions(&shard.windows));
             let verdicts = std::mem::take(&mut self.verdicts).take().into_iter().map(SessionPiece::Verdicts);
-            let pieces = verdicts.chain(pieces.into_iter().flatten()).chain(slices(shard));
+            let limits = std::mem::take(&mut self.seen_limits).take().into_iter().map(SessionPiece::SeenLimits);
+            let pieces = verdicts.chain(limits).chain(pieces.into_iter().flatten()).chain(slices(shard));
             return Stage::Ending(Box::new(pieces), shard.windows.expired_up_to().0);
         };
 
         let table = same_table(shard, *key, piece);
         let is_same = table.is_some();
         self.pages_seen = table.map_or(0, page_count);
-        self.seal(EnvelopeKind::Table, &TablePiece { is_gone: u8::from(!is_same), ..piece.clone() });
+        self.announce_table(!is_same);
         if is_same { Stage::Pages(PageCursor::START) } else { Stage::Table }
+    }
+
+    /// Writes the envelope that announces the current table.
+    fn announce_table(&mut self, is_gone: bool) {
+        let Some((_, piece, metering)) = self.tables.last() else { return };
+        let table = TablePiece { is_gone: is_gone.into(), ..piece.clone() };
+        match *metering {
+            Metering::Off => self.seal(EnvelopeKind::Table, &table),
+            role => self.seal(EnvelopeKind::MeteredTable, &MeteredTablePiece { table, metering: role as u8 }),
+        }
     }
 
     /// Copies one page, which has all entries up to `applied`. `pages` is the number of pages that its table has now.
@@ -433,6 +450,7 @@ impl CheckpointBuilder {
             SessionPiece::Checks(piece) => self.seal(EnvelopeKind::Checks, piece),
             SessionPiece::Dispute(piece) => self.seal(EnvelopeKind::Dispute, piece),
             SessionPiece::Split(piece) => self.seal(EnvelopeKind::Split, piece),
+            SessionPiece::SeenLimits(piece) => self.seal(EnvelopeKind::SeenLimits, piece),
             SessionPiece::Verdicts(piece) => self.seal(EnvelopeKind::Verdicts, piece),
             SessionPiece::EventTimes(piece) => self.seal(EnvelopeKind::EventTimes, piece),
             SessionPiece::HeldKeys(piece) => self.seal(EnvelopeKind::HeldKeys, piece),
@@ -450,7 +468,7 @@ impl CheckpointBuilder {
 
     /// How many pages the current table has gained since the last one was copied.
     fn pages_gained(&self, machine: &StateMachine) -> usize {
-        let table = self.tables.last().and_then(|(key, piece)| same_table(machine.counting()?, *key, piece));
+        let table = self.tables.last().and_then(|(key, piece, _)| same_table(machine.counting()?, *key, piece));
         table.map_or(0, page_count).saturating_sub(self.pages_seen)
     }
 

@@ -95,6 +95,10 @@ pub enum EnvelopeKind {
     HeldKeys = 125,
     /// [`RestoresPiece`](crate::archive::RestoresPiece). Only from format level 13 on.
     Restores = 140,
+    /// [`MeteredTablePiece`](crate::archive::MeteredTablePiece), in the place of a table. Only from format level 13 on.
+    MeteredTable = 160,
+    /// [`SeenLimitsPiece`](crate::archive::SeenLimitsPiece), after the verdicts. Only from format level 13 on.
+    SeenLimits = 161,
 }
 
 impl EnvelopeKind {
@@ -124,6 +128,8 @@ impl EnvelopeKind {
             EnvelopeKind::Refinement,
             EnvelopeKind::DoubtedHolds,
             EnvelopeKind::HeldKeys,
+            EnvelopeKind::MeteredTable,
+            EnvelopeKind::SeenLimits,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == number)

@@ -12,8 +12,9 @@ use super::files::CheckpointDir;
 use super::loader::{CheckpointStream, Envelopes, LoadError};
 use crate::archive::{
     self, CheckpointFooter, CheckpointHeader, ChecksPiece, ClusterPiece, DedupPiece, DisputePiece, EndedPiece,
-    EnvelopeContent, EventIdsPiece, EventTimesPiece, HeldKeysPiece, HoldsPiece, InputsPiece, NamespacesPiece,
-    RefinementPiece, RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
+    EnvelopeContent, EventIdsPiece, EventTimesPiece, HeldKeysPiece, HoldsPiece, InputsPiece, MeteredTablePiece,
+    NamespacesPiece, RefinementPiece, RegistryPiece, RestoresPiece, SeenLimitsPiece, SlicePiece, SplitPiece,
+    TablePiece, VerdictsPiece,
 };
 use crate::counters::event_ids::IdBytes;
 use crate::types::ids::{EntryId, Index, Term};
@@ -179,6 +180,8 @@ impl Contents {
             EnvelopeKind::Dispute => drop(DisputePiece::restore(archive)?),
             EnvelopeKind::Split => _ = SplitPiece::restore(archive)?,
             EnvelopeKind::Table => _ = TablePiece::restore(archive)?,
+            EnvelopeKind::MeteredTable => _ = MeteredTablePiece::restore(archive)?,
+            EnvelopeKind::SeenLimits => drop(SeenLimitsPiece::restore(archive)?),
 
             EnvelopeKind::CheckpointHeader | EnvelopeKind::CheckpointFooter => {
                 return Err("an envelope is at a position that is not valid for its type");

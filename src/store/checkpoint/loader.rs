@@ -17,6 +17,7 @@ use crate::archive::{
     EndedPiece, EnvelopeContent, EventIdsPiece, EventTimesPiece, HeldKeysPiece, HoldsPiece, InputsPiece,
     NamespacesPiece, RefinementPiece, RegistryPiece, RestoresPiece, SlicePiece, SplitPiece, TablePiece, VerdictsPiece,
 };
+use crate::archive::{MeteredTablePiece, SeenLimitsPiece};
 use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
@@ -28,9 +29,11 @@ use crate::sessions::registry::SessionRegistry;
 use crate::sessions::window::DedupTable;
 use crate::store::counting::checks::state::CheckState;
 use crate::store::counting::events::{IdMap, ShardTimes, Verdicts};
+use crate::store::counting::seen_limits::SeenLimits;
 use crate::store::counting::tables::{NAMESPACE_TABLES_MAX, SavedList, Table, Tables};
 use crate::types::ids::{EntryId, HashRange, Index, NamespaceId, SessionId, ShardEpoch, Term};
 use crate::types::limits::{CHECKPOINT_READ_BYTES, WAL_BLOCK_BYTES};
+use crate::types::metering::Metering;
 use crate::types::namespace::{Periods, TableKey};
 use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointRef, DiskError};
 use crate::wire::calls::Payload;
@@ -86,6 +89,7 @@ pub struct LoadedCounters {
     pub(in crate::store) checks: CheckState,
     /// The verdicts of the events between A and B.
     pub(in crate::store) verdicts: Verdicts,
+    pub(in crate::store) seen_limits: SeenLimits,
     /// Another shard reports the increments of the requests up to this index.
     pub(in crate::store) inherited_up_to: Index,
     /// The deduplication table at A.
@@ -188,8 +192,11 @@ pub(super) struct Assembly {
     sliced_table: Option<usize>,
     ids: BTreeMap<TableKey, IdMap>,
     holds: BTreeMap<TableKey, HoldMap>,
+    /// The role of each namespace that has tables.
+    metering: BTreeMap<u32, Metering>,
     event_times: ShardTimes,
     verdicts: Verdicts,
+    seen_limits: SeenLimits,
     windows: DedupTable,
     windows_at_end: DedupTable,
     registry: Vec<RegistryPiece>,
@@ -220,6 +227,8 @@ impl Assembly {
             holds: BTreeMap::new(),
             event_times: ShardTimes::default(),
             verdicts: Verdicts::default(),
+            seen_limits: SeenLimits::default(),
+            metering: BTreeMap::new(),
             windows: DedupTable::default(),
             windows_at_end: DedupTable::default(),
             registry: Vec::new(),
@@ -316,18 +325,13 @@ impl Assembly {
             }
 
             // The tables. Pages and event ids belong to the table that was announced last.
-            (EnvelopeKind::Table, Some(setup)) if self.tables.len() <= NAMESPACE_TABLES_MAX + 1 => {
-                let piece = TablePiece::restore(archive)?;
-                if NamespaceId(piece.namespace) == NamespaceId::DEFAULT {
-                    return Err("it has a second table of the default namespace");
-                }
-                let routing_seed = NamespaceId(piece.namespace).routing_seed(setup.routing_seed);
-                // If a table was dropped before all of its pages were copied, the pages so far are discarded.
-                let name = (piece.namespace, piece.period);
-                if piece.is_gone != 0 {
-                    self.tables.pop_if(|(last, _)| (last.namespace, last.period) == name);
-                }
-                self.tables.push((piece, CountersRestore::new(CountersConfig { routing_seed, ..setup.clone() })));
+            (EnvelopeKind::Table, Some(_)) => self.take_table(TablePiece::restore(archive)?, Metering::Off)?,
+            (EnvelopeKind::MeteredTable, Some(_)) => {
+                let MeteredTablePiece { table, metering } = MeteredTablePiece::restore(archive)?;
+                self.take_table(
+                    table,
+                    Metering::of_number(metering).ok_or("a table has an unknown role in metering")?,
+                )?;
             }
             (EnvelopeKind::Page, Some(_)) if self.takes_pages() => {
                 let page = archive::page(archive)?;
@@ -361,6 +365,7 @@ impl Assembly {
             (EnvelopeKind::Verdicts, Some(_)) => {
                 self.verdicts.load(VerdictsPiece::restore(archive)?, self.from.index, self.to.index)?;
             }
+            (EnvelopeKind::SeenLimits, Some(_)) => self.seen_limits.load(&SeenLimitsPiece::restore(archive)?)?,
             (EnvelopeKind::Slice, Some(_)) => {
                 let slice = SlicePiece::restore(archive)?;
                 // A table that is not there was created after A, so the log has all of it.
@@ -384,6 +389,28 @@ impl Assembly {
             }
             _ => return Err("an envelope is at a position that is not valid for its type"),
         }
+        Ok(())
+    }
+
+    /// Begins the next table.
+    fn take_table(&mut self, piece: TablePiece, metering: Metering) -> Result<(), &'static str> {
+        let setup = self.wanted.setup.as_ref().filter(|_| self.tables.len() <= NAMESPACE_TABLES_MAX + 1);
+        let setup = setup.ok_or("it has too many tables")?;
+        let namespace = NamespaceId(piece.namespace);
+        if namespace == NamespaceId::DEFAULT {
+            return Err("it has a second table of the default namespace");
+        }
+        if *self.metering.entry(piece.namespace).or_insert(metering) != metering {
+            return Err("the tables of a namespace have different roles in metering");
+        }
+
+        // If a table was dropped before all of its pages were copied, the pages so far are discarded.
+        let name = (piece.namespace, piece.period);
+        if piece.is_gone != 0 {
+            self.tables.pop_if(|(last, _)| (last.namespace, last.period) == name);
+        }
+        let setup = setup.hashed_by(metering.hasher(namespace, setup.routing_seed));
+        self.tables.push((piece, CountersRestore::new(setup)));
         Ok(())
     }
 
@@ -448,7 +475,8 @@ impl Assembly {
                     let periods = Periods::of_numbers(piece.period_seconds, piece.periods_kept);
                     let key = TableKey { namespace: NamespaceId(piece.namespace), period: piece.period };
                     let ids = self.ids.remove(&key).unwrap_or_else(|| IdMap::new(&setup));
-                    let table = Table::new(counters, ids, periods, Index(piece.born), Some(applied));
+                    let metering = self.metering.get(&piece.namespace).copied().unwrap_or_default();
+                    let table = Table::new(counters, ids, (periods, metering), Index(piece.born), Some(applied));
                     tables.insert(key, table.with_holds(self.holds.remove(&key).unwrap_or_default()));
                 }
                 let mut tables = Tables::restored(setup, self.namespaces, tables);
@@ -469,6 +497,7 @@ impl Assembly {
                     tables,
                     checks: self.checks,
                     verdicts: self.verdicts,
+                    seen_limits: self.seen_limits,
                     inherited_up_to: self.inherited_up_to,
                     windows,
                     windows_at_end,

@@ -41,9 +41,10 @@
 //! later entry has the same effect as the first time.
 //!
 //! *Three facts* hold for the state machine (`store::machine`), and the proof needs nothing else about it:
-//! 1. Whether an increment is accepted depends only on its session, and on the count and the holds of its own key: not
-//!    on another key, a page, memory or a queue (rule C1). One key's count decides about overflow. Everything that refuses requests for
-//!    lack of space does so before they are logged.
+//! 1. Whether an increment is accepted depends only on its session, on the count and the holds of its own key, and on
+//!    what the file saves for it: not on a page, memory or a queue (rule C1). Wherever it depends on an id or on another
+//!    key, the file saves its verdict or its limit, as described below. One key's count decides about overflow.
+//!    Everything that refuses requests for lack of space does so before they are logged.
 //! 2. Session state never depends on counters, except for what it remembers of single increments: which ones
 //!    were refused, and the new counts. No decision reads that memory; it is only returned when a request is repeated.
 //! 3. A page is copied between two entries, never while one is being applied (rule C6).
@@ -78,6 +79,14 @@
 //! the key's page. Only a reservation depends on a count and on an id, so the file has its verdict too, and replay adds,
 //! renews or doubts the hold as that says. An increment that replay applies therefore sees the same count and the same holds
 //! as the first time, which is all that 1 needs.
+//!
+//! *Metered namespaces* add two dependencies on other keys, whose pages may be newer than the entry that is replayed.
+//! - An event or a reservation depends on its limit, and on the keys that it is linked with. Each key has its own saved
+//!   verdict, and replay follows it without any bound, so it reads no other key. Whether a linked settle ends its holds
+//!   in a closing period depends only on holds, and so do a release by handle and the holds that an erasure ends.
+//! - Any other write depends on its key's limit. If the limit has refused or capped it, the file has that limit, and
+//!   replay uses it. Otherwise replay uses no limit. That gives the same result, because a change that fits below a limit
+//!   also fits without one. Limits and top-ups themselves depend on nothing but their own key, so they are exact at B.
 //!
 //! *The walk ends* although pages ahead of it split: each step copies one page, and one more for each page that the
 //! table has gained since the last, up to a bound. A table that grows even faster does so only until memory is full.

@@ -3,17 +3,17 @@
 use super::events::without_events;
 use super::{
     Batch, CommandPart, Original, PartEvents, Stamped, begin_part, push_action, push_event_times, push_events,
-    push_increment,
+    push_increment, push_links,
 };
 use crate::mutant::mutant;
 use crate::types::event::EventDigest;
-use crate::types::ids::NamespaceId;
+use crate::types::namespace::PartScope;
 use crate::types::update::Update;
 
 /// A decoded part of increments.
 pub struct IncrementPart<'a> {
-    /// The namespace of its keys.
-    pub namespace: NamespaceId,
+    /// Its counters.
+    pub scope: PartScope,
     /// Its keys and deltas.
     pub increments: Vec<(&'a [u8], i64)>,
     /// The bytes that apply to all its increments alike, such as the scope and the bounds.
@@ -42,7 +42,7 @@ impl<'a> IncrementPart<'a> {
 
         let increments: Vec<_> = (0..count).map(|_| batch.next_pair().ok()).collect::<Option<_>>()?;
         let is_valid = positions.as_ref().is_none_or(|positions| positions.len() == increments.len());
-        is_valid.then_some(IncrementPart { namespace: scope.namespace, increments, prefix, events, stamped, positions })
+        is_valid.then_some(IncrementPart { scope, increments, prefix, events, stamped, positions })
     }
 
     /// Encodes the increments at these ascending offsets as a part of their own. They keep their positions in the
@@ -61,6 +61,11 @@ impl<'a> IncrementPart<'a> {
 
         let mut encoded = Vec::new();
         if let Some(events @ PartEvents { ttl_seconds, digests, .. }) = self.events {
+            // The keys of a call have one group, so they stay together.
+            push_links(
+                &mut encoded,
+                offsets.iter().map(|&offset| events.links.get(offset as usize).map_or(0, |link| *link)),
+            );
             push_action(&mut encoded, events.action);
             match events.times().len() {
                 0 | 1 => push_event_times(&mut encoded, events.rule, events.times()),

@@ -3,6 +3,8 @@
 //! ```text
 //! events    varint TTL in seconds │ varint bytes │ a digest for each increment │ a part that adds, without saturating
 //! times     varint bytes │ one `EventTime` for all increments, or one for each │ events
+//! links     from level 13 on: varint bytes │ for each increment, 1 if it is linked to the one before │ any of the above,
+//!           or an action (holds.rs)
 //! id sweep  an entry: varint seconds since 1970 │ varint namespace │ varint period │ first position │ last position
 //! position  varint hash │ digest
 //! ```
@@ -13,7 +15,8 @@ use std::ops::RangeInclusive;
 
 use super::{
     Batch, COMMAND_FORMAT, CommandError, CommandPart, CommandReader, KIND_ID_SWEEP, KIND_MARKING_ID_SWEEP,
-    PART_EVENT_TIMES, PART_EVENTS, PART_HOLDS, PART_TIMES_NAMESPACE_TTL, PART_TIMES_REQUEST_TTL, push_varint,
+    PART_CORRECTION, PART_EVENT_TIMES, PART_EVENTS, PART_HANDLE, PART_HOLDS, PART_LINKS, PART_TIMES_NAMESPACE_TTL,
+    PART_TIMES_REQUEST_TTL, push_varint,
 };
 use crate::counters::event_ids::IdKey;
 use crate::types::event::EventDigest;
@@ -28,7 +31,14 @@ use crate::types::update::Update;
 /// The pattern of the kinds with which a part with ids can begin.
 macro_rules! event_prefixes {
     () => {
-        PART_EVENTS | PART_EVENT_TIMES | PART_TIMES_REQUEST_TTL | PART_TIMES_NAMESPACE_TTL | PART_HOLDS
+        PART_EVENTS
+            | PART_EVENT_TIMES
+            | PART_TIMES_REQUEST_TTL
+            | PART_TIMES_NAMESPACE_TTL
+            | PART_HOLDS
+            | PART_LINKS
+            | PART_CORRECTION
+            | PART_HANDLE
     };
 }
 pub(super) use event_prefixes;
@@ -42,6 +52,8 @@ pub struct PartEvents<'a> {
     pub rule: AgeRule,
     /// What is done with the ids.
     pub action: EventAction,
+    /// As in [`calls`](crate::types::metering::calls). Empty if no increments are linked.
+    pub links: &'a [u8],
     pub(super) digests: &'a [[u8; EventDigest::BYTES]],
     /// None, one for all increments, or one for each.
     times: &'a [[u8; EventTime::BYTES]],
@@ -62,6 +74,15 @@ impl PartEvents<'_> {
     /// The times as they are encoded: none, one for all increments, or one for each.
     pub fn times(self) -> impl ExactSizeIterator<Item = EventTime> {
         self.times.iter().copied().map(EventTime::of_bytes)
+    }
+}
+
+/// Says which events of the part that follows are linked. It comes first. Nothing if none are.
+pub fn push_links(part: &mut Vec<u8>, links: impl ExactSizeIterator<Item = u8> + Clone) {
+    if links.clone().any(|link| link != 0) {
+        part.push(PART_LINKS);
+        push_varint(part, links.len() as u64);
+        part.extend(links);
     }
 }
 
@@ -160,8 +181,8 @@ impl IdSweep {
 
 impl<'a> CommandReader<'a> {
     fn events(&mut self, kind: u8) -> Result<PartEvents<'a>, CommandError> {
-        let (action, kind) =
-            if kind == PART_HOLDS { (self.action()?, self.byte()) } else { (EventAction::Count, Some(kind)) };
+        let (links, kind) = if kind == PART_LINKS { (self.sized()?, self.take(1)?[0]) } else { (&[][..], kind) };
+        let (action, kind) = self.action(kind)?;
         let (rule, times) = match kind {
             Some(PART_EVENTS) => (AgeRule::default(), &[][..]),
             Some(PART_EVENT_TIMES) => (AgeRule::Level12, self.event_times()?),
@@ -174,9 +195,10 @@ impl<'a> CommandReader<'a> {
             (ttl_seconds @ 1.., (digests, []))
                 if !matches!(self.0, [event_prefixes!(), ..])
                     && (ttl_seconds <= EVENT_TTL_SECONDS_MAX || rule != AgeRule::Level12)
-                    && (times.len() <= 1 || times.len() == digests.len()) =>
+                    && (times.len() <= 1 || times.len() == digests.len())
+                    && (links.is_empty() || links.len() == digests.len()) =>
             {
-                Ok(PartEvents { ttl_seconds, rule, action, digests, times })
+                Ok(PartEvents { ttl_seconds, rule, action, links, digests, times })
             }
             _ => Err(CommandError("event ids or their TTL are invalid")),
         }

@@ -2,11 +2,15 @@
 //!
 //! ```text
 //! holds       varint TTL of the holds in seconds, or 0 to release them │ events, with or without times
+//! handle      from format level 13 on: events whose digest begins with the handle to release
+//! correction  from format level 13 on: events
 //! hold sweep  an entry: varint seconds since 1970 │ varint limit │ from format level 13 on, optionally: varint
 //!             latest deadline
 //! ```
 
-use super::{COMMAND_FORMAT, CommandError, CommandReader, KIND_HOLD_SWEEP, PART_HOLDS, push_varint};
+use super::{
+    COMMAND_FORMAT, CommandError, CommandReader, KIND_HOLD_SWEEP, PART_CORRECTION, PART_HANDLE, PART_HOLDS, push_varint,
+};
 use crate::types::ids::UnixSeconds;
 use crate::types::limits::HOLD_TTL_SECONDS_MAX;
 use crate::types::reservation::EventAction;
@@ -17,18 +21,28 @@ pub fn push_action(part: &mut Vec<u8>, action: EventAction) {
         EventAction::Count => return,
         EventAction::Reserve { ttl_seconds } => ttl_seconds,
         EventAction::Release => 0,
+        EventAction::ReleaseHandle => return part.push(PART_HANDLE),
+        EventAction::Correct => return part.push(PART_CORRECTION),
     };
     part.push(PART_HOLDS);
     push_varint(part, ttl_seconds.into());
 }
 
 impl CommandReader<'_> {
-    pub(super) fn action(&mut self) -> Result<EventAction, CommandError> {
-        match self.count()? {
-            0 => Ok(EventAction::Release),
-            ttl_seconds @ 1..=HOLD_TTL_SECONDS_MAX => Ok(EventAction::Reserve { ttl_seconds }),
-            _ => Err(CommandError("the TTL of a hold is too long")),
-        }
+    /// Reads the action, if a prefix of this kind has one. Returns it, and the kind of what follows.
+    #[inline]
+    pub(super) fn action(&mut self, kind: u8) -> Result<(EventAction, Option<u8>), CommandError> {
+        let action = match kind {
+            PART_HOLDS => match self.count()? {
+                0 => EventAction::Release,
+                ttl_seconds @ 1..=HOLD_TTL_SECONDS_MAX => EventAction::Reserve { ttl_seconds },
+                _ => return Err(CommandError("the TTL of a hold is too long")),
+            },
+            PART_HANDLE => EventAction::ReleaseHandle,
+            PART_CORRECTION => EventAction::Correct,
+            _ => return Ok((EventAction::Count, Some(kind))),
+        };
+        Ok((action, self.byte()))
     }
 }
 

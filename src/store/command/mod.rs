@@ -106,6 +106,15 @@
 //!            have an update of kind 1 too, which replaces both bounds of the namespace
 //! ```
 //!
+//! Also from level 13 on:
+//!
+//! ```text
+//! metered    u8 kind 110 │ u8 role of the namespace │ as scoped. If a metered namespace's bounds apply, each key's limit
+//!            replaces its maximum
+//! update     u8 what is done (6 erase) │ a plain or stamped part
+//! links, corrections and releases by handle: prefixes of events (command/events.rs, command/holds.rs)
+//! ```
+//!
 //! The following exist from format level 1 on. A part in the meta shard's log raises the level.
 //!
 //! ```text
@@ -138,7 +147,7 @@ mod tests;
 
 pub use checks::{CheckEntry, CheckedRange, Dispute};
 pub use divide::IncrementPart;
-pub use events::{IdSweep, PartEvents, push_event_times, push_events};
+pub use events::{IdSweep, PartEvents, push_event_times, push_events, push_links};
 pub use holds::{HoldSweep, push_action};
 pub use increments::{part_bytes_usual, push_increments};
 pub use meta::{
@@ -154,9 +163,10 @@ use crate::counters::Increment;
 use crate::raft::configuration::{self as raft, Configuration};
 use crate::sessions::ended::SessionRange;
 use crate::types::ids::{
-    FormatLevel, KeyHash, NamespaceId, Sequence, SessionEpoch, SessionId, ShardEpoch, UnixMillis, UnixSeconds,
+    FormatLevel, NamespaceId, Sequence, SessionEpoch, SessionId, ShardEpoch, UnixMillis, UnixSeconds,
 };
 use crate::types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX, SESSION_RANGES_MAX};
+use crate::types::metering::{KeyHasher, Metering};
 use crate::types::namespace::{NamespaceList, PartScope, Periods};
 use crate::types::session::RequestSeq;
 use crate::types::update::{Bounds, OwnBound, Update};
@@ -238,12 +248,17 @@ const PART_HOLDS: u8 = 21;
 const PART_MERGED_BOUNDS: u8 = 100;
 const PART_TIMES_REQUEST_TTL: u8 = 105;
 const PART_TIMES_NAMESPACE_TTL: u8 = 106;
+const PART_LINKS: u8 = 107;
+const PART_CORRECTION: u8 = 108;
+const PART_HANDLE: u8 = 109;
+const PART_METERED: u8 = 110;
 
 const ADD_WITHIN: u8 = 1;
 const SATURATE: u8 = 2;
 const DELETE: u8 = 3;
 const ADD_INHERITING: u8 = 4;
 const SATURATE_INHERITING: u8 = 5;
+const ERASE: u8 = 6;
 
 /// The entry of a no-op.
 #[must_use]
@@ -344,6 +359,13 @@ impl BoundsFrom {
         matches!(self, BoundsFrom::Namespace | BoundsFrom::NamespacePerKey | BoundsFrom::Merged)
     }
 
+    /// Whether each key of a part with this scope has a limit of its own.
+    #[inline]
+    #[must_use]
+    pub fn uses_limits(self, scope: PartScope) -> bool {
+        scope.metering == Metering::Usage && self.is_namespace()
+    }
+
     /// The format level whose [rule](crate::types::bounds) applies to the part.
     #[must_use]
     pub fn level(self) -> FormatLevel {
@@ -372,7 +394,10 @@ pub fn push_scope(part: &mut Vec<u8>, scope: PartScope) {
         return;
     }
     let (seconds, kept) = Periods::numbers(scope.periods);
-    part.push(PART_SCOPED);
+    match scope.metering {
+        Metering::Off => part.push(PART_SCOPED),
+        role => part.extend([PART_METERED, role as u8]),
+    }
     [scope.namespace.0, seconds, kept].into_iter().for_each(|number| push_varint(part, number.into()));
     push_varint(part, scope.period);
 }
@@ -404,6 +429,7 @@ pub fn begin_part(part: &mut Vec<u8>, update: Update, count: u32, stamped: Optio
         Update::AddWithin(_) => Some(ADD_WITHIN),
         Update::Saturate(_) => Some(SATURATE),
         Update::Delete => Some(DELETE),
+        Update::Erase => Some(ERASE),
         Update::AddInheriting(_) => Some(ADD_INHERITING),
         Update::SaturateInheriting(_) => Some(SATURATE_INHERITING),
     };
@@ -449,6 +475,7 @@ pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
     match kind {
         Some(PART_MERGED_BOUNDS) => FormatLevel::BOUNDS_RULE,
         Some(PART_TIMES_REQUEST_TTL | PART_TIMES_NAMESPACE_TTL) => FormatLevel::ID_TTLS,
+        Some(PART_LINKS | PART_CORRECTION | PART_HANDLE) => FormatLevel::METERING,
         _ => FormatLevel::OLDEST,
     }
 }
@@ -466,15 +493,18 @@ pub fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, BoundsFrom)> {
         }
         _ => encoded,
     };
-    let (from, rest) = match prefixes {
-        [PART_SCOPED, rest @ ..] => (BoundsFrom::Gateway, rest),
-        [PART_REQUEST_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Request, rest),
-        [PART_NAMESPACE_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Namespace, rest),
-        [PART_BOUNDS_PER_KEY, PART_SCOPED, rest @ ..] => (BoundsFrom::NamespacePerKey, rest),
-        [PART_MERGED_BOUNDS, PART_SCOPED, rest @ ..] => (BoundsFrom::Merged, rest),
-        _ => return None,
+    let (from, kind, rest) = match prefixes {
+        [PART_REQUEST_BOUNDS, kind, rest @ ..] => (BoundsFrom::Request, kind, rest),
+        [PART_NAMESPACE_BOUNDS, kind, rest @ ..] => (BoundsFrom::Namespace, kind, rest),
+        [PART_BOUNDS_PER_KEY, kind, rest @ ..] => (BoundsFrom::NamespacePerKey, kind, rest),
+        [PART_MERGED_BOUNDS, kind, rest @ ..] => (BoundsFrom::Merged, kind, rest),
+        [kind, rest @ ..] => (BoundsFrom::Gateway, kind, rest),
+        [] => return None,
     };
-    Some((CommandReader(rest).scope().ok()?, from))
+    if !matches!(*kind, PART_SCOPED | PART_METERED) {
+        return None;
+    }
+    Some((CommandReader(rest).scope(*kind).ok()?, from))
 }
 
 /// Whether a part may only repeat an answer: see [`PartScope::for_retries_only`].
@@ -741,7 +771,7 @@ impl<'a> Batch<'a> {
             kind => (BoundsFrom::Gateway, kind),
         };
         let (scope, kind) = match kind {
-            PART_SCOPED => match (self.rest.scope()?, self.rest.byte()) {
+            PART_SCOPED | PART_METERED => match (self.rest.scope(kind)?, self.rest.byte()) {
                 (scope, Some(kind @ (PART_PLAIN | PART_STAMPED | PART_UPDATE))) => (scope, kind),
                 _ => return Err(CommandError("a scope without increments")),
             },
@@ -751,9 +781,7 @@ impl<'a> Batch<'a> {
             PART_UPDATE => match (self.rest.update()?, self.rest.byte()) {
                 (update, _)
                     if cases.is_some()
-                        && (update.saturates()
-                            || update == Update::Delete
-                            || bounds_from.level() == FormatLevel::FIRST) =>
+                        && (update.saturates() || update.deletes() || bounds_from.level() == FormatLevel::FIRST) =>
                 {
                     return Err(CommandError("an update with cases"));
                 }
@@ -806,9 +834,9 @@ impl<'a> Batch<'a> {
     /// # Errors
     /// The bytes are not an increment.
     #[inline(always)]
-    pub fn next_increment(&mut self, routing_seed: u64) -> Result<Increment<'a>, CommandError> {
+    pub fn next_increment(&mut self, hasher: impl Into<KeyHasher>) -> Result<Increment<'a>, CommandError> {
         let (key, delta) = self.next_pair()?;
-        Ok(Increment { hash: KeyHash::of(routing_seed, key), key, delta })
+        Ok(Increment { hash: hasher.into().hash(key), key, delta })
     }
 
     /// Appends the next `count` increments of the current part.
@@ -817,14 +845,20 @@ impl<'a> Batch<'a> {
     /// The bytes are not increments.
     pub fn next_increments(
         &mut self,
-        routing_seed: u64,
+        hasher: impl Into<KeyHasher>,
         count: usize,
         out: &mut Vec<Increment<'a>>,
     ) -> Result<(), CommandError> {
         // A copy stays in registers.
         let mut batch = *self;
-        for _ in 0..count {
-            out.push(batch.next_increment(routing_seed)?);
+        match hasher.into() {
+            // Most batches get a loop that does not ask each key how to hash it.
+            KeyHasher { seed, is_grouped: false } => {
+                for _ in 0..count {
+                    out.push(batch.next_increment(seed)?);
+                }
+            }
+            hasher => (0..count).try_for_each(|_| batch.next_increment(hasher).map(|one| out.push(one)))?,
         }
         *self = batch;
         Ok(())
@@ -887,20 +921,28 @@ impl<'a> CommandReader<'a> {
 
     /// The kind of a part that has to have increments.
     fn kind_of_increments(&mut self) -> Result<u8, CommandError> {
-        let kind = self.byte().filter(|kind| matches!(*kind, PART_SCOPED | PART_UPDATE | PART_PLAIN | PART_STAMPED));
+        let kind = self
+            .byte()
+            .filter(|kind| matches!(*kind, PART_SCOPED | PART_METERED | PART_UPDATE | PART_PLAIN | PART_STAMPED));
         kind.ok_or(CommandError("bounds without increments"))
     }
 
-    fn scope(&mut self) -> Result<PartScope, CommandError> {
+    fn scope(&mut self, kind: u8) -> Result<PartScope, CommandError> {
+        let metering = match kind {
+            PART_METERED => {
+                self.byte().and_then(Metering::of_number).ok_or(CommandError("unknown role in metering"))?
+            }
+            _ => Metering::Off,
+        };
         let namespace = NamespaceId(self.count()?);
         let periods = Periods::of_numbers(self.count()?, self.count()?);
-        Ok(PartScope { namespace, periods, period: self.varint()? })
+        Ok(PartScope { namespace, periods, period: self.varint()?, metering })
     }
 
     fn update(&mut self) -> Result<Update, CommandError> {
         let kind = self.byte();
-        if kind == Some(DELETE) {
-            return Ok(Update::Delete);
+        if let Some(kind @ (DELETE | ERASE)) = kind {
+            return Ok(if kind == DELETE { Update::Delete } else { Update::Erase });
         }
 
         if let Some(kind @ (ADD_INHERITING | SATURATE_INHERITING)) = kind {

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use crate::raft::configuration::Change;
 use crate::store::command::*;
 use crate::types::event::EventDigest;
-use crate::types::ids::{FormatLevel, NameVersion, OpeningId, Revision};
+use crate::types::ids::{FormatLevel, KeyHash, NameVersion, OpeningId, Revision};
 use crate::types::location::StoreLocation;
 use crate::types::session::InputProgress;
 
@@ -188,7 +188,12 @@ fn the_scope_of_a_part_is_found_behind_event_ids_and_case_lists() {
     lists.add(&[]);
     lists.lists().push_to(&mut cases);
 
-    let named = PartScope { namespace: NamespaceId(300), periods: Periods::of_numbers(60, 2), period: 70_000 };
+    let named = PartScope {
+        namespace: NamespaceId(300),
+        periods: Periods::of_numbers(60, 2),
+        period: 70_000,
+        ..PartScope::DEFAULT
+    };
     for prefix in [Vec::new(), events, cases] {
         for from in [BoundsFrom::Gateway, BoundsFrom::Request, BoundsFrom::Namespace, BoundsFrom::Merged] {
             for scope in [PartScope::DEFAULT, named] {

@@ -18,6 +18,7 @@ use crate::store::machine::{ApplyError, EntryResults, PartOutcome};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, NamespaceId, UnixSeconds};
 use crate::types::limits::APPLY_CHUNK_KEYS;
+use crate::types::metering::KeyHasher;
 use crate::types::namespace::{Limit, NamespaceList, PartScope, TableKey};
 use crate::types::session::RequestSeq;
 use crate::types::update::{Bounds, Update};
@@ -76,9 +77,9 @@ fn reuse<T, U>(mut list: Vec<T>) -> Vec<U> {
 
 impl<'a> Chunk<'a> {
     /// Takes as many as fit of the increments that are `left` in the batch's current part. Returns whether it is full.
-    fn fill(&mut self, batch: &mut Batch<'a>, routing_seed: u64, left: &mut usize) -> Result<bool, CommandError> {
+    fn fill(&mut self, batch: &mut Batch<'a>, hasher: KeyHasher, left: &mut usize) -> Result<bool, CommandError> {
         let count = (APPLY_CHUNK_KEYS - self.increments.len()).min(*left);
-        batch.next_increments(routing_seed, count, &mut self.increments)?;
+        batch.next_increments(hasher, count, &mut self.increments)?;
         *left -= count;
         self.taken += count;
         Ok(self.increments.len() == APPLY_CHUNK_KEYS)
@@ -118,7 +119,7 @@ impl CountingShard {
                         Some(_) if !batch.applies_operations => Some(ErrorCode::Unavailable),
                         _ if events.is_some() && batch.time.is_none() => Some(ErrorCode::Unavailable),
                         // Events are judged one by one, because duplicates keep their replies.
-                        _ if self.tables.is_closed(scope) && events.is_none() => {
+                        _ if self.tables.is_closed(scope) && events.is_none() && update != Update::Erase => {
                             self.refusal_in_closed_period(scope, bounds_from, batch, count, cases)
                         }
                         _ => self.tables.refusal(scope, bounds_from, batch.time),
@@ -154,11 +155,14 @@ impl CountingShard {
                             self.apply_per_key(routing_seed, index, &mut batch, &head(), &mut chunk.increments)?
                         }
                         Decision::Apply => {
+                            if update == Update::Erase {
+                                self.end_erased_holds(routing_seed, batch, scope, count)?;
+                            }
                             let outcomes = &mut results.outcomes;
                             self.select_table(&mut chunk, scope, update, bounds_from, batch.time, outcomes);
-                            let seed = scope.namespace.routing_seed(routing_seed);
+                            let hasher = scope.hasher(routing_seed);
                             let mut left = count as usize;
-                            while chunk.fill(&mut batch, seed, &mut left)? {
+                            while chunk.fill(&mut batch, hasher, &mut left)? {
                                 self.flush(&mut chunk, &mut results.outcomes);
                             }
 

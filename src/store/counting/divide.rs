@@ -15,6 +15,7 @@ use crate::mutant::mutant;
 use crate::sessions::window::{DedupTable, RequestOutcome};
 use crate::store::counting::CountingShard;
 use crate::store::counting::events::Verdicts;
+use crate::store::counting::seen_limits::SeenLimits;
 use crate::types::ids::{EntryId, KeyHash};
 use crate::types::session::RequestSeq;
 
@@ -40,6 +41,7 @@ impl CountingShard {
             epoch,
             checks: checks.clone(),
             verdicts: Verdicts::default(),
+            seen_limits: SeenLimits::default(),
             inherited_up_to: split.index,
             replay: None,
         };
@@ -49,6 +51,7 @@ impl CountingShard {
             epoch,
             checks,
             verdicts: Verdicts::default(),
+            seen_limits: SeenLimits::default(),
             inherited_up_to,
             replay: None,
         };

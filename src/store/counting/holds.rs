@@ -1,16 +1,20 @@
 //! Holds in a shard: what maxima and lookups see of them, and when they expire. `events/reservations.rs` adds and
 //! releases them.
 //!
-//! A hold ends by the event with its id, by a release, with its table, by a forced closing, or by a sweep entry.
-//! Deleting a key keeps its holds. No other entry looks at their deadlines, because the times of entries may go back.
-//! A sweep also shortens the holds that would outlast the longest TTL, because they were reserved while the clock was
-//! ahead.
+//! A hold ends by the event with its id, by a release, by an erasure, with its table, by a forced closing, or by a
+//! sweep entry. Deleting a key keeps its holds. No other entry looks at their deadlines, because the times of entries may
+//! go back. A sweep also shortens the holds that would outlast the longest TTL, because they were reserved while the
+//! clock was ahead.
 
+use std::collections::BTreeSet;
+
+use crate::counters::Increment;
 use crate::counters::event_ids::IdKey;
+use crate::counters::holds::StoredHold;
 use crate::mutant::mutant;
 use crate::raft::{Effects, Group};
 use crate::store::calls::Handled;
-use crate::store::command::HoldSweep;
+use crate::store::command::{Batch, CommandError, HoldSweep};
 use crate::store::counting::CountingShard;
 use crate::store::counting::expiry::SweepConditions;
 use crate::store::counting::tables::{Table, Tables, key_of};
@@ -20,10 +24,13 @@ use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventRecord, EventVerdict};
 use crate::types::ids::{Index, KeyHash, Micros, UnixSeconds};
 use crate::types::keys::PackedKeys;
-use crate::types::namespace::PartScope;
-use crate::types::reservation::{EventAction, IdState};
+use crate::types::limits::HOLDS_LISTED_MAX;
+use crate::types::metering::{Metering, is_group};
+use crate::types::namespace::{PartScope, TableKey};
+use crate::types::reservation::{EventAction, HoldHandle, IdState, ListedHold};
 use crate::wal::record::RECORD_HEADER_BYTES;
 use crate::wire::calls::closings::CountHolds;
+use crate::wire::calls::holds::{HoldList, ListHolds};
 
 /// A sweep ends this many holds, unless clients add holds faster than that. The sweeps of a store's shards are applied
 /// in the same turn, and other requests wait for all of them.
@@ -57,6 +64,23 @@ impl Table {
         if self.holds.is_empty() { 0 } else { self.holds.held(self.counters.held_key(hash, key)) }
     }
 
+    /// The holds of a key from a digest on, ascending.
+    pub(super) fn holds_of(&self, hash: KeyHash, key: &[u8], from: EventDigest) -> impl Iterator<Item = StoredHold> {
+        self.holds.of_key(self.counters.held_key(hash, key), from)
+    }
+
+    /// Ends these holds of a key, and with `are_linked` all holds of their calls. Returns how many holds it has visited.
+    pub(super) fn end_holds(&mut self, hash: KeyHash, mut holds: Vec<StoredHold>, are_linked: bool) -> usize {
+        let mut visited = holds.len();
+        if are_linked && !holds.is_empty() {
+            let handles: BTreeSet<HoldHandle> = holds.iter().map(StoredHold::handle).collect();
+            let in_group = self.holds.in_range(hash.group_range()).inspect(|_| visited += 1);
+            holds = in_group.filter(|hold| handles.contains(&hold.handle())).collect();
+        }
+        holds.iter().for_each(|hold| _ = self.holds.end(hold.id()));
+        visited
+    }
+
     /// What is remembered of the event with an id.
     pub(super) fn known_id(&self, id: IdKey) -> Option<EventRecord> {
         self.ids.get(id).or_else(|| self.ids.keyless(id.digest)).map(|id| id.record)
@@ -73,7 +97,8 @@ impl Table {
 }
 
 impl CountingShard {
-    /// Completes the `counts` of a lookup: appends the held amount of each key, and then the state of each id.
+    /// Completes the `counts` of a lookup: appends the held amount of each key, then the state of each id, and in a
+    /// metered namespace the limit of each key.
     pub(super) fn look_up(
         &self,
         routing_seed: u64,
@@ -82,14 +107,60 @@ impl CountingShard {
         counts: &mut Vec<Option<i64>>,
     ) {
         counts.resize(3 * keys.len(), None);
-        let Some(table) = self.tables.get(key_of(scope)) else { return };
-        let seed = scope.namespace.routing_seed(routing_seed);
-        for (offset, (key, &digest)) in keys.iter().zip(digests).enumerate() {
-            let hash = KeyHash::of(seed, key);
-            counts[keys.len() + offset] = Some(table.held(hash, key));
-            counts[2 * keys.len() + offset] = Some(table.id_state(IdKey { hash, digest }) as i64);
+        let hasher = scope.hasher(routing_seed);
+        if let Some(table) = self.tables.get(key_of(scope)) {
+            for (offset, (key, &digest)) in keys.iter().zip(digests).enumerate() {
+                let hash = hasher.hash(key);
+                counts[keys.len() + offset] = Some(table.held(hash, key));
+                counts[2 * keys.len() + offset] = Some(table.id_state(IdKey { hash, digest }) as i64);
+            }
+        }
+
+        // A shard learns of a new namespace only with its first write. Until then, the gateway knows the maximum.
+        if scope.metering == Metering::Usage {
+            let limits =
+                self.tables.list.settings_of(scope.namespace).map(|one| self.tables.limits(scope, one.bounds.maximum));
+            counts.extend(keys.iter().map(|key| limits.as_ref().map(|limits| limits.of(hasher.hash(key), key))));
         }
     }
+
+    /// Ends the holds of the `count` keys that come next in a batch. A key that names its group takes the holds with it
+    /// that are linked with its own, because the sub-keys of a call may have no count yet by which to find them.
+    #[cold]
+    pub(super) fn end_erased_holds(
+        &mut self,
+        routing_seed: u64,
+        mut batch: Batch<'_>,
+        scope: PartScope,
+        count: u32,
+    ) -> Result<(), CommandError> {
+        let Some(table) = self.tables.get_mut(key_of(scope)) else { return Ok(()) };
+        let mut visited = 0;
+        for _ in 0..count {
+            let Increment { hash, key, .. } = batch.next_increment(scope.hasher(routing_seed))?;
+            let holds = table.holds_of(hash, key, EventDigest::default()).collect();
+            visited += table.end_holds(hash, holds, scope.metering == Metering::Usage && is_group(key));
+        }
+        self.tables.charge(visited);
+        self.tables.account(key_of(scope));
+        Ok(())
+    }
+}
+
+/// The handler of [`ListHolds`].
+pub(in crate::store) fn list_holds(replica: &Replica, call: &ListHolds) -> Handled<ListHolds> {
+    let shard = replica.machine.counting().filter(|shard| shard.tables.hashes().contains(call.hash));
+    let key = TableKey { namespace: call.scope.namespace, period: call.period };
+    let Some(table) = shard.ok_or(ErrorCode::WrongShard)?.tables.get(key) else { return Ok(HoldList::default()) };
+
+    let listed = |hold: StoredHold| ListedHold {
+        handle: hold.handle(),
+        amount: hold.amount,
+        deadline: UnixSeconds(hold.deadline.into()),
+    };
+    let mut all = table.holds_of(call.hash, &call.key, call.from.unwrap_or_default());
+    let holds = all.by_ref().take(HOLDS_LISTED_MAX).map(listed).collect();
+    Ok(HoldList { holds, next: all.next().map(|hold| hold.id().digest) })
 }
 
 /// The handler of [`CountHolds`].

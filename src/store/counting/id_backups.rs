@@ -80,8 +80,9 @@ pub(in crate::store) fn restore_keyless_ids(
     RestoreKeylessIds(call): &RestoreKeylessIds,
 ) -> Handled<RestoreKeylessIds> {
     let key = TableKey::from(call.table);
-    let periods = shard.tables.list.settings_of(key.namespace).and_then(|settings| settings.periods);
-    let scope = PartScope { namespace: key.namespace, periods, period: key.period };
+    let settings = shard.tables.list.settings_of(key.namespace);
+    let (periods, metering) = settings.map(|settings| (settings.periods, settings.metering)).unwrap_or_default();
+    let scope = PartScope { namespace: key.namespace, periods, period: key.period, metering };
     let takes_ids = takes_restore(&shard.tables, key.namespace, call.cleared).and_then(|is_current| {
         match shard.tables.refusal(scope, BoundsFrom::Request, time) {
             _ if !is_current => Ok(false),

@@ -271,16 +271,17 @@ impl CountingShard {
         let mut batch = Batch::of_part(encoded);
         match batch.next_part() {
             // Deletes always pass. Otherwise nothing could ever free memory.
-            Ok(Some(CommandPart::Increments { update: Update::Delete, .. }))
+            Ok(Some(CommandPart::Increments { update: Update::Delete | Update::Erase, .. }))
                 if !mutant!("deletes-refused-when-memory-is-full") =>
             {
                 true
             }
             // A part that is refused for its period, or was applied before, counts nothing. The keys of a retry may be
             // gone by now, with their period.
-            Ok(Some(CommandPart::Increments { scope, bounds_from, stamped, .. }))
+            Ok(Some(CommandPart::Increments { scope, bounds_from, stamped, events, .. }))
                 if self.tables.refusal(scope, bounds_from, time) == Some(ErrorCode::NoPeriod)
-                    || self.tables.is_closed(scope)
+                    || (self.tables.is_closed(scope)
+                        && events.is_none_or(|events| events.action != EventAction::Correct))
                     || self.was_applied(stamped.as_ref()) =>
             {
                 true
@@ -288,7 +289,7 @@ impl CountingShard {
 
             // Any other increments need room in their session, and must add nothing to their table.
             Ok(Some(CommandPart::Increments { scope, count, stamped, cases, events, .. })) => {
-                let seed = scope.namespace.routing_seed(routing_seed);
+                let hasher = scope.hasher(routing_seed);
                 let counters = self.counters_of(scope);
                 let fits_session = |stamp: &RequestSeq| {
                     let is_small = || self.windows.has_room_within(stamp, SESSION_WINDOW_BYTES_REDUCED);
@@ -299,15 +300,15 @@ impl CountingShard {
                 if let Some(events) = events {
                     let table = self.tables.get(key_of(scope));
                     return stamped.is_none_or(|stamped| fits_session(&stamped.stamp))
-                        && (events.action == EventAction::Release
-                            || table.is_some_and(|table| are_known(table, seed, batch, events)));
+                        && (events.action.releases()
+                            || table.is_some_and(|table| are_known(table, hasher, batch, events)));
                 }
 
                 // The "delta" of an operation is the offset of its cases.
                 !(cases.is_some() && mutant!("operations-refused-when-memory-is-full"))
                     && stamped.is_none_or(|stamped| fits_session(&stamped.stamp))
                     && (0..count).all(|_| {
-                        let increment = batch.next_increment(seed);
+                        let increment = batch.next_increment(hasher);
                         let exists = |one: Increment<'_>| {
                             counters.and_then(|counters| counters.count(one.hash, one.key)).is_some()
                         };

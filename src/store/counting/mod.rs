@@ -6,9 +6,10 @@
 //! | `tables` | which tables exist, and when periods are deleted |
 //! | `batch` | what a batch of increments does |
 //! | `per_key` | how far inherited bounds and holds let an increment go |
+//! | `limits`, `seen_limits` | which limit a key of a metered namespace has, and which one a replay uses |
 //! | `operations` | what conditional operations do |
 //! | `events` | what increments with event ids do, and when ids are forgotten |
-//! | `holds` | what lookups return, and when holds expire |
+//! | `holds` | what lookups and lists of holds return, what an erasure ends, and when holds expire |
 //! | `expiry` | when due keys are deleted, and which reads wait for that |
 //! | `replay` | which increments a fuzzy checkpoint already has |
 //! | `reads`, `scans` | what reads return |
@@ -32,6 +33,7 @@ pub(super) mod holds;
 pub(super) mod id_backups;
 pub(super) mod idle_sessions;
 pub(super) mod indexes;
+mod limits;
 pub(super) mod memory_use;
 pub(super) mod namespaces;
 mod operations;
@@ -39,6 +41,7 @@ mod per_key;
 pub(super) mod reads;
 mod replay;
 pub(crate) mod scans;
+pub(super) mod seen_limits;
 mod series;
 pub(super) mod tables;
 
@@ -54,6 +57,7 @@ use crate::types::prng::mix;
 use checks::state::CheckState;
 use events::Verdicts;
 use replay::CheckpointReplay;
+use seen_limits::SeenLimits;
 use tables::{Tables, key_of};
 
 /// The replicated state of a counting shard.
@@ -63,6 +67,7 @@ pub(crate) struct CountingShard {
     pub(crate) epoch: ShardEpoch,
     pub(crate) checks: CheckState,
     pub(crate) verdicts: Verdicts,
+    pub(crate) seen_limits: SeenLimits,
     /// The last split at which the shard or an ancestor was the upper child; 0 if there was none. The lower child of
     /// that split reports the increments of earlier requests.
     pub(crate) inherited_up_to: Index,
@@ -79,6 +84,7 @@ impl CountingShard {
             epoch: ShardEpoch(1),
             checks: CheckState::default(),
             verdicts: Verdicts::default(),
+            seen_limits: SeenLimits::default(),
             inherited_up_to: Index(0),
             replay: None,
         }
@@ -86,12 +92,21 @@ impl CountingShard {
 
     /// The state of a checkpoint that spans entries up to `until`.
     pub(crate) fn of_checkpoint(loaded: LoadedCounters, until: Index) -> CountingShard {
-        let LoadedCounters { mut tables, checks, verdicts, inherited_up_to, windows, windows_at_end, epoch } = loaded;
+        let LoadedCounters {
+            mut tables,
+            checks,
+            verdicts,
+            seen_limits,
+            inherited_up_to,
+            windows,
+            windows_at_end,
+            epoch,
+        } = loaded;
         let replay = windows_at_end.map(|windows| Box::new(CheckpointReplay::new(until, windows)));
         if replay.is_none() {
             tables.end_replay();
         }
-        CountingShard { tables, windows, epoch, checks, verdicts, inherited_up_to, replay }
+        CountingShard { tables, windows, epoch, checks, verdicts, seen_limits, inherited_up_to, replay }
     }
 
     /// Applies one committed entry.
@@ -130,6 +145,7 @@ impl CountingShard {
         {
             self.windows = replay.windows;
             self.verdicts = Verdicts::default();
+            self.seen_limits = SeenLimits::default();
             self.tables.end_replay();
         }
     }

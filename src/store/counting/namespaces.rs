@@ -324,7 +324,7 @@ mod tests {
     use crate::types::namespace::Namespace;
     use std::sync::Arc;
 
-    const SCOPE: PartScope = PartScope { namespace: NamespaceId(1), periods: None, period: 0 };
+    const SCOPE: PartScope = PartScope { namespace: NamespaceId(1), periods: None, period: 0, ..PartScope::DEFAULT };
 
     /// A cluster with one namespace, whose clear may be under way.
     fn with_namespace(is_cleared: bool) -> ClusterView {

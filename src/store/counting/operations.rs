@@ -1,5 +1,5 @@
-//! Applies a part of conditional operations. Each one depends only on its key, the time of its entry, its key's holds
-//! and the bounds of its namespace, so replay over a fuzzy checkpoint can skip it like an increment.
+//! Applies a part of conditional operations. Each one depends only on its key, the time of its entry, its key's holds,
+//! and its bounds or its saved limit, so replay over a fuzzy checkpoint can skip it like an increment.
 
 use crate::counters::{EntryState, Increment};
 use crate::mutant::mutant;
@@ -45,7 +45,9 @@ impl CountingShard {
         lists: CaseLists<'_>,
     ) -> Result<PartOutcome, CommandError> {
         let PartHead { scope, update, bounds_from, count, .. } = *head;
-        let seed = scope.namespace.routing_seed(routing_seed);
+        let hasher = scope.hasher(routing_seed);
+        let key_limits = self.limits_ahead(routing_seed, index, *batch, head)?;
+        let own_maximum = update.bounds().unwrap_or(Bounds::NONE).maximum;
         let time = batch.millis.unwrap_or_default();
         let inherited = update.bounds_in(self.inherited_bounds(scope.namespace, bounds_from.is_namespace()));
         let level = if mutant!("sets-ignore-holds") { FormatLevel::BOUNDS_PER_KEY } else { bounds_from.level() };
@@ -60,9 +62,11 @@ impl CountingShard {
         let mut lists = lists.reader();
         for nth in 0..count {
             // In place of a delta, an operation has the offset of its cases in `lists`.
-            let Increment { hash, key, delta: offset } = batch.next_increment(seed)?;
+            let Increment { hash, key, delta: offset } = batch.next_increment(hasher)?;
             let (operation, window) = lists.read_explicit(offset)?;
-            let held = (!holds.is_empty()).then(|| holds.held(counters.held_key(hash, key)));
+            let maximum = key_limits.get(nth as usize).map(|limit| own_maximum.min(*limit));
+            limits = maximum.map_or(limits, |maximum| limits.with_limit(maximum));
+            let held = (!holds.is_empty() || maximum.is_some()).then(|| holds.held(counters.held_key(hash, key)));
             limits.held = held.filter(|_| !mutant!("operations-ignore-holds")).unwrap_or(0);
 
             // A replay skips the operation if the checkpoint has it already. Then its outcome is never read: the
@@ -89,10 +93,11 @@ impl CountingShard {
                     }
                 });
             }
-            KeyResult::Operation { outcome, held }.push_to(&mut values);
+            KeyResult::Operation { outcome, held }.push_with_maximum(maximum, &mut values);
             refused.extend(outcome.is_refused().then_some(nth));
         }
 
+        self.record_limits(index, head, &key_limits, &refused);
         self.tables.charge(count as usize * OPERATION_WORK);
         self.tables.account(key_of(scope));
         Ok(self.record_results(head, refused, values))

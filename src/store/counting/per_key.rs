@@ -1,5 +1,6 @@
-//! Applies increments whose results have more columns than a value (`store::part::results`): those that meet holds, and
-//! caps that can leave a count beyond its bounds. The others share chunks with the parts around them (`batch`).
+//! Applies increments whose results have more columns than a value (`store::part::results`): those that meet holds or
+//! limits, and caps that can leave a count beyond its bounds. The others share chunks with the parts around them
+//! (`batch`).
 
 use crate::counters::{Increment, IncrementOutcome};
 use crate::mutant::mutant;
@@ -22,6 +23,7 @@ impl CountingShard {
         let inherits = || self.inherited_bounds(scope.namespace, true) != Bounds::NONE;
         (update.saturates() && (from == BoundsFrom::Merged || (from == BoundsFrom::NamespacePerKey && inherits())))
             || (self.tables.has_holds() && self.meets_holds(scope, update, from))
+            || from.uses_limits(scope)
     }
 
     /// Whether a part has a maximum, and its table has holds.
@@ -44,7 +46,8 @@ impl CountingShard {
         run: &mut Vec<Increment<'a>>,
     ) -> Result<PartOutcome, CommandError> {
         let PartHead { scope, update, bounds_from, count, stamped, .. } = *head;
-        let seed = scope.namespace.routing_seed(routing_seed);
+        let hasher = scope.hasher(routing_seed);
+        let key_limits = self.limits_ahead(routing_seed, index, *batch, head)?;
         let inherited = self.inherited_bounds(scope.namespace, bounds_from.is_namespace());
         let level = match bounds_from.level() {
             _ if mutant!("caps-erase-usage") => FormatLevel::FIRST,
@@ -52,22 +55,25 @@ impl CountingShard {
             level => level,
         };
         let table = self.tables.enter(scope, index, batch.time);
-        let has_holds = !table.holds.is_empty();
+        let reports_held = !table.holds.is_empty() || !key_limits.is_empty();
 
         let count = count as usize;
-        let mut values = Vec::with_capacity(count * (2 + usize::from(has_holds)));
+        let mut values = Vec::with_capacity(count * (2 + usize::from(reports_held)));
         let (mut refused, mut nth) = (Vec::new(), 0);
 
-        // Keys are looked up together, unless holds or a replay make them differ.
-        let run_keys = if has_holds || self.replay.is_some() { 1 } else { APPLY_CHUNK_KEYS };
+        // Keys are looked up together, unless holds, limits or a replay make them differ.
+        let run_keys = if reports_held || self.replay.is_some() { 1 } else { APPLY_CHUNK_KEYS };
         for first in (0..count).step_by(run_keys) {
-            batch.next_increments(seed, run_keys.min(count - first), run)?;
+            batch.next_increments(hasher, run_keys.min(count - first), run)?;
             let Increment { hash, key, .. } = run[0];
             let held = table.held(hash, key);
+            let limits = Limits::of(update, inherited, held, level);
+            let with_limit = key_limits.get(first).map(|limit| limits.with_limit(*limit));
             let mut push = |outcome: IncrementOutcome, new: Option<i64>| {
                 let value = if let IncrementOutcome::TooFar(delta) = outcome { delta } else { outcome.value() };
                 let capped_count = new.filter(|_| update.saturates());
-                KeyResult::Increment { value, capped_count, held: has_holds.then_some(held) }.push_to(&mut values);
+                KeyResult::Increment { value, capped_count, held: reports_held.then_some(held) }
+                    .push_with_maximum(with_limit.map(|limits| limits.maximum()), &mut values);
                 refused.extend(outcome.is_refused().then_some(nth));
                 nth += 1;
             };
@@ -79,7 +85,7 @@ impl CountingShard {
                 replay.skipped += 1;
                 push(IncrementOutcome::Applied(0), Some(0));
             } else {
-                table.counters.add_within(&Limits::of(update, inherited, held, level), run, push);
+                table.counters.add_within(&with_limit.unwrap_or(limits), run, push);
             }
             run.clear();
         }
@@ -87,6 +93,7 @@ impl CountingShard {
         if stamped.is_some_and(|stamped| !stamped.want_values) {
             values.clear();
         }
+        self.record_limits(index, head, &key_limits, &refused);
         self.tables.charge(count.div_ceil(run_keys) * OPERATION_WORK);
         self.tables.account(key_of(scope));
         Ok(self.record_results(head, refused, values))

@@ -8,7 +8,7 @@ use crate::store::counting::expiry::omit_if_none;
 use crate::store::counting::tables::key_of;
 use crate::store::part::PartResult;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{HashRange, Index, KeyHash, UnixMillis, UnixSeconds};
+use crate::types::ids::{HashRange, Index, UnixMillis, UnixSeconds};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::PartScope;
 use crate::types::ranking::{PrefixRows, RankQuery, Ranking, TieOrder, Wanted};
@@ -57,8 +57,8 @@ impl CountingShard {
         }
 
         // Ownership is checked at the moment of reading, whatever cluster map the client used.
-        let seed = scope.namespace.routing_seed(routing_seed);
-        let hashed: Vec<_> = keys.iter().map(|key| (KeyHash::of(seed, key), key)).collect();
+        let hasher = scope.hasher(routing_seed);
+        let hashed: Vec<_> = keys.iter().map(|key| (hasher.hash(key), key)).collect();
         if !hashed.iter().all(|(hash, _)| owns.contains(*hash)) {
             return PartResult::Refused { code: ErrorCode::WrongShard };
         }

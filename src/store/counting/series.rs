@@ -5,7 +5,6 @@ use crate::mutant::mutant;
 use crate::store::counting::CountingShard;
 use crate::store::counting::namespaces::retention;
 use crate::store::meta::cluster_clock::ClusterTime;
-use crate::types::ids::KeyHash;
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::{PartScope, TableKey};
 
@@ -20,8 +19,8 @@ impl CountingShard {
         earlier: &[u64],
         counts: &mut Vec<Option<i64>>,
     ) {
-        let seed = scope.namespace.routing_seed(clock.cluster.map().routing_seed);
-        let hashed: Vec<_> = keys.iter().map(|key| (KeyHash::of(seed, key), key)).collect();
+        let hasher = scope.hasher(clock.cluster.map().routing_seed);
+        let hashed: Vec<_> = keys.iter().map(|key| (hasher.hash(key), key)).collect();
         let periods = self.kept_periods(clock, scope, earlier);
         counts.reserve(periods.len() * keys.len());
 

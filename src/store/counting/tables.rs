@@ -34,6 +34,7 @@ use crate::types::error::ErrorCode;
 use crate::types::held_back::Jumps;
 use crate::types::ids::{HashRange, Index, NamespaceId, UnixMillis, UnixSeconds};
 use crate::types::limits::{NAMESPACE_PERIODS_MAX, NAMESPACES_MAX};
+use crate::types::metering::Metering;
 use crate::types::namespace::{NamespaceList, PartScope, Periods, TableKey};
 use crate::types::prng::mix;
 use division::Division;
@@ -90,6 +91,7 @@ pub(crate) struct Table {
     pub(crate) ids: IdMap,
     pub(crate) holds: HoldMap,
     pub(crate) periods: Option<Periods>,
+    pub(crate) metering: Metering,
     /// The entry that created it; 0 for table 0.
     pub(crate) born: Index,
     /// After a checkpoint was loaded: which entries its pages have already.
@@ -102,13 +104,13 @@ impl Table {
     pub(crate) fn new(
         mut counters: Counters,
         ids: IdMap,
-        periods: Option<Periods>,
+        (periods, metering): (Option<Periods>, Metering),
         born: Index,
         applied: Option<AppliedUpTo>,
     ) -> Self {
         // Loading or dividing the counters is not the work of the next entry.
         counters.take_work();
-        Table { counters, ids, holds: HoldMap::default(), periods, born, applied, sizes: Sizes::default() }
+        Table { counters, ids, holds: HoldMap::default(), periods, metering, born, applied, sizes: Sizes::default() }
             .with_holds(HoldMap::default())
     }
 
@@ -168,7 +170,7 @@ impl Tables {
 
     /// The tables of a checkpoint, until [`Tables::end_replay`].
     pub(crate) fn restored(setup: CountersConfig, saved: SavedList, mut tables: BTreeMap<TableKey, Table>) -> Tables {
-        let empty = || Table::new(Counters::new(setup.clone()), IdMap::new(&setup), None, Index(0), None);
+        let empty = || Table::new(Counters::new(setup.clone()), IdMap::new(&setup), Default::default(), Index(0), None);
         let mut restored = Tables {
             default: tables.remove(&TableKey::DEFAULT).unwrap_or_else(empty),
             setup,
@@ -230,6 +232,11 @@ impl Tables {
             return Some(ErrorCode::Unavailable);
         }
 
+        // The keys of a table must all be hashed alike.
+        if settings.map_or(Metering::Off, |settings| settings.metering) != scope.metering {
+            return Some(ErrorCode::Malformed);
+        }
+
         // The leader lost the cluster's clock after it had queued the part, so the period cannot be checked. Parts of
         // format level 3 count as they always did.
         let lacks_time = from != BoundsFrom::Gateway && scope.periods.is_some() && time.is_none();
@@ -287,9 +294,9 @@ impl Tables {
     pub(crate) fn enter(&mut self, scope: PartScope, index: Index, time: Option<UnixSeconds>) -> &mut Table {
         let key = key_of(scope);
         if self.get(key).is_none() {
-            let routing_seed = scope.namespace.routing_seed(self.setup.routing_seed);
-            let counters = Counters::new(CountersConfig { routing_seed, ..self.setup.clone() });
-            self.insert(key, Table::new(counters, IdMap::new(&self.setup), scope.periods, index, None));
+            let counters = Counters::new(self.setup.hashed_by(scope.hasher(self.setup.routing_seed)));
+            let kind = (scope.periods, scope.metering);
+            self.insert(key, Table::new(counters, IdMap::new(&self.setup), kind, index, None));
             if let Some(periods) = scope.periods
                 && self.deletes_by_entry_time()
             {

@@ -8,6 +8,8 @@
 //! | event, reservation, release | [`EventOutcome::WORDS`] numbers | | if its table has holds, and for all but events |
 //! | conditional operation | [`Outcome::WORDS`] numbers | | if its table has holds |
 //!
+//! If the part uses the limits of a metered namespace, each row has all columns of its kind, and then the key's maximum.
+//!
 //! All rows of a part have the same columns, but two parts of a request may differ.
 
 use crate::types::event::EventOutcome;
@@ -44,6 +46,13 @@ impl KeyResult {
         }
         words.extend(held);
     }
+
+    /// Appends its row, with the key's maximum if its part uses limits.
+    #[inline(always)]
+    pub(crate) fn push_with_maximum(self, maximum: Option<i64>, words: &mut Vec<i64>) {
+        self.push_to(words);
+        words.extend(maximum);
+    }
 }
 
 /// What a request expects for each key.
@@ -69,7 +78,7 @@ pub(crate) struct Results {
 impl Results {
     /// `None` if the numbers are not the results of this many keys. They may come from another node.
     #[inline]
-    pub(crate) fn decode(kind: ResultKind, keys: usize, words: Vec<i64>) -> Option<Results> {
+    pub(crate) fn decode(kind: ResultKind, uses_limits: bool, keys: usize, words: Vec<i64>) -> Option<Results> {
         let (required, held_column) = match kind {
             ResultKind::Nothing => return words.is_empty().then_some(Results { words, width: 1, held_column: 1 }),
             ResultKind::Increments => (1, 1),
@@ -78,7 +87,8 @@ impl Results {
             ResultKind::Operations => (Outcome::WORDS, Outcome::WORDS),
         };
         let width = words.len().checked_div(keys)?;
-        let is_valid = width * keys == words.len() && (required..=held_column + 1).contains(&width);
+        let widths = if uses_limits { held_column + 2..=held_column + 2 } else { required..=held_column + 1 };
+        let is_valid = width * keys == words.len() && widths.contains(&width);
         is_valid.then_some(Results { words, width, held_column })
     }
 
@@ -108,6 +118,11 @@ impl Results {
         self.column(0).map(Outcome::of_words)
     }
 
+    /// The maximum of the key at an offset, if its part uses limits and its counts are wanted.
+    pub(crate) fn maximum(&self, offset: usize) -> Option<i64> {
+        self.words.chunks_exact(self.width).nth(offset)?.get(self.held_column + 1).copied()
+    }
+
     /// The held amount of each key, if the shard has reported them.
     #[inline]
     pub(crate) fn held(&self) -> Option<impl Iterator<Item = i64>> {
@@ -129,7 +144,8 @@ mod tests {
             (Events, &[4, 6]),
             (Operations, &[6, 8]),
         ] {
-            let valid: Vec<_> = (0..12).filter(|length| Results::decode(kind, 2, vec![0; *length]).is_some()).collect();
+            let valid: Vec<_> =
+                (0..12).filter(|length| Results::decode(kind, false, 2, vec![0; *length]).is_some()).collect();
             assert_eq!(valid, lengths, "{kind:?}");
         }
     }
@@ -139,7 +155,7 @@ mod tests {
         let mut words = Vec::new();
         KeyResult::Increment { value: 5, capped_count: Some(100), held: Some(7) }.push_to(&mut words);
         assert_eq!(words, [5, 100, 7]);
-        let held = |kind, words: &[i64]| Results::decode(kind, 1, words.into())?.held()?.next();
+        let held = |kind, words: &[i64]| Results::decode(kind, false, 1, words.into())?.held()?.next();
         assert_eq!(held(ResultKind::CappedIncrements, &words), Some(7));
         assert_eq!(held(ResultKind::CappedIncrements, &words[..2]), None);
         assert_eq!(held(ResultKind::Increments, &words[..2]), Some(100));

@@ -372,6 +372,7 @@ fn admit_namespaces(list: &mut NamespaceList, payload: &[u8]) -> Result<(), Comm
                     periods: scope.periods,
                     bounds: Bounds::NONE,
                     first_kept: None,
+                    metering: scope.metering,
                     closing: Closing::default(),
                 };
                 all.insert(all.partition_point(|other| other.id < id), settings);

@@ -34,9 +34,19 @@ const NODES: [usize; 3] = [0, 1, 2];
 /// The default namespace, a plain one, and two periods of a third.
 const SCOPES: [PartScope; 4] = [
     PartScope::DEFAULT,
-    PartScope { namespace: NamespaceId(1), periods: None, period: 0 },
-    PartScope { namespace: NamespaceId(2), periods: Some(Periods { seconds: 60, kept: 10 }), period: 0 },
-    PartScope { namespace: NamespaceId(2), periods: Some(Periods { seconds: 60, kept: 10 }), period: 1 },
+    PartScope { namespace: NamespaceId(1), periods: None, period: 0, ..PartScope::DEFAULT },
+    PartScope {
+        namespace: NamespaceId(2),
+        periods: Some(Periods { seconds: 60, kept: 10 }),
+        period: 0,
+        ..PartScope::DEFAULT
+    },
+    PartScope {
+        namespace: NamespaceId(2),
+        periods: Some(Periods { seconds: 60, kept: 10 }),
+        period: 1,
+        ..PartScope::DEFAULT
+    },
 ];
 
 /// Three replicas with different page sizes, and keys in all [`SCOPES`].

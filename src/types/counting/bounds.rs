@@ -87,6 +87,14 @@ impl Limits {
         Limits { own: update.bounds().unwrap_or(Bounds::NONE), inherited, held, excess, level }
     }
 
+    /// These limits for a key of a metered namespace. The key's limit replaces the namespace's maximum, and a maximum of
+    /// the request can only lower it.
+    #[inline]
+    #[must_use]
+    pub fn with_limit(self, limit: i64) -> Limits {
+        Limits { inherited: Bounds { maximum: limit, ..self.inherited }, ..self }
+    }
+
     /// The lower of the two maxima.
     #[must_use]
     pub fn maximum(&self) -> i64 {

@@ -8,6 +8,7 @@ pub mod event;
 pub mod event_time;
 pub mod held_back;
 pub mod keys;
+pub mod metering;
 pub mod namespace;
 pub mod operation;
 pub mod ranking;

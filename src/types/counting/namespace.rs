@@ -7,6 +7,7 @@ use crate::types::calendar::SLOT_SECONDS;
 use crate::types::closing::Closing;
 use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
 use crate::types::limits::{EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX};
+use crate::types::metering::{KeyHasher, Metering};
 use crate::types::update::Bounds;
 
 /// A namespace and its settings. Its bounds, retention and id TTL can change; the length of its periods cannot.
@@ -27,13 +28,27 @@ pub struct Namespace {
     pub cleared: Revision,
     /// Its closed periods. Ignored when a namespace is created.
     pub closing: Closing,
+    /// Its role in metering. Creating it with [`Metering::Usage`] also creates its companions.
+    pub metering: Metering,
 }
 
 impl Namespace {
     /// Whether it has neither periods nor bounds, like a sorted set that `ZINCRBY` has created.
     #[must_use]
     pub fn is_plain(&self) -> bool {
-        self.periods.is_none() && self.bounds == Bounds::NONE
+        self.periods.is_none() && self.bounds == Bounds::NONE && self.metering == Metering::Off
+    }
+
+    /// The name by which permissions and memory quotas judge it: its own, or that of its parent if it is a companion.
+    #[must_use]
+    pub fn owner_name(&self) -> &str {
+        self.name.strip_suffix(self.metering.suffix()).unwrap_or(&self.name)
+    }
+
+    /// How its keys are hashed.
+    #[must_use]
+    pub fn hasher(&self, seed_of_cluster: u64) -> KeyHasher {
+        self.metering.hasher(self.id, seed_of_cluster)
     }
 
     /// The longest TTL of its event ids: 35 days, or as long as a period is kept if that is longer.
@@ -77,7 +92,8 @@ impl Namespace {
     /// Whether it differs from `wanted` only in settings that can be changed: bounds, retention and id TTL.
     #[must_use]
     pub fn is_compatible_with(&self, wanted: &Namespace) -> bool {
-        self.name == wanted.name && Periods::numbers(self.periods).0 == Periods::numbers(wanted.periods).0
+        (&self.name, self.metering) == (&wanted.name, wanted.metering)
+            && Periods::numbers(self.periods).0 == Periods::numbers(wanted.periods).0
     }
 }
 
@@ -246,11 +262,21 @@ pub struct PartScope {
     pub periods: Option<Periods>,
     /// The number of the period; 0 without periods.
     pub period: u64,
+    /// The role of the namespace, which decides how its keys are hashed.
+    pub metering: Metering,
 }
 
 impl PartScope {
     /// The counters that every shard has.
-    pub const DEFAULT: PartScope = PartScope { namespace: NamespaceId::DEFAULT, periods: None, period: 0 };
+    pub const DEFAULT: PartScope =
+        PartScope { namespace: NamespaceId::DEFAULT, periods: None, period: 0, metering: Metering::Off };
+
+    /// How its keys are hashed.
+    #[inline]
+    #[must_use]
+    pub fn hasher(self, seed_of_cluster: u64) -> KeyHasher {
+        self.metering.hasher(self.namespace, seed_of_cluster)
+    }
 
     /// The table of its namespace and period.
     #[inline]
@@ -296,6 +322,7 @@ impl Default for Namespace {
             id_ttl_seconds: EVENT_TTL_SECONDS_DEFAULT,
             cleared: Revision(0),
             closing: Closing::default(),
+            metering: Metering::Off,
         }
     }
 }
@@ -326,6 +353,8 @@ pub struct NamespaceSettings {
     pub first_kept: Option<u32>,
     /// Its closed periods.
     pub closing: Closing,
+    /// Its role in metering.
+    pub metering: Metering,
 }
 
 impl NamespaceList {
@@ -345,6 +374,7 @@ impl NamespaceList {
             bounds: Bounds::NONE,
             first_kept: None,
             closing: Closing::default(),
+            metering: Metering::Off,
         };
         self.cleared(id).map(|_| all.binary_search_by_key(&id, |one| one.id).map_or(plain, |at| all[at]))
     }

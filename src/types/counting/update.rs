@@ -23,6 +23,9 @@ pub enum Update {
     /// Like [`Update::Saturate`], but the shard fills in missing bounds from the namespace. If the bounds cross, the
     /// namespace's bound wins. From format level 12 on, an inherited bound does not pull back a count that is beyond it.
     SaturateInheriting(OwnBound),
+    /// Like [`Update::Delete`], but also ends the key's holds, and works in closed periods. Needs format level 13 and
+    /// the `bill` permission.
+    Erase,
 }
 
 /// The bound that a request names, if it inherits the rest from its namespace.
@@ -141,7 +144,7 @@ impl Update {
         match self {
             Update::AddWithin(bounds) | Update::Saturate(bounds) => Some(bounds),
             Update::AddInheriting(own) | Update::SaturateInheriting(own) => Some(own.or(Bounds::NONE)),
-            Update::Add | Update::Delete => None,
+            Update::Add | Update::Delete | Update::Erase => None,
         }
     }
 
@@ -150,8 +153,14 @@ impl Update {
     pub fn own_bound(self) -> Option<OwnBound> {
         match self {
             Update::AddInheriting(own) | Update::SaturateInheriting(own) => Some(own),
-            Update::Add | Update::AddWithin(_) | Update::Saturate(_) | Update::Delete => None,
+            Update::Add | Update::AddWithin(_) | Update::Saturate(_) | Update::Delete | Update::Erase => None,
         }
+    }
+
+    /// Whether it deletes keys.
+    #[must_use]
+    pub fn deletes(self) -> bool {
+        matches!(self, Update::Delete | Update::Erase)
     }
 
     /// Whether it caps a count instead of refusing it.
@@ -173,7 +182,7 @@ impl Update {
             Update::SaturateInheriting(OwnBound::Maximum(own)) => {
                 Bounds { maximum: own.max(namespace.minimum), ..namespace }
             }
-            Update::Delete => Bounds::NONE,
+            Update::Delete | Update::Erase => Bounds::NONE,
         }
     }
 }

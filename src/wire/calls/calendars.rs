@@ -5,7 +5,7 @@ use flatbuffers::{FlatBufferBuilder, WIPOffset};
 use super::{Control, Payload, fb, finish};
 use crate::types::calendar::{Calendar, CalendarUnit, Calendars, NamespaceInfo, UtcOffsets};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{NamespaceId, UnixSeconds};
+use crate::types::ids::{FormatLevel, NamespaceId, UnixSeconds};
 use crate::types::limits::{
     CALENDAR_BYTES_MAX, CALENDARS_MAX, EVENT_TTL_SECONDS_DEFAULT, NAMESPACE_NAME_BYTES_MAX, TIME_ZONE_NAME_BYTES_MAX,
 };
@@ -34,6 +34,8 @@ pub struct CreateCalendar {
     pub bounds: Bounds,
     /// As [`Namespace::id_ttl_seconds`](crate::types::namespace::Namespace::id_ttl_seconds).
     pub id_ttl_seconds: u32,
+    /// Whether it is [metered](crate::types::metering).
+    pub is_metered: bool,
     /// Whether an existing namespace may have other bounds, retention, id TTL and zone. It keeps them.
     pub accepts_changes: bool,
     /// The rules of the zone, as in a backup. With `None`, the node that gets the request reads its tz database.
@@ -58,6 +60,7 @@ impl CreateCalendar {
             kept,
             bounds: Bounds::NONE,
             id_ttl_seconds: EVENT_TTL_SECONDS_DEFAULT,
+            is_metered: false,
             accepts_changes: false,
             offsets: None,
         }
@@ -67,6 +70,15 @@ impl CreateCalendar {
     pub(crate) fn with_retention(self) -> CreateCalendar {
         let kept = if self.kept == Self::DEFAULT_RETENTION { self.unit.default_retention() } else { self.kept };
         CreateCalendar { kept, ..self }
+    }
+
+    /// The format level that it needs.
+    pub(crate) fn level(&self) -> FormatLevel {
+        match self.id_ttl_seconds {
+            _ if self.is_metered => FormatLevel::METERING,
+            EVENT_TTL_SECONDS_DEFAULT => FormatLevel::OLDEST,
+            _ => FormatLevel::ID_TTLS,
+        }
     }
 
     /// A namespace with exactly this calendar.
@@ -128,6 +140,7 @@ impl Payload for CreateCalendar {
             maximum: self.bounds.maximum,
             accepts_changes: self.accepts_changes,
             id_ttl_seconds: self.id_ttl_seconds,
+            is_metered: self.is_metered,
         };
         let table = fb::CreateCalendar::create(&mut builder, &args);
         finish(builder, table)
@@ -143,6 +156,7 @@ impl Payload for CreateCalendar {
             kept: table.kept(),
             bounds: Bounds { minimum: table.minimum(), maximum: table.maximum() },
             id_ttl_seconds: table.id_ttl_seconds(),
+            is_metered: table.is_metered(),
             accepts_changes: table.accepts_changes(),
             offsets,
         })

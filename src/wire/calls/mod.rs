@@ -16,6 +16,7 @@ pub mod closings;
 pub mod event_ids;
 pub mod extension;
 pub mod history;
+pub mod holds;
 pub mod hot_keys;
 pub mod local_state;
 mod locate;
@@ -36,7 +37,7 @@ pub use plan::PlanCluster;
 use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
 use crate::types::error::ErrorCode;
-use crate::types::limits::EVENT_TTL_SECONDS_DEFAULT;
+use crate::types::ids::FormatLevel;
 use crate::wire::client::Encoder;
 use crate::wire::frame::{FrameKind, push_frame};
 use crate::wire::generated::dkc::wire as fb;
@@ -47,6 +48,7 @@ use calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use closings::{CountHolds, ReadClosings};
 use event_ids::{ReadEventIds, ReadKeys, RestoreEventIds, RestoreKeylessIds};
 use history::{ReadHistory, RestoreHistory};
+use holds::ListHolds;
 use hot_keys::SampleKeys;
 use local_state::ReadLocalState;
 use quotas::{ListQuotas, ReadQuotaUse, SetQuotas};
@@ -132,8 +134,8 @@ macro_rules! calls {
 
             fn kind_and_body(&self) -> (u16, Vec<u8>) {
                 match self {
-                    AnyControl::CreateCalendar(call) if call.id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT => {
-                        (CREATE_CALENDAR_WITH_ID_TTL, call.encode())
+                    AnyControl::CreateCalendar(call) if call.level() > FormatLevel::OLDEST => {
+                        (CREATE_CALENDAR_OF_LEVEL_13, call.encode())
                     }
                     $(AnyControl::$call(call) => ($number, call.encode()),)*
                 }
@@ -142,7 +144,7 @@ macro_rules! calls {
             fn of_body(kind: u16, body: &[u8]) -> Result<AnyControl, PayloadError> {
                 match kind {
                     $($number => $call::decode(body).map(AnyControl::$call),)*
-                    CREATE_CALENDAR_WITH_ID_TTL => CreateCalendar::decode(body).map(AnyControl::CreateCalendar),
+                    CREATE_CALENDAR_OF_LEVEL_13 => CreateCalendar::decode(body).map(AnyControl::CreateCalendar),
                     _ => Err(unknown_call(kind)),
                 }
             }
@@ -150,8 +152,8 @@ macro_rules! calls {
     };
 }
 
-/// The number of a [`CreateCalendar`] with an id TTL, which a server that would ignore that field refuses.
-const CREATE_CALENDAR_WITH_ID_TTL: u16 = 105;
+/// The number of a [`CreateCalendar`] with an id TTL or metering. A server that would ignore these fields refuses it.
+const CREATE_CALENDAR_OF_LEVEL_13: u16 = 105;
 
 // The numbers are on the wire and in logs, so none is ever used again, such as 11.
 calls! {
@@ -191,6 +193,7 @@ calls! {
     141 => BeginRestore,
     142 => ChangeRestore,
     155 => ReadRankings,
+    160 => ListHolds,
 }
 
 /// A call has this one encoding in the frame of a client, between nodes, and in the log.

@@ -32,6 +32,8 @@ pub struct Encoder {
     pub(super) builder: FlatBufferBuilder<'static>,
     /// The counters that the next request is about.
     pub(super) scope: Scope,
+    /// Whether the next write ignores bounds and limits.
+    pub(super) ignores_limits: bool,
     /// Whether each TopK declines the list of shards.
     without_parts: bool,
 }
@@ -60,6 +62,12 @@ impl Encoder {
     /// The next request is about these counters. Only requests about counters heed it.
     pub fn within(&mut self, scope: Scope) -> &mut Encoder {
         self.scope = scope;
+        self
+    }
+
+    /// Sets whether the next batch of increments or operations ignores the limits of a metered namespace.
+    pub fn ignoring_limits(&mut self, ignores_limits: bool) -> &mut Encoder {
+        self.ignores_limits = ignores_limits;
         self
     }
 
@@ -158,6 +166,7 @@ impl Encoder {
             stamp: stamp.as_ref(),
             namespace: self.scope.namespace.0,
             at: self.scope_at(),
+            ignores_limits: self.ignores_limits,
         };
         let root = fb::UpdateRequest::create(&mut self.builder, &args);
         self.finish(out, FrameKind::Update, request_id, root);
@@ -184,6 +193,7 @@ impl Encoder {
             namespace: self.scope.namespace.0,
             at: self.scope_at(),
             unbounded,
+            ignores_limits: self.ignores_limits,
         };
         let root = fb::IncrementRequest::create(&mut self.builder, &args);
         self.finish(out, FrameKind::Increment, request_id, root);
@@ -414,6 +424,8 @@ impl Encoder {
             values: self.column(&reply.values),
             capped_counts: self.column(&reply.capped_counts),
             held: self.column(&reply.held),
+            maxima: reply.key_limits.as_ref().and_then(|limits| self.column(&limits.maxima)),
+            lacks_room: reply.key_limits.as_ref().and_then(|limits| self.column(&limits.lacks_room)),
             minimum,
             maximum,
             resets_at: reply.limit.and_then(|limit| limit.resets_at).unwrap_or_default().0,
@@ -440,6 +452,7 @@ impl Encoder {
             args.earlier_periods = self.column(&Vec::from_iter(extra.earlier_periods.iter().map(|start| start.0)));
             args.earlier_counts = self.column(&extra.earlier_counts);
             args.held = self.column(&extra.held);
+            args.limits = self.column(&extra.limits);
             args.states = self.column(&Vec::from_iter(extra.states.iter().map(|state| *state as u8)));
         }
         let root = fb::GetReply::create(&mut self.builder, &args);
@@ -734,6 +747,7 @@ impl Encoder {
         push_frame(out, kind, request_id, self.builder.finished_data());
         self.builder.reset();
         self.scope = Scope::default();
+        self.ignores_limits = false;
     }
 }
 

@@ -1,5 +1,6 @@
 //! The request with *events*: increments that have ids. It has a frame kind of its own, so an older server refuses it,
 //! and does not count without the ids. Reservations and releases have the same columns, and frame kinds of their own.
+//! So do linked calls, corrections and releases by handle, which share one kind.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -10,7 +11,8 @@ use crate::types::event_time::TimePrecision;
 use crate::types::ids::UnixSeconds;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{BATCH_KEYS_MAX, EVENT_ID_BYTES_MAX, EVENT_TTL_SECONDS_DEFAULT, HOLD_TTL_SECONDS_MAX};
-use crate::types::reservation::EventAction;
+use crate::types::metering::{calls, check_linked};
+use crate::types::reservation::{EventAction, HoldHandle};
 use crate::types::update::{OwnBound, Update};
 use crate::wire::frame::FrameKind;
 use crate::wire::payload::{Keys, create_bytes, elements, expect_length};
@@ -30,6 +32,8 @@ pub struct EventColumn<'a> {
     times: &'a [[u8; 8]],
     /// What is done with the ids.
     pub action: EventAction,
+    /// For each key, 1 if it belongs to the call of the key before it. Empty if no keys are linked.
+    pub links: &'a [u8],
 }
 
 /// The ids of increments that are to be encoded. A pair of ids and their TTL converts into it.
@@ -45,6 +49,8 @@ pub struct EventIds<'a> {
     pub times: &'a [u64],
     /// What is done with the ids.
     pub action: EventAction,
+    /// For each key, 1 if it belongs to the call of the key before it. Empty if no keys are linked.
+    pub links: &'a [u8],
 }
 
 impl<'a> From<(&'a PackedKeys, u32)> for EventIds<'a> {
@@ -57,7 +63,14 @@ impl<'a> EventIds<'a> {
     /// The ids of events that are counted, and have the time of the request.
     #[must_use]
     pub fn new(ids: &'a PackedKeys, ttl_seconds: Option<u32>) -> EventIds<'a> {
-        EventIds { ids, ttl_seconds, precision: TimePrecision::Inferred, times: &[], action: EventAction::Count }
+        EventIds {
+            ids,
+            ttl_seconds,
+            precision: TimePrecision::Inferred,
+            times: &[],
+            action: EventAction::Count,
+            links: &[],
+        }
     }
 }
 
@@ -74,7 +87,10 @@ impl EventColumn<'_> {
             EventAction::Count => seed,
             EventAction::Reserve { ttl_seconds } => xxh3_64_with_seed(&ttl_seconds.to_le_bytes(), seed),
             EventAction::Release => !seed,
+            EventAction::ReleaseHandle => xxh3_64_with_seed(b"handle", seed),
+            EventAction::Correct => xxh3_64_with_seed(b"correction", seed),
         };
+        let seed = if self.links.is_empty() { seed } else { xxh3_64_with_seed(self.links, seed) };
         let columns = [self.ids.bytes(), self.ids.ends.as_flattened(), &self.ttl_seconds.to_le_bytes()];
         columns.iter().fold(seed, |seed, column| xxh3_64_with_seed(column, seed))
     }
@@ -100,15 +116,20 @@ impl Encoder {
             Update::AddInheriting(OwnBound::Minimum(minimum)) => (Some(minimum), None),
             Update::AddInheriting(OwnBound::Maximum(maximum)) => (None, Some(maximum)),
             Update::AddWithin(bounds) => (Some(bounds.minimum), Some(bounds.maximum)),
-            Update::Saturate(_) | Update::SaturateInheriting(_) | Update::Delete => panic!("an event only adds"),
+            Update::Saturate(_) | Update::SaturateInheriting(_) | Update::Delete | Update::Erase => {
+                panic!("an event only adds")
+            }
         };
 
-        let EventIds { ids, ttl_seconds, precision, times, action } = ids.into();
-        let (kind, hold_ttl_seconds) = match action {
-            EventAction::Count => (FrameKind::Events, 0),
-            EventAction::Reserve { ttl_seconds } => (FrameKind::Reserve, ttl_seconds),
-            EventAction::Release => (FrameKind::Release, 0),
+        let EventIds { ids, ttl_seconds, precision, times, action, links } = ids.into();
+        let (kind, action, hold_ttl_seconds) = match action {
+            EventAction::Count => (FrameKind::Events, fb::EventAction::Count, 0),
+            EventAction::Reserve { ttl_seconds } => (FrameKind::Reserve, fb::EventAction::Reserve, ttl_seconds),
+            EventAction::Release => (FrameKind::Release, fb::EventAction::Release, 0),
+            EventAction::ReleaseHandle => (FrameKind::LinkedEvents, fb::EventAction::ReleaseHandle, 0),
+            EventAction::Correct => (FrameKind::LinkedEvents, fb::EventAction::Correct, 0),
         };
+        let kind = if links.is_empty() { kind } else { FrameKind::LinkedEvents };
         let precision = match precision {
             TimePrecision::Inferred => fb::TimePrecision::Inferred,
             TimePrecision::Second => fb::TimePrecision::Second,
@@ -134,6 +155,8 @@ impl Encoder {
             precision,
             knows_too_old: true,
             hold_ttl_seconds,
+            action: if kind == FrameKind::LinkedEvents { action } else { fb::EventAction::default() },
+            links: (!links.is_empty()).then(|| create_bytes(&mut self.builder, links)),
         };
         let root = fb::EventsRequest::create(&mut self.builder, &args);
         self.finish(out, kind, request_id, root);
@@ -170,8 +193,15 @@ pub(super) fn decode_request(kind: FrameKind, table: fb::EventsRequest<'_>) -> R
 
     let scope = scope(table.namespace(), table.at());
     let action = action(kind, &table, request.deltas())?;
+    let links = table.links().map_or(&[][..], |links| links.bytes());
     let events =
-        Some(EventColumn { ids, ttl_seconds, inherits_ttl: table.inherits_id_ttl(), precision, times, action });
+        EventColumn { ids, ttl_seconds, inherits_ttl: table.inherits_id_ttl(), precision, times, action, links };
+    if kind == FrameKind::LinkedEvents {
+        check_calls(&request, &events)?;
+    } else if !links.is_empty() {
+        return Err(PayloadError::malformed("only a request of kind 28 has `links`"));
+    }
+    let events = Some(events);
     Ok(Request::Increment(IncrementRequest { update, want_values: true, scope, events, ..request }))
 }
 
@@ -181,22 +211,69 @@ fn action(
     table: &fb::EventsRequest<'_>,
     mut deltas: impl Iterator<Item = i64>,
 ) -> Result<EventAction, PayloadError> {
-    match (kind, table.hold_ttl_seconds()) {
-        (FrameKind::Reserve, _) if table.minimum().is_some() || !deltas.all(i64::is_positive) => {
+    let action = match (kind, table.action()) {
+        (FrameKind::LinkedEvents, action) => action,
+        (FrameKind::Events, fb::EventAction::Count) => fb::EventAction::Count,
+        (FrameKind::Reserve, fb::EventAction::Count) => fb::EventAction::Reserve,
+        (FrameKind::Release, fb::EventAction::Count) => fb::EventAction::Release,
+        _ => return Err(PayloadError::malformed("only a request of kind 28 has an `action`")),
+    };
+    let has_bounds = table.minimum().or(table.maximum()).is_some();
+    match (action, table.hold_ttl_seconds()) {
+        (fb::EventAction::Reserve, _) if table.minimum().is_some() || !deltas.all(i64::is_positive) => {
             Err(PayloadError::malformed("a reservation needs positive amounts, and has no minimum"))
         }
-        (FrameKind::Reserve, ttl_seconds @ 1..=HOLD_TTL_SECONDS_MAX) => Ok(EventAction::Reserve { ttl_seconds }),
-        (FrameKind::Reserve, seconds) => {
+        (fb::EventAction::Reserve, ttl_seconds @ 1..=HOLD_TTL_SECONDS_MAX) => Ok(EventAction::Reserve { ttl_seconds }),
+        (fb::EventAction::Reserve, seconds) => {
             let text = format!("the TTL of a hold has from 1 to {HOLD_TTL_SECONDS_MAX} seconds, not {seconds}");
             Err(PayloadError { code: ErrorCode::TooLarge, text })
         }
         (_, 1..) => Err(PayloadError::malformed("only a reservation has `hold_ttl_seconds`")),
-        (FrameKind::Release, _) if table.minimum().or(table.maximum()).is_some() || deltas.any(|delta| delta != 0) => {
+        (fb::EventAction::Count, _) => Ok(EventAction::Count),
+        (fb::EventAction::Correct, _) if has_bounds => Err(PayloadError::malformed("a correction has no bounds")),
+        (fb::EventAction::Correct, _) => Ok(EventAction::Correct),
+        (fb::EventAction::Release | fb::EventAction::ReleaseHandle, _)
+            if has_bounds || deltas.any(|delta| delta != 0) =>
+        {
             Err(PayloadError::malformed("a release has neither amounts nor bounds"))
         }
-        (FrameKind::Release, _) => Ok(EventAction::Release),
-        _ => Ok(EventAction::Count),
+        (fb::EventAction::Release, _) => Ok(EventAction::Release),
+        (fb::EventAction::ReleaseHandle, _) => Ok(EventAction::ReleaseHandle),
+        _ => {
+            let text = "this action on event ids is not known to this server; upgrade it".to_owned();
+            Err(PayloadError { code: ErrorCode::Unsupported, text })
+        }
     }
+}
+
+/// Checks the calls of a request of kind 28.
+#[inline(never)]
+fn check_calls(request: &IncrementRequest<'_>, events: &EventColumn<'_>) -> Result<(), PayloadError> {
+    let (EventColumn { ids, action, links, .. }, keys) = (events, request.keys);
+    if !links.is_empty() {
+        expect_length("links", links.len(), keys.len())?;
+    }
+    if links.first() == Some(&1) || links.iter().any(|link| *link > 1) {
+        return Err(PayloadError::malformed("`links` must begin with 0, and have only 0 and 1"));
+    }
+
+    // A release by handle searches the holds of a whole group, and each correction is a line of the audit log.
+    if *action == EventAction::ReleaseHandle && (keys.len() > 1 || ids.key(0).len() != HoldHandle::BYTES) {
+        return Err(PayloadError::malformed("a release by handle has one key, and an id of 6 bytes"));
+    }
+    if *action == EventAction::Correct && calls(links, keys.len()).nth(1).is_some() {
+        return Err(PayloadError::malformed("a request has at most one correction"));
+    }
+
+    for call in calls(links, keys.len()) {
+        let content = |position| (request.delta(position), ids.key(position));
+        if call.clone().any(|position| content(position) != content(call.start)) {
+            return Err(PayloadError::malformed("linked keys must have the same delta and the same id"));
+        }
+        check_linked(call.map(|position| keys.key(position)))
+            .map_err(|error| PayloadError { code: ErrorCode::Refused, text: error.to_string() })?;
+    }
+    Ok(())
 }
 
 fn ids<'a>(bytes: &'a [u8], ends: &'a [[u8; 4]]) -> Result<Keys<'a>, PayloadError> {

@@ -8,6 +8,7 @@ use crate::types::closing::{Closing, ClosingChange, PendingClosing};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
 use crate::types::limits::{EVENT_TTL_SECONDS_DEFAULT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
+use crate::types::metering::Metering;
 use crate::types::namespace::{Namespace, NamespaceChange, Periods};
 use crate::types::update::Bounds;
 use crate::wire::frame::FrameKind;
@@ -17,11 +18,12 @@ impl Encoder {
     pub fn namespaces(&mut self, out: &mut Vec<u8>, request_id: u64, request: &NamespacesRequest) {
         let args = match request {
             NamespacesRequest::List => fb::NamespacesRequestArgs::default(),
-            NamespacesRequest::Create(Namespace { name, periods, bounds, id_ttl_seconds, .. }) => {
+            NamespacesRequest::Create(Namespace { name, periods, bounds, id_ttl_seconds, metering, .. }) => {
                 let (period_seconds, periods_kept) = Periods::numbers(*periods);
                 fb::NamespacesRequestArgs {
-                    // A server that knows no id TTL must refuse the request.
+                    // A server that knows neither id TTLs nor metering must refuse the request.
                     verb: match *id_ttl_seconds {
+                        _ if *metering == Metering::Usage => fb::NamespacesVerb::CreateMetered,
                         EVENT_TTL_SECONDS_DEFAULT => fb::NamespacesVerb::Create,
                         _ => fb::NamespacesVerb::CreateWithIdTtl,
                     },
@@ -103,7 +105,7 @@ pub(crate) fn create_reply<'a>(
 
 pub(crate) fn create_namespace<'a>(
     builder: &mut FlatBufferBuilder<'a>,
-    Namespace { id, name, periods, bounds, id_ttl_seconds, cleared, closing }: &Namespace,
+    Namespace { id, name, periods, bounds, id_ttl_seconds, cleared, closing, metering }: &Namespace,
 ) -> WIPOffset<fb::Namespace<'a>> {
     let (period_seconds, periods_kept) = Periods::numbers(*periods);
     let pending = closing.pending.map(|pending| fb::PendingClosing::new(pending.through.0, pending.is_forced));
@@ -119,6 +121,7 @@ pub(crate) fn create_namespace<'a>(
         closing: closing.as_ref(),
         id_ttl_seconds: *id_ttl_seconds,
         pending_closing: pending.as_ref(),
+        metering: fb::Metering(*metering as u8),
     };
     fb::Namespace::create(builder, &args)
 }
@@ -128,15 +131,24 @@ pub(super) fn decode_request(table: fb::NamespacesRequest<'_>) -> Result<Request
     let id = NamespaceId(table.namespace());
     let closing = |change| NamespacesRequest::Closing { id, change, after: Revision(table.closing_revision()) };
     let has_id_ttl = matches!(table.verb(), fb::NamespacesVerb::CreateWithIdTtl | fb::NamespacesVerb::SetWithIdTtl);
-    let id_ttl_seconds = has_id_ttl.then(|| table.id_ttl_seconds());
+    let is_metered = table.verb() == fb::NamespacesVerb::CreateMetered;
+    let id_ttl_seconds = (has_id_ttl || is_metered).then(|| table.id_ttl_seconds());
     let request = match table.verb() {
         fb::NamespacesVerb::List => NamespacesRequest::List,
-        fb::NamespacesVerb::Create | fb::NamespacesVerb::CreateWithIdTtl => {
+        fb::NamespacesVerb::Create | fb::NamespacesVerb::CreateWithIdTtl | fb::NamespacesVerb::CreateMetered => {
             let name = checked_name(table.name())?;
             let periods = Periods::of_numbers(table.period_seconds(), table.periods_kept());
             let bounds = Bounds { minimum: table.minimum(), maximum: table.maximum() };
             let id_ttl_seconds = id_ttl_seconds.unwrap_or(EVENT_TTL_SECONDS_DEFAULT);
-            NamespacesRequest::Create(Namespace { name, periods, bounds, id_ttl_seconds, ..Namespace::default() })
+            let metering = if is_metered { Metering::Usage } else { Metering::Off };
+            NamespacesRequest::Create(Namespace {
+                name,
+                periods,
+                bounds,
+                id_ttl_seconds,
+                metering,
+                ..Namespace::default()
+            })
         }
         fb::NamespacesVerb::Clear => NamespacesRequest::Clear { id, after: Revision(table.cleared()) },
         fb::NamespacesVerb::CreateSet => NamespacesRequest::CreateSet(checked_name(table.name())?),
@@ -183,11 +195,16 @@ pub(crate) fn decode_namespace(one: fb::Namespace<'_>) -> Result<Namespace, Payl
         bounds: Bounds { minimum: one.minimum(), maximum: one.maximum() },
         id_ttl_seconds: one.id_ttl_seconds(),
         cleared: Revision(one.cleared()),
+        metering: decode_metering(one.metering().0)?,
         closing: Closing {
             pending: one.pending_closing().map(decode_pending),
             ..one.closing().map(decode_closing).unwrap_or_default()
         },
     })
+}
+
+pub(crate) fn decode_metering(number: u8) -> Result<Metering, PayloadError> {
+    Metering::of_number(number).ok_or_else(|| PayloadError::malformed("the role of a namespace in metering is unknown"))
 }
 
 fn decode_pending(pending: &fb::PendingClosing) -> PendingClosing {

@@ -49,6 +49,8 @@ pub struct OperateRequest<'a> {
     pub scope: Scope,
     /// Its session, and whose bounds apply.
     pub options: OperateOptions,
+    /// Whether counts may leave the limits of a metered namespace.
+    pub ignores_limits: bool,
     /// The other columns as they were received: cases, case ends.
     content: [&'a [u8]; 2],
 }
@@ -99,6 +101,7 @@ impl Encoder {
             namespace: self.scope.namespace.0,
             at: self.scope_at(),
             unbounded: options.unbounded,
+            ignores_limits: self.ignores_limits,
             own_bound: fb::OwnBound(options.own_bound.map_or(0, |own| own.numbers().0)),
         };
         let root = fb::OperateRequest::create(&mut self.builder, &args);
@@ -160,7 +163,14 @@ pub(super) fn decode_request(table: fb::OperateRequest<'_>) -> Result<Request<'_
     };
     let scope = scope(table.namespace(), table.at());
     let content = [all.bytes(), ends.bytes()];
-    Ok(Request::Operate(Box::new(OperateRequest { operations, keys, scope, options, content })))
+    Ok(Request::Operate(Box::new(OperateRequest {
+        ignores_limits: table.ignores_limits(),
+        operations,
+        keys,
+        scope,
+        options,
+        content,
+    })))
 }
 
 /// Why a case cannot be decoded.

@@ -120,9 +120,34 @@ pub struct IncrementReply {
     pub capped_counts: Vec<i64>,
     /// The sum of each key's holds afterwards, in the order of the request. Empty if all are 0.
     pub held: Vec<i64>,
+    /// Only if a write in a metered namespace was refused or capped.
+    pub key_limits: Option<Box<KeyLimits>>,
+}
+
+/// The limits that the keys of a request have met in a metered namespace, in the order of the request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyLimits {
+    /// Each key's limit, or the request's maximum if that is lower. Only those of refused or capped keys are set.
+    pub maxima: Vec<i64>,
+    /// 1 for each key that has no room. The other keys of its linked call share its outcome.
+    pub lacks_room: Vec<u8>,
 }
 
 impl IncrementReply {
+    /// What has refused or capped the key at a position of the request. In a metered namespace, each key has its own.
+    #[must_use]
+    pub fn limit_at(&self, position: usize) -> Option<Limit> {
+        let limit = self.limit?;
+        let own = self.key_limits.as_ref().and_then(|limits| limits.maxima.get(position).copied());
+        Some(Limit { bounds: Bounds { maximum: own.unwrap_or(limit.bounds.maximum), ..limit.bounds }, ..limit })
+    }
+
+    /// Whether the key at a position of the request has no room below its limit in a metered namespace.
+    #[must_use]
+    pub fn lacks_room(&self, position: usize) -> bool {
+        self.key_limits.as_ref().is_some_and(|limits| limits.lacks_room.get(position) == Some(&1))
+    }
+
     /// The sum of the holds of the key at a position of the request. An increment that has neither an id nor a maximum
     /// reports 0.
     #[must_use]
@@ -210,6 +235,9 @@ pub struct ExtraColumns {
     pub held: Vec<i64>,
     /// After a lookup: the state of each key's event id. Otherwise empty.
     pub states: Vec<IdState>,
+    /// After a lookup in the current period of a metered namespace: each key's limit, or `i64::MAX` if it has none.
+    /// Otherwise empty.
+    pub limits: Vec<i64>,
 }
 
 impl GetReply {
@@ -221,6 +249,7 @@ impl GetReply {
             earlier_counts: Vec::new(),
             held: Vec::new(),
             states: Vec::new(),
+            limits: Vec::new(),
         };
         self.extra.as_deref().unwrap_or(&EMPTY)
     }
@@ -565,6 +594,9 @@ fn decode_increment(table: fb::IncrementReply<'_>) -> Result<IncrementReply, Pay
         values: table.values().map(integers).unwrap_or_default(),
         capped_counts: table.capped_counts().map(integers).unwrap_or_default(),
         held: table.held().map(integers).unwrap_or_default(),
+        key_limits: table.maxima().zip(table.lacks_room()).map(|(maxima, lacks_room)| {
+            Box::new(KeyLimits { maxima: integers(maxima), lacks_room: lacks_room.bytes().to_vec() })
+        }),
         limit: Some(Limit::of_numbers([table.minimum(), table.maximum(), table.resets_at() as i64]))
             .filter(|limit| limit.bounds != Bounds::NONE),
     };
@@ -576,6 +608,10 @@ fn decode_increment(table: fb::IncrementReply<'_>) -> Result<IncrementReply, Pay
     }
     if !reply.held.is_empty() {
         expect_length("held", reply.held.len(), keys)?;
+    }
+    if let Some(limits) = &reply.key_limits {
+        expect_length("maxima", limits.maxima.len(), keys)?;
+        expect_length("lacks_room", limits.lacks_room.len(), keys)?;
     }
     if !reply.capped_counts.is_empty() {
         expect_length("capped_counts", reply.capped_counts.len(), keys)?;
@@ -616,7 +652,9 @@ fn decode_extra(table: fb::GetReply<'_>, keys: usize) -> Result<Option<Box<Extra
     expect_length("held", held.len(), if states.is_empty() { 0 } else { keys })?;
     expect_length("states", states.len(), held.len())?;
     let is_plain = earlier_periods.is_empty() && states.is_empty();
-    Ok((!is_plain).then(|| Box::new(ExtraColumns { earlier_periods, earlier_counts, held, states })))
+    let limits = table.limits().map(integers).unwrap_or_default();
+    expect_length("limits", limits.len(), if limits.is_empty() { 0 } else { held.len() })?;
+    Ok((!is_plain).then(|| Box::new(ExtraColumns { earlier_periods, earlier_counts, held, states, limits })))
 }
 
 fn time(seconds: u64) -> Option<UnixSeconds> {

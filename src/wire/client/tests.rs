@@ -204,6 +204,7 @@ fn columns_of_different_lengths_are_refused() {
         namespace: 0,
         at: 0,
         unbounded: false,
+        ignores_limits: false,
     };
     let root = fb::IncrementRequest::create(&mut builder, &args);
     builder.finish_minimal(root);
@@ -518,6 +519,7 @@ fn replies_with_inconsistent_columns_are_refused() {
         operations: Vec::new(),
         capped_counts: vec![0; 3],
         held: Vec::new(),
+        key_limits: None,
     };
     let decoded = |reply: &IncrementReply| reply_of(|encoder, out| encoder.increment_reply(out, 77, reply));
     assert_eq!(decoded(&good), Ok(Reply::Increment(good.clone())));

@@ -337,6 +337,7 @@ fn replies() -> Vec<Message> {
         operations: Vec::new(),
         capped_counts: vec![3, 0, 0],
         held: vec![0, 2, 0],
+        key_limits: None,
     };
     let get = GetReply {
         parts: parts.clone(),
@@ -349,6 +350,7 @@ fn replies() -> Vec<Message> {
             earlier_counts: vec![1, 0, 2],
             held: vec![0, 2, 0],
             states: vec![IdState::Counted, IdState::Held, IdState::Unknown],
+            limits: Vec::new(),
         })),
         ..GetReply::default()
     };
@@ -564,6 +566,7 @@ fn namespaces() -> NamespaceList {
         bounds: (..=5).into(),
         first_kept: Some(1),
         closing: Closing::default(),
+        metering: Default::default(),
     };
     NamespaceList { revision: Revision(3), last: id, existing: vec![(id, Revision(2))], settings: Some(vec![settings]) }
 }
@@ -577,7 +580,10 @@ fn namespace_batch() -> Vec<u8> {
         [(BoundsFrom::Namespace, Update::Add), (BoundsFrom::Request, Update::Saturate((0..=9).into()))]
     {
         command::push_bounds_from(&mut batch, from);
-        command::push_scope(&mut batch, PartScope { namespace: NamespaceId(1), periods: MINUTES, period: 1_440 });
+        command::push_scope(
+            &mut batch,
+            PartScope { namespace: NamespaceId(1), periods: MINUTES, period: 1_440, ..PartScope::DEFAULT },
+        );
         command::begin_part(&mut batch, update, 1, None);
         command::push_increment(&mut batch, b"key", 5);
     }

@@ -561,6 +561,7 @@ impl World {
             operations: Vec::new(),
             capped_counts: Vec::new(),
             held: Vec::new(),
+            key_limits: None,
         };
         self.reply(link, |encoder, out| encoder.increment_reply(out, id, &reply));
     }

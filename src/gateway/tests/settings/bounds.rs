@@ -32,7 +32,14 @@ impl Server {
     /// Holds an amount of the first key, whatever its maximum.
     fn hold(&mut self, amount: i64) {
         let (key, action) = (packed(&keys(1)), EventAction::Reserve { ttl_seconds: 600 });
-        let ids = EventIds { ids: &key, ttl_seconds: Some(600), precision: Default::default(), times: &[], action };
+        let ids = EventIds {
+            ids: &key,
+            ttl_seconds: Some(600),
+            precision: Default::default(),
+            times: &[],
+            action,
+            links: &[],
+        };
         let update = Update::AddInheriting(OwnBound::Maximum(i64::MAX));
         let reply = self.write(|encoder, out| encoder.events(out, 1, (&key, &[amount]), ids, update, None));
         assert_eq!((reply.outcome(0), reply.held(0)), (ErrorCode::Ok, amount));

@@ -203,7 +203,7 @@ impl Console {
     fn namespaces(&self, user: Option<&Identity>) -> Response {
         let state = self.own.logins.cluster();
         let default = may_read(user, None).then(|| json!({ "id": NamespaceId::DEFAULT, "name": "" }));
-        let named = state.namespaces().staying().filter(|namespace| may_read(user, Some(&namespace.name)));
+        let named = state.namespaces().staying().filter(|namespace| may_read(user, Some(namespace.owner_name())));
         let named = named.map(|namespace| {
             let mut object = json!({ "id": namespace.id, "name": escape_for_display(namespace.name.as_bytes()) });
             if namespace.periods.is_some() {
@@ -230,7 +230,7 @@ impl Console {
         let state = self.own.logins.cluster();
         let namespace = state.namespaces().staying().find(|namespace| namespace.id == id);
         let exists = namespace.is_some() || id == NamespaceId::DEFAULT;
-        if !exists || !may_read(user, namespace.map(|namespace| &namespace.name[..])) {
+        if !exists || !may_read(user, namespace.map(|namespace| namespace.owner_name())) {
             return Err(Response::text(404, "there is no such namespace\n".into()));
         }
 

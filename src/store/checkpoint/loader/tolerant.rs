@@ -89,7 +89,7 @@ pub(in crate::store) fn load_remains(
             let (piece, table) = assembly.tables.last()?;
             knows_table &= tolerance == Tolerance::Pages || (gap == 1 && piece.is_gone == 0 && !table.is_complete());
         }
-        knows_table |= kind == EnvelopeKind::Table;
+        knows_table |= matches!(kind, EnvelopeKind::Table | EnvelopeKind::MeteredTable);
         is_at_trends |= kind == EnvelopeKind::Slice;
 
         let extent = match kind {
@@ -137,8 +137,9 @@ pub(in crate::store) fn load_remains(
     let lost = if tolerance == Tolerance::Pages {
         lost.into_iter().map(|(_, range)| range).collect()
     } else {
-        // Markers may be lost too.
+        // Markers and limits may be lost too.
         assembly.event_times.coarsen();
+        assembly.seen_limits.is_incomplete = true;
         vec![wanted.range]
     };
     Some(Remains { state: assembly.into_state(&head, &foot).ok()?, lost })

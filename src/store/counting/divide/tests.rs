@@ -155,9 +155,13 @@ fn descendants_report_each_increment_of_a_resolved_request_once() {
 fn each_table_is_cut_by_its_own_seed_and_an_old_clear_deletes_nothing() {
     let existing = [(NamespaceId(1), Revision(5)), (NamespaceId(2), Revision(0))].into_iter().collect();
     let list = NamespaceList { revision: Revision(5), last: NamespaceId(2), existing, settings: None };
-    let plain = PartScope { namespace: NamespaceId(1), periods: None, period: 0 };
-    let daily =
-        PartScope { namespace: NamespaceId(2), periods: Some(Periods { seconds: 86_400, kept: 2 }), period: DAY };
+    let plain = PartScope { namespace: NamespaceId(1), periods: None, period: 0, ..PartScope::DEFAULT };
+    let daily = PartScope {
+        namespace: NamespaceId(2),
+        periods: Some(Periods { seconds: 86_400, kept: 2 }),
+        period: DAY,
+        ..PartScope::DEFAULT
+    };
     let scopes = [PartScope::default(), plain, daily, PartScope { period: DAY - 1, ..daily }];
     let tables =
         |shard: &Shard| shard.state.tables.iter().map(|(key, one)| (key, one.born, one.periods)).collect::<Vec<_>>();

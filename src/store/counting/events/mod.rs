@@ -15,10 +15,13 @@
 //! An event first ends the hold with its id, unless its period is closed. With a hold it is never too old, unless the
 //! hold is *doubted*: its id may have been forgotten when it began. It also counts while its period is closing.
 //!
+//! `linked` decides the calls of a metered namespace and corrections, and then applies them key by key as above.
+//!
 //! Sessions decide first, so a client's own retry is no duplicate. A part that is refused as a whole leaves no id.
 //! Deleting a key keeps its ids. They go with their table, or by a sweep entry (`sweep`), and never by the time of
 //! another entry.
 
+mod linked;
 mod reservations;
 mod sweep;
 #[cfg(test)]
@@ -45,6 +48,7 @@ use crate::types::event::{EventDigest, EventOutcome, EventRecord, EventVerdict};
 use crate::types::event_time::{AgeRule, EventTime};
 use crate::types::ids::{Index, KeyHash, NamespaceId, UnixSeconds};
 use crate::types::limits::EVENT_TTL_SECONDS_MAX;
+use crate::types::metering::{KeyHasher, Metering};
 use crate::types::namespace::{PartScope, TableKey};
 use crate::types::reservation::EventAction;
 use crate::types::update::{Bounds, Update};
@@ -74,6 +78,10 @@ struct EventWriter<'a> {
     update: Update,
     /// The bounds of the namespace, if they apply.
     bounds: Bounds,
+    /// Whether new ids last as long as their table, like those of top-ups and corrections.
+    keeps_ids: bool,
+    /// The effect of the current event, if it was decided together with others.
+    decided: Option<Effect>,
     /// Reused for each event.
     outcomes: Vec<IncrementOutcome>,
 }
@@ -86,11 +94,17 @@ impl EventWriter<'_> {
 
     /// Prefetches for a part with a single event, and for such parts of the same table that follow it directly.
     /// Returns the number of these parts. It only reads ahead, so each part is still decided when its turn comes.
-    fn prefetch_parts<'a>(&self, seed: u64, scope: PartScope, mut batch: Batch<'a>, mut ids: PartEvents<'a>) -> u32 {
+    fn prefetch_parts<'a>(
+        &self,
+        hasher: KeyHasher,
+        scope: PartScope,
+        mut batch: Batch<'a>,
+        mut ids: PartEvents<'a>,
+    ) -> u32 {
         let mut increments = [Increment { hash: KeyHash(0), key: &[], delta: 0 }; PREFETCHED_IDS_MAX];
         let mut digests = [EventDigest::default(); PREFETCHED_IDS_MAX];
         let mut parts = 0;
-        while let (Ok(increment), Some(digest)) = (batch.next_increment(seed), ids.digests().next()) {
+        while let (Ok(increment), Some(digest)) = (batch.next_increment(hasher), ids.digests().next()) {
             (increments[parts], digests[parts]) = (increment, digest);
             parts += 1;
             if parts < PREFETCHED_IDS_MAX
@@ -190,7 +204,7 @@ impl EventWriter<'_> {
 
         // A replay follows the effect that the checkpoint has saved (`verdicts`). The key's page may have been copied
         // after this entry. Then it has the event already, and its count must not change again.
-        let saved = self.verdicts.saved(index);
+        let saved = self.verdicts.saved(index).or(self.decided);
         let is_in_page = applied.as_ref().is_some_and(|applied| counters.already_includes(applied, hash, key, index))
             && !mutant!("events-replayed-over-newer-pages");
 
@@ -235,7 +249,7 @@ impl EventWriter<'_> {
         if verdict == EventVerdict::Counted || !mutant!("refused-events-forgotten") {
             let start = time.filter(|_| !mutant!("ttls-begin-at-arrival")).unwrap_or_default();
             let rule = if mutant!("vague-times-expire-from-arrival") { AgeRule::Level12 } else { self.rule };
-            let deadline = start.deadline(self.ttl_seconds, rule, self.time);
+            let deadline = start.deadline(if self.keeps_ids { u32::MAX } else { self.ttl_seconds }, rule, self.time);
             if let Some(time) = time
                 && self.noted.replace(time) != Some(time)
             {
@@ -269,7 +283,7 @@ impl CountingShard {
         prefetched: &mut u32,
     ) -> Result<PartOutcome, CommandError> {
         // A release creates no table, because it passes when memory is full.
-        if events.action == EventAction::Release && self.tables.get(key_of(head.scope)).is_none() {
+        if events.action.releases() && self.tables.get(key_of(head.scope)).is_none() {
             batch.skip_increments(head.count)?;
             self.verdicts.skip(index, head.count);
             let values = reservations::NO_HOLD.to_words().repeat(head.count as usize);
@@ -278,37 +292,26 @@ impl CountingShard {
 
         // The sweep begins a pass only if an id may be due, so it has to know the deadline of the new ids.
         let time = batch.time.unwrap_or_default();
-        if events.action == EventAction::Count {
+        if events.action.counts() {
             self.tables.new_ids.note(UnixSeconds(time.0.saturating_add(events.ttl_seconds.into())));
+        }
+
+        let is_special = matches!(events.action, EventAction::Correct | EventAction::ReleaseHandle);
+        if head.scope.metering == Metering::Usage || is_special {
+            return self.apply_calls(routing_seed, index, batch, head, events);
         }
 
         // The writer borrows a table too, so the times are taken out meanwhile.
         let mut times = std::mem::take(&mut self.tables.event_times);
-        let is_closed = self.tables.is_closed(head.scope) && !mutant!("events-change-closed-periods");
-        let mut writer = EventWriter {
-            bounds: self.limit(head.scope, Update::Add, head.bounds_from).map_or(Bounds::NONE, |limit| limit.bounds),
-            is_closed,
-            is_closing: is_closed && self.tables.is_closing(head.scope),
-            table: self.tables.enter(head.scope, index, batch.time),
-            namespace: head.scope.namespace,
-            times: &mut times,
-            noted: None,
-            verdicts: &mut self.verdicts,
-            index,
-            time,
-            ttl_seconds: events.ttl_seconds,
-            rule: events.rule,
-            update: head.update,
-            outcomes: Vec::new(),
-        };
-        let seed = head.scope.namespace.routing_seed(routing_seed);
+        let mut writer = self.event_writer(&mut times, (index, batch.time), head, &events);
+        let hasher = head.scope.hasher(routing_seed);
         let reports_held = events.action != EventAction::Count || !writer.table.holds.is_empty();
         let mut values = Vec::with_capacity(head.count as usize * (EventOutcome::WORDS + usize::from(reports_held)));
         let mut refused = Vec::new();
 
         // Many callers with one event each fill an entry with small parts. These are prefetched like one large part.
         if head.count == 1 && *prefetched <= head.first_position {
-            *prefetched = head.first_position + writer.prefetch_parts(seed, head.scope, *batch, events);
+            *prefetched = head.first_position + writer.prefetch_parts(hasher, head.scope, *batch, events);
         }
 
         // The keys and ids of a few events are prefetched together. The events are still applied one by one, because a
@@ -318,7 +321,7 @@ impl CountingShard {
         for first in (0..head.count as usize).step_by(PREFETCHED_IDS_MAX) {
             let group = &mut group[..PREFETCHED_IDS_MAX.min(head.count as usize - first)];
             for increment in &mut *group {
-                *increment = batch.next_increment(seed)?;
+                *increment = batch.next_increment(hasher)?;
             }
             if group.len() > 1 {
                 writer.prefetch(group, digests.clone().map(|(_, digest)| digest));
@@ -326,9 +329,9 @@ impl CountingShard {
             for (increment, (nth, digest)) in group.iter().zip(&mut digests) {
                 let time = events.time(nth as usize);
                 let (outcome, held) = match events.action {
-                    EventAction::Count => writer.settle(*increment, digest, time),
+                    EventAction::Count | EventAction::Correct => writer.settle(*increment, digest, time),
                     EventAction::Reserve { ttl_seconds } => writer.reserve(*increment, digest, time, ttl_seconds),
-                    EventAction::Release => writer.release(*increment, digest),
+                    EventAction::Release | EventAction::ReleaseHandle => writer.release(*increment, digest),
                 };
                 KeyResult::Event { outcome, held: reports_held.then_some(held) }.push_to(&mut values);
                 refused.extend((outcome.code != ErrorCode::Ok).then_some(nth));
@@ -339,6 +342,37 @@ impl CountingShard {
         self.tables.charge(head.count as usize * (EVENT_ID_WORK + usize::from(reports_held) * HOLD_WORK));
         self.tables.account(key_of(head.scope));
         Ok(self.record_results(head, refused, values))
+    }
+
+    /// The writer for the events of a part, in the entry with this index and time.
+    #[inline(always)]
+    fn event_writer<'a>(
+        &'a mut self,
+        times: &'a mut ShardTimes,
+        (index, time): (Index, Option<UnixSeconds>),
+        head: &PartHead<'_>,
+        events: &PartEvents<'_>,
+    ) -> EventWriter<'a> {
+        let corrects = events.action == EventAction::Correct;
+        let is_closed = self.tables.is_closed(head.scope) && !corrects && !mutant!("events-change-closed-periods");
+        EventWriter {
+            bounds: self.limit(head.scope, Update::Add, head.bounds_from).map_or(Bounds::NONE, |limit| limit.bounds),
+            is_closed,
+            is_closing: is_closed && self.tables.is_closing(head.scope),
+            table: self.tables.enter(head.scope, index, time),
+            namespace: head.scope.namespace,
+            times,
+            noted: None,
+            verdicts: &mut self.verdicts,
+            index,
+            time: time.unwrap_or_default(),
+            ttl_seconds: events.ttl_seconds,
+            rule: events.rule,
+            update: head.update,
+            keeps_ids: corrects || head.scope.metering == Metering::TopUps,
+            decided: None,
+            outcomes: Vec::new(),
+        }
     }
 
     /// Inserts the ids of a backup that a table does not know, as part of the entry at `index`. Without a table they
@@ -367,10 +401,10 @@ impl CountingShard {
     }
 }
 
-/// Whether each id that comes next in a batch is known or has a hold. `seed` is the routing seed of their namespace.
-pub(super) fn are_known(table: &Table, seed: u64, mut batch: Batch<'_>, events: PartEvents<'_>) -> bool {
+/// Whether each id that comes next in a batch is known or has a hold.
+pub(super) fn are_known(table: &Table, hasher: KeyHasher, mut batch: Batch<'_>, events: PartEvents<'_>) -> bool {
     let is_known = |id| table.known_id(id).is_some() || table.holds.get(id).is_some();
     events
         .digests()
-        .all(|digest| batch.next_increment(seed).is_ok_and(|one| is_known(IdKey { hash: one.hash, digest })))
+        .all(|digest| batch.next_increment(hasher).is_ok_and(|one| is_known(IdKey { hash: one.hash, digest })))
 }

@@ -31,7 +31,7 @@ const SEED: u64 = 9;
 const RANGE: HashRange = HashRange::ALL;
 const TTL: u32 = 10;
 const QUOTA: Update = Update::AddWithin(Bounds { minimum: 0, maximum: 7 });
-const OTHER: PartScope = PartScope { namespace: NamespaceId(1), periods: None, period: 0 };
+const OTHER: PartScope = PartScope { namespace: NamespaceId(1), periods: None, period: 0, ..PartScope::DEFAULT };
 
 /// Key, id and delta.
 type Event = (u8, u64, i64);

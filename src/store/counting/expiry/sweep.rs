@@ -202,7 +202,7 @@ impl SweepEntry {
         if end > first {
             lists.lists().push_to(&mut self.parts);
             // Tables with periods have no deadlines.
-            command::push_scope(&mut self.parts, PartScope { namespace, periods: None, period });
+            command::push_scope(&mut self.parts, PartScope { namespace, period, ..PartScope::DEFAULT });
             command::begin_part(&mut self.parts, Update::Add, (end - first) as u32, None);
             self.parts.append(&mut pairs);
         }

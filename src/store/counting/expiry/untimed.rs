@@ -52,10 +52,10 @@ fn needs_time(shard: &CountingShard, routing_seed: u64, encoded: &[u8]) -> Resul
     }
 
     // One key with a deadline, or one operation that needs the time, decides for the whole part.
-    let seed = scope.namespace.routing_seed(routing_seed);
+    let hasher = scope.hasher(routing_seed);
     let mut lists = lists.map(CaseLists::reader);
     for _ in 0..count {
-        let item = batch.next_increment(seed)?;
+        let item = batch.next_increment(hasher)?;
         let is_timed = match lists.as_mut().map(|lists| lists.read(item.delta)).transpose()? {
             Some(Operation::Throttle(_)) if mutant!("throttles-without-a-time") => false,
             operation => operation.is_some_and(Operation::needs_time),

@@ -36,14 +36,14 @@ struct Parent {
 
 impl Table {
     fn divide(self, children: &[CountersConfig; 2]) -> [Table; 2] {
-        let Table { counters, ids, holds, periods, born, .. } = self;
+        let Table { counters, ids, holds, periods, metering, born, .. } = self;
         let upper_first = if mutant!("ids-go-to-one-child") { KeyHash(u64::MAX) } else { children[1].hashes.first };
         let [lower_ids, upper_ids] = ids.divide(upper_first);
         let [lower, upper] = counters.divide(children);
         let upper_first = if mutant!("holds-go-to-one-child") { KeyHash(u64::MAX) } else { children[1].hashes.first };
         let [lower_holds, upper_holds] = holds.divide(upper_first);
         [(lower, lower_ids, lower_holds), (upper, upper_ids, upper_holds)]
-            .map(|(counters, ids, holds)| Table::new(counters, ids, periods, born, None).with_holds(holds))
+            .map(|(counters, ids, holds)| Table::new(counters, ids, (periods, metering), born, None).with_holds(holds))
     }
 
     /// The work of [`Table::divide`]. Only one page is divided key by key. Each of its keys takes one unit: it is

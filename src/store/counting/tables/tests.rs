@@ -18,7 +18,7 @@ fn tables() -> Tables {
 
 fn scope(namespace: u32, period: Option<u64>) -> PartScope {
     let (namespace, periods) = (NamespaceId(namespace), period.map(|_| DAILY));
-    PartScope { namespace, periods, period: period.unwrap_or(0) }
+    PartScope { namespace, periods, period: period.unwrap_or(0), ..PartScope::DEFAULT }
 }
 
 fn noon(day: u64) -> Option<UnixSeconds> {
@@ -143,6 +143,7 @@ fn keeping(revision: u64, periods: Periods) -> NamespaceList {
         bounds: Bounds::NONE,
         first_kept,
         closing: Closing::default(),
+        metering: Default::default(),
     };
     NamespaceList { settings: Some(vec![settings]), ..list(revision, 1, &[(1, 0)]) }
 }

@@ -619,18 +619,20 @@ impl<'a> RecordContent<'a> {
                 }
             } else if let CommandPart::Increments { update, count, stamped, events, .. } = part {
                 let action = events.map(|events| events.action);
-                ids += if action == Some(EventAction::Count) { count } else { 0 };
+                ids += if action.is_some_and(EventAction::counts) { count } else { 0 };
                 is_update |= update != Update::Add && action.unwrap_or_default() == EventAction::Count;
                 stamped_parts += usize::from(stamped.is_some());
                 for _ in 0..count {
                     // The routing seed is 0 because hashes are not used here.
                     let increment = batch.next_increment(0)?;
                     match action.unwrap_or_default() {
-                        EventAction::Count => increments.push((increment.key, increment.delta)),
+                        EventAction::Count | EventAction::Correct => increments.push((increment.key, increment.delta)),
                         EventAction::Reserve { ttl_seconds } => {
                             holds.push((increment.key, format!("reserve {} for {ttl_seconds} s", increment.delta)));
                         }
-                        EventAction::Release => holds.push((increment.key, "release".to_owned())),
+                        EventAction::Release | EventAction::ReleaseHandle => {
+                            holds.push((increment.key, "release".to_owned()))
+                        }
                     }
                 }
             } else if let CommandPart::Namespaces(_) = part {

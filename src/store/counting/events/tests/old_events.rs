@@ -238,7 +238,14 @@ fn in_a_closed_period_an_id_that_may_have_been_forgotten_is_too_old_for_any_ttl(
         shard.apply(&sweep.entry());
 
         let (id, closing) = (scope.namespace, Closing { through: scope.period_start(), ..Closing::default() });
-        let settings = NamespaceSettings { id, periods, bounds: Bounds::NONE, first_kept: None, closing };
+        let settings = NamespaceSettings {
+            id,
+            periods,
+            bounds: Bounds::NONE,
+            first_kept: None,
+            closing,
+            metering: Default::default(),
+        };
         let existing = vec![(id, Revision(0))];
         let list = NamespaceList { revision: Revision(1), last: id, existing, settings: Some(vec![settings]) };
         shard.apply(&batch(None, &command::namespaces_part(&list)));

@@ -1,0 +1,239 @@
+//! Metered namespaces: groups of keys, stored limits, top-ups, and linked calls.
+//!
+//! Keys with the same text before their first `/` form a *group*, which lives in one shard. Two *companion* namespaces
+//! store the limits and the top-ups as ordinary counters. They hash a key as their parent does, so the shard that
+//! applies a write also has the key's limit.
+
+#[cfg(test)]
+mod tests;
+
+use thiserror::Error;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::types::event::EventDigest;
+use crate::types::ids::{HashRange, KeyHash, NamespaceId};
+use crate::types::limits::{LINKED_KEYS_MAX, SHARDS_MAX};
+
+/// Ends the name of a key's group.
+pub const GROUP_SEPARATOR: u8 = b'/';
+
+/// The role of a namespace in metering. It never changes. The numbers are on the wire and on disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Metering {
+    /// It has none.
+    #[default]
+    Off = 0,
+    /// A metered namespace. It has periods, and its companions have the next two numbers.
+    Usage = 1,
+    /// The companion `NAME:limits`, which has no periods.
+    Limits = 2,
+    /// The companion `NAME:topups`, which has the periods and the closing of its parent.
+    TopUps = 3,
+}
+
+impl Metering {
+    /// The companions, in the order of their numbers.
+    pub const COMPANIONS: [Metering; 2] = [Metering::Limits, Metering::TopUps];
+
+    /// The opposite of `as u8`.
+    #[must_use]
+    pub fn of_number(number: u8) -> Option<Metering> {
+        [Self::Off, Self::Usage, Self::Limits, Self::TopUps].get(usize::from(number)).copied()
+    }
+
+    /// Whether the namespace belongs to a metered one.
+    #[must_use]
+    pub fn is_companion(self) -> bool {
+        self > Metering::Usage
+    }
+
+    /// What its name adds to the name of its parent.
+    #[must_use]
+    pub fn suffix(self) -> &'static str {
+        match self {
+            Metering::Off | Metering::Usage => "",
+            Metering::Limits => ":limits",
+            Metering::TopUps => ":topups",
+        }
+    }
+
+    /// The number of the namespace with this role, from that of the metered namespace.
+    #[must_use]
+    pub fn id(self, parent: NamespaceId) -> NamespaceId {
+        NamespaceId(parent.0.saturating_add(self.distance()))
+    }
+
+    /// The number of a companion's parent. Any other namespace is its own.
+    #[must_use]
+    pub fn parent(self, id: NamespaceId) -> NamespaceId {
+        NamespaceId(id.0.saturating_sub(self.distance()))
+    }
+
+    fn distance(self) -> u32 {
+        (self as u32).saturating_sub(Metering::Usage as u32)
+    }
+
+    /// How the keys of the namespace with this role and number are hashed.
+    #[inline]
+    #[must_use]
+    pub fn hasher(self, id: NamespaceId, seed_of_cluster: u64) -> KeyHasher {
+        match self {
+            Metering::Off => id.routing_seed(seed_of_cluster).into(),
+            _ => KeyHasher { seed: self.parent(id).routing_seed(seed_of_cluster), is_grouped: true },
+        }
+    }
+
+    /// The digest of a key and an event id in a namespace with this role.
+    #[inline]
+    #[must_use]
+    pub fn digest(self, key: &[u8], id: &[u8]) -> EventDigest {
+        match self {
+            Metering::Usage => digest_in_group(EventDigest::of(group_of(key), id), key),
+            _ => EventDigest::of(key, id),
+        }
+    }
+}
+
+/// The group of a key. A key without a `/` is its own group.
+#[inline]
+#[must_use]
+pub fn group_of(key: &[u8]) -> &[u8] {
+    key.iter().position(|byte| *byte == GROUP_SEPARATOR).map_or(key, |end| &key[..end])
+}
+
+/// Whether a key names a group, such as a customer, and not one of its sub-keys.
+#[inline]
+#[must_use]
+pub fn is_group(key: &[u8]) -> bool {
+    !key.contains(&GROUP_SEPARATOR)
+}
+
+/// The digest of a key's event in a metered namespace, from the digest of its group and its id. All keys of a call share
+/// the first half, which is the [`HoldHandle`](crate::types::reservation::HoldHandle).
+#[inline]
+#[must_use]
+pub fn digest_in_group(EventDigest(mut bytes): EventDigest, key: &[u8]) -> EventDigest {
+    let seed = u64::from_le_bytes(std::array::from_fn(|nth| bytes[nth]));
+    let own = xxh3_64_with_seed(key, seed).to_le_bytes();
+    bytes[EventDigest::BYTES / 2..].iter_mut().zip(own).for_each(|(byte, own)| *byte ^= own);
+    EventDigest(bytes)
+}
+
+/// The limit of a key in a metered namespace: its stored limit, or else its default, plus the period's top-ups.
+/// `i64::MAX` means unlimited.
+#[must_use]
+pub fn limit_of(key: &[u8], stored: Option<i64>, top_ups: i64, namespace_maximum: i64) -> i64 {
+    match stored.unwrap_or(if is_group(key) { namespace_maximum } else { i64::MAX }) {
+        i64::MAX => i64::MAX,
+        base => base.saturating_add(top_ups),
+    }
+}
+
+/// Hashes the keys of one namespace. A seed converts into the hasher of a namespace that is not metered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyHasher {
+    /// The routing seed of the namespace, or of its parent.
+    pub seed: u64,
+    /// Whether it uses [`KeyHash::grouped`].
+    pub is_grouped: bool,
+}
+
+impl From<u64> for KeyHasher {
+    #[inline]
+    fn from(seed: u64) -> KeyHasher {
+        KeyHasher { seed, is_grouped: false }
+    }
+}
+
+impl KeyHasher {
+    /// The routing hash of a key.
+    #[inline]
+    #[must_use]
+    pub fn hash(self, key: &[u8]) -> KeyHash {
+        if self.is_grouped { KeyHash::grouped(self.seed, key) } else { KeyHash::of(self.seed, key) }
+    }
+}
+
+/// The bits of a grouped hash that come from the group.
+const GROUP_BITS: u32 = 22;
+/// The bits that come from the whole key.
+const KEY_BITS: u32 = 29;
+const KEY_MASK: u64 = (1 << KEY_BITS) - 1;
+const _: () = assert!(GROUP_BITS + 1 + SHARDS_MAX.next_power_of_two().ilog2() + KEY_BITS <= u64::BITS);
+
+impl KeyHash {
+    /// Hashes a key of a metered namespace or a companion.
+    ///
+    /// ```text
+    /// 22 bits of the group's hash │ 1 │ 12 zeros │ 29 bits of the key's hash
+    /// ```
+    ///
+    /// No shard boundary cuts a group, in any cluster. As a fraction of all hashes, a boundary is p/q with q at most
+    /// [`SHARDS_MAX`], apart from rounding. A group begins at an odd multiple of 2⁻²³, which is at least 2⁻²³/q away from
+    /// that fraction, and a group is narrower than that distance.
+    #[inline(never)]
+    #[must_use]
+    pub fn grouped(routing_seed: u64, key: &[u8]) -> KeyHash {
+        let (group, whole) = (group_of(key), KeyHash::of(routing_seed, key).0);
+        let of_group = if group.len() == key.len() { whole } else { KeyHash::of(routing_seed, group).0 };
+        let middle = 1 << (u64::BITS - GROUP_BITS - 1);
+        KeyHash(of_group & !(2 * middle - 1) | middle | whole & KEY_MASK)
+    }
+
+    /// For a grouped hash: the hashes of its group. A few other groups may share them.
+    #[must_use]
+    pub fn group_range(self) -> HashRange {
+        HashRange { first: KeyHash(self.0 & !KEY_MASK), last: KeyHash(self.0 | KEY_MASK) }
+    }
+}
+
+/// Why keys cannot be linked in one call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum LinkError {
+    /// There are more than [`LINKED_KEYS_MAX`].
+    #[error("a call can link at most {} more keys", LINKED_KEYS_MAX - 1)]
+    TooMany,
+    /// A key comes twice.
+    #[error("a linked call names a key twice")]
+    Repeated,
+    /// They belong to several groups.
+    #[error("linked keys must have the same text before their first `/`, such as `acme` and `acme/team:red`")]
+    OtherGroup,
+    /// The key that names their group is missing.
+    #[error(
+        "a linked call on `GROUP/...` must include the key `GROUP`, or its work would go unbilled; if the `/` is part \
+         of a customer's name, escape it, for example as `%2F`"
+    )]
+    WithoutGroup,
+}
+
+/// Checks the keys of one call. A single key always passes.
+///
+/// # Errors
+/// They cannot be linked.
+pub fn check_linked<'a>(keys: impl Iterator<Item = &'a [u8]> + Clone) -> Result<(), LinkError> {
+    let mut others = keys.clone();
+    let Some(group) = others.next().map(group_of).filter(|_| others.next().is_some()) else { return Ok(()) };
+    if keys.clone().nth(LINKED_KEYS_MAX).is_some() {
+        Err(LinkError::TooMany)
+    } else if keys.clone().any(|key| group_of(key) != group) {
+        Err(LinkError::OtherGroup)
+    } else if keys.clone().enumerate().any(|(nth, key)| keys.clone().take(nth).any(|earlier| earlier == key)) {
+        Err(LinkError::Repeated)
+    } else if keys.clone().all(|key| key != group) {
+        Err(LinkError::WithoutGroup)
+    } else {
+        Ok(())
+    }
+}
+
+/// The positions of the keys of each call among `count` keys. `links` has a byte for each key, which is not 0 if the key
+/// belongs to the call of the key before it. Keys beyond its end are calls of their own.
+pub fn calls(links: &[u8], count: usize) -> impl Iterator<Item = std::ops::Range<usize>> + Clone {
+    let call_at = move |first: usize| {
+        let linked = links.iter().take(count).skip(first + 1).take_while(|link| **link != 0).count();
+        (first < count).then_some(first..first + 1 + linked)
+    };
+    std::iter::successors(call_at(0), move |call| call_at(call.end))
+}
