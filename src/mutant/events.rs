@@ -32,6 +32,7 @@ pub const EVENTS_CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "keyless-markers-ignored", what: "after a restore, old events of deleted keys count again" },
     Mutant { name: "unmarked-keys-refused", what: "the first events of a new key are too old" },
     Mutant { name: "earlier-id-ttls-ignored", what: "raising a namespace's id TTL lets old events count again" },
+    Mutant { name: "short-id-ttls-ignored", what: "an event with a short TTL counts again if its copy gives none" },
     Mutant { name: "doubted-holds-exempt-their-settles", what: "a new reservation lets an old job count again" },
     Mutant { name: "closed-periods-trust-the-ttl", what: "a counted event is told that its period is closed" },
 ];

@@ -7,7 +7,7 @@
 //! 4. backups and salvage have each id with its deadline, verdict and delta;
 //! 5. an event that is older than its TTL is not applied after its id was swept, and a younger one is never too old;
 //! 6. an event is too old only if its own key has lost an id in that period, or a sweep has left no markers;
-//! 7. an event without a TTL of its own is not applied after its id was swept, whatever the setting was before;
+//! 7. an event without a TTL of its own is not applied after its id was swept, whatever TTL the first copy had;
 //! 8. neither a hold nor a closed period hides that an id was swept.
 
 mod workload;
@@ -72,10 +72,19 @@ struct FirstCopy {
     repeated: ErrorCode,
     kept_until_seconds: u64,
     time: Option<EventTime>,
-    /// Whether the seventh law covers it: it had no TTL of its own, or at least the default, and no entry of level 12
-    /// has cut that short.
-    had_usual_ttl: bool,
+    /// Whether the seventh law covers it: no entry of level 12 has given it a short TTL, or has cut its TTL short.
+    had_known_ttl: bool,
 }
+
+/// The id that a key keeps once a request has given it a short TTL.
+const SHORT_TTL_FLAG: FirstCopy = FirstCopy {
+    delta: 0,
+    verdict: EventVerdict::OutOfBounds,
+    repeated: ErrorCode::RefusedBefore,
+    kept_until_seconds: u32::MAX as u64,
+    time: None,
+    had_known_ttl: false,
+};
 
 /// The ids of one table. The child of a split also keeps the ids of its sibling, whose keys it never sees.
 #[derive(Default)]
@@ -122,7 +131,7 @@ impl<'a> ModelIds<'a> {
         // A closing period is still open for the settle of a live hold.
         let is_closed = item.is_closed && !(item.is_closing && deadline.is_none() && has_hold);
         let is_vouched_for = has_hold && !self.doubted.contains(&digest);
-        let is_too_old = !is_vouched_for && is_in_doubt && self.is_old(event, is_closed, times, now);
+        let is_too_old = !is_vouched_for && is_in_doubt && self.is_old(&item.key, event, is_closed, times, now);
 
         // A closed period keeps its holds as they are, until they expire or are released.
         if is_closed && (deadline.is_some() || has_hold) {
@@ -160,10 +169,13 @@ impl<'a> ModelIds<'a> {
             _ => time.map_or(now, |time| time.latest().max(now)).0 + u64::from(ttl_seconds),
         };
         time.into_iter().for_each(|time| times.note(time, (ttl_seconds, rule), now));
-        let had_usual_ttl = (rule == AgeRule::NamespaceTtl || ttl_seconds >= EVENT_TTL_SECONDS_DEFAULT)
+        let had_known_ttl = (rule != AgeRule::Level12 || ttl_seconds >= EVENT_TTL_SECONDS_DEFAULT)
             && time.is_some_and(|time| time.is_older_than(ttl_seconds, UnixSeconds(kept_until_seconds + 1)));
-        let first = FirstCopy { delta: item.delta, verdict, repeated, kept_until_seconds, time, had_usual_ttl };
+        let first = FirstCopy { delta: item.delta, verdict, repeated, kept_until_seconds, time, had_known_ttl };
         self.known.insert((&item.key, digest), first);
+        if time.is_some() && rule == AgeRule::RequestTtl && ttl_seconds < EVENT_TTL_SECONDS_DEFAULT {
+            self.known.insert((&item.key, EventRecord::short_ttl_flag(&item.key).digest), SHORT_TTL_FLAG);
+        }
         reply(after, code)
     }
 
@@ -175,13 +187,13 @@ impl<'a> ModelIds<'a> {
     }
 
     /// Whether an event is refused if its id may have been forgotten.
-    fn is_old(&self, event: LoggedEvent, is_closed: bool, times: &EventTimes, now: UnixSeconds) -> bool {
+    fn is_old(&self, key: &[u8], event: LoggedEvent, is_closed: bool, times: &EventTimes, now: UnixSeconds) -> bool {
         let Some(time) = event.time else { return false };
-        let has_expired = |first: &FirstCopy| first.had_usual_ttl && first.kept_until_seconds < now.0;
+        let has_expired = |first: &FirstCopy| first.had_known_ttl && first.kept_until_seconds < now.0;
         time.is_older_than(event.ttl_seconds, now)
             || (is_closed && event.rule != AgeRule::Level12)
             || (event.rule == AgeRule::NamespaceTtl
-                && (self.swept_copies(event).any(has_expired) || time.is_older_than(times.shortest_ttl(time), now)))
+                && (self.swept_copies(event).any(has_expired) || self.known.contains_key(&(key, EventRecord::short_ttl_flag(key).digest)) || time.is_older_than(times.shortest_ttl(time), now)))
     }
 
     /// What became of the event with an id.

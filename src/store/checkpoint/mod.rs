@@ -71,7 +71,8 @@
 //! before the walk got to x. The marker follows all ids of its key, and is never left out as being after A, so the walk
 //! copies it. Conversely, the file has only markers that exist at B, because they go only with their table; and a
 //! marker has no content that depends on the sweep. Until B replay may see a marker too early, but no decision reads
-//! one there: events and reservations follow their verdicts.
+//! one there: events and reservations follow their verdicts. The *flag* of a short TTL (rule V3) is an id that no sweep
+//! removes. The first new event that needs it stores it: before A, and the file has it, or after A, and replay does.
 //!
 //! *Holds* are not fuzzy: the file has those of all tables as of A. They are exact after every replayed entry, by
 //! induction, because nothing that changes them reads a page or the id map. An event or a release ends the hold with its

@@ -3,6 +3,7 @@
 //! An id belongs to its key and its table. Shards see only a digest of key and id.
 
 use sha2::{Digest, Sha256};
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::types::error::ErrorCode;
 use crate::types::ids::UnixSeconds;
@@ -157,6 +158,14 @@ impl EventRecord {
         verdict: EventVerdict::OutOfBounds,
         delta_check: 0,
     };
+
+    /// The *flag* of a key that has had an event with a short TTL of its own in its period. It is an id that never
+    /// expires. Each such event looks it up, so its digest is a fast hash of the key.
+    #[must_use]
+    pub fn short_ttl_flag(key: &[u8]) -> EventRecord {
+        let hash = xxh3_128(key).to_le_bytes();
+        EventRecord { digest: EventDigest(std::array::from_fn(|nth| hash[nth])), ..EventRecord::MARKER }
+    }
 
     /// The record of a new event. An id whose deadline is after the year 2106 never expires.
     #[must_use]

@@ -43,6 +43,15 @@ pub enum AgeRule {
     NamespaceTtl,
 }
 
+impl AgeRule {
+    /// Whether a request has chosen a short TTL. That concerns only its own keys: it must not make the late events of
+    /// all other senders too old. The default TTL is no choice, because clients that cannot inherit one fill it in.
+    #[must_use]
+    pub fn is_short_choice(self, ttl_seconds: u32) -> bool {
+        self == AgeRule::RequestTtl && ttl_seconds < EVENT_TTL_SECONDS_DEFAULT
+    }
+}
+
 /// When an event occurred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventTime {
@@ -91,6 +100,12 @@ impl EventTime {
         let slack_seconds = saturated(end.saturating_sub(start).saturating_sub(1)).min(u32::MAX >> 1);
         let is_inferred = precision == TimePrecision::Inferred && slack_seconds > 0;
         EventTime { first: saturated(start), slack_seconds, is_inferred }
+    }
+
+    /// The first second in which the event may have occurred.
+    #[must_use]
+    pub fn earliest(self) -> UnixSeconds {
+        UnixSeconds(self.first.into())
     }
 
     /// The last second in which the event may have occurred.
@@ -200,8 +215,7 @@ impl EventTimes {
         let (first, last) = time.of_copies();
         if rule != AgeRule::Level12 || self.refinement.is_some() {
             let refinement = self.refine();
-            // A sender that chooses a short TTL must not make the late events of all other senders too old. The default
-            // TTL is no choice: clients that cannot inherit one fill it in.
+            // Keys remember the short TTLs of requests (`AgeRule::is_short_choice`).
             if rule == AgeRule::NamespaceTtl || ttl_seconds >= EVENT_TTL_SECONDS_DEFAULT {
                 refinement.note_ttl(ttl_seconds, last);
             }
@@ -233,6 +247,13 @@ impl EventTimes {
     pub fn may_have_forgotten(&self, time: EventTime) -> bool {
         let (first, last) = time.of_copies();
         self.spans[self.group(FORGOTTEN)].iter().any(|span| span.first <= last && first <= span.last)
+    }
+
+    /// The latest time of an event whose id may have been forgotten, or else 0.
+    #[must_use]
+    pub fn latest_forgotten(&self) -> UnixSeconds {
+        let forgotten = self.spans.iter().take_while(|span| span.deadline == FORGOTTEN);
+        UnixSeconds(forgotten.last().map_or(0, |span| span.last.into()))
     }
 
     /// The same times, for ids whose deadlines are later by at least `seconds`. What is forgotten stays so.

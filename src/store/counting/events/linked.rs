@@ -106,7 +106,7 @@ impl EventWriter<'_> {
             !holds.is_doubted(key.id()) && keys.iter().any(has_sure_hold)
         };
         let is_too_old = |key: &CallKey<'_>| {
-            key.time.is_some_and(|time| self.is_too_old(key.increment.hash, time)) && !is_vouched_for(key)
+            key.time.is_some_and(|time| self.is_too_old(key.increment, time)) && !is_vouched_for(key)
         };
         let mut new_keys = keys.iter().filter(|key| key.outcome.is_new);
         refusal

@@ -135,7 +135,7 @@ impl EventWriter<'_> {
 
     /// Whether an event with an unknown id is refused for its age.
     #[inline]
-    fn is_too_old(&self, hash: KeyHash, time: EventTime) -> bool {
+    fn is_too_old(&self, increment: Increment<'_>, time: EventTime) -> bool {
         let is_older_than_ttl = time.is_older_than(self.ttl_seconds, self.time);
         let is_old = match self.rule {
             // It cannot be counted anyway, and `PeriodClosed` would advise counting it in another period.
@@ -145,12 +145,12 @@ impl EventWriter<'_> {
                 true
             }
             AgeRule::NamespaceTtl if !mutant!("earlier-id-ttls-ignored") => {
-                is_older_than_ttl || self.times.has_outlived_a_setting(self.namespace, time, self.time)
+                is_older_than_ttl || self.may_have_outlived_a_copy(increment, time)
             }
             _ => is_older_than_ttl,
         };
         (is_old || mutant!("young-events-refused"))
-            && self.may_have_forgotten(hash, time)
+            && self.may_have_forgotten(increment.hash, time)
             && !mutant!("forgotten-events-count-again")
     }
 
@@ -190,7 +190,7 @@ impl EventWriter<'_> {
         had_hold: bool,
         held: i64,
     ) -> EventOutcome {
-        let is_too_old = !had_hold && time.is_some_and(|time| self.is_too_old(increment.hash, time));
+        let is_too_old = !had_hold && time.is_some_and(|time| self.is_too_old(increment, time));
         let Increment { hash, key, delta } = increment;
         let index = self.index;
         let Table { counters, ids, applied, .. } = &mut *self.table;
@@ -259,6 +259,9 @@ impl EventWriter<'_> {
                 StoredId::new(id_hash, EventRecord::new(digest, delta, verdict, deadline), index),
                 self.ttl_seconds,
             );
+            if self.rule.is_short_choice(self.ttl_seconds) && time.is_some() && !self.keeps_ids {
+                self.flag_short_ttl(increment);
+            }
         }
         EventOutcome { count, is_new: true, code: verdict.code() }
     }

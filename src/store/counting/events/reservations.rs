@@ -90,7 +90,7 @@ impl EventWriter<'_> {
             _ if self.is_closed => ErrorCode::PeriodClosed,
             (None, Some(hold)) if hold.amount == amount => ErrorCode::Ok,
             (None, Some(_)) => ErrorCode::OtherContent,
-            _ if time.is_some_and(|time| self.is_too_old(hash, time)) => ErrorCode::TooOld,
+            _ if time.is_some_and(|time| self.is_too_old(increment, time)) => ErrorCode::TooOld,
             _ => fit(limits, count, held, amount),
         };
         let granted = if is_in_doubt && live.is_none() { GRANTED_IN_DOUBT } else { GRANTED };

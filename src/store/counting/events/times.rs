@@ -2,35 +2,46 @@
 
 use std::collections::BTreeMap;
 
+use super::{EventWriter, IdKey, StoredId};
 use crate::archive::{EventTimesPiece, RefinementPiece};
+use crate::counters::Increment;
+use crate::mutant::mutant;
+use crate::types::event::EventRecord;
 use crate::types::event_time::{EventTime, EventTimes};
 use crate::types::ids::{NamespaceId, UnixSeconds};
-use crate::types::limits::EVENT_TTL_SECONDS_DEFAULT;
 use crate::types::prng::mix;
 
+impl EventWriter<'_> {
+    /// Whether another copy of an event may have had a TTL that has passed: an earlier setting, or one of its own.
+    #[inline]
+    pub(super) fn may_have_outlived_a_copy(&self, Increment { hash, key, .. }: Increment<'_>, time: EventTime) -> bool {
+        let is_flagged = || self.table.known_id(IdKey { hash, digest: EventRecord::short_ttl_flag(key).digest });
+        let has_outlived = |times: &EventTimes| time.is_older_than(times.shortest_ttl(time), self.time);
+        time.earliest() <= self.times.latest_forgotten
+            && (self.times.get(self.namespace).is_some_and(has_outlived)
+                || (is_flagged().is_some() && !mutant!("short-id-ttls-ignored")))
+    }
+
+    /// Flags the key of a new event with a short TTL of its own, unless it has the flag.
+    pub(super) fn flag_short_ttl(&mut self, Increment { hash, key, .. }: Increment<'_>) {
+        let flag = StoredId::new(hash, EventRecord::short_ttl_flag(key), self.index);
+        let entry = self.table.ids.entry(flag.key());
+        if entry.stored().is_none() {
+            entry.set(flag, 0);
+        }
+    }
+}
+
 /// Only events of format level 12 and later add to it.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct ShardTimes {
     namespaces: BTreeMap<NamespaceId, EventTimes>,
     memory_bytes: u64,
-    /// No namespace has had a shorter id TTL. It only saves lookups, so replicas may differ.
-    shortest_ttl: u32,
-}
-
-impl Default for ShardTimes {
-    fn default() -> ShardTimes {
-        ShardTimes { namespaces: BTreeMap::new(), memory_bytes: 0, shortest_ttl: EVENT_TTL_SECONDS_DEFAULT }
-    }
+    /// No namespace has forgotten the id of a later event. It only saves lookups, so replicas may differ.
+    latest_forgotten: UnixSeconds,
 }
 
 impl ShardTimes {
-    /// Whether an event is older than a TTL that its namespace has applied to events of its time.
-    #[inline]
-    pub(crate) fn has_outlived_a_setting(&self, namespace: NamespaceId, time: EventTime, now: UnixSeconds) -> bool {
-        time.is_older_than(self.shortest_ttl, now)
-            && self.get(namespace).is_some_and(|times| time.is_older_than(times.shortest_ttl(time), now))
-    }
-
     pub(crate) fn get(&self, namespace: NamespaceId) -> Option<&EventTimes> {
         self.namespaces.get(&namespace)
     }
@@ -41,7 +52,7 @@ impl ShardTimes {
         self.memory_bytes -= times.memory_bytes();
         change(times);
         self.memory_bytes += times.memory_bytes();
-        self.shortest_ttl = self.shortest_ttl.min(times.shortest_ttl(EventTime::default()));
+        self.latest_forgotten = self.latest_forgotten.max(times.latest_forgotten());
         if times.is_empty() {
             self.namespaces.remove(&namespace);
         }

@@ -136,6 +136,28 @@ fn no_copy_without_a_ttl_counts_again_through_changes_of_the_setting_restarts_an
 }
 
 #[test]
+fn no_copy_without_a_ttl_counts_again_after_a_short_ttl_of_the_original() {
+    let test = || {
+        for ttl in [1, HOUR, DAY - 1] {
+            let (mut shard, now) = (Shard::new(), START + ttl + 1);
+            assert_eq!(shard.fate(START, &event(0, START, (ttl, RequestTtl))), Fate::Counted);
+            shard.forget(now);
+            let mut shard = restarted(&mut shard, |_| None);
+            for copy in [event(0, START, DEFAULT_TTL), event(0, START, WEEK_TTL)] {
+                assert_eq!([reserving(&copy), copy].map(|part| shard.fate(now, &part)), [Fate::Refused(TooOld); 2]);
+            }
+
+            // Other keys, times without a forgotten id, and a TTL that insists are not affected.
+            let others = [event(1, START, WEEK_TTL), event(0, START - 9, WEEK_TTL), event(0, now, WEEK_TTL)];
+            assert_eq!(others.map(|part| shard.fate(now, &part)), [Fate::Counted; 3]);
+            assert_eq!(shard.fate(now, &event(0, START, (2 * DAY, RequestTtl))), Fate::Counted);
+        }
+    };
+    test();
+    assert_caught("short-id-ttls-ignored", test);
+}
+
+#[test]
 fn ids_that_were_forgotten_without_markers_make_the_old_events_of_all_keys_too_old() {
     let mut shard = Shard::new();
     shard.fate(START, &event(0, START, (DAY, Level12)));
@@ -163,7 +185,7 @@ fn a_restored_id_without_a_key_leaves_a_marker_for_all_keys() {
 fn a_hold_vouches_for_its_settle_only_if_its_id_cannot_have_been_forgotten() {
     let test = || {
         let mut shard = Shard::new();
-        let job = |time| (reserving(&event(0, time, DEFAULT_TTL)), event(0, time, (3, RequestTtl)));
+        let job = |time| (reserving(&event(0, time, (DAY, RequestTtl))), event(0, time, (3, RequestTtl)));
         let [(reserve, settle), (slow_reserve, slow_settle)] = [START, START + 1].map(job);
         [&reserve, &slow_reserve].into_iter().for_each(|part| _ = shard.fate(START + 1, part));
         assert_eq!(shard.fate(START + 1, &settle), Fate::Counted);

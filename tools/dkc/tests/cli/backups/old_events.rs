@@ -82,7 +82,8 @@ fn a_reserve_does_not_let_an_old_job_count_again() {
     let settle = "-n usage settle acme 412 --id job --id-ttl 3s --at 2020-06-15T14:09:59";
     site.run_all(&[reserve, settle]);
     site.forget_ids();
-    site.printed(reserve);
+    site.assert_says(4, reserve, TOO_OLD);
+    site.printed(&format!("{reserve} --id-ttl 24h"));
     site.assert_says(4, settle, TOO_OLD);
     assert_eq!(site.printed("-n usage get acme"), "412\n");
 }
