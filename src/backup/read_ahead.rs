@@ -16,8 +16,8 @@ use crate::types::event::{EventDigest, EventRecord};
 use crate::types::ids::KeyHash;
 use crate::types::limits::{ROUND_REPLY_BYTES_TARGET, ROUND_REQUESTS_MAX};
 use crate::types::namespace::TableKey;
-use crate::wire::calls::backups::ReadRange;
-use crate::wire::calls::event_ids::{EventIdsReply, KeysReply, ReadEventIds};
+use crate::wire::calls::backups::{RangeReply, ReadRange};
+use crate::wire::calls::event_ids::{EventIdsReply, ReadEventIds};
 
 /// When results of this size wait for the first lane, the other lanes pause.
 const WAITING_BYTES_MAX: usize = 32 << 20;
@@ -48,7 +48,7 @@ pub enum Read {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// The reply to a range read.
-    Keys(KeysReply),
+    Keys(RangeReply),
     /// The reply to a read of event ids.
     Ids(EventIdsReply),
 }
@@ -148,7 +148,7 @@ impl ReadAhead {
             let bytes = reply.bytes();
             let largest = self.reply_bytes.entry(read.kind()).or_default();
             *largest = bytes.max(*largest);
-            if let (Read::Keys(read), Reply::Keys(KeysReply { range, .. })) = (&read, &reply)
+            if let (Read::Keys(read), Reply::Keys(range)) = (&read, &reply)
                 && (range.periods.is_some() || !range.keys.is_empty())
             {
                 self.found_tables.insert(read.table.into());
@@ -201,7 +201,7 @@ impl Read {
 impl Reply {
     fn bytes(&self) -> usize {
         match self {
-            Reply::Keys(KeysReply { range, .. }) => {
+            Reply::Keys(range) => {
                 range.keys.size_bytes() + size_of_val(&range.counts[..]) + size_of_val(&range.deadlines[..])
             }
             Reply::Ids(reply) => reply.ids.len() * size_of::<(KeyHash, EventRecord)>(),
@@ -260,7 +260,7 @@ impl Lane {
         }
     }
 
-    fn take_keys(&mut self, mut reply: KeysReply, wanted: Wanted) -> Result<Option<Piece>, BadReply> {
+    fn take_keys(&mut self, mut reply: RangeReply, wanted: Wanted) -> Result<Option<Piece>, BadReply> {
         let read = self.walk.request().ok_or(BadReply)?;
         let mut search = None;
         match wanted {
@@ -268,25 +268,26 @@ impl Lane {
             Wanted::KeysAndIds(seed) => self.ids = IdWalk::after(seed, read, &reply).map(IdReads::All),
             // The other keys are skipped. One read of ids covers them all.
             Wanted::AnyId => {
-                if let Some(next) = reply.range.next.take()
+                if let Some(next) = reply.next.take()
                     && !reply.has_ids
                 {
                     search = Some(ReadEventIds {
                         table: read.table,
                         from: (next.hash, EventDigest::default()),
-                        last_hash: reply.range.last_hash,
-                        up_to: reply.range.applied.index,
+                        last_hash: reply.last_hash,
+                        up_to: reply.applied.index,
                     });
                 }
             }
         }
 
-        let step = self.walk.advance(reply.range)?;
+        let has_ids = reply.has_ids;
+        let step = self.walk.advance(reply)?;
         if let Some(search) = search {
             self.ids = Some(IdReads::Any(search, Box::new(step)));
             return Ok(None);
         }
-        Ok(Some(if reply.has_ids { Piece::KeysWithIds(step) } else { Piece::Keys(step) }))
+        Ok(Some(if has_ids { Piece::KeysWithIds(step) } else { Piece::Keys(step) }))
     }
 }
 

@@ -142,7 +142,7 @@ pub enum Message {
         wanted: u64,
         /// The received data was damaged. If that happens again, the leader has to send another checkpoint.
         is_bad: bool,
-        /// How many bytes from `wanted` on the receiver can buffer. Older versions say 0, and take one chunk at a time.
+        /// How many bytes from `wanted` on the receiver can buffer.
         window_bytes: u64,
     },
     /// Leadership transfer: asks the receiver to campaign at once, if its log ends like the leader's.

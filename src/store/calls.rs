@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use crate::store::Store;
 use crate::store::counting::CountingShard;
-use crate::store::counting::backups::{read_closings, read_history, reset_windows, restore_history};
+use crate::store::counting::backups::{read_closings, read_history, read_range, reset_windows, restore_history};
 use crate::store::counting::holds::{count_remaining, list_holds};
-use crate::store::counting::id_backups::{read_ids, read_keys, restore_ids, restore_keyless_ids};
+use crate::store::counting::id_backups::{read_ids, restore_ids, restore_keyless_ids};
 use crate::store::machine::ApplyError;
 use crate::store::meta::backups::{read_catalog, restore_names};
 use crate::store::meta::{MetaShard, calendars, quotas, restores, users};
@@ -55,11 +55,7 @@ fn handler(call: &AnyControl) -> Handler<'_> {
 
         // Backup and restore.
         AnyControl::ReadFullCatalog(call) => store_read(call, read_catalog),
-        AnyControl::ReadRange(call) => Handler::Read(Box::new(|store, at| {
-            store.output.events.extend(store.older_backups.check(store.now, &store.replicas[at], call));
-            encoded(read_keys(&store.replicas[at], call))
-        })),
-        AnyControl::ReadKeys(call) => store_read(call, |store, at, call| read_keys(&store.replicas[at], &call.0)),
+        AnyControl::ReadRange(call) => store_read(call, |store, at, call| read_range(&store.replicas[at], call)),
         AnyControl::ReadEventIds(call) => store_read(call, |store, at, call| read_ids(&store.replicas[at], call)),
         AnyControl::RestoreEventIds(call) => shard_write(call, restore_ids),
         AnyControl::RestoreKeylessIds(call) => shard_write(call, restore_keyless_ids),

@@ -120,7 +120,6 @@ use budget::{Job, TurnLength, WorkBudget};
 use checkpoints::Checkpoints;
 use counting::expiry::SweepTotals;
 pub use counting::holds::HoldCounts;
-use counting::id_backups::OlderBackups;
 use counting::idle_sessions::IdleSessions;
 use counting::indexes::Indexes;
 use counting::memory_use::MemoryUse;
@@ -303,7 +302,6 @@ pub struct Store {
     schedule: Schedule,
     disk_health: DiskHealth,
     health: NodeHealth,
-    older_backups: OlderBackups,
     /// What scrubbing has found.
     findings: Findings,
     membership: Membership,
@@ -410,7 +408,6 @@ impl Store {
             schedule: Schedule::default(),
             disk_health: DiskHealth::new(now),
             health: NodeHealth::default(),
-            older_backups: OlderBackups::default(),
             findings: Findings::default(),
             sessions: SessionExpiry::default(),
             idle_sessions: IdleSessions::default(),

@@ -96,11 +96,6 @@ pub enum ReplicaEvent {
         /// The replica.
         replica: ReplicaId,
     },
-    /// A program that knows nothing of event ids reads all keys of a table that has some.
-    IdsLeftOut {
-        /// The shard.
-        shard: ShardId,
-    },
     /// A leader here deletes held-back data to make room for writes. A store reports each kind once a minute at most.
     FreesHeldBack {
         /// The shard.

@@ -252,7 +252,7 @@ pub enum PartBody {
     /// Read the namespaces. Asked of the meta shard.
     ListNamespaces {
         /// The revision that the gateway has. Unless that is 0 or outdated, the answer is
-        /// [`PartResult::NamespacesLearned`]. Older servers send the namespaces in any case.
+        /// [`PartResult::NamespacesLearned`].
         known: Revision,
     },
     /// Take note of which namespaces exist, and delete the keys of the others.

@@ -58,24 +58,20 @@ pub enum WarningKind {
 }
 
 impl WarningKind {
-    /// The first kinds. The length is part of the public type, so newer kinds are only in [`WarningKind::known`].
-    pub const ALL: [WarningKind; 11] = [
-        WarningKind::MemoryFull,
-        WarningKind::MemoryLow,
-        WarningKind::DiskSpace,
-        WarningKind::ClockSkew,
-        WarningKind::Leaderless,
-        WarningKind::UnderReplicated,
-        WarningKind::Zones,
-        WarningKind::MoveBlocked,
-        WarningKind::DamagedFile,
-        WarningKind::RestoreUnfinished,
-        WarningKind::ReplicaMismatch,
-    ];
-
     /// All kinds that this version reports.
     pub fn known() -> impl Iterator<Item = WarningKind> {
-        WarningKind::ALL.into_iter().chain([
+        [
+            WarningKind::MemoryFull,
+            WarningKind::MemoryLow,
+            WarningKind::DiskSpace,
+            WarningKind::ClockSkew,
+            WarningKind::Leaderless,
+            WarningKind::UnderReplicated,
+            WarningKind::Zones,
+            WarningKind::MoveBlocked,
+            WarningKind::DamagedFile,
+            WarningKind::RestoreUnfinished,
+            WarningKind::ReplicaMismatch,
             WarningKind::FrequentElections,
             WarningKind::ReadOnly,
             WarningKind::CertificateInvalid,
@@ -89,7 +85,8 @@ impl WarningKind {
             WarningKind::MemoryQuota,
             WarningKind::UnconfirmedCopy,
             WarningKind::HeldBack,
-        ])
+        ]
+        .into_iter()
     }
 
     /// Its name in metrics, JSON and the protocol. A name never changes.
@@ -153,8 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_kinds_change_neither_the_released_array_nor_its_numbers() {
-        let _: [WarningKind; 11] = WarningKind::ALL;
+    fn new_kinds_keep_the_released_numbers_and_have_their_own_names() {
         assert_eq!(WarningKind::Other as usize, 11, "new kinds come last");
         assert!(WarningKind::known().all(|kind| WarningKind::from_name(kind.name()) == kind));
     }

@@ -19904,7 +19904,7 @@ impl ::core::fmt::Debug for RangePosition<'_> {
 pub enum ReadRangeOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 10. A linearizable read of a table's next page of keys, from the shard that owns the hash in `from`. The server
+/// Call 14. A linearizable read of a table's next page of keys, from the shard that owns the hash in `from`. The server
 /// keeps no state between reads.
 pub struct ReadRange<'a> {
   pub _tab: ::flatbuffers::Table<'a>,

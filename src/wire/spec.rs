@@ -25,7 +25,7 @@ use crate::wire::calls::admission::Admit;
 use crate::wire::calls::backups::{CatalogReply, RangeReply};
 use crate::wire::calls::calendars;
 use crate::wire::calls::closings::ClosingList;
-use crate::wire::calls::event_ids::{EventIdsReply, ReadKeys};
+use crate::wire::calls::event_ids::EventIdsReply;
 use crate::wire::calls::history::History;
 use crate::wire::calls::holds::HoldList;
 use crate::wire::calls::hot_keys::HotKeyList;
@@ -193,7 +193,6 @@ impl AnyControl {
 
             // Backup and restore.
             AnyControl::ReadRange(call) => backup(call.from.hash, RangeReply::BYTES_MAX),
-            AnyControl::ReadKeys(ReadKeys(call)) => backup(call.from.hash, RangeReply::BYTES_MAX),
             AnyControl::ReadEventIds(call) => backup(call.from.0, EventIdsReply::BYTES_MAX),
             AnyControl::RestoreEventIds(call) => Spec::write(Access::Cluster(Admin), Route::Owner(call.first_hash())),
             AnyControl::ReadHistory(_) => {

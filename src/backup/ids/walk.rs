@@ -8,8 +8,8 @@ use crate::backup::BadReply;
 use crate::mutant::mutant;
 use crate::types::event::{EventDigest, EventRecord};
 use crate::types::ids::KeyHash;
-use crate::wire::calls::backups::ReadRange;
-use crate::wire::calls::event_ids::{EventIdsReply, KeysReply, ReadEventIds};
+use crate::wire::calls::backups::{RangeReply, ReadRange};
+use crate::wire::calls::event_ids::{EventIdsReply, ReadEventIds};
 
 /// What comes next in a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,8 +39,8 @@ pub struct IdWalk {
 impl IdWalk {
     /// The walk after a range read without a prefix, in a cluster with this routing seed. `None` if there are no ids.
     #[must_use]
-    pub fn after(routing_seed: u64, read: &ReadRange, reply: &KeysReply) -> Option<IdWalk> {
-        let reply = reply.has_ids.then_some(&reply.range)?;
+    pub fn after(routing_seed: u64, read: &ReadRange, reply: &RangeReply) -> Option<IdWalk> {
+        let reply = reply.has_ids.then_some(reply)?;
         let seed = read.table.0.routing_seed(routing_seed);
         let last_hash = reply.last_hash_read();
         let hashes = reply.keys.iter().map(|key| KeyHash::of(seed, key)).collect();

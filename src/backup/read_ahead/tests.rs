@@ -47,7 +47,7 @@ impl Cluster {
         range.next = rest.next().map(|hash| RangePosition::at(KeyHash(hash)));
         let mut later = self.keys.range((TableKey { period: table.period + 1, ..table }, 0)..);
         range.next_table = later.find(|(_, hash)| (first..=last).contains(hash)).map(|&(table, _)| table.into());
-        Reply::Keys(KeysReply { range, has_ids: false })
+        Reply::Keys(range)
     }
 
     /// Checks that a walk returns each key once, and within its range. Calls `before_read` before each read.

@@ -130,7 +130,7 @@ impl Report for PageReport {
         let piece = scan.advance(result?)?;
         let page = &mut self.page;
         self.continues_shard &= !piece.last;
-        for (key, state) in Scan::rows(&piece, &self.prefix) {
+        for (key, state) in Scan::rows(&piece) {
             page.keys.push(key);
             page.counts.push(state.count);
         }

@@ -79,12 +79,11 @@ impl Scan {
         Ok(reply)
     }
 
-    /// The rows of a piece. An older server ignores the prefix.
-    pub fn rows<'a>(piece: &'a ScanReply, prefix: &[u8]) -> impl Iterator<Item = (&'a [u8], KeyState)> {
+    /// The rows of a piece.
+    pub fn rows(piece: &ScanReply) -> impl Iterator<Item = (&[u8], KeyState)> {
         let deadlines = piece.deadlines.iter().copied().chain(std::iter::repeat(None));
         let states = piece.counts.iter().zip(deadlines).map(|(&count, deadline)| KeyState { count, deadline });
-        // Even an empty prefix would cost each key a call of `memcmp`.
-        piece.keys.iter().zip(states).filter(move |(key, _)| prefix.is_empty() || key.starts_with(prefix))
+        piece.keys.iter().zip(states)
     }
 
     /// A request has failed. Returns whether the current shard starts again; if it was split, its children do.

@@ -18,7 +18,7 @@ use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
 use crate::wire::calls::backups::{ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use crate::wire::calls::closings::{CountHolds, ReadClosings};
-use crate::wire::calls::event_ids::{ReadEventIds, ReadKeys, RestoreEventIds, RestoreKeylessIds};
+use crate::wire::calls::event_ids::{ReadEventIds, RestoreEventIds, RestoreKeylessIds};
 use crate::wire::calls::history::{ReadHistory, RestoreHistory};
 use crate::wire::calls::holds::ListHolds;
 use crate::wire::calls::hot_keys::SampleKeys;
@@ -212,7 +212,6 @@ fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyControl)> {
         (Needs::Nothing, super::operators::admit(InvitationPurpose::Rebuild).into()),
         (Needs::AdminLogin, ConfirmUsers(Revision(1)).into()),
         (Needs::Everywhere(Right::Read), ReadRange::default().into()),
-        (Needs::Everywhere(Right::Read), ReadKeys::default().into()),
         (Needs::Everywhere(Right::Read), ReadEventIds::default().into()),
         (Needs::Anywhere(Right::Admin), RestoreEventIds::default().into()),
         (Needs::Anywhere(Right::Admin), RestoreKeylessIds::default().into()),

@@ -52,12 +52,6 @@ pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent, number_of:
             node_id = at.node.0,
             "a replica differs from the majority, and is quarantined; run `dkc-server rebuild` on its node"
         ),
-        ReplicaEvent::IdsLeftOut { shard } => tracing::warn!(
-            store,
-            shard = shard.0,
-            "an older dkc reads all keys; its backups leave out event ids, so events may be counted twice after a \
-             restore; upgrade that dkc"
-        ),
         ReplicaEvent::FreesHeldBack { shard, kind } => tracing::warn!(
             store,
             shard = shard.0,

@@ -285,7 +285,6 @@ impl Metrics {
             | ReplicaEvent::Begins { .. }
             | ReplicaEvent::Ends { .. }
             | ReplicaEvent::Lost { .. }
-            | ReplicaEvent::IdsLeftOut { .. }
             | ReplicaEvent::FreesHeldBack { .. }
             | ReplicaEvent::DamagedCheckpoints { .. } => {}
         }

@@ -20,7 +20,7 @@ use crate::types::prng::Prng;
 use crate::types::update::Update;
 use crate::wal::WalConfig;
 use crate::wire::calls::backups::RangeReply;
-use crate::wire::calls::event_ids::{CALL_IDS_MAX, ReadKeys, RestoreEventIds, RestoreKeylessIds};
+use crate::wire::calls::event_ids::{CALL_IDS_MAX, RestoreEventIds, RestoreKeylessIds};
 use crate::wire::calls::history::{History, ReadHistory, RestoreHistory};
 use crate::wire::calls::{Control, Payload};
 use crate::wire::client::{Encoder, NamespacesRequest, Reply};
@@ -112,9 +112,9 @@ impl Site {
         let mut writer = Writer::new(&mut file, &Header { routing_seed, ..Header::default() }).unwrap();
         while let Some(request) = walk.request() {
             meanwhile(self);
-            let reply = self.call(ReadKeys(request.clone())).unwrap();
+            let reply = self.call(request.clone()).unwrap();
             let ids = IdWalk::after(routing_seed, request, &reply);
-            let step = walk.advance(reply.range).unwrap();
+            let step = walk.advance(reply).unwrap();
             step.range.iter().for_each(|range| writer.begin_range(range).unwrap());
             // In a drill, each key has ids.
             let Some(mut ids) = ids else { continue };

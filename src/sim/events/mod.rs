@@ -193,7 +193,9 @@ impl<'a> ModelIds<'a> {
         time.is_older_than(event.ttl_seconds, now)
             || (is_closed && event.rule != AgeRule::Level12)
             || (event.rule == AgeRule::NamespaceTtl
-                && (self.swept_copies(event).any(has_expired) || self.known.contains_key(&(key, EventRecord::short_ttl_flag(key).digest)) || time.is_older_than(times.shortest_ttl(time), now)))
+                && (self.swept_copies(event).any(has_expired)
+                    || self.known.contains_key(&(key, EventRecord::short_ttl_flag(key).digest))
+                    || time.is_older_than(times.shortest_ttl(time), now)))
     }
 
     /// What became of the event with an id.

@@ -4,6 +4,7 @@ use crate::counters::{Counters, RangeRead};
 use crate::mutant::mutant;
 use crate::store::calls::Handled;
 use crate::store::counting::CountingShard;
+use crate::store::counting::events::IdKey;
 use crate::store::counting::expiry::omit_if_none;
 use crate::store::counting::tables::Tables;
 use crate::store::replica::Replica;
@@ -38,6 +39,8 @@ pub(in crate::store) fn read_range(replica: &Replica, call: &ReadRange) -> Handl
     omit_if_none(&mut reply.deadlines);
     reply.next = next.map(|(hash, key)| RangePosition { hash, key: key.to_vec() });
     reply.periods = table.periods;
+    let first_id = table.ids.iter_from(IdKey::first_of(call.from.hash)).next();
+    reply.has_ids = first_id.is_some_and(|id| id.hash <= reply.last_hash_read());
     Ok(reply)
 }
 

@@ -4,29 +4,16 @@ use crate::mutant::mutant;
 use crate::store::calls::Handled;
 use crate::store::command::BoundsFrom;
 use crate::store::counting::CountingShard;
-use crate::store::counting::backups::{read_range, tables_of_owner, takes_restore};
+use crate::store::counting::backups::{tables_of_owner, takes_restore};
 use crate::store::counting::events::{IdKey, StoredId};
-use crate::store::output::ReplicaEvent;
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventRecord, EventVerdict};
-use crate::types::ids::{Index, KeyHash, Micros, UnixSeconds};
+use crate::types::ids::{Index, KeyHash, UnixSeconds};
 use crate::types::namespace::{PartScope, TableKey};
-use crate::wire::calls::backups::ReadRange;
 use crate::wire::calls::event_ids::{
-    CALL_IDS_MAX, EventIdsReply, HashedId, IdsRestored, KeysReply, ReadEventIds, ReadKeys, RestoreEventIds,
-    RestoreKeylessIds,
+    CALL_IDS_MAX, EventIdsReply, HashedId, IdsRestored, ReadEventIds, RestoreEventIds, RestoreKeylessIds,
 };
-
-/// Shortest time between two warnings about backups without event ids.
-const WARNING_MICROS_MIN: u64 = 60_000_000;
-
-pub(in crate::store) fn read_keys(replica: &Replica, call: &ReadRange) -> Handled<ReadKeys> {
-    let range = read_range(replica, call)?;
-    let table = tables_of_owner(replica, call.from.hash)?.get(call.table.into());
-    let first = table.and_then(|table| table.ids.iter_from(IdKey::first_of(call.from.hash)).next());
-    Ok(KeysReply { has_ids: first.is_some_and(|id| id.hash <= range.last_hash_read()), range })
-}
 
 /// Visits a bounded number of ids, also if all are too new. A child continues the log indexes of its parent, so a split
 /// since the range read does no harm.
@@ -120,22 +107,4 @@ fn own_ids<'a>(shard: &CountingShard, call: &'a RestoreEventIds) -> Result<(&'a 
         return Err(ErrorCode::WrongShard);
     }
     Ok((&call.ids[..call.ids.partition_point(|(hash, _)| *hash <= hashes.last)], hashes.last))
-}
-
-/// Notices backups by programs that know nothing of event ids. Newer programs send [`ReadKeys`].
-#[derive(Default)]
-pub(in crate::store) struct OlderBackups {
-    quiet_until: Micros,
-}
-
-impl OlderBackups {
-    /// The warning about a range read, if one is due.
-    pub(in crate::store) fn check(&mut self, now: Micros, replica: &Replica, call: &ReadRange) -> Option<ReplicaEvent> {
-        let table = replica.machine.counting()?.tables.get(call.table.into())?;
-        if table.ids.is_empty() || !call.prefix.is_empty() || now < self.quiet_until {
-            return None;
-        }
-        self.quiet_until = now.plus(WARNING_MICROS_MIN);
-        Some(ReplicaEvent::IdsLeftOut { shard: replica.shard })
-    }
 }

@@ -27,8 +27,7 @@ use crate::types::namespace::PartScope;
 use crate::types::prng::mix;
 use crate::wire::client::{ScanReply, ScanRequest};
 
-/// Asked for in place of a piece, when the connection that reads the scan has ended. An older server has no such piece,
-/// and refuses.
+/// Asked for in place of a piece, when the connection that reads the scan has ended.
 pub(crate) const ABANDONED: u64 = u64::MAX;
 
 /// The scans of a replica that are under way, and finished ones whose last answer may be asked for again.

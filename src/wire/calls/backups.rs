@@ -72,6 +72,8 @@ pub struct RangeReply {
     pub next: Option<RangePosition>,
     /// The next table that the shard has.
     pub next_table: Option<(NamespaceId, u64)>,
+    /// Whether there are event ids under the hashes that the read has covered.
+    pub has_ids: bool,
 }
 
 impl RangeReply {
@@ -197,8 +199,8 @@ impl Payload for ReadRange {
     }
 }
 
-impl RangeReply {
-    pub(super) fn encode_with(&self, has_ids: bool) -> Vec<u8> {
+impl Payload for RangeReply {
+    fn encode(&self) -> Vec<u8> {
         let mut builder =
             FlatBufferBuilder::with_capacity(self.keys.size_bytes() + 8 * self.counts.len() + 2 * KEY_BYTES_MAX);
         let (period_seconds, periods_kept) = Periods::numbers(self.periods);
@@ -216,16 +218,10 @@ impl RangeReply {
             deadlines: create_deadlines(&mut builder, &self.deadlines),
             next: self.next.as_ref().map(|next| create_position(&mut builder, next)),
             next_table: self.next_table.map(|next| create_table_id(&mut builder, next)),
-            has_ids,
+            has_ids: self.has_ids,
         };
         let table = fb::RangeReply::create(&mut builder, &args);
         finish(builder, table)
-    }
-}
-
-impl Payload for RangeReply {
-    fn encode(&self) -> Vec<u8> {
-        self.encode_with(false)
     }
 
     fn decode(bytes: &[u8]) -> Result<RangeReply, PayloadError> {
@@ -243,6 +239,7 @@ impl Payload for RangeReply {
             counts: integers(table.counts()),
             next: table.next().map(position).transpose()?,
             next_table: table.next_table().map(table_id),
+            has_ids: table.has_ids(),
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
-use super::backups::{RangeReply, ReadRange, create_table_id, table_id};
+use super::backups::{create_table_id, table_id};
 use super::{Control, Payload, fb, finish};
 use crate::types::event::{EventDigest, EventRecord};
 use crate::types::ids::{Index, KeyHash, NamespaceId, Revision};
@@ -15,19 +15,6 @@ pub const CALL_IDS_MAX: usize = 4_096;
 pub type HashedId = (KeyHash, EventRecord);
 /// A position among the ids of a table, which are ordered by the key's hash and then by digest.
 pub type IdPosition = (KeyHash, EventDigest);
-
-/// A range read of a client that knows about event ids.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReadKeys(pub ReadRange);
-
-/// The reply to [`ReadKeys`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeysReply {
-    /// The keys.
-    pub range: RangeReply,
-    /// Whether there are event ids under the hashes that the read has covered.
-    pub has_ids: bool,
-}
 
 /// Reads the next event ids of a table, from the shard that owns the first hash. It is linearizable, and the server
 /// keeps no state for it.
@@ -89,10 +76,6 @@ pub struct IdsRestored {
     pub last_hash: KeyHash,
 }
 
-impl Control for ReadKeys {
-    type Reply = KeysReply;
-}
-
 impl Control for ReadEventIds {
     type Reply = EventIdsReply;
 }
@@ -112,26 +95,6 @@ impl Payload for RestoreKeylessIds {
 
     fn decode(bytes: &[u8]) -> Result<RestoreKeylessIds, PayloadError> {
         RestoreEventIds::decode(bytes).map(RestoreKeylessIds)
-    }
-}
-
-impl Payload for ReadKeys {
-    fn encode(&self) -> Vec<u8> {
-        self.0.encode()
-    }
-
-    fn decode(bytes: &[u8]) -> Result<ReadKeys, PayloadError> {
-        ReadRange::decode(bytes).map(ReadKeys)
-    }
-}
-
-impl Payload for KeysReply {
-    fn encode(&self) -> Vec<u8> {
-        self.range.encode_with(self.has_ids)
-    }
-
-    fn decode(bytes: &[u8]) -> Result<KeysReply, PayloadError> {
-        Ok(KeysReply { range: RangeReply::decode(bytes)?, has_ids: root::<fb::RangeReply<'_>>(bytes, 3)?.has_ids() })
     }
 }
 

@@ -46,7 +46,7 @@ use admission::Admit;
 use backups::{ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use closings::{CountHolds, ReadClosings};
-use event_ids::{ReadEventIds, ReadKeys, RestoreEventIds, RestoreKeylessIds};
+use event_ids::{ReadEventIds, RestoreEventIds, RestoreKeylessIds};
 use history::{ReadHistory, RestoreHistory};
 use holds::ListHolds;
 use hot_keys::SampleKeys;
@@ -155,7 +155,7 @@ macro_rules! calls {
 /// The number of a [`CreateCalendar`] with an id TTL or metering. A server that would ignore these fields refuses it.
 const CREATE_CALENDAR_OF_LEVEL_13: u16 = 105;
 
-// The numbers are on the wire and in logs, so none is ever used again, such as 11.
+// The numbers are on the wire and in logs, so none is ever used again, such as 10 and 11.
 calls! {
     1 => PlanCluster,
     2 => ListUsers,
@@ -164,10 +164,9 @@ calls! {
     5 => RestoreUsers,
     6 => ConfirmUsers,
     7 => SetUser,
-    10 => ReadRange,
     12 => RestoreNames,
     13 => ResetWindows,
-    14 => ReadKeys,
+    14 => ReadRange,
     15 => ReadEventIds,
     16 => RestoreEventIds,
     17 => RestoreKeylessIds,

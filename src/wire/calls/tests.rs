@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use super::admission::{Admitted, GrantedSecrets};
 use super::backups::{CatalogReply, RangePosition, RangeReply};
-use super::event_ids::{CALL_IDS_MAX, EventIdsReply, IdsRestored, KeysReply};
+use super::event_ids::{CALL_IDS_MAX, EventIdsReply, IdsRestored};
 use super::users::{UserList, UsersChanged};
 use super::*;
 use crate::types::calendar::{Calendar, CalendarUnit, Calendars, NamespaceInfo, UtcOffsets};
@@ -100,6 +100,7 @@ fn the_calls_of_backups_round_trip_and_survive_damage() {
     check(&AnyControl::from(ReadRange { table, from: from.clone(), prefix: b"p".to_vec(), omits_held_back: true }));
     let keys = PackedKeys { bytes: b"ab".to_vec(), ends: vec![1, 2] };
     check(&RangeReply {
+        has_ids: true,
         keys,
         counts: vec![-1, 7],
         next: Some(from),
@@ -175,8 +176,6 @@ fn the_name_of_a_zone_cannot_leave_the_tz_database() {
 fn the_calls_about_event_ids_round_trip_and_survive_damage() {
     let (table, from) = ((NamespaceId(2), 9), (KeyHash(5), EventDigest::of(b"k", b"id")));
     let id = |hash| (KeyHash(hash), EventRecord::new(from.1, -3, EventVerdict::Counted, UnixSeconds(77)));
-    check(&AnyControl::from(ReadKeys(ReadRange { table, ..ReadRange::default() })));
-    check(&KeysReply { has_ids: true, ..KeysReply::default() });
     check(&AnyControl::from(ReadEventIds { table, from, last_hash: KeyHash(8), up_to: Index(4) }));
     check(&EventIdsReply { ids: vec![id(1), id(2)], next: Some(from) });
     check(&AnyControl::from(RestoreEventIds { table, cleared: Revision(3), ids: vec![id(1), id(2)] }));

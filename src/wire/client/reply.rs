@@ -212,9 +212,9 @@ pub struct GetReply {
     /// For local reads: how old the state may be that was read. This is the longest time since any of the replicas had
     /// applied everything that was committed; `u64::MAX` if one cannot tell. For linearizable reads: 0.
     pub age_micros: u64,
-    /// When the period that was read began. `None` without periods, and from an older server.
+    /// When the period that was read began. `None` without periods.
     pub period: Option<UnixSeconds>,
-    /// The cluster's time when the request arrived. `None` without periods, and from an older server.
+    /// The cluster's time when the request arrived. `None` without periods.
     pub time: Option<UnixSeconds>,
     /// The deadline of each key. Empty if no key has one.
     pub deadlines: Vec<Option<UnixMillis>>,

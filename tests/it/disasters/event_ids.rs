@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use dkc::backup::Walk;
 use dkc::client::blocking::Client;
 use dkc::client::{EventBatch, EventOptions, Scope};
 
@@ -126,23 +125,5 @@ fn events_count_once_after_a_backup_under_load_a_second_backup_and_a_salvage() {
         // Only the salvaged file knows the event of the deleted key.
         run(&server, "incr deleted --id 1");
         assert_eq!(connect(&server).get(&["deleted"]).unwrap(), [(new > 0).then_some(1)], "{name}");
-    }
-}
-
-#[test]
-fn only_the_range_reads_of_an_older_program_cause_a_warning() {
-    for older_reads in [0, 3] {
-        let folder = tempfile::tempdir().unwrap();
-        let server = start(folder.path(), "data");
-        run(&server, "incr a 7 --id 1");
-        run(&server, &format!("backup {}", folder.path().join("file").display()));
-        for _ in 0..older_reads {
-            let (mut client, mut walk, mut counts) = (connect(&server), Walk::everything(), Vec::new());
-            while let Some(request) = walk.request().cloned() {
-                counts.extend(walk.advance(client.call(request).unwrap()).unwrap().block.counts);
-            }
-            assert_eq!(counts, [7]);
-        }
-        assert_eq!(server.into_log().matches("leave out event ids").count(), older_reads.min(1));
     }
 }

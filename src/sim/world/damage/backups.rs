@@ -15,8 +15,8 @@ use crate::sim::world::World;
 use crate::types::ids::{Index, NamespaceId, Sequence, SessionId, ShardId};
 use crate::types::session::{ClosedSession, SavedName};
 use crate::wire::calls::Payload;
-use crate::wire::calls::backups::{ResetWindows, RestoreNames};
-use crate::wire::calls::event_ids::{EventIdsReply, KeysReply, ReadKeys};
+use crate::wire::calls::backups::{RangeReply, ResetWindows, RestoreNames};
+use crate::wire::calls::event_ids::EventIdsReply;
 
 /// Which call an application has sent.
 #[derive(Clone, Copy, Debug)]
@@ -79,7 +79,7 @@ impl World {
                 let walk = walk.filter(|walk| walk.request().is_some()).unwrap_or_else(Walk::everything);
                 let request = walk.request()?.clone();
                 self.backups.walks.insert(position, (walk, self.model.clocks.mark(), self.model.last_seen()));
-                Some((ReadKeys(request).into(), BackupCall::Range))
+                Some((request.into(), BackupCall::Range))
             }
         }
     }
@@ -105,11 +105,10 @@ impl World {
                 }
             }
             BackupCall::Range => {
-                let reply = KeysReply::decode(&reply).map_err(|error| error.to_string())?;
+                let reply = RangeReply::decode(&reply).map_err(|error| error.to_string())?;
                 let (walk, mark, seen) = self.backups.walks.get_mut(&position).ok_or("a reply without a walk")?;
                 let request = walk.request().ok_or("a reply after the end of a walk")?.clone();
-                let (ids, reply) =
-                    (IdWalk::after(self.config.founding_map.routing_seed, &request, &reply), reply.range);
+                let ids = IdWalk::after(self.config.founding_map.routing_seed, &request, &reply);
                 walk.advance(reply.clone()).map_err(|error| format!("{error}: {request:?}, {reply:?}"))?;
                 let seen = of_relatives(&self.config.founding_map, reply.shard, seen);
                 let seen_before = seen.copied().max().unwrap_or_default();

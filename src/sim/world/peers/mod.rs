@@ -637,7 +637,7 @@ impl World {
                 self.report.replicas_ended += 1;
                 self.peers.ended.insert((place, shard), replica);
             }
-            StoreEvent::IdsLeftOut { .. } | StoreEvent::FreesHeldBack { .. } => {}
+            StoreEvent::FreesHeldBack { .. } => {}
             StoreEvent::Split { shard, .. } => {
                 self.peers.ended.insert((place, shard), ReplicaId(u64::MAX));
                 self.aim_fault_sometimes(site / self.stores);

@@ -54,7 +54,6 @@ use crate::types::keys::PackedKeys;
 use crate::types::namespace::{PartScope, TableKey};
 use crate::types::operation::KeyState;
 use crate::wire::calls::AnyControl;
-use crate::wire::calls::event_ids::ReadKeys;
 
 /// A linearizable read that its group has confirmed.
 pub(crate) struct ConfirmedRead {
@@ -98,11 +97,7 @@ impl ConfirmedRead {
     /// The table that it reads, if it reads one.
     fn table(&self) -> Option<TableKey> {
         match &self.body {
-            PartBody::Call(call)
-                if let AnyControl::ReadRange(range) | AnyControl::ReadKeys(ReadKeys(range)) = &**call =>
-            {
-                Some(range.table.into())
-            }
+            PartBody::Call(call) if let AnyControl::ReadRange(range) = &**call => Some(range.table.into()),
             PartBody::Call(_) => None,
             _ => Some(key_of(self.scope)),
         }
@@ -164,9 +159,7 @@ impl ConfirmedRead {
             PartBody::Get { keys, .. } | PartBody::Lookup { keys, .. } => {
                 find_among(counters, seed, keys, time, &mut due);
             }
-            PartBody::Call(call)
-                if let AnyControl::ReadRange(range) | AnyControl::ReadKeys(ReadKeys(range)) = &**call =>
-            {
+            PartBody::Call(call) if let AnyControl::ReadRange(range) = &**call => {
                 let found = keys_in_range(counters, range).counters.into_iter();
                 let found =
                     found.filter(|one| one.deadline.is_some_and(|at| at <= time) && !counters.is_hidden(one.deadline));

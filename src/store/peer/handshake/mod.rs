@@ -106,7 +106,7 @@ pub struct PeerWelcome {
     pub start: Start,
     /// The last start that it remembers of the store that has connected.
     pub remembered: Start,
-    /// The revision of the cluster state that its node knows. 0 from an older version.
+    /// The revision of the cluster state that its node knows.
     pub revision: Revision,
 }
 

@@ -6,7 +6,8 @@ use dkc::backup::{Block, Piece, Read, ReadAhead, Reply, Walk, Wanted};
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::types::namespace::TableKey;
-use dkc::wire::calls::event_ids::{ReadEventIds, ReadKeys};
+use dkc::wire::calls::backups::ReadRange;
+use dkc::wire::calls::event_ids::ReadEventIds;
 use std::ops::RangeInclusive;
 
 /// The next result of a walk. `None` at the end. No request is in flight between two calls.
@@ -49,13 +50,13 @@ pub(crate) fn for_each_block(
 fn read_all(client: &mut Client, reads: &[Read]) -> Result<Vec<Reply>, ClientError> {
     let scope = client.scope();
     let request = |read: &Read| match read {
-        Read::Keys(read) => (scope, ReadKeys(read.clone()).into()),
+        Read::Keys(read) => (scope, read.clone().into()),
         Read::Ids(read) => (scope, (*read).into()),
     };
     let results = call_all(client, reads.iter().map(request));
 
     let replies = reads.iter().zip(results).map(|(read, result)| match read {
-        Read::Keys(_) => result?.into_reply::<ReadKeys>().map(Reply::Keys),
+        Read::Keys(_) => result?.into_reply::<ReadRange>().map(Reply::Keys),
         Read::Ids(_) => result?.into_reply::<ReadEventIds>().map(Reply::Ids),
     });
     replies.collect()

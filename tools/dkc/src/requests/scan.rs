@@ -69,9 +69,7 @@ impl Scan {
         while let Some(request) = self.shards.request(prefix) {
             let answer = self.or_empty(first.take().unwrap_or_else(|| client.call(request)))?;
             let piece = self.shards.advance(answer)?;
-            let mut rows = Vec::with_capacity(piece.counts.len());
-            report::Scan::rows(&piece, prefix).for_each(|row| rows.push(row));
-            each(client, &rows)?;
+            each(client, &Vec::from_iter(report::Scan::rows(&piece)))?;
             if piece.last {
                 self.round_shards = if is_first { shards_in_a_round(&piece) } else { 1 };
                 break;

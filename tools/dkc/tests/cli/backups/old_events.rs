@@ -47,6 +47,16 @@ fn an_old_event_counts_again_only_on_purpose() {
 }
 
 #[test]
+fn a_copy_without_a_ttl_does_not_count_again_after_the_short_ttl_of_the_original() {
+    let (site, line) = (Site::with_months(), event("e", "2020-06-15T14:09:59"));
+    site.printed(&line);
+    site.forget_ids();
+    let copy = line.replace("--id-ttl 6s ", "");
+    site.assert_says(4, &copy, TOO_OLD);
+    assert_eq!([copy.replace("acme", "other"), "-n usage get acme".into()].map(|line| site.printed(&line)), ["5\n"; 2]);
+}
+
+#[test]
 fn history_and_events_of_the_current_day_or_month_still_count() {
     let site = Site::with_months();
     let rounds =
