@@ -53,27 +53,29 @@ use crate::args::{Format, RestoreArgs};
 use crate::import::refusal;
 use crate::input::backups as input;
 use crate::requests::periods::in_scope;
+use crate::{EXIT_REFUSED, warn};
 use anyhow::{Context, bail};
 use dkc::backup::Catalog;
 use dkc::client::Scope;
 use dkc::client::blocking::Client;
+use dkc::types::plural::counted;
 use dkc::wire::calls::restores::RestoreMode;
-use part::Part;
+use indicatif::HumanCount;
 use plan::Plan;
 use sources::Sources;
 use std::io::Write;
 use tally::Tally;
+use target::Target;
 
-const UNCHANGED: &str = "nothing was restored";
 /// How often a restore is planned. Each further plan means that another restore has begun first.
 const PLANS_MAX: usize = 1_000;
 
-/// What the command line asks for.
+/// What the command line asks for, and where that goes.
 struct Restore<'a> {
     args: &'a RestoreArgs,
     mode: RestoreMode,
     sources: Sources<'a>,
-    part: Part,
+    target: Target,
 }
 
 /// Restores files, or lists or ends restores. Returns the exit code.
@@ -84,40 +86,52 @@ pub(crate) fn run(client: &mut Client, out: &mut impl Write, format: Format, arg
     if args.files.is_empty() {
         return crate::commands::operator::restores::run(client, out, format, args);
     }
-    let (files, summaries) = input::check_all(&args.files).context(UNCHANGED)?;
-    let sources = Sources::choose(&files, &summaries, args.prefer).context(UNCHANGED)?;
-    let part = Part::new(args, &sources.selection).context(UNCHANGED)?;
-    sources.report(args.partial).context(UNCHANGED)?;
+    in_scope(client, Scope::default(), |client| follow_plan(client, args)).context("nothing was restored")
+}
+
+fn follow_plan(client: &mut Client, args: &RestoreArgs) -> anyhow::Result<u8> {
+    let (files, summaries) = input::check_all(&args.files)?;
+    let sources = Sources::choose(&files, &summaries, args)?;
+    sources.report(args.partial)?;
     let mode = match (args.missing, args.add || args.add_skipped) {
         (true, _) => RestoreMode::Missing,
         (false, true) => RestoreMode::Add,
         (false, false) => RestoreMode::Empty,
     };
-    let tally = Tally::new(mode, args.skipped.as_deref()).context(UNCHANGED)?;
-    in_scope(client, Scope::default(), |client| Restore { args, mode, sources, part }.follow_plan(client, tally))
+    let tally = Tally::new(mode, args.skipped.as_deref())?;
+    for _ in 0..PLANS_MAX {
+        let mut restore = Restore { args, mode, sources: sources.clone(), target: Target::find(client, &sources)? };
+        let survey = restore.survey(client)?;
+        let journal = match plan::plan(&survey) {
+            Plan::Refuse(why) => return Err(refusal(why)),
+            Plan::Finished(own) => return restore.repeat(client, &survey.earlier, own, tally),
+            Plan::Resume(own) => Some(restore.resume(client, own)?),
+            Plan::Begin { replaces } => restore.begin(client, &survey, replaces)?,
+        };
+        if let Some(journal) = journal {
+            return restore.execute(client, journal, tally);
+        }
+    }
+    bail!("other restores keep beginning first; run this command again")
 }
 
-impl Restore<'_> {
-    fn follow_plan(mut self, client: &mut Client, tally: Tally) -> anyhow::Result<u8> {
-        for _ in 0..PLANS_MAX {
-            let (survey, target) = self.survey(client).context(UNCHANGED)?;
-            let journal = match plan::plan(&survey) {
-                Plan::Refuse(why) => return Err(refusal(why.to_string()).context(UNCHANGED)),
-                Plan::Finished(own) => return self.repeat(client, &survey, own, target, tally).context(UNCHANGED),
-                Plan::Resume(own) => Some(self.resume(client, own, target).context(UNCHANGED)?),
-                Plan::Begin { replaces } => self.begin(client, &survey, replaces, target).context(UNCHANGED)?,
-            };
-            if let Some(journal) = journal {
-                self.sources.filled_at = journal.record.fills.then_some(journal.record.began);
-                return self.execute(client, journal, tally);
-            }
-        }
-        bail!("{UNCHANGED}: other restores keep beginning first; run this command again")
-    }
+/// A number with its noun, such as `1,000 keys`.
+fn amount(count: u64, noun: &str) -> String {
+    counted(HumanCount(count), noun)
+}
 
+/// Warns of an incomplete result, if there is one. Returns the exit code.
+fn refuse_if(is_incomplete: bool, warning: &str) -> u8 {
+    if is_incomplete {
+        warn(warning);
+    }
+    if is_incomplete { EXIT_REFUSED } else { 0 }
+}
+
+impl<'a> Restore<'a> {
     /// The catalog, if this is a full restore: only that brings back settings, quotas and users.
-    fn full_catalog(&self) -> Option<&Catalog> {
-        let is_full = self.part.is_everything() && self.mode == RestoreMode::Empty;
+    fn full_catalog(&self) -> Option<&'a Catalog> {
+        let is_full = self.sources.part.is_everything() && self.mode == RestoreMode::Empty;
         self.sources.selection.catalog.filter(|_| is_full).map(|(_, catalog)| catalog)
     }
 }

@@ -3,6 +3,7 @@
 use super::legacy;
 use crate::commands::operator::restores;
 use crate::commands::session;
+use anyhow::Result;
 use dkc::backup::Summary;
 use dkc::client::blocking::Client;
 use dkc::types::session::RESTORE_NAME_PREFIX;
@@ -29,10 +30,8 @@ impl Earlier {
 
     /// Whether it has skipped keys that a restore of the same files may select.
     pub(super) fn has_skipped_keys_of(&self, other: &RestoreRecord) -> bool {
-        self.concerns_files
-            && !self.record.skipped.is_empty()
-            && self.record.files == other.files
-            && self.overlaps(other)
+        let RestoreRecord { skipped, files, .. } = &self.record;
+        self.concerns_files && !skipped.is_empty() && *files == other.files && self.overlaps(other)
     }
 
     /// What can be done about it while it is unfinished.
@@ -48,29 +47,31 @@ impl Earlier {
 ///
 /// The counts of another cluster are other counts, unless one cluster was restored into the other. And a restore that
 /// the files know of was before the backup, so it cannot have undone a delete after it.
-pub(super) fn read(
-    client: &mut Client,
-    wanted: &RestoreRecord,
-    files: &[Summary],
-) -> anyhow::Result<(Vec<Earlier>, u64)> {
+pub(super) fn read(client: &mut Client, own: &RestoreRecord, files: &[Summary]) -> Result<(Vec<Earlier>, u64)> {
     // The names of sessions and those of older records begin alike. A session that is listed has its record by now.
     let names = session::with_prefix(client, RESTORE_NAME_PREFIX.trim_end_matches('-').as_bytes())?;
     let RestoreList { mut records, last } = crate::requests::restores::list(client)?;
     restores::note_expired(&mut records, &names);
     let namespaces = if names.is_empty() { Vec::new() } else { client.namespaces()? };
-    let mut all = legacy::restores(&names, &records, &namespaces, wanted, files);
+    let mut all = legacy::restores(&names, &records, &namespaces, own, files);
     for record in records {
         let is_saved = legacy::are_saved(files, RestoreRecord::session_name(record.id).as_bytes());
-        let concerns_files = !is_saved && !record.clusters.is_disjoint(&wanted.clusters);
+        let concerns_files = !is_saved && !record.clusters.is_disjoint(&own.clusters);
         all.push(Earlier { forget: format!("`dkc restore --forget {}`", record.number), record, concerns_files });
     }
     Ok((all, last))
 }
 
-/// The last restore that has dealt with a key, and what it has done. It skips only keys that hold no saved count.
-pub(super) fn fate<'a>(
-    earlier: impl DoubleEndedIterator<Item = &'a Earlier>,
-    (namespace, period, key): (&str, u64, &[u8]),
-) -> Option<(&'a Earlier, KeyFate)> {
-    earlier.rev().filter(|one| one.concerns_files).find_map(|one| Some((one, one.record.fate(namespace, period, key)?)))
+/// A key, with the name of its namespace and the number of its period.
+pub(super) type FullKey<'a> = (&'a str, u64, &'a [u8]);
+
+/// The last restore that has dealt with a key, if it has done this to it. It skips only keys that hold no saved count.
+pub(super) fn last_if<'a>(
+    fate: KeyFate,
+    earlier: &[&'a Earlier],
+    (name, period, key): FullKey<'_>,
+) -> Option<&'a Earlier> {
+    let mut concerned = earlier.iter().rev().filter(|one| one.concerns_files);
+    let (last, done) = concerned.find_map(|one| Some((*one, one.record.fate(name, period, key)?)))?;
+    (done == fate).then_some(last)
 }

@@ -3,9 +3,11 @@
 //! A record covers the whole selection from its beginning, and only its end narrows it. So a restore that dies at any
 //! point has recorded too many keys, and never too few.
 
-use dkc::client::ClientError;
+use super::target::Target;
+use anyhow::Result;
 use dkc::client::blocking::Client;
 use dkc::types::ids::UnixSeconds;
+use dkc::types::keys::PackedKeys;
 use dkc::wire::calls::restores::{ChangeRestore, EventBlock, Narrowing, RestoreChange, RestoreMode, RestoreRecord};
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -30,17 +32,17 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    pub(super) fn new(record: RestoreRecord, is_new: bool, clock: (UnixSeconds, Instant)) -> Journal {
-        let (touched, restored, kept, renewed) = Default::default();
+    pub(super) fn new(record: RestoreRecord, is_new: bool, target: &Target) -> Journal {
+        let (clock, (touched, restored, kept, renewed)) = ((target.now, target.read_at), Default::default());
         Journal { record, is_new, may_lack_ids: false, clock, renewed, touched, restored, kept }
     }
 
-    pub(super) fn change(&self, client: &mut Client, change: RestoreChange) -> Result<(), ClientError> {
-        client.control(ChangeRestore(self.record.id, change))
+    pub(super) fn change(&self, client: &mut Client, change: RestoreChange) -> Result<()> {
+        Ok(client.control(ChangeRestore(self.record.id, change))?)
     }
 
     /// Renews the block on events, if that is due.
-    pub(super) fn note_progress(&mut self, client: &mut Client) -> Result<(), ClientError> {
+    pub(super) fn note_progress(&mut self, client: &mut Client) -> Result<()> {
         let now = UnixSeconds(self.clock.0.0 + self.clock.1.elapsed().as_secs());
         if self.record.fills && self.record.has_ids && now.0 >= self.renewed.0 + EventBlock::LAPSE_SECONDS / 6 {
             self.change(client, RestoreChange::Progress(now))?;
@@ -50,35 +52,21 @@ impl Journal {
     }
 
     /// Notes the keys of a block that were restored, and those that existed.
-    pub(super) fn note_keys<'a>(
-        &mut self,
-        client: &mut Client,
-        (namespace, period): (&str, u64),
-        restored: impl Iterator<Item = &'a [u8]>,
-        skipped: impl Iterator<Item = &'a [u8]>,
-    ) -> Result<(), ClientError> {
-        let hash = |key| RestoreRecord::key_hash(namespace, period, key);
+    pub(super) fn note_keys(&mut self, client: &mut Client, table: (&str, u64), keys: &[PackedKeys; 2]) -> Result<()> {
+        let ([restored, skipped], hash) = (keys, |key| RestoreRecord::key_hash(table.0, table.1, key));
         if self.record.mode == RestoreMode::Missing {
-            let mut restored = restored.peekable();
-            self.touched.extend(restored.peek().map(|_| namespace.to_owned()));
-            self.restored.extend(restored.map(hash).take(LISTED_KEYS_MAX + 1 - self.restored.len()));
-            self.kept.extend(skipped.map(hash).take(LISTED_KEYS_MAX + 1 - self.kept.len()));
-        } else if let keys = BTreeSet::from_iter(skipped.map(hash))
-            && !keys.is_empty()
-        {
-            self.record.skipped.extend(&keys);
-            self.change(client, RestoreChange::Skip(keys))?;
+            self.touched.extend((!restored.is_empty()).then(|| table.0.to_owned()));
+            self.restored.extend(restored.iter().map(hash).take(LISTED_KEYS_MAX + 1 - self.restored.len()));
+            self.kept.extend(skipped.iter().map(hash).take(LISTED_KEYS_MAX + 1 - self.kept.len()));
+        } else if !skipped.is_empty() {
+            self.record.skipped.extend(skipped.iter().map(hash));
+            self.change(client, RestoreChange::Skip(skipped.iter().map(hash).collect()))?;
         }
         Ok(())
     }
 
-    pub(super) fn note_doubled(&mut self, client: &mut Client) -> Result<(), ClientError> {
-        self.record.has_doubled = true;
-        self.change(client, RestoreChange::Doubled)
-    }
-
     /// Ends the restore. The record of --missing gets the shorter list, or is removed if no key was missing.
-    pub(super) fn finish(&self, client: &mut Client) -> Result<(), ClientError> {
+    pub(super) fn finish(&self, client: &mut Client) -> Result<()> {
         let mut narrowing = Narrowing::default();
         if self.record.mode == RestoreMode::Missing {
             if self.touched.is_empty() {

@@ -12,9 +12,8 @@
 //! A restored namespace has another number and another last clear. Its names are translated, so that its jobs find
 //! them.
 
-use super::part::Part;
+use super::sources::Sources;
 use super::target::Target;
-use dkc::backup::Selection;
 use dkc::client::Namespace;
 use dkc::types::ids::NamespaceId;
 use dkc::types::limits::SESSION_NAME_BYTES_MAX;
@@ -31,7 +30,7 @@ const GENERATED: [(&str, usize); 2] = [("import-", 32), (RESTORE_NAME_PREFIX, 16
 
 /// The names that belong to whole restored namespaces, as the cluster has to have them. The record of this restore
 /// stands for the restores that the backup has records of.
-pub(super) fn translate(selection: &Selection<'_>, part: &Part, target: &Target) -> Vec<SavedName> {
+pub(super) fn translate(Sources { selection, part, .. }: &Sources<'_>, target: &Target) -> Vec<SavedName> {
     let recorded: BTreeSet<_> = selection.catalog.iter().flat_map(|(_, all)| &all.restores).map(|one| one.id).collect();
     let is_recorded = |name: &[u8]| restore_of_session(name).is_some_and(|(id, _)| recorded.contains(&id));
     let namespaces = |id| Some((part.namespaces.iter().find(|saved| saved.id == id)?, target.namespaces.get(&id)?));
@@ -39,11 +38,8 @@ pub(super) fn translate(selection: &Selection<'_>, part: &Part, target: &Target)
         let name = translated(&saved.name, part.has_default, namespaces)?;
         Some(SavedName { name, ..*saved }).filter(|saved| saved.name.len() <= SESSION_NAME_BYTES_MAX)
     };
-    selection
-        .names()
-        .filter(|saved| part.has_whole_namespaces() && !is_recorded(&saved.name))
-        .filter_map(translate)
-        .collect()
+    let is_wanted = |saved: &&SavedName| part.has_whole_namespaces() && !is_recorded(&saved.name);
+    selection.names().filter(is_wanted).filter_map(translate).collect()
 }
 
 /// `namespaces` finds a namespace as it was saved, and as it is restored. `None` if the name is about counts that are
@@ -65,13 +61,9 @@ fn translated<'a>(
     let split = if is_generated { split_number(stem, AFTER) } else { None };
     let (stem, cleared) = split.unwrap_or((stem, 0));
     let is_current = !is_generated || cleared == saved.cleared.0;
-    is_current.then(|| [stem, ending(restored, is_generated).as_bytes(), successor].concat())
-}
-
-fn ending(namespace: &Namespace, is_generated: bool) -> String {
-    let after =
-        if is_generated && namespace.cleared.0 > 0 { format!("{AFTER}{}", namespace.cleared) } else { String::new() };
-    format!("{after}{SESSION_NAMESPACE_MARK}{}", namespace.id)
+    let after = (is_generated && restored.cleared.0 > 0).then(|| format!("{AFTER}{}", restored.cleared));
+    let ending = format!("{}{SESSION_NAMESPACE_MARK}{}", after.unwrap_or_default(), restored.id);
+    is_current.then(|| [stem, ending.as_bytes(), successor].concat())
 }
 
 /// Splits off these words and a number above 0 from the end of a name.

@@ -1,24 +1,25 @@
 //! The part of a backup that the options select.
 
 use crate::args::{At, RestoreArgs, UsageError};
+use crate::output::backups;
 use crate::output::keys::{self, escape};
-use anyhow::{Context, ensure};
+use anyhow::{Result, ensure};
 use dkc::backup::{Block, Selection};
 use dkc::client::Namespace;
-use dkc::types::calendar::Calendars;
 use dkc::types::ids::NamespaceId;
+use dkc::types::namespace::PartScope;
 use dkc::wire::calls::restores::RestoreRecord;
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use xxhash_rust::xxh3::Xxh3;
 
 /// What is restored.
+#[derive(Clone)]
 pub(super) struct Part {
     /// Whether the default namespace is. Otherwise `namespaces` has exactly one.
     pub(super) has_default: bool,
     /// The other namespaces, with their numbers in the backup.
     pub(super) namespaces: Vec<Namespace>,
-    /// The calendars in the backup.
-    pub(super) calendars: Calendars,
     /// Only this period.
     pub(super) at: Option<At>,
     /// Only keys that begin with these bytes.
@@ -30,29 +31,22 @@ pub(super) struct Part {
 }
 
 impl Part {
-    pub(super) fn new(args: &RestoreArgs, selection: &Selection<'_>) -> anyhow::Result<Part> {
-        let prefix = args.prefix.as_ref().map(|prefix| match prefix.is_empty() {
-            true => Ok(Vec::new()),
-            false => keys::from_argument(prefix, args.escaped),
-        });
-        let prefix = prefix.transpose()?;
-        let keys: BTreeSet<_> =
-            args.keys.iter().map(|key| keys::from_argument(key, args.escaped)).collect::<Result<_, _>>()?;
-        let name = args.scope.namespace.clone();
-        let at = args.scope.at;
-        let all = selection.namespaces.values();
-        let calendars = selection.calendars.clone();
-        let Some(name) = name else {
+    pub(super) fn new(args: &RestoreArgs, selection: &Selection<'_>) -> Result<Part> {
+        let parse = |key: &OsString| keys::from_argument(key, args.escaped);
+        let prefix =
+            args.prefix.as_ref().map(|it| if it.is_empty() { Ok(Vec::new()) } else { parse(it) }).transpose()?;
+        let keys: BTreeSet<_> = args.keys.iter().map(parse).collect::<Result<_, _>>()?;
+        let (name, at) = (args.scope.namespace.as_ref(), args.scope.at);
+        let is_selected = |one: &&Namespace| name.map_or(prefix.is_none() && keys.is_empty(), |name| one.name == *name);
+        let namespaces: Vec<_> = selection.namespaces.values().filter(is_selected).cloned().collect();
+        if let Some(name) = name.map(|name| escape(name.as_bytes())) {
+            ensure!(!namespaces.is_empty(), "the backup has no namespace {name}; `dkc inspect backup` lists all");
+            let has_periods = namespaces[0].periods.is_some();
+            ensure!(at.is_none() || has_periods, "namespace {name} has no periods, so --at does not fit");
+        } else {
             ensure!(at.is_none(), UsageError("--at needs --namespace: only namespaces have periods".to_owned()));
-            let namespaces = if prefix.is_none() && keys.is_empty() { all.cloned().collect() } else { Vec::new() };
-            return Ok(Part { has_default: true, namespaces, calendars, at, prefix, keys, skipped: None });
-        };
-        let shown = escape(name.as_bytes());
-        let namespace = all.into_iter().find(|namespace| namespace.name == name);
-        let namespace = namespace
-            .with_context(|| format!("the backup has no namespace {shown}; `dkc inspect backup` lists all"))?;
-        ensure!(at.is_none() || namespace.periods.is_some(), "namespace {shown} has no periods, so --at does not fit");
-        Ok(Part { has_default: false, namespaces: vec![namespace.clone()], calendars, at, prefix, keys, skipped: None })
+        }
+        Ok(Part { has_default: name.is_none(), namespaces, at, prefix, keys, skipped: None })
     }
 
     pub(super) fn has_namespace(&self, id: NamespaceId) -> bool {
@@ -79,10 +73,8 @@ impl Part {
         let prefix = self.prefix.as_ref().filter(|prefix| !prefix.is_empty());
         let prefix = prefix.map(|prefix| format!(" with the prefix {}", escape(prefix))).unwrap_or_default();
         let period = if self.at.is_some() { " in the period of --at" } else { "" };
-        let namespace = match self.namespaces.first().filter(|_| !self.has_default) {
-            Some(namespace) => format!("namespace {}", escape(namespace.name.as_bytes())),
-            None => "the default namespace".to_owned(),
-        };
+        let name = self.namespaces.first().filter(|_| !self.has_default).map(|one| &*one.name);
+        let namespace = backups::table(name, PartScope::DEFAULT, None);
         let advice = match selection.namespaces.values().any(|namespace| !self.has_namespace(namespace.id)) {
             true => "; select one of its other namespaces with -n NAME (`dkc inspect backup` lists them)",
             false => "",

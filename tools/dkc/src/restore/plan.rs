@@ -3,16 +3,14 @@
 //! Two restores *overlap* if they write to the same namespace. Only one of them may be unfinished: neither would know
 //! what the other has applied. The exception is two restores of missing keys without event ids, which only create keys.
 
+use super::amount;
 use super::earlier::Earlier;
 use super::survey::Survey;
-use dkc::types::plural::counted;
 use dkc::wire::calls::restores::{RestoreMode, RestoreRecord, RestoreState};
-use indicatif::HumanCount;
-use std::fmt;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Plan<'a> {
-    Refuse(Refusal<'a>),
+    Refuse(String),
     /// The same restore has finished before.
     Finished(&'a Earlier),
     /// The same restore is unfinished.
@@ -21,19 +19,6 @@ pub(super) enum Plan<'a> {
     Begin {
         replaces: Option<&'a Earlier>,
     },
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Refusal<'a> {
-    Overlaps(&'a Earlier),
-    CannotResume(&'a Earlier),
-    /// The part that must be empty has keys. The text says which part that is.
-    HasKeys(&'a str),
-    HasIds,
-    /// The text lists the keys, and how to add to them anyway.
-    Covered(&'a str),
-    Replayed(u64),
-    NoRoom(&'a str),
 }
 
 pub(super) fn plan(survey: &Survey) -> Plan<'_> {
@@ -52,23 +37,47 @@ pub(super) fn plan(survey: &Survey) -> Plan<'_> {
         match own.record.state {
             RestoreState::Finished if !is_undone => return Plan::Finished(own),
             RestoreState::Unfinished if !own.is_legacy() => return Plan::Resume(own),
-            RestoreState::Stranded => return Plan::Refuse(Refusal::CannotResume(own)),
+            RestoreState::Stranded => {
+                return Plan::Refuse(format!(
+                    "this restore cannot resume: it was interrupted too long ago, or a namespace was cleared or dropped \
+                 since; delete what it has added (with event ids, clear the namespace or use a new cluster), {}, and \
+                 begin again",
+                    own.advice()
+                ));
+            }
             _ => {}
         }
     }
 
     Plan::Refuse(if let Some(other) = survey.earlier.iter().find(conflicts) {
-        Refusal::Overlaps(other)
+        format!(
+            "another restore is unfinished, and writes to the same namespace; {}; if you abandon it, its last keys may \
+             lack their event ids",
+            other.advice()
+        )
     } else if let Some(keys) = contents.keys.as_ref().filter(|_| wanted.mode == RestoreMode::Empty) {
-        Refusal::HasKeys(keys)
+        format!(
+            "{keys}; --missing restores only the keys that do not exist; --add adds to all counts, which is correct only \
+             if all these keys were deleted after the backup"
+        )
     } else if contents.has_ids && wanted.fills {
-        Refusal::HasIds
-    } else if let Some(covered) = &contents.covered {
-        Refusal::Covered(covered)
+        format!(
+            "the cluster still has the event ids of deleted keys, so {HIDDEN_EVENTS}; use a new cluster, or remove all \
+             keys and ids of a namespace with `dkc namespace clear`; to restore without these events, use --missing"
+        )
+    } else if let Some((keys, forget)) = &contents.covered {
+        format!(
+            "--add would count twice, because an earlier restore has covered {keys}select other keys with --key, or use \
+             --missing; if you know that these keys lack their saved counts, first run {forget}"
+        )
     } else if contents.replayed > 0 {
-        Refusal::Replayed(contents.replayed)
+        format!(
+            "clients have replayed {} of the backup, which would be counted twice; stop them, clear the namespace or \
+             use a new cluster, restore again, and then replay",
+            amount(contents.replayed, "event")
+        )
     } else if let Some(shortage) = contents.shortage.as_ref().filter(|_| !survey.is_partial) {
-        Refusal::NoRoom(shortage)
+        format!("{shortage}; make room, or leave these ids out with --partial")
     } else {
         return Plan::Begin { replaces: own.filter(|own| own.record.is_unfinished() && !own.is_legacy()) };
     })
@@ -77,45 +86,6 @@ pub(super) fn plan(survey: &Survey) -> Plan<'_> {
 /// What the event ids of deleted keys do to a replay.
 pub(super) const HIDDEN_EVENTS: &str =
     "events between the backup and the delete are not counted if they are delivered again";
-
-impl fmt::Display for Refusal<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Refusal::Overlaps(other) => write!(
-                f,
-                "another restore is unfinished, and writes to the same namespace; {}; if you abandon it, its last keys \
-                 may lack their event ids",
-                other.advice()
-            ),
-            Refusal::CannotResume(own) => write!(
-                f,
-                "this restore cannot resume: it was interrupted too long ago, or a namespace was cleared or dropped \
-                 since; delete what it has added (with event ids, clear the namespace or use a new cluster), {}, and \
-                 begin again",
-                own.advice()
-            ),
-            Refusal::HasKeys(text) => write!(
-                f,
-                "{text}; --missing restores only the keys that do not exist; --add adds to all counts, which is correct \
-                 only if all these keys were deleted after the backup"
-            ),
-            Refusal::HasIds => write!(
-                f,
-                "the cluster still has the event ids of deleted keys, so {HIDDEN_EVENTS}; use a new cluster, or remove \
-                 all keys and ids of a namespace with `dkc namespace clear`; to restore without these events, use \
-                 --missing"
-            ),
-            Refusal::Covered(text) => f.write_str(text),
-            Refusal::Replayed(events) => write!(
-                f,
-                "clients have replayed {} of the backup, which would be counted twice; stop them, clear the namespace \
-                 or use a new cluster, restore again, and then replay",
-                counted(HumanCount(*events), "event")
-            ),
-            Refusal::NoRoom(text) => write!(f, "{text}; make room, or leave these ids out with --partial"),
-        }
-    }
-}
 
 #[cfg(test)]
 mod tests;

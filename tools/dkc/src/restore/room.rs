@@ -5,8 +5,9 @@
 
 use super::Restore;
 use super::sources::Content;
-use super::target::Target;
 use crate::STATUS_TIMEOUT;
+use anyhow::Result;
+use dkc::backup::Block;
 use dkc::client::blocking::{Client, Surveyor};
 use dkc::types::ids::{NamespaceId, ShardId};
 use dkc::types::quota::{QuotaPattern, QuotaUse};
@@ -14,34 +15,31 @@ use indicatif::HumanBytes;
 use std::collections::BTreeMap;
 
 /// About the memory of an event id, and of a key without its bytes.
-const ID_BYTES: u64 = 32;
-const KEY_BYTES: u64 = 24;
+const ID_BYTES: usize = 32;
+const KEY_BYTES: usize = 24;
 
 impl Restore<'_> {
     /// Says where the copies would take more than half of what the rest of the restore leaves free, if anywhere.
-    pub(super) fn find_shortage(&self, client: &mut Client, target: &Target) -> anyhow::Result<Option<String>> {
-        if !self.part.has_all_keys() || self.sources.summaries.iter().all(|file| file.keyless_ids == 0) {
+    pub(super) fn find_shortage(&self, client: &mut Client) -> Result<Option<String>> {
+        if !self.sources.part.has_all_keys() || !self.sources.has_keyless_ids() {
             return Ok(None);
         }
 
         // For each namespace: the bytes that every shard gets, and those that the shards share.
-        let (mut needs, mut last) = (BTreeMap::<NamespaceId, (u64, u64)>::new(), None);
-        self.sources.read("measuring", &self.part, |content| {
+        let mut needs = BTreeMap::<NamespaceId, (u64, u64)>::new();
+        self.sources.read("measuring", |content| {
             let (table, copied, shared) = match content {
-                Content::Keys(block) => {
-                    last = (!block.keys.is_empty()).then_some(block.table.scope);
-                    (last, 0, block.keys.bytes.len() as u64 + KEY_BYTES * block.keys.len() as u64)
-                }
-                Content::Ids(ids) => (last, 0, ID_BYTES * ids.id_count()),
+                Content::Keys(Block { table, keys, .. }) => (*table, 0, keys.bytes.len() + KEY_BYTES * keys.len()),
+                Content::Ids(block, _) if block.keys.is_empty() => return Ok(()),
+                Content::Ids(block, ids) => (block.table, 0, ID_BYTES * ids.id_count() as usize),
                 Content::KeylessIds(block) => {
-                    let table = block.table.scope;
-                    let (hashed, copied) = self.divide_keyless(target, block);
-                    (Some(table), ID_BYTES * copied.len() as u64, ID_BYTES * hashed.len() as u64)
+                    let (table, (hashed, copied)) = (block.table, self.divide_keyless(block));
+                    (table, ID_BYTES * copied.len(), ID_BYTES * hashed.len())
                 }
             };
-            if let Some(table) = table.filter(|table| target.selects(*table)) {
-                let need = needs.entry(table.namespace).or_default();
-                *need = (need.0 + copied, need.1 + shared);
+            if self.target.selects(table.scope) {
+                let need = needs.entry(table.scope.namespace).or_default();
+                *need = (need.0 + copied as u64, need.1 + shared as u64);
             }
             Ok(())
         })?;
@@ -64,7 +62,7 @@ impl Restore<'_> {
 
             for (pattern, used, limit) in [(None, store.memory_bytes, store.memory_bytes_max)].into_iter().chain(quotas)
             {
-                let name = |id: &NamespaceId| Some(&*target.namespaces[id].name).filter(|name| !name.is_empty());
+                let name = |id: &NamespaceId| Some(&*self.target.namespaces[id].name).filter(|name| !name.is_empty());
                 let own = needs.iter().filter(|(id, _)| pattern.is_none_or(|all: &QuotaPattern| all.matches(name(id))));
                 let (copied, shared) = own.fold((0, 0), |sum, (_, need)| (sum.0 + need.0, sum.1 + need.1));
                 // The size of the rest is an estimate, so it alone refuses no restore.

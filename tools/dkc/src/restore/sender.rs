@@ -15,30 +15,32 @@
 //!
 //! The reply to a plain restore is acknowledged only after its skipped keys are recorded. So a crash loses none.
 
-use super::event_ids::{IdSender, Written, send_queued};
+use super::event_ids::IdSender;
 use super::journal::{Journal, LISTED_KEYS_MAX};
-use super::sources::Content;
+use super::sources::{Content, Sources};
 use super::tally::{self, Tally};
 use super::target::Target;
 use crate::import::refusal;
+use crate::interrupt::Interrupt;
 use crate::requests::call_all;
-use anyhow::{bail, ensure};
+use anyhow::{Result, bail, ensure};
 use dkc::backup::{BLOCK_KEYS_MAX, Block, IdBlock};
 use dkc::client::blocking::Client;
-use dkc::client::core::{Answer, AnyOp, Delivery, Named, Op, OpId};
+use dkc::client::core::{Answer, Delivery, Named, Op, OpId};
 use dkc::client::{ClientError, Scope};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
+use dkc::types::event::EventRecord;
 use dkc::types::ids::{Index, Sequence};
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::{
     CLIENT_SESSION_MICROS_MIN, CLIENT_WINDOW_BYTES_MAX, ROUND_REQUESTS_MAX, SESSION_AGE_MICROS_MAX,
 };
 use dkc::types::session::{InputProgress, RESTORE_FIRST_DIGEST};
-use dkc::wire::calls::restores::{RestoreMode, RestoreRecord};
+use dkc::wire::calls::restores::{RestoreChange, RestoreMode, RestoreRecord};
 use dkc::wire::client::IncrementReply;
 use indicatif::HumanCount;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 /// A group is sent when it has this many event ids. A hot key can have any number.
@@ -55,9 +57,9 @@ const _: () = assert!((WINDOW + 1) * BLOCK_KEYS_MAX * KEPT_BYTES_PER_KEY < CLIEN
 const CREATES: u64 = RESTORE_FIRST_DIGEST;
 const ADDS: u64 = CREATES + 1;
 
-pub(super) struct Sender {
-    pub(super) target: Target,
-    pub(super) journal: Journal,
+pub(super) struct Sender<'a> {
+    target: &'a mut Target,
+    pub(super) journal: &'a mut Journal,
     pub(super) named: Named,
     /// When to continue in a new session, long before this one expires.
     renew_at: Instant,
@@ -68,84 +70,75 @@ pub(super) struct Sender {
     /// The oldest request first.
     in_flight: VecDeque<(OpId, Request)>,
     pub(super) tally: Tally,
-    /// `None` if no event ids are restored.
-    pub(super) ids: Option<IdSender>,
-    /// The last block of the files, if it was answered before all of its ids were read.
+    pub(super) ids: IdSender,
+    /// The last request that was answered. More of its ids may follow in the files.
     answered: Option<Request>,
-    /// Whether this run sends the last block of the files. Otherwise it does not send its ids either.
-    wants_ids: bool,
-    /// The replies after this number are still needed for their event ids.
-    ids_after: Option<Sequence>,
-    /// The first request whose reply has got lost, or could not be recorded.
-    failed: Option<Sequence>,
+    /// The first request whose reply a run that resumes would need: for its event ids, or because it has got lost or
+    /// could not be recorded.
+    needed: Option<Sequence>,
 }
 
 /// A block, from the file to its reply.
-struct Request {
+#[derive(Default)]
+pub(super) struct Request {
     number: Sequence,
-    scope: Scope,
-    block: Block,
+    pub(super) scope: Scope,
+    pub(super) block: Block,
     /// Its event ids that are not sent yet.
-    ids: Vec<IdBlock>,
+    pub(super) ids: Vec<IdBlock>,
     /// The keys that existed before --add.
-    existing: BTreeSet<Vec<u8>>,
+    pub(super) existing: BTreeSet<Vec<u8>>,
     /// The keys that got their counts, once the reply has come.
     restored: PackedKeys,
     /// The log entry of each key of the block, if event ids are restored.
-    indexes: Vec<Index>,
+    pub(super) indexes: Vec<Index>,
 }
 
-impl Sender {
+impl Request {
+    /// The ids of the keys that got their counts.
+    pub(super) fn restored_ids(&self) -> impl Iterator<Item = (&[u8], &[EventRecord])> {
+        let restored = BTreeSet::from_iter(self.restored.iter());
+        self.ids.iter().flat_map(IdBlock::rows).filter(move |(key, _)| restored.contains(key))
+    }
+}
+
+impl<'a> Sender<'a> {
     /// Opens the session, or takes it over from an earlier run.
-    pub(super) fn open(client: &mut Client, journal: Journal, target: Target, tally: Tally) -> anyhow::Result<Sender> {
+    pub(super) fn open(
+        client: &mut Client,
+        journal: &'a mut Journal,
+        target: &'a mut Target,
+        tally: Tally,
+    ) -> Result<Self> {
         let (named, renew_at) = open_session(client, &journal.record)?;
-        Ok(Sender {
-            ids: journal.record.has_ids.then(|| IdSender::new(&target)),
-            target,
-            journal,
-            named,
-            renew_at,
-            number: Sequence(0),
-            group: Vec::new(),
-            in_flight: VecDeque::new(),
-            tally,
-            answered: None,
-            wants_ids: false,
-            ids_after: None,
-            failed: None,
-        })
+        let (ids, (number, group, in_flight, answered, needed)) = (IdSender::new(target), Default::default());
+        Ok(Sender { target, journal, named, renew_at, number, group, in_flight, tally, ids, answered, needed })
     }
 
-    /// Takes the next content of the files. Call [`Sender::finish`] after the last.
-    pub(super) fn send(&mut self, client: &mut Client, content: Content) -> anyhow::Result<()> {
-        match content {
-            Content::Keys(block) => self.add_keys(client, block),
-            Content::Ids(ids) => self.add_ids(client, ids),
-            Content::KeylessIds(_) => Ok(()),
-        }
-    }
-
-    /// The same, but only as far as earlier runs have come.
-    pub(super) fn send_again(&mut self, client: &mut Client, content: Content) -> anyhow::Result<()> {
-        if matches!(content, Content::Keys(_)) && self.number >= self.named.reached {
-            self.wants_ids = false;
-            return Ok(());
-        }
-        self.send(client, content)
+    /// Sends the files until an interrupt. Without one to wait for, it only repeats what earlier runs have sent.
+    pub(super) fn send(&mut self, client: &mut Client, sources: &Sources<'_>, until: Option<&Interrupt>) -> Result<()> {
+        let sent = sources.read(if until.is_some() { "restoring" } else { "resuming" }, |content| {
+            ensure!(until.and_then(Interrupt::signal).is_none(), "stopped");
+            self.journal.note_progress(client)?;
+            match content {
+                Content::Keys(block) => self.add_keys(client, block, until.is_none()),
+                Content::Ids(block, ids) => self.add_ids(client, block, ids),
+                Content::KeylessIds(_) => Ok(()),
+            }
+        });
+        self.finish(client, sent)
     }
 
     /// Sends the last group, unless `sent` is an error. Waits for all replies in any case. Returns the first error.
-    pub(super) fn finish(&mut self, client: &mut Client, sent: anyhow::Result<()>) -> anyhow::Result<()> {
+    fn finish(&mut self, client: &mut Client, sent: Result<()>) -> Result<()> {
         let sent = sent.and_then(|()| self.send_group(client));
         sent.and(self.drain(client).map(drop))
     }
 
     /// Adds the next block to the group, if it is in the part that is restored and no earlier run has finished it.
-    fn add_keys(&mut self, client: &mut Client, block: Block) -> anyhow::Result<()> {
-        self.wants_ids = false;
-        self.answered = None;
+    fn add_keys(&mut self, client: &mut Client, block: &Block, only_repeats: bool) -> Result<()> {
         let Some(scope) = self.target.scope(block.table.scope) else { return Ok(()) };
-        if block.keys.is_empty() {
+        if block.keys.is_empty() || (only_repeats && self.number >= self.named.reached) {
             return Ok(());
         }
 
@@ -155,9 +148,7 @@ impl Sender {
         }
         self.number = self.number.next();
         if self.number <= self.named.settled {
-            if self.target.is_left_out(block.table.scope) {
-                self.target.note_left_out(block.table.scope, block.keys.len() as u64);
-            } else {
+            if !self.target.note_left_out(block) {
                 self.tally.restored += block.keys.len() as u64;
             }
             return Ok(());
@@ -167,29 +158,23 @@ impl Sender {
         if keys > BLOCK_KEYS_MAX || self.group.len() == ROUND_REQUESTS_MAX {
             self.send_group(client)?;
         }
-        let (ids, existing, restored, indexes) = Default::default();
-        self.group.push(Request { number: self.number, scope, block, ids, existing, restored, indexes });
-        self.wants_ids = self.ids.is_some();
-        self.answered = None;
+        self.group.push(Request { number: self.number, scope, block: block.clone(), ..Request::default() });
         Ok(())
     }
 
-    /// Takes event ids of the last block.
-    fn add_ids(&mut self, client: &mut Client, ids: IdBlock) -> anyhow::Result<()> {
-        if !self.wants_ids {
-            return Ok(());
-        }
-        if let Some(last) = self.group.last_mut() {
+    /// Takes event ids of the last block, if this run sends that.
+    fn add_ids(&mut self, client: &mut Client, block: &Block, ids: IdBlock) -> Result<()> {
+        if let Some(last) = self.group.last_mut().filter(|last| last.block == *block) {
             last.ids.push(ids);
             let count: u64 = self.group.iter().flat_map(|request| &request.ids).map(IdBlock::id_count).sum();
             return if count >= GROUP_IDS_MAX { self.send_group(client) } else { Ok(()) };
         }
-        let Some(last) = self.answered.take() else { return Ok(()) };
+        let Some(last) = self.answered.take_if(|last| last.block == *block) else { return Ok(()) };
         self.send_ids(client, vec![Request { ids: vec![ids], ..last }])
     }
 
     /// Sends the counts of the group. If it has event ids, also waits for the replies, and restores the ids.
-    fn send_group(&mut self, client: &mut Client) -> anyhow::Result<()> {
+    fn send_group(&mut self, client: &mut Client) -> Result<()> {
         let mut group = std::mem::take(&mut self.group);
         let Some(first) = group.first().map(|first| first.number) else { return Ok(()) };
         if self.tally.mode == RestoreMode::Add {
@@ -201,7 +186,7 @@ impl Sender {
         if has_ids {
             self.drain(client)?;
         }
-        self.ids_after = has_ids.then_some(Sequence(first.0 - 1));
+        self.needed = has_ids.then_some(first);
 
         for request in group {
             // The window has room for a whole group, so no reply that the ids need is taken here.
@@ -219,15 +204,13 @@ impl Sender {
 
     /// Finds the keys that exist before --add. An earlier run may have created those of the requests that it has
     /// reached.
-    fn find_existing(&mut self, client: &mut Client, group: &mut [Request]) -> anyhow::Result<()> {
+    fn find_existing(&mut self, client: &mut Client, group: &mut [Request]) -> Result<()> {
         let is_new = |request: &&mut Request| {
             request.number > self.named.reached && !self.target.is_left_out(request.block.table.scope)
         };
         let new: Vec<_> = group.iter_mut().filter(is_new).collect();
-        let results = call_all(client, new.iter().map(|request| read_of(request.scope, &request.block)));
-
-        for (request, result) in new.into_iter().zip(results) {
-            let Some(counts) = counts_of(result)? else { continue };
+        let counts = read_counts(client, new.iter().map(|request| (request.scope, &request.block)))?;
+        for (request, counts) in new.into_iter().zip(counts) {
             let rows = request.block.keys.iter().zip(counts);
             request.existing = rows.filter_map(|(key, count)| count.map(|_| key.to_vec())).collect();
             self.tally.existed += request.existing.len() as u64;
@@ -241,9 +224,9 @@ impl Sender {
         keys >= WINDOW * BLOCK_KEYS_MAX || self.in_flight.len() >= ROUND_REQUESTS_MAX
     }
 
-    fn submit(&mut self, client: &mut Client, request: Request) -> anyhow::Result<()> {
-        if self.target.is_left_out(request.block.table.scope) {
-            self.leave_out(client, &request);
+    fn submit(&mut self, client: &mut Client, request: Request) -> Result<()> {
+        if self.target.note_left_out(&request.block) {
+            client.skip_number(request.number);
             return Ok(());
         }
         let is_new = request.number > self.named.reached;
@@ -255,11 +238,8 @@ impl Sender {
             )));
         }
         // If an earlier run may have sent the request, that run has decided its kind.
-        let adds = if is_new {
-            self.tally.mode == RestoreMode::Add
-        } else {
-            self.named.input.is_some_and(|it| it.digest == ADDS)
-        };
+        let has_added = self.named.input.is_some_and(|it| it.digest == ADDS);
+        let adds = if is_new { self.tally.mode == RestoreMode::Add } else { has_added };
         let (batch, input_digest) = (tally::batch(&request.block, !adds)?, if adds { ADDS } else { CREATES });
         self.keep_outcomes(client, request.number);
         let delivery = Delivery::Tracked { number: request.number, input_digest };
@@ -271,59 +251,29 @@ impl Sender {
     /// Makes the shards keep the replies that a run which resumes would need. `next` is the first number that is not in
     /// flight yet.
     fn keep_outcomes(&self, client: &mut Client, next: Sequence) {
-        let oldest = self.failed.or(self.in_flight.front().map(|(_, request)| request.number)).unwrap_or(next);
-        let done = Sequence(oldest.0 - 1);
-        client.keep_outcomes_after(Some(self.ids_after.map_or(done, |after| after.min(done))));
+        let oldest = self.needed.or(self.in_flight.front().map(|(_, request)| request.number)).unwrap_or(next);
+        client.keep_outcomes_after(Some(Sequence(oldest.0 - 1)));
     }
 
     /// Restores the event ids of answered requests. More ids of the last block may follow.
-    fn send_ids(&mut self, client: &mut Client, mut answered: Vec<Request>) -> anyhow::Result<()> {
-        let Some(sender) = &mut self.ids else { return Ok(()) };
-        for Request { block, ids, restored, .. } in &answered {
-            ids.iter().for_each(|ids| sender.push(&self.target, block.table, restored, ids));
+    fn send_ids(&mut self, client: &mut Client, mut answered: Vec<Request>) -> Result<()> {
+        if self.ids.send(client, self.target, &answered)? {
+            self.journal.record.has_doubled = true;
+            self.journal.change(client, RestoreChange::Doubled)?;
         }
-        send_queued(client, &mut sender.queue)?;
-
-        // Only a key that a client has written too can have counted an event twice.
-        let checked: Vec<_> = answered.iter().filter(|request| !request.ids.is_empty()).collect();
-        let results = call_all(client, checked.iter().map(|request| read_of(request.scope, &request.block)));
-        for (Request { block, ids, existing, restored, indexes, .. }, result) in checked.into_iter().zip(results) {
-            let Some(counts) = counts_of(result)? else { continue };
-            let (is_original, restored) = (self.target.is_origin_of(block.table), BTreeSet::from_iter(restored.iter()));
-            let mut written = BTreeMap::new();
-            for (((key, saved), count), &index) in block.rows().zip(counts).zip(indexes) {
-                let has_existed = existing.contains(key);
-                if (count != Some(saved.count) || has_existed) && restored.contains(key) {
-                    written.insert(key, Written { index, has_existed, is_original });
-                }
-            }
-            ids.iter().for_each(|ids| sender.suspect(&self.target, block.table, &written, ids));
-        }
-        if sender.count_doubled(client)? > 0 {
-            self.journal.note_doubled(client)?;
-        }
-        self.answered = answered.pop().filter(|last| last.number == self.number);
+        self.answered = answered.pop();
         Ok(())
     }
 
     /// Waits for all replies, also after an error. Returns the answered requests, or the first error.
-    fn drain(&mut self, client: &mut Client) -> anyhow::Result<Vec<Request>> {
-        let mut results = Vec::new();
-        while !self.in_flight.is_empty() {
-            results.extend(self.receive(client).transpose());
-        }
+    fn drain(&mut self, client: &mut Client) -> Result<Vec<Request>> {
+        let results = Vec::from_iter(std::iter::from_fn(|| self.receive(client).transpose()));
         results.into_iter().collect()
     }
 
-    /// Closes the session. All requests must have been answered.
-    pub(super) fn close(&self, client: &mut Client) -> anyhow::Result<()> {
-        client.call(Op::CloseTracked { input: InputProgress { digest: CREATES, is_complete: false } })?;
-        Ok(())
-    }
-
-    fn renew(&mut self, client: &mut Client) -> anyhow::Result<()> {
+    fn renew(&mut self, client: &mut Client) -> Result<()> {
         self.finish(client, Ok(()))?;
-        self.close(client)?;
+        close_session(client)?;
         (self.named, self.renew_at) = open_session(client, &self.journal.record)?;
         // Between the two calls, another run may have sent blocks.
         ensure!(!self.named.resumed && self.named.reached <= self.number, "another run has taken the restore over");
@@ -331,32 +281,29 @@ impl Sender {
     }
 
     /// Waits for the reply to the oldest request, and returns that request.
-    fn receive(&mut self, client: &mut Client) -> anyhow::Result<Option<Request>> {
+    fn receive(&mut self, client: &mut Client) -> Result<Option<Request>> {
         let Some((id, request)) = self.in_flight.pop_front() else { return Ok(None) };
         let number = request.number;
         let result = self.take_reply(client, id, request);
-        self.failed = self.failed.or(result.is_err().then_some(number));
+        self.needed = self.needed.or(result.is_err().then_some(number));
         self.keep_outcomes(client, number.next());
         result.map(Some)
     }
 
-    fn take_reply(&mut self, client: &mut Client, id: OpId, mut request: Request) -> anyhow::Result<Request> {
+    fn take_reply(&mut self, client: &mut Client, id: OpId, mut request: Request) -> Result<Request> {
+        let table = request.block.table.scope;
         match client.wait_for(id).and_then(accepted) {
             Ok(Some(reply)) => {
-                let table = self.target.distinguish(request.block.table.scope);
-                let (restored, skipped) = self.tally.note(&request.block, &reply, table.as_deref())?;
-                let scope = request.block.table.scope;
-                let table = (&*self.target.namespaces[&scope.namespace].name, scope.period);
-                self.journal.note_keys(client, table, restored.iter(), skipped.iter())?;
-                request.indexes = if self.ids.is_some() { reply.applied_indexes() } else { Vec::new() };
-                request.restored = restored;
+                let keys = self.tally.note(&request.block, &reply, self.target.distinguish(table).as_deref())?;
+                self.journal.note_keys(client, (self.target.name(table), table.period), &keys)?;
+                request.indexes = if self.journal.record.has_ids { reply.applied_indexes() } else { Vec::new() };
+                [request.restored, _] = keys;
             }
             Ok(None) => self.tally.restored += request.block.keys.len() as u64,
             // Even if it is unknown whether the request was applied: nobody can read the period any more.
-            Err(error)
-                if may_be_about_period(&error) && self.target.has_expired(client, request.block.table.scope)? =>
-            {
-                self.leave_out(client, &request);
+            Err(error) if error.code() == Some(ErrorCode::NoPeriod) && self.target.has_expired(client, table)? => {
+                client.skip_number(request.number);
+                self.target.note_left_out(&request.block);
             }
             // Without its id: to resolve the request would cancel it, and the next run has to send it again.
             Err(ClientError::Unknown { increments, reason, last, .. }) => {
@@ -366,15 +313,10 @@ impl Sender {
         }
         Ok(request)
     }
-
-    fn leave_out(&mut self, client: &mut Client, request: &Request) {
-        client.skip_number(request.number);
-        self.target.note_left_out(request.block.table.scope, request.block.keys.len() as u64);
-    }
 }
 
 /// Opens a session. Also returns when to renew it.
-fn open_session(client: &mut Client, record: &RestoreRecord) -> anyhow::Result<(Named, Instant)> {
+fn open_session(client: &mut Client, record: &RestoreRecord) -> Result<(Named, Instant)> {
     let name = RestoreRecord::session_name(record.id);
     let Answer::Opened(named) = client.call(Op::OpenTracked { name: name.into() })? else {
         bail!("unexpected reply to the opening of a session")
@@ -392,6 +334,11 @@ fn open_session(client: &mut Client, record: &RestoreRecord) -> anyhow::Result<(
     Ok((named, Instant::now() + Duration::from_micros(if named.resumed { 0 } else { micros })))
 }
 
+/// Closes the session. All requests must have been answered.
+pub(super) fn close_session(client: &mut Client) -> Result<(), ClientError> {
+    client.call(Op::CloseTracked { input: InputProgress { digest: CREATES, is_complete: false } }).map(drop)
+}
+
 /// The reply, unless an earlier run has received it. Any refusal but an overflow is an error.
 fn accepted(answer: Answer) -> Result<Option<IncrementReply>, ClientError> {
     let Answer::Incremented(reply) = answer else { return Ok(None) };
@@ -402,25 +349,17 @@ fn accepted(answer: Answer) -> Result<Option<IncrementReply>, ClientError> {
     }
 }
 
-/// The read of a block's keys.
-pub(super) fn read_of(scope: Scope, block: &Block) -> (Scope, AnyOp) {
-    (scope, Op::Get { keys: block.keys.clone(), reading: ReadConsistency::Linearizable }.into())
-}
-
-/// The counts that a read has found. `None` if the period is gone.
-pub(super) fn counts_of(result: Result<Answer, ClientError>) -> anyhow::Result<Option<Vec<Option<i64>>>> {
-    match result {
-        Ok(Answer::Counts(reply)) => Ok(Some(reply.to_vec())),
+/// Reads the keys of blocks in one round. A block whose period is gone gets no counts.
+pub(super) fn read_counts<'a>(
+    client: &mut Client,
+    blocks: impl Iterator<Item = (Scope, &'a Block)>,
+) -> Result<Vec<Vec<Option<i64>>>> {
+    let read = |block: &Block| Op::Get { keys: block.keys.clone(), reading: ReadConsistency::Linearizable }.into();
+    let counts = |result: Result<Answer, ClientError>| match result {
+        Ok(Answer::Counts(reply)) => Ok(reply.to_vec()),
         Ok(_) => bail!("unexpected reply to a read"),
-        Err(error) if may_be_about_period(&error) => Ok(None),
+        Err(error) if error.code() == Some(ErrorCode::NoPeriod) => Ok(Vec::new()),
         Err(error) => Err(error.into()),
-    }
-}
-
-fn may_be_about_period(error: &ClientError) -> bool {
-    matches!(
-        error,
-        ClientError::Refused { code: ErrorCode::NoPeriod, .. }
-            | ClientError::Unknown { last: Some(ErrorCode::NoPeriod), .. }
-    )
+    };
+    call_all(client, blocks.map(|(scope, block)| (scope, read(block)))).into_iter().map(counts).collect()
 }

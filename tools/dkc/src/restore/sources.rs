@@ -1,38 +1,40 @@
 //! The files of a restore, and which of them each key comes from.
 
+use super::amount;
 use super::part::Part;
+use crate::args::RestoreArgs;
 use crate::import::refusal;
 use crate::input::backups::{CHUNK_BYTES, Checked};
 use crate::input::source::shown;
 use crate::output::backups;
 use crate::output::keys::escape;
 use crate::warn;
-use anyhow::{Context, ensure};
+use anyhow::{Context, Result, ensure};
 use dkc::backup::{Block, IdBlock, Item, KeylessIds, Prefer, Reader, Selection, SourceId, Summary};
 use dkc::client::Namespace;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::namespace::PartScope;
-use dkc::types::plural::counted;
 use dkc::wire::calls::history::History;
-use indicatif::HumanCount;
-use std::collections::BTreeSet;
 use std::io::{BufReader, Seek};
 use xxhash_rust::xxh3::Xxh3;
 
 /// What a restore reads from its files.
-pub(super) enum Content {
+pub(super) enum Content<'a> {
     /// The selected keys of a block.
-    Keys(Block),
-    /// Event ids of the last block, also of keys that are not selected.
-    Ids(IdBlock),
-    /// Event ids without a key, also of tables that the options leave out.
+    Keys(&'a Block),
+    /// That block again, with some of its event ids. They include those of keys that are not selected.
+    Ids(&'a Block, IdBlock),
+    /// Event ids without a key, also of tables that the options leave out. Nothing shows whether they are among a
+    /// selection of keys, so that has none.
     KeylessIds(KeylessIds),
 }
 
+#[derive(Clone)]
 pub(super) struct Sources<'a> {
     files: &'a [Checked],
     pub(super) summaries: &'a [Summary],
     pub(super) selection: Selection<'a>,
+    pub(super) part: Part,
     /// The value of --prefer, if it changes the selection. Otherwise the restore is the same as without it.
     preference: Option<Prefer>,
     /// When the restore began, if it fills empty namespaces.
@@ -40,15 +42,10 @@ pub(super) struct Sources<'a> {
 }
 
 impl<'a> Sources<'a> {
-    pub(super) fn choose(
-        files: &'a [Checked],
-        summaries: &'a [Summary],
-        prefer: Option<Prefer>,
-    ) -> anyhow::Result<Sources<'a>> {
-        let selection = Selection::preferring(summaries, prefer)?;
-        let usual = Selection::of(summaries)?;
-        let preference = if selection.has_sources_of(&usual) { None } else { prefer };
-        Ok(Sources { files, summaries, selection, preference, filled_at: None })
+    pub(super) fn choose(files: &'a [Checked], summaries: &'a [Summary], args: &RestoreArgs) -> Result<Self> {
+        let (selection, usual) = (Selection::preferring(summaries, args.prefer)?, Selection::of(summaries)?);
+        let preference = args.prefer.filter(|_| !selection.has_sources_of(&usual));
+        Ok(Sources { files, summaries, part: Part::new(args, &selection)?, selection, preference, filled_at: None })
     }
 
     /// A hash of the files, and of the choice among them. Stored records and session names depend on it.
@@ -87,32 +84,30 @@ impl<'a> Sources<'a> {
     }
 
     /// Refuses to take a damaged source in the place of a complete one.
-    pub(super) fn check_complete(&self, part: &Part) -> anyhow::Result<()> {
-        let with = |prefer| Sources::choose(self.files, self.summaries, Some(prefer));
-        let complete = with(Prefer::Complete)?;
-        if complete.selection.has_sources_of(&self.selection) {
+    pub(super) fn check_complete(&self) -> Result<()> {
+        if Selection::preferring(self.summaries, Some(Prefer::Complete))?.has_sources_of(&self.selection) {
             return Ok(());
         }
         Err(refusal(format!(
             "the newest source is damaged, and may lack counts that an older, complete source has; choose what to take \
              there:\n  --prefer complete: {}, without the later changes\n  --prefer newest: {}, without what the \
              damage took",
-            complete.size(part)?,
-            with(Prefer::Newest)?.size(part)?
+            self.size(Prefer::Complete)?,
+            self.size(Prefer::Newest)?
         )))
     }
 
     /// Fails if the options select no key, or the files lack a key of --key: in this period, or else in all. A whole
     /// namespace may be empty.
-    pub(super) fn check_keys(&self, part: &Part, period: Option<u64>) -> anyhow::Result<()> {
-        let has_none = part.skipped.as_ref().is_some_and(BTreeSet::is_empty);
+    pub(super) fn check_keys(&self, period: Option<u64>) -> Result<()> {
+        let part = &self.part;
+        let has_none = part.skipped.as_ref().is_some_and(|keys| keys.is_empty());
         ensure!(!has_none, "no restore of these files has skipped a key that still lacks its saved count");
         if part.skipped.is_some() || part.has_whole_namespaces() {
             return Ok(());
         }
-        let mut absent = part.keys.clone();
-        let mut has_matched = false;
-        self.read_keys("searching", part, |block| {
+        let (mut absent, mut has_matched) = (part.keys.clone(), false);
+        self.read_keys("searching", |block| {
             if period.is_none_or(|period| period == block.table.scope.period) {
                 has_matched |= !block.keys.is_empty();
                 block.keys.iter().for_each(|key| _ = absent.remove(key));
@@ -124,22 +119,26 @@ impl<'a> Sources<'a> {
         Ok(())
     }
 
-    /// Whether the namespaces of a part have event ids.
-    pub(super) fn has_ids(&self, part: &Part) -> bool {
-        let mut tables = self.summaries.iter().flat_map(|summary| summary.ids.keys());
-        tables.any(|table| part.has_namespace(table.scope.namespace))
+    /// Whether the selected namespaces have event ids.
+    pub(super) fn has_ids(&self) -> bool {
+        self.summaries.iter().flat_map(|file| file.ids.keys()).any(|it| self.part.has_namespace(it.scope.namespace))
     }
 
-    /// Describes how much of a part the selection has, in all periods.
-    fn size(&self, part: &Part) -> anyhow::Result<String> {
-        let mut keys = 0;
-        self.read_keys("counting", part, |block| keys += block.keys.len() as u64)?;
-        let names = counted(HumanCount(self.selection.names().count() as u64), "session name");
-        Ok(format!("{} and {names}", counted(HumanCount(keys), "key")))
+    /// Whether the files have event ids without a key.
+    pub(super) fn has_keyless_ids(&self) -> bool {
+        self.summaries.iter().any(|file| file.keyless_ids > 0)
+    }
+
+    /// Describes how much of the part the files have with a preference, in all periods.
+    fn size(&self, prefer: Prefer) -> Result<String> {
+        let other = Sources { selection: Selection::preferring(self.summaries, Some(prefer))?, ..self.clone() };
+        let (mut keys, names) = (0, other.selection.names().count() as u64);
+        other.read_keys("counting", |block| keys += block.keys.len() as u64)?;
+        Ok(format!("{} and {}", amount(keys, "key"), amount(names, "session name")))
     }
 
     /// Prints where each range of hashes comes from, and what may be missing.
-    pub(super) fn report(&self, is_partial: bool) -> anyhow::Result<()> {
+    pub(super) fn report(&self, is_partial: bool) -> Result<()> {
         let selection = &self.selection;
         let path = |file: usize| shown(&self.files[file].path);
 
@@ -180,23 +179,18 @@ impl<'a> Sources<'a> {
     }
 
     /// Like [`Sources::read`], without the event ids.
-    pub(super) fn read_keys(&self, activity: &str, part: &Part, mut each: impl FnMut(&Block)) -> anyhow::Result<()> {
-        self.read(activity, part, |content| {
+    pub(super) fn read_keys(&self, activity: &str, mut each: impl FnMut(&Block)) -> Result<()> {
+        self.read(activity, |content| {
             if let Content::Keys(block) = content {
-                each(&block);
+                each(block);
             }
             Ok(())
         })
     }
 
-    /// Reads the files again. Calls `each` for every block, with only the keys that are selected and in `part`. Event
+    /// Reads the files again. Calls `each` for every block, with only the keys that are selected. Event
     /// ids are delayed, but not filtered. Fails if a file has changed since it was checked.
-    pub(super) fn read(
-        &self,
-        activity: &str,
-        part: &Part,
-        mut each: impl FnMut(Content) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+    pub(super) fn read(&self, activity: &str, mut each: impl FnMut(Content<'_>) -> Result<()>) -> Result<()> {
         let bytes = self.summaries.iter().map(|summary| summary.totals.bytes).sum();
         let progress =
             backups::progress(&[activity, " {wide_bar} {bytes} of {total_bytes}, {eta} left"].concat(), bytes);
@@ -207,7 +201,7 @@ impl<'a> Sources<'a> {
             file.rewind().with_context(|| shown(path))?;
             let input = BufReader::with_capacity(CHUNK_BYTES, progress.wrap_read(file));
             let mut reader = Reader::new(input).with_context(changed)?;
-            let (mut ranges, mut delay) = (0, 0);
+            let (mut ranges, mut delay, mut last) = (0, 0, Block::default());
 
             loop {
                 match reader.next_item().with_context(changed)? {
@@ -216,25 +210,23 @@ impl<'a> Sources<'a> {
                         ensure!(ranges <= summary.ranges.len(), changed());
                         delay = self.delay(SourceId { file: position, range: ranges - 1 });
                     }
-                    Item::Block(mut block) => {
-                        self.selection.filter(SourceId { file: position, range: ranges - 1 }, &mut block);
-                        part.filter(&mut block);
-                        each(Content::Keys(block))?;
+                    Item::Block(block) => {
+                        last = block;
+                        self.selection.filter(SourceId { file: position, range: ranges - 1 }, &mut last);
+                        self.part.filter(&mut last);
+                        each(Content::Keys(&last))?;
                     }
                     Item::Ids(mut ids) => {
                         ids.delay(delay);
-                        each(Content::Ids(ids))?;
+                        each(Content::Ids(&last, ids))?;
                     }
-                    Item::KeylessIds(mut block) => {
+                    Item::KeylessIds(mut block) if self.part.has_all_keys() => {
                         self.selection.filter_keyless(SourceId { file: position, range: ranges - 1 }, &mut block);
                         block.delay(delay);
                         each(Content::KeylessIds(block))?;
                     }
-                    Item::History(_) => {}
-                    Item::End(_, totals) => {
-                        ensure!(totals == summary.totals, changed());
-                        break;
-                    }
+                    Item::KeylessIds(_) | Item::History(_) => {}
+                    Item::End(_, totals) => break ensure!(totals == summary.totals, changed()),
                 }
             }
         }

@@ -1,20 +1,19 @@
 //! What a restore does to each key, and the report of what has become of the keys.
 
+use super::{amount, refuse_if};
 use crate::input::sink::push_row;
 use crate::output::keys::escape;
-use crate::{EXIT_REFUSED, warn};
-use anyhow::{Context, anyhow};
+use crate::warn;
+use anyhow::{Context, Result, anyhow};
 use dkc::backup::Block;
 use dkc::client::batch::{Batch, BatchError};
 use dkc::output_file::{Existing, OutputFile};
 use dkc::types::error::ErrorCode;
 use dkc::types::keys::PackedKeys;
 use dkc::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Outcome, Verdict};
-use dkc::types::plural::counted;
 use dkc::types::update::{Bounds, Update};
 use dkc::wire::calls::restores::RestoreMode;
 use dkc::wire::client::IncrementReply;
-use indicatif::HumanCount;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
@@ -51,7 +50,7 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    pub(super) fn new(mode: RestoreMode, skipped: Option<&Path>) -> anyhow::Result<Tally> {
+    pub(super) fn new(mode: RestoreMode, skipped: Option<&Path>) -> Result<Tally> {
         // A forgotten value would make a backup the target.
         let create = |path: &Path| {
             OutputFile::create(path, Existing::Refuse).with_context(|| format!("cannot create {}", path.display()))
@@ -67,7 +66,7 @@ impl Tally {
         block: &Block,
         reply: &IncrementReply,
         table: Option<&str>,
-    ) -> anyhow::Result<(PackedKeys, PackedKeys)> {
+    ) -> Result<[PackedKeys; 2]> {
         let (mut restored, mut skipped) = (PackedKeys::default(), PackedKeys::default());
         for (position, (key, saved)) in block.rows().enumerate() {
             match reply.operation(position).filter(|outcome| outcome.verdict == Verdict::NoCase) {
@@ -77,7 +76,7 @@ impl Tally {
                     if self.mode == RestoreMode::Missing {
                         self.existed += 1;
                         self.lower += u64::from(present.count < saved.count);
-                        self.list_skipped(key, saved.count, present.count, table)?;
+                        self.list_skipped((key, table), saved.count, present.count)?;
                     }
                 }
                 Some(_) => self.expired += 1,
@@ -86,31 +85,25 @@ impl Tally {
             }
         }
         self.restored += restored.len() as u64;
-        Ok((restored, skipped))
+        Ok([restored, skipped])
     }
 
     /// Adds a line to the file of --skipped.
-    pub(super) fn list_skipped(
-        &mut self,
-        key: &[u8],
-        saved: i64,
-        current: i64,
-        table: Option<&str>,
-    ) -> anyhow::Result<()> {
+    pub(super) fn list_skipped(&mut self, (key, table): (&[u8], Option<&str>), saved: i64, current: i64) -> Result<()> {
         let Some(file) = &mut self.skipped else { return Ok(()) };
         let tab = if table.is_some() { "\t" } else { "" };
         written(writeln!(file, "{}\t{saved}\t{current}{tab}{}", escape(key), table.unwrap_or_default()))
     }
 
     /// Completes the file of --skipped.
-    pub(super) fn save_skipped(&mut self) -> anyhow::Result<()> {
+    pub(super) fn save_skipped(&mut self) -> Result<()> {
         written(self.skipped.take().map_or(Ok(()), |file| file.into_inner()?.finish()))
     }
 
     /// Prints all numbers but that of the restored keys. Returns the exit code.
     pub(super) fn report(&self) -> u8 {
         let [existed, lower, expired, overflows] =
-            [self.existed, self.lower, self.expired, self.overflows].map(|keys| counted(HumanCount(keys), "key"));
+            [self.existed, self.lower, self.expired, self.overflows].map(|keys| amount(keys, "key"));
         match self.mode {
             RestoreMode::Empty => {}
             RestoreMode::Add => warn(&format!("{existed} existed before this run added the saved counts")),
@@ -125,14 +118,11 @@ impl Tally {
         if self.expired > 0 {
             warn(&format!("{expired} left out: the deadline has passed"));
         }
-        if self.overflows > 0 {
-            warn(&format!("{overflows} not changed: the sum would overflow"));
-        }
-        if self.overflows > 0 { EXIT_REFUSED } else { 0 }
+        refuse_if(self.overflows > 0, &format!("{overflows} not changed: the sum would overflow"))
     }
 }
 
 /// Drops the type of the error, so that a closed pipe is a failure like any other.
-fn written(result: io::Result<()>) -> anyhow::Result<()> {
+fn written(result: io::Result<()>) -> Result<()> {
     result.map_err(|error| anyhow!("cannot write the skipped keys: {error}"))
 }

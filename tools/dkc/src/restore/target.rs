@@ -1,7 +1,8 @@
 //! The cluster that a restore writes to: where each table of the backup goes, and which periods it cannot take.
 
 use super::journal::Journal;
-use super::{Restore, cluster};
+use super::sources::Sources;
+use super::{Restore, amount, cluster};
 use crate::commands::namespace::create_saved;
 use crate::import::refusal;
 use crate::output::keys::escape;
@@ -9,17 +10,15 @@ use crate::output::{backups, shell};
 use crate::requests::periods::{Retention, time_at};
 use crate::requests::{ranges, restores};
 use crate::warn;
-use anyhow::{Context, bail};
-use dkc::backup::Table;
+use anyhow::{Context, Result, bail, ensure};
+use dkc::backup::{Block, Table};
 use dkc::client::blocking::Client;
 use dkc::client::{Calendar, ClientError, Closing, Namespace, Periods, Scope};
 use dkc::types::calendar::Calendars;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{NamespaceId, UnixSeconds};
 use dkc::types::namespace::{PartScope, TableKey};
-use dkc::types::plural::counted;
 use dkc::wire::calls::restores::RestoreMode;
-use indicatif::HumanCount;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Instant;
@@ -39,68 +38,34 @@ pub(super) struct Target {
     is_original: bool,
     /// The cluster's time; 0 if it is unknown and not needed.
     pub(super) now: UnixSeconds,
-    read_at: Instant,
+    /// When that time was read.
+    pub(super) read_at: Instant,
     /// The periods that the cluster cannot take, each with its description and its number of keys.
     left_out: BTreeMap<TableKey, (String, u64)>,
 }
 
 impl Restore<'_> {
-    /// Looks up the namespaces, and the period of --at.
-    pub(super) fn find_target(&self, client: &mut Client) -> anyhow::Result<Target> {
-        let needs_time =
-            self.sources.has_ids(&self.part) || self.part.namespaces.iter().any(|one| one.periods.is_some());
-        let catalog = restores::read_catalog(client, needs_time)?;
-        let (mut namespaces, mut absent, mut calendars) = (BTreeMap::new(), BTreeSet::new(), Calendars::new());
-        namespaces.extend(self.part.has_default.then(|| (NamespaceId::DEFAULT, Namespace::default())));
-        for saved in &self.part.namespaces {
-            let (namespace, calendar) = if let Some(one) = catalog.namespaces.iter().find(|one| one.name == saved.name)
-            {
-                (one.clone(), client.describe_namespace(one)?.calendar)
-            } else {
-                absent.insert(saved.id);
-                (
-                    Namespace { closing: Closing::default(), ..saved.clone() },
-                    self.part.calendars.get(&saved.id).cloned(),
-                )
-            };
-            namespaces.insert(saved.id, namespace);
-            calendars.extend(calendar.map(|calendar| (saved.id, calendar)));
-        }
-
-        let (now, mut period) = (catalog.time.unwrap_or_default(), None);
-        if let Some((at, periods)) = self.part.at.zip(namespaces.values().next().and_then(|one| one.periods)) {
-            period = Some(periods.number(UnixSeconds(time_at(
-                || Ok(now),
-                periods,
-                calendars.values().next(),
-                ("--at", at),
-            )?)));
-        }
-        let is_original = self.sources.summaries[0].header.cluster == catalog.cluster;
-        let (routing_seed, read_at, left_out) = (catalog.routing_seed, Instant::now(), BTreeMap::new());
-        Ok(Target { namespaces, absent, calendars, period, routing_seed, is_original, now, read_at, left_out })
-    }
-
     /// Creates the namespaces that do not exist. The period is that of the record, whatever --at means by now.
-    pub(super) fn create_target(&self, client: &mut Client, journal: &Journal) -> anyhow::Result<Target> {
-        let absent = self.find_target(client)?.absent;
-        for saved in self.part.namespaces.iter().filter(|saved| absent.contains(&saved.id)) {
-            let created = create_saved(client, saved, self.part.calendars.get(&saved.id));
+    pub(super) fn create_target(&mut self, client: &mut Client, journal: &Journal) -> Result<()> {
+        let Sources { part, selection, .. } = &self.sources;
+        let absent = Target::find(client, &self.sources)?.absent;
+        for saved in part.namespaces.iter().filter(|saved| absent.contains(&saved.id)) {
+            let created = create_saved(client, saved, selection.calendars.get(&saved.id));
             created.with_context(|| format!("namespace {}", escape(saved.name.as_bytes())))?;
         }
-        let mut target = Target { period: journal.record.period, ..self.find_target(client)? };
-        self.leave_out_periods(client, &mut target, journal.is_new)?;
-        Ok(target)
+        self.target = Target { period: journal.record.period, ..Target::find(client, &self.sources)? };
+        self.leave_out_periods(client, journal.is_new)
     }
 
     /// Refuses a cluster that cannot take the users or the periods. A namespace keeps its other settings.
-    pub(super) fn check_target(&self, client: &mut Client, target: &mut Target, is_new: bool) -> anyhow::Result<()> {
+    pub(super) fn check_target(&mut self, client: &mut Client, is_new: bool) -> Result<()> {
+        let (target, calendars) = (&self.target, &self.sources.selection.calendars);
         if let Some(catalog) = self.full_catalog() {
             cluster::check_login(client, catalog, self.args.partial)?;
         }
-        for saved in &self.part.namespaces {
+        for saved in &self.sources.part.namespaces {
             let (existing, name) = (&target.namespaces[&saved.id], escape(saved.name.as_bytes()));
-            let (calendar, saved_calendar) = (target.calendars.get(&saved.id), self.part.calendars.get(&saved.id));
+            let (calendar, saved_calendar) = (target.calendars.get(&saved.id), calendars.get(&saved.id));
             let unit = |calendar: Option<&Calendar>| calendar.map(|calendar| calendar.unit);
             if !existing.is_compatible_with(saved) || unit(calendar) != unit(saved_calendar) {
                 return Err(refusal(format!(
@@ -112,27 +77,21 @@ impl Restore<'_> {
             let (present, mut options) = (as_options(existing, calendar), as_options(saved, saved_calendar));
             options.retain(|option| !present.contains(option));
             if !options.is_empty() {
-                warn(&format!(
-                    "namespace {name} keeps its current settings; in the backup it has {}",
-                    options.join(" ")
-                ));
+                let options = options.join(" ");
+                warn(&format!("namespace {name} keeps its current settings; in the backup it has {options}"));
             }
         }
-        self.leave_out_periods(client, target, is_new)
+        self.leave_out_periods(client, is_new)
     }
 
     /// Leaves out the periods that are not kept any more. It refuses the others that the cluster cannot take, unless
     /// --partial leaves them out. So does --missing, where it can be repeated after a change of the namespace.
-    pub(super) fn leave_out_periods(
-        &self,
-        client: &mut Client,
-        target: &mut Target,
-        is_new: bool,
-    ) -> anyhow::Result<()> {
+    pub(super) fn leave_out_periods(&mut self, client: &mut Client, is_new: bool) -> Result<()> {
         let (is_partial, is_lenient) = (self.args.partial, self.args.partial || self.args.missing);
-        for table in self.sources.tables().filter(|table| target.selects(*table)).collect::<BTreeSet<_>>() {
+        for table in self.sources.tables().filter(|table| self.target.selects(*table)).collect::<BTreeSet<_>>() {
+            let target = &self.target;
             let (id, period) = (table.namespace, table.period);
-            let (to, saved_calendar) = (&target.namespaces[&id], self.part.calendars.get(&id));
+            let (to, saved_calendar) = (&target.namespaces[&id], self.sources.selection.calendars.get(&id));
             let Some(periods) = to.periods else { continue };
             let kept = Retention::at(target.now, periods, target.calendars.get(&id).cloned());
             let (start, described) = (periods.start(period), target.describe(table));
@@ -165,12 +124,10 @@ impl Restore<'_> {
                     )));
                 }
                 format!("{described}, is no longer kept")
-            } else if period > kept.present && is_partial {
-                format!("{described}, has not begun")
             } else if period > kept.present {
-                bail!(
-                    "{described}, has not begun by the cluster's clock; check its clocks, or leave that out with --partial"
-                );
+                let advice = "check its clocks, or leave that out with --partial";
+                ensure!(is_partial, "{described}, has not begun by the cluster's clock; {advice}");
+                format!("{described}, has not begun")
             } else if to.closing.refuses_writes(start) && is_lenient && target.period.is_none() {
                 // A plain restore begins without keys, and ends with the saved closing. With both, it has closed the period.
                 let here = TableKey { namespace: to.id, period };
@@ -186,21 +143,49 @@ impl Restore<'_> {
             } else {
                 continue;
             };
-            target.left_out.insert(table.table_key(), (reason, 0));
+            self.target.left_out.insert(table.table_key(), (reason, 0));
         }
         Ok(())
     }
 
     /// Whether these tables of the cluster have keys with the selected prefix.
-    pub(super) fn has_keys(&self, client: &mut Client, tables: RangeInclusive<TableKey>) -> anyhow::Result<bool> {
-        Ok(!ranges::for_each_block(client, tables, self.part.prefix.clone().unwrap_or_default(), |_| false)?)
+    pub(super) fn has_keys(&self, client: &mut Client, tables: RangeInclusive<TableKey>) -> Result<bool> {
+        Ok(!ranges::for_each_block(client, tables, self.sources.part.prefix.clone().unwrap_or_default(), |_| false)?)
     }
 }
 
 impl Target {
-    /// The cluster's time at an instant.
-    pub(super) fn clock(&self) -> (UnixSeconds, Instant) {
-        (self.now, self.read_at)
+    /// Looks up the namespaces, and the period of --at.
+    pub(super) fn find(client: &mut Client, sources: &Sources<'_>) -> Result<Target> {
+        let Sources { part, selection, .. } = sources;
+        let needs_time = sources.has_ids() || part.namespaces.iter().any(|one| one.periods.is_some());
+        let catalog = restores::read_catalog(client, needs_time)?;
+        let (mut namespaces, mut absent, mut calendars) = (BTreeMap::new(), BTreeSet::new(), Calendars::new());
+        namespaces.extend(part.has_default.then(|| (NamespaceId::DEFAULT, Namespace::default())));
+        for saved in &part.namespaces {
+            if let Some(one) = catalog.namespaces.iter().find(|one| one.name == saved.name) {
+                namespaces.insert(saved.id, one.clone());
+                calendars.extend(client.describe_namespace(one)?.calendar.map(|calendar| (saved.id, calendar)));
+            } else {
+                absent.insert(saved.id);
+                namespaces.insert(saved.id, Namespace { closing: Closing::default(), ..saved.clone() });
+                calendars.extend(selection.calendars.get(&saved.id).map(|calendar| (saved.id, calendar.clone())));
+            }
+        }
+
+        let (now, mut period) = (catalog.time.unwrap_or_default(), None);
+        if let Some((at, periods)) = part.at.zip(namespaces.values().next().and_then(|one| one.periods)) {
+            let time = time_at(|| Ok(now), periods, calendars.values().next(), ("--at", at))?;
+            period = Some(periods.number(UnixSeconds(time)));
+        }
+        let is_original = sources.summaries[0].header.cluster == catalog.cluster;
+        let (routing_seed, read_at, left_out) = (catalog.routing_seed, Instant::now(), BTreeMap::new());
+        Ok(Target { namespaces, absent, calendars, period, routing_seed, is_original, now, read_at, left_out })
+    }
+
+    /// The name of the namespace of a selected table.
+    pub(super) fn name(&self, table: PartScope) -> &str {
+        &self.namespaces[&table.namespace].name
     }
 
     /// The namespace of `--namespace`.
@@ -251,14 +236,15 @@ impl Target {
         self.left_out.contains_key(&table.table_key())
     }
 
-    /// Notes keys of a period that is left out.
-    pub(super) fn note_left_out(&mut self, table: PartScope, keys: u64) {
-        self.left_out.entry(table.table_key()).and_modify(|(_, sum)| *sum += keys);
+    /// Notes the keys of a block if its period is left out. Returns whether it is.
+    pub(super) fn note_left_out(&mut self, block: &Block) -> bool {
+        let sum = self.left_out.get_mut(&block.table.scope.table_key());
+        sum.map(|(_, sum)| *sum += block.keys.len() as u64).is_some()
     }
 
     pub(super) fn report_left_out(&self) {
         for (reason, keys) in self.left_out.values().filter(|(_, keys)| *keys > 0) {
-            warn(&format!("{reason}: {} left out", counted(HumanCount(*keys), "key")));
+            warn(&format!("{reason}: {} left out", amount(*keys, "key")));
         }
     }
 
@@ -269,7 +255,7 @@ impl Target {
     }
 
     pub(super) fn describe(&self, table: PartScope) -> String {
-        backups::table(Some(&self.namespaces[&table.namespace].name), table, self.calendars.get(&table.namespace))
+        backups::table(Some(self.name(table)), table, self.calendars.get(&table.namespace))
     }
 }
 

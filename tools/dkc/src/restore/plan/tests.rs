@@ -38,19 +38,24 @@ fn after(mode: RestoreMode, (earlier_mode, state): (RestoreMode, RestoreState), 
     survey
 }
 
+/// The name of each refusal, and words that only it has.
+const REFUSALS: [(&str, &str); 7] = [
+    ("overlaps", "another restore is unfinished"),
+    ("stranded", "cannot resume"),
+    ("keys", "it has keys"),
+    ("ids", "still has the event ids"),
+    ("covered", "an earlier restore has covered"),
+    ("replayed", "clients have replayed"),
+    ("room", "make room"),
+];
+
 fn outcome(survey: &Survey) -> &'static str {
     match plan(survey) {
         Plan::Finished(_) => "finished",
         Plan::Resume(_) => "resume",
         Plan::Begin { replaces: None } => "begin",
         Plan::Begin { replaces: Some(_) } => "replace",
-        Plan::Refuse(Refusal::Overlaps(_)) => "overlaps",
-        Plan::Refuse(Refusal::CannotResume(_)) => "stranded",
-        Plan::Refuse(Refusal::HasKeys(_)) => "keys",
-        Plan::Refuse(Refusal::HasIds) => "ids",
-        Plan::Refuse(Refusal::Covered(_)) => "covered",
-        Plan::Refuse(Refusal::Replayed(_)) => "replayed",
-        Plan::Refuse(Refusal::NoRoom(_)) => "room",
+        Plan::Refuse(why) => REFUSALS.iter().find(|(_, words)| why.contains(words)).expect("a known refusal").0,
     }
 }
 
@@ -124,7 +129,7 @@ fn the_contents_of_the_cluster_refuse_a_new_restore() {
         (Empty, Contents::default(), false, "begin"),
         (Empty, Contents { has_ids: true, ..Contents::default() }, true, "ids"),
         (Missing, Contents { has_ids: true, ..Contents::default() }, false, "begin"),
-        (Add, Contents { covered: text(), ..Contents::default() }, true, "covered"),
+        (Add, Contents { covered: text().zip(text()), ..Contents::default() }, true, "covered"),
         (Add, Contents { replayed: 1, ..Contents::default() }, true, "replayed"),
         (Empty, Contents { shortage: text(), ..Contents::default() }, false, "room"),
         (Empty, Contents { shortage: text(), ..Contents::default() }, true, "begin"),
