@@ -10,7 +10,7 @@ use dkc::client::{EventBatch, EventOptions, Scope};
 use super::backups::{StopOnDrop, connect, last_two_periods, run, start};
 use super::salvage::salvaged;
 use crate::harness::cluster::{Cluster, Setup};
-use crate::harness::server::{Server, await_that, variable};
+use crate::harness::server::{Server, await_that, run_dkc, variable};
 
 const BATCH_EVENTS: u64 = 200;
 /// The events take turns between the default namespace and two periods.
@@ -126,4 +126,31 @@ fn events_count_once_after_a_backup_under_load_a_second_backup_and_a_salvage() {
         run(&server, "incr deleted --id 1");
         assert_eq!(connect(&server).get(&["deleted"]).unwrap(), [(new > 0).then_some(1)], "{name}");
     }
+}
+
+#[test]
+fn copies_of_the_ids_of_deleted_keys_do_not_fill_the_memory_of_a_server() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(&folder.path().join("data"), &["--shards", "12", "--memory-max", "32MiB"]);
+    run(&server, "namespace create shop");
+    run(&server, "-n shop incr kept");
+    let mut client = connect(&server);
+    let shop = client.namespace("shop").unwrap();
+    client.select(shop.scope());
+    for first in (0..100_000).step_by(5_000) {
+        let mut events = EventBatch::new(EventOptions::default()).unwrap();
+        (first..first + 5_000).for_each(|key| events.push(format!("gone{key}").as_bytes(), 1, b"e").unwrap());
+        client.increment_events(events).unwrap();
+    }
+    let file = folder.path().join("file").display().to_string();
+    for line in ["-n shop delete --prefix gone", &format!("backup {file}"), "namespace drop shop"] {
+        run(&server, line);
+    }
+
+    let refused = run_dkc(&server, &["restore", &file, "-n", "shop"]);
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(refused.status.code() == Some(4) && said.contains("that are left of its memory"), "{said}");
+    assert_eq!(run(&server, "namespace list") + &run(&server, "restore --list"), "");
+    run(&server, &format!("restore {file} -n shop --partial"));
+    assert_eq!(["-n shop get kept", "incr new"].map(|line| run(&server, line).trim().to_owned()), ["1"; 2]);
 }
