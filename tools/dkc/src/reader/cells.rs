@@ -23,6 +23,8 @@ use std::borrow::Cow;
 
 pub(super) const IF_UNQUOTED: &str = "if quotes are plain characters, use --no-quotes";
 const IF_PLAIN: &str = "if backslashes are plain characters, omit --unescape";
+/// Bytes that are searched together.
+const CHUNK_BYTES: usize = 16;
 
 /// How rows are split into cells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +82,8 @@ pub(super) struct Row<'a> {
     pub(super) filled: usize,
     /// Whether a cell begins with a quote.
     pub(super) has_quotes: bool,
+    /// Whether its text is known to have no quote and no backslash.
+    pub(super) is_plain: bool,
     pub(super) flaw: Option<Flaw>,
 }
 
@@ -111,9 +115,9 @@ impl Row<'_> {
     }
 
     pub(super) fn into_owned(self) -> Row<'static> {
-        let Row { line, text, bytes, cells, filled, has_quotes, flaw } = self;
+        let Row { line, text, bytes, cells, filled, has_quotes, is_plain, flaw } = self;
         let [text, bytes] = [text, bytes].map(|part| Cow::Owned(part.into_owned()));
-        Row { line, text, bytes, cells: Cow::Owned(cells.into_owned()), filled, has_quotes, flaw }
+        Row { line, text, bytes, cells: Cow::Owned(cells.into_owned()), filled, has_quotes, is_plain, flaw }
     }
 }
 
@@ -124,6 +128,7 @@ pub(super) struct Splitter {
     /// The cells of a row with quotes or escapes, one after another.
     decoded: Vec<u8>,
     is_decoded: bool,
+    is_plain: bool,
     is_in_quotes: bool,
     flaw: Option<Flaw>,
     /// With escapes: whether the first row ended with CRLF. Then all rows do.
@@ -133,7 +138,16 @@ pub(super) struct Splitter {
 impl Splitter {
     pub(super) fn new(dialect: Dialect) -> Splitter {
         let (cells, decoded) = Default::default();
-        Splitter { dialect, cells, decoded, is_decoded: false, is_in_quotes: false, flaw: None, has_crlf: None }
+        Splitter {
+            dialect,
+            cells,
+            decoded,
+            is_decoded: false,
+            is_plain: false,
+            is_in_quotes: false,
+            flaw: None,
+            has_crlf: None,
+        }
     }
 
     /// Takes the next row; `None` at the end of the input.
@@ -203,6 +217,7 @@ impl Splitter {
             cells: self.cells.as_slice().into(),
             filled: self.cells.iter().rposition(is_filled).map_or(0, |last| last + 1),
             has_quotes: self.is_decoded && self.cells.iter().any(|cell| cell.quoting != Quoting::None),
+            is_plain: self.is_plain,
             flaw: self.flaw,
         }
     }
@@ -210,9 +225,42 @@ impl Splitter {
     /// Splits the row at the start of `bytes`, and returns its length. `None` if it does not end there.
     #[inline]
     fn split(&mut self, bytes: &[u8], is_last: bool) -> Option<usize> {
-        self.cells.clear();
         self.flaw = None;
         self.is_in_quotes = false;
+        self.is_decoded = false;
+        let length = self.split_plain(bytes);
+        self.is_plain = length.is_some();
+        length.or_else(|| self.split_any(bytes, is_last))
+    }
+
+    /// Splits the usual row in one pass. Its cells are too short to be worth a call of `memchr` each. `None` if it has
+    /// a quote or a backslash, or does not end in a whole chunk.
+    #[inline]
+    fn split_plain(&mut self, bytes: &[u8]) -> Option<usize> {
+        let Dialect { separator: Separator::Byte(separator), has_escapes: false, .. } = self.dialect else {
+            return None;
+        };
+        self.cells.clear();
+        let mut start = 0;
+        for (offset, chunk) in (0..).step_by(CHUNK_BYTES).zip(bytes.as_chunks().0) {
+            let stops = positions(chunk, |byte| (byte == b'\n') | (byte == b'\r') | (byte == b'"') | (byte == b'\\'));
+            // Each separator before the first stop ends a cell, and so does that stop.
+            let mut ends = (positions(chunk, |byte| byte == separator) | stops) & (stops ^ stops.wrapping_sub(1));
+            while ends != 0 {
+                let end = offset + ends.trailing_zeros() as usize;
+                self.cells.push(Cell { start, end, quoting: Quoting::None });
+                (start, ends) = (end + 1, ends & (ends - 1));
+            }
+            if stops != 0 {
+                return matches!(bytes[start - 1], b'\n' | b'\r').then_some(start - 1);
+            }
+        }
+        None
+    }
+
+    /// Like [`split`](Self::split), for the other rows.
+    fn split_any(&mut self, bytes: &[u8], is_last: bool) -> Option<usize> {
+        self.cells.clear();
         let Dialect { separator, has_quotes, has_escapes } = self.dialect;
         let found = if has_quotes { memchr3(b'\n', b'\r', b'"', bytes) } else { memchr2(b'\n', b'\r', bytes) };
         self.is_decoded = has_escapes || found.is_some_and(|at| bytes[at] == b'"');
@@ -367,6 +415,12 @@ impl Splitter {
     }
 }
 
+/// One bit for each wanted byte of a chunk. If `is_wanted` has no branches, this compiles to a few vector instructions.
+#[inline]
+fn positions(chunk: &[u8; CHUNK_BYTES], is_wanted: impl Fn(u8) -> bool) -> u16 {
+    chunk.iter().enumerate().fold(0, |bits, (at, byte)| bits | u16::from(is_wanted(*byte)) << at)
+}
+
 /// The control character that databases write as a backslash and this letter.
 pub(super) fn control_character(letter: u8) -> Option<u8> {
     b"0btnvfrZ".iter().position(|known| *known == letter).map(|index| b"\0\x08\t\n\x0b\x0c\r\x1a"[index])
@@ -383,4 +437,29 @@ pub(super) fn unquote(cell: &[u8]) -> Option<Vec<u8>> {
         text.push(byte);
     }
     Some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dkc::types::prng::Prng;
+
+    #[test]
+    fn the_pass_for_plain_rows_finds_the_same_cells() {
+        let (mut prng, mut plain_rows) = (Prng::new(1), 0);
+        for round in 0..20_000 {
+            let alphabet = b"\n\r\"\\,,,,,,,,;; \taaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa\x80\xff";
+            let text =
+                Vec::from_iter((0..prng.below(90)).map(|_| alphabet[prng.below(alphabet.len() as u64) as usize]));
+            let separator = Separator::Byte(b",;\t\"\\"[round % 5]);
+            let mut splitter = Splitter::new(Dialect { separator, has_quotes: round % 2 == 0, has_escapes: false });
+            let Some(length) = splitter.split_plain(&text) else { continue };
+            let cells = |splitter: &Splitter| Vec::from_iter(splitter.cells.iter().map(|cell| cell.start..cell.end));
+            let found = cells(&splitter);
+            assert_eq!((splitter.split_any(&text, false), cells(&splitter)), (Some(length), found), "{text:?}");
+            assert_eq!(memchr2(b'"', b'\\', &text[..length]), None);
+            plain_rows += usize::from(length > 2 * CHUNK_BYTES);
+        }
+        assert!(plain_rows > 100, "{plain_rows}");
+    }
 }

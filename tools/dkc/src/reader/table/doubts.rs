@@ -65,7 +65,7 @@ impl<'a> Doubts<'a> {
     /// Checks the quotes and backslashes of any row.
     #[inline]
     pub(super) fn check_row(&mut self, row: &Row<'_>) -> Result<(), Error> {
-        if self.options.is_export || memchr2(b'"', b'\\', &row.text).is_none() {
+        if row.is_plain || self.options.is_export || memchr2(b'"', b'\\', &row.text).is_none() {
             return Ok(());
         }
         if let Some(reason) = self.quote_doubt(row) {
