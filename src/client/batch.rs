@@ -178,12 +178,20 @@ impl Batch {
 
     /// Adds an increment with an id, whose length was checked.
     pub(crate) fn push_event(&mut self, key: &[u8], delta: i64, id: &[u8]) -> Result<(), BatchError> {
+        self.push_key_of_call(key, delta, id, false)
+    }
+
+    /// Like [`Batch::push_event`]. If the key `is_linked`, it joins the call of the key before it.
+    #[inline]
+    fn push_key_of_call(&mut self, key: &[u8], delta: i64, id: &[u8], is_linked: bool) -> Result<(), BatchError> {
         let Events { ids, links, .. } = self.events.as_deref_mut().expect("the batch is from `into_events`");
-        // One byte per key is left for links, which a later call may add.
-        check_key_beside(&self.keys, key, ids.size_bytes() + id.len() + size_of::<u32>() + self.deltas.len() + 1)?;
+        // From its first link on, a batch has one more byte per key.
+        let link_bytes = if is_linked || !links.is_empty() { self.deltas.len() + 1 } else { 0 };
+        check_key_beside(&self.keys, key, ids.size_bytes() + id.len() + size_of::<u32>() + link_bytes)?;
         ids.push(id);
-        if !links.is_empty() {
-            links.push(0);
+        if link_bytes > 0 {
+            links.resize(self.deltas.len(), 0);
+            links.push(is_linked.into());
         }
         self.keys.push(key);
         self.deltas.push(delta);
@@ -200,25 +208,25 @@ impl Batch {
     ) -> Result<(), EventError> {
         check_linked(keys.clone())?;
         let first = self.len();
-        let pushed = keys.into_iter().try_for_each(|key| self.push_event(key, delta, id));
-        if self.len() > first + usize::from(pushed.is_ok()) {
-            self.end_linked_call(first, pushed.is_ok());
+        let pushed = keys.enumerate().try_for_each(|(nth, key)| self.push_key_of_call(key, delta, id, nth > 0));
+        if pushed.is_err() && self.len() > first {
+            self.remove_call(first);
         }
         Ok(pushed?)
     }
 
-    /// Links the keys from a position on if their call `is_whole`, and removes them otherwise.
-    fn end_linked_call(&mut self, first: usize, is_whole: bool) {
+    /// Removes the last call, which begins at the position `first`.
+    #[cold]
+    fn remove_call(&mut self, first: usize) {
         let Events { ids, links, .. } = self.events.as_deref_mut().expect("the batch is from `into_events`");
-        if is_whole {
-            links.resize(first + 1, 0);
-            return links.resize(self.deltas.len(), 1);
-        }
         for column in [ids, &mut self.keys] {
             column.ends.truncate(first);
             column.bytes.truncate(column.ends.last().map_or(0, |end| *end as usize));
         }
         links.truncate(first);
+        if !links.contains(&1) {
+            links.clear();
+        }
         self.deltas.truncate(first);
     }
 

@@ -54,6 +54,12 @@ pub struct Calls {
 }
 
 impl Calls {
+    /// Whether any call has more than one key.
+    #[must_use]
+    pub fn has_links(&self) -> bool {
+        !self.links.is_empty()
+    }
+
     /// The positions of each call's keys in the batch.
     pub fn iter(&self) -> impl Iterator<Item = Range<usize>> {
         calls(&self.links, self.keys)
