@@ -27,8 +27,8 @@
 // Calls with event ids, such as [Counters.IncrementOnce] and [Counters.Reserve], are safe to retry
 // after any error.
 //
-// Series, TopOfPeriods, Ranks and Items can make several requests. Use the context to limit
-// their total time.
+// Series, TopOfPeriods, Ranks, Items, Usage, Holds and Erase can make several requests. Use the
+// context to limit their total time.
 package dkc
 
 import (
@@ -109,7 +109,7 @@ func (c *Client) Namespace(name string) Counters {
 // CreateNamespace creates a namespace, and returns its counters. It succeeds if the namespace
 // exists with the same settings, so it can be retried after any error.
 //
-// Options: [Min], [Max], [ResetEvery], [Calendar], [IDTTL], [ExistOK].
+// Options: [Min], [Max], [ResetEvery], [Calendar], [Metered], [IDTTL], [ExistOK].
 func (c *Client) CreateNamespace(ctx context.Context, name string, options ...Option) (Counters, error) {
 	counters := c.Namespace(name)
 	_, err := counters.do(ctx, request{operation: opCreateNamespace}, options)
@@ -129,6 +129,8 @@ type NamespaceSettings struct {
 	Min, Max int64
 	// IDTTL is as in [IDTTL]. It is 0 for the default of 24 hours.
 	IDTTL time.Duration
+	// Role says whether it is [Metered], or a companion.
+	Role Role
 	// ClosedThrough is the start of the last closed period, and Reopened that of the period that is
 	// open again. Both are zero if there is none. An incomplete closing is not included.
 	ClosedThrough, Reopened time.Time
@@ -164,7 +166,7 @@ func (c *Client) ForceClosePeriods(ctx context.Context, name string, through tim
 	return err
 }
 
-// ReopenPeriod opens the closed period that contains a time again, for a correction. The next
+// ReopenPeriod opens the closed period that contains a time again. The next
 // [Client.ClosePeriods] that covers it closes it.
 func (c *Client) ReopenPeriod(ctx context.Context, name string, at time.Time) error {
 	_, err := c.Namespace(name).At(at).do(ctx, request{operation: opReopenPeriod}, nil)

@@ -65,6 +65,8 @@ type destination struct {
 	flags, idTTLSeconds    uint32
 	minimum, maximum       int64
 	ttlMillis, lastSeconds uint64
+	// A namespace that is not metered refuses a whole batch with linked keys.
+	isLinked bool
 }
 
 func (r *request) destination(shard uint32) destination {
@@ -73,6 +75,7 @@ func (r *request) destination(shard uint32) destination {
 		flags: r.flags, idTTLSeconds: r.idTTLSeconds,
 		minimum: r.minimum, maximum: r.maximum,
 		ttlMillis: r.ttlMillis, lastSeconds: r.lastSeconds,
+		isLinked: r.isLinked(),
 	}
 }
 
@@ -164,7 +167,7 @@ func (d *driver) takeCalls() {
 			continue
 		}
 		to := c.destination(d.library.shardOf(&c.request))
-		if open[to] = append(open[to], c); len(open[to]) == c.operation.maxShared() {
+		if open[to] = append(open[to], c); len(open[to]) == c.maxShared() {
 			d.send(open[to], more)
 			delete(open, to)
 		}
@@ -192,8 +195,11 @@ func (d *driver) submit(g group, more bool) bool {
 	r := g[0].request
 	if len(g) > 1 {
 		r.batch, r.ids = d.sharedKeys.emptied(), d.sharedIDs.emptied()
+		r.also, r.alsoPerCall = batch{}, nil
 		for _, c := range g {
 			r.batch.add(&c.batch)
+			r.also.add(&c.also)
+			r.alsoPerCall = append(r.alsoPerCall, c.alsoPerCall...)
 			if c.operation.hasIDs() {
 				r.ids.add(&c.ids)
 			}
@@ -218,6 +224,11 @@ func (d *driver) submit(g group, more bool) bool {
 	case admission == wouldWait:
 		for _, c := range g {
 			d.letOthersPass(c)
+		}
+	case failure != nil && len(g) > 1 && r.isLinked():
+		// Nothing was sent. Only the library checks linked keys, and those of one call must not fail the others.
+		for _, c := range g {
+			d.ready = append(d.ready, group{c})
 		}
 	case failure != nil:
 		d.finish(g, reply{failure: failure})

@@ -95,14 +95,23 @@ func (c Code) kind() error {
 // Limit describes the bounds that caused a refusal.
 type Limit struct {
 	// Min and Max are the bounds of the call or the namespace. The smallest and the largest int64
-	// mean none.
+	// mean none. In a metered namespace, Max is the key's limit, unless that of the call is lower.
 	Min, Max int64
 	// ResetsAt is the end of the period, in a namespace with periods.
 	ResetsAt time.Time
 	// TTL is the time until the key expires, after a single increment with the option [TTL].
 	TTL time.Duration
-	// Held is the sum of the holds of the first refused key. They count against Max.
+	// Held is the sum of the holds of the refused key. They count against Max.
 	Held int64
+}
+
+// Refusal describes one entry of a batch that has failed with [ErrOutOfBounds].
+type Refusal struct {
+	// Position is its index in the batch.
+	Position int
+	// Key is its key, or a linked key that has no room. The entry's result has the count of this key.
+	Key   string
+	Limit Limit
 }
 
 // Error is the type of all errors that calls return. Get it with [errors.As].
@@ -113,8 +122,11 @@ type Error struct {
 	Code Code
 	// Message has the details.
 	Message string
-	// Limit is set with [ErrOutOfBounds].
+	// Key and Limit are those of the first refusal, with [ErrOutOfBounds].
+	Key   string
 	Limit Limit
+	// Refusals has each entry that a bound or a limit has refused.
+	Refusals []Refusal
 	// RequestID is the argument for [Client.Resolve], with ErrUnknown. It is empty while the write
 	// is still in flight; see [Error.Wait]. Keep it secret: it contains a session token.
 	RequestID string

@@ -31,8 +31,8 @@ type EventResult struct {
 // [Counters.At]. An event that is older than its TTL, and may already have been counted, then fails
 // with [ErrTooOld].
 //
-// Options: [Min], [Max], [IDTTL], [Unshared]. A bound that is not given is inherited from the
-// namespace.
+// Options: [Min], [Max], [IDTTL], [Also], [Unshared]. A bound that is not given is inherited from
+// the namespace.
 func (c Counters) IncrementOnce(ctx context.Context, key string, delta int64, id string, options ...Option) (count int64, isNew bool, err error) {
 	r := eventRequest(opIncrementOnce, key, delta, id)
 	r.shareable = r.shareable && c.driver.sharesEvents
@@ -43,7 +43,7 @@ func (c Counters) IncrementOnce(ctx context.Context, key string, delta int64, id
 
 // IncrementEvents applies events of one period in one request, as [Counters.IncrementOnce] does,
 // and returns their results in the same order. Limits and partial results are as in
-// [Counters.IncrementMany]; the ids count towards the size.
+// [Counters.IncrementMany]; the ids count towards the size. [AlsoEach] links keys.
 func (c Counters) IncrementEvents(ctx context.Context, events []Event, options ...Option) ([]EventResult, error) {
 	reply, err := c.doEvents(ctx, opIncrementOnce, events, options)
 	return reply.events(), err

@@ -4,6 +4,7 @@ package dkc
 
 import (
 	"context"
+	"math"
 	"time"
 )
 
@@ -39,6 +40,10 @@ type HoldResult struct {
 	// [ErrOutOfBounds].
 	Count, Held int64
 	State       State
+	// Limit is the key's limit including its top-ups, if HasLimit is true. Only a lookup in the
+	// current period of a [Metered] namespace sets them.
+	Limit    int64
+	HasLimit bool
 }
 
 // KeyID names a hold or an event.
@@ -58,8 +63,8 @@ type KeyID struct {
 // another amount fails with [ErrOtherContent]. In a namespace with periods, give [Counters.At] the
 // same time for all steps of one id.
 //
-// Options: [Max], [Unshared], and the [IDTTL] that Settle will get. A time that is too old for it
-// fails with [ErrTooOld].
+// Options: [Max], [Also], [Unshared], and the [IDTTL] that Settle will get. A time that is too old
+// for it fails with [ErrTooOld].
 func (c Counters) Reserve(ctx context.Context, key string, amount int64, id string, ttl time.Duration, options ...Option) (HoldResult, error) {
 	r := eventRequest(opReserve, key, amount, id)
 	r.shareable = r.shareable && amount > 0
@@ -80,7 +85,7 @@ func (c Counters) ReserveMany(ctx context.Context, events []Event, ttl time.Dura
 // It must not be negative. Otherwise this is like [Counters.IncrementOnce], and safe to retry
 // after any error.
 //
-// Options: [IDTTL], [Unshared].
+// Options: [IDTTL], [Also], [Unshared].
 func (c Counters) Settle(ctx context.Context, key string, amount int64, id string, options ...Option) (count int64, isNew bool, err error) {
 	r := eventRequest(opSettle, key, amount, id)
 	r.shareable = r.shareable && amount >= 0
@@ -98,32 +103,112 @@ func (c Counters) SettleMany(ctx context.Context, events []Event, options ...Opt
 
 // Release ends the hold of an id without counting, and reports whether there was one. The id can
 // be used again.
-func (c Counters) Release(ctx context.Context, key, id string) (bool, error) {
-	reply, err := c.do(ctx, eventRequest(opRelease, key, 0, id), nil)
+//
+// Options: [Also], [Unshared].
+func (c Counters) Release(ctx context.Context, key, id string, options ...Option) (bool, error) {
+	reply, err := c.do(ctx, eventRequest(opRelease, key, 0, id), options)
 	return err == nil && reply.first().Code == OK, err
 }
 
 // ReleaseMany ends several holds in one request, and returns the results in the same order. An id
 // without a hold has the code [NoKey], which is not an error. Limits and partial results are as in
 // [Counters.IncrementEvents].
-func (c Counters) ReleaseMany(ctx context.Context, holds []KeyID) ([]Result, error) {
-	reply, err := c.doEvents(ctx, opRelease, eventsOf(holds), nil)
+//
+// Options: [AlsoEach].
+func (c Counters) ReleaseMany(ctx context.Context, holds []KeyID, options ...Option) ([]Result, error) {
+	reply, err := c.doEvents(ctx, opRelease, eventsOf(holds), options)
 	return reply.results, err
 }
 
-// Lookup returns a key's count, the sum of its holds, and what became of an event id. The id may
+// Lookup returns a key's count, holds and limit, and what became of an event id. The id may
 // be empty. The read is linearizable.
 func (c Counters) Lookup(ctx context.Context, key, id string) (HoldResult, error) {
 	r := eventRequest(opLookup, key, 0, id)
 	r.shareable = false
 	reply, err := c.do(ctx, r, nil)
-	return firstOf(reply.holds), err
+	return firstOf(reply.lookups()), err
 }
 
 // LookupMany makes several lookups, and returns their results in the same order.
 func (c Counters) LookupMany(ctx context.Context, ids []KeyID) ([]HoldResult, error) {
 	reply, err := c.doEvents(ctx, opLookup, eventsOf(ids), nil)
-	return reply.holds, err
+	return reply.lookups(), err
+}
+
+func (r *reply) lookups() []HoldResult {
+	for i, limit := range r.limits {
+		if limit != math.MaxInt64 {
+			r.holds[i].Limit, r.holds[i].HasLimit = limit, true
+		}
+	}
+	return r.holds
+}
+
+// Hold is a reservation with all that its settle or release needs: the keys, the id and the time.
+type Hold struct {
+	// HoldResult is the outcome of the reservation. Do the work only if its State is [StateHeld].
+	HoldResult
+
+	counters     Counters
+	release      request
+	idTTLSeconds uint32
+}
+
+// Hold is like [Counters.Reserve], but its result can settle or release the reservation.
+func (c Counters) Hold(ctx context.Context, key string, amount int64, id string, ttl time.Duration, options ...Option) (Hold, error) {
+	reserve := eventRequest(opReserve, key, amount, id)
+	for _, option := range options {
+		option(&reserve)
+	}
+	release := eventRequest(opRelease, key, 0, id)
+	release.also, release.alsoPerCall, release.shareable = reserve.also, reserve.alsoPerCall, reserve.shareable
+	release.invalid = reserve.invalid
+
+	result, err := c.Reserve(ctx, key, amount, id, ttl, options...)
+	return Hold{HoldResult: result, counters: c, release: release, idTTLSeconds: reserve.idTTLSeconds}, err
+}
+
+// Settle ends the hold, and counts the true amount once on all its keys, as [Counters.Settle] does.
+func (h Hold) Settle(ctx context.Context, amount int64) (count int64, isNew bool, err error) {
+	r := h.release
+	r.operation, r.batch.deltas, r.idTTLSeconds = opSettle, []int64{amount}, h.idTTLSeconds
+	r.shareable = r.shareable && amount >= 0
+	reply, err := h.do(ctx, r)
+	result := firstOf(reply.events())
+	return result.Count, result.IsNew, err
+}
+
+// Release ends the hold on all its keys without counting, and reports whether it was still there.
+func (h Hold) Release(ctx context.Context) (bool, error) {
+	reply, err := h.do(ctx, h.release)
+	return err == nil && reply.first().Code == OK, err
+}
+
+func (h Hold) do(ctx context.Context, r request) (reply, error) {
+	r.require(h.counters.driver != nil, "the Hold is not from Counters.Hold")
+	return h.counters.do(ctx, r, nil)
+}
+
+// ListedHold is a live hold of a key.
+type ListedHold struct {
+	// Handle is the argument for [Counters.ReleaseHandle].
+	Handle string
+	Amount int64
+	// Deadline is the time until which it lasts at least, unless it is settled or released.
+	Deadline time.Time
+}
+
+// Holds lists the live holds of a key.
+func (c Counters) Holds(ctx context.Context, key string) ([]ListedHold, error) {
+	reply, err := c.do(ctx, request{operation: opHolds, batch: batchOfOne(key, 0)}, nil)
+	return reply.listedHolds, err
+}
+
+// ReleaseHandle is like [Counters.Release], for a hold from [Counters.Holds] and all that are
+// linked with it. It needs the count permission.
+func (c Counters) ReleaseHandle(ctx context.Context, key, handle string) (bool, error) {
+	reply, err := c.do(ctx, request{operation: opReleaseHandle, batch: batchOfOne(key, 0), id: handle}, nil)
+	return err == nil && reply.first().Code == OK, err
 }
 
 func eventsOf(ids []KeyID) []Event {

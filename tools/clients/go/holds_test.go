@@ -31,12 +31,12 @@ func TestEachHoldOfABatchHasItsOwnResult(t *testing.T) {
 	counters := newNamespace(t, open(t, secure(t)), Max(10))
 	holds, err := counters.ReserveMany(background, []Event{{"a", 6, "x"}, {"a", 5, "y"}, {"a", 7, "x"}, {"a", 4, "z"}}, time.Hour)
 	equal(t, matches(t, err, ErrPartial, ErrOutOfBounds).Limit, Limit{Min: math.MinInt64, Max: 10, Held: 6})
-	equal(t, holds, []HoldResult{{OK, 0, 6, StateHeld}, {ErrOutOfBounds, 0, 6, StateRefused}, {Code: ErrOtherContent}, {OK, 0, 10, StateHeld}})
+	equal(t, holds, []HoldResult{{Held: 6, State: StateHeld}, {Code: ErrOutOfBounds, Held: 6, State: StateRefused}, {Code: ErrOtherContent}, {Held: 10, State: StateHeld}})
 	equal(t, matches(t, failure(counters.Increment(background, "a", 1)), ErrRefused, ErrOutOfBounds).Limit.Held, 10)
 
 	equal(t, must(counters.SettleMany(background, []Event{{"a", 20, "x"}, {"a", 20, "x"}})), []EventResult{{OK, 20, true}, {OK, 20, false}})
 	equal(t, must(counters.LookupMany(background, []KeyID{{"a", "x"}, {"a", "z"}, {"a", ""}, {"b", "x"}})),
-		[]HoldResult{{OK, 20, 4, StateCounted}, {OK, 20, 4, StateHeld}, {OK, 20, 4, StateUnknown}, {}})
+		[]HoldResult{{Count: 20, Held: 4, State: StateCounted}, {Count: 20, Held: 4, State: StateHeld}, {Count: 20, Held: 4, State: StateUnknown}, {}})
 	equal(t, must(counters.ReleaseMany(background, []KeyID{{"a", "x"}, {"a", "z"}})), []Result{{Code: NoKey}, {Code: OK}})
 }
 
@@ -70,11 +70,11 @@ func TestCallersOfSharedHoldsGetTheirOwnOutcomes(t *testing.T) {
 	equal(t, len(m.driver.inFlight), 2)
 	m.run()
 
-	equal(t, must(first()), HoldResult{OK, 0, 6, StateHeld})
+	equal(t, must(first()), HoldResult{Held: 6, State: StateHeld})
 	equal(t, matches(t, failure(tooMuch()), ErrRefused, ErrOutOfBounds).Limit.Held, 6)
 	matches(t, failure(zero()), ErrInvalid)
 	matches(t, failure(noID()), ErrRefused, ErrTooLarge)
-	equal(t, must(last()), HoldResult{OK, 0, 10, StateHeld})
+	equal(t, must(last()), HoldResult{Held: 10, State: StateHeld})
 	equal(t, []bool{must(missing()), must(held())}, []bool{false, true})
 }
 

@@ -9,7 +9,8 @@ enum {
     GO_INCREMENT, GO_GET, GO_DELETE, GO_SET, GO_EXPIRE, GO_TOP, GO_RESOLVE, GO_CREATE_NAMESPACE,
     GO_SERIES, GO_TOP_OF_PERIODS, GO_RANK, GO_LIST, GO_LIST_NAMESPACES, GO_SET_NAMESPACE, GO_CLEAR_NAMESPACE, GO_DROP_NAMESPACE,
     GO_INCREMENT_ONCE, GO_THROTTLE, GO_RESERVE, GO_SETTLE, GO_RELEASE, GO_LOOKUP, GO_RANGE,
-    GO_CLOSE_PERIODS, GO_FORCE_CLOSE_PERIODS, GO_REOPEN_PERIOD, GO_REOPEN_ALL_PERIODS, GO_RANKS, GO_AROUND
+    GO_CLOSE_PERIODS, GO_FORCE_CLOSE_PERIODS, GO_REOPEN_PERIOD, GO_REOPEN_ALL_PERIODS, GO_RANKS, GO_AROUND,
+    GO_CORRECT, GO_ERASE, GO_USAGE, GO_HOLDS, GO_RELEASE_HANDLE
 };
 
 // Go may not pass a struct that points to Go's memory, so this function puts the pointers in.
@@ -18,10 +19,13 @@ static int32_t go_submit(dkc_client *client, int operation, dkc_request request,
                          uint32_t count, const uint8_t *keys, const uint32_t *ends, const int64_t *deltas,
                          const uint8_t *ids, const uint32_t *id_ends, uint32_t id_ttl_seconds, uint32_t unit, const char *zone,
                          uint64_t offset, uint32_t k, uint32_t periods, uint32_t period_seconds, int64_t periods_kept,
-                         const char *id, uint64_t tag) {
+                         uint32_t also_count, const uint8_t *also_keys, const uint32_t *also_ends, const uint32_t *per_call,
+                         int64_t above_percent, const char *id, uint64_t tag) {
     // An empty key has no address in Go.
     dkc_batch batch = {.size = sizeof batch, .count = count, .keys = keys ? keys : (const uint8_t *)"", .ends = ends, .deltas = deltas};
     dkc_event_ids event_ids = {.size = sizeof event_ids, .ttl_seconds = id_ttl_seconds, .ids = ids, .ends = id_ends};
+    dkc_also also = {.size = sizeof also, .count = also_count, .keys = also_keys, .ends = also_ends, .per_call = per_call};
+    request.also = also_count > 0 ? &also : NULL;
     bucket.size = sizeof bucket;
     request.size = sizeof request;
     request.namespace_name = namespace_name;
@@ -33,6 +37,11 @@ static int32_t go_submit(dkc_client *client, int operation, dkc_request request,
     case GO_SETTLE: return dkc_settle(client, &batch, &event_ids, &request, tag);
     case GO_RELEASE: return dkc_release(client, &batch, &event_ids, &request, tag);
     case GO_LOOKUP: return dkc_lookup(client, &batch, &event_ids, &request, tag);
+    case GO_CORRECT: return dkc_correct(client, &batch, &event_ids, &request, tag);
+    case GO_ERASE: return dkc_erase(client, batch.keys, ends[0], &request, tag);
+    case GO_USAGE: return dkc_usage(client, batch.keys, ends[0], above_percent, &request, tag);
+    case GO_HOLDS: return dkc_holds(client, batch.keys, ends[0], &request, tag);
+    case GO_RELEASE_HANDLE: return dkc_release_handle(client, batch.keys, ends[0], id, &request, tag);
     case GO_THROTTLE: return dkc_throttle(client, &batch, &bucket, &request, tag);
     case GO_GET: return dkc_get(client, &batch, &request, tag);
     case GO_DELETE: return dkc_delete(client, &batch, &request, tag);
@@ -79,13 +88,15 @@ const (
 	MaxBatchKeys = C.DKC_BATCH_KEYS_MAX // The maximum number of keys in a batch: 16,384.
 	MaxTopKeys   = C.DKC_TOP_KEYS_MAX   // The largest k for [Counters.Top]: 10,000.
 	MaxIDBytes   = C.DKC_ID_BYTES_MAX   // The maximum length of an event id: 256.
+	MaxAlsoKeys  = C.DKC_ALSO_KEYS_MAX  // The maximum number of keys for [Also]: 8.
 )
 
 const (
 	maxBatchBytes = C.DKC_BATCH_BYTES_MAX
 	// A batch with this many keys or events fits into a request, however long they are.
-	maxSharedKeys   = maxBatchBytes / (MaxKeyBytes + C.DKC_KEY_OVERHEAD_BYTES)
-	maxSharedEvents = maxBatchBytes / (MaxKeyBytes + MaxIDBytes + C.DKC_EVENT_OVERHEAD_BYTES)
+	maxSharedKeys        = maxBatchBytes / (MaxKeyBytes + C.DKC_KEY_OVERHEAD_BYTES)
+	maxSharedEvents      = maxBatchBytes / (MaxKeyBytes + MaxIDBytes + C.DKC_EVENT_OVERHEAD_BYTES)
+	maxSharedLinkedCalls = maxBatchBytes / (MaxKeyBytes + MaxIDBytes + C.DKC_EVENT_OVERHEAD_BYTES + 1) / (1 + MaxAlsoKeys)
 
 	flagMinimum  = C.DKC_MINIMUM
 	flagMaximum  = C.DKC_MAXIMUM
@@ -94,6 +105,13 @@ const (
 	flagLocal    = C.DKC_LOCAL
 	flagExistOK  = C.DKC_EXIST_OK
 	flagFailFast = C.DKC_FAIL_FAST
+	flagMetered  = C.DKC_METERED
+	flagGroups   = C.DKC_GROUPS
+
+	roleNone    = C.DKC_ROLE_NONE
+	roleMetered = C.DKC_ROLE_METERED
+	roleLimits  = C.DKC_ROLE_LIMITS
+	roleTopUps  = C.DKC_ROLE_TOPUPS
 
 	defaultRetention = C.DKC_DEFAULT_RETENTION
 
@@ -197,6 +215,11 @@ const (
 	opForceClose       operation = C.GO_FORCE_CLOSE_PERIODS
 	opReopenPeriod     operation = C.GO_REOPEN_PERIOD
 	opReopenAllPeriods operation = C.GO_REOPEN_ALL_PERIODS
+	opCorrect          operation = C.GO_CORRECT
+	opErase            operation = C.GO_ERASE
+	opUsage            operation = C.GO_USAGE
+	opHolds            operation = C.GO_HOLDS
+	opReleaseHandle    operation = C.GO_RELEASE_HANDLE
 )
 
 // library is a client of libdkc, for one goroutine at a time. All cgo and unsafe code is in this
@@ -295,7 +318,9 @@ func (l library) submit(r *request, tag uint64, more bool) (*Error, admission) {
 	status := C.go_submit(l.client, C.int(r.operation), options, bucket, cString(r.scope.namespace),
 		C.uint32_t(len(b.ends)), (*C.uint8_t)(address(b.keys)), (*C.uint32_t)(address(b.ends)), (*C.int64_t)(address(b.deltas)),
 		(*C.uint8_t)(address(r.ids.keys)), (*C.uint32_t)(address(r.ids.ends)), C.uint32_t(r.idTTLSeconds), C.uint32_t(r.unit), cString(r.zone),
-		C.uint64_t(r.offset), C.uint32_t(r.k), C.uint32_t(r.periods), C.uint32_t(r.periodSeconds), C.int64_t(r.periodsKept), cString(r.id), C.uint64_t(tag))
+		C.uint64_t(r.offset), C.uint32_t(r.k), C.uint32_t(r.periods), C.uint32_t(r.periodSeconds), C.int64_t(r.periodsKept),
+		C.uint32_t(len(r.also.ends)), (*C.uint8_t)(address(r.also.keys)), (*C.uint32_t)(address(r.also.ends)), (*C.uint32_t)(address(r.alsoPerCall)),
+		C.int64_t(r.abovePercent), cString(r.id), C.uint64_t(tag))
 	switch status {
 	case C.DKC_OK:
 		return nil, admitted
@@ -340,11 +365,6 @@ func (l library) next() (tag uint64, r reply, ok bool) {
 		if len(r.results) == 1 {
 			r.limit.TTL = r.results[0].TTL
 		}
-		first := 0
-		for first < len(r.results)-1 && r.results[first].Code != r.failure.Code {
-			first++
-		}
-		r.explain(r.failure, first)
 	}
 	return uint64(result.tag), r, true
 }
@@ -381,6 +401,16 @@ func (r *reply) copyColumns(result *C.dkc_result) {
 			r.holds[i].State = State(state)
 		}
 	}
+	for _, limit := range column(result.limits, count) {
+		r.limits = append(r.limits, int64(limit))
+	}
+	for _, index := range column(result.key_indexes, count) {
+		r.keyIndexes = append(r.keyIndexes, int(index))
+	}
+	for i, deadline := range column(result.deadlines, count) {
+		handle := C.GoString(&column(result.handles, count*C.DKC_HANDLE_BYTES)[i*C.DKC_HANDLE_BYTES])
+		r.listedHolds = append(r.listedHolds, ListedHold{Handle: handle, Amount: r.results[i].Count, Deadline: timeOf(deadline)})
+	}
 	for _, millis := range column(result.waits_ms, count) {
 		r.waits = append(r.waits, durationOf(millis, time.Millisecond))
 	}
@@ -405,6 +435,7 @@ func (r *reply) copyColumns(result *C.dkc_result) {
 			Min:   int64(column(result.minimums, count)[i]),
 			Max:   int64(column(result.maximums, count)[i]),
 			IDTTL: time.Duration(column(result.id_ttl_seconds, count)[i]) * time.Second,
+			Role:  Role(column(result.roles, count)[i]),
 
 			ClosedThrough: timeOf(column(result.closed_through, count)[i]),
 			Reopened:      timeOf(column(result.reopened, count)[i]),

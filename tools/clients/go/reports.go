@@ -87,10 +87,12 @@ func (c Counters) Range(ctx context.Context, offset, k int) (Reading, error) {
 // Items calls each for every key that begins with prefix, in no particular order. It stops at the
 // first error, and returns it. All keys are from one period, and none appears twice. After
 // [ErrScanLost], start the listing again.
-func (c Counters) Items(ctx context.Context, prefix string, each func(key string, count int64) error) error {
+//
+// Options: [Groups].
+func (c Counters) Items(ctx context.Context, prefix string, each func(key string, count int64) error, options ...Option) error {
 	r := request{operation: opList, batch: batchOfOne(prefix, 0)}
 	for {
-		page, err := c.do(ctx, r, nil)
+		page, err := c.do(ctx, r, options)
 		if err != nil {
 			return err
 		}

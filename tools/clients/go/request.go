@@ -21,7 +21,10 @@ type request struct {
 	operation                 operation
 	scope                     scope
 	batch                     batch
-	ids                       batch // Its keys are the event ids.
+	ids                       batch    // Its keys are the event ids.
+	also                      batch    // The linked keys, one call after another.
+	alsoPerCall               []uint32 // How many of them each call has. Empty if there are none.
+	abovePercent              int64    // -1 for all keys.
 	idTTLSeconds              uint32
 	bucket                    Bucket
 	unit                      CalendarUnit
@@ -33,8 +36,8 @@ type request struct {
 	timeout                   time.Duration // 0 for that of the client.
 	k, periods, periodSeconds uint32
 	periodsKept               int64  // -1 leaves the retention as it is.
-	id                        string // A request id, or the cursor of a listing.
-	shareable                 bool   // It has one key, and may be sent in a batch with others.
+	id                        string // A request id, a handle, or the cursor of a listing.
+	shareable                 bool   // It has one call, and may be sent in a batch with others.
 	invalid                   string // What is wrong with the arguments, if anything.
 }
 
@@ -46,7 +49,7 @@ func (r *request) require(condition bool, otherwise string) {
 
 func (o operation) writes() bool {
 	switch o {
-	case opGet, opTop, opResolve, opSeries, opTopOfPeriods, opRank, opRanks, opAround, opRange, opList, opListNamespaces, opLookup:
+	case opGet, opTop, opResolve, opSeries, opTopOfPeriods, opRank, opRanks, opAround, opRange, opList, opListNamespaces, opLookup, opUsage, opHolds:
 		return false
 	}
 	return true
@@ -57,11 +60,18 @@ func (o operation) hasIDs() bool {
 }
 
 // maxShared is how many calls may share a batch.
-func (o operation) maxShared() int {
-	if o.hasIDs() {
+func (r *request) maxShared() int {
+	switch {
+	case r.isLinked():
+		return maxSharedLinkedCalls
+	case r.operation.hasIDs():
 		return maxSharedEvents
 	}
 	return maxSharedKeys
+}
+
+func (r *request) isLinked() bool {
+	return len(r.alsoPerCall) > 0
 }
 
 func hasValidLength(text string, maxBytes int) bool {
@@ -80,11 +90,21 @@ func (b batch) emptied() batch {
 	return batch{b.keys[:0], b.ends[:0], b.deltas[:0]}
 }
 
-// add appends a batch of one key.
-func (b *batch) add(one *batch) {
-	b.keys = append(b.keys, one.keys...)
-	b.ends = append(b.ends, uint32(len(b.keys)))
-	b.deltas = append(b.deltas, one.deltas...)
+// add appends another batch.
+func (b *batch) add(other *batch) {
+	for _, end := range other.ends {
+		b.ends = append(b.ends, uint32(len(b.keys))+end)
+	}
+	b.keys = append(b.keys, other.keys...)
+	b.deltas = append(b.deltas, other.deltas...)
+}
+
+func (b *batch) key(i int) string {
+	start := uint32(0)
+	if i > 0 {
+		start = b.ends[i-1]
+	}
+	return string(b.keys[start:b.ends[i]])
 }
 
 func batchOfOne(key string, delta int64) batch {
@@ -115,22 +135,25 @@ func batchOf(count int, key func(int) string) (batch, error) {
 
 // reply is a copy of one result of the library.
 type reply struct {
-	failure    *Error   // nil after success.
-	results    []Result // One for each key, or none if the failure is about the whole request.
-	keys       []string
-	duplicates []bool
-	holds      []HoldResult
-	waits      []time.Duration
-	maxErrors  []uint64
-	since      time.Time
-	age        time.Duration
-	resolution Resolution
-	limit      Limit
-	rank       int
-	ranks      []int
-	cursor     string
-	series     []PeriodCount
-	namespaces []NamespaceSettings
+	failure     *Error   // nil after success.
+	results     []Result // One for each key, or none if the failure is about the whole request.
+	keys        []string
+	duplicates  []bool
+	holds       []HoldResult
+	limits      []int64
+	keyIndexes  []int
+	listedHolds []ListedHold
+	waits       []time.Duration
+	maxErrors   []uint64
+	since       time.Time
+	age         time.Duration
+	resolution  Resolution
+	limit       Limit
+	rank        int
+	ranks       []int
+	cursor      string
+	series      []PeriodCount
+	namespaces  []NamespaceSettings
 }
 
 // err avoids an error that is not nil but holds a nil pointer.
@@ -171,26 +194,50 @@ func (r *reply) part(i int) reply {
 		failure.Shared = failure.RequestID != ""
 		return reply{failure: &failure}
 	}
-	part := reply{results: r.results[i : i+1 : i+1]}
-	if r.duplicates != nil {
-		part.duplicates = r.duplicates[i : i+1 : i+1]
-	}
-	if r.holds != nil {
-		part.holds = r.holds[i : i+1 : i+1]
-	}
+	part := reply{results: rowOf(r.results, i), duplicates: rowOf(r.duplicates, i), holds: rowOf(r.holds, i)}
 	if code := r.results[i].Code; code != OK && code != NoKey {
 		part.failure = &Error{Kind: code.kind(), Code: code, Message: code.Error()}
-		r.explain(part.failure, i)
+		part.limit, part.limits, part.keyIndexes = r.limit, rowOf(r.limits, i), rowOf(r.keyIndexes, i)
 	}
 	return part
 }
 
-// explain adds the reply's limit to an error that it has caused for the i-th key.
-func (r *reply) explain(failure *Error, i int) {
-	if failure.Code == ErrOutOfBounds {
-		failure.Limit = r.limit
-		if r.holds != nil {
-			failure.Limit.Held = r.holds[i].Held
+// rowOf returns a column with only its i-th value, or nil if the reply lacks that column.
+func rowOf[T any](values []T, i int) []T {
+	if values == nil {
+		return nil
+	}
+	return values[i : i+1 : i+1]
+}
+
+// explain adds the keys without room, and their limits, to the reply's error.
+func (r *reply) explain(sent *request) {
+	if r.failure == nil {
+		return
+	}
+	firstLinked := 0
+	for i, result := range r.results {
+		if result.Code == ErrOutOfBounds {
+			refusal := Refusal{Position: i, Key: sent.batch.key(i), Limit: r.limit}
+			if r.keyIndexes != nil && r.keyIndexes[i] > 0 {
+				refusal.Key = sent.also.key(firstLinked + r.keyIndexes[i] - 1)
+			}
+			if r.limits != nil {
+				refusal.Limit.Max = r.limits[i]
+			}
+			if r.holds != nil {
+				refusal.Limit.Held = r.holds[i].Held
+			}
+			r.failure.Refusals = append(r.failure.Refusals, refusal)
+		}
+		if sent.isLinked() {
+			firstLinked += int(sent.alsoPerCall[i])
+		}
+	}
+	if first := firstOf(r.failure.Refusals); r.failure.Code == ErrOutOfBounds {
+		r.failure.Key, r.failure.Limit = first.Key, first.Limit
+		if sent.isLinked() {
+			r.failure.Message = first.Key + ": " + r.failure.Message
 		}
 	}
 }
@@ -210,6 +257,7 @@ func (c *call) finish(r reply) {
 	if c.expiry != nil {
 		c.expiry.Stop()
 	}
+	r.explain(&c.request)
 	c.reply = r
 	close(c.done)
 }

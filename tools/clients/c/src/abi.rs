@@ -1,5 +1,6 @@
 //! The structs and constants of `include/dkc.h`, where each one is documented. `ffi::abi_tests` compares the two.
 
+use dkc::client::HoldHandle;
 use std::ffi::c_char;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,12 +38,15 @@ pub(crate) const MORE: u32 = 256;
 pub(crate) const MORE_PER_CONNECTION: u32 = 512;
 pub(crate) const YIELD: u32 = 1024;
 pub(crate) const FAIL_FAST: u32 = 2048;
+pub(crate) const METERED: u32 = 4096;
+pub(crate) const GROUPS: u32 = 8192;
 
 pub(crate) const DEFAULT_RETENTION: u32 = i32::MAX as u32;
 
 pub(crate) const KEY_OVERHEAD_BYTES: usize = 12;
 pub(crate) const TTL_KEY_OVERHEAD_BYTES: usize = 256;
 pub(crate) const EVENT_OVERHEAD_BYTES: usize = 16;
+pub(crate) const HANDLE_BYTES: usize = 2 * HoldHandle::BYTES + 1;
 
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
@@ -78,6 +82,30 @@ pub(crate) struct DkcEventIds {
 
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
+pub(crate) struct DkcAlso {
+    pub(crate) size: u32,
+    pub(crate) count: u32,
+    pub(crate) keys: *const std::ffi::c_void,
+    pub(crate) ends: *const u32,
+    pub(crate) per_call: *const u32,
+}
+
+#[derive(Clone, Copy, Default)]
+#[repr(C)]
+pub(crate) struct DkcHold {
+    pub(crate) size: u32,
+    pub(crate) id_ttl_seconds: u32,
+    pub(crate) namespace_name: *const c_char,
+    pub(crate) at: u64,
+    pub(crate) also: *const DkcAlso,
+    pub(crate) key: *const std::ffi::c_void,
+    pub(crate) key_bytes: usize,
+    pub(crate) id: *const std::ffi::c_void,
+    pub(crate) id_bytes: usize,
+}
+
+#[derive(Clone, Copy, Default)]
+#[repr(C)]
 pub(crate) struct DkcBucket {
     pub(crate) size: u32,
     pub(crate) force: u32,
@@ -99,6 +127,7 @@ pub(crate) struct DkcRequest {
     pub(crate) last_seconds: u64,
     pub(crate) timeout_us: u64,
     pub(crate) id_ttl_seconds: u64,
+    pub(crate) also: *const DkcAlso,
 }
 
 #[derive(Clone, Copy)]
@@ -144,6 +173,11 @@ pub(crate) struct DkcResult {
     pub(crate) reopened: *const u64,
     pub(crate) id_ttl_seconds: *const u32,
     pub(crate) ranks: *const u64,
+    pub(crate) limits: *const i64,
+    pub(crate) key_indexes: *const u8,
+    pub(crate) roles: *const u8,
+    pub(crate) handles: *const c_char,
+    pub(crate) deadlines: *const u64,
 }
 
 impl DkcResult {
@@ -189,5 +223,10 @@ impl DkcResult {
         reopened: std::ptr::null(),
         id_ttl_seconds: std::ptr::null(),
         ranks: std::ptr::null(),
+        limits: std::ptr::null(),
+        key_indexes: std::ptr::null(),
+        roles: std::ptr::null(),
+        handles: std::ptr::null(),
+        deadlines: std::ptr::null(),
     };
 }

@@ -8,17 +8,18 @@ use dkc::client::expiry::ExpiringIncrement;
 use dkc::client::report::{Page, Rank, Rows, RowsAround, Series, TopOfPeriods};
 use dkc::client::request_id::RequestId;
 use dkc::client::{
-    BoundedCount, Calendar, ClientError, EventOptions, IncrementOptions, Limit, NamespaceInfo, Periods, ReserveOptions,
-    Throttle, ThrottleError, resolved,
+    BoundedCount, Calendar, Calls, ClientError, EventOptions, IncrementOptions, Limit, Metering, NamespaceInfo,
+    Periods, ReserveOptions, Throttle, ThrottleError, resolved,
 };
 use dkc::types::error::ErrorCode;
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::BATCH_KEYS_MAX;
 use dkc::types::limits::EVENT_TTL_SECONDS_DEFAULT;
+use dkc::types::metering::is_group;
 use dkc::types::operation::{Outcome as OperationOutcome, Verdict};
 use dkc::types::update::Bounds;
 use dkc::wire::client::{GetReply, IncrementReply, TopKReply};
-use holds::Holds;
+use holds::{Quotas, cause_of_call};
 use std::borrow::Cow;
 use std::ffi::CString;
 use std::ptr::null;
@@ -44,16 +45,17 @@ pub(crate) enum Kind {
     /// Operations that replace counts or TTLs.
     Replacing,
     /// Increments with ids.
-    Events { options: EventOptions },
+    Events { options: EventOptions, calls: Calls },
     /// Reservations.
-    Reserving { options: ReserveOptions },
+    Reserving { options: ReserveOptions, calls: Calls },
     /// Releases of holds.
-    Releasing,
+    Releasing { calls: Calls },
     /// Throttles that differ only in their costs.
     Throttles { throttle: Throttle, costs: Vec<i64> },
-    /// The creation of a namespace. If it is refused, an existing one will do if its periods have `or_find` seconds.
-    Creating { name: String, or_find: Option<u32> },
-    /// Another change of a namespace.
+    /// The creation of a namespace. If it is refused, an existing one will do if it has the seconds per period and the
+    /// role in `or_find`.
+    Creating { name: String, or_find: Option<(u32, Metering)> },
+    /// Another change of a namespace, or an erasure.
     Changing,
     /// A read of holds and event ids.
     Lookup,
@@ -88,6 +90,11 @@ impl Failure {
     /// The Rust client has refused the arguments.
     pub(crate) fn invalid(error: ClientError) -> Failure {
         Failure::usage(Failure::from(error).text)
+    }
+
+    /// An error that may be due to the caller's arguments.
+    pub(crate) fn of_arguments(error: ClientError) -> Failure {
+        if error.code() == Some(ErrorCode::Malformed) { Failure::invalid(error) } else { error.into() }
     }
 
     pub(crate) fn refused(code: ErrorCode, text: String) -> Failure {
@@ -136,12 +143,12 @@ pub(crate) struct Outcome {
     rank: u64,
     duplicates: Cow<'static, [u8]>,
     waits_ms: Vec<u64>,
-    holds: Option<Box<Holds>>,
+    quotas: Option<Box<Quotas>>,
     listing: Option<Box<Listing>>,
 }
 
-/// The columns that only lists of keys, periods or namespaces have. They are boxed, because every outcome is moved
-/// several times.
+/// The columns that only lists of keys, periods, holds or namespaces have. They are boxed, because every outcome is
+/// moved several times.
 #[derive(Debug, Default)]
 struct Listing {
     keys: PackedKeys,
@@ -159,6 +166,10 @@ struct Listing {
     reopened: Vec<u64>,
     id_ttl_seconds: Vec<u32>,
     ranks: Vec<u64>,
+    roles: Vec<u8>,
+    /// Each ends with a zero byte.
+    handles: Vec<u8>,
+    deadlines: Vec<u64>,
 }
 
 impl Listing {
@@ -181,6 +192,9 @@ impl Listing {
         view.reopened = column(&self.reopened);
         view.id_ttl_seconds = column(&self.id_ttl_seconds);
         view.ranks = column(&self.ranks);
+        view.roles = column(&self.roles);
+        view.handles = column(&self.handles).cast();
+        view.deadlines = column(&self.deadlines);
     }
 }
 
@@ -211,6 +225,7 @@ impl From<Vec<NamespaceInfo>> for Outcome {
             listing.minimums.push(namespace.bounds.minimum);
             listing.maximums.push(namespace.bounds.maximum);
             listing.units.push(unit);
+            listing.roles.push(namespace.metering as u8);
             let is_default = namespace.id_ttl_seconds == EVENT_TTL_SECONDS_DEFAULT;
             listing.id_ttl_seconds.push(if is_default { 0 } else { namespace.id_ttl_seconds });
             listing.zones.push(zone.as_bytes());
@@ -260,27 +275,20 @@ impl From<Option<RowsAround>> for Outcome {
     }
 }
 
-impl From<Page> for Outcome {
-    fn from(Page { keys, counts, next }: Page) -> Outcome {
-        let cursor = next.and_then(|cursor| c_string(&cursor.to_string()));
-        Outcome::of_listing(counts, Listing { keys, cursor, ..Listing::default() })
-    }
-}
-
 impl Outcome {
     pub(crate) fn new(kind: &Kind, result: Result<Answer, ClientError>) -> Outcome {
         let outcome = match result {
-            Ok(Answer::Incremented(reply)) if let Kind::Events { options } = kind => {
-                Outcome::of_events(*options, reply)
+            Ok(Answer::Incremented(reply)) if let Kind::Events { options, calls } = kind => {
+                Outcome::of_events(*options, calls, reply)
             }
             Ok(Answer::Incremented(reply)) if let Kind::Throttles { throttle, costs } = kind => {
                 Outcome::of_throttles(*throttle, costs, &reply)
             }
-            Ok(Answer::Incremented(reply)) if let Kind::Reserving { options } = kind => {
-                Outcome::of_reserves(*options, &reply).unwrap_or_else(Outcome::from)
+            Ok(Answer::Incremented(reply)) if let Kind::Reserving { options, calls } = kind => {
+                Outcome::of_reserves(*options, calls, &reply).unwrap_or_else(Outcome::from)
             }
-            Ok(Answer::Incremented(reply)) if let Kind::Releasing = kind => {
-                Outcome::of_releases(&reply).unwrap_or_else(Outcome::from)
+            Ok(Answer::Incremented(reply)) if let Kind::Releasing { calls } = kind => {
+                Outcome::of_releases(calls, &reply).unwrap_or_else(Outcome::from)
             }
             Ok(Answer::Incremented(reply)) => Outcome::of_write(kind, reply),
             Ok(Answer::Counts(reply)) if let Kind::Lookup = kind => {
@@ -326,9 +334,8 @@ impl Outcome {
             waits_ms: column(&self.waits_ms),
             ..DkcResult::EMPTY
         };
-        if let Some(holds) = &self.holds {
-            view.held = column(&holds.held);
-            view.states = column(&holds.states);
+        if let Some(quotas) = &self.quotas {
+            quotas.show(&mut view);
         }
         if let Some(listing) = &self.listing {
             listing.show(&mut view);
@@ -339,13 +346,14 @@ impl Outcome {
     /// Whether C can read `count` values of each column. The replies of a faulty server must not break that.
     fn is_consistent(&self) -> bool {
         let (keys, errors) = self.listing.as_ref().map_or((0, 0), |listing| (listing.keys.len(), listing.errors.len()));
-        let held = self.holds.as_ref().map_or(0, |holds| holds.held.len());
-        let lengths = [self.counts.len(), self.codes.len(), self.ttls_ms.len(), self.added.len(), keys, errors, held];
+        let (held, limits) = self.quotas.as_ref().map_or((0, 0), |quotas| (quotas.held.len(), quotas.limits.len()));
+        let lengths =
+            [self.counts.len(), self.codes.len(), self.ttls_ms.len(), self.added.len(), keys, errors, held, limits];
         self.count <= BATCH_KEYS_MAX && lengths.iter().all(|length| [0, self.count].contains(length))
     }
 
     /// An outcome with a row for each count. It has codes of its own, because it can have more rows than `ALL_OK`.
-    fn of_rows(counts: Vec<i64>) -> Outcome {
+    pub(crate) fn of_rows(counts: Vec<i64>) -> Outcome {
         Outcome { count: counts.len(), codes: vec![OK; counts.len()], counts, ..Outcome::default() }
     }
 
@@ -357,6 +365,18 @@ impl Outcome {
         let mut keys = PackedKeys::default();
         rows.iter().for_each(|(key, _)| keys.push(key));
         Outcome::of_listing(rows.iter().map(|(_, count)| *count).collect(), Listing { keys, ..Listing::default() })
+    }
+
+    pub(crate) fn of_page(Page { mut keys, mut counts, next }: Page, groups_only: bool) -> Outcome {
+        if groups_only {
+            let (all_keys, all_counts) = (std::mem::take(&mut keys), std::mem::take(&mut counts));
+            for (key, count) in all_keys.iter().zip(all_counts).filter(|(key, _)| is_group(key)) {
+                keys.push(key);
+                counts.push(count);
+            }
+        }
+        let cursor = next.and_then(|cursor| c_string(&cursor.to_string()));
+        Outcome::of_listing(counts, Listing { keys, cursor, ..Listing::default() })
     }
 
     pub(crate) fn of_series(series: &Series, calendar: Option<&Calendar>) -> Outcome {
@@ -405,7 +425,11 @@ impl Outcome {
 
     fn of_write(kind: &Kind, reply: IncrementReply) -> Outcome {
         let count = reply.len();
-        let IncrementReply { values: counts, outcomes: codes, limit, operations, capped_counts, held, .. } = reply;
+        let limit = match &reply.key_limits {
+            Some(_) => reply.limit_at((0..count).find(|position| reply.lacks_room(*position)).unwrap_or(0)),
+            None => reply.limit,
+        };
+        let IncrementReply { values: counts, outcomes: codes, operations, capped_counts, held, key_limits, .. } = reply;
         let mut outcome = Outcome { count, counts, codes, ..Outcome::default() };
 
         let limit = match kind {
@@ -426,7 +450,7 @@ impl Outcome {
             | Kind::Creating { .. }
             | Kind::Events { .. }
             | Kind::Reserving { .. }
-            | Kind::Releasing
+            | Kind::Releasing { .. }
             | Kind::Lookup
             | Kind::Throttles { .. }
             | Kind::Changing
@@ -436,23 +460,23 @@ impl Outcome {
             }
         };
 
-        outcome.note_held(held);
+        let limits = key_limits.map(|limits| limits.maxima).unwrap_or_default();
+        outcome.explain_refusals(Quotas { held, limits, ..Quotas::default() });
         outcome.summarize(limit, |_, code| code);
         outcome
     }
 
-    fn of_events(options: EventOptions, mut reply: IncrementReply) -> Outcome {
+    fn of_events(options: EventOptions, calls: &Calls, reply: IncrementReply) -> Outcome {
         // If all events were new and counted, the reply's column is the result.
         let count = reply.len();
-        if reply.outcomes.is_empty() && reply.values.len() == count && count <= BATCH_KEYS_MAX {
+        if reply.outcomes.is_empty() && reply.values.len() == count && count <= BATCH_KEYS_MAX && !calls.has_links() {
             let duplicates = Cow::Borrowed(&NO_DUPLICATES[..count]);
             return Outcome { count, counts: reply.values, duplicates, ..Outcome::default() };
         }
 
-        let mut outcome = Outcome { count, ..Outcome::default() };
-        let mut limit = None;
-        for position in 0..count {
-            let event = options.outcome(&reply, position);
+        let (mut outcome, mut quotas, mut limit) = (Outcome::default(), Quotas::default(), None);
+        for call in calls.iter() {
+            let event = options.call_outcome(&reply, call);
             let (code, count) = match event.as_ref().map(|event| event.count) {
                 Ok(BoundedCount::Applied(count)) => (ErrorCode::Ok, count),
                 Ok(BoundedCount::OutOfBounds(count)) => (ErrorCode::OutOfBounds, count),
@@ -461,14 +485,24 @@ impl Outcome {
                     Err(failure) => return failure.into(),
                 },
             };
-            outcome.codes.push(code as u8);
-            outcome.counts.push(count);
+            outcome.push_row(code, count);
             outcome.duplicates.to_mut().push(event.as_ref().is_ok_and(|event| !event.is_new).into());
-            limit = limit.or(event.ok().and_then(|event| event.limit));
+            let (held, own, key_index) = event.map_or((0, None, 0), |event| (event.held, event.limit, event.key_index));
+            quotas.push_call(calls, &reply, held, own, key_index);
+            limit = limit.or(own);
         }
-        outcome.note_held(std::mem::take(&mut reply.held));
-        outcome.summarize(limit.unwrap_or(NO_LIMIT), |position, _| reply.outcome(position));
+        if reply.held.is_empty() {
+            quotas.held.clear();
+        }
+        outcome.explain_refusals(quotas);
+        outcome.summarize(limit.unwrap_or(NO_LIMIT), |row, code| cause_of_call(calls, &reply, row).unwrap_or(code));
         outcome
+    }
+
+    fn push_row(&mut self, code: ErrorCode, count: i64) {
+        self.count += 1;
+        self.codes.push(code as u8);
+        self.counts.push(count);
     }
 
     /// A key with an error gets an endless wait. So a caller that reads only the waits allows no request by mistake.
@@ -545,7 +579,7 @@ impl Outcome {
 
         let reason = match (cause(first, ErrorCode::from_u8(self.code).unwrap_or(ErrorCode::Refused)), self.limit) {
             (ErrorCode::OutOfBounds, Some(limit)) if let Some(count) = self.counts.get(first) => {
-                limit.explain_with_holds(*count, self.held(first))
+                self.explain_limit(limit, *count, first)
             }
             (ErrorCode::Refused, _) if !self.waits_ms.is_empty() => ThrottleError::NotABucket.to_string(),
             (code, _) => code.advice().to_owned(),

@@ -2,17 +2,20 @@
 
 mod events;
 
+pub(crate) use events::Events;
+
 use crate::abi::{
-    DEFAULT_RETENTION, EXIST_OK, KEY_OVERHEAD_BYTES, LOCAL, MAXIMUM, MINIMUM, NO_COUNTS, SATURATE,
-    TTL_KEY_OVERHEAD_BYTES,
+    DEFAULT_RETENTION, DkcAlso, EXIST_OK, GROUPS, KEY_OVERHEAD_BYTES, LOCAL, MAXIMUM, METERED, MINIMUM, NO_COUNTS,
+    SATURATE, TTL_KEY_OVERHEAD_BYTES,
 };
 use crate::outcome::{Failure, Kind};
 use crate::work::Work;
 use dkc::client::batch::{Batch, BatchBuffers, BatchError};
 use dkc::client::core::{AnyOp, Delivery, Op};
 use dkc::client::expiry::{expire_case, set_case};
+use dkc::client::report::UsageFilter;
 use dkc::client::{
-    CalendarUnit, CreateCalendar, EventError, IncrementOptions, Namespace, NamespaceChange, Periods, Throttle,
+    CalendarUnit, CreateCalendar, EventError, IncrementOptions, Metering, Namespace, NamespaceChange, Periods, Throttle,
 };
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::ids::UnixSeconds;
@@ -51,6 +54,8 @@ pub(crate) struct Parameters<'a> {
     pub(crate) last_seconds: Option<u64>,
     /// 0 means the default.
     pub(crate) id_ttl_seconds: u64,
+    /// Only `ffi` reads it, because its length depends on the batch. A function that takes it leaves NULL here.
+    pub(crate) also: *const DkcAlso,
     pub(crate) timeout: Option<Duration>,
     pub(crate) gathering: Option<GatheringLimit>,
     /// `DKC_YIELD`.
@@ -86,7 +91,7 @@ pub(crate) struct Request<'a> {
     pub(crate) fails_fast: bool,
 }
 
-impl Columns<'_> {
+impl<'a> Columns<'a> {
     /// Adds each key to an empty batch, with its position.
     fn fill(
         &self,
@@ -100,9 +105,9 @@ impl Columns<'_> {
         Ok(batch)
     }
 
-    fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        let mut start = 0;
-        self.ends.iter().map(move |end| &self.keys[mem::replace(&mut start, *end as usize)..*end as usize])
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let (keys, mut start) = (self.keys, 0);
+        self.ends.iter().map(move |end| &keys[mem::replace(&mut start, *end as usize)..*end as usize])
     }
 
     fn refusal(&self, position: usize, error: EventError) -> Failure {
@@ -111,8 +116,12 @@ impl Columns<'_> {
             _ if self.ends.len() == 1 => error.to_string(),
             _ => format!("position {position} of the batch: {error}"),
         };
-        let is_amount = matches!(error, EventError::AmountNotPositive(_) | EventError::AmountNegative(_));
-        if is_amount { Failure::usage(text) } else { Failure::too_large(text) }
+        match error {
+            EventError::AmountNotPositive(_) | EventError::AmountNegative(_) | EventError::Link(_) => {
+                Failure::usage(text)
+            }
+            _ => Failure::too_large(text),
+        }
     }
 
     fn delta(&self, position: usize) -> i64 {
@@ -220,9 +229,12 @@ impl<'a> Parameters<'a> {
     }
 
     pub(crate) fn create_namespace(&self, period_seconds: u32, periods_kept: u32) -> Result<Request<'a>, Failure> {
-        self.allow(MINIMUM | MAXIMUM | EXIST_OK, false)?;
+        self.allow(MINIMUM | MAXIMUM | EXIST_OK | METERED, false)?;
         if period_seconds == 0 && periods_kept > 0 {
             return Err(Failure::usage("a namespace without periods cannot have a retention"));
+        }
+        if period_seconds == 0 && self.has(METERED) {
+            return Err(Failure::usage("a metered namespace needs periods"));
         }
 
         let namespace = Namespace {
@@ -230,16 +242,17 @@ impl<'a> Parameters<'a> {
             periods: Periods::of_numbers(period_seconds, periods_kept),
             bounds: self.bounds()?,
             id_ttl_seconds: self.id_ttl()?.unwrap_or(EVENT_TTL_SECONDS_DEFAULT),
+            metering: if self.has(METERED) { Metering::Usage } else { Metering::Off },
             ..Namespace::default()
         };
-        let kind =
-            Kind::Creating { name: namespace.name.clone(), or_find: self.has(EXIST_OK).then_some(period_seconds) };
+        let or_find = self.has(EXIST_OK).then_some((period_seconds, namespace.metering));
+        let kind = Kind::Creating { name: namespace.name.clone(), or_find };
         let op = Op::Namespaces(NamespacesRequest::Create(namespace));
         Ok(Request { namespace: None, at: None, ..self.request(op, kind, 0) })
     }
 
     pub(crate) fn create_calendar(&self, unit: u32, zone: Option<&str>, kept: u32) -> Result<Request<'a>, Failure> {
-        self.allow(MINIMUM | MAXIMUM | EXIST_OK, false)?;
+        self.allow(MINIMUM | MAXIMUM | EXIST_OK | METERED, false)?;
         let known = u8::try_from(unit).ok().and_then(CalendarUnit::from_u8);
         let unit = known.ok_or_else(|| Failure::usage(format!("the unit {unit} is not a day, a week or a month")))?;
         let name = self.namespace.ok_or_else(|| Failure::usage("the namespace needs a name"))?;
@@ -255,6 +268,7 @@ impl<'a> Parameters<'a> {
         call.bounds = self.bounds()?;
         call.id_ttl_seconds = self.id_ttl()?.unwrap_or(EVENT_TTL_SECONDS_DEFAULT);
         call.accepts_changes = self.has(EXIST_OK);
+        call.is_metered = self.has(METERED);
 
         let kind = Kind::Creating { name: name.to_owned(), or_find: None };
         Ok(Request { namespace: None, at: None, ..self.with_work(Work::CreateCalendar(Box::new(call)), kind, 0) })
@@ -272,7 +286,23 @@ impl<'a> Parameters<'a> {
 
     pub(crate) fn list(&self, prefix: &[u8], cursor: Option<&str>) -> Result<Request<'a>, Failure> {
         let cursor = cursor.map(str::parse).transpose().map_err(Failure::invalid)?;
-        self.report(Work::Page { prefix: prefix.to_vec(), cursor })
+        self.allow(GROUPS, false)?;
+        Ok(self.with_work(Work::Page { prefix: prefix.to_vec(), cursor, groups_only: self.has(GROUPS) }, Kind::Read, 0))
+    }
+
+    pub(crate) fn usage(&self, prefix: &[u8], above_percent: i64) -> Result<Request<'a>, Failure> {
+        self.allow(GROUPS, false)?;
+        let percent = (above_percent != -1).then(|| above_percent.try_into()).transpose();
+        let filter = UsageFilter {
+            prefix: prefix.to_vec(),
+            above_percent: percent.map_err(|_| Failure::usage(format!("{above_percent} is not a valid percentage")))?,
+            groups_only: self.has(GROUPS),
+        };
+        Ok(self.with_work(Work::Usage(filter), Kind::Read, 0))
+    }
+
+    pub(crate) fn erase(&self, key: &[u8]) -> Result<Request<'a>, Failure> {
+        self.change_all_periods(Work::Erase { key: key.to_vec() })
     }
 
     pub(crate) fn list_namespaces(self) -> Result<Request<'a>, Failure> {
@@ -295,11 +325,15 @@ impl<'a> Parameters<'a> {
     }
 
     pub(crate) fn change_namespace(&self, work: Work) -> Result<Request<'a>, Failure> {
+        self.namespace.ok_or_else(|| Failure::usage("the namespace needs a name"))?;
+        self.change_all_periods(work)
+    }
+
+    fn change_all_periods(&self, work: Work) -> Result<Request<'a>, Failure> {
         self.allow(0, false)?;
-        match (self.namespace, self.at) {
-            (None, _) => Err(Failure::usage("the namespace needs a name")),
-            (_, Some(_)) => Err(Failure::usage("this changes all periods, so it cannot have a time (`at`)")),
-            _ => Ok(self.with_work(work, Kind::Changing, 0)),
+        match self.at {
+            Some(_) => Err(Failure::usage("this changes all periods, so it cannot have a time (`at`)")),
+            None => Ok(self.with_work(work, Kind::Changing, 0)),
         }
     }
 
@@ -321,6 +355,7 @@ impl<'a> Parameters<'a> {
         let refused = match self.flags & !flags {
             0 if self.ttl.is_some() && !takes_ttl => "a TTL".to_owned(),
             0 if self.last_seconds.is_some() => "a window".to_owned(),
+            0 if !self.also.is_null() => "linked keys".to_owned(),
             0 => return Ok(()),
             others => format!("the flags {others:#x}"),
         };

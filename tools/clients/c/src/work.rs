@@ -4,12 +4,11 @@ use crate::outcome::{Failure, Outcome};
 use crate::request::At;
 use dkc::client::core::{Answer, AnyOp, Op};
 use dkc::client::report::{
-    AroundReport, CalendarReport, ClosingReport, Cursor, NamespacesReport, PageReport, RangeReport, RankReport,
-    RanksReport, Report, SeriesReport, ShardStarts, TopReport,
+    AroundReport, CalendarReport, ClosingReport, Cursor, EraseReport, HoldsReport, NamespacesReport, PageReport,
+    RangeReport, RankReport, RanksReport, Report, SeriesReport, ShardStarts, TopReport, UsageFilter, UsageReport,
 };
 use dkc::client::{ClientError, CreateCalendar, Namespace, NamespaceChange, NamespaceInfo, Scope};
 use dkc::types::consistency::ReadConsistency::Local;
-use dkc::types::error::ErrorCode;
 use dkc::types::keys::PackedKeys;
 use dkc::wire::client::NamespacesRequest;
 use std::ops::ControlFlow;
@@ -40,6 +39,14 @@ pub(crate) enum Work {
     Page {
         prefix: Vec<u8>,
         cursor: Option<Cursor>,
+        groups_only: bool,
+    },
+    Holds {
+        key: Vec<u8>,
+    },
+    Usage(UsageFilter),
+    Erase {
+        key: Vec<u8>,
     },
     ListNamespaces,
     CreateCalendar(Box<CreateCalendar>),
@@ -73,11 +80,13 @@ impl Start {
 }
 
 impl Work {
-    /// Whether a cached namespace will not do. Servers take a change with an old id or revision for a retry.
+    /// Whether a cached namespace will not do. Servers take a change with an old id or revision for a retry, and the
+    /// usage report takes a dropped namespace for one that is not metered.
     pub(crate) fn needs_lookup(&self) -> bool {
         matches!(
             self,
             Work::SetNamespace(_)
+                | Work::Usage(_)
                 | Work::ClosePeriods { .. }
                 | Work::Reopen
                 | Work::ClearNamespace
@@ -109,7 +118,7 @@ impl Work {
         let op = match self {
             Work::Op(op) => op,
             Work::Series { key, periods } => {
-                let report = SeriesReport::new(scope, &key, periods).map_err(failure)?;
+                let report = SeriesReport::new(scope, &key, periods).map_err(Failure::of_arguments)?;
                 let calendar = info.calendar.clone();
                 return Ok(Start::of_report(report, move |series| Outcome::of_series(&series, calendar.as_ref())));
             }
@@ -119,7 +128,16 @@ impl Work {
             Work::Ranks(keys) => return start_report(RanksReport::new(scope, &keys.iter().collect::<Vec<_>>())),
             Work::Around { key, rows } => return start_report(AroundReport::new(scope, &key, rows)),
             Work::Range { offset, k } => return start_report(RangeReport::new(scope, offset, k)),
-            Work::Page { prefix, cursor } => return start_report(PageReport::new(scope, &prefix, cursor)),
+            Work::Page { prefix, cursor, groups_only } => {
+                let report = PageReport::new(scope, &prefix, cursor).map_err(Failure::of_arguments)?;
+                return Ok(Start::of_report(report, move |page| Outcome::of_page(page, groups_only)));
+            }
+            Work::Holds { key } => return start_report(HoldsReport::new(scope, &key)),
+            Work::Usage(filter) => return start_report(Ok(UsageReport::new(scope, filter))),
+            Work::Erase { key } => {
+                let report = EraseReport::new(id, &key).map_err(Failure::of_arguments)?;
+                return Ok(Start::of_report(report, |removed| Outcome::of_rows(vec![removed.cast_signed()])));
+            }
             Work::CreateCalendar(call) => return Ok(start_change(CalendarReport::new(*call))),
             Work::ClosePeriods { is_forced } => {
                 let through = scope.at.expect("`change_period` requires a time");
@@ -159,7 +177,7 @@ impl<R: Report + Send, F: Fn(R::Output) -> Outcome + Send> AnyReport for Convert
         match self.report.step(result, shards) {
             Ok(None) => ControlFlow::Continue(self.report.request()),
             Ok(Some(output)) => ControlFlow::Break((self.convert)(output)),
-            Err(error) => ControlFlow::Break(failure(error).into()),
+            Err(error) => ControlFlow::Break(Failure::of_arguments(error).into()),
         }
     }
 }
@@ -167,14 +185,10 @@ impl<R: Report + Send, F: Fn(R::Output) -> Outcome + Send> AnyReport for Convert
 fn start_report(
     report: Result<impl Report<Output: Into<Outcome>> + Send + 'static, ClientError>,
 ) -> Result<Start, Failure> {
-    Ok(Start::of_report(report.map_err(failure)?, Into::into))
+    Ok(Start::of_report(report.map_err(Failure::of_arguments)?, Into::into))
 }
 
 /// Starts a report whose output the caller does not get.
 fn start_change(report: impl Report + Send + 'static) -> Start {
     Start::of_report(report, |_| Outcome::default())
-}
-
-fn failure(error: ClientError) -> Failure {
-    if error.code() == Some(ErrorCode::Malformed) { Failure::invalid(error) } else { error.into() }
 }

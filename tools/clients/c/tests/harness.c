@@ -1,4 +1,4 @@
-/* Usage: PROGRAM plain|tls [requests] [gathering] [hosts] [faults] */
+/* Usage: PROGRAM plain|tls [requests] [metering] [gathering] [hosts] [faults] */
 
 #include "harness.h"
 
@@ -125,6 +125,7 @@ int main(int count, char **arguments) {
     signal(SIGPIPE, SIG_DFL);
     for (int i = 2; i < count; i++) {
         if (strcmp(arguments[i], "requests") == 0) test_requests();
+        else if (strcmp(arguments[i], "metering") == 0) test_metering();
         else if (strcmp(arguments[i], "gathering") == 0) test_gathering();
         else if (strcmp(arguments[i], "hosts") == 0) test_hosts();
         else if (strcmp(arguments[i], "faults") == 0) test_faults();

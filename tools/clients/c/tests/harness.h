@@ -12,6 +12,9 @@
 /* Submits a request with the client `client`, waits for it, and expects a status. */
 #define CALL(status, submit) EXPECT(status, wait_for(client, submit))
 #define REQUEST(...) (&(dkc_request){.size = sizeof(dkc_request), __VA_ARGS__})
+#define NUMBERS(...) ((int64_t[]){__VA_ARGS__})
+#define IDS(text, ...) (&(dkc_event_ids){sizeof(dkc_event_ids), 0, text, (uint32_t[]){__VA_ARGS__}})
+#define HAS(column, type, ...) (memcmp(column, (type[]){__VA_ARGS__}, sizeof((type[]){__VA_ARGS__})) == 0)
 #define RUN(test) (announce(#test), test())
 
 /* Whether the tests run against the secure cluster. */
@@ -47,6 +50,7 @@ void end_control(int connection);
 void control(const char *command);
 
 void test_requests(void);
+void test_metering(void);
 void test_gathering(void);
 void test_hosts(void);
 void test_faults(void);

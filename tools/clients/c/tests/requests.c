@@ -6,10 +6,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define NUMBERS(...) ((int64_t[]){__VA_ARGS__})
-#define IDS(text, ...) (&(dkc_event_ids){sizeof(dkc_event_ids), 0, text, (uint32_t[]){__VA_ARGS__}})
-#define HAS(column, type, ...) (memcmp(column, (type[]){__VA_ARGS__}, sizeof((type[]){__VA_ARGS__})) == 0)
-
 enum { HOUR_MS = 3600000, OUT = DKC_CODE_OUT_OF_BOUNDS, NO_KEY = DKC_CODE_NO_KEY };
 
 static dkc_client *client;

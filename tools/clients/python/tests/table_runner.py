@@ -13,7 +13,8 @@ def value_of(word: str) -> Any:  # noqa: ANN401
 
 
 def run(client: dkc.Client, line: str) -> object:
-    verb, name, key, *words, event, zone = line.split()
+    verb, name, key, *words, event, zone, linked, metered, groups, above = line.split()
+    also = [] if linked == "-" else linked.split(",")
     number, low, high, ttl, at, every, periods, keep, offset, id_ttl = map(value_of, words)
     counters = client if name == "-" else client.namespace(name)
     counters = counters if at is None else counters.at(at)
@@ -21,11 +22,20 @@ def run(client: dkc.Client, line: str) -> object:
         case "create" | "ensure":
             keep = 60 if every else None
             client.create_namespace(
-                name, every=every, zone=value_of(zone), keep=keep, minimum=low, maximum=high, exist_ok=verb == "ensure"
+                name,
+                every=every,
+                zone=value_of(zone),
+                keep=keep,
+                minimum=low,
+                maximum=high,
+                metered=metered != "-",
+                exist_ok=verb == "ensure",
             )
         case "incr" if event != "-":
             try:
-                count, is_new = counters.increment_once(key, number, id=event, minimum=low, maximum=high, id_ttl=id_ttl)
+                count, is_new = counters.increment_once(
+                    key, number, id=event, also=also, minimum=low, maximum=high, id_ttl=id_ttl
+                )
                 return count if is_new else f"duplicate {count}"
             except dkc.OutOfBounds as error:
                 return f"limit {error.count}" if error.is_new else f"duplicate limit {error.count}"
@@ -36,18 +46,34 @@ def run(client: dkc.Client, line: str) -> object:
                 return f"limit {error.count}"
         case "reserve":
             try:
-                count, held, state = counters.reserve(key, number, id=event, ttl=ttl, maximum=high)
+                count, held, state = counters.reserve(key, number, id=event, ttl=ttl, also=also, maximum=high)
                 return f"{state} {count} {held}"
             except dkc.OutOfBounds as error:
                 return f"limit {error.count} {error.held}"
         case "settle":
-            count, is_new = counters.settle(key, number, id=event, id_ttl=id_ttl)
+            count, is_new = counters.settle(key, number, id=event, also=also, id_ttl=id_ttl)
             return count if is_new else f"duplicate {count}"
         case "release":
-            return "yes" if counters.release(key, id=event) else "no"
+            return "yes" if counters.release(key, id=event, also=also) else "no"
         case "lookup":
             count, held, state = counters.lookup(key, id=None if event == "-" else event)
             return f"{state} {count} {held}"
+        case "correct":
+            count, is_new = counters.correct(key, number, id=event, also=also)
+            return count if is_new else f"duplicate {count}"
+        case "allowed":
+            return str(counters.lookup(key).limit).lower()
+        case "holds":
+            return " ".join(str(hold.amount) for hold in counters.holds(key))
+        case "erase":
+            counters.erase(key)
+        case "usage":
+            listed = counters.usage(above=value_of(above), groups=groups != "-")
+            return " ".join(
+                f"{key}={count}+{held}/{'' if limit is None else limit}" for key, count, held, limit in listed
+            )
+        case "list":
+            return " ".join(f"{key}={count}" for key, count in counters.items(key.lstrip("-"), groups=groups != "-"))
         case "cap":
             return counters.increment_capped(key, number or 0, minimum=low, maximum=high)[0]
         case "get":
@@ -62,9 +88,8 @@ def run(client: dkc.Client, line: str) -> object:
             return "no" if counters.ttl(key) in (None, math.inf) else "yes"
         case "series":
             return " ".join(str(count) for _, count in counters.series(key, periods=periods or 0))
-        case "top" | "list":
-            rows = counters.top(number or 0, periods=periods) if verb == "top" else counters.items(key.lstrip("-"))
-            return " ".join(f"{key}={count}" for key, count in rows)
+        case "top":
+            return " ".join(f"{key}={count}" for key, count in counters.top(number or 0, periods=periods))
         case "range":
             return " ".join(f"{key}={count}" for key, count in counters.top(number, offset=offset))
         case "rank":

@@ -24,7 +24,7 @@ def test_each_event_of_a_batch_has_its_own_outcome(client: dkc.Client, key: str)
     assert raised.value.counts == {0: (8, True), 1: (8, False)}
     first, duplicate, changed = (vars(raised.value.errors[position]) for position in (2, 3, 4))
     assert (first["count"], first["maximum"]) == (8, 10)
-    assert duplicate == {"code": dkc.Code.OUT_OF_BOUNDS, "count": 8, "is_new": False}
+    assert duplicate == {"code": dkc.Code.OUT_OF_BOUNDS, "key": key, "count": 8, "is_new": False}
     assert changed == {"code": dkc.Code.OTHER_CONTENT}
     assert client.increment_events([]) == []
 

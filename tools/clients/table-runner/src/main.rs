@@ -4,11 +4,13 @@
 
 use anyhow::{Context, Result, bail};
 use dkc::client::blocking::Client;
+use dkc::client::report::{Usage, UsageFilter};
 use dkc::client::{
-    BoundedCount, CalendarUnit, ClientError, CreateCalendar, EventOptions, IncrementOptions, Namespace,
-    NamespaceChange, Periods, ReserveOptions,
+    BoundedCount, CalendarUnit, ClientError, CreateCalendar, EventOptions, IncrementOptions, Linked, Metering,
+    Namespace, NamespaceChange, Periods, ReserveOptions,
 };
 use dkc::types::error::ErrorCode;
+use dkc::types::metering::is_group;
 use dkc::types::update::Bounds;
 use std::time::Duration;
 
@@ -29,10 +31,29 @@ fn main() -> Result<()> {
 }
 
 fn run(client: &mut Client, line: &str) -> Result<String> {
-    let [verb, name, key, number, min, max, ttl, at, every, periods, keep, offset, id_ttl, id, zone] =
-        line.split(' ').collect::<Vec<_>>()[..]
+    let [
+        verb,
+        name,
+        key,
+        number,
+        min,
+        max,
+        ttl,
+        at,
+        every,
+        periods,
+        keep,
+        offset,
+        id_ttl,
+        id,
+        zone,
+        also,
+        metered,
+        groups,
+        above,
+    ] = line.split(' ').collect::<Vec<_>>()[..]
     else {
-        bail!("expected fifteen words: {line}")
+        bail!("expected nineteen words: {line}")
     };
     let (min, max, ttl) = (min.parse::<i64>().ok(), max.parse::<i64>().ok(), ttl.parse().ok().map(Duration::from_secs));
     if matches!(verb, "create" | "ensure") {
@@ -40,11 +61,13 @@ fn run(client: &mut Client, line: &str) -> Result<String> {
         if let Some(unit) = CalendarUnit::named(every) {
             let mut wanted = CreateCalendar::new(name, unit, if zone == "-" { "UTC" } else { zone });
             (wanted.kept, wanted.bounds, wanted.accepts_changes) = (60, bounds, verb == "ensure");
+            wanted.is_metered = metered != "-";
             return Ok(client.create_calendar(wanted).map(|_| "ok")?.to_owned());
         }
         let periods = Periods::of_numbers(every.parse().unwrap_or(0), 60);
         let create = if verb == "create" { Client::create_namespace } else { Client::ensure_namespace };
-        create(client, Namespace { name: name.to_owned(), periods, bounds, ..Namespace::default() })?;
+        let metering = if metered == "-" { Metering::Off } else { Metering::Usage };
+        create(client, Namespace { name: name.to_owned(), periods, bounds, metering, ..Namespace::default() })?;
         return Ok("ok".to_owned());
     }
     let namespace = if name == "-" { Namespace::default() } else { client.namespace(name)? };
@@ -54,29 +77,36 @@ fn run(client: &mut Client, line: &str) -> Result<String> {
     client.select(scope);
     let options = IncrementOptions::default().minimum(min).maximum(max).ttl(ttl).saturate(verb == "cap");
     let id_ttl = id_ttl.parse().ok().map(Duration::from_secs);
+    let keys = Linked::new(key, also.split(',').filter(|key| *key != "-"));
     Ok(match verb {
-        "incr" | "settle" if id != "-" => {
-            let send = if verb == "incr" { Client::increment_once } else { Client::settle };
-            let event = send(
-                client,
-                key,
-                number.parse()?,
-                id,
-                EventOptions::default().minimum(min).maximum(max).id_ttl(id_ttl),
-            )?;
+        "incr" | "settle" | "correct" if id != "-" => {
+            let options = EventOptions::default().minimum(min).maximum(max).id_ttl(id_ttl);
+            let event = match verb {
+                "incr" => client.increment_once(keys, number.parse()?, id, options),
+                "settle" => client.settle(keys, number.parse()?, id, options),
+                _ => client.correct(keys, number.parse()?, id),
+            }?;
             format!("{}{}", if event.is_new { "" } else { "duplicate " }, bounded(event.count))
         }
         "incr" | "cap" => bounded(client.increment_with(key, number.parse()?, options)?.count),
         "reserve" => {
             let options = ReserveOptions::new(ttl.unwrap_or_default()).maximum(max);
-            let reserved = client.reserve(key, number.parse()?, id, options)?;
+            let reserved = client.reserve(keys, number.parse()?, id, options)?;
             let state = if reserved.limit.is_some() { "limit" } else { reserved.state.name() };
             format!("{state} {} {}", reserved.count, reserved.held)
         }
-        "release" => if client.release(key, id)? { "yes" } else { "no" }.to_owned(),
+        "release" => if client.release(keys, id)? { "yes" } else { "no" }.to_owned(),
         "lookup" => {
             let found = client.lookup(key, (id != "-").then_some(id.as_bytes()))?;
             format!("{} {} {}", found.state.name(), found.count, found.held)
+        }
+        "allowed" => client.lookup(key, None)?.limit.map_or("none".to_owned(), |limit| limit.to_string()),
+        "holds" => row_list(client.holds(key)?.iter().map(|hold| hold.amount.to_string())),
+        "erase" => client.erase(key).map(|_| "ok")?.to_owned(),
+        "usage" => {
+            let filter =
+                UsageFilter { prefix: Vec::new(), above_percent: above.parse().ok(), groups_only: groups != "-" };
+            row_list(client.usage(filter)?.into_iter().map(usage_row))
         }
         "get" => client.get(&[key])?[0].unwrap_or(0).to_string(),
         "delete" => client.delete(&[key])?[0].unwrap_or(0).to_string(),
@@ -90,7 +120,8 @@ fn run(client: &mut Client, line: &str) -> Result<String> {
         "rank" => client.rank(key)?.map_or(0, |rank| rank.position).to_string(),
         "range" => row_list(client.range(offset.parse()?, number.parse()?)?.rows.into_iter().map(row)),
         "list" => {
-            row_list(client.items(key.trim_start_matches('-')).collect::<Result<Vec<_>, _>>()?.into_iter().map(row))
+            let rows = client.items(key.trim_start_matches('-')).collect::<Result<Vec<_>, _>>()?;
+            row_list(rows.into_iter().filter(|(key, _)| groups == "-" || is_group(key)).map(row))
         }
         "settings" => {
             let ((every, keep), bounds) = (Periods::numbers(namespace.periods), namespace.bounds);
@@ -122,6 +153,10 @@ fn bounded(count: BoundedCount) -> String {
 
 fn row((key, count): (Vec<u8>, i64)) -> String {
     format!("{}={count}", key.escape_ascii())
+}
+
+fn usage_row(Usage { key, count, held, limit, .. }: Usage) -> String {
+    format!("{}+{held}/{}", row((key, count)), limit.map(|limit| limit.to_string()).unwrap_or_default())
 }
 
 fn row_list(rows: impl Iterator<Item = String>) -> String {

@@ -20,21 +20,21 @@ pub(super) fn run(fixture: &Fixture) -> Result<()> {
     check_readme(fixture)?;
     let runner = compile(fixture, C99, &format!("{SOURCES}/tests/table_runner.c"), SHARED)?;
     table::check_runner(fixture, "c", &mut fixture.command(&runner))?;
-    for (source, compiler) in [("quota.c", C99), ("event_loop.cpp", CPP17)] {
+    for (source, compiler) in [("quota.c", C99), ("event_loop.cpp", CPP17), ("metering.cpp", CPP17)] {
         let source = format!("{SOURCES}/examples/{source}");
         fixture.run(&compile(fixture, &format!("{compiler} {SANITIZED}"), &source, SHARED)?, &[], &[])?;
         fixture.run("valgrind", &[&VALGRIND[..], &[&compile(fixture, compiler, &source, SHARED)?]].concat(), &[])?;
     }
 
-    let tests = ["harness", "requests", "gathering", "hosts", "faults"];
+    let tests = ["harness", "requests", "metering", "gathering", "hosts", "faults"];
     let tests = tests.map(|name| format!("{SOURCES}/tests/{name}.c")).join(" ");
     let compiler = format!("{C99} -D_DEFAULT_SOURCE -pthread");
     let sanitized = compile(fixture, &format!("{compiler} {SANITIZED}"), &tests, SHARED)?;
-    fixture.run(&sanitized, &["plain", "requests", "gathering", "hosts", "faults"], &[])?;
+    fixture.run(&sanitized, &["plain", "requests", "metering", "gathering", "hosts", "faults"], &[])?;
     let linked_statically = compile(fixture, &compiler, &tests, STATIC)?;
-    fixture.run(&linked_statically, &["tls", "requests", "gathering", "hosts", "faults"], &[])?;
+    fixture.run(&linked_statically, &["tls", "requests", "metering", "gathering", "hosts", "faults"], &[])?;
     // ASan does not see the accesses of the library itself.
-    fixture.run("valgrind", &[&VALGRIND[..], &[&linked_statically, "plain", "requests"]].concat(), &[])
+    fixture.run("valgrind", &[&VALGRIND[..], &[&linked_statically, "plain", "requests", "metering"]].concat(), &[])
 }
 
 /// The example is compiled as C and as C++, and has to print what the README shows.

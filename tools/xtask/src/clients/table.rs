@@ -2,10 +2,10 @@
 //!
 //! Each client has a *runner*: a program that keeps one client, reads a request from each line, and prints its result.
 //! A line has these words, with `-` for one that is not set. `AT` is a Unix time; TTLs are seconds. `EVERY` is
-//! seconds, `day`, `week` or `month`.
+//! seconds, `day`, `week` or `month`. `ALSO` has keys with commas between them. `METERED` and `GROUPS` are flags.
 //!
 //! ```text
-//! VERB NAMESPACE KEY NUMBER MIN MAX TTL AT EVERY PERIODS KEEP OFFSET ID-TTL ID ZONE
+//! VERB NAMESPACE KEY NUMBER MIN MAX TTL AT EVERY PERIODS KEEP OFFSET ID-TTL ID ZONE ALSO METERED GROUPS ABOVE
 //! ```
 //!
 //! The rows of a result are separated by spaces. A runner prints the rows of `list` in any order.
@@ -20,7 +20,10 @@ use std::time::UNIX_EPOCH;
 
 const TABLE: &str = "tools/clients/requests.txt";
 const POSITIONS: [&str; 4] = ["verb", "namespace", "key", "number"];
-const OPTIONS: [&str; 11] = ["min", "max", "ttl", "at", "every", "periods", "keep", "offset", "id-ttl", "id", "zone"];
+const OPTIONS: [&str; 15] = [
+    "min", "max", "ttl", "at", "every", "periods", "keep", "offset", "id-ttl", "id", "zone", "also", "metered",
+    "groups", "above",
+];
 const NAMESPACE_VERBS: [&str; 6] = ["create", "change", "clear", "drop", "close", "reopen"];
 /// The retention of the namespaces with periods that runners create.
 const PERIODS_KEPT: &str = "60";
@@ -96,6 +99,7 @@ fn parse<'a>(text: &'a str, prefix: &str, start: u64) -> Result<Request<'a>> {
         };
         let value = match (name, value) {
             ("namespace" | "key", _) => format!("{prefix}{value}"),
+            ("also", _) => format!("{prefix}{}", value.replace(',', &format!(",{prefix}"))),
             ("at", "soon") => (UNIX_EPOCH.elapsed()?.as_secs() + 1).to_string(),
             ("at", _) => start.saturating_add_signed(value.parse()?).to_string(),
             _ => value.to_owned(),
@@ -116,10 +120,13 @@ fn ask_dkc(fixture: &Fixture, request: &Request<'_>) -> Result<String> {
         "series" => command.arg("get"),
         "cap" => command.args(["incr", "--saturate"]),
         "expires" => command.arg("ttl"),
+        "allowed" => command.arg("lookup"),
         _ => command.arg(verb),
     };
     for (name, value) in POSITIONS[1..].iter().chain(&OPTIONS).filter_map(|name| request.get_key_value(name)) {
         match (verb, *name) {
+            (_, "also") => command.args(value.split(',').flat_map(|key| ["--also", key])),
+            (_, "metered" | "groups") => command.arg(format!("--{name}")),
             ("list", "key") => command.args(["--prefix", value]),
             (_, "namespace") if NAMESPACE_VERBS.contains(&verb) => command.arg(value),
             (_, "key" | "number") | ("expire", "ttl") => command.arg(value),
@@ -132,14 +139,17 @@ fn ask_dkc(fixture: &Fixture, request: &Request<'_>) -> Result<String> {
             _ => command.arg(format!("--{name}={value}")),
         };
     }
-    let has_rows = matches!(verb, "series" | "top" | "range" | "list" | "settings");
+    let has_rows = matches!(verb, "series" | "top" | "range" | "list" | "settings" | "usage" | "holds");
     let output = command.args(["--output", if has_rows { "csv" } else { "json" }]).output()?;
     let printed: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     let duplicate = if printed["new"] == false { "duplicate " } else { "" };
     Ok(match (output.status.code(), verb) {
         (Some(0), _) if has_rows => read_rows(request, str::from_utf8(&output.stdout)?),
+        (Some(0), "allowed") => printed["limit"].as_i64().map_or("none".to_owned(), |limit| limit.to_string()),
         (Some(0), "rank") => printed["rank"].as_u64().unwrap_or(0).to_string(),
-        (Some(0), _) if NAMESPACE_VERBS.contains(&verb) || matches!(verb, "set" | "expire") => "ok".to_owned(),
+        (Some(0), _) if NAMESPACE_VERBS.contains(&verb) || matches!(verb, "set" | "expire" | "erase") => {
+            "ok".to_owned()
+        }
         (Some(4), "reserve") if printed["refused"] == "OutOfBounds" => {
             format!("limit {} {}", printed["count"], printed["held"])
         }
@@ -162,6 +172,8 @@ fn ask_dkc(fixture: &Fixture, request: &Request<'_>) -> Result<String> {
 fn read_rows(request: &Request<'_>, csv: &str) -> String {
     let row = |line: &str| match line.split(',').collect::<Vec<_>>()[..] {
         [_, count] if request["verb"] == "series" => Some(count.to_owned()),
+        [_, amount, _] if request["verb"] == "holds" => Some(amount.to_owned()),
+        [key, count, held, limit] if request["verb"] == "usage" => Some(format!("{key}={count}+{held}/{limit}")),
         [key, count] => Some(format!("{key}={count}")),
         [name, every, keep, min, max] if name == request["namespace"] => Some(format!("{min} {max} {every} {keep}")),
         _ => None,

@@ -186,7 +186,7 @@ fn check_samples(package: &Path, folder: &Path) -> Result<()> {
         ("DKC_ENDPOINTS", &address.to_string()),
         ("DKC_CREDENTIALS", ""),
     ];
-    let [c, cpp] = libdkc::SAMPLES;
+    let [c, cpp, ..] = libdkc::SAMPLES;
     for (compiler, sample) in [("gcc -std=c99", c), ("g++ -std=c++17 -x c++", c), ("g++ -std=c++17", cpp)] {
         let source = format!("usr/share/doc/dkc/examples/{sample}");
         let script = format!("cd \"$0\" && {compiler} {source} $(pkg-config --cflags --libs dkc) && ./a.out");

@@ -10,7 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 pub(crate) const SOURCES: &str = "tools/clients/c";
-pub(super) const SAMPLES: [&str; 2] = ["quota.c", "event_loop.cpp"];
+pub(super) const SAMPLES: [&str; 3] = ["quota.c", "event_loop.cpp", "metering.cpp"];
 pub(super) const SONAME: &str = "libdkc.so.0";
 
 /// Build the C library, and install `include/dkc.h`, `lib/libdkc.so`, `lib/libdkc.a` and `lib/pkgconfig/dkc.pc`.

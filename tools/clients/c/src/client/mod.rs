@@ -461,9 +461,9 @@ impl Client {
         if !matches!(code, ErrorCode::Refused | ErrorCode::Forbidden) {
             return false;
         }
-        let Some(seconds) = or_find.take() else { return false };
+        let Some(wanted) = or_find.take() else { return false };
 
-        let Start { op, scope, report } = find_compatible(name, seconds, error.clone().into());
+        let Start { op, scope, report } = find_compatible(name, wanted, error.clone().into());
         pending.report = report;
         let deadline = pending.deadline;
         let search = self.send(op, scope, deadline).expect("a search has no arguments to refuse");
@@ -495,7 +495,7 @@ pub(crate) fn describe_panic(panic: &(dyn std::any::Any + Send)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::{At, Columns, Parameters};
+    use crate::request::{At, Columns, Events, Parameters};
     use dkc::sim::host::Server;
     use dkc::types::ids::UnixSeconds;
     use dkc::wire::frame::FrameKind;
@@ -592,7 +592,8 @@ mod tests {
     type Build = fn(Parameters<'static>) -> Built;
 
     fn event(parameters: Parameters<'static>) -> Built {
-        parameters.increment_once(&KEY, &Columns { keys: b"id", ends: &[2], deltas: None }, None)
+        let ids = Columns { keys: b"id", ends: &[2], deltas: None };
+        parameters.increment_once(&Events { columns: KEY, ids, id_ttl: None, also: Vec::new() })
     }
 
     #[test]

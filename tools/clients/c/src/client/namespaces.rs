@@ -11,7 +11,7 @@ use crate::request::At;
 use crate::work::{Start, Work};
 use dkc::client::core::{Answer, AnyOp, Op, OpId};
 use dkc::client::report::{NamespacesReport, Report, ShardStarts};
-use dkc::client::{ClientError, Namespace, NamespaceInfo, Periods, Scope};
+use dkc::client::{ClientError, Metering, Namespace, NamespaceInfo, Periods, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{Micros, UnixSeconds};
 use dkc::wire::client::NamespacesRequest;
@@ -120,10 +120,10 @@ impl Report for Search {
 }
 
 /// The search after a refused creation. The refusal stands unless a compatible namespace exists.
-pub(super) fn find_compatible(name: &str, period_seconds: u32, refusal: Failure) -> Start {
+pub(super) fn find_compatible(name: &str, wanted: (u32, Metering), refusal: Failure) -> Start {
     Start::of_report(NamespacesReport::named(name), move |found| {
         let is_compatible = |info: &NamespaceInfo| {
-            info.calendar.is_none() && Periods::numbers(info.namespace.periods).0 == period_seconds
+            info.calendar.is_none() && (Periods::numbers(info.namespace.periods).0, info.namespace.metering) == wanted
         };
         if found.iter().any(is_compatible) { Outcome::default() } else { refusal.clone().into() }
     })

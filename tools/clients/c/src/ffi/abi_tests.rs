@@ -4,11 +4,11 @@
 //! and neither can lose or change anything that the list has.
 
 use super::*;
-use crate::abi::{self, Fate};
+use crate::abi::{self, DkcAlso, Fate};
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::expiry::ExpiringIncrement;
-use dkc::client::{CalendarUnit, EventBatch, EventOptions, IdState};
-use dkc::types::limits::{BATCH_KEYS_MAX, EVENT_ID_BYTES_MAX, OPERATIONS_BYTES_MAX, TOP_KEYS_MAX};
+use dkc::client::{CalendarUnit, EventBatch, EventOptions, IdState, Linked, Metering};
+use dkc::types::limits::{BATCH_KEYS_MAX, EVENT_ID_BYTES_MAX, LINKED_KEYS_MAX, OPERATIONS_BYTES_MAX, TOP_KEYS_MAX};
 use dkc::types::update::Bounds;
 use std::collections::BTreeSet;
 use std::mem::offset_of;
@@ -29,7 +29,7 @@ macro_rules! c_types {
 c_types!(() => "void", c_void => "void", i32 => "int32_t", Status => "int32_t", i64 => "int64_t", u32 => "uint32_t");
 c_types!(u64 => "uint64_t", usize => "size_t", Client => "dkc_client", DkcOptions => "dkc_options");
 c_types!(DkcBatch => "dkc_batch", DkcEventIds => "dkc_event_ids", DkcRequest => "dkc_request", DkcResult => "dkc_result");
-c_types!(DkcBucket => "dkc_bucket");
+c_types!(DkcBucket => "dkc_bucket", DkcAlso => "dkc_also", DkcHold => "dkc_hold");
 // `c_char` is one of these two, depending on the architecture.
 c_types!(i8 => "byte", u8 => "byte");
 
@@ -112,20 +112,24 @@ fn render() -> Vec<String> {
         CODE_HOLDS_REMAIN = Code::HoldsRemain,
         CODE_PERIOD_CLOSED = Code::PeriodClosed, DEFAULT_RETENTION = abi::DEFAULT_RETENTION,
         STATE_UNKNOWN = IdState::Unknown, STATE_HELD = IdState::Held, STATE_COUNTED = IdState::Counted,
-        STATE_REFUSED = IdState::Refused
+        STATE_REFUSED = IdState::Refused, METERED = abi::METERED, GROUPS = abi::GROUPS,
+        ROLE_NONE = Metering::Off, ROLE_METERED = Metering::Usage, ROLE_LIMITS = Metering::Limits,
+        ROLE_TOPUPS = Metering::TopUps, ALSO_KEYS_MAX = (LINKED_KEYS_MAX - 1), HANDLE_BYTES = abi::HANDLE_BYTES
     };
     let fields = [
         fields!(DkcOptions = DkcOptions::default(); size requests_max endpoints name credentials credentials_text token
             timeout_us),
         fields!(DkcBatch = DkcBatch::default(); size count keys ends deltas),
         fields!(DkcEventIds = DkcEventIds::default(); size ttl_seconds ids ends),
+        fields!(DkcAlso = DkcAlso::default(); size count keys ends per_call),
+        fields!(DkcHold = DkcHold::default(); size id_ttl_seconds namespace_name at also key key_bytes id id_bytes),
         fields!(DkcBucket = DkcBucket::default(); size force rate period_ms burst),
         fields!(DkcRequest = DkcRequest::default(); size flags namespace_name at minimum maximum ttl_ms last_seconds
-            timeout_us id_ttl_seconds),
+            timeout_us id_ttl_seconds also),
         fields!(DkcResult = DkcResult::EMPTY; size status tag code count counts codes ttls_ms added keys ends errors age_us
             since resets_at fate refused text request_id minimum maximum rank cursor starts period_seconds periods_kept
             minimums maximums units zones zone_ends utc_offsets duplicates waits_ms held states closed_through reopened
-            id_ttl_seconds ranks),
+            id_ttl_seconds ranks limits key_indexes roles handles deadlines),
     ];
     let functions = functions! {
         dkc_version() dkc_code_text(_) dkc_open(_, _) dkc_close(_) dkc_error(_) dkc_add(_, _, _, _, _)
@@ -141,6 +145,9 @@ fn render() -> Vec<String> {
         dkc_force_close_periods(_, _, _)
         dkc_close_periods(_, _, _) dkc_reopen_period(_, _, _) dkc_reopen_all_periods(_, _, _) dkc_range(_, _, _, _, _)
         dkc_ranks(_, _, _, _) dkc_around(_, _, _, _, _, _)
+        dkc_reserve_hold(_, _, _, _, _) dkc_settle_hold(_, _, _, _, _) dkc_release_hold(_, _, _, _)
+        dkc_holds(_, _, _, _, _) dkc_release_handle(_, _, _, _, _, _) dkc_correct(_, _, _, _, _)
+        dkc_erase(_, _, _, _, _) dkc_usage(_, _, _, _, _, _)
     };
     [constants.to_vec(), fields.concat(), functions.to_vec()].concat()
 }
@@ -163,6 +170,8 @@ fn the_header_declares_what_the_library_has() {
         ("OPTIONS", size_of::<DkcOptions>()),
         ("BATCH", size_of::<DkcBatch>()),
         ("IDS", size_of::<DkcEventIds>()),
+        ("ALSO", size_of::<DkcAlso>()),
+        ("HOLD", size_of::<DkcHold>()),
         ("BUCKET", size_of::<DkcBucket>()),
         ("REQUEST", size_of::<DkcRequest>()),
         ("RESULT", size_of::<DkcResult>()),
@@ -203,5 +212,17 @@ fn a_batch_within_the_limits_of_the_header_fits() {
     let mut events = EventBatch::new(EventOptions::default()).expect("the options are valid");
     for _ in 0..OPERATIONS_BYTES_MAX / (64 + abi::EVENT_OVERHEAD_BYTES) {
         assert_eq!(events.push(&key[..32], 1, &key[..32]), Ok(()));
+    }
+
+    // A linked call that does not fit leaves the batch as it was.
+    let linked = Linked::new(&key[..32], [[&key[..32], b"/", &key[..31]].concat()]);
+    let mut with_links = EventBatch::new(EventOptions::default()).expect("the options are valid");
+    for _ in 0..OPERATIONS_BYTES_MAX / (160 + 2 * (abi::EVENT_OVERHEAD_BYTES + 1)) {
+        assert_eq!(with_links.push_call(&linked, 1, &key[..32]), Ok(()));
+    }
+    let too_long = Linked::new("a", [b"a/b".to_vec(), [b"a/", &key[..]].concat()]);
+    for mut batch in [events, with_links, EventBatch::new(EventOptions::default()).expect("the options are valid")] {
+        let before = batch.clone();
+        assert!(batch.push_call(&too_long, 1, b"id").is_err() && batch == before);
     }
 }

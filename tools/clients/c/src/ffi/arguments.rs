@@ -4,15 +4,16 @@
 //! during the call.
 
 use crate::abi::{
-    AT_DATE, DkcBatch, DkcBucket, DkcEventIds, DkcOptions, DkcRequest, FAIL_FAST, MORE, MORE_PER_CONNECTION, YIELD,
+    AT_DATE, DkcAlso, DkcBatch, DkcBucket, DkcEventIds, DkcHold, DkcOptions, DkcRequest, FAIL_FAST, MORE,
+    MORE_PER_CONNECTION, YIELD,
 };
 use crate::options::Settings;
 use crate::outcome::Failure;
-use crate::request::{At, Columns, GatheringLimit, Parameters};
-use dkc::client::Throttle;
+use crate::request::{At, Columns, Events, GatheringLimit, Parameters, Request};
 use dkc::client::batch::BatchBuffers;
+use dkc::client::{ClientError, EventError, Throttle};
 use dkc::types::ids::UnixSeconds;
-use dkc::types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX};
+use dkc::types::limits::{BATCH_KEYS_MAX, EVENT_ID_BYTES_MAX, KEY_BYTES_MAX};
 use std::ffi::{CStr, OsStr, c_char, c_void};
 use std::mem::offset_of;
 use std::os::unix::ffi::OsStrExt;
@@ -42,6 +43,16 @@ impl Versioned for DkcBatch {
 impl Versioned for DkcEventIds {
     const NAME: &str = "dkc_event_ids";
     const FIRST_SIZE: usize = offset_of!(DkcEventIds, ends) + size_of::<*const u32>();
+}
+
+impl Versioned for DkcAlso {
+    const NAME: &str = "dkc_also";
+    const FIRST_SIZE: usize = offset_of!(DkcAlso, per_call) + size_of::<*const u32>();
+}
+
+impl Versioned for DkcHold {
+    const NAME: &str = "dkc_hold";
+    const FIRST_SIZE: usize = offset_of!(DkcHold, id_bytes) + size_of::<usize>();
 }
 
 impl Versioned for DkcBucket {
@@ -146,6 +157,7 @@ pub(super) unsafe fn parameters<'a>(
         ttl: positive(request.ttl_ms).map(Duration::from_millis),
         last_seconds: positive(request.last_seconds),
         id_ttl_seconds: request.id_ttl_seconds,
+        also: request.also,
         timeout: positive(request.timeout_us).map(Duration::from_micros),
         gathering: match request.flags & (MORE | MORE_PER_CONNECTION) {
             0 => None,
@@ -180,6 +192,85 @@ pub(super) unsafe fn event_ids<'a>(
         let ids = read_struct(ids)?;
         Ok((packed("ids", ids.ids, ids.ends, count)?, positive(ids.ttl_seconds.into()).map(Duration::from_secs)))
     }
+}
+
+/// The calls of a batch with ids. It takes their linked keys out of `parameters`.
+pub(super) unsafe fn events<'a>(
+    batch: *const DkcBatch,
+    has_deltas: bool,
+    ids: *const DkcEventIds,
+    parameters: &mut Parameters<'_>,
+) -> Result<Events<'a>, Failure> {
+    // SAFETY: the caller passes a batch with its ids, and has passed the linked keys in the request.
+    unsafe {
+        let columns = columns(batch, has_deltas)?;
+        let (ids, id_ttl) = event_ids(ids, columns.ends.len())?;
+        let also = linked_keys(std::mem::take(&mut parameters.also), columns.ends.len())?;
+        Ok(Events { columns, ids, id_ttl, also })
+    }
+}
+
+/// The linked keys of each of the `calls` of a batch. Empty if there are none.
+unsafe fn linked_keys<'a>(also: *const DkcAlso, calls: usize) -> Result<Vec<Vec<&'a [u8]>>, Failure> {
+    // SAFETY: the caller passes the struct.
+    let DkcAlso { count, keys, ends, per_call, .. } = unsafe { read_struct(also) }?;
+    if count as usize > BATCH_KEYS_MAX {
+        return Err(Failure::too_large(format!("`also` has {count} keys; at most {BATCH_KEYS_MAX} are allowed")));
+    }
+
+    let per_call = match per_call.is_null() {
+        // SAFETY: the caller passes a number for each call.
+        false => unsafe { slice(per_call, calls) },
+        true if count == 0 => return Ok(Vec::new()),
+        true if calls == 1 => &[count],
+        true => return Err(Failure::usage("`per_call` is NULL, but the batch has several keys")),
+    };
+    let sum: u64 = per_call.iter().copied().map(u64::from).sum();
+    if sum != u64::from(count) {
+        return Err(Failure::usage(format!("`per_call` adds up to {sum}, but `also` has {count} keys")));
+    }
+    if count == 0 {
+        return Ok(Vec::new());
+    }
+
+    // SAFETY: the caller passes `count` keys.
+    let mut keys = unsafe { packed("linked keys", keys, ends, count as usize) }?.keys();
+    Ok(per_call.iter().map(|count| keys.by_ref().take(*count as usize).collect()).collect())
+}
+
+/// Builds one step of a hold, as a batch with one call.
+pub(super) unsafe fn hold_step<'a>(
+    hold: *const DkcHold,
+    amount: i64,
+    mut parameters: Parameters<'a>,
+    build: fn(Parameters<'a>, &Events<'_>) -> Result<Request<'a>, Failure>,
+) -> Result<Request<'a>, Failure> {
+    if parameters.namespace.is_some() || parameters.at.is_some() || !parameters.also.is_null() {
+        return Err(Failure::usage(
+            "the namespace, the time and the linked keys belong in the hold, not in the request",
+        ));
+    }
+
+    // SAFETY: the caller passes the struct.
+    let hold = unsafe { read_struct(hold) }?;
+    if hold.id_bytes > EVENT_ID_BYTES_MAX {
+        return Err(ClientError::from(EventError::IdTooLong(hold.id_bytes)).into());
+    }
+    // SAFETY: the caller passes all that the struct points to.
+    let (key, id, also, namespace) = unsafe {
+        let (key, id) = (key_of(hold.key, hold.key_bytes)?, slice(hold.id.cast::<u8>(), hold.id_bytes));
+        (key, id, linked_keys(hold.also, 1)?, text(hold.namespace_name, "namespace_name")?)
+    };
+
+    parameters.namespace = namespace;
+    parameters.at = positive(hold.at).map(UnixSeconds).map(At::Time);
+    let events = Events {
+        columns: Columns { keys: key, ends: &[key.len() as u32], deltas: Some(&[amount]) },
+        ids: Columns { keys: id, ends: &[id.len() as u32], deltas: None },
+        id_ttl: positive(hold.id_ttl_seconds.into()).map(Duration::from_secs),
+        also,
+    };
+    build(parameters, &events)
 }
 
 /// The throttle that takes one token from a bucket.

@@ -7,12 +7,12 @@
 mod abi_tests;
 mod arguments;
 
-use crate::abi::{DkcBatch, DkcBucket, DkcEventIds, DkcOptions, DkcRequest, DkcResult, Status};
+use crate::abi::{DkcBatch, DkcBucket, DkcEventIds, DkcHold, DkcOptions, DkcRequest, DkcResult, Status};
 use crate::client::{Client, describe_panic};
 use crate::outcome::{Failure, Outcome};
 use crate::request::{Columns, Parameters, Request};
 use crate::work::Work;
-use arguments::{columns, event_ids, key_of, parameters, settings, slice, text, throttle_of};
+use arguments::{columns, event_ids, events, hold_step, key_of, parameters, settings, slice, text, throttle_of};
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::KEY_BYTES_MAX;
 use std::ffi::{c_char, c_int, c_void};
@@ -173,10 +173,9 @@ unsafe extern "C" fn dkc_increment_once(
 ) -> Status {
     // SAFETY: the caller passes a client, a batch with its ids, and a request.
     unsafe {
-        submit(client, request, tag, |parameters| {
-            let columns = columns(batch, true)?;
-            let (ids, id_ttl) = event_ids(ids, columns.ends.len())?;
-            parameters.increment_once(&columns, &ids, id_ttl)
+        submit(client, request, tag, |mut parameters| {
+            let events = events(batch, true, ids, &mut parameters)?;
+            parameters.increment_once(&events)
         })
     }
 }
@@ -191,10 +190,9 @@ unsafe extern "C" fn dkc_reserve(
 ) -> Status {
     // SAFETY: the caller passes a client, a batch with its ids, and a request.
     unsafe {
-        submit(client, request, tag, |parameters| {
-            let columns = columns(batch, true)?;
-            let (ids, id_ttl) = event_ids(ids, columns.ends.len())?;
-            parameters.reserve(&columns, &ids, id_ttl)
+        submit(client, request, tag, |mut parameters| {
+            let events = events(batch, true, ids, &mut parameters)?;
+            parameters.reserve(&events)
         })
     }
 }
@@ -209,10 +207,9 @@ unsafe extern "C" fn dkc_settle(
 ) -> Status {
     // SAFETY: the caller passes a client, a batch with its ids, and a request.
     unsafe {
-        submit(client, request, tag, |parameters| {
-            let columns = columns(batch, true)?;
-            let (ids, id_ttl) = event_ids(ids, columns.ends.len())?;
-            parameters.settle(&columns, &ids, id_ttl)
+        submit(client, request, tag, |mut parameters| {
+            let events = events(batch, true, ids, &mut parameters)?;
+            parameters.settle(&events)
         })
     }
 }
@@ -227,12 +224,121 @@ unsafe extern "C" fn dkc_release(
 ) -> Status {
     // SAFETY: the caller passes a client, a batch with its ids, and a request.
     unsafe {
-        submit(client, request, tag, |parameters| {
-            let columns = columns(batch, false)?;
-            let (ids, _) = event_ids(ids, columns.ends.len())?;
-            parameters.release(&columns, &ids)
+        submit(client, request, tag, |mut parameters| {
+            let events = events(batch, false, ids, &mut parameters)?;
+            parameters.release(&events)
         })
     }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_correct(
+    client: *mut Client,
+    batch: *const DkcBatch,
+    ids: *const DkcEventIds,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a batch with its ids, and a request.
+    unsafe {
+        submit(client, request, tag, |mut parameters| {
+            let events = events(batch, true, ids, &mut parameters)?;
+            parameters.correct(&events)
+        })
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_reserve_hold(
+    client: *mut Client,
+    hold: *const DkcHold,
+    amount: i64,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a hold and a request.
+    unsafe { submit(client, request, tag, |parameters| hold_step(hold, amount, parameters, Parameters::reserve)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_settle_hold(
+    client: *mut Client,
+    hold: *const DkcHold,
+    amount: i64,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a hold and a request.
+    unsafe { submit(client, request, tag, |parameters| hold_step(hold, amount, parameters, Parameters::settle)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_release_hold(
+    client: *mut Client,
+    hold: *const DkcHold,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a hold and a request.
+    unsafe { submit(client, request, tag, |parameters| hold_step(hold, 0, parameters, Parameters::release)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_holds(
+    client: *mut Client,
+    key: *const c_void,
+    key_bytes: usize,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a key and a request.
+    unsafe {
+        submit(client, request, tag, |parameters| {
+            parameters.report(Work::Holds { key: key_of(key, key_bytes)?.to_vec() })
+        })
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_release_handle(
+    client: *mut Client,
+    key: *const c_void,
+    key_bytes: usize,
+    handle: *const c_char,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a key, a string and a request.
+    unsafe {
+        submit(client, request, tag, |parameters| {
+            parameters.release_handle(key_of(key, key_bytes)?, text(handle, "handle")?)
+        })
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_erase(
+    client: *mut Client,
+    key: *const c_void,
+    key_bytes: usize,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a key and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.erase(key_of(key, key_bytes)?)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_usage(
+    client: *mut Client,
+    prefix: *const c_void,
+    prefix_bytes: usize,
+    above_percent: i64,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a prefix and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.usage(key_of(prefix, prefix_bytes)?, above_percent)) }
 }
 
 #[unsafe(no_mangle)]

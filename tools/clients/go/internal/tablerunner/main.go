@@ -33,6 +33,10 @@ const (
 	idTTL
 	id
 	zone
+	also
+	metered
+	groups
+	above
 )
 
 var units = map[string]dkc.CalendarUnit{"day": dkc.Day, "week": dkc.Week, "month": dkc.Month}
@@ -62,6 +66,18 @@ func (r request) options(more ...dkc.Option) []dkc.Option {
 		more = append(more, dkc.Calendar(unit, strings.TrimPrefix(r[zone], "-"), 60))
 	} else if r.has(every) {
 		more = append(more, dkc.ResetEvery(r.seconds(every), 60))
+	}
+	if r.has(also) {
+		more = append(more, dkc.Also(strings.Split(r[also], ",")...))
+	}
+	if r.has(metered) {
+		more = append(more, dkc.Metered())
+	}
+	if r.has(groups) {
+		more = append(more, dkc.Groups())
+	}
+	if r.has(above) {
+		more = append(more, dkc.Above(int(r.integer(above))))
 	}
 	if r.has(keep) {
 		more = append(more, dkc.Keep(int(r.integer(keep))))
@@ -97,14 +113,18 @@ func (r request) run(ctx context.Context, client *dkc.Client) (result any, err e
 			return fmt.Sprintf("limit %d %d", hold.Count, hold.Held), nil
 		}
 		return describe(hold), err
-	case "settle":
-		count, isNew, err := counters.Settle(ctx, r[key], r.integer(number), r[id], r.options()...)
+	case "settle", "correct":
+		send := counters.Settle
+		if r[verb] == "correct" {
+			send = counters.Correct
+		}
+		count, isNew, err := send(ctx, r[key], r.integer(number), r[id], r.options()...)
 		if !isNew && err == nil {
 			fmt.Print("duplicate ")
 		}
 		return count, err
 	case "release":
-		wasHeld, err := counters.Release(ctx, r[key], r[id])
+		wasHeld, err := counters.Release(ctx, r[key], r[id], r.options()...)
 		if wasHeld {
 			return "yes", err
 		}
@@ -112,6 +132,11 @@ func (r request) run(ctx context.Context, client *dkc.Client) (result any, err e
 	case "lookup":
 		found, err := counters.Lookup(ctx, r[key], strings.TrimPrefix(r[id], "-"))
 		return describe(found), err
+	case "allowed":
+		found, err := counters.Lookup(ctx, r[key], "")
+		return limitOr("none", found.Limit, found.HasLimit), err
+	case "erase":
+		_, err = counters.Erase(ctx, r[key])
 	case "cap":
 		return counters.Increment(ctx, r[key], r.integer(number), r.options(dkc.Saturate())...)
 	case "get":
@@ -170,7 +195,19 @@ func (r request) rows(ctx context.Context, client *dkc.Client, counters dkc.Coun
 		err := counters.Items(ctx, strings.TrimPrefix(r[key], "-"), func(key string, count int64) error {
 			text += fmt.Sprintf("%s=%d ", key, count)
 			return nil
-		})
+		}, r.options()...)
+		return text, err
+	case "holds":
+		holds, err := counters.Holds(ctx, r[key])
+		for _, hold := range holds {
+			text += fmt.Sprintf("%d ", hold.Amount)
+		}
+		return text, err
+	case "usage":
+		rows, err := counters.Usage(ctx, "", r.options()...)
+		for _, row := range rows {
+			text += fmt.Sprintf("%s=%d+%d/%s ", row.Key, row.Count, row.Held, limitOr("", row.Limit, row.HasLimit))
+		}
 		return text, err
 	case "settings":
 		all, err := client.Namespaces(ctx)
@@ -190,6 +227,13 @@ func entries(reading dkc.Reading, err error) (string, error) {
 		text += fmt.Sprintf("%s=%d ", entry.Key, entry.Count)
 	}
 	return text, err
+}
+
+func limitOr(none string, limit int64, hasLimit bool) string {
+	if !hasLimit {
+		return none
+	}
+	return fmt.Sprint(limit)
 }
 
 func describe(hold dkc.HoldResult) string {

@@ -6,7 +6,7 @@
 `Client` blocks; `dkc.aio.Client` is for asyncio.
 """
 
-from dkc._client import Client, Namespace
+from dkc._client import Client, Hold, Namespace
 from dkc._errors import Code, Error, OutOfBounds, Partial, PeriodClosed, Refused, Unknown, Unreachable
 from dkc._native import library_version as _library_version
 from dkc._types import (
@@ -18,13 +18,16 @@ from dkc._types import (
     Event,
     Fate,
     Key,
+    ListedHold,
     Lookup,
     Ranked,
     Reserved,
     Resolved,
+    Role,
     Settings,
     State,
     Trend,
+    Usage,
 )
 
 __version__: str = _library_version()
@@ -40,7 +43,9 @@ __all__ = [
     "Error",
     "Event",
     "Fate",
+    "Hold",
     "Key",
+    "ListedHold",
     "Lookup",
     "Namespace",
     "OutOfBounds",
@@ -50,9 +55,11 @@ __all__ = [
     "Refused",
     "Reserved",
     "Resolved",
+    "Role",
     "Settings",
     "State",
     "Trend",
     "Unknown",
     "Unreachable",
+    "Usage",
 ]

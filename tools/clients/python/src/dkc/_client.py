@@ -17,14 +17,17 @@ from dkc._types import (
     Decision,
     Duration,
     Event,
+    HoldFields,
     K,
     Key,
+    ListedHold,
     Lookup,
     Ranked,
     Reserved,
     Resolved,
     Settings,
     Trend,
+    Usage,
 )
 
 
@@ -35,7 +38,8 @@ class Namespace:
     is retried. Failures raise `Refused`, `Unreachable` or `Unknown`. A write that is refused for memory or disk space
     ends before its timeout if waiting would harm other calls.
 
-    `series`, `ranks`, `items` and `top` with an offset or periods can make several reads, each with the full timeout.
+    `series`, `ranks`, `items`, `usage`, `holds` and `top` with an offset or periods can make several reads, each with
+    the full timeout.
     """
 
     def __init__(self, driver: Driver, scope: Scope) -> None:
@@ -123,6 +127,7 @@ class Namespace:
         delta: int = 1,
         *,
         id: str | bytes,
+        also: Sequence[Key] = (),
         minimum: int | None = None,
         maximum: int | None = None,
         id_ttl: Duration | None = None,
@@ -137,6 +142,8 @@ class Namespace:
             key: The counter. An id belongs to its key and period.
             delta: What to add. A duplicate with a different delta raises `Refused` with `Code.OTHER_CONTENT`.
             id: The event id: 1 to 256 bytes.
+            also: In a metered namespace, up to 8 more keys of the same group, such as "acme/team:red" for "acme". The
+                event counts on all of them, or on none. The key that names the group must be among the call's keys.
             minimum: The lowest allowed new count, instead of the namespace's.
             maximum: The highest allowed new count, instead of the namespace's.
             id_ttl: A new id is kept for at least this long; by default for the namespace's `id_ttl`. An older event
@@ -147,7 +154,9 @@ class Namespace:
             OutOfBounds: The event was refused, now or at its first delivery.
         """
         request = self._scope.request(lib.dkc_increment_once, timeout, minimum, maximum)
-        return self._driver.run(_events.one(request, _events.columns([(key, delta, id)]), _events.counted, id_ttl))
+        return self._driver.run(
+            _events.one(request, _events.columns([(key, delta, id, also)]), _events.counted, id_ttl)
+        )
 
     def increment_events(
         self,
@@ -160,7 +169,8 @@ class Namespace:
     ) -> list[Counted]:
         """Applies events of one period, as `increment_once` does. Returns their results in the same order.
 
-        The batch is not atomic. A large batch is sent in several requests, each with the full timeout.
+        The batch is not atomic. A large batch is sent in several requests, each with the full timeout. One with
+        linked keys must fit in one request: 16,384 keys, and 1 MiB with their ids.
 
         Raises:
             Partial: Some or all events have an error of their own, such as `OutOfBounds`.
@@ -175,6 +185,7 @@ class Namespace:
         *,
         id: str | bytes,
         ttl: Duration,
+        also: Sequence[Key] = (),
         maximum: int | None = None,
         id_ttl: Duration | None = None,
         timeout: Duration | None = None,
@@ -191,6 +202,7 @@ class Namespace:
                 `Code.OTHER_CONTENT`.
             id: The event id: 1 to 256 bytes. It belongs to its key and period.
             ttl: The hold expires after this time, which is at most 24 hours.
+            also: Linked keys, as in `increment_once`. Pass the same ones to `settle` or `release`.
             maximum: The limit for the count plus all holds, instead of the namespace's.
             id_ttl: The one that `settle` will get. A time that is too old for it raises `Refused` with `Code.TOO_OLD`.
             timeout: How long to retry.
@@ -200,8 +212,28 @@ class Namespace:
             PeriodClosed: The period is closed.
         """
         request = self._scope.request(lib.dkc_reserve, timeout, maximum=maximum, ttl=ttl)
-        row = _events.columns([(key, amount, id)], "amount")
+        row = _events.columns([(key, amount, id, also)], "amount")
         return self._driver.run(_events.one(request, row, _events.reserved, id_ttl))
+
+    def hold(
+        self,
+        key: Key,
+        amount: int,
+        *,
+        id: str | bytes,
+        ttl: Duration,
+        also: Sequence[Key] = (),
+        maximum: int | None = None,
+        id_ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> "Hold":
+        """Like `reserve`, but the result remembers the keys, the id and the time, and can settle or release them.
+
+        Do the work only if the result is true. Otherwise the id's event has been counted or refused already.
+        """
+        also = _events.linked_keys(also)
+        reserved = self.reserve(key, amount, id=id, ttl=ttl, also=also, maximum=maximum, id_ttl=id_ttl, timeout=timeout)
+        return Hold(key, also, id, reserved, self, id_ttl)
 
     def reserve_many(
         self,
@@ -214,7 +246,7 @@ class Namespace:
     ) -> list[Reserved]:
         """Holds the delta of each event, as `reserve` does. Returns the results in the same order.
 
-        The batch is not atomic. A large batch is sent in several requests, each with the full timeout.
+        The batch is not atomic, and is sent as in `increment_events`.
 
         Raises:
             Partial: Some or all events have an error of their own, such as `OutOfBounds`. The others keep their holds.
@@ -223,7 +255,14 @@ class Namespace:
         return self._driver.run(_events.many(request, _events.columns(events, "amount"), _events.reserved, id_ttl))
 
     def settle(
-        self, key: Key, amount: int, *, id: str | bytes, id_ttl: Duration | None = None, timeout: Duration | None = None
+        self,
+        key: Key,
+        amount: int,
+        *,
+        id: str | bytes,
+        also: Sequence[Key] = (),
+        id_ttl: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> Counted:
         """Ends the hold of an id, and counts the true amount once. Returns the count, and whether it was counted now.
 
@@ -234,7 +273,7 @@ class Namespace:
             PeriodClosed: The period is closed, and does not know the id.
         """
         request = self._scope.request(lib.dkc_settle, timeout)
-        row = _events.columns([(key, amount, id)], "amount")
+        row = _events.columns([(key, amount, id, also)], "amount")
         return self._driver.run(_events.one(request, row, _events.counted, id_ttl))
 
     def settle_many(
@@ -244,18 +283,30 @@ class Namespace:
         request = self._scope.request(lib.dkc_settle, timeout)
         return self._driver.run(_events.many(request, _events.columns(events, "amount"), _events.counted, id_ttl))
 
-    def release(self, key: Key, *, id: str | bytes, timeout: Duration | None = None) -> bool:
-        """Ends the hold of an id without counting. Returns whether there was one. The id can be used again."""
-        request = self._scope.request(lib.dkc_release, timeout)
-        return self._driver.run(_events.one(request, _events.id_columns([(key, id)]), _events.released))
+    def release(
+        self,
+        key: Key,
+        *,
+        id: str | bytes | None = None,
+        also: Sequence[Key] = (),
+        handle: str | None = None,
+        timeout: Duration | None = None,
+    ) -> bool:
+        """Ends the hold of an id without counting. Returns whether there was one. The id can be used again.
 
-    def release_many(self, holds: Iterable[tuple[Key, str | bytes]], *, timeout: Duration | None = None) -> list[bool]:
-        """Calls `release` for pairs of a key and an id. Results and errors are as in `increment_events`."""
+        Instead of `id` and `also`, it takes a `handle` from `holds`. That ends the holds on all keys of their call, and
+        needs the `count` permission.
+        """
+        request = self._scope.request(lib.dkc_release, timeout)
+        return self._driver.run(_events.release(request, key, id, also, handle))
+
+    def release_many(self, holds: _events.Releases, *, timeout: Duration | None = None) -> list[bool]:
+        """Calls `release` for each `(key, id)` or `(key, id, also)`. The results are as in `increment_events`."""
         request = self._scope.request(lib.dkc_release, timeout)
         return self._driver.run(_events.many(request, _events.id_columns(holds), _events.released))
 
     def lookup(self, key: Key, *, id: str | bytes | None = None, timeout: Duration | None = None) -> Lookup:
-        """Returns a key's count, the sum of its holds, and what became of an event id. The read is linearizable."""
+        """Returns a key's count, holds and limit, and what became of an event id. The read is linearizable."""
         request = self._scope.request(lib.dkc_lookup, timeout)
         return self._driver.run(_events.one(request, _events.lookup_columns([(key, id)]), _events.found))
 
@@ -265,6 +316,45 @@ class Namespace:
         """Calls `lookup` for pairs of a key and an id or None. Returns the results in the same order."""
         request = self._scope.request(lib.dkc_lookup, timeout)
         return self._driver.run(_events.many(request, _events.lookup_columns(pairs), _events.found))
+
+    def holds(self, key: Key, *, timeout: Duration | None = None) -> list[ListedHold]:
+        """Returns the live holds of a key. Pass a hold's `handle` to `release` to end it."""
+        return self._driver.run(_events.holds(self._scope.request(lib.dkc_holds, timeout), key))
+
+    def usage(
+        self, prefix: Key = "", *, above: int | None = None, groups: bool = False, timeout: Duration | None = None
+    ) -> list[Usage]:
+        """Returns the keys of a metered namespace with their limits. Those closest to their limits come first.
+
+        It misses a key that has only holds and no stored limit. A period that has ended has no limits.
+
+        Args:
+            prefix: Only keys that begin with this.
+            above: Only keys whose count and holds together reach this percentage of their limit.
+            groups: Only keys without a `/`.
+            timeout: How long to retry each of its reads.
+        """
+        request = self._scope.request(lib.dkc_usage, timeout, flags=lib.DKC_GROUPS if groups else 0)
+        return self._driver.run(operations.usage(request, prefix, above))
+
+    def correct(
+        self, key: Key, amount: int, *, id: str | bytes, also: Sequence[Key] = (), timeout: Duration | None = None
+    ) -> Counted:
+        """Adds any amount once per id, whatever the bounds and limits are, and even in a closed period.
+
+        Otherwise this is `increment_once`. The id is kept as long as its period. It needs the `bill` permission, and is
+        audited.
+        """
+        row = _events.columns([(key, amount, id, also)], "amount")
+        return self._driver.run(_events.one(self._scope.request(lib.dkc_correct, timeout), row, _events.counted))
+
+    def erase(self, key: Key, *, timeout: Duration | None = None) -> int:
+        """Removes a key and those below `KEY/` from all periods, even closed ones, with holds, limits and top-ups.
+
+        Returns how many counts, limits and top-ups it has removed. Event ids stay. It makes several requests, so after
+        any error it may be partly done: call it again. It needs the `bill` permission, and is audited.
+        """
+        return self._driver.run(operations.erase(self._scope.request(lib.dkc_erase, timeout), key))
 
     def throttle(
         self,
@@ -359,15 +449,17 @@ class Namespace:
         """
         return self._driver.run(operations.around(self._scope.request(lib.dkc_around, timeout), key, n))
 
-    def items(self, prefix: Key = "", *, timeout: Duration | None = None) -> Iterator[tuple[str, int]]:
+    def items(
+        self, prefix: Key = "", *, groups: bool = False, timeout: Duration | None = None
+    ) -> Iterator[tuple[str, int]]:
         """Yields the keys that begin with `prefix`, with their counts, in no particular order.
 
         All are from one period, and no key appears twice. After `Refused` with `Code.SCAN_LOST`, start the listing
-        again.
+        again. With `groups`, only keys without a `/` are listed, such as customers without their teams.
         """
         cursor: str | None = None
         while True:
-            request = self._scope.request(lib.dkc_list, timeout)
+            request = self._scope.request(lib.dkc_list, timeout, flags=lib.DKC_GROUPS if groups else 0)
             rows, cursor = self._driver.run(operations.page(request, prefix, cursor))
             yield from rows
             if cursor is None:
@@ -406,6 +498,25 @@ class Namespace:
         """Deletes keys, and returns their last counts. Raises `Partial` if only some were deleted."""
         request = self._scope.request(lib.dkc_delete, timeout)
         return self._driver.run(operations.each_key(request, operations.distinct(keys)))
+
+
+class Hold(HoldFields[Namespace]):
+    """The result of `hold`. It is true if the amount is held, and only then may the work begin.
+
+    Attributes:
+        key: As passed to `hold`, like `also` and `id`.
+        reserved: The result of the reservation.
+    """
+
+    __slots__ = ()
+
+    def settle(self, amount: int, *, timeout: Duration | None = None) -> Counted:
+        """Ends the hold, and counts the true amount once on all its keys, as `Namespace.settle` does."""
+        return self._period.settle(self.key, amount, id=self.id, also=self.also, id_ttl=self._id_ttl, timeout=timeout)
+
+    def release(self, *, timeout: Duration | None = None) -> bool:
+        """Ends the hold on all its keys without counting. Returns whether it was still there."""
+        return self._period.release(self.key, id=self.id, also=self.also, timeout=timeout)
 
 
 class Client(Namespace):
@@ -472,6 +583,7 @@ class Client(Namespace):
         minimum: int | None = None,
         maximum: int | None = None,
         id_ttl: Duration | None = None,
+        metered: bool = False,
         exist_ok: bool = False,
         timeout: Duration | None = None,
     ) -> Namespace:
@@ -488,12 +600,15 @@ class Client(Namespace):
             maximum: The highest allowed count. With `every`, this makes a rate limiter.
             id_ttl: How long event ids are kept if an event gives no `id_ttl`. The default is 24 hours, and the limit
                 is 35 days or the retention. Without it, an existing namespace may have any `id_ttl`.
+            metered: Whether each key can have its own limit, and calls can link keys. It requires `every`. Store a
+                limit with `set` in the namespace "NAME:limits", and raise it for one period with `increment_once` in
+                "NAME:topups". Without a stored limit, a key has `maximum`, or no limit if it contains a `/`.
             exist_ok: Whether an existing namespace may have different bounds, retention, id TTL and zone, which stay
                 unchanged. The `manage` permission is then required only if the namespace does not exist.
             timeout: How long to retry.
         """
         scope = self._scope.named(name)
-        flags = lib.DKC_EXIST_OK if exist_ok else 0
+        flags = (lib.DKC_EXIST_OK if exist_ok else 0) | (lib.DKC_METERED if metered else 0)
         request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum, flags=flags)
         self._driver.run(operations.create_namespace(request, every, zone, keep, id_ttl))
         return Namespace(self._driver, scope)
@@ -538,7 +653,7 @@ class Client(Namespace):
         self._driver.run(operations.without_result(request))
 
     def reopen_period(self, name: str, *, at: datetime | date | float, timeout: Duration | None = None) -> None:
-        """Opens one closed period again, for a correction. The next `close_periods` that covers it closes it."""
+        """Opens one closed period again. The next `close_periods` that covers it closes it."""
         request = self._scope.named(name).at(at).request(lib.dkc_reopen_period, timeout)
         self._driver.run(operations.without_result(request))
 

@@ -64,18 +64,22 @@ class Refused(Error):
 
 
 class OutOfBounds(Refused):
-    """The count would have been outside the bounds of the request or the namespace.
+    """The count would have been outside the bounds of the request or the namespace, or above the key's limit.
 
     Attributes:
+        key: The key that the other attributes describe. In a linked call, it is one that has no room.
         count: The unchanged count.
         held: The sum of the key's holds, which count against the maximum.
         minimum: The lower bound, if there is one.
-        maximum: The upper bound, if there is one.
+        maximum: The upper bound, if there is one. In a metered namespace, it is the key's limit with its top-ups, or
+            the call's maximum if that is lower.
         resets_at: The end of the period, in a namespace with periods.
         ttl: The seconds until the key expires, if it has a TTL and the increment had one too.
-        is_new: False for the duplicate of an event that was refused before. The bounds are then unknown.
+        is_new: False for the duplicate of an event that was refused before. The bounds are then unknown, and `key`
+            is the first of the call.
     """
 
+    key: str
     count: int
     held: int = 0
     minimum: int | None = None

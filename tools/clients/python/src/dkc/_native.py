@@ -161,6 +161,10 @@ class Reply:
     waits_ms: Sequence[int] = ()
     held: Sequence[int] = ()
     states: bytes = b""
+    limits: Sequence[int] = ()
+    key_indexes: bytes = b""
+    handles: Sequence[str] = ()
+    deadlines: Sequence[int] = ()
 
 
 CLOSED = Reply(lib.DKC_FAILED, "the client is closed")
@@ -185,9 +189,14 @@ def copy_result(result: CData) -> Reply:
         if result.held:
             reply.held = ffi.unpack(result.held, count)
             reply.states = ffi.buffer(result.states, count)[:] if result.states else b""
+        if result.limits:
+            reply.limits = ffi.unpack(result.limits, count)
         if result.ttls_ms:
             reply.ttls_ms = ffi.unpack(result.ttls_ms, count)
             reply.waits_ms = ffi.unpack(result.waits_ms, count) if result.waits_ms else ()
+        if result.handles:
+            reply.handles = [read_string(result.handles + row * lib.DKC_HANDLE_BYTES) for row in range(count)]
+            reply.deadlines = ffi.unpack(result.deadlines, count)
         if result.added:
             reply.added = ffi.unpack(result.added, count)
         if result.keys:
@@ -199,10 +208,12 @@ def copy_result(result: CData) -> Reply:
                 reply.settings = copy_settings(result)
     else:
         reply.fate, reply.refused = result.fate, result.refused
+        reply.cursor = read_string(result.cursor) if result.cursor else None
     if reply.status:
         reply.code, reply.text = result.code, read_string(result.text)
         reply.request_id = read_string(result.request_id) if result.request_id else None
         reply.minimum, reply.maximum, reply.resets_at = result.minimum, result.maximum, result.resets_at
+        reply.key_indexes = ffi.buffer(result.key_indexes, count)[:] if result.key_indexes else b""
     return reply
 
 
@@ -210,7 +221,7 @@ def copy_settings(result: CData) -> list[tuple[Any, ...]]:
     """Copies the rows of a list of namespaces."""
     columns: tuple[CData, ...]
     columns = (result.period_seconds, result.periods_kept, result.minimums, result.maximums, result.units)
-    columns += (result.closed_through, result.reopened, result.id_ttl_seconds)
+    columns += (result.closed_through, result.reopened, result.id_ttl_seconds, result.roles)
     ends = itertools.pairwise([0, *ffi.unpack(result.zone_ends, result.count)])
     zones = [bytes(result.zones[start:end]).decode() if start < end else None for start, end in ends]
     return list(zip(*(ffi.unpack(column, result.count) for column in columns), zones, strict=True))

@@ -15,7 +15,22 @@ from typing import Any, TypeAlias
 
 from dkc._errors import Code, Error, OutOfBounds, Partial, PeriodClosed, Refused, Unknown, Unreachable
 from dkc._native import CData, Reply, Request, c_string, ffi, integer, lib, read_string, seconds, total_seconds
-from dkc._types import CalendarUnit, Capped, Decision, Duration, Fate, K, Key, Ranked, Resolved, Settings, T, Trend
+from dkc._types import (
+    CalendarUnit,
+    Capped,
+    Decision,
+    Duration,
+    Fate,
+    K,
+    Key,
+    Ranked,
+    Resolved,
+    Role,
+    Settings,
+    T,
+    Trend,
+    Usage,
+)
 
 Operation: TypeAlias = Generator[Request, Reply, T]
 
@@ -32,6 +47,7 @@ NEVER = 2**64 - 1
 CODES = {code.value: code for code in Code}
 UNITS: dict[CalendarUnit, int] = {"day": lib.DKC_DAY, "week": lib.DKC_WEEK, "month": lib.DKC_MONTH}
 UNIT_NAMES = {number: name for name, number in UNITS.items()}
+ROLES: dict[int, Role] = {lib.DKC_ROLE_METERED: "metered", lib.DKC_ROLE_LIMITS: "limits", lib.DKC_ROLE_TOPUPS: "topups"}
 OUTAGES = (Code.OVERLOADED, Code.UNAVAILABLE, Code.WRONG_SHARD, Code.SHUTTING_DOWN)
 REFUSALS: dict[int, type[Refused]] = {Code.OUT_OF_BOUNDS: OutOfBounds, Code.PERIOD_CLOSED: PeriodClosed}
 SUCCESSES = (lib.DKC_CODE_OK, lib.DKC_CODE_NO_KEY)
@@ -100,10 +116,10 @@ class Scope:
         return Request(function, (), options, self.namespace, timeout)
 
 
-def error_of(reply: Reply) -> Error:
-    """The exception for a reply that is about all keys of its request."""
+def error_of(reply: Reply, keys: Sequence[Key] = ()) -> Error:
+    """The exception for a reply that is about all keys of its request. `keys` is as in `refusal`."""
     if reply.status == lib.DKC_REFUSED or (reply.status == lib.DKC_UNREACHABLE and reply.code in OUTAGES):
-        return refusal(reply, 0, reply.code, reply.text)
+        return refusal(reply, 0, reply.code, reply.text, keys)
     if reply.status == lib.DKC_UNKNOWN:
         unknown = Unknown(reply.text)
         unknown.request_id = reply.request_id
@@ -113,8 +129,8 @@ def error_of(reply: Reply) -> Error:
     return Unreachable(reply.text) if reply.status == lib.DKC_UNREACHABLE else Error(reply.text)
 
 
-def refusal(reply: Reply, index: int, code: int, text: str) -> Refused | Unreachable:
-    """The exception for one key that a server did not apply."""
+def refusal(reply: Reply, index: int, code: int, text: str, keys: Sequence[Key]) -> Refused | Unreachable:
+    """The exception for one call that a server did not apply. `keys` has its key, and then its linked keys."""
     if code in OUTAGES:
         outage = Unreachable(text)
         outage.code = CODES[code]
@@ -122,6 +138,7 @@ def refusal(reply: Reply, index: int, code: int, text: str) -> Refused | Unreach
     error = REFUSALS.get(code, Refused)(text)
     error.code = CODES.get(code, code)
     if isinstance(error, OutOfBounds):
+        error.key = decode(encode(keys[reply.key_indexes[index] if reply.key_indexes else 0]))
         error.count = reply.counts[index]
         if reply.held:
             error.held = reply.held[index]
@@ -129,10 +146,17 @@ def refusal(reply: Reply, index: int, code: int, text: str) -> Refused | Unreach
             error.is_new = False
             return error
         error.minimum = None if reply.minimum == COUNT_MIN else reply.minimum
-        error.maximum = None if reply.maximum == COUNT_MAX else reply.maximum
+        error.maximum = maximum_of(reply.limits[index] if reply.limits else reply.maximum)
+        if len(keys) > 1:
+            error.args = (f"{error.key}: {text}",)
         error.resets_at = time_of(reply.resets_at)
         error.ttl = ttl_of(reply, index)
     return error
+
+
+def maximum_of(number: int) -> int | None:
+    """A maximum or a limit of a reply."""
+    return None if number == COUNT_MAX else number
 
 
 def time_of(unix_time: int) -> datetime | None:
@@ -145,10 +169,10 @@ def ttl_of(reply: Reply, index: int) -> float | None:
     return reply.ttls_ms[index] / 1000 if reply.ttls_ms and reply.ttls_ms[index] else None
 
 
-def checked(reply: Reply) -> Reply:
-    """Raises the reply's error, if it has one."""
+def checked(reply: Reply, *keys: Key) -> Reply:
+    """Raises the reply's error, if it has one. A write passes its `keys`, which a bound may refuse."""
     if reply.status:
-        raise error_of(reply)
+        raise error_of(reply, keys)
     return reply
 
 
@@ -159,6 +183,11 @@ def encode(key: Key) -> bytes:
     if isinstance(key, bytes):
         return key
     raise TypeError(f"a key or an id must be a str or bytes, not {type(key).__name__}")
+
+
+def decode(key: bytes) -> str:
+    """The opposite of `encode`."""
+    return key.decode("utf-8", "surrogateescape")
 
 
 def encode_all(keys: Sequence[Any]) -> tuple[bytes, list[int]]:
@@ -261,7 +290,7 @@ def each_key(request: Request, keys: list[K], deltas: "array[int] | None" = None
             if code in SUCCESSES:
                 counts[key] = None if code else reply.counts[index]
             else:
-                errors[key] = refusal(reply, index, code, read_string(lib.dkc_code_text(code)))
+                errors[key] = refusal(reply, index, code, read_string(lib.dkc_code_text(code)), (key,))
     if errors:
         raise batch_error(counts, errors)
     return counts
@@ -292,12 +321,12 @@ def distinct(keys: Iterable[K]) -> list[K]:
 
 def increment(request: Request, key: Key, delta: int) -> Operation[int]:
     """Returns the new count."""
-    return checked((yield with_key(request, key, integer("delta", delta)))).counts[0]
+    return checked((yield with_key(request, key, integer("delta", delta))), key).counts[0]
 
 
 def increment_capped(request: Request, key: Key, delta: int) -> Operation[Capped]:
     """Returns the new count, and what was added."""
-    reply = checked((yield with_key(request, key, integer("delta", delta))))
+    reply = checked((yield with_key(request, key, integer("delta", delta))), key)
     return Capped(reply.counts[0], reply.added[0])
 
 
@@ -319,7 +348,7 @@ def throttle(
     with_key(request, key, integer("cost", cost))
     request.arguments += (ffi.new(BUCKET_TYPE, (BUCKET_SIZE, bool(force), rate, math.ceil(period_ms), burst)),)
 
-    reply = checked((yield request))
+    reply = checked((yield request), key)
     wait_ms = reply.waits_ms[0]
     retry_after = math.inf if wait_ms == NEVER else wait_ms / 1000
     return Decision(wait_ms == 0, reply.counts[0], retry_after, reply.ttls_ms[0] / 1000)
@@ -327,7 +356,7 @@ def throttle(
 
 def one_key(request: Request, key: Key, value: int = 0) -> Operation[int | None]:
     """Returns the count that the key had, if it existed."""
-    reply = checked((yield with_key(request, key, integer("count", value))))
+    reply = checked((yield with_key(request, key, integer("count", value))), key)
     return None if reply.codes[0] else reply.counts[0]
 
 
@@ -412,9 +441,24 @@ def page(request: Request, prefix: Key, cursor: str | None) -> Operation[tuple[I
     return zip(keys_of(reply), reply.counts, strict=True), reply.cursor
 
 
+def usage(request: Request, prefix: Key, above: int | None) -> Operation[list[Usage]]:
+    """Returns keys with their counts, holds and limits."""
+    if above is not None and integer("above", above) < 0:
+        raise ValueError(f"above must not be negative, but is {above}")
+    request.arguments = (*key_arguments(prefix), -1 if above is None else above)
+    reply = checked((yield request))
+    return list(map(Usage, keys_of(reply), reply.counts, reply.held, map(maximum_of, reply.limits)))
+
+
+def erase(request: Request, key: Key) -> Operation[int]:
+    """Returns how many counts, limits and top-ups were removed."""
+    request.arguments = key_arguments(key)
+    return checked((yield request)).counts[0]
+
+
 def keys_of(reply: Reply) -> list[str]:
     """The keys of a TopK or a listing."""
-    return [reply.keys[start:end].decode("utf-8", "surrogateescape") for start, end in pairwise([0, *reply.ends])]
+    return [decode(reply.keys[start:end]) for start, end in pairwise([0, *reply.ends])]
 
 
 def id_ttl_seconds(id_ttl: Duration | None) -> int:
@@ -457,12 +501,13 @@ def namespaces(request: Request) -> Operation[dict[str, Settings]]:
             zone=zone,
             keep=keep if every or unit else None,
             minimum=None if minimum == COUNT_MIN else minimum,
-            maximum=None if maximum == COUNT_MAX else maximum,
+            maximum=maximum_of(maximum),
             closed_through=time_of(closed),
             reopened=time_of(reopened),
             id_ttl=timedelta(seconds=id_ttl) if id_ttl else None,
+            role=ROLES.get(role),
         )
-        for name, (every, keep, minimum, maximum, unit, closed, reopened, id_ttl, zone) in rows
+        for name, (every, keep, minimum, maximum, unit, closed, reopened, id_ttl, role, zone) in rows
     }
 
 

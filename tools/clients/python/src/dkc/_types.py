@@ -1,9 +1,10 @@
 """The types of arguments and results."""
 
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import Enum
-from typing import Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Generic, Literal, NamedTuple, TypeAlias, TypeVar
 
 Key: TypeAlias = str | bytes
 """1 to 1,024 bytes. A str is encoded as UTF-8; other bytes are represented as in file names (`surrogateescape`)."""
@@ -17,6 +18,9 @@ CalendarUnit: TypeAlias = Literal["day", "week", "month"]
 State: TypeAlias = Literal["held", "counted", "refused", "unknown"]
 """What became of an id: it has a hold, its event was counted or refused, or it was never seen or has expired."""
 
+Role: TypeAlias = Literal["metered", "limits", "topups"]
+"""What a namespace does in metering: it is metered, or is the companion `NAME:limits` or `NAME:topups`."""
+
 K = TypeVar("K", bound=Key)
 T = TypeVar("T")
 
@@ -29,11 +33,12 @@ class Capped(NamedTuple):
 
 
 class Event(NamedTuple):
-    """An increment with an id of 1 to 256 bytes."""
+    """An increment with an id of 1 to 256 bytes. `also` is as in `increment_once`."""
 
     key: Key
     delta: int
     id: str | bytes
+    also: Sequence[Key] = ()
 
 
 class Counted(NamedTuple):
@@ -60,18 +65,62 @@ class Reserved(NamedTuple):
         return self.state == "held"
 
 
-class Lookup(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class HoldFields(Generic[T]):
+    """What a blocking and an asyncio hold have in common."""
+
+    key: Key
+    also: tuple[Key, ...]
+    id: str | bytes
+    reserved: Reserved
+    _period: T = field(repr=False)
+    _id_ttl: Duration | None = field(repr=False)
+
+    def __bool__(self) -> bool:
+        return bool(self.reserved)
+
+
+class ListedHold(NamedTuple):
+    """A live hold of a key. It lasts at least until its deadline, unless it is settled or released."""
+
+    handle: str
+    amount: int
+    deadline: datetime
+
+
+class LookupFields(NamedTuple):
+    """The three values that a `Lookup` unpacks into."""
+
+    value: int
+    held: int
+    state: State
+
+
+class Lookup(LookupFields):
     """The result of `lookup`.
 
     Attributes:
         value: The count; 0 if the key does not exist.
         held: The sum of the key's holds.
         state: What became of the id; "unknown" without one.
+        limit: In the current period of a metered namespace, the key's limit including its top-ups, if it has one.
+            It is not an element of the tuple.
     """
 
+    limit: int | None = None
+
+    def __repr__(self) -> str:
+        fields = super().__repr__()
+        return fields if self.limit is None else f"{fields[:-1]}, limit={self.limit})"
+
+
+class Usage(NamedTuple):
+    """A key of a metered namespace. The other fields are as in `Lookup`."""
+
+    key: str
     value: int
     held: int
-    state: State
+    limit: int | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +168,7 @@ class Settings:
         closed_through: The start of the last closed period, in UTC. An incomplete closing is not included.
         reopened: The start of the period that `reopen_period` has opened again, in UTC.
         id_ttl: None for the default of 24 hours.
+        role: None unless the namespace is metered, or a companion.
     """
 
     every: timedelta | CalendarUnit | None
@@ -129,6 +179,7 @@ class Settings:
     closed_through: datetime | None = None
     reopened: datetime | None = None
     id_ttl: timedelta | None = None
+    role: Role | None = None
 
 
 class Fate(Enum):

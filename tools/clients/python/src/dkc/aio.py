@@ -21,17 +21,20 @@ from dkc._types import (
     Decision,
     Duration,
     Event,
+    HoldFields,
     K,
     Key,
+    ListedHold,
     Lookup,
     Ranked,
     Reserved,
     Resolved,
     Settings,
     Trend,
+    Usage,
 )
 
-__all__ = ["Client", "Namespace"]
+__all__ = ["Client", "Hold", "Namespace"]
 
 
 class Namespace:
@@ -103,6 +106,7 @@ class Namespace:
         delta: int = 1,
         *,
         id: str | bytes,
+        also: Sequence[Key] = (),
         minimum: int | None = None,
         maximum: int | None = None,
         id_ttl: Duration | None = None,
@@ -114,7 +118,7 @@ class Namespace:
         """
         request = self._scope.request(lib.dkc_increment_once, timeout, minimum, maximum)
         return await self._driver.run(
-            _events.one(request, _events.columns([(key, delta, id)]), _events.counted, id_ttl)
+            _events.one(request, _events.columns([(key, delta, id, also)]), _events.counted, id_ttl)
         )
 
     async def increment_events(
@@ -140,6 +144,7 @@ class Namespace:
         *,
         id: str | bytes,
         ttl: Duration,
+        also: Sequence[Key] = (),
         maximum: int | None = None,
         id_ttl: Duration | None = None,
         timeout: Duration | None = None,
@@ -149,8 +154,30 @@ class Namespace:
         See `dkc.Namespace.reserve`.
         """
         request = self._scope.request(lib.dkc_reserve, timeout, maximum=maximum, ttl=ttl)
-        row = _events.columns([(key, amount, id)], "amount")
+        row = _events.columns([(key, amount, id, also)], "amount")
         return await self._driver.run(_events.one(request, row, _events.reserved, id_ttl))
+
+    async def hold(
+        self,
+        key: Key,
+        amount: int,
+        *,
+        id: str | bytes,
+        ttl: Duration,
+        also: Sequence[Key] = (),
+        maximum: int | None = None,
+        id_ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> "Hold":
+        """Like `reserve`, but the result remembers the keys, the id and the time, and can settle or release them.
+
+        See `dkc.Namespace.hold`.
+        """
+        also = _events.linked_keys(also)
+        reserved = await self.reserve(
+            key, amount, id=id, ttl=ttl, also=also, maximum=maximum, id_ttl=id_ttl, timeout=timeout
+        )
+        return Hold(key, also, id, reserved, self, id_ttl)
 
     async def reserve_many(
         self,
@@ -171,14 +198,21 @@ class Namespace:
         )
 
     async def settle(
-        self, key: Key, amount: int, *, id: str | bytes, id_ttl: Duration | None = None, timeout: Duration | None = None
+        self,
+        key: Key,
+        amount: int,
+        *,
+        id: str | bytes,
+        also: Sequence[Key] = (),
+        id_ttl: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> Counted:
         """Ends the hold of an id, and counts the true amount once. Returns the count, and whether it was counted now.
 
         See `dkc.Namespace.settle`.
         """
         request = self._scope.request(lib.dkc_settle, timeout)
-        row = _events.columns([(key, amount, id)], "amount")
+        row = _events.columns([(key, amount, id, also)], "amount")
         return await self._driver.run(_events.one(request, row, _events.counted, id_ttl))
 
     async def settle_many(
@@ -188,20 +222,29 @@ class Namespace:
         request = self._scope.request(lib.dkc_settle, timeout)
         return await self._driver.run(_events.many(request, _events.columns(events, "amount"), _events.counted, id_ttl))
 
-    async def release(self, key: Key, *, id: str | bytes, timeout: Duration | None = None) -> bool:
-        """Ends the hold of an id without counting. Returns whether there was one. The id can be used again."""
-        request = self._scope.request(lib.dkc_release, timeout)
-        return await self._driver.run(_events.one(request, _events.id_columns([(key, id)]), _events.released))
+    async def release(
+        self,
+        key: Key,
+        *,
+        id: str | bytes | None = None,
+        also: Sequence[Key] = (),
+        handle: str | None = None,
+        timeout: Duration | None = None,
+    ) -> bool:
+        """Ends the hold of an id without counting. Returns whether there was one. The id can be used again.
 
-    async def release_many(
-        self, holds: Iterable[tuple[Key, str | bytes]], *, timeout: Duration | None = None
-    ) -> list[bool]:
-        """Calls `release` for pairs of a key and an id. Results and errors are as in `increment_events`."""
+        See `dkc.Namespace.release`.
+        """
+        request = self._scope.request(lib.dkc_release, timeout)
+        return await self._driver.run(_events.release(request, key, id, also, handle))
+
+    async def release_many(self, holds: _events.Releases, *, timeout: Duration | None = None) -> list[bool]:
+        """Calls `release` for each `(key, id)` or `(key, id, also)`. The results are as in `increment_events`."""
         request = self._scope.request(lib.dkc_release, timeout)
         return await self._driver.run(_events.many(request, _events.id_columns(holds), _events.released))
 
     async def lookup(self, key: Key, *, id: str | bytes | None = None, timeout: Duration | None = None) -> Lookup:
-        """Returns a key's count, the sum of its holds, and what became of an event id. The read is linearizable."""
+        """Returns a key's count, holds and limit, and what became of an event id. The read is linearizable."""
         request = self._scope.request(lib.dkc_lookup, timeout)
         return await self._driver.run(_events.one(request, _events.lookup_columns([(key, id)]), _events.found))
 
@@ -211,6 +254,37 @@ class Namespace:
         """Calls `lookup` for pairs of a key and an id or None. Returns the results in the same order."""
         request = self._scope.request(lib.dkc_lookup, timeout)
         return await self._driver.run(_events.many(request, _events.lookup_columns(pairs), _events.found))
+
+    async def holds(self, key: Key, *, timeout: Duration | None = None) -> list[ListedHold]:
+        """Returns the live holds of a key. Pass a hold's `handle` to `release` to end it."""
+        return await self._driver.run(_events.holds(self._scope.request(lib.dkc_holds, timeout), key))
+
+    async def usage(
+        self, prefix: Key = "", *, above: int | None = None, groups: bool = False, timeout: Duration | None = None
+    ) -> list[Usage]:
+        """Returns the keys of a metered namespace with their limits. Those closest to their limits come first.
+
+        See `dkc.Namespace.usage`.
+        """
+        request = self._scope.request(lib.dkc_usage, timeout, flags=lib.DKC_GROUPS if groups else 0)
+        return await self._driver.run(operations.usage(request, prefix, above))
+
+    async def correct(
+        self, key: Key, amount: int, *, id: str | bytes, also: Sequence[Key] = (), timeout: Duration | None = None
+    ) -> Counted:
+        """Adds any amount once per id, whatever the bounds and limits are, and even in a closed period.
+
+        See `dkc.Namespace.correct`.
+        """
+        row = _events.columns([(key, amount, id, also)], "amount")
+        return await self._driver.run(_events.one(self._scope.request(lib.dkc_correct, timeout), row, _events.counted))
+
+    async def erase(self, key: Key, *, timeout: Duration | None = None) -> int:
+        """Removes a key and those below `KEY/` from all periods, even closed ones, with holds, limits and top-ups.
+
+        See `dkc.Namespace.erase`.
+        """
+        return await self._driver.run(operations.erase(self._scope.request(lib.dkc_erase, timeout), key))
 
     async def throttle(
         self,
@@ -290,14 +364,16 @@ class Namespace:
         """
         return await self._driver.run(operations.around(self._scope.request(lib.dkc_around, timeout), key, n))
 
-    async def items(self, prefix: Key = "", *, timeout: Duration | None = None) -> AsyncIterator[tuple[str, int]]:
+    async def items(
+        self, prefix: Key = "", *, groups: bool = False, timeout: Duration | None = None
+    ) -> AsyncIterator[tuple[str, int]]:
         """Yields the keys that begin with `prefix`, with their counts, in no particular order.
 
         See `dkc.Namespace.items`.
         """
         cursor: str | None = None
         while True:
-            request = self._scope.request(lib.dkc_list, timeout)
+            request = self._scope.request(lib.dkc_list, timeout, flags=lib.DKC_GROUPS if groups else 0)
             rows, cursor = await self._driver.run(operations.page(request, prefix, cursor))
             for row in rows:
                 yield row
@@ -341,6 +417,27 @@ class Namespace:
         """Deletes keys, and returns their last counts. Raises `Partial` if only some were deleted."""
         request = self._scope.request(lib.dkc_delete, timeout)
         return await self._driver.run(operations.each_key(request, operations.distinct(keys)))
+
+
+class Hold(HoldFields[Namespace]):
+    """The result of `hold`. It is true if the amount is held, and only then may the work begin.
+
+    Attributes:
+        key: As passed to `hold`, like `also` and `id`.
+        reserved: The result of the reservation.
+    """
+
+    __slots__ = ()
+
+    async def settle(self, amount: int, *, timeout: Duration | None = None) -> Counted:
+        """Ends the hold, and counts the true amount once on all its keys, as `Namespace.settle` does."""
+        return await self._period.settle(
+            self.key, amount, id=self.id, also=self.also, id_ttl=self._id_ttl, timeout=timeout
+        )
+
+    async def release(self, *, timeout: Duration | None = None) -> bool:
+        """Ends the hold on all its keys without counting. Returns whether it was still there."""
+        return await self._period.release(self.key, id=self.id, also=self.also, timeout=timeout)
 
 
 class Client(Namespace):
@@ -389,6 +486,7 @@ class Client(Namespace):
         minimum: int | None = None,
         maximum: int | None = None,
         id_ttl: Duration | None = None,
+        metered: bool = False,
         exist_ok: bool = False,
         timeout: Duration | None = None,
     ) -> Namespace:
@@ -397,7 +495,7 @@ class Client(Namespace):
         See `dkc.Client.create_namespace`.
         """
         scope = self._scope.named(name)
-        flags = lib.DKC_EXIST_OK if exist_ok else 0
+        flags = (lib.DKC_EXIST_OK if exist_ok else 0) | (lib.DKC_METERED if metered else 0)
         request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum, flags=flags)
         await self._driver.run(operations.create_namespace(request, every, zone, keep, id_ttl))
         return Namespace(self._driver, scope)
@@ -432,7 +530,7 @@ class Client(Namespace):
         await self._driver.run(operations.without_result(request))
 
     async def reopen_period(self, name: str, *, at: datetime | date | float, timeout: Duration | None = None) -> None:
-        """Opens one closed period again, for a correction. The next `close_periods` that covers it closes it."""
+        """Opens one closed period again. The next `close_periods` that covers it closes it."""
         request = self._scope.named(name).at(at).request(lib.dkc_reopen_period, timeout)
         await self._driver.run(operations.without_result(request))
 
