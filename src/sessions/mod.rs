@@ -47,6 +47,7 @@
 //! close. So a later run can compare its input before it sends anything. Other input under the same name is refused,
 //! and never counted in part.
 
+mod chunked_map;
 pub mod ended;
 pub mod join;
 #[cfg(test)]

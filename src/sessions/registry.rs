@@ -14,7 +14,6 @@
 //! the same name is detected.
 
 mod checkpoint;
-mod chunked_map;
 mod clear;
 mod saved;
 
@@ -22,13 +21,13 @@ use crate::types::session::NamedSession;
 use crate::types::session::NamedState;
 use std::collections::VecDeque;
 
+use super::chunked_map::ChunkedMap;
 use super::ended::SessionRange;
 use crate::mutant::mutant;
 use crate::types::ids::{FormatLevel, Micros, NameVersion, OpeningId, Sequence, SessionEpoch, SessionId};
 use crate::types::limits::LOG_TIME_STEP_MICROS_MAX;
 use crate::types::prng::mix;
 use crate::types::session::InputProgress;
-use chunked_map::ChunkedMap;
 
 /// How many open sessions one call looks at, when it searches for old sessions or lists ended ones.
 const SESSIONS_AT_ONCE: usize = 1 << 16;

@@ -11,11 +11,11 @@
 //! numbers that it has received.
 
 mod checkpoint;
-mod cow_map;
 mod results;
 
 use std::collections::VecDeque;
 
+use super::chunked_map::ChunkedMap;
 use super::ended::{EndedSessions, SessionRange};
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
@@ -23,10 +23,11 @@ use crate::types::ids::{Index, Sequence, SessionEpoch, SessionId};
 use crate::types::limits::SESSION_WINDOW_BYTES_MAX;
 use crate::types::prng::mix;
 use crate::types::session::RequestSeq;
-use cow_map::CowMap;
 pub use results::{IncrementResults, PackedResults};
 
-/// Memory for a window in the map besides the window itself: its key and its share of a block.
+/// The size at which a chunk of windows is split. During a checkpoint, the first change of a window clones its chunk.
+const CHUNK_WINDOWS_MAX: usize = 32;
+/// Memory for a window in the map besides the window itself: its key and its share of a chunk.
 const WINDOW_ENTRY_BYTES: usize = 48;
 /// A window that has held more outcomes than this keeps capacity for this many.
 const RECORDS_KEPT: usize = 16;
@@ -128,7 +129,7 @@ pub struct DedupTable {
     expired_up_to: SessionId,
     /// The sessions above the expired ones that have ended.
     ended: EndedSessions,
-    windows: CowMap<Window>,
+    windows: ChunkedMap<SessionId, Window, CHUNK_WINDOWS_MAX>,
     /// Sum of [`Window::bytes`].
     bytes: usize,
 }
@@ -268,7 +269,7 @@ impl DedupTable {
     /// Stores the results of single increments of a request that [`DedupTable::decide`] has admitted. Does nothing if
     /// the client has acknowledged the request since.
     pub fn record(&mut self, session: SessionId, sequence: Sequence, detail: impl Into<PackedResults>) {
-        let Some(window) = self.windows.get_mut(session) else { return };
+        let Some(window) = self.windows.get_mut(&session) else { return };
         let Ok(i) = window.find(sequence) else { return };
         if mutant!("values-not-kept") {
             return;
@@ -283,7 +284,7 @@ impl DedupTable {
     /// The outcome of a request, if it was applied.
     #[must_use]
     pub fn applied(&self, session: SessionId, sequence: Sequence) -> Option<&Applied> {
-        let window = self.windows.get(session)?;
+        let window = self.windows.get(&session)?;
         match &window.records[window.find(sequence).ok()?].outcome {
             StoredOutcome::Applied(applied) => Some(applied),
             StoredOutcome::Fenced(_) => None,
@@ -331,7 +332,7 @@ impl DedupTable {
     /// The outcome of a request, after a call of [`DedupTable::resolve`].
     #[must_use]
     pub fn fate(&self, session: SessionId, sequence: Sequence) -> RequestOutcome {
-        let window = self.windows.get(session);
+        let window = self.windows.get(&session);
         match window.and_then(|window| Some(&window.records[window.find(sequence).ok()?].outcome)) {
             None if mutant!("resolve-without-fence") => RequestOutcome::Fenced(Index(0)),
             None => RequestOutcome::Forgotten,
@@ -354,7 +355,7 @@ impl DedupTable {
         }
         self.expired_up_to = expired_up_to;
         self.ended.remove_up_to(expired_up_to);
-        self.windows.remove_up_to(expired_up_to, |window| self.bytes -= window.bytes());
+        self.windows.remove_range(SessionId::NONE..=expired_up_to, |window| self.bytes -= window.bytes());
     }
 
     /// Ends the sessions in these ranges: drops their windows and refuses their requests from now on.
@@ -364,7 +365,7 @@ impl DedupTable {
             if first > last {
                 continue;
             }
-            self.windows.remove_range((first, last), |window| self.bytes -= window.bytes());
+            self.windows.remove_range(first..=last, |window| self.bytes -= window.bytes());
             if !mutant!("ended-sessions-forgotten") {
                 self.ended.insert((first, last));
             }
@@ -379,12 +380,12 @@ impl DedupTable {
 
     /// The sessions in these ranges that have a window.
     pub fn sessions_in(&self, ranges: &[SessionRange]) -> impl Iterator<Item = SessionId> {
-        ranges.iter().flat_map(|range| self.windows.range(*range)).map(|(session, _)| session)
+        ranges.iter().flat_map(|&(first, last)| self.windows.range(first..=last)).map(|(session, _)| *session)
     }
 
     /// The size and the last use of each window in a range, in ascending order.
-    pub fn usage(&self, range: SessionRange) -> impl Iterator<Item = WindowUsage> {
-        self.windows.range(range).map(|(session, window)| {
+    pub fn usage(&self, (first, last): SessionRange) -> impl Iterator<Item = WindowUsage> {
+        self.windows.range(first..=last).map(|(&session, window)| {
             let last_index = window.records.back().map_or(Index(0), |record| match record.outcome {
                 StoredOutcome::Applied(Applied { index, .. }) | StoredOutcome::Fenced(index) => index,
             });
@@ -409,14 +410,14 @@ impl DedupTable {
     /// Like [`DedupTable::has_room`], with another limit for the size of a window.
     #[must_use]
     pub fn has_room_within(&self, stamp: &RequestSeq, bytes_max: usize) -> bool {
-        let Some(window) = self.windows.get(stamp.session) else { return true };
+        let Some(window) = self.windows.get(&stamp.session) else { return true };
         window.bytes() <= bytes_max || stamp.sequence == stamp.acked_up_to.next() || window.find(stamp.sequence).is_ok()
     }
 
     /// Whether a session has a window.
     #[must_use]
     pub fn knows(&self, session: SessionId) -> bool {
-        self.windows.get(session).is_some()
+        self.windows.contains_key(&session)
     }
 
     /// All sessions up to this id have expired.
@@ -428,7 +429,7 @@ impl DedupTable {
     /// The newest session that has a window.
     #[must_use]
     pub fn newest(&self) -> SessionId {
-        self.windows.last().map_or(SessionId::NONE, |(session, _)| session)
+        self.windows.last_key_value().map_or(SessionId::NONE, |(session, _)| *session)
     }
 
     /// Number of windows.
@@ -440,7 +441,7 @@ impl DedupTable {
     /// Whether no session has a window.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.windows.len() == 0
+        self.windows.is_empty()
     }
 
     /// Approximate memory in use.
@@ -454,7 +455,7 @@ impl DedupTable {
     pub fn digest(&self) -> u64 {
         let ended =
             self.ended.iter().fold(mix(self.expired_up_to.0), |hash, (first, last)| mix(hash ^ first.0) ^ last.0);
-        self.windows.iter().fold(ended, |hash, (session, window)| mix(hash ^ window.digest(session)))
+        self.windows.iter().fold(ended, |hash, (session, window)| mix(hash ^ window.digest(*session)))
     }
 
     /// Changes the window of a session on behalf of an epoch. Creates the window if necessary.
@@ -468,8 +469,8 @@ impl DedupTable {
             return Err(ErrorCode::SessionExpired);
         }
         if mutant!("window-evicted") && self.windows.len() > 2 && !self.knows(session) {
-            let first = self.windows.iter().next().map_or(session, |(first, _)| first);
-            self.windows.remove_up_to(first, |window| self.bytes -= window.bytes());
+            let first = self.windows.first_key_value().map_or(session, |(first, _)| *first);
+            self.windows.remove_range(first..=first, |window| self.bytes -= window.bytes());
         }
 
         let bytes = &mut self.bytes;
@@ -553,7 +554,7 @@ mod tests {
         assert_eq!(decide(&mut windows, stamp(7, 60, 0), 0), Decision::Refuse(ErrorCode::Forgotten));
         assert_eq!(decide(&mut windows, stamp(7, 61, 0), 0), Decision::Repeat);
         assert_eq!(decide(&mut windows, stamp(7, 200, 199), 0), Decision::Apply);
-        assert_eq!(windows.windows.get(SessionId(7)).map(|window| window.records.len()), Some(1));
+        assert_eq!(windows.windows.get(&SessionId(7)).map(|window| window.records.len()), Some(1));
         bytes_add_up(&windows);
     }
 

@@ -2,9 +2,9 @@
 
 use std::iter;
 
-use super::chunked_map::ChunkedMap;
 use super::{FORMER_OPENINGS_MAX, NameRecord, OPENINGS_KEPT, SessionRegistry};
 use crate::archive::{CheckpointHeader, EndedPiece, InputsPiece, RegistryPiece};
+use crate::sessions::chunked_map::ChunkedMap;
 use crate::sessions::ended::{self, EndedSessions};
 use crate::types::ids::{FormatLevel, Micros, OpeningId, Sequence, SessionEpoch, SessionId};
 use crate::types::limits::{ARCHIVE_PIECE_BYTES, SESSION_NAME_BYTES_MAX};

@@ -1,12 +1,9 @@
 //! Saves the deduplication table to a checkpoint (a snapshot in Raft's terms) and restores it: columns, in pieces of
 //! bounded size.
 
-use std::collections::btree_map::IntoValues;
-use std::sync::Arc;
-
-use super::cow_map::Block;
 use super::{Applied, DedupTable, IncrementResults, PackedResults, RequestRecord, StoredOutcome, Window};
 use crate::archive::{DedupPiece, EndedPiece};
+use crate::sessions::chunked_map::Chunk;
 use crate::types::ids::{Index, Sequence, SessionEpoch, SessionId};
 use crate::types::limits::ARCHIVE_PIECE_BYTES;
 use crate::types::namespace::Limit;
@@ -24,8 +21,8 @@ impl DedupTable {
     /// All windows as of now. Each piece is built when it is needed. Until then the windows are shared, copy-on-write.
     #[must_use]
     pub fn pieces(&self) -> Pieces {
-        let mut blocks = self.windows.clone().into_blocks();
-        Pieces { block: blocks.next(), position: 0, record: 0, blocks }
+        let mut chunks = self.windows.chunks();
+        Pieces { chunk: chunks.next(), position: 0, record: 0, chunks }
     }
 
     /// Adds the next piece to a table that was empty at first.
@@ -55,7 +52,7 @@ impl DedupTable {
     /// # Errors
     /// It has windows of sessions that have expired or ended.
     pub fn with_expired_up_to(self, expired_up_to: SessionId) -> Result<DedupTable, &'static str> {
-        let has_expired = self.windows.iter().next().is_some_and(|(first, _)| first <= expired_up_to)
+        let has_expired = self.windows.first_key_value().is_some_and(|(first, _)| *first <= expired_up_to)
             || self.ended.iter().next().is_some_and(|(first, _)| first <= expired_up_to)
             || self.ended.iter().any(|range| self.keeps_any(&[range]));
         if has_expired {
@@ -68,12 +65,12 @@ impl DedupTable {
 
 /// The iterator of [`DedupTable::pieces`].
 pub struct Pieces {
-    /// The current block, the position of the next window in it, and the position of that window's next record.
-    block: Option<Arc<Block<Window>>>,
+    /// The current chunk, the position of the next window in it, and the position of that window's next record.
+    chunk: Option<Chunk<SessionId, Window>>,
     position: usize,
     record: usize,
-    /// The blocks after it.
-    blocks: IntoValues<u64, Arc<Block<Window>>>,
+    /// The chunks after it.
+    chunks: std::vec::IntoIter<Chunk<SessionId, Window>>,
 }
 
 impl Iterator for Pieces {
@@ -83,10 +80,10 @@ impl Iterator for Pieces {
         let mut piece = DedupPiece::default();
         let mut bytes = 0;
         while bytes < ARCHIVE_PIECE_BYTES
-            && let Some(block) = &self.block
+            && let Some(chunk) = &self.chunk
         {
-            let Some((session, window)) = block.get(self.position) else {
-                self.block = self.blocks.next();
+            let Some((session, window)) = chunk.get(self.position) else {
+                self.chunk = self.chunks.next();
                 self.position = 0;
                 continue;
             };
@@ -186,12 +183,12 @@ impl DedupPiece {
                 return Err("some request records are missing");
             }
 
-            let bytes_before = match table.windows.last() {
+            let bytes_before = match table.windows.last_key_value() {
                 // The window was too large for one piece and continues in this one.
-                Some((last, window)) if (last, window.epoch, window.acked_up_to) == (session, epoch, acked_up_to) => {
+                Some((&last, window)) if (last, window.epoch, window.acked_up_to) == (session, epoch, acked_up_to) => {
                     window.bytes()
                 }
-                Some((last, _)) if last >= session => return Err("sessions are out of order"),
+                Some((&last, _)) if last >= session => return Err("sessions are out of order"),
                 _ => 0,
             };
             let window =
