@@ -3,9 +3,11 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "it reads and prints a file")]
 
 use crate::types::user::Token;
+use rustix::fs::{Mode, OFlags};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 use toml::{Table, Value};
 
 /// Size of a credentials file, at most.
@@ -62,9 +64,25 @@ pub(super) struct FollowedFile {
 
 impl FollowedFile {
     /// The current content. `None` if the file is missing or incomplete, as it may be while it is replaced.
-    pub(super) fn read(&self) -> Option<Credentials> {
-        // Opening a FIFO would block.
-        self.path.is_file().then(|| Credentials::read(&self.path).ok())?
+    fn read(&self) -> Option<Credentials> {
+        // Without NONBLOCK, opening would wait for another process's lease, or for the writer of a FIFO.
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = self.path.is_file().then(|| rustix::fs::open(&self.path, flags, Mode::empty()))?.ok()?;
+        Credentials::read_from(Ok(file.into()), &self.path).ok()
+    }
+
+    /// The file's content, if its CA or the token that it supplies differs from those in use. It has the token to use.
+    pub(super) fn changed(&self, ca: &str, token: Option<Token>) -> Option<Credentials> {
+        let new = self.read()?;
+        let new = Credentials { token: new.token.filter(|_| self.supplies_token).or(token), ..new };
+        (new.token != token || new.ca != ca).then_some(new)
+    }
+
+    /// Starts a thread that sets `check` to whether the file has [changed](Self::changed), and then ends.
+    pub(super) fn start_check(&self, ca: &str, token: Option<Token>, check: &Arc<OnceLock<bool>>) -> io::Result<()> {
+        let (file, ca, check) = (self.clone(), ca.to_owned(), Arc::clone(check));
+        let thread = std::thread::Builder::new().name("dkc-credentials".into());
+        thread.spawn(move || check.set(file.changed(&ca, token).is_some())).map(drop)
     }
 }
 
@@ -119,9 +137,12 @@ impl Credentials {
     /// # Errors
     /// It cannot be read, or is not a credentials file.
     pub fn read(path: impl AsRef<Path>) -> Result<Credentials, CredentialsError> {
-        let path = path.as_ref();
+        Credentials::read_from(File::open(&path), path.as_ref())
+    }
+
+    fn read_from(file: io::Result<File>, path: &Path) -> Result<Credentials, CredentialsError> {
         let mut bytes = Vec::new();
-        let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+        let read = file.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
         read.map_err(|error| CredentialsError::Unreadable { path: path.to_owned(), error })?;
 
         let credentials = match bytes.len() as u64 {

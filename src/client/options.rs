@@ -10,6 +10,7 @@ use crate::types::limits::{
     CLIENT_NAME_BYTES_MAX, CLIENT_PORT_DEFAULT, CLIENT_REQUEST_BYTES_DEFAULT, CLIENT_REQUESTS_DEFAULT,
 };
 use crate::types::user::Token;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The timeout of each call, unless another one is set.
@@ -126,8 +127,9 @@ impl Options {
     /// If the options have no endpoints, they take those of the credentials.
     ///
     /// If the credentials come from [`Credentials::read`], the client follows their file: it reads the CA and the token
-    /// again before each new connection, and once per second while it is in use. After a change it reconnects. It
-    /// ignores a missing or incomplete file, keeps a token that the application has set, and never changes clusters.
+    /// again before each new connection. While the client is in use, a short-lived thread also checks the file once per
+    /// second. After a change the client reconnects. It ignores a missing or incomplete file, keeps a token that the
+    /// application has set, and never changes clusters.
     ///
     /// ```no_run
     /// # use dkc::client::{Credentials, Options, blocking::Client};
@@ -166,17 +168,26 @@ impl Options {
     /// this by themselves.
     pub fn reload_credentials(&mut self) -> bool {
         #[cfg(feature = "tls")]
-        if let Some(file) = &self.file
-            && let Some(new) = file.read()
-            && let token = new.token.filter(|_| file.supplies_token).or(self.token)
-            && (token != self.token || self.ca() != Some(&new.ca))
+        if let Some((file, ca)) = self.file.as_ref().zip(self.ca())
+            && let Some(new) = file.changed(ca, self.token)
             && let Ok(connector) = Connector::new(&new.ca)
         {
             self.ca = Some(TrustedCa { pem: new.ca, connector });
-            self.token = token;
+            self.token = new.token;
             return true;
         }
         false
+    }
+
+    /// Begins to find out, off this thread, whether the credentials file has changed. `None` if there is no file, or
+    /// no thread can be started.
+    pub(super) fn check_credentials(&self) -> Option<Arc<OnceLock<bool>>> {
+        #[cfg(feature = "tls")]
+        if let Some((file, ca)) = self.file.as_ref().zip(self.ca()) {
+            let check = Arc::default();
+            return file.start_check(ca, self.token, &check).is_ok().then_some(check);
+        }
+        None
     }
 
     /// The token that the client logs in with.

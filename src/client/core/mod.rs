@@ -101,7 +101,7 @@ use recycling::Recycler;
 use sessions::CurrentSessions;
 pub(crate) use sessions::SessionSizes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use waiting::{LaneKind, Waiting};
 
 /// Characters kept of the reason why a connection ended.
@@ -214,8 +214,10 @@ pub struct Client {
     dial_at: Option<Micros>,
     /// The time of the last submit or event. `None` if no operation was left after it.
     busy_at: Option<Micros>,
-    /// The first operation from this time on makes the client read its credentials file.
+    /// The first operation from this time on makes the client check its credentials file.
     reload_at: Micros,
+    /// Whether that file has changed, once the latest check has ended.
+    file_check: Option<Arc<OnceLock<bool>>>,
     /// Whether a link may have new bytes to send. The caller clears this before it looks at all links.
     pub(super) may_have_unsent: bool,
 }
@@ -266,6 +268,7 @@ impl Client {
             dial_at: None,
             busy_at: None,
             reload_at: Micros(0),
+            file_check: None,
             may_have_unsent: false,
         }
     }
@@ -355,7 +358,7 @@ impl Client {
     /// Starts an operation that was checked.
     fn enqueue(&mut self, now: Micros, mut pending: Pending, number: Option<Sequence>) -> OpId {
         if self.reload_at <= now {
-            self.follow_credentials(now);
+            self.check_credentials(now);
         }
         pending.scope = self.scope;
         if let Request::Resolve { keys, .. } = &mut pending.request

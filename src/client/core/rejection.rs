@@ -11,22 +11,39 @@
 //!
 //! A credentials file may have changed meanwhile, so the client asks its options to reload it. That is the only I/O
 //! that the core causes. All connections use the same credentials: a change closes those that have begun their
-//! handshake, and their requests are retried. So a server that was verified with a pruned CA gets no further request,
-//! and never sees a new token. The client's cluster stays the same, so no write is retried in another one.
+//! handshake, and their requests are retried. So a server that was verified with a pruned CA loses the client within
+//! two checks, and never sees a new token. The client's cluster stays the same, so no write is retried in another
+//! one.
 
 use super::{Client, LinkId, OpId};
 use crate::client::ClientError;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
 
-/// How often a client that is in use reads its credentials file.
+/// How often a client that is in use checks its credentials file.
 pub(super) const RELOAD_MICROS: u64 = 1_000_000;
 
 impl Client {
+    /// Follows the credentials file if the last check found a change, and starts the next check. Checks run on another
+    /// thread, one at a time, so a file system that stalls delays no call on an open connection.
+    #[cold]
+    pub(super) fn check_credentials(&mut self, now: Micros) {
+        self.reload_at = now.plus(RELOAD_MICROS);
+        if !self.is_connected() {
+            // Connecting reads the file.
+            return;
+        }
+        match self.file_check.as_deref().map(|check| check.get().copied()) {
+            Some(None) => return,
+            Some(Some(true)) => _ = self.follow_credentials(now),
+            Some(Some(false)) | None => {}
+        }
+        self.file_check = self.links.options.check_credentials();
+    }
+
     /// Reads the credentials file, if there is one. Returns whether it has changed.
     #[cold]
     pub(super) fn follow_credentials(&mut self, now: Micros) -> bool {
-        self.reload_at = now.plus(RELOAD_MICROS);
         if !self.links.options.reload_credentials() {
             return false;
         }

@@ -1,5 +1,7 @@
 //! How many sends the requests of a TLS connection need, and what a new credentials file does to it.
 
+use std::sync::Arc;
+
 use super::*;
 use crate::client::Credentials;
 use crate::client::core::rejection::RELOAD_MICROS;
@@ -84,6 +86,16 @@ impl Secure {
         }
         self.send_all().iter().map(Vec::len).collect()
     }
+
+    fn send_a_second_later(&mut self) -> Vec<usize> {
+        self.script.now = self.script.now.plus(RELOAD_MICROS);
+        self.gather(1)
+    }
+
+    /// Whether the current check of the credentials file finds a change.
+    fn await_check(&self) -> bool {
+        *self.script.client.file_check.as_ref().expect("a check has begun").wait()
+    }
 }
 
 #[test]
@@ -105,15 +117,32 @@ fn a_driver_that_never_seals_gets_all_requests() {
 #[test]
 fn a_connection_ends_when_its_ca_is_pruned_and_not_before() {
     let (mut secure, replace) = Secure::following();
-    secure.script.now = secure.script.now.plus(RELOAD_MICROS);
-    assert_eq!(secure.gather(1), [1]);
+    for _ in 0..2 {
+        assert_eq!(secure.send_a_second_later(), [1]);
+        assert!(!secure.await_check());
+    }
 
     let pruned = trusting(2);
     replace(pruned.clone());
-    secure.script.now = secure.script.now.plus(RELOAD_MICROS);
-    assert!(secure.gather(1).is_empty());
+    assert_eq!(secure.send_a_second_later(), [1]);
+    assert!(secure.await_check());
+    assert!(secure.send_a_second_later().is_empty());
     assert!(!secure.script.client.is_connected());
     assert_eq!(secure.script.client.options().ca(), Some(pruned.ca.as_str()));
+}
+
+#[test]
+fn calls_neither_read_the_credentials_file_nor_wait_for_a_check_that_stalls() {
+    let (mut secure, replace) = Secure::following();
+    let stalled = secure.script.client.file_check.insert(Arc::default()).clone();
+    replace(trusting(2));
+    for _ in 0..3 {
+        assert_eq!(secure.send_a_second_later(), [1]);
+    }
+    assert_eq!(Arc::strong_count(&stalled), 2, "no second check was started");
+
+    stalled.set(true).expect("it had no result");
+    assert!(secure.send_a_second_later().is_empty());
 }
 
 #[test]
