@@ -1,4 +1,7 @@
-"""Counts from greenlets, with a client that was used before the patching. Arguments: gevent or eventlet, and a key."""
+"""Counts from greenlets, with a client that was used before the patching.
+
+Arguments: gevent or eventlet, whether `threading` is patched, and a key.
+"""
 
 import importlib
 import os
@@ -6,18 +9,21 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from cluster import PLAIN, in_flight, wait_until
+from cluster import PATIENCE, PLAIN, in_flight, wait_until
 
 import dkc
+from dkc import _threads
 
-library, key = sys.argv[1:]
+library, threading, key = sys.argv[1:]
 client = PLAIN.client()
 client.get(key)
 green: Any = importlib.import_module(library)
 if library == "gevent":
-    importlib.import_module("gevent.monkey").patch_all()
-else:
+    importlib.import_module("gevent.monkey").patch_all(thread=threading == "patched")
+elif threading == "patched":
     green.monkey_patch()
+else:
+    green.monkey_patch(thread=False)
 
 
 def start(count: int) -> list[Callable[[], object]]:
@@ -33,7 +39,19 @@ def start(count: int) -> list[Callable[[], object]]:
     return [greenlet.get if library == "gevent" else greenlet.wait for greenlet in greenlets]
 
 
+def open_events() -> int:
+    """The number of this process's eventfds."""
+    return sum("eventfd" in os.path.realpath(entry.path) for entry in os.scandir("/proc/self/fd"))
+
+
+# Without the periodic wake-up, a blocked hub or a lost notification makes the test time out.
+usual, _threads.SLEEP_SECONDS_MAX = _threads.SLEEP_SECONDS_MAX, 2 * PATIENCE
+events = open_events()
 assert {result() for result in start(50)} == set(range(1, 51))
+readers = [green.spawn(lambda: {client.get(key) for _ in range(50)}) for _ in range(20)]
+assert all((reader.get() if library == "gevent" else reader.wait()) == {50} for reader in readers)
+assert open_events() < events + 5, "the hub may have opened a few, but the calls have closed theirs"
+_threads.SLEEP_SECONDS_MAX = usual
 
 # Calls that wait do not block other greenlets. One that keeps the thread busy makes the poller miss its lease.
 with PLAIN.paused():

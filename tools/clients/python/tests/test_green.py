@@ -8,11 +8,11 @@ import pytest
 from cluster import PATIENCE, PLAIN
 
 
+@pytest.mark.parametrize("threading", ["patched", "unpatched"])
 @pytest.mark.parametrize("library", ["gevent", "eventlet"])
-def test_greenlets_share_a_client(library: str, key: str) -> None:
+def test_greenlets_share_a_client(library: str, threading: str, key: str) -> None:
     try:
-        subprocess.run(
-            [sys.executable, Path(__file__).with_name("green.py"), library, key], check=True, timeout=PATIENCE
-        )
+        command = [sys.executable, str(Path(__file__).with_name("green.py")), library, threading, key]
+        subprocess.run(command, check=True, timeout=PATIENCE)
     finally:
         PLAIN.control("resume")

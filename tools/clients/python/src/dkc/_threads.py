@@ -13,6 +13,7 @@ import select
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 
 from dkc._native import CLOSED, QUEUE_TIMEOUT, Handle, Reply, Request, lib, tags
 from dkc._operations import Operation
@@ -24,13 +25,15 @@ SLEEP_SECONDS_MAX = 0.1
 LEASE_SECONDS = 0.3
 # The pause of a thread that finds the lock taken.
 LOCK_PAUSE_SECONDS = 0.0001
+# The pause of a thread that cannot open a descriptor to wait on.
+NO_DESCRIPTOR_PAUSE_SECONDS = 0.001
 FORKED = Reply(lib.DKC_UNKNOWN, "the process was forked during this call: only the parent gets the reply")
 
 
 class Call:
     """A request that a thread waits for."""
 
-    __slots__ = ("deadline", "is_submitted", "paused_until", "reply", "request", "tag", "wake")
+    __slots__ = ("deadline", "event", "is_submitted", "paused_until", "reply", "request", "tag", "wake")
 
     def __init__(self, request: Request) -> None:
         self.request = request
@@ -42,11 +45,35 @@ class Call:
         self.reply: Reply | None = None
         self.wake = threading.Lock()
         self.wake.acquire()
+        # An eventfd that accompanies `wake`, once a greenlet has needed it.
+        self.event = -1
 
     def notify(self) -> None:
         """Ends the thread's present or next sleep as a follower."""
         if self.wake.locked():
             self.wake.release()
+            if self.event >= 0:
+                os.eventfd_write(self.event, 1)
+
+    def sleep(self) -> None:
+        """Sleeps as a follower, for `SLEEP_SECONDS_MAX` at most."""
+        if select.select.__module__ == "select" or type(self.wake).__module__ != "_thread":
+            self.wake.acquire(timeout=SLEEP_SECONDS_MAX)
+            return
+
+        # `select` is patched but `threading` is not, so the lock would block all greenlets, including the poller.
+        # The client's descriptor will not do: the poller may drain it before this greenlet is woken.
+        if self.event < 0:
+            try:
+                self.event = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+            except OSError:
+                time.sleep(NO_DESCRIPTOR_PAUSE_SECONDS)
+                return
+        with suppress(BlockingIOError):
+            os.eventfd_read(self.event)
+        if not self.wake.acquire(blocking=False):
+            wait_readable(self.event)
+            self.wake.acquire(blocking=False)
 
 
 def wait_readable(descriptor: int) -> None:
@@ -61,7 +88,7 @@ def wait_readable(descriptor: int) -> None:
     try:
         duplicate = os.dup(descriptor)
     except OSError:
-        time.sleep(LOCK_PAUSE_SECONDS)
+        time.sleep(NO_DESCRIPTOR_PAUSE_SECONDS)
         return
     try:
         select.select([duplicate], [], [], SLEEP_SECONDS_MAX)
@@ -101,7 +128,7 @@ class Multiplexer:
                     wait_readable(self._descriptor)
                     step = self._drain_and_advance
                 else:
-                    call.wake.acquire(timeout=SLEEP_SECONDS_MAX)
+                    call.sleep()
                     step = self._advance
                 if call.reply is None:
                     # Greenlets survive a fork. They must not take the results of the child's own calls.
@@ -112,6 +139,9 @@ class Multiplexer:
         finally:
             if (call.tag in self._calls or call.tag in self._queue or self._poller is call) and self.pid == os.getpid():
                 self._locked(self._leave, call)
+            # Nobody notifies a call that has left.
+            if call.event >= 0:
+                os.close(call.event)
 
     def close(self) -> None:
         """Ends all calls, and frees the C client."""
