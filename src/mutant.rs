@@ -7,6 +7,7 @@
 
 mod bounds;
 mod buckets;
+mod catch;
 mod clocks;
 mod closed_periods;
 mod compression;
@@ -885,12 +886,12 @@ pub struct Search {
     pub seed: u64,
     /// Number of runs.
     pub runs: u64,
-    /// Steps of all runs, except one that a failed assertion ended.
+    /// Steps of all runs, except those that a panic ended.
     pub steps: u64,
 }
 
-/// Injects a bug and runs seeds until a run notices it: it reports a violation, or an assertion fails. `run` returns its
-/// number of steps, and the violation if there was one.
+/// Injects a bug and runs seeds until a run notices it: it reports a violation, or an assertion fails. Other crashes
+/// do not count. `run` returns its number of steps, and the violation if there was one.
 #[must_use]
 pub fn search(
     mutant: &Mutant,
@@ -900,8 +901,7 @@ pub fn search(
     let mut search = Search::default();
     for seed in seeds {
         (search.seed, search.runs) = (seed, search.runs + 1);
-        let (steps, found) = std::panic::catch_unwind(|| with(mutant, || run(seed)))
-            .unwrap_or_else(|_| (0, Some("an assertion".to_owned())));
+        let (steps, found) = catch::run(mutant, || run(seed)).unwrap_or_else(|panic| (0, panic.into_violation()));
         search.steps += steps;
         if found.is_some() {
             search.found = found;
@@ -911,19 +911,22 @@ pub fn search(
     search
 }
 
-/// Runs a test with this bug injected. The test must fail.
-#[cfg(test)]
-pub(crate) fn assert_caught(name: &str, test: fn()) {
-    let mutant = caught_here(name);
-    let noticed = std::panic::catch_unwind(|| with(mutant, test)).is_err();
-    assert!(noticed || !cfg!(feature = "mutants"), "{mutant:?}");
+/// Runs a test with this bug injected. A check must fail, in the test or in the product.
+///
+/// # Panics
+/// If the test passes, or only crashes by accident.
+pub fn assert_caught(name: &str, test: impl FnOnce() + std::panic::UnwindSafe) {
+    match catch::run(caught_here(name), test) {
+        Ok(()) if cfg!(feature = "mutants") => panic!("no check notices the mutant {name}"),
+        Ok(()) | Err(catch::Panic::Check(_)) => {}
+        Err(catch::Panic::Accident(message)) => panic!("no check notices the mutant {name} before a crash: {message}"),
+    }
 }
 
 /// The bug with this name.
 ///
 /// # Panics
 /// If there is no such bug.
-#[cfg(test)]
 pub(crate) fn caught_here(name: &str) -> &'static Mutant {
     all().find(|mutant| mutant.name == name).expect("the bug is listed")
 }

@@ -158,8 +158,7 @@ fn a_file_is_zeroed_if_any_stale_stamp_is_within_one_bit_of_a_new_one() {
     for (old, sector, bits) in cases {
         let reuse = || reuse_with_close_stamps(old, sector, bits);
         assert!(!reuse(), "segment {old}");
-        let mutant = crate::mutant::caught_here("close-stamps-kept");
-        assert!(std::panic::catch_unwind(|| crate::mutant::with(mutant, reuse)).is_err(), "segment {old}");
+        assert_caught("close-stamps-kept", || _ = reuse());
     }
 }
 

@@ -20,7 +20,7 @@ use crate::types::ranking::{Anchor, PrefixRows, RankQuery, RankWindow, TieOrder}
 /// Passes of one table at a time. Other reads wait, which bounds the cost of a change.
 const PASSES_MAX: usize = 4;
 /// Once the passes of a store may keep this many rows, further ones wait. That bounds their memory.
-const PASS_ROWS_MAX: u64 = 16_384;
+pub(super) const PASS_ROWS_MAX: u64 = 16_384;
 /// A read gives up after this many passes over the whole table.
 pub(super) const MISSES_MAX: u32 = 24;
 /// Spare rows that a pass keeps on each side of its pivot, at most.
@@ -31,6 +31,11 @@ pub(super) const SPARE_ROWS_FIRST: usize = 32;
 pub(super) const ROWS_PER_WORK: usize = 4;
 /// Keys that one step of a scan takes from an index, at most.
 const LISTED_KEYS_MAX: usize = 512;
+
+/// The rows that a read's first pass keeps on each side, beyond the `after` rows that it wants.
+pub(super) fn first_margin(spare: u64, after: u64) -> u64 {
+    spare.min(SPARE_ROWS_FIRST as u64) + after / 4
+}
 
 /// The progress of a read. Each of its steps gets the same one.
 #[derive(Default)]
@@ -390,7 +395,7 @@ impl OrderedRead {
     /// What the next pass collects. For an offset it starts from a pivot that had this many rows before it.
     fn plan(&mut self, target: Target<'_>, page_keys: usize, pivot: Option<Row>, preceding: u64) -> Found {
         let (ties, spare) = (target.query.ties, self.spare_rows(page_keys));
-        let margin = if self.misses == 0 { spare.min(SPARE_ROWS_FIRST as u64) + target.after / 4 } else { spare };
+        let margin = if self.misses == 0 { first_margin(spare, target.after) } else { spare };
         self.distance = None;
         if let Some((count, key)) = target.pair {
             return Found::Window(Window::new(ties, Some(Row::new(ties, count, key)), 0, target.after + margin));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::reads::{PASS_ROWS_MAX, first_margin};
 use crate::counters::tests::compression_of;
 use crate::counters::*;
 use crate::mutant::assert_caught;
@@ -528,15 +529,19 @@ fn passes_that_keep_many_rows_wait_for_each_other_but_a_rank_does_not() {
     let range = RankQuery { anchor: Anchor::Offset(5_000), ties: TieOrder::Ascending, after: 10_000 };
     let rank = RankQuery { anchor: Anchor::Key(large_key(7)), after: 0, ..range };
     let mut reads = Vec::from([&range, &range, &rank].map(|query| (query, OrderedRead::default())));
-    let mut left_after_passes = Vec::new();
+    let (mut left_after_passes, mut most_rows) = (Vec::new(), 0);
     for _ in 0..2 {
         for _ in 0..large.counters.page_count() {
             reads.retain_mut(|(query, read)| large.counters.rank_step(query, read, context) == OrderedStep::Unfinished);
-            assert!(large.ledger.totals().pass_rows < 2 * 15_000);
+            most_rows = most_rows.max(large.ledger.totals().pass_rows);
         }
         left_after_passes.push(reads.len());
     }
     assert_eq!(left_after_passes, [1, 0]);
+
+    // The pass of one range reaches the limit, so only the rank's single row joins it.
+    let one_range = 5_000 + 10_000 + 2 * first_margin(u64::MAX, 10_000);
+    assert!((PASS_ROWS_MAX..=one_range + 1).contains(&most_rows), "{most_rows} rows, {one_range} for one range");
 }
 
 #[test]

@@ -159,7 +159,7 @@ fn an_image_of_any_block_size_is_read_as_documented() {
         blocks.resize(block_bytes as usize, 0);
         blocks.extend(expiring);
         let mut restore = CountersRestore::new(CountersConfig { candidates: 1, ..compressed() });
-        add(&mut restore, &PageImage { block_bytes, ..image_with(3, &blocks) }).unwrap();
+        add(&mut restore, &PageImage { block_bytes, ..image_with(3, &blocks) }).expect("the image is valid");
         let (counters, _) = restore.finish().unwrap();
         counters.invariants();
         let found = layout(&counters).concat().into_iter().map(|one| (one.key.to_vec(), one.count, one.deadline));

@@ -211,7 +211,7 @@ fn the_top_key_stays_correct_after_the_cached_head_overflows() {
 
 #[test]
 fn mutants_are_caught() {
-    let caught = crate::mutant::assert_caught;
+    let caught: fn(&str, fn()) = crate::mutant::assert_caught;
     caught("birth-below-zero-not-tested", keys_born_negative);
     caught("answers-kept-too-long", zipf_and_uniform);
     caught("flags-cleared-first", reads_in_the_middle_of_a_sliced_compaction);

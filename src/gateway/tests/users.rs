@@ -80,7 +80,7 @@ fn a_node_without_its_cluster_state_shows_only_its_status() {
             assert!(subject.output().0.is_empty());
             subject.send(|encoder, out| encoder.cluster_status(out, 1));
             let expected = Reply::Error { code: ErrorCode::Unavailable, text: NO_MAJORITY.into() };
-            assert_eq!(subject.output().0[0].1, expected);
+            assert_eq!(subject.output().0.first().map(|sent| &sent.1), Some(&expected));
             subject.gateway.cluster_changed(&Arc::new(learned));
             subject.output();
             assert_eq!(status_refusal(&mut subject), refusal);

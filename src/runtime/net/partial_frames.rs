@@ -78,6 +78,7 @@ impl DecoderPool {
         };
         let mut decoder = self.decoder.take().unwrap_or_else(|| Decoder::new(REQUEST_BYTES_MAX));
         if !bytes.is_empty() {
+            assert!(bytes.len() <= CONNECTION_RECEIVE_BYTES, "a small partial frame fits one receive");
             decoder.space(CONNECTION_RECEIVE_BYTES)[..bytes.len()].copy_from_slice(&bytes);
             decoder.filled(bytes.len());
         }

@@ -3,11 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::rc::Rc;
 
-use dkc::mutant::{self, Mutant};
+use dkc::mutant;
 use dkc::raft::configuration::Change;
 use dkc::raft::snapshot_transfer::{CheckpointId, CheckpointWork};
 use dkc::raft::{
@@ -24,10 +23,7 @@ use super::cluster::configuration;
 /// Runs a test, and again with an injected bug, with which it has to fail.
 fn notices(name: &str, test: fn()) {
     test();
-    let known = mutant::CORE_CAUGHT_BY_TESTS.iter().find(|mutant| mutant.name == name);
-    let mutant: &Mutant = known.expect("the bug is listed");
-    let noticed = catch_unwind(AssertUnwindSafe(|| mutant::with(mutant, test))).is_err();
-    assert!(noticed, "{name} is not noticed");
+    mutant::assert_caught(name, test);
 }
 
 struct One {

@@ -136,7 +136,8 @@ fn a_successor_gets_the_replicas_of_the_old_node_and_nothing_else_moves() {
         let before = world.shards_of(NodeId(2));
         let successor = world.rebuild(2, stores);
         world.start_late(successor);
-        assert!(world.problems[0].contains(&format!("replacement; start node {}", nodes + 1)), "{:?}", world.problems);
+        let advice = format!("replacement; start node {}", nodes + 1);
+        assert!(world.problems.first().is_some_and(|problem| problem.contains(&advice)), "{:?}", world.problems);
         world.settle(true);
         assert_eq!((world.copied.len(), world.shards_of(successor)), (before.len(), before), "seed {seed}");
         assert!(world.is_removed(2));

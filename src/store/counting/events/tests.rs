@@ -322,7 +322,7 @@ fn restarted(live: &mut Shard, mut next_entry: impl FnMut(Index) -> Option<Vec<u
     let (file, wanted) = (builder.reference(), LoadOptions { range: RANGE, setup: Some(config()) });
     let mut decoder = CheckpointDecoder::new(preamble, &wanted, file.from, file.to);
     writes.iter().for_each(|(_, bytes)| decoder.push(bytes));
-    while decoder.step().unwrap() {}
+    while decoder.step().expect("the loader accepts the checkpoint") {}
     let machine = StateMachine::of_checkpoint(decoder.finish(file.bytes).unwrap().0.state, file.to.index);
     let mut restored = Shard { machine, last: file.from };
     log.iter().for_each(|entry| drop(restored.apply(entry)));
