@@ -1,12 +1,11 @@
 //! Many keys go while other clients count: a period ends, a namespace is dropped, half of all keys are deleted.
 //!
-//! Short by default; `cargo xtask long freed_memory::` measures with millions of keys (variables `DKC_PERIOD_KEYS`,
-//! `DKC_DROP_KEYS`, `DKC_DELETE_KEYS`, `DKC_FREED_NODES` and `DKC_FREED_SECONDS`). Times and bytes are printed beside
-//! their limits.
+//! Short by default; `cargo xtask long freed_memory::` uses millions of keys (variables `DKC_PERIOD_KEYS`,
+//! `DKC_DROP_KEYS`, `DKC_DELETE_KEYS` and `DKC_FREED_NODES`).
 
 use std::cmp::Reverse;
 use std::ops::Range;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dkc::client::blocking::Client;
 use dkc::client::{Namespace, Periods};
@@ -16,7 +15,7 @@ use dkc::types::prng::Prng;
 
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::server::{TEST_TIMEOUT, await_that, variable};
-use crate::harness::writers::{self, Noticed, Writers, print_beside_limit};
+use crate::harness::writers::{self, Writers};
 
 const KEYS_DEFAULT: u64 = 50_000;
 const SHARDS: u32 = 4;
@@ -26,8 +25,8 @@ const BATCH: u64 = 10_000;
 const KEYS_PER_SECOND: u64 = 300_000;
 /// This many keys are counted in each later period. Then every shard has some.
 const FEW_KEYS: u64 = 100;
-/// So long after its end a period that is not kept is deleted.
-const GRACE: Duration = Duration::from_secs(50);
+/// The shards use less while they have only those keys and the keys of the other clients.
+const FEW_KEYS_BYTES_MAX: u64 = 512 << 10;
 /// The length of the TopK that is checked.
 const TOP: usize = 1_000;
 
@@ -44,11 +43,6 @@ fn draw(number: u64) -> (i64, bool) {
 
 fn batches(keys: u64) -> impl Iterator<Item = Range<u64>> {
     (0..keys).step_by(BATCH as usize).map(move |first| first..keys.min(first + BATCH))
-}
-
-/// For how long latencies are measured, at least.
-fn window() -> Duration {
-    Duration::from_secs(variable("DKC_FREED_SECONDS", 0)).max(Duration::from_millis(200))
 }
 
 /// What the first node has. It has a replica of each shard.
@@ -98,11 +92,7 @@ impl Loaded {
         (namespace, usage(&self.cluster))
     }
 
-    fn calm(&self) -> Noticed {
-        self.others.watch(|| std::thread::sleep(window()))
-    }
-
-    /// Counts as many new keys as have gone. If their memory is used again, the process is no larger than before.
+    /// Counts as many new keys as have gone. If their memory is used again, the shards are hardly larger than before.
     fn refill(mut self, keys: u64, full: Usage) {
         let freed = usage(&self.cluster);
         let (_, refilled) = self.create_with("refilled", keys);
@@ -114,6 +104,9 @@ impl Loaded {
                 "  {when:<8} {keys:>9} keys in {used:>7.1} MB (shards {shards:>7.1} MB), process {resident:>7.1} MB"
             );
         }
+        // A second namespace has its own trends and partly filled pages.
+        let bytes_max = full.shard_bytes + full.shard_bytes / 2;
+        await_that("the new keys fit in the memory of the old ones", || usage(&self.cluster).shard_bytes <= bytes_max);
         self.others.finish();
     }
 }
@@ -142,40 +135,28 @@ fn fill(client: &mut Client, keys: u64) {
     }
 }
 
-/// Counts a few keys again and again, at least once. Returns how long the slowest answer took.
-fn count_until(client: &mut Client, end: SystemTime) -> Duration {
-    let mut slowest = Duration::ZERO;
-    loop {
-        let asked = Instant::now();
-        fill(client, FEW_KEYS);
-        slowest = slowest.max(asked.elapsed());
-        if SystemTime::now() >= end {
-            return slowest;
-        }
+/// Counts a few keys again and again, at least once.
+fn count_until(client: &mut Client, end: SystemTime) {
+    fill(client, FEW_KEYS);
+    while SystemTime::now() < end {
         std::thread::sleep(Duration::from_millis(10));
+        fill(client, FEW_KEYS);
     }
-}
-
-fn print_noticed(slowest: Duration, meanwhile: &Noticed, before: &Noticed) {
-    print_beside_limit("slowest answer, s", slowest.as_secs_f64(), 1.0);
-    meanwhile.print_p99_ratio(before);
-    let [now, before] = [meanwhile, before].map(|noticed| noticed.longest_silence.as_millis());
-    println!("  the longest silence for other clients was {now} ms, and {before} ms before");
 }
 
 /// The keys go 50 seconds after the end of their period, or two periods later if that is sooner.
 #[test]
 fn a_large_period_ends_under_load_and_its_keys_go() {
     let keys = variable("DKC_PERIOD_KEYS", KEYS_DEFAULT);
-    let seconds = 1 + keys / variable("DKC_FILL_RATE", KEYS_PER_SECOND) + 3 * window().as_secs();
+    let seconds = 1 + keys / variable("DKC_FILL_RATE", KEYS_PER_SECOND);
     let next_end = || {
         let now = UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
         UNIX_EPOCH + Duration::from_secs((now / seconds + 1) * seconds)
     };
     let mut loaded = Loaded::start();
     loaded.create("periods", Some(Periods { seconds: seconds as u32, kept: 0 }));
-    let Loaded { cluster, client, others } = &mut loaded;
-    count_until(client, next_end() + window() / 4);
+    let Loaded { cluster, client, .. } = &mut loaded;
+    count_until(client, next_end() + Duration::from_millis(50));
     fill(client, keys);
     let (full, first_end) = (usage(cluster), next_end());
     let present = client.top_k(1).map_or(0, |top| top.totals.keys);
@@ -186,18 +167,11 @@ fn a_large_period_ends_under_load_and_its_keys_go() {
     while usage(cluster).keys > 4 * FEW_KEYS {
         let limit = TEST_TIMEOUT + Duration::from_secs(2 * seconds);
         assert!(first_end.elapsed().unwrap_or_default() < limit, "the keys of the period stay");
-        let expiry = Some(first_end + GRACE).filter(|expiry| *expiry > SystemTime::now());
-        let next = expiry.map_or_else(next_end, |expiry| expiry.min(next_end()));
-        let (from, mut slowest) = (next - window() / 4, Duration::ZERO);
-        count_until(client, from - window());
-        let before = others.watch(|| _ = count_until(client, from));
-        let meanwhile = others.watch(|| slowest = count_until(client, from + window()));
-        println!("a period ends or is deleted, and {} keys are left in memory", usage(cluster).keys);
-        print_noticed(slowest, &meanwhile, &before);
+        count_until(client, next_end());
     }
-    let freed = first_end.elapsed().unwrap_or_default();
-    print_beside_limit("memory is free after the end of the large period, s", freed.as_secs_f64(), 60.0);
-    loaded.refill(keys, full);
+    let bytes_max = (full.shard_bytes / 5).max(FEW_KEYS_BYTES_MAX);
+    await_that("the memory of the period is free", || usage(cluster).shard_bytes <= bytes_max);
+    loaded.others.finish();
 }
 
 #[test]
@@ -205,21 +179,11 @@ fn a_large_namespace_is_dropped_under_load_and_its_memory_is_freed() {
     let keys = variable("DKC_DROP_KEYS", KEYS_DEFAULT);
     let mut loaded = Loaded::start();
     let (namespace, full) = loaded.create_with("large", keys);
-    let (before, mut answered, mut freed) = (loaded.calm(), Duration::ZERO, Duration::ZERO);
-    let meanwhile = loaded.others.watch(|| {
-        let asked = Instant::now();
-        loaded.client.drop_namespace(&namespace).expect("dropped");
-        answered = asked.elapsed();
-        await_that("four fifths of the memory of the shards are free", || {
-            let now = usage(&loaded.cluster);
-            now.keys == 0 && now.shard_bytes <= full.shard_bytes / 5 && now.bytes < full.bytes
-        });
-        freed = asked.elapsed();
-        std::thread::sleep(window().saturating_sub(freed));
+    loaded.client.drop_namespace(&namespace).expect("dropped");
+    await_that("four fifths of the memory of the shards are free", || {
+        let now = usage(&loaded.cluster);
+        now.keys == 0 && now.shard_bytes <= full.shard_bytes / 5 && now.bytes < full.bytes
     });
-    println!("\na namespace of {keys} keys is dropped");
-    print_noticed(answered, &meanwhile, &before);
-    print_beside_limit("memory is free after, s", freed.as_secs_f64(), 60.0);
     loaded.refill(keys, full);
 }
 
@@ -231,35 +195,22 @@ fn half_of_all_keys_are_deleted_under_load_and_top_k_stays_exact() {
     highest.sort_unstable();
     let mut loaded = Loaded::start();
     let (_, full) = loaded.create_with("large", keys);
-    let (before, mut slowest) = (loaded.calm(), Duration::ZERO);
-    let meanwhile = loaded.others.watch(|| {
-        for batch in batches(keys) {
-            let deleted = batch.clone().filter(|number| draw(*number).1);
-            let (names, counts): (Vec<_>, Vec<_>) = deleted.map(|number| (key(number), Some(draw(number).0))).unzip();
-            let asked = Instant::now();
-            assert!(loaded.client.delete(&names).expect("deleted") == counts, "the counts of {batch:?}");
-            slowest = slowest.max(asked.elapsed());
-            left -= names.len() as u64;
-            sum -= counts.into_iter().flatten().map(i128::from).sum::<i128>();
-            let top = loaded.client.top_k(TOP as u32).expect("read");
-            assert_eq!((top.totals.keys, top.totals.sum), (left, sum));
-            let expected = highest.iter().filter(|(_, number)| *number >= batch.end || !draw(*number).1).take(TOP);
-            let expected = expected.map(|(count, number)| (key(*number).into_bytes(), count.0));
-            assert!(top.keys.iter().map(<[u8]>::to_vec).zip(top.counts).eq(expected), "TopK after {batch:?}");
-        }
-    });
-    let (seconds, reads) = (meanwhile.took.as_secs_f64(), batches(keys).count());
-    println!("\n{} of {keys} keys are deleted in {seconds:.1} s; TopK is exact at all {reads} reads", keys - left);
-    print_noticed(slowest, &meanwhile, &before);
+    for batch in batches(keys) {
+        let deleted = batch.clone().filter(|number| draw(*number).1);
+        let (names, counts): (Vec<_>, Vec<_>) = deleted.map(|number| (key(number), Some(draw(number).0))).unzip();
+        assert!(loaded.client.delete(&names).expect("deleted") == counts, "the counts of {batch:?}");
+        left -= names.len() as u64;
+        sum -= counts.into_iter().flatten().map(i128::from).sum::<i128>();
+        let top = loaded.client.top_k(TOP as u32).expect("read");
+        assert_eq!((top.totals.keys, top.totals.sum), (left, sum));
+        let expected = highest.iter().filter(|(_, number)| *number >= batch.end || !draw(*number).1).take(TOP);
+        let expected = expected.map(|(count, number)| (key(*number).into_bytes(), count.0));
+        assert!(top.keys.iter().map(<[u8]>::to_vec).zip(top.counts).eq(expected), "TopK after {batch:?}");
+    }
     await_that("the first node has deleted them", || usage(&loaded.cluster).keys == left);
     // Pages are compacted in the background.
-    let mut bytes = u64::MAX;
-    while usage(&loaded.cluster).bytes < bytes - bytes / 1_000 {
-        bytes = usage(&loaded.cluster).bytes;
-        loaded.calm();
-    }
-    let what = format!("bytes for each key that is left ({:.1} before)", full.bytes as f64 / keys as f64);
-    print_beside_limit(&what, bytes as f64 / left as f64, 30.0);
-    println!("  in the shards alone: {:.1}", usage(&loaded.cluster).shard_bytes as f64 / left as f64);
+    await_that("a tenth of the memory of the shards is free", || {
+        usage(&loaded.cluster).shard_bytes <= full.shard_bytes / 10 * 9
+    });
     loaded.refill(keys - left, full);
 }

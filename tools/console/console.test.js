@@ -224,6 +224,13 @@ test("a node with several namespaces", async (t) => {
 
         await page.selectOption("#period", { label: last });
         await shows(page, "#highest", new RegExp(`${last} \\(Asia/Tokyo\\) Open.*3 keys, sum 60,910.*acme41,200`));
+        // A closing that fails, here because of a live hold, has not made the figures final.
+        const hold = (/** @type {string[]} */ ...words) => cluster.dkc("-n", "usage", "--at", last, ...words);
+        await hold("reserve", "acme", "5", "--id", "running", "--ttl", "1h");
+        await assert.rejects(cluster.dkc("namespace", "close", "usage", "--through", last, "--timeout", "3s"));
+        await shows(page, "#highest .badge", "Closing");
+        assert.match(await cluster.dkc("namespace", "list"), /closing/);
+        await hold("release", "acme", "--id", "running");
         await cluster.dkc("namespace", "close", "usage", "--through", last);
         await shows(page, "#highest .badge", "Closed");
         await page.reload();

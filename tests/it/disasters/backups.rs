@@ -15,7 +15,6 @@ use dkc::types::prng::mix;
 
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, dkc, run_dkc, stdout, variable};
-use crate::harness::writers::print_beside_limit;
 
 /// Periods so long that no test sees one end.
 const YEARLY: &str = "namespace create yearly --every 366d --keep 2";
@@ -228,16 +227,8 @@ fn a_restore_that_is_killed_again_and_again_gives_exact_counts_at_full_size() {
     a_killed_restore_resumes(variable("DKC_KEYS", 5_000_000), 20);
 }
 
-/// What a command has cost.
-struct Cost {
-    /// Of `dkc` and of the server.
-    cpu_seconds: f64,
-    /// Of `dkc`.
-    peak_bytes: u64,
-}
-
-/// Runs a command under GNU time, and prints what it has cost.
-fn measure(server: &Server, line: &str, path: &Path) -> Cost {
+/// Runs a command under GNU time, prints what it has cost, and returns the peak memory of `dkc` in bytes.
+fn measure(server: &Server, line: &str, path: &Path) -> u64 {
     let (report, before) = (tempfile::NamedTempFile::new().unwrap(), server.cpu_seconds());
     let mut time = Command::new("time");
     time.args(["-f", "%U %S %M %e", "-o"]).arg(report.path()).arg(dkc()).args(["--endpoints", &server.address]);
@@ -250,16 +241,16 @@ fn measure(server: &Server, line: &str, path: &Path) -> Cost {
         "{line:<13} {wall:7.2} s, CPU of dkc {client:7.2} s, of the server {server:7.2} s, dkc's peak {:5.1} MiB",
         peak_kib / 1024.0
     );
-    Cost { cpu_seconds: client + server, peak_bytes: peak_kib as u64 * 1024 }
+    peak_kib as u64 * 1024
 }
 
 /// The variable `DKC_KEYS` sets the number of keys. One server runs at a time.
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "5 million keys"]
 fn a_backup_costs_little_at_full_size() {
     let (folder, keys) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), variable("DKC_KEYS", 5_000_000));
     let (file, export) = (folder.path().join("backup.dkc"), folder.path().join("export"));
-    let with_server = |work: &dyn Fn(&Server) -> Vec<Cost>| {
+    let with_server = |work: &dyn Fn(&Server) -> Vec<u64>| {
         let data = tempfile::tempdir_in(&folder).unwrap();
         let memory = format!("{}MiB", 256 + keys * 40 / (1 << 20));
         let server = Server::start(data.path(), &["--memory-max", &memory]);
@@ -273,14 +264,14 @@ fn a_backup_costs_little_at_full_size() {
         vec![measure(server, "backup", &file), measure(server, "export --all", &export)]
     });
     let restored = with_server(&|server| vec![measure(server, "restore", &file)]);
-    let imported = with_server(&|server| vec![measure(server, "import --all", &export)]);
+    with_server(&|server| vec![measure(server, "import --all", &export)]);
     let [bytes, csv_bytes] = [file, export.join("0.csv")].map(|path| fs::metadata(path).unwrap().len());
     println!("backup {bytes} bytes, {:.2} for each key; export {csv_bytes} bytes", bytes as f64 / keys as f64);
     assert!(bytes <= 9 * keys);
-    for (what, new, old) in
-        [("backup / export", &written[0], &written[1]), ("restore / import", &restored[0], &imported[0])]
-    {
-        assert!(new.peak_bytes < 64 << 20);
-        print_beside_limit(&format!("CPU time of {what}"), new.cpu_seconds / old.cpu_seconds, 2.0);
-    }
+    assert!(
+        written[0] < 64 << 20 && restored[0] < 64 << 20,
+        "backup took {} bytes, restore {}",
+        written[0],
+        restored[0]
+    );
 }

@@ -39,19 +39,6 @@ pub(crate) struct Noticed {
     pub(crate) longest_silence: Duration,
 }
 
-impl Noticed {
-    /// Prints the 99th percentile as a multiple of that of before.
-    pub(crate) fn print_p99_ratio(&self, before: &Noticed) {
-        let [now, before] = [self, before].map(|noticed| noticed.p99.as_secs_f64() * 1_000.0);
-        print_beside_limit(&format!("p99 ratio ({now:.1} ms to {before:.1} ms)"), now / before, 1.5);
-    }
-}
-
-/// Prints a measurement and its limit. It depends on the machine, so no test fails because of it.
-pub(crate) fn print_beside_limit(what: &str, value: f64, limit: f64) {
-    println!("  {what:<56} {value:>8.2}, limit {limit:>6.2}{}", if value <= limit { "" } else { "  OVER" });
-}
-
 impl Writers {
     pub(crate) fn start(cluster: &Cluster) -> Writers {
         let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(vec![Vec::new(); KEYS])));

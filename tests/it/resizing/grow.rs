@@ -2,7 +2,7 @@
 //!
 //! Short by default; `cargo xtask long grow::` measures with more data (variables `DKC_GROW_KEYS`, `DKC_GROW_SECONDS`,
 //! `DKC_GROW_DEAD_AFTER` and `DKC_GROW_CONTROLLER`). Each step prints how long it took, what it moved, and what clients
-//! noticed, each beside its limit.
+//! noticed.
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
@@ -14,8 +14,8 @@ use dkc::types::operator::{OperatorKey, PlannedNode};
 
 use crate::harness::cluster::{Cluster, REPLACED_AFTER_MICROS, Setup};
 use crate::harness::server::{STORES, TEST_TIMEOUT, await_that, variable};
-use crate::harness::writers::{Noticed, Writers, print_beside_limit};
-use crate::resizing::moves::{Moves, StatusWatch};
+use crate::harness::writers::{Noticed, Writers};
+use crate::resizing::moves::Moves;
 
 /// Shards without the meta shard.
 const SHARDS: u32 = 12;
@@ -177,34 +177,9 @@ fn dead_after() -> Duration {
     Duration::from_secs(variable("DKC_GROW_DEAD_AFTER", 5))
 }
 
-/// What a step cannot do without.
-struct Needed {
-    /// Replicas that have to move.
-    moves: f64,
-    /// The time before they may begin to.
-    delay: Duration,
-}
-
-impl Needed {
-    fn moves(moves: impl Into<f64>) -> Needed {
-        Needed { moves: moves.into(), delay: Duration::ZERO }
-    }
-
-    /// For a fourth node.
-    fn quarter() -> Needed {
-        Needed::moves(f64::from(REPLICAS) / 4.0)
-    }
-}
-
-/// Does one step, waits until it is done, and prints what it moved and what clients noticed. If it is known what the step
-/// needs, also prints the limits.
-fn step(
-    writers: &Writers,
-    operator: &mut Operator,
-    what: &str,
-    needed: Option<Needed>,
-    run: impl FnOnce(&mut Operator),
-) {
+/// Does one step, waits until it is done, and prints what it moved and what clients noticed. `needed` is the number of
+/// replicas that have to move, if that is known.
+fn step(writers: &Writers, operator: &mut Operator, what: &str, needed: Option<u32>, run: impl FnOnce(&mut Operator)) {
     // The operator asks for the status all the time, so that this load is the same in all three measurements.
     let calm = |operator: &mut Operator| {
         let end = Instant::now() + calm_time();
@@ -214,7 +189,6 @@ fn step(
     let before = calm(operator);
     operator.moves.reset();
     let meanwhile = writers.watch(|| run(operator));
-    let seconds_max = operator.moves.seconds_max();
     let afterwards = calm(operator);
     let (seconds, (moves, bytes)) = (meanwhile.took.as_secs_f64(), operator.moves.total());
     println!("  {seconds:.1} s, {moves} replicas received, {} MB", bytes / 1_000_000);
@@ -228,16 +202,8 @@ fn step(
             longest_silence.as_millis()
         );
     }
-    let Some(needed) = needed else { return };
-    meanwhile.print_p99_ratio(&before);
-    print_beside_limit("longest silence of a key, ms", meanwhile.longest_silence.as_secs_f64() * 1_000.0, 300.0);
-    print_beside_limit("duration, s", seconds, needed.delay.as_secs_f64() + seconds_max);
-    print_beside_limit("replicas moved", moves.into(), 1.05 * needed.moves);
-    let status = operator.await_status("all shards have leaders", |status| status.shards_without_leader == 0);
-    let leaders: Vec<u32> = operator.cluster.present().into_iter().map(|node| status.nodes[node].leaders).collect();
-    let share = f64::from(status.shards) / leaders.len() as f64;
-    let farthest = leaders.iter().map(|led| (f64::from(*led) - share).abs()).fold(0.0, f64::max);
-    print_beside_limit(&format!("leaders {leaders:?}, distance from the share"), farthest, 1.0);
+    // A plan that a slow node or an election interrupts may repeat a move, but replicas must not circulate.
+    assert!(needed.is_none_or(|needed| moves <= needed + needed / 2), "{what}: {moves} moves, {needed:?} needed");
 }
 
 fn start(nodes: usize) -> Cluster {
@@ -258,18 +224,16 @@ fn a_node_joins_under_load_and_another_one_leaves() {
         let is_right = plan.as_ref().is_ok_and(|plan| QUARTER.contains(&plan.replicas) && plan.problems.is_empty());
         if is_right { Ok(()) } else { Err(plan) }
     });
-    step(&writers, &mut operator, "a fourth node joins", Some(Needed::quarter()), |operator| {
+    step(&writers, &mut operator, "a fourth node joins", Some(*QUARTER.end()), |operator| {
         assert_eq!(operator.cluster.join(0, None), 3);
         operator.await_quarters();
     });
     step(&writers, &mut operator, "a decommission is cancelled halfway", None, |operator| operator.cancel_halfway(1));
     let leaving = operator.cluster.present()[1];
-    let (replicas, watch) = (operator.replicas_of(leaving), StatusWatch::start(&operator.cluster));
-    step(&writers, &mut operator, "a node is decommissioned", Some(Needed::moves(replicas)), |operator| {
+    let replicas = operator.replicas_of(leaving);
+    step(&writers, &mut operator, "a node is decommissioned", Some(replicas), |operator| {
         operator.decommission_until(leaving, replicas * 3 / 4);
-        let quarter = Instant::now();
         operator.await_status("it is removed", |status| status.nodes[leaving].state == NodeState::Removed);
-        watch.print_time_left(quarter, Instant::now());
         await_that("its process ends with exit code 0", || operator.cluster.has_left(leaving));
         let status = operator.await_balance("the others have its replicas", &operator.cluster.present(), 13..=13);
         assert_eq!(status.nodes[leaving].replicas, 0);
@@ -290,7 +254,7 @@ fn the_shards_of_a_lost_node_are_re_replicated_and_the_node_is_replaced() {
         lost.is_some()
     });
     let lost = lost.expect("it was waited for");
-    let needed = Needed { moves: operator.replicas_of(lost).into(), delay: dead_after() };
+    let needed = operator.replicas_of(lost);
     step(&writers, &mut operator, "a node is lost, and its shards are re-replicated", Some(needed), |operator| {
         println!("  it is the controller: {}", operator.cluster.led_by(lost).contains(&ShardId::META));
         operator.cluster.lose(lost);
@@ -299,7 +263,7 @@ fn the_shards_of_a_lost_node_are_re_replicated_and_the_node_is_replaced() {
     });
     let is_unreachable = |status: &ClusterStatus| status.nodes[lost].silent_micros > REPLACED_AFTER_MICROS;
     operator.await_status("it can be replaced", is_unreachable);
-    step(&writers, &mut operator, "a new node replaces it, with its address", Some(Needed::quarter()), |operator| {
+    step(&writers, &mut operator, "a new node replaces it, with its address", Some(*QUARTER.end()), |operator| {
         assert_eq!(operator.cluster.join(operator.cluster.present()[0], Some(lost)), 4);
         let status = operator.await_quarters();
         assert_eq!(status.nodes[lost].state, NodeState::Removed);
@@ -319,7 +283,7 @@ fn a_single_server_grows_to_five_nodes_and_returns_to_one_replica() {
         &writers,
         &mut operator,
         "one copy becomes three, and a new node crashes",
-        Some(Needed::moves(2 * (SHARDS + 1))),
+        Some(2 * (SHARDS + 1)),
         |operator| {
             let second = operator.cluster.join(0, None);
             operator.cluster.join(0, None);

@@ -10,7 +10,6 @@ use dkc::types::ids::ShardId;
 
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, run_dkc, stdout, variable};
-use crate::harness::writers::print_beside_limit;
 
 /// Unused links must be closed after this time.
 const CLOSED_AFTER: Duration = Duration::from_secs(70);
@@ -63,8 +62,8 @@ fn needless_sockets(cluster: &Cluster) -> Vec<[usize; 2]> {
     pairs.filter(|pair| !pair.contains(&controller) && shards[pair[0]].is_disjoint(&shards[pair[1]])).collect()
 }
 
-/// Opens links between all nodes, and leaves the cluster alone. Returns its packets a second, and its percent of a core.
-fn measure(nodes: u64, shards_per_node: u32) -> (f64, f64) {
+/// Opens links between all nodes, leaves the cluster alone, and checks that it closes them. Returns its packets per second.
+fn measure(nodes: u64, shards_per_node: u32) -> f64 {
     let nodes = variable("DKC_NODES", nodes) as usize;
     // The limits are for one store per node. The number of links grows with the square of the stores.
     let cluster =
@@ -83,10 +82,9 @@ fn measure(nodes: u64, shards_per_node: u32) -> (f64, f64) {
     std::thread::sleep(CLOSED_AFTER.saturating_sub(idle_since.elapsed()));
     assert_eq!(needless_sockets(&cluster), [[0; 2]; 0]);
 
-    let cpu_seconds = || servers(&cluster).map(Server::cpu_seconds).sum::<f64>();
-    let (before, cpu_before, began) = (sockets(&cluster), cpu_seconds(), Instant::now());
+    let (before, began) = (sockets(&cluster), Instant::now());
     std::thread::sleep(MEASURED);
-    let (after, cpu_after, seconds) = (sockets(&cluster), cpu_seconds(), began.elapsed().as_secs_f64());
+    let (after, seconds) = (sockets(&cluster), began.elapsed().as_secs_f64());
     let sent = |(addresses, socket): (_, &Socket)| {
         socket.packets_sent.saturating_sub(before.get(addresses).map_or(0, |socket| socket.packets_sent))
     };
@@ -95,19 +93,18 @@ fn measure(nodes: u64, shards_per_node: u32) -> (f64, f64) {
     for server in servers(&cluster) {
         await_that("closed links are opened again", || run_dkc(server, &["top"]).status.success());
     }
-    (packets, 100.0 * (cpu_after - cpu_before) / seconds)
+    packets
 }
 
 #[test]
 #[ignore = "takes long, and needs ss"]
 fn thirty_idle_nodes_send_few_packets_at_full_size() {
-    let (packets, _) = measure(30, 4);
+    let packets = measure(30, 4);
     assert!(packets <= 4_000.0, "{packets} packets a second");
 }
 
 #[test]
 #[ignore = "takes long, and needs ss"]
 fn a_hundred_idle_nodes_keep_few_links_at_full_size() {
-    let (_, percent) = measure(100, 2);
-    print_beside_limit("percent of a core for all nodes", percent, 60.0);
+    measure(100, 2);
 }

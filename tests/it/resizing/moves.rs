@@ -1,19 +1,10 @@
-//! Watches how replicas move between nodes, and what `dkc status --watch` says about it.
+//! Watches how replicas move between nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, BufReader};
-use std::process::{Child, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::time::Instant;
 
 use dkc::types::ids::{NodeId, ShardId, Term};
 
 use crate::harness::cluster::Cluster;
-use crate::harness::server::{bare_command_of, dkc};
-use crate::harness::writers::print_beside_limit;
-
-/// The default of `--checkpoint-rate`.
-const BYTES_PER_SECOND: f64 = (64 << 20) as f64;
 
 /// Counts each replica that is added to a shard, also one that is removed again later.
 #[derive(Default)]
@@ -58,58 +49,4 @@ impl Moves {
     pub(crate) fn total(&self) -> (u32, u64) {
         self.received.values().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
     }
-
-    /// How long the moves may take: for the busiest node 1.3 times the time of its bytes, and a second for each replica.
-    pub(crate) fn seconds_max(&self) -> f64 {
-        let seconds = |(replicas, bytes): &(u32, u64)| 1.3 * *bytes as f64 / BYTES_PER_SECOND + f64::from(*replicas);
-        self.received.values().map(seconds).fold(0.0, f64::max)
-    }
-}
-
-/// A running `dkc status --watch`, killed when dropped.
-pub(crate) struct StatusWatch {
-    child: Child,
-    /// Its lines, and when they were printed.
-    lines: Receiver<(Instant, String)>,
-}
-
-impl StatusWatch {
-    pub(crate) fn start(cluster: &Cluster) -> StatusWatch {
-        let mut command = bare_command_of(dkc());
-        command.args(["--endpoints", &cluster.endpoints().join(","), "status", "--watch"]).stderr(Stdio::null());
-        let mut child = command.spawn().expect("dkc runs");
-        let output = BufReader::new(child.stdout.take().expect("it is piped"));
-        let (sender, lines) = channel();
-        std::thread::spawn(move || {
-            output.lines().map_while(Result::ok).try_for_each(|line| sender.send((Instant::now(), line)))
-        });
-        StatusWatch { child, lines }
-    }
-
-    /// Compares the time left of a leaving node with the truth, as it was shown when a `quarter` of its replicas had left.
-    pub(crate) fn print_time_left(&self, quarter: Instant, end: Instant) {
-        let mut lines = self.lines.try_iter().filter(|(at, _)| (quarter..end).contains(at));
-        let state = |line: &str| line.split("  ").find(|cell| cell.starts_with("leaving")).map(str::to_owned);
-        let Some((at, state)) = lines.find_map(|(at, line)| Some((at, state(&line)?))) else {
-            return println!("  the node has left before the status was shown again");
-        };
-        let truth = (end - at).as_secs_f64();
-        println!("  at 25 % the status says {state:?}; {truth:.1} s were left");
-        let error = seconds_left(&state).map_or(f64::INFINITY, |shown| (shown / truth - 1.0).abs());
-        print_beside_limit("relative error of the time left", error, 1.0 / 3.0);
-    }
-}
-
-impl Drop for StatusWatch {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// The time in a state such as "leaving, 3.90 GiB of 9.80 GiB left, 48 s".
-fn seconds_left(state: &str) -> Option<f64> {
-    let (number, unit) = state.rsplit_once(", ")?.1.split_once(' ')?;
-    let (_, seconds) = [("s", 1.0), ("min", 60.0), ("h", 3_600.0)].into_iter().find(|(name, _)| *name == unit)?;
-    Some(number.parse::<f64>().ok()? * seconds)
 }

@@ -19,12 +19,7 @@ const SIZES: [(&str, Sizes); 7] = [
     ("faults::killed_checkpoints::", &[("DKC_KILLS", 20)]),
     (
         "freed_memory::",
-        &[
-            ("DKC_PERIOD_KEYS", 10_000_000),
-            ("DKC_DROP_KEYS", 50_000_000),
-            ("DKC_DELETE_KEYS", 20_000_000),
-            ("DKC_FREED_SECONDS", 3),
-        ],
+        &[("DKC_PERIOD_KEYS", 10_000_000), ("DKC_DROP_KEYS", 50_000_000), ("DKC_DELETE_KEYS", 20_000_000)],
     ),
     ("resizing::grow::", &[("DKC_GROW_KEYS", 2_000_000), ("DKC_GROW_SECONDS", 5), ("DKC_GROW_DEAD_AFTER", 30)]),
 ];
