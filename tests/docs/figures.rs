@@ -96,15 +96,20 @@ fn the_text_of_the_readme_has_the_unfavourable_figures_too() {
     let [increments, events] = of_two_stores("speed-up");
     let [lowest, highest] = of_two_stores("rate of two stores / two separate servers");
     let unpipelined = median(&("Pipelined INCRBY", vec!["1", "rate"], "ratio to Redis"));
-    let id_bytes = benchmark_cell(&("Event ids", vec!["dkc, Rust client"], "bytes per id, as reported by the server"));
     for words in [
         format!("{increments} times the increments and {events} times the events"),
         format!("{lowest} to {highest} times the rate of two separate servers"),
         format!("only {unpipelined} times without pipelining"),
-        format!("about {:.0} bytes", id_bytes.parse::<f64>().expect("a number")),
     ] {
         assert!(README.contains(&words), "README.md does not say `{words}`");
     }
+}
+
+#[test]
+fn the_manual_has_the_measured_size_of_an_event_id() {
+    let bytes = benchmark_cell(&("Event ids", vec!["dkc, Rust client"], "bytes per id, as reported by the server"));
+    let words = format!("about {:.0} bytes", bytes.parse::<f64>().expect("a number"));
+    assert!(include_str!("../../docs/event-ids.md").contains(&words), "event-ids.md does not say `{words}`");
 }
 
 /// The rate of the chart's bar for batches, of the server whose name begins like this.

@@ -13,7 +13,7 @@ const HEAD: &str = "# Metrics
 <!-- Generated from the code: UPDATE_GOLDENFILES=1 cargo test --workspace reference_page -->
 
 Each node exports these metrics at `/metrics` on its admin port; see [monitoring](../operating/monitoring.md).
-The [table of refusals](redis.md#refusals) lists which Redis errors `dkc_redis_refusals_total` counts.
+[Refusals](redis.md#refusals) explains which Redis errors `dkc_redis_refusals_total` counts.
 `dkc_backup_last_success_timestamp_seconds` comes from your [backup job](../operating/backup.md#alert-on-a-stale-backup), not from a node.
 
 | metric | type | labels | meaning |
