@@ -272,7 +272,7 @@ mod tests {
                     assert!(map.extract_if(keys, |_, _| true).map(|(_, value)| value).eq(removed));
                 }
                 0..4 if inserts > 0 => {
-                    assert_eq!(chunked.get_or_insert_with(key, || step), map.entry(key).or_insert(step))
+                    assert_eq!(chunked.get_or_insert_with(key, || step), map.entry(key).or_insert(step));
                 }
                 9 => assert_eq!(
                     chunked.get_mut(&key).map(|value| *value += 1),
