@@ -135,7 +135,7 @@ impl EventOptions {
     /// As for [`EventOptions::outcome`].
     #[inline]
     pub fn call_outcome(self, reply: &IncrementReply, call: Range<usize>) -> Result<EventOutcome, ClientError> {
-        let (code, position) = decisive_key(reply, &call);
+        let (code, position) = reply.decisive_key(&call);
         let count = *reply.values.get(position).ok_or_else(unexpected_reply)?;
         let (count, is_new, limit) = match code {
             ErrorCode::Ok => (BoundedCount::Applied(count), true, None),
@@ -166,16 +166,6 @@ impl EventOptions {
         events.push_call(keys, delta, id)?;
         Ok(events.into())
     }
-}
-
-/// The outcome of a call, and the position of the key that reports it. Keys that knew the id are skipped, so the call is
-/// a duplicate only if all of them did.
-#[inline]
-pub(super) fn decisive_key(reply: &IncrementReply, call: &Range<usize>) -> (ErrorCode, usize) {
-    let code = call.clone().map(|position| reply.outcome(position)).find(|code| *code != ErrorCode::Duplicate);
-    let without_room = || call.clone().find(|position| reply.lacks_room(*position));
-    let position = if code == Some(ErrorCode::OutOfBounds) { without_room() } else { None };
-    (code.unwrap_or(ErrorCode::Duplicate), position.unwrap_or(call.start))
 }
 
 impl Batch {

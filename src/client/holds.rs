@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::batch::{Batch, BatchBuffers, check_key_beside};
-use super::events::{check_id, decisive_key};
+use super::events::check_id;
 use super::{CallKeys, Calls, Linked, Scope};
 use super::{ClientError, EventBatch, EventError, EventOptions, Limit, unexpected_reply, whole_seconds};
 use crate::types::error::ErrorCode;
@@ -139,7 +139,7 @@ impl ReserveOptions {
     /// # Errors
     /// As for [`ReserveOptions::outcome`].
     pub fn call_outcome(self, reply: &IncrementReply, call: Range<usize>) -> Result<Reserved, ClientError> {
-        let (code, position) = decisive_key(reply, &call);
+        let (code, position) = reply.decisive_key(&call);
         if code == ErrorCode::OtherDelta {
             let text = "the id already holds a different amount; release it first, or use another id".to_owned();
             return Err(ClientError::Refused { code: ErrorCode::OtherContent, text });

@@ -54,8 +54,7 @@ impl KnownNamespaces {
 
     /// The name by which permissions judge the namespace with this name, and whether that is a companion.
     pub(crate) fn owner_of<'a>(&'a self, name: &'a str) -> (&'a str, bool) {
-        let may_be_companion = Metering::COMPANIONS.iter().any(|role| name.ends_with(role.suffix()));
-        let found = may_be_companion.then(|| self.named(name)).flatten();
+        let found = Metering::is_companion_name(name.as_bytes()).then(|| self.named(name)).flatten();
         found.map_or((name, false), |namespace| (namespace.owner_name(), namespace.metering.is_companion()))
     }
 

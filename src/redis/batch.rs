@@ -39,8 +39,9 @@ use crate::types::ids::{FormatLevel, Micros, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, REDIS_REPLY_MICROS_MAX, REQUEST_BYTES_MAX};
 use crate::types::load::Load;
-use crate::types::namespace::Scope;
+use crate::types::namespace::{Limit, Scope};
 use crate::types::operation::{KeyState, Operations};
+use crate::types::update::Bounds;
 use crate::types::user::Right;
 use crate::wire::client::{IncrementReply, Reply};
 use crate::wire::resp::{Replies, RespVersion};
@@ -104,6 +105,21 @@ impl Answer<'_> {
             Answer::Other(_) => None,
         };
         result.unwrap_or(KeyResult::of(ErrorCode::Unknown, 0))
+    }
+
+    /// The limit that has refused one of the keys at these positions, or the one that a lookup has found.
+    #[inline]
+    fn limit_of(self, mut keys: Range<usize>) -> Option<Limit> {
+        let first = keys.start;
+        match self {
+            Answer::Written(IncrementReply { limit, key_limits: None, .. }) => *limit,
+            Answer::Written(reply) => reply.limit_at(keys.find(|key| reply.lacks_room(*key)).unwrap_or(first)),
+            Answer::Other(Reply::Get(reply)) => {
+                let maximum = *reply.extra.as_ref()?.limits.get(first)?;
+                Some(Limit { bounds: Bounds { maximum, ..Bounds::NONE }, resets_at: None })
+            }
+            Answer::Other(_) => None,
+        }
     }
 }
 
@@ -174,6 +190,8 @@ pub(super) struct Batch {
     login_namespace: Option<Arc<str>>,
     /// What its commands take of a request.
     size: Size,
+    /// Whether its commands are about stored limits or top-ups.
+    is_for_companions: bool,
     /// Whether any command is an operation that writes a counter.
     has_operations: bool,
     /// Whether its waves depend on merged commands (`task/merging.rs`).
@@ -240,12 +258,15 @@ impl Batch {
 
     /// Reserves space for a command that follows `read_bytes` of earlier commands. Returns false if the batch is full:
     /// all its keys must fit into one request.
-    pub(super) fn reserve(&mut self, size: Size, read_bytes: usize) -> bool {
+    ///
+    /// Limits and top-ups decide about the commands of another namespace, which no lock says. So they get batches of
+    /// their own.
+    pub(super) fn reserve(&mut self, size: Size, read_bytes: usize, is_for_companion: bool) -> bool {
         let size = self.size.plus(size);
-        let fits =
-            self.is_empty() || (size.fits() && self.entries.len() < COMMANDS_MAX && read_bytes < REQUEST_BYTES_MAX);
+        let has_room = size.fits() && self.entries.len() < COMMANDS_MAX && read_bytes < REQUEST_BYTES_MAX;
+        let fits = self.is_empty() || (has_room && is_for_companion == self.is_for_companions);
         if fits {
-            self.size = size;
+            (self.size, self.is_for_companions) = (size, is_for_companion);
         }
         fits
     }
@@ -448,8 +469,7 @@ impl Batch {
                     _ => keys.for_each(|key| scratch.push(key, work.delta())),
                 }
                 if let Some((id, at)) = work.id() {
-                    scratch.ids.push(id);
-                    scratch.times.extend(at.map(|at| at.0));
+                    scratch.push_id(id, at);
                 }
             }
 
@@ -672,6 +692,7 @@ impl Batch {
                     Err(ref failure) => Outcome::Failed(failure),
                     Ok(answer) if request.call.has_keys() => {
                         // An empty key stands for one that cannot exist. It was not sent.
+                        let first = key_positions.start;
                         let of_key = |key: &[u8]| {
                             let position = if key.is_empty() { None } else { key_positions.next() };
                             position.map_or(KeyResult::MISSING, |position| answer.of_key(&request.call, position))
@@ -680,7 +701,12 @@ impl Batch {
                         let per_key = task.work.results_per_key();
                         results.extend(arguments.keys().flat_map(|key| iter::repeat_n(key, per_key)).map(of_key));
                         task.complete_results(&mut results);
-                        Outcome::Keys(&results, if let Answer::Written(reply) = answer { reply.limit } else { None })
+                        let keys = first..key_positions.start;
+                        if let (2.., Work::Event(event), Answer::Written(reply)) = (keys.len(), &mut task.work, answer)
+                        {
+                            event.keep_decisive_result(reply, &keys, &arguments, &mut results);
+                        }
+                        Outcome::Keys(&results, answer.limit_of(keys))
                     }
                     Ok(answer @ Answer::Written(_)) if let Call::Remove(.., members) = request.call => {
                         results = (0..members).map(|position| answer.of_key(&request.call, position)).collect();

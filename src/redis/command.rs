@@ -3,8 +3,9 @@
 use super::command_table::CommandEntry;
 use super::counter::command::Returned;
 use super::counter::plan::KeyedPlan;
+use super::event::Event;
 use super::login::Login;
-use super::request::Size;
+use super::request::{ID_OVERHEAD_BYTES, Size};
 use super::words::Refusal;
 use super::work::Work;
 use crate::wire::resp::{RespVersion, WordsOf};
@@ -24,6 +25,12 @@ pub(super) enum Command<'a> {
         set: Option<&'a [u8]>,
         keys: Option<WordsOf<'a>>,
         work: Work,
+    },
+    /// An event with `ALSO`.
+    Linked {
+        set: Option<&'a [u8]>,
+        keys: Box<[&'a [u8]]>,
+        event: Box<Event>,
     },
     /// A command that `prepare` has yet to read, with the words behind its name.
     Unprepared(&'static CommandEntry, WordsOf<'a>),
@@ -50,6 +57,10 @@ impl<'a> Command<'a> {
                 let id = Size { keys: 0, bytes: work.id_bytes() };
                 Some(Size::of_keys(keys.clone().into_iter().flatten()).plus(id))
             }
+            Command::Linked { keys, event, .. } => {
+                let columns = Size { keys: 0, bytes: keys.len() * (event.id.len() + ID_OVERHEAD_BYTES) };
+                Some(Size::of_keys(keys.iter().copied()).plus(columns))
+            }
             Command::Plan(plan) => Some(plan.size()),
             _ => None,
         }
@@ -67,7 +78,7 @@ impl<'a> Command<'a> {
     /// Whether it is about counts.
     pub(super) fn has_keys(&self) -> bool {
         match self {
-            Command::Add { .. } | Command::Queued(_) | Command::Plan(_) => true,
+            Command::Add { .. } | Command::Linked { .. } | Command::Queued(_) | Command::Plan(_) => true,
             Command::Unprepared(entry, _) => entry.name != "script",
             Command::Task { work, .. } => {
                 !(work.is_about_node() || matches!(work, Work::OpenSession | Work::Resolve { .. }))
@@ -79,7 +90,7 @@ impl<'a> Command<'a> {
     /// Whether a node that is cut off refuses it.
     pub(super) fn needs_cluster(&self) -> bool {
         match self {
-            Command::Add { .. } | Command::Local(Local::Ping(_)) => true,
+            Command::Add { .. } | Command::Linked { .. } | Command::Local(Local::Ping(_)) => true,
             Command::Task { work, .. } => !work.is_about_node(),
             Command::Plan(plan) => plan.key.is_some(),
             _ => false,

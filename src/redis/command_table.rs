@@ -218,7 +218,8 @@ pub(super) const COMMANDS: &[CommandEntry] = &[
         -5,
         Write(One),
         "server",
-        "key, increment, ID id, [IDTTL seconds], [IN namespace], [AT unix-seconds], [LBOUND lowest], [UBOUND highest]",
+        "key, increment, ID id, [IDTTL seconds], [IN namespace], [AT unix-seconds], [LBOUND lowest], [UBOUND highest], \
+         [ALSO key...]",
         "Adds to a count, once per event id.",
     ),
     entry(
@@ -226,7 +227,8 @@ pub(super) const COMMANDS: &[CommandEntry] = &[
         -7,
         Write(One),
         "server",
-        "key, amount, ID id, TTL seconds, [UBOUND highest], [IDTTL seconds], [IN namespace], [AT unix-seconds]",
+        "key, amount, ID id, TTL seconds, [UBOUND highest], [IDTTL seconds], [IN namespace], [AT unix-seconds], \
+         [ALSO key...]",
         "Holds an amount against the maximum of a count.",
     ),
     entry(
@@ -234,7 +236,7 @@ pub(super) const COMMANDS: &[CommandEntry] = &[
         -5,
         Write(One),
         "server",
-        "key, amount, ID id, [IDTTL seconds], [IN namespace], [AT unix-seconds]",
+        "key, amount, ID id, [IDTTL seconds], [IN namespace], [AT unix-seconds], [ALSO key...]",
         "Ends a hold and counts the actual amount, once per id.",
     ),
     entry(
@@ -242,7 +244,7 @@ pub(super) const COMMANDS: &[CommandEntry] = &[
         -4,
         Write(One),
         "server",
-        "key, ID id, [IN namespace], [AT unix-seconds]",
+        "key, ID id, [IN namespace], [AT unix-seconds], [ALSO key...]",
         "Ends a hold without counting.",
     ),
     entry(

@@ -9,18 +9,20 @@
 //! `NoPeriod` means too old or too early. So a refused event reads the present period, whose reply has the cluster's
 //! time. An event that was only a little early gets `UNAVAILABLE`, and the client sends it again.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use super::node::{Node, period_start};
 use super::reply::{Effect, Failure, KeyResult, Outcome};
-use super::request::Call;
+use super::request::{Arguments, Call};
 use super::words::Refusal;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, UnixMillis, UnixSeconds};
 use crate::types::limits::EVENT_TTL_SECONDS_MAX;
+use crate::types::metering::{LINKS_NEED_METERING, Metering};
 use crate::types::namespace::{Limit, Namespace};
 use crate::types::reservation::{EventAction, IdState};
 use crate::types::update::{Bounds, Update};
+use crate::wire::client::IncrementReply;
 use crate::wire::resp::Replies;
 
 /// The error for `IN` with an unknown name. To create the namespace would hide a typo, and count without the quota.
@@ -48,6 +50,8 @@ pub(super) struct Event {
     pub(super) at: Option<UnixSeconds>,
     /// The start of its period, after `NoPeriod`.
     pub(super) refused_period: Option<UnixSeconds>,
+    /// The key that has no room, if it has several.
+    pub(super) key_without_room: Option<Box<[u8]>>,
 }
 
 /// A `DKC.LOOKUP`, without its key and its namespace.
@@ -56,6 +60,8 @@ pub(super) struct Lookup {
     /// Empty if the command has none.
     pub(super) id: Vec<u8>,
     pub(super) at: Option<UnixSeconds>,
+    /// Whether its reply has the key's limit too. Its call sets this.
+    pub(super) is_metered: bool,
 }
 
 /// The namespace and the start of the period of a command. `namespace` is `None` for the default namespace.
@@ -76,9 +82,13 @@ fn table_of(
     Ok((namespace.map_or(NamespaceId::DEFAULT, |namespace| namespace.id), start))
 }
 
-/// Writes the count, the held amount and the state of an id.
-pub(super) fn write_state(result: KeyResult, state: IdState, replies: &mut Replies<'_>) {
-    replies.array(3);
+fn is_metered(namespace: Option<&Namespace>) -> bool {
+    namespace.is_some_and(|namespace| namespace.metering == Metering::Usage)
+}
+
+/// Begins an array of this length with the count, the held amount and the state of an id.
+fn write_state(length: usize, result: KeyResult, state: IdState, replies: &mut Replies<'_>) {
+    replies.array(length);
     replies.integer(result.value);
     replies.integer(result.held);
     replies.string(state.name().as_bytes());
@@ -86,8 +96,19 @@ pub(super) fn write_state(result: KeyResult, state: IdState, replies: &mut Repli
 
 impl Lookup {
     /// Its call. `namespace` is `None` for the default namespace.
-    pub(super) fn call(&self, node: &dyn Node, namespace: Option<&Namespace>) -> Result<Call, Refusal> {
+    pub(super) fn call(&mut self, node: &dyn Node, namespace: Option<&Namespace>) -> Result<Call, Refusal> {
+        self.is_metered = is_metered(namespace);
         table_of(node, namespace, &self.id, self.at).map(|(namespace, start)| Call::ReadIds(namespace, start))
+    }
+
+    /// Writes what the shard has found.
+    pub(super) fn reply(&self, result: KeyResult, limit: Option<Limit>, replies: &mut Replies<'_>) {
+        write_state(3 + usize::from(self.is_metered), result, result.id_state, replies);
+        match limit.map(|limit| limit.bounds.maximum) {
+            _ if !self.is_metered => {}
+            None | Some(i64::MAX) => replies.nil(),
+            Some(maximum) => replies.integer(maximum),
+        }
     }
 }
 
@@ -97,7 +118,15 @@ impl Event {
     }
 
     /// Its call. `namespace` is `None` for the default namespace.
-    pub(super) fn call(&self, node: &dyn Node, namespace: Option<&Namespace>) -> Result<Call, Refusal> {
+    pub(super) fn call(
+        &self,
+        node: &dyn Node,
+        namespace: Option<&Namespace>,
+        is_linked: bool,
+    ) -> Result<Call, Refusal> {
+        if is_linked && !is_metered(namespace) {
+            return Err(format!("ERR {LINKS_NEED_METERING}").into());
+        }
         if let Some(seconds) = self.ttl_seconds
             && let longest = namespace.map_or(EVENT_TTL_SECONDS_MAX, Namespace::id_ttl_seconds_max)
             && seconds > longest
@@ -111,10 +140,26 @@ impl Event {
         Ok(Call::Events { namespace, at, action: self.action, update: self.update, ttl_seconds: self.ttl_seconds })
     }
 
+    /// Reduces the results of linked keys, which are at these positions of the reply, to the one that reports the call.
+    #[inline(never)]
+    pub(super) fn keep_decisive_result(
+        &mut self,
+        reply: &IncrementReply,
+        keys: &Range<usize>,
+        arguments: &Arguments<'_>,
+        results: &mut Vec<KeyResult>,
+    ) {
+        let (code, position) = reply.decisive_key(keys);
+        let nth = position - keys.start;
+        self.key_without_room = (code == ErrorCode::OutOfBounds).then(|| arguments.key(nth).into());
+        results[0] = KeyResult { code, ..results[nth] };
+        results.truncate(1);
+    }
+
     /// Takes the outcome of its call. Breaks if it has written its reply.
     pub(super) fn take(&mut self, call: &Call, outcome: Outcome<'_>, replies: &mut Replies<'_>) -> ControlFlow<()> {
         let (result, limit) = match outcome {
-            Outcome::Keys(&[result], limit) => (result, limit),
+            Outcome::Keys(&[result, ..], limit) => (result, limit),
             Outcome::Failed(Failure::Code(ErrorCode::NoPeriod)) => (KeyResult::of(ErrorCode::NoPeriod, 0), None),
             Outcome::Failed(failure) => {
                 failure.write(self.effect(), replies);
@@ -160,9 +205,9 @@ impl Event {
             ErrorCode::Ok | ErrorCode::NoKey if self.action == EventAction::Release => {
                 replies.integer((code == ErrorCode::Ok).into());
             }
-            ErrorCode::Ok if reserves => write_state(result, IdState::Held, replies),
-            ErrorCode::Duplicate if reserves => write_state(result, IdState::Counted, replies),
-            ErrorCode::RefusedBefore if reserves => write_state(result, IdState::Refused, replies),
+            ErrorCode::Ok if reserves => write_state(3, result, IdState::Held, replies),
+            ErrorCode::Duplicate if reserves => write_state(3, result, IdState::Counted, replies),
+            ErrorCode::RefusedBefore if reserves => write_state(3, result, IdState::Refused, replies),
             ErrorCode::OtherDelta if reserves => replies.error(OTHER_AMOUNT),
             ErrorCode::Ok | ErrorCode::Duplicate => {
                 replies.array(2);
@@ -172,7 +217,9 @@ impl Event {
             ErrorCode::OutOfBounds => {
                 let reported = limit.unwrap_or(Limit { bounds: Bounds::NONE, resets_at: None });
                 let limit = Limit { bounds: self.update.bounds_in(reported.bounds), ..reported };
-                replies.error(&format!("ERR {out_of_bounds}: {}", limit.explain_held(value, held, self.delta)));
+                let key = self.key_without_room.as_ref().map(|key| format!("key '{}': ", key.escape_ascii()));
+                let explanation = limit.explain_held(value, held, self.delta);
+                replies.error(&format!("ERR {out_of_bounds}: {}{explanation}", key.unwrap_or_default()));
             }
             ErrorCode::RefusedBefore => replies.error(&format!("ERR {out_of_bounds}: {}", code.advice())),
             ErrorCode::OtherDelta | ErrorCode::TooOld => replies.error(&format!("ERR {}", code.advice())),

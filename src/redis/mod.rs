@@ -393,7 +393,7 @@ impl Session {
             };
 
             // A command without room is read again, for the next batch.
-            if !self.reserve(&mut batch, &command, taken) {
+            if !self.reserve(&mut batch, &command, taken, node) {
                 break;
             }
             taken += length;
@@ -424,14 +424,19 @@ impl Session {
     }
 
     /// Reserves space for a command that follows `read_bytes` of earlier commands. Returns false if the batch is full.
-    fn reserve(&self, batch: &mut Batch, command: &Command<'_>, read_bytes: usize) -> bool {
-        let size = match command {
+    fn reserve(&self, batch: &mut Batch, command: &Command<'_>, read_bytes: usize, node: &impl Node) -> bool {
+        let open = self.connection.transaction.as_ref();
+        let (size, set) = match command {
             Command::Local(local) if local.changes_user() => return batch.is_empty(),
-            Command::Local(Local::Exec) => self.connection.transaction.as_ref().and_then(Transaction::size),
-            command => command.size(),
+            Command::Local(Local::Exec) => (open.and_then(Transaction::size), open.and_then(Transaction::set)),
+            Command::Task { set, .. } | Command::Linked { set, .. } => (command.size(), *set),
+            command => (command.size(), None),
         };
+        let name = set.or(self.connection.login_namespace.as_deref().map(str::as_bytes));
         // The replies of the others are limited by `held_bytes`.
-        size.is_none_or(|size| batch.reserve(size, read_bytes))
+        size.is_none_or(|size| {
+            batch.reserve(size, read_bytes, name.is_some_and(|name| node::may_be_companion(node, name)))
+        })
     }
 
     /// Adds a command that was prepared, or its reply, to the batch.
@@ -445,6 +450,9 @@ impl Session {
                 // `keys` is an `Option`. With a sorted `set` they are members, and the step skips the scores of `ZADD`.
                 let keys = keys.into_iter().flatten().step_by(work.words_per_key());
                 batch.push(name, set, keys, work, version);
+            }
+            Command::Linked { set, keys, event } => {
+                batch.push(name, set, keys.into_iter(), work::Work::Event(event), version);
             }
             Command::Plan(plan) => batch.push_plan(name, plan, version),
             Command::Reply(returned) => batch.reply(out, |out| returned.write(&mut Replies::new(out, version))),

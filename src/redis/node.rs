@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::types::calendar::Calendar;
 use crate::types::ids::{FormatLevel, Micros, UnixSeconds};
 use crate::types::load::Load;
+use crate::types::metering::Metering;
 use crate::types::namespace::Namespace;
 use crate::types::user::{LoginError, Right, Token};
 
@@ -64,6 +65,13 @@ pub(super) fn period_start(node: &dyn Node, namespace: &Namespace, time: UnixSec
         node.calendar(namespace)
             .map_or_else(|| periods.start(periods.number(time)), |calendar| calendar.start(time, 0)),
     )
+}
+
+/// Whether this is the name of a companion, or may be that of one which the node has not learned of.
+#[inline]
+pub(super) fn may_be_companion(node: &dyn Node, name: &[u8]) -> bool {
+    let known = || node.namespace(std::str::from_utf8(name).ok()?);
+    Metering::is_companion_name(name) && known().is_none_or(|namespace| namespace.metering.is_companion())
 }
 
 /// The statistics of a node since its start.

@@ -111,6 +111,11 @@ impl Transaction {
         }
     }
 
+    /// The sorted set that its commands are about, if any.
+    pub(super) fn set(&self) -> Option<&[u8]> {
+        if let Transaction::Open { queued: Queued::Member(member, _), .. } = self { Some(&member.set) } else { None }
+    }
+
     /// What `EXEC` takes of a request.
     pub(super) fn size(&self) -> Option<Size> {
         if let Transaction::Open { queued, .. } = self { Some(queued.size()) } else { None }

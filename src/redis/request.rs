@@ -30,6 +30,8 @@ pub(super) const NUMBERED_MAX: usize = 64;
 const REQUEST_OVERHEAD_BYTES: usize = 1_024;
 /// Bytes that a key takes in a request besides its own.
 const KEY_OVERHEAD_BYTES: usize = 12;
+/// Bytes that an event takes in a request besides its key and its id: the id's end, its time and its link.
+pub(super) const ID_OVERHEAD_BYTES: usize = 13;
 
 /// The next step of a session.
 #[derive(Debug)]
@@ -216,9 +218,11 @@ pub(super) struct RequestScratch {
     /// The content of a [`Call::Operate`].
     pub(super) operations: Operations,
     /// The ids of a [`Call::Events`] or a [`Call::ReadIds`].
-    pub(super) ids: PackedKeys,
+    ids: PackedKeys,
     /// Their times, in a namespace with periods.
-    pub(super) times: Vec<u64>,
+    times: Vec<u64>,
+    /// As [`EventIds::links`]. It ends with the last linked key.
+    links: Vec<u8>,
     frame: Vec<u8>,
 }
 
@@ -230,6 +234,7 @@ impl RequestScratch {
         self.operations.clear();
         self.ids.clear();
         self.times.clear();
+        self.links.clear();
         self.frame.clear();
     }
 
@@ -246,6 +251,19 @@ impl RequestScratch {
         self.keys.push(key);
         self.key_ends.push((self.keys.bytes.len() as u32).to_le_bytes());
         self.deltas.push(delta.to_le_bytes());
+    }
+
+    /// Gives this id and this time to the keys that have none yet. If there are several, they are linked.
+    pub(super) fn push_id(&mut self, id: &[u8], at: Option<UnixSeconds>) {
+        let (first, end) = (self.ids.len(), self.keys.len());
+        for _ in first..end {
+            self.ids.push(id);
+            self.times.extend(at.map(|at| at.0));
+        }
+        if end > first + 1 {
+            self.links.resize(first + 1, 0);
+            self.links.resize(end, 1);
+        }
     }
 
     /// The first request of a connection. Its id is 0.
@@ -317,7 +335,15 @@ impl RequestScratch {
                 encoder.increment(frame, id, &self.keys, &deltas(), true, Some(&stamp));
             }
             Call::Events { action, update, ttl_seconds, .. } => {
-                let ids = EventIds { action, times: &self.times, ..EventIds::new(&self.ids, ttl_seconds) };
+                if !self.links.is_empty() {
+                    self.links.resize(self.keys.len(), 0);
+                }
+                let ids = EventIds {
+                    action,
+                    times: &self.times,
+                    links: &self.links,
+                    ..EventIds::new(&self.ids, ttl_seconds)
+                };
                 encoder.events(frame, id, (&self.keys, &deltas()), ids, update, None);
             }
             Call::Top { k, last_seconds, keys_only, .. } => {

@@ -11,8 +11,8 @@ mod ranking;
 
 use std::ops::ControlFlow;
 
-use super::event::{NO_NAMESPACE, write_state};
-use super::node::{Context, period_start};
+use super::event::NO_NAMESPACE;
+use super::node::{Context, may_be_companion, period_start};
 use super::reply::{self, Failure, KeyResult, Outcome, ReadKind};
 use super::request::{Arguments, Call};
 use super::sorted_set::around;
@@ -25,6 +25,7 @@ use super::work::Work;
 use crate::types::error::ErrorCode;
 use crate::types::ids::NamespaceId;
 use crate::types::load::{Load, RefusalReason};
+use crate::types::metering::Metering;
 use crate::types::namespace::{Limit, Namespace};
 use crate::types::update::Update;
 use crate::types::user::Right;
@@ -164,7 +165,8 @@ impl Task {
         };
         if !is_allowed {
             load.refuse(RefusalReason::Right, self.keys(arguments));
-            Failure::lacks(right).write(self.work.effect(), replies);
+            let is_companion = name.is_some_and(|name| may_be_companion(context.node, name));
+            Failure::lacks(if is_companion { right.in_companion() } else { right }).write(self.work.effect(), replies);
             return None;
         }
 
@@ -177,6 +179,12 @@ impl Task {
             && let Some(refusal) = self.work.refusal_with_periods()
         {
             replies.refusal(refusal);
+            return None;
+        }
+        if set.is_some_and(|set| set.metering == Metering::Limits)
+            && let Some(refusal) = self.work.refusal_in_limits()
+        {
+            replies.refusal(&format!("ERR {refusal}"));
             return None;
         }
         let namespace = set.map_or(NamespaceId::DEFAULT, |set| set.id);
@@ -203,7 +211,10 @@ impl Task {
             Work::Throttle(_) | Work::SetScores(_) => Call::Operate(namespace),
             Work::Remove => Call::Write(namespace, Update::Delete),
             Work::Numbered { number, credentials, .. } => Call::Numbered(namespace, **credentials, *number),
-            Work::Event(event) => return event.call(context.node, set).inspect_err(|text| replies.refusal(text)).ok(),
+            Work::Event(event) => {
+                let call = event.call(context.node, set, arguments.keys.len() > 1);
+                return call.inspect_err(|text| replies.refusal(text)).ok();
+            }
             Work::Lookup(lookup) => {
                 return lookup.call(context.node, set).inspect_err(|text| replies.refusal(text)).ok();
             }
@@ -371,8 +382,8 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
         (Work::Member(commands), Outcome::Keys(results, limit)) => commands.reply(work, results, limit, replies),
         (Work::Around(_), Outcome::Keys(..)) => replies.nil_array(),
         (Work::Read(kind, _), Outcome::Keys(results, _)) => reply::read(*kind, results, replies),
-        (Work::Lookup(_), Outcome::Keys(&[result], _)) if result.was_taken() => {
-            write_state(result, result.id_state, replies);
+        (Work::Lookup(lookup), Outcome::Keys(&[result], limit)) if result.was_taken() => {
+            lookup.reply(result, limit, replies);
         }
         (Work::Remove, Outcome::Keys(results, _)) => match reply::deleted(results) {
             Ok(count) => replies.integer(count),

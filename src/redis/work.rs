@@ -6,6 +6,7 @@ use super::event::{Event, Lookup};
 use super::facts::{ConfigQuery, InfoQuery};
 use super::keyspace::Keyspace;
 use super::reply::{Effect, KeyResult, ReadKind};
+use super::request::ID_OVERHEAD_BYTES;
 use super::scores::NewScores;
 use super::sorted_set::around::AroundMember;
 use super::sorted_set::by_score::{ScoreCount, ScoreRange};
@@ -14,6 +15,7 @@ use super::sorted_set::{MemberRank, RankRange};
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
 use crate::types::ids::UnixSeconds;
+use crate::types::metering::refusal_in_limits;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
 use crate::types::reservation::EventAction;
 use crate::types::session::Credentials;
@@ -121,7 +123,7 @@ impl Work {
 
     /// The bytes that its event id and its time take in a request.
     pub(super) fn id_bytes(&self) -> usize {
-        self.id().map_or(0, |(id, at)| id.len() + size_of::<u32>() + at.map_or(0, |_| size_of::<u64>()))
+        self.id().map_or(0, |(id, _)| id.len() + ID_OVERHEAD_BYTES)
     }
 
     /// The time of its option `AT`, if it reads a sorted set.
@@ -169,6 +171,15 @@ impl Work {
             }
             _ => None,
         }
+    }
+
+    /// Why it cannot run in a namespace of stored limits, if it cannot. The gateway would refuse all commands of its
+    /// request.
+    #[cold]
+    pub(super) fn refusal_in_limits(&self) -> Option<&'static str> {
+        let mut operations = Operations::default();
+        self.push_operations([&b"any"[..]].into_iter(), &mut operations);
+        refusal_in_limits(&operations, false)
     }
 
     /// The kind of write that its first request is, if other commands can share that request.

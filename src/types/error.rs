@@ -299,8 +299,8 @@ impl ErrorCode {
                  its age; to accept later events in future, raise `dkc namespace set --id-ttl`"
             }
             ErrorCode::PeriodClosed => {
-                "the period is closed, so its counts are final; count in an open period, or reopen this one with \
-                 `dkc namespace reopen`"
+                "the period is closed, so its counts are final; count in an open period, or adjust this one with \
+                 `dkc correct`"
             }
             ErrorCode::HoldsRemain => {
                 "the closing has begun, and only live holds can still settle; close again when they have ended, or end \

@@ -8,13 +8,16 @@
 //! DKC.LOOKUP  key       [ID id]                            [IN namespace] [AT time]
 //! ```
 //!
+//! In a metered namespace, all but `DKC.LOOKUP` take `ALSO key` up to eight times.
+//!
 //! No parser is inlined, because that would slow down plain increments.
 
 use crate::redis::command::Command;
 use crate::redis::event::{Event, Lookup};
-use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, is, key, unix_time};
+use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, checked_key, is, key, unix_time};
 use crate::redis::work::Work;
 use crate::types::limits::{EVENT_ID_BYTES_MAX, HOLD_TTL_SECONDS_MAX};
+use crate::types::metering::check_linked;
 use crate::types::reservation::EventAction;
 use crate::types::update::{Bounds, Update};
 use crate::wire::resp::{WordsOf, number};
@@ -26,13 +29,14 @@ type Value<'a> = Option<&'a [u8]>;
 pub(super) fn increment(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
     let keys = first_key(&mut rest)?;
     let delta = rest.next().and_then(number).ok_or(NOT_A_NUMBER)?;
-    let [id, id_ttl, set, at, minimum, maximum] = options(rest, ["ID", "IDTTL", "IN", "AT", "LBOUND", "UBOUND"])?;
+    let ([id, id_ttl, set, at, minimum, maximum], also) =
+        options(rest, ["ID", "IDTTL", "IN", "AT", "LBOUND", "UBOUND"])?;
     let event = event("DKC.INCR", id, id_ttl, at)?;
     let update = Update::adding(optional(minimum)?, optional(maximum)?);
     if update.bounds().is_some_and(|bounds| bounds.minimum > bounds.maximum) {
         return Err("ERR LBOUND is above UBOUND".into());
     }
-    Ok(task(set, keys, Event { delta, update, ..event }))
+    task(set, keys, also, Event { delta, update, ..event })
 }
 
 /// Parses the words behind `DKC.RESERVE`.
@@ -40,11 +44,11 @@ pub(super) fn increment(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
 pub(super) fn reserve(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
     let keys = first_key(&mut rest)?;
     let delta = amount(&mut rest, 1)?;
-    let [id, ttl, id_ttl, set, at, maximum] = options(rest, ["ID", "TTL", "IDTTL", "IN", "AT", "UBOUND"])?;
+    let ([id, ttl, id_ttl, set, at, maximum], also) = options(rest, ["ID", "TTL", "IDTTL", "IN", "AT", "UBOUND"])?;
     let event = event("DKC.RESERVE", id, id_ttl, at)?;
     let ttl_seconds = seconds("TTL", ttl, HOLD_TTL_SECONDS_MAX)?.ok_or("ERR DKC.RESERVE needs a TTL")?;
     let update = Update::adding(None, optional(maximum)?);
-    Ok(task(set, keys, Event { action: EventAction::Reserve { ttl_seconds }, delta, update, ..event }))
+    task(set, keys, also, Event { action: EventAction::Reserve { ttl_seconds }, delta, update, ..event })
 }
 
 /// Parses the words behind `DKC.SETTLE`. It is an event that no bound refuses.
@@ -52,30 +56,39 @@ pub(super) fn reserve(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
 pub(super) fn settle(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
     let keys = first_key(&mut rest)?;
     let delta = amount(&mut rest, 0)?;
-    let [id, id_ttl, set, at] = options(rest, ["ID", "IDTTL", "IN", "AT"])?;
+    let ([id, id_ttl, set, at], also) = options(rest, ["ID", "IDTTL", "IN", "AT"])?;
     let event = event("DKC.SETTLE", id, id_ttl, at)?;
-    Ok(task(set, keys, Event { delta, update: Update::AddWithin(Bounds::NONE), ..event }))
+    task(set, keys, also, Event { delta, update: Update::AddWithin(Bounds::NONE), ..event })
 }
 
 /// Parses the words behind `DKC.RELEASE`.
 #[inline(never)]
 pub(super) fn release(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
     let keys = first_key(&mut rest)?;
-    let [id, set, at] = options(rest, ["ID", "IN", "AT"])?;
-    Ok(task(set, keys, Event { action: EventAction::Release, ..event("DKC.RELEASE", id, None, at)? }))
+    let ([id, set, at], also) = options(rest, ["ID", "IN", "AT"])?;
+    task(set, keys, also, Event { action: EventAction::Release, ..event("DKC.RELEASE", id, None, at)? })
 }
 
 /// Parses the words behind `DKC.LOOKUP`.
 #[inline(never)]
 pub(super) fn lookup(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
     let keys = first_key(&mut rest)?;
-    let [id, set, at] = options(rest, ["ID", "IN", "AT"])?;
-    let lookup = Lookup { id: id.map(checked_id).transpose()?.unwrap_or_default(), at: at.map(unix_time).transpose()? };
+    let ([id, set, at], also) = options(rest, ["ID", "IN", "AT"])?;
+    if !also.is_empty() {
+        return Err(SYNTAX.into());
+    }
+    let id = id.map(checked_id).transpose()?.unwrap_or_default();
+    let lookup = Lookup { id, at: at.map(unix_time).transpose()?, is_metered: false };
     Ok(Command::Task { set, keys: Some(keys), work: Work::Lookup(Box::new(lookup)) })
 }
 
-fn task<'a>(set: Value<'a>, keys: WordsOf<'a>, event: Event) -> Command<'a> {
-    Command::Task { set, keys: Some(keys), work: Work::Event(Box::new(event)) }
+fn task<'a>(set: Value<'a>, keys: WordsOf<'a>, also: Vec<&'a [u8]>, event: Event) -> Result<Command<'a>, Refusal> {
+    if also.is_empty() {
+        return Ok(Command::Task { set, keys: Some(keys), work: Work::Event(Box::new(event)) });
+    }
+    let keys: Box<[&[u8]]> = keys.chain(also).collect();
+    check_linked(keys.iter().copied()).map_err(|error| format!("ERR {error}"))?;
+    Ok(Command::Linked { set, keys, event: Box::new(event) })
 }
 
 /// An event that adds 0.
@@ -88,6 +101,7 @@ fn event(command: &str, id: Value<'_>, id_ttl: Value<'_>, at: Value<'_>) -> Resu
         update: Update::Add,
         at: at.map(unix_time).transpose()?,
         refused_period: None,
+        key_without_room: None,
     })
 }
 
@@ -96,16 +110,21 @@ fn first_key<'a>(rest: &mut WordsOf<'a>) -> Result<WordsOf<'a>, Refusal> {
     key(rest).map(|_| keys)
 }
 
-/// The value of each option. They may come once, in any order.
-fn options<'a, const N: usize>(mut rest: WordsOf<'a>, names: [&str; N]) -> Result<[Value<'a>; N], Refusal> {
-    let mut values = [None; N];
+/// The value of each option, and the keys behind `ALSO`. The other options may come once. Their order is free.
+fn options<'a, const N: usize>(
+    mut rest: WordsOf<'a>,
+    names: [&str; N],
+) -> Result<([Value<'a>; N], Vec<&'a [u8]>), Refusal> {
+    let (mut values, mut also) = ([None; N], Vec::new());
     while let Some(name) = rest.next() {
-        let option = names.iter().position(|option| is(name, option)).ok_or(SYNTAX)?;
-        if values[option].replace(rest.next().ok_or(SYNTAX)?).is_some() {
-            return Err(SYNTAX.into());
+        let value = rest.next().ok_or(SYNTAX)?;
+        match names.iter().position(|option| is(name, option)) {
+            Some(option) if values[option].is_none() => values[option] = Some(value),
+            None if is(name, "ALSO") => also.push(checked_key(value)?),
+            _ => return Err(SYNTAX.into()),
         }
     }
-    Ok(values)
+    Ok((values, also))
 }
 
 fn checked_id(id: &[u8]) -> Result<Vec<u8>, Refusal> {

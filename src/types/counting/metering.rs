@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::types::event::EventDigest;
 use crate::types::ids::{HashRange, KeyHash, NamespaceId};
 use crate::types::limits::{LINKED_KEYS_MAX, SHARDS_MAX};
+use crate::types::operation::{Case, CountEffect, Operations};
 
 /// Ends the name of a key's group.
 pub const GROUP_SEPARATOR: u8 = b'/';
@@ -45,6 +46,13 @@ impl Metering {
     #[must_use]
     pub fn is_companion(self) -> bool {
         self > Metering::Usage
+    }
+
+    /// Whether a companion can have this name.
+    #[inline]
+    #[must_use]
+    pub fn is_companion_name(name: &[u8]) -> bool {
+        Metering::COMPANIONS.iter().any(|role| name.ends_with(role.suffix().as_bytes()))
     }
 
     /// What its name adds to the name of its parent.
@@ -126,6 +134,28 @@ pub fn limit_of(key: &[u8], stored: Option<i64>, top_ups: i64, namespace_maximum
     match stored.unwrap_or(if is_group(key) { namespace_maximum } else { i64::MAX }) {
         i64::MAX => i64::MAX,
         base => base.saturating_add(top_ups),
+    }
+}
+
+/// Why nothing can be added to a stored limit.
+pub const LIMITS_ARE_SET: &str = "a stored limit can only be set or deleted; to raise a limit for one period, add a \
+                                  top-up in the namespace `NAME:topups`";
+
+/// Why keys cannot be linked in a namespace.
+pub const LINKS_NEED_METERING: &str =
+    "only a metered namespace can link keys; create one with `dkc namespace create --metered`";
+
+/// Why these operations cannot change stored limits, if they cannot. Those of an import or a restore `may_add`.
+#[must_use]
+pub fn refusal_in_limits(operations: &Operations, may_add: bool) -> Option<&'static str> {
+    let cases = || operations.iter().flat_map(|(_, cases)| cases);
+    let replaces = |case: &Case| matches!(case.count, CountEffect::Keep | CountEffect::Set(_) | CountEffect::Delete);
+    if operations.first_throttle().is_some() {
+        Some(LIMITS_ARE_SET)
+    } else if cases().any(Case::sets_deadline) {
+        Some("a stored limit cannot have a TTL; a top-up ends with its period")
+    } else {
+        (!may_add && !cases().all(replaces)).then_some(LIMITS_ARE_SET)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Replies of the client protocol: owned values, which a server fills in and a client decodes.
 
+use std::ops::Range;
+
 use super::operations::decode_outcomes;
 use super::{
     Credentials, InputProgress, NamedSession, NamedState, Opened, PayloadError, cluster, credentials, fb, namespaces,
@@ -146,6 +148,18 @@ impl IncrementReply {
     #[must_use]
     pub fn lacks_room(&self, position: usize) -> bool {
         self.key_limits.as_ref().is_some_and(|limits| limits.lacks_room.get(position) == Some(&1))
+    }
+
+    /// The outcome of the call whose keys are at these positions, and the position of the key that reports it: the first
+    /// one, or the one without room. Keys that knew the id, or had no hold to release, decide only if all are like that.
+    #[inline]
+    #[must_use]
+    pub fn decisive_key(&self, call: &Range<usize>) -> (ErrorCode, usize) {
+        let mut codes = call.clone().map(|position| self.outcome(position));
+        let code = codes.find(|code| !matches!(code, ErrorCode::Duplicate | ErrorCode::NoKey));
+        let without_room = || call.clone().find(|position| self.lacks_room(*position));
+        let position = if code == Some(ErrorCode::OutOfBounds) { without_room() } else { None };
+        (code.unwrap_or_else(|| self.outcome(call.start)), position.unwrap_or(call.start))
     }
 
     /// The sum of the holds of the key at a position of the request. An increment that has neither an id nor a maximum

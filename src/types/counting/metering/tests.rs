@@ -1,3 +1,5 @@
+//! Tests of groups, their hashes, limits and linked keys.
+
 use super::*;
 
 #[test]
