@@ -9,6 +9,7 @@ use super::ConnectionId;
 use super::fair_shares::FairShares;
 use super::output::{GatewayOutput, ReplyFrame, RequestInfo, Unencoded};
 use super::user_load::LoadMeter;
+use crate::gateway::MeteringCounts;
 use crate::sessions::registry::Registered;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, SessionId};
@@ -66,6 +67,7 @@ pub(crate) struct Connections {
     states: BTreeMap<ConnectionId, ConnectionState>,
     pub(super) shares: FairShares,
     pub(super) meter: LoadMeter,
+    pub(super) metering_counts: MeteringCounts,
     encoder: Encoder,
     bytes: Vec<u8>,
     unencoded: Vec<(u64, Unencoded)>,
@@ -78,6 +80,7 @@ impl Connections {
             states: BTreeMap::new(),
             shares: FairShares::default(),
             meter: LoadMeter::new(Arc::default()),
+            metering_counts: MeteringCounts::default(),
             encoder: Encoder::new(),
             bytes: Vec::new(),
             unencoded: Vec::new(),
@@ -178,6 +181,10 @@ impl Responder<'_> {
     /// The counts of the request's user, to add its refusals.
     pub(crate) fn load(&mut self) -> Option<&mut Load> {
         if self.context.is_metered { self.connections.meter.of(self.context.connection) } else { None }
+    }
+
+    pub(crate) fn metering_counts(&mut self) -> &mut MeteringCounts {
+        &mut self.connections.metering_counts
     }
 
     /// Gives the request's weight back to its connection. Returns the connection, unless it has ended.

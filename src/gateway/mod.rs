@@ -87,6 +87,7 @@ use connections::{Connections, ReplyContext, Responder};
 use hot_keys::KeySampler;
 use in_flight::InFlight;
 pub use in_flight::parked::ReadRoom;
+pub use metering::MeteringCounts;
 pub use neighbours::{GatewayMessage, Sharing};
 pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo, Unencoded};
 use requests::RequestState;
@@ -538,6 +539,12 @@ impl Gateway {
     #[must_use]
     pub fn top_rounds(&self) -> u64 {
         self.top_rounds.run_here
+    }
+
+    /// Its refusals by limit, and its corrections.
+    #[must_use]
+    pub fn metering_counts(&self) -> MeteringCounts {
+        self.connections.metering_counts
     }
 
     /// Number of requests that wait for parts.

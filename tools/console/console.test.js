@@ -252,6 +252,16 @@ test("a node with several namespaces", async (t) => {
         await shows(page, "#highest", /Open.*of this month/);
     });
 
+    await t.test("shows a key's limit beside its count", async () => {
+        await cluster.dkc("namespace", "create", "tokens", "--metered", "--every", "month", "--max", "100");
+        await cluster.dkc("-n", "tokens:limits", "set", "acme", "7000");
+        for (const [key, count] of Object.entries({ acme: "4120", "acme/team:red": "900", globex: "60" }))
+            await cluster.dkc("-n", "tokens", "incr", key, count);
+        await page.goto(`${cluster.url}#tokens`);
+        await shows(page, "#highest", /acme4,120of 7,000acme\/team:red900globex60of 100/);
+        await checkLayout(page, "limits");
+    });
+
     await t.test("follows a link without escapes, and says when its namespace is missing", async () => {
         for (const name of ["shop:eu", "100% größer"]) await fill(name, `key of ${name}`);
         for (const hash of ["shop:eu", "100%25 größer", "shop%3Aeu"]) {

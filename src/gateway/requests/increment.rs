@@ -45,6 +45,7 @@ pub(crate) struct PendingIncrement {
     kind: ResultKind,
     /// Whether each key has a limit of its own.
     uses_limits: bool,
+    is_correction: bool,
     refused: Refusals,
 }
 
@@ -109,6 +110,7 @@ impl PendingIncrement {
             guards_are_bounds: false,
             kind,
             uses_limits: bounds_from.uses_limits(scope),
+            is_correction: request.events.is_some_and(|events| events.action == EventAction::Correct),
             refused: Refusals::default(),
         }
     }
@@ -170,6 +172,7 @@ impl PendingIncrement {
             guards_are_bounds,
             kind: ResultKind::Operations,
             uses_limits: bounds_from.uses_limits(scope),
+            is_correction: false,
             refused: Refusals::default(),
         }
     }
@@ -293,6 +296,9 @@ impl PendingIncrement {
             && let Some(load) = to.load()
         {
             self.count_refusals(load);
+        }
+        if self.is_correction || self.reply.key_limits.is_some() {
+            to.metering_counts().note(&self.reply, self.is_correction);
         }
 
         // Of a calendar period, a shard knows only the first slot. The gateway has the calendar.

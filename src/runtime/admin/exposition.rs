@@ -220,6 +220,14 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
         "Reservations that were refused because of a maximum, their id, or a closed period.",
         |report| report.metrics.hold_counts.refused as f64,
     ),
+    (
+        "dkc_limit_refusals_total",
+        "Keys of metered namespaces that had no room for a write or a reservation, counted where the client is connected.",
+        |report| report.metrics.metering.limit_refusals as f64,
+    ),
+    ("dkc_corrections_total", "Corrections that were applied, counted where the client is connected.", |report| {
+        report.metrics.metering.corrections as f64
+    }),
     ("dkc_sessions_bytes", "Memory used by the replies that sessions keep for retries, in bytes.", |report| {
         report.metrics.session_bytes as f64
     }),

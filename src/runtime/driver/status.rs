@@ -20,6 +20,7 @@ impl Driver {
         metrics.swept_keys = core.store.swept_keys();
         metrics.sweep_scanned_keys = core.store.sweep_scanned_keys();
         metrics.top_rounds = core.gateway.top_rounds();
+        metrics.metering = core.gateway.metering_counts();
         metrics.top_scanned_keys = core.store.top_scanned_keys();
         metrics.indexes = core.store.index_totals();
         (metrics.event_ids, metrics.event_id_bytes) = core.store.event_ids();

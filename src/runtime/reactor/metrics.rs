@@ -186,6 +186,8 @@ pub struct Metrics {
     pub sweep_scanned_keys: u64,
     /// TopK rounds that the store has run.
     pub top_rounds: u64,
+    /// Refusals by limit, and corrections.
+    pub metering: crate::gateway::MeteringCounts,
     /// Keys that table scans have visited because a TopK found too few candidates.
     pub top_scanned_keys: u64,
     /// The memory and the history of the ordered indexes.

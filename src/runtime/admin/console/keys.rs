@@ -7,12 +7,14 @@ use serde_json::{Value, json};
 
 use super::feed::Update;
 use super::periods::Schedule;
+use crate::client::LookupBatch;
 use crate::client::blocking::Client;
 use crate::client::core::{Answer, Op};
 use crate::cluster::namespaces::Namespaces;
 use crate::types::consistency::ReadConsistency;
 use crate::types::escape::{escape, escape_for_display};
 use crate::types::ids::{NamespaceId, UnixSeconds};
+use crate::types::metering::Metering;
 use crate::types::namespace::Scope;
 use crate::wire::client::TopKReply;
 
@@ -53,10 +55,24 @@ pub(super) fn read(client: &mut Client, view: KeysView, namespaces: &Namespaces)
             let (schedule, now) =
                 Schedule::of(namespaces, id).zip(current.period).ok_or("the namespace was dropped")?;
             let highest = if at.is_none() { Ok(current) } else { top(id, at, Op::TopK { k, reading }) };
-            json!({ "highest": list_or_error(highest), "periods": schedule.list(now), "period": at.unwrap_or(now).0 })
+            let is_metered = namespaces.find(id).is_some_and(|namespace| namespace.metering == Metering::Usage);
+            let limits = highest.as_ref().ok().filter(|_| is_metered).and_then(|top| limits_of(client, top));
+            let mut highest = list_or_error(highest);
+            for (row, limit) in limits.into_iter().flatten().enumerate() {
+                highest["rows"][row]["limit"] = json!(limit.map(|limit| limit.to_string()));
+            }
+            json!({ "highest": highest, "periods": schedule.list(now), "period": at.unwrap_or(now).0 })
         }
     };
     Ok(reply.to_string())
+}
+
+/// The limits of these keys in the selected period. `None` without a majority, which a lookup needs.
+fn limits_of(client: &mut Client, top: &TopKReply) -> Option<Vec<Option<i64>>> {
+    let mut batch = LookupBatch::new();
+    top.keys.iter().try_for_each(|key| batch.push(key, None)).ok()?;
+    let found = (!batch.is_empty()).then(|| client.lookup_many(batch))?.ok()?;
+    Some(found.into_iter().map(|lookup| lookup.limit).collect())
 }
 
 fn list(reply: &TopKReply) -> Value {

@@ -21,7 +21,7 @@
  *     users: Users}} Cluster
  * @typedef {{monitor: boolean, read: boolean}} Permissions
  * @typedef {{id: number, name: string, has_periods?: true, zone?: string}} Namespace
- * @typedef {{key: string, count: string, error: string}} KeyRow
+ * @typedef {{key: string, count: string, error: string, limit?: ?string}} KeyRow
  * @typedef {{rows: KeyRow[], keys: ?number, sum: ?string, since: ?number, unlisted_max: ?string,
  *     age_micros: number}} KeyList
  * @typedef {[start: number, name: string, state: "open" | "closing" | "closed"]} Period
@@ -753,13 +753,15 @@ function isolated(key) {
 /** @param {KeyList} list @param {string} sign */
 function bars({ rows }, sign) {
     const highest = Number(rows[0]?.count);
-    const row = (/** @type {KeyRow} */ { key, count, error }) => {
+    const row = (/** @type {KeyRow} */ { key, count, error, limit }) => {
         const bound = `${sign}${WHOLE.format(BigInt(count) + BigInt(error))}`;
         return h(
             "li",
             { "--share": percent(Number(count), Math.max(highest, 0)) },
             h("bdi", { class: "key", dir: "ltr" }, ...isolated(key)),
             h("span", { class: "count" }, `${sign}${WHOLE.format(BigInt(count))}`),
+            typeof limit === "string" &&
+                h("small", { title: "The limit, with this period's top-ups." }, `of ${WHOLE.format(BigInt(limit))}`),
             error !== "0" && h("small", { title: "The increase is between these two numbers." }, `to ${bound}`),
         );
     };
