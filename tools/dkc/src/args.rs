@@ -15,7 +15,10 @@ mod watch;
 
 pub use backups::{BackupArgs, InspectBackupArgs, RestoreArgs};
 pub use columns::{Column, ColumnArgs, FieldArgs, FieldFormat, Separator};
-pub use event::{EventArgs, HoldArgs, LookupArgs, ReserveArgs, SettleArgs};
+pub use event::{
+    CallKeyArgs, CorrectArgs, EventArgs, HoldArgs, LookupArgs, OneKeyArgs, ReleaseArgs, ReserveArgs, SettleArgs,
+    UsageArgs,
+};
 pub use expiry::{ExpireArgs, Lifetime, TtlArgs};
 pub use hot::HotArgs;
 pub use nodes::{KeyArgs, NewNodes, NodeCommand, PlanArgs, SettingArgs, Switch};
@@ -239,6 +242,9 @@ pub enum Command {
         /// Skip the N highest counts, at any depth: `dkc top --offset 75000` begins at rank 75,001
         #[arg(long, value_name = "N", conflicts_with_all = ["local", "last", "periods"])]
         offset: Option<u64>,
+        /// Rank only keys without a /, such as customers without their teams and users
+        #[arg(long, conflicts_with_all = ["local", "last", "periods", "offset"])]
+        groups: bool,
         /// Show trending keys: those with the largest increase in this time window, such as 5m, 2h or 7d (at most 30d)
         ///
         /// The increase is measured from the key's lowest count in the window, and the last column is its maximum
@@ -322,12 +328,31 @@ pub enum Command {
     /// End a hold without counting, and print `released`, or `missing` if there was no hold
     ///
     /// The exit code is 0 in both cases. JSON output contains "released".
-    Release(HoldArgs),
+    Release(ReleaseArgs),
+    /// Print the live holds of KEY: handle, amount and deadline
+    ///
+    /// `dkc release KEY --handle HANDLE` ends one. With -o json, each line is an object.
+    Holds(OneKeyArgs),
     /// Print the count of KEY, the sum of its holds, and the state of an event id
     ///
-    /// The state is `held`, `counted`, `refused` or `unknown`, and is printed only with --id. CSV output: key, count,
-    /// held, state.
+    /// The state is `held`, `counted`, `refused` or `unknown`, and is printed only with --id. A metered namespace adds
+    /// the key's limit with its top-ups, or `none`; past periods have none. CSV output: key, count, held, state, limit.
     Lookup(LookupArgs),
+    /// Print the keys of a metered namespace with their count, held amount and limit
+    ///
+    /// Those closest to their limit come first. With -o json, each line is an object.
+    Usage(UsageArgs),
+    /// Add AMOUNT to the count of KEY, even in a closed period or beyond a limit, and print the new count
+    ///
+    /// It is applied once per id (JSON: "new" is false for a duplicate), so after a timeout, just run the command again.
+    /// It needs the `bill` permission, and is written to the audit log.
+    Correct(CorrectArgs),
+    /// Remove KEY and all keys that begin with KEY/ from all periods, even closed ones
+    ///
+    /// Their holds, stored limits and top-ups are removed too; their event ids stay. Prints how many counts, limits and
+    /// top-ups it has removed. If it is interrupted, run it again. It needs the `bill` permission, and is written to the
+    /// audit log.
+    Erase(OneKeyArgs),
     /// Delete keys, and print their last counts; 0 for a key that does not exist (JSON: "found" is false)
     ///
     /// If a deleted key is incremented again, it starts from 0.

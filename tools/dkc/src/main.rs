@@ -32,7 +32,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use commands::operator::majority::MajorityNotice;
 use commands::operator::{self, node_list};
 use commands::{
-    change, cluster, event, expiry, hot, namespace, programs, read, resolve, session, status, throttle, user,
+    change, cluster, event, expiry, hot, metering, namespace, programs, read, resolve, session, status, throttle, user,
 };
 use dkc::client::blocking::{Client, Surveyor};
 use dkc::client::{ClientError, EventOptions, IncrementOptions, TimeToLive};
@@ -89,9 +89,11 @@ fn start() -> anyhow::Result<u8> {
         ScopeUse::Unrelated => scope.refuse_period()?,
     }
     match command {
-        Command::Incr { .. } | Command::Throttle(_) | Command::Reserve(_) | Command::Settle(_) => {
-            Ok(incr(&mut client, output, &command))
-        }
+        Command::Incr { .. }
+        | Command::Throttle(_)
+        | Command::Reserve(_)
+        | Command::Settle(_)
+        | Command::Correct(_) => Ok(incr(&mut client, output, &command)),
         _ => run(&mut client, output, &command),
     }
 }
@@ -117,7 +119,7 @@ fn read_arguments() -> (Args, ArgMatches) {
     read.unwrap_or_else(|error| usage::explain(error, &arguments).exit())
 }
 
-/// Runs `incr`, `throttle`, `reserve` or `settle`. After a signal, it first reports whether the request may have been
+/// Runs `incr`, `throttle`, `reserve`, `settle` or `correct`. After a signal, it first reports whether the request may have been
 /// applied.
 fn incr(client: &mut Client, format: Format, command: &Command) -> u8 {
     // If signals cannot be caught, they end the program.
@@ -168,13 +170,13 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
     match command {
         // Commands that change or read keys.
         Command::Incr { key, delta, min, max, saturate, ttl, event, escaped } => {
-            let key = keys::from_argument(key, *escaped)?;
+            let keys = event::call_keys(key, &event.also, *escaped)?;
             if let Some(id) = &event.id {
                 let options = EventOptions::default().minimum(*min).maximum(*max).id_ttl(event.id_ttl);
-                return event::increment(client, &mut out, format, &key, *delta, id.as_encoded_bytes(), options);
+                return event::increment(client, &mut out, format, &keys, *delta, id.as_encoded_bytes(), options);
             }
             let options = IncrementOptions::default().minimum(*min).maximum(*max).saturate(*saturate).ttl(*ttl);
-            return increment(client, &mut out, format, &key, *delta, options);
+            return increment(client, &mut out, format, &keys[0], *delta, options);
         }
         Command::Set { key, count, ttl, escaped } => {
             let key = keys::from_argument(key, *escaped)?;
@@ -194,6 +196,10 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
         Command::Settle(args) => return event::holds::settle(client, &mut out, format, args),
         Command::Release(args) => event::holds::release(client, &mut out, format, args)?,
         Command::Lookup(args) => event::holds::lookup(client, &mut out, format, args)?,
+        Command::Holds(args) => event::holds::list(client, &mut out, format, args)?,
+        Command::Usage(args) => metering::usage(client, &mut out, format, args)?,
+        Command::Correct(args) => return event::correct(client, &mut out, format, args),
+        Command::Erase(args) => metering::erase(client, &mut out, format, args)?,
         Command::Delete { prefix: Some(prefix), escaped, all_periods, .. } => {
             change::delete_prefix(client, &keys::from_argument(prefix, *escaped)?, *all_periods)?;
         }
@@ -216,8 +222,9 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
         Command::Top { k, count, last: Some(last), local, watch, .. } => {
             return read::trending(client, &mut out, format, count.unwrap_or(*k), *last, *local, watch.interval());
         }
-        Command::Top { k, count, offset, periods, local, last: None, watch } => {
-            let rows = read::TopRows { k: count.unwrap_or(*k), offset: *offset, periods: *periods, is_local: *local };
+        Command::Top { k, count, offset, periods, local, last: None, groups, watch } => {
+            let (k, is_local, groups_only) = (count.unwrap_or(*k), *local, *groups);
+            let rows = read::TopRows { k, offset: *offset, periods: *periods, is_local, groups_only };
             return read::top(client, &mut out, format, rows, watch.interval());
         }
         Command::Resolve { ids, keys, escaped } => {

@@ -98,6 +98,10 @@ pub enum NamespaceCommand {
         /// retention. The default is 24h. Without this option, an existing namespace may have any id TTL
         #[arg(long, value_name = "TIME", value_parser = parse_id_ttl_seconds)]
         id_ttl: Option<u32>,
+        /// Give each key a limit of its own, and allow --also. The namespaces NAME:limits and NAME:topups are created
+        /// with it, and store the limits. --max is the limit of keys without a / that have none
+        #[arg(long, requires = "every")]
+        metered: bool,
     },
     /// Change the bounds, retention, id TTL or time zone of a namespace, keeping its counts
     ///
@@ -221,7 +225,10 @@ impl Command {
             | Command::Reserve(_)
             | Command::Settle(_)
             | Command::Release(_)
+            | Command::Holds(_)
             | Command::Lookup(_)
+            | Command::Usage(_)
+            | Command::Correct(_)
             | Command::Delete { .. }
             | Command::List { .. }
             | Command::Count(_)
@@ -229,6 +236,11 @@ impl Command {
             | Command::Import(_)
             | Command::Backup(_)
             | Command::Session(SessionCommand::Forget { .. }) => Ok(ScopeUse::Selected),
+
+            Command::Erase(_) if scope.at.is_some() => {
+                Err(UsageError("erase covers all periods, so leave out --at; `dkc delete` covers one".to_owned()))
+            }
+            Command::Erase(_) => Ok(ScopeUse::Selected),
 
             // These commands take the options as arguments of their own.
             Command::Restore(restore) => {

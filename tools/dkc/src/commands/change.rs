@@ -2,7 +2,8 @@
 
 use crate::args::{Format, UsageError};
 use crate::commands::expiry::{TTL_FIELD, whole_seconds};
-use crate::commands::namespace::selected_calendar;
+use crate::commands::namespace::{is_metered, selected_calendar};
+use crate::output::keys::escape;
 use crate::output::periods;
 use crate::output::{Row, add_bytes};
 use crate::requests;
@@ -78,6 +79,14 @@ impl AtLimit {
         Limit { bounds: self.bound, resets_at: None }.explain_held(self.count, self.held, self.delta) + &end
     }
 
+    /// Like [`AtLimit::explain`], for the key at a position of a call. It is named if the call has several.
+    pub(crate) fn explain_for(&self, keys: &[Vec<u8>], position: usize) -> String {
+        match keys {
+            [_] => self.explain(),
+            _ => format!("{}: {}", escape(&keys[position]), self.explain()),
+        }
+    }
+
     pub(crate) fn json_without_limit(key: &[u8], count: i64) -> Value {
         let mut object = json!({"count": count, "refused": "OutOfBounds"});
         add_bytes(&mut object, "key", key);
@@ -103,9 +112,10 @@ impl AtLimit {
     }
 }
 
-/// The bounds that the selected namespace has now.
+/// The bounds that all keys of the selected namespace have now. In a metered one, each key has its own maximum.
 fn namespace_bounds(client: &mut Client) -> Result<Bounds, ClientError> {
-    Ok(selected_namespace(client)?.map_or(Bounds::NONE, |namespace| namespace.bounds))
+    let bounds = selected_namespace(client)?.map_or(Bounds::NONE, |namespace| namespace.bounds);
+    Ok(if is_metered(client) { Bounds { maximum: i64::MAX, ..bounds } } else { bounds })
 }
 
 /// Adds to a count. Returns the new count, or the limit that has refused it.

@@ -1,19 +1,33 @@
-//! `incr --id`: an increment that counts once, however often the command runs.
+//! `incr --id` and `correct`: increments that count once, however often the command runs.
 
 pub(crate) mod holds;
 
-use crate::args::{At, Format, UsageError};
+use crate::args::{At, CallKeyArgs, CorrectArgs, Format, UsageError};
 use crate::commands::change::AtLimit;
 use crate::commands::namespace::{selected_at, selected_calendar};
-use crate::output::{Row, json_of, write_one};
+use crate::output::{Row, json_of, keys, write_one};
 use crate::requests::periods::in_scope;
 use crate::{EXIT_REFUSED, not_applied, warn};
 use dkc::client::blocking::Client;
-use dkc::client::{BoundedCount, EventBatch, EventOptions, EventOutcome, Scope, TimePrecision};
+use dkc::client::{BoundedCount, EventBatch, EventOptions, EventOutcome, Linked, Scope, TimePrecision};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::UnixSeconds;
 use serde_json::{Value, json};
+use std::ffi::OsString;
 use std::io::{self, Write};
+
+/// The keys of one call: `key`, and those of `--also`.
+pub(crate) fn call_keys(key: &OsString, also: &[OsString], escaped: bool) -> Result<Vec<Vec<u8>>, UsageError> {
+    std::iter::once(key).chain(also).map(|key| keys::from_argument(key, escaped)).collect()
+}
+
+fn keys_of(args: &CallKeyArgs) -> Result<Vec<Vec<u8>>, UsageError> {
+    call_keys(&args.key, &args.also, args.escaped)
+}
+
+fn linked(keys: &[Vec<u8>]) -> Linked {
+    Linked::new(&keys[0], &keys[1..])
+}
 
 /// Sends an event, and prints the result. Returns the exit code: that of a duplicate is the same as at first.
 ///
@@ -23,7 +37,7 @@ pub(crate) fn increment(
     client: &mut Client,
     out: &mut impl Write,
     format: Format,
-    key: &[u8],
+    keys: &[Vec<u8>],
     delta: i64,
     id: &[u8],
     options: EventOptions,
@@ -33,15 +47,42 @@ pub(crate) fn increment(
 
     // The TTL was checked when it was parsed.
     let mut events = EventBatch::new(options).map_err(|_| UsageError("--min is above --max".to_owned()))?;
-    events.push(key, delta, id).map_err(|error| UsageError(error.to_string()))?;
+    events.push_call(&linked(keys), delta, id).map_err(|error| UsageError(error.to_string()))?;
     let result = in_scope(client, scope, |client| client.increment_events(events)?.remove(0));
-    let EventOutcome { count, is_new, limit, held, .. } = result.map_err(not_applied)?;
+    report(out, format, keys, delta, result.map_err(not_applied)?)
+}
 
+/// Runs `correct`. Returns the exit code.
+///
+/// # Errors
+/// As for [`increment`].
+pub(crate) fn correct(
+    client: &mut Client,
+    out: &mut impl Write,
+    format: Format,
+    args: &CorrectArgs,
+) -> anyhow::Result<u8> {
+    let (keys, id) = (keys_of(&args.keys)?, args.id.as_encoded_bytes());
+    let (scope, _) = event_time(client)?;
+    let result = in_scope(client, scope, |client| client.correct(linked(&keys), args.amount, id));
+    report(out, format, &keys, args.amount, result.map_err(not_applied)?)
+}
+
+/// Prints the outcome of an event. Returns the exit code.
+fn report(
+    out: &mut impl Write,
+    format: Format,
+    keys: &[Vec<u8>],
+    delta: i64,
+    EventOutcome { count, is_new, limit, held, key_index, .. }: EventOutcome,
+) -> anyhow::Result<u8> {
+    let key = &keys[key_index];
     let count = match count {
         BoundedCount::Applied(count) => count,
         BoundedCount::OutOfBounds(count) => {
             let at_limit = limit.map(|limit| AtLimit::new(count, held, delta, limit, None));
-            warn(&at_limit.as_ref().map_or_else(|| ErrorCode::RefusedBefore.advice().to_owned(), AtLimit::explain));
+            let explanation = at_limit.as_ref().map(|at_limit| at_limit.explain_for(keys, key_index));
+            warn(explanation.as_deref().unwrap_or(ErrorCode::RefusedBefore.advice()));
             if format == Format::Json {
                 let object = at_limit.map_or_else(|| AtLimit::json_without_limit(key, count), |limit| limit.json(key));
                 // The exit code has to say that it was refused, even if nobody reads the output.

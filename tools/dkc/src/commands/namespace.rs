@@ -10,7 +10,7 @@ use crate::warn;
 use anyhow::bail;
 use dkc::client::blocking::Client;
 use dkc::client::{
-    Calendar, ClientError, Closing, CreateCalendar, Namespace, NamespaceChange, NamespaceInfo, Periods, Scope,
+    Calendar, ClientError, Closing, CreateCalendar, Metering, Namespace, NamespaceChange, NamespaceInfo, Periods, Scope,
 };
 use dkc::types::calendar::{UTC, period_name};
 use dkc::types::consistency::ReadConsistency;
@@ -68,6 +68,11 @@ pub(crate) fn note_met(namespace: &Namespace) {
 /// The namespaces of [`note_met`].
 pub(crate) fn met() -> Vec<Namespace> {
     MET.lock().unwrap_or_else(PoisonError::into_inner).clone()
+}
+
+/// Whether the namespace that the client has selected is metered.
+pub(crate) fn is_metered(client: &Client) -> bool {
+    met().iter().any(|one| (one.id, one.metering) == (client.scope().namespace, Metering::Usage))
 }
 
 /// Makes all later calls of the client about the counters that the command line names. A local selection needs no
@@ -147,10 +152,11 @@ pub(crate) fn run(
     command: &NamespaceCommand,
 ) -> anyhow::Result<()> {
     match command {
-        NamespaceCommand::Create { name, every, zone, keep, min, max, id_ttl } => {
+        NamespaceCommand::Create { name, every, zone, keep, min, max, id_ttl, metered } => {
+            let metering = if *metered { Metering::Usage } else { Metering::Off };
             let bounds = Bounds { minimum: min.unwrap_or(i64::MIN), maximum: max.unwrap_or(i64::MAX) };
             let id_ttl_seconds = id_ttl.unwrap_or(EVENT_TTL_SECONDS_DEFAULT);
-            let plain = || Namespace { name: name.clone(), bounds, id_ttl_seconds, ..Namespace::default() };
+            let plain = || Namespace { name: name.clone(), bounds, id_ttl_seconds, metering, ..Namespace::default() };
             let mut create_fixed = |seconds| create_fixed(client, plain(), seconds, *keep);
             let created = match (*every, zone.as_deref()) {
                 (Some(Every::Calendar(unit)), zone) => {
@@ -158,6 +164,7 @@ pub(crate) fn run(
                     wanted.kept = keep.unwrap_or(wanted.kept);
                     wanted.bounds = bounds;
                     wanted.id_ttl_seconds = id_ttl_seconds;
+                    wanted.is_metered = *metered;
                     client.create_calendar(wanted)
                 }
                 (_, Some(_)) => bail!(UsageError("--zone needs --every day, week or month".to_owned())),
@@ -312,6 +319,13 @@ fn write(out: &mut impl Write, format: Format, info: &NamespaceInfo) -> io::Resu
     match format {
         Format::Text => {
             let mut text = escape(name.as_bytes());
+            match namespace.metering {
+                Metering::Off => {}
+                Metering::Usage => text += "\tmetered",
+                Metering::Limits | Metering::TopUps => {
+                    text += &format!("\tbelongs to {}", escape(namespace.owner_name().as_bytes()));
+                }
+            }
             if periods.is_some() {
                 let unit = if kept == 1 { "past period" } else { "past periods" };
                 text += &format!("\tresets every {}, keeps {kept} {unit}", every.unwrap_or_else(|| time(seconds)));

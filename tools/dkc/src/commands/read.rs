@@ -9,11 +9,16 @@ use crate::{requests, warn};
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::types::error::ErrorCode;
+use dkc::types::limits::TOP_KEYS_MAX;
+use dkc::types::metering::is_group;
 use dkc::types::plural::counted;
 use dkc::types::totals::Totals;
 use indicatif::HumanCount;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::ffi::OsStr;
 use std::io::{self, IsTerminal, Write};
+use std::iter::successors;
 use std::time::Duration;
 
 /// Runs `dkc get`: once, or at the interval `watch`. Returns the exit code.
@@ -46,6 +51,8 @@ pub(crate) struct TopRows {
     pub(crate) offset: Option<u64>,
     pub(crate) periods: Option<u32>,
     pub(crate) is_local: bool,
+    /// Only keys without a `/`.
+    pub(crate) groups_only: bool,
 }
 
 /// Runs `dkc top` without `--last`: once, or at the interval `watch`. Returns the exit code.
@@ -56,12 +63,13 @@ pub(crate) fn top(
     client: &mut Client,
     out: &mut impl Write,
     format: Format,
-    TopRows { k, offset, periods, is_local }: TopRows,
+    TopRows { k, offset, periods, is_local, groups_only }: TopRows,
     watch: Option<Duration>,
 ) -> anyhow::Result<u8> {
     let read = |client: &mut Client| match (periods, offset) {
         (Some(periods), _) => read_top_of_periods(client, k, periods),
         (None, Some(offset)) => read_range(client, offset, k),
+        (None, None) if groups_only => read_top_groups(client, k),
         (None, None) => read_top(client, k, is_local),
     };
     if let Some(interval) = watch {
@@ -178,6 +186,33 @@ fn read_top(client: &mut Client, k: u32, is_local: bool) -> anyhow::Result<Readi
     let top = if is_local { client.top_k_local(k)? } else { client.top_k(k)? };
     let Totals { keys, sum } = top.totals;
     Ok(Reading::of_top(&top, is_local, format!("{}, {sum} in all", counted(HumanCount(keys), "key"))))
+}
+
+/// The highest counts of keys without a `/`. It scans all keys only if too many sub-keys are ahead of these.
+fn read_top_groups(client: &mut Client, k: u32) -> anyhow::Result<Reading> {
+    let reading = |rows: Vec<(Vec<u8>, i64)>| Reading {
+        counts: rows.into_iter().take(k as usize).map(|(key, count)| (key, Some(count))).collect(),
+        ..Reading::default()
+    };
+    let most = TOP_KEYS_MAX as u32;
+    for asked in successors(Some((4 * k).min(most)), |asked| (*asked < most).then(|| (8 * asked).min(most))) {
+        let top = client.top_k(asked)?;
+        let groups = top.keys.iter().zip(&top.counts).filter(|(key, _)| is_group(key));
+        let rows = Vec::from_iter(groups.map(|(key, count)| (key.to_vec(), *count)));
+        if rows.len() >= k as usize || top.counts.len() < asked as usize {
+            return Ok(reading(rows));
+        }
+    }
+
+    let mut highest = BinaryHeap::new();
+    for row in client.items("") {
+        let (key, count) = row?;
+        highest.extend(is_group(&key).then_some((Reverse(count), key)));
+        if highest.len() > k as usize {
+            highest.pop();
+        }
+    }
+    Ok(reading(highest.into_sorted_vec().into_iter().map(|(Reverse(count), key)| (key, count)).collect()))
 }
 
 fn print_age(reading: &Reading) {

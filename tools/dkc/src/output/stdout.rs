@@ -55,6 +55,8 @@ fn change_of(command: &Command) -> Option<&'static str> {
         Command::Reserve(_) => "the amount is held",
         Command::Settle(_) => "the amount was counted",
         Command::Release(_) => "the hold was released",
+        Command::Correct(_) => "the correction was applied",
+        Command::Erase(_) => "the keys were erased",
         Command::Set { .. } => "the count was set",
         Command::Expire(_) => "the TTL was changed",
         Command::Delete { .. } => "the keys were deleted",

@@ -1,7 +1,7 @@
 //! Chooses the periods of a namespace. Only the cluster's clock decides: replies to reads name the present period.
 
 use crate::args::{At, UsageError};
-use crate::output::{periods, shell};
+use crate::output::periods;
 use crate::warn;
 use anyhow::bail;
 use dkc::client::blocking::Client;
@@ -268,11 +268,10 @@ pub(crate) fn refuse_keys_in_closed_periods(
             if !has_keys(client)? {
                 return Ok(());
             }
-            let newest = closing.newest().unwrap_or(start);
-            let (period, newest, quoted) = (name(start), name(newest), shell::quote(&namespace.name));
             let text = format!(
-                "nothing was deleted, because the closed period {period} has such keys; run `dkc namespace reopen \
-                 {quoted} --all`, repeat this command, and then run `dkc namespace close {quoted} --through {newest}`"
+                "nothing was deleted, because the closed period {} has such keys; `dkc erase KEY` removes a key from \
+                 closed periods too",
+                name(start)
             );
             bail!(ClientError::Refused { code: ErrorCode::PeriodClosed, text })
         })?;

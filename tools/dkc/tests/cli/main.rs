@@ -14,6 +14,7 @@ mod imports;
 mod interrupt;
 mod loads;
 mod merging;
+mod metered;
 mod named;
 mod namespaces;
 mod nodes;

@@ -60,6 +60,10 @@ const COMMANDS: &[(&str, &str, Effect, Prints)] = &[
     ("settle", "k 5 --id x", Changes, Results),
     ("release", "k --id x", Succeeds, Results),
     ("lookup", "k", Reads, Results),
+    ("holds", "k", Succeeds, Nothing),
+    ("usage", "", Reads, Results),
+    ("correct", "k -5 --id x", Changes, Results),
+    ("erase", "k", Changes, Results),
     ("delete", "k", Changes, Results),
     ("delete", "--prefix k", Changes, Nothing),
     ("list", "", Reads, Results),
@@ -241,7 +245,11 @@ fn walk(mode: Mode, table: usize, format: &str) {
             (LimitsRights, _) => Some((2, "can be limited to namespaces")),
             (_, PLAIN) if arguments.contains("--periods") => Some((2, "has no periods")),
             (_, YESTERDAY) if matches!(name, "expire" | "throttle") => Some((4, "namespace with periods")),
-            (_, YESTERDAY) if matches!(name, "reserve" | "settle" | "release") => Some((2, "must be a fixed time")),
+            (_, YESTERDAY) if matches!(name, "reserve" | "settle" | "release" | "correct") => {
+                Some((2, "must be a fixed time"))
+            }
+            (_, YESTERDAY) if name == "erase" => Some((2, "covers all periods")),
+            _ if name == "usage" => Some((4, "only a metered namespace")),
             _ => None,
         };
         if let Some((code, reason)) = refusal {

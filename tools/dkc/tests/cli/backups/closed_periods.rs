@@ -50,17 +50,16 @@ fn no_command_changes_a_closed_month_until_it_is_reopened() {
 }
 
 #[test]
-fn erasing_a_key_in_all_periods_needs_them_reopened() {
+fn deleting_a_key_in_all_periods_needs_them_reopened() {
     let site = billed();
     site.printed("-n usage incr acme 6");
     for command in ["delete acme --all-periods", "delete --prefix ac --all-periods"] {
         let (_, said) = site.run(4, &format!("-n usage {command}"));
-        let remedy =
-            ["the closed period 2020-04", "`dkc namespace reopen usage --all`", "close usage --through 2020-05`"];
+        let remedy = ["the closed period 2020-04", "`dkc erase KEY`"];
         assert!(remedy.iter().all(|part| said.contains(part)) && !said.contains("run it again"), "{said}");
     }
     let (_, said) = site.run(4, "-n usage --at 2020-05 delete --prefix ac");
-    assert!(said.contains("dkc namespace reopen") && !said.contains("run it again"), "{said}");
+    assert!(said.contains("dkc correct") && !said.contains("run it again"), "{said}");
 
     // April comes first, and is open.
     site.printed("namespace reopen usage --at 2020-04");
