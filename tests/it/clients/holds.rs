@@ -23,7 +23,7 @@ const ESTIMATE_MAX: u64 = 100;
 /// The quota rises by this much when it is nearly used up. The estimates of all workers are more, so they compete for it.
 const QUOTA_STEP: i64 = 4_000;
 /// The faults, in their order.
-const FAULTS: [fn(&mut Cluster); 5] = [
+pub(super) const FAULTS: [fn(&mut Cluster); 5] = [
     |cluster| restart(cluster, &[0]),
     |cluster| restart(cluster, &[1]),
     |cluster| cluster.split_into(6),
@@ -50,11 +50,11 @@ struct Job {
 }
 
 /// Stops the workers, even if the test fails.
-struct Stopper<'a>(&'a Job);
+pub(super) struct Stopper<'a>(pub(super) &'a AtomicBool);
 
 impl Drop for Stopper<'_> {
     fn drop(&mut self) {
-        self.0.is_over.store(true, SeqCst);
+        self.0.store(true, SeqCst);
     }
 }
 
@@ -131,7 +131,7 @@ fn two_hundred_workers_never_overrun_their_quota() {
     let options = cluster.options(&cluster.endpoints(), TEST_TIMEOUT);
 
     thread::scope(|scope| {
-        let _stopper = Stopper(job);
+        let _stopper = Stopper(&job.is_over);
         scope.spawn(|| job.run(&options));
         let mut await_work = || {
             let (before, refusals) = (job.look(&mut observer).count, job.refusals.load(SeqCst));

@@ -12,6 +12,7 @@ pub(crate) mod events;
 pub(crate) mod exports;
 pub(crate) mod fork;
 pub(crate) mod holds;
+mod metered;
 pub(crate) mod namespaces;
 pub(crate) mod outsiders;
 pub(crate) mod quota_callers;
