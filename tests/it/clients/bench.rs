@@ -363,6 +363,8 @@ fn the_holds_benchmark_verifies_counts_and_holds_of_every_contestant() {
     let table = bench_in(folder.path(), args);
     assert!(table.contains("250 reserved and settled events in batches of 20; keys: 7; callers: 3"), "{table}");
     assert!(table.contains("bytes per hold") && table.contains("DKC.RESERVE"), "{table}");
+    let linked = bench_in(folder.path(), &args.replace("--holds", "--holds --linked"));
+    assert!(linked.contains("250 reserved and settled events"), "{linked}");
 }
 
 #[test]

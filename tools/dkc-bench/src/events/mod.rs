@@ -48,6 +48,10 @@ pub(crate) struct EventsArgs {
     #[arg(long, conflicts_with = "expire")]
     holds: bool,
 
+    /// Each hold covers four keys of a metered namespace: a customer with a stored limit, a team, a user and a model
+    #[arg(long, requires = "holds")]
+    linked: bool,
+
     /// Concurrent callers, each with its own thread and connection
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u16).range(1..=1_000))]
     callers: u16,
@@ -122,6 +126,8 @@ struct Event {
     key: String,
     /// 32 hexadecimal digits, like a UUID.
     id: String,
+    /// The keys that are linked with it.
+    also: Vec<String>,
 }
 
 /// The results of one contestant.
@@ -162,6 +168,7 @@ pub(crate) fn execute(args: &EventsArgs) -> anyhow::Result<()> {
         "log_state": log_state.map(LogState::name),
         "events": args.events,
         "holds": args.holds,
+        "linked": args.linked,
         "callers": args.callers,
         "batch": args.batch,
         "event_cases": event_cases,
@@ -185,7 +192,7 @@ fn measure(args: &EventsArgs, contestants: &[Contestant], keys: u64) -> anyhow::
 
     // This includes the work that a server does during the turns of others, such as checkpoints.
     let cpu_before = runs.iter().map(|(server, ..)| server.cpu_time()).collect::<anyhow::Result<Vec<_>>>()?;
-    for turn in turns(0..args.events, keys) {
+    for turn in turns(args, 0..args.events, keys) {
         for (server, _, time, latency) in &mut runs {
             let since = Instant::now();
             let batches = server.run(args.steps(), &turn, args.batch as usize).with_context(|| server.name.clone())?;
@@ -202,7 +209,7 @@ fn measure(args: &EventsArgs, contestants: &[Contestant], keys: u64) -> anyhow::
         let name = server.name.clone();
         if args.holds {
             *before = server.memory_bytes()?;
-            turns(args.events..2 * args.events, keys).try_for_each(|turn| server.send(Step::Reserve, &turn))?;
+            turns(args, args.events..2 * args.events, keys).try_for_each(|turn| server.send(Step::Reserve, &turn))?;
         }
         let after = server.memory_bytes()?;
         let bytes_per_id = [0, 1].map(|kind| after[kind].saturating_sub(before[kind]) as f64 / args.events as f64);
@@ -225,7 +232,8 @@ fn measure(args: &EventsArgs, contestants: &[Contestant], keys: u64) -> anyhow::
 /// Sends the oldest events again. Checks that each event has counted once, and that only unsettled reserves are held.
 fn verify(server: &mut Server, args: &EventsArgs, keys: u64) -> anyhow::Result<()> {
     let total = args.events;
-    server.send(if args.holds { Step::Settle } else { Step::Count }, &events(0..total.min(BATCH_EVENTS), keys))?;
+    server
+        .send(if args.holds { Step::Settle } else { Step::Count }, &events(args, 0..total.min(BATCH_EVENTS), keys))?;
     for number in 0..keys.min(VERIFIED_KEYS_MAX) {
         let events_below = |end: u64| (end - number).div_ceil(keys);
         let (count, expected) = (server.count(&key(number))?, events_below(total));
@@ -238,17 +246,23 @@ fn verify(server: &mut Server, args: &EventsArgs, keys: u64) -> anyhow::Result<(
     Ok(())
 }
 
-fn turns(numbers: Range<u64>, keys: u64) -> impl Iterator<Item = Vec<Event>> {
+fn turns(args: &EventsArgs, numbers: Range<u64>, keys: u64) -> impl Iterator<Item = Vec<Event>> {
     let end = numbers.end;
-    numbers.step_by(TURN_EVENTS as usize).map(move |first| events(first..end.min(first + TURN_EVENTS), keys))
+    numbers.step_by(TURN_EVENTS as usize).map(move |first| events(args, first..end.min(first + TURN_EVENTS), keys))
 }
 
 fn key(number: u64) -> String {
     format!("customer:{number:06}")
 }
 
-fn events(numbers: Range<u64>, keys: u64) -> Vec<Event> {
-    numbers.map(|number| Event { key: key(number % keys), id: format!("{:016x}{number:016x}", mix(number)) }).collect()
+fn events(args: &EventsArgs, numbers: Range<u64>, keys: u64) -> Vec<Event> {
+    let levels: &[_] = if args.linked { &[("team", 4), ("user", 16), ("model", 2)] } else { &[] };
+    let event = |number| {
+        let (key, random) = (key(number % keys), mix(number));
+        let also = levels.iter().map(|(level, count)| format!("{key}/{level}:{}", random % count)).collect();
+        Event { key, id: format!("{random:016x}{number:016x}"), also }
+    };
+    numbers.map(event).collect()
 }
 
 fn text(out: &mut impl Write, args: &EventsArgs, case: &Case) -> io::Result<()> {

@@ -1,6 +1,6 @@
 //! The server of one contestant. All of them make a batch durable before they reply.
 
-use super::caller::{Caller, Step};
+use super::caller::{Caller, MAXIMUM, METERED, Step};
 use super::{BATCH_EVENTS, Event, EventsArgs};
 use crate::args::options_for;
 use crate::compare::pipeline::Pipeline;
@@ -10,12 +10,13 @@ use crate::reserved_address::ReservedAddress;
 use crate::steady_state::LogState;
 use anyhow::{Context, ensure};
 use dkc::client::blocking::Client;
+use dkc::client::{CalendarUnit, CreateCalendar, Scope};
 use dkc::wire::client::Status;
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long ids may stay after their TTL.
@@ -46,6 +47,7 @@ pub(super) struct Server {
     pub(super) log_state: Option<LogState>,
     callers: Vec<Caller>,
     ttl_seconds: u32,
+    is_linked: bool,
     product: Product,
     pipeline: Pipeline,
     process: Process,
@@ -67,11 +69,22 @@ impl Server {
             let options = options_for(std::slice::from_ref(&endpoint), None).timeout(TIMEOUT);
             log_state = Some(args.warm_up.prepare(&options)?);
             let pipeline = connect(&endpoint)?;
-            let client = Box::new(Client::with_options(&options));
+            let (mut scope, now) = (Scope::default(), UNIX_EPOCH.elapsed()?.as_secs());
+            if args.linked {
+                let mut months = CreateCalendar::new(METERED, CalendarUnit::Month, "UTC");
+                months.is_metered = true;
+                scope = Client::with_options(&options).create_calendar(months)?.namespace.at(now);
+            }
+            let new_client = || {
+                let mut client = Box::new(Client::with_options(&options));
+                client.select(scope);
+                client
+            };
+            let client = new_client();
             for _ in 0..args.callers {
                 callers.push(match contestant {
-                    Contestant::Dkc => Caller::Native(Box::new(Client::with_options(&options))),
-                    _ => Caller::Commands(connect(&endpoint)?),
+                    Contestant::Dkc => Caller::Native(new_client()),
+                    _ => Caller::Commands(connect(&endpoint)?, now.to_string()),
                 });
             }
             let name = match contestant {
@@ -84,7 +97,7 @@ impl Server {
             let process = start_durable_redis(&args.redis_server()?, &folder, address)?;
             let mut pipeline = connect(&address.to_string())?;
             let info = pipeline.call(&["INFO", "server"])?;
-            let shas = Step::ALL.iter().map(|step| pipeline.call(&["SCRIPT", "LOAD", step.script()]));
+            let shas = Step::ALL.iter().map(|step| pipeline.call(&["SCRIPT", "LOAD", step.script(args.linked)]));
             let shas: Vec<String> = shas.collect::<anyhow::Result<_>>()?;
             for _ in 0..args.callers {
                 callers.push(Caller::Scripts {
@@ -102,6 +115,7 @@ impl Server {
             log_state,
             callers,
             ttl_seconds: args.ttl_seconds(),
+            is_linked: args.linked,
             product,
             pipeline,
             process,
@@ -109,9 +123,14 @@ impl Server {
         })
     }
 
-    /// Creates keys with a count of 0.
+    /// Creates keys with a count of 0, or stores their limits.
     pub(super) fn create(&mut self, mut keys: impl Iterator<Item = String>) -> anyhow::Result<()> {
-        keys.try_for_each(|key| self.pipeline.push(&[b"INCRBY", key.as_bytes(), b"0"]))?;
+        let (limits, maximum) = (&format!("{METERED}:limits"), &MAXIMUM.to_string());
+        keys.try_for_each(|key| match self.product {
+            _ if !self.is_linked => self.pipeline.push(&["INCRBY", &key, "0"].map(str::as_bytes)),
+            Product::Dkc { .. } => self.pipeline.push(&["ZADD", limits, maximum, &key].map(str::as_bytes)),
+            Product::Redis => self.pipeline.push(&["HSET", &key, "limit", maximum].map(str::as_bytes)),
+        })?;
         self.pipeline.flush()
     }
 
@@ -143,6 +162,7 @@ impl Server {
     pub(super) fn held(&mut self, key: &str) -> anyhow::Result<u64> {
         Ok(match &mut self.product {
             Product::Dkc { client, .. } => client.lookup(key, None)?.held.try_into()?,
+            Product::Redis if self.is_linked => self.pipeline.call(&["HGET", key, "held"])?.parse()?,
             Product::Redis => self.pipeline.call(&["HGET", &format!("{key}:holds"), "held"])?.parse()?,
         })
     }
@@ -152,7 +172,11 @@ impl Server {
     }
 
     pub(super) fn count(&mut self, key: &str) -> anyhow::Result<u64> {
-        Ok(self.pipeline.call(&["GET", key])?.parse()?)
+        Ok(match &mut self.product {
+            _ if !self.is_linked => self.pipeline.call(&["GET", key])?.parse()?,
+            Product::Dkc { client, .. } => client.lookup(key, None)?.count.try_into()?,
+            Product::Redis => self.pipeline.call(&["HGET", key, "count"])?.parse()?,
+        })
     }
 
     /// `None` for Redis.
