@@ -10,13 +10,17 @@
 //!     the bytes of all keys that are not shared
 //! ```
 //!
+//! In a metered namespace or a companion, a u8 with its role follows the last clear.
+//!
 //! Keys are sorted, so that neighbours share long prefixes (front coding). Each column of integers is stored as byte
 //! planes: the lowest bytes of all numbers, then the next ones. Most planes have only zeros, which LZ4 removes.
 
 use super::content::{Block, Table};
+use super::envelope;
 use crate::types::ids::{NamespaceId, Revision, UnixMillis};
 use crate::types::keys::{first_bytes, shared_bytes};
 use crate::types::limits::{DEADLINE_MILLIS_MAX, KEY_BYTES_MAX};
+use crate::types::metering::Metering;
 use crate::types::namespace::{PartScope, Periods};
 use crate::types::operation::KeyState;
 
@@ -31,8 +35,8 @@ const DEADLINE_PLANES: usize = 6;
 const _: () = assert!(DEADLINE_MILLIS_MAX >> (8 * DEADLINE_PLANES) == 0);
 pub(super) const TRUNCATED: &str = "a block is too short";
 
-/// Replaces `out` by the encoded block.
-pub(super) fn encode(block: &Block, out: &mut Vec<u8>) {
+/// Replaces `out` by the encoded block. Returns the kind of its envelope: the oldest one that can hold it.
+pub(super) fn encode(block: &Block, out: &mut Vec<u8>) -> u8 {
     out.clear();
     put_table(out, block.table);
     out.extend((block.keys.len() as u32).to_le_bytes());
@@ -52,6 +56,11 @@ pub(super) fn encode(block: &Block, out: &mut Vec<u8>) {
         put_planes(out, DEADLINE_PLANES, rows.iter().map(|(_, state)| state.deadline.map_or(0, |at| at.0.max(1))));
     }
     rows.iter().zip(shared).for_each(|((key, _), shared)| out.extend_from_slice(&key[shared..]));
+    match block.table.scope.metering {
+        Metering::Off if block.deadlines.is_empty() => envelope::BLOCK,
+        Metering::Off => envelope::BLOCK_WITH_DEADLINES,
+        _ => envelope::METERED_BLOCK,
+    }
 }
 
 /// Most comparisons need only the eight bytes after the prefix that all keys share, as one number.
@@ -67,14 +76,22 @@ pub(super) fn put_table(out: &mut Vec<u8>, Table { scope, cleared }: Table) {
     let (seconds, kept) = Periods::numbers(scope.periods);
     out.extend([scope.namespace.0, seconds, kept].into_iter().flat_map(u32::to_le_bytes));
     out.extend([scope.period, cleared.0].into_iter().flat_map(u64::to_le_bytes));
+    out.extend((scope.metering != Metering::Off).then_some(scope.metering as u8));
 }
 
-pub(super) fn take_table(rest: &mut &[u8]) -> Result<Table, &'static str> {
+pub(super) fn take_table(rest: &mut &[u8], has_role: bool) -> Result<Table, &'static str> {
     let namespace = NamespaceId(u32::from_le_bytes(take(rest)?));
     let periods = Periods::of_numbers(u32::from_le_bytes(take(rest)?), u32::from_le_bytes(take(rest)?));
-    let scope = PartScope { namespace, periods, period: u64::from_le_bytes(take(rest)?), ..PartScope::DEFAULT };
-    let table = Table { scope, cleared: Revision(u64::from_le_bytes(take(rest)?)) };
-    if (scope.is_default() && table != Table::default()) || (periods.is_none() && scope.period != 0) {
+    let (period, cleared) = (u64::from_le_bytes(take(rest)?), Revision(u64::from_le_bytes(take(rest)?)));
+    let role = if has_role { u8::from_le_bytes(take(rest)?) } else { Metering::Off as u8 };
+    let metering = Metering::of_number(role).ok_or("a block has an unknown role in metering")?;
+    let scope = PartScope { namespace, periods, period, metering };
+    let table = Table { scope, cleared };
+    let fits_role = match metering {
+        Metering::Off => !has_role,
+        _ => periods.is_none() == (metering == Metering::Limits) && metering.parent(namespace) != NamespaceId::DEFAULT,
+    };
+    if (scope.is_default() && table != Table::default()) || (periods.is_none() && period != 0) || !fits_role {
         return Err("a block names a table that cannot exist");
     }
     Ok(table)
@@ -88,8 +105,8 @@ fn put_planes(out: &mut Vec<u8>, planes: usize, numbers: impl Iterator<Item = u6
 }
 
 /// Decodes a block, in the order of the drawing at the top of this file.
-pub(super) fn decode(mut rest: &[u8], has_deadlines: bool) -> Result<Block, &'static str> {
-    let table = take_table(&mut rest)?;
+pub(super) fn decode(mut rest: &[u8], kind: u8) -> Result<Block, &'static str> {
+    let table = take_table(&mut rest, kind == envelope::METERED_BLOCK)?;
     let keys = u32::from_le_bytes(take(&mut rest)?) as usize;
     if !(1..=BLOCK_KEYS_MAX).contains(&keys) {
         return Err("a block has too many keys, or none");
@@ -101,7 +118,7 @@ pub(super) fn decode(mut rest: &[u8], has_deadlines: bool) -> Result<Block, &'st
     let counts = take_planes(&mut rest, COUNT_PLANES, keys)?;
     let counts = counts.into_iter().map(|zigzag| (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64)).collect();
     let mut block = Block { table, counts, ..Block::default() };
-    if has_deadlines {
+    if kind == envelope::BLOCK_WITH_DEADLINES {
         let deadlines = take_planes(&mut rest, DEADLINE_PLANES, keys)?;
         if table.scope.periods.is_some() {
             return Err("a period has keys with deadlines");

@@ -33,6 +33,11 @@ pub(super) const USERS_WITH_INCREMENT: u8 = 16;
 pub(super) const CATALOG_WITH_ID_TTLS: u8 = 105;
 pub(super) const RANGE_WITH_COMMITS: u8 = 140;
 pub(super) const RESTORES: u8 = 141;
+pub(super) const METERED_RANGE: u8 = 142;
+pub(super) const METERED_BLOCK: u8 = 143;
+pub(super) const METERED_KEYLESS_IDS: u8 = 144;
+pub(super) const METERED_CATALOG: u8 = 145;
+pub(super) const USERS_WITH_BILL: u8 = 146;
 
 /// Why a backup file cannot be read.
 #[derive(Debug, thiserror::Error)]

@@ -47,6 +47,11 @@
 //! 105 catalog as 15, if a namespace has an id TTL
 //! 140 range  list: namespace, and its closing in the newest committed list │ quorum │ as 14
 //! 141 restores  list: id │ list: hashes of cluster ids; after the catalog, if the cluster has records of restores
+//! 142 range  as 140, if its list has a metered namespace
+//! 143 block  as 3, of a metered namespace or a companion; its table has a role
+//! 144 keyless as 12, of such a table
+//! 145 catalog as 105, if it has a metered namespace
+//! 146 users  as 16, if a user has the `bill` permission
 //!
 //! freshness  term │ index │ committed index │ entries lost │ whether more may be lost │ option: complete before
 //! ```
@@ -73,7 +78,8 @@ mod writer;
 pub use block::BLOCK_KEYS_MAX;
 pub use content::{Block, Catalog, Freshness, Header, Range, SavedRestore, Table, Totals};
 pub use envelope::{EnvelopeWriter, ReadError};
-pub use ids::{HASH_KEYS_MAX, IdBlock, IdQueue, IdWalk, IdsLeftOut, KeylessIds, Row};
+pub(crate) use ids::hash_keys_max;
+pub use ids::{GROUPED_HASH_KEYS_MAX, HASH_KEYS_MAX, IdBlock, IdQueue, IdWalk, IdsLeftOut, KeylessIds, Row};
 pub use read_ahead::{Piece, Read, ReadAhead, Reply, Wanted};
 pub use reader::{Item, Reader};
 pub use selection::{MixedClusters, Prefer, Selection, SourceId, Span};

@@ -8,7 +8,7 @@ use super::envelope::{self, EnvelopeReader, ReadError};
 use super::ids::{IdBlock, KeylessIds};
 use crate::cluster::codec::Encode;
 use crate::types::calendar::Calendars;
-use crate::types::ids::{HashRange, KeyHash};
+use crate::types::ids::HashRange;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{NAMESPACES_MAX, NUMBER_MAX, SESSION_NAME_BYTES_MAX, SESSION_NAMES_MAX};
 use crate::types::namespace::Namespace;
@@ -86,22 +86,25 @@ impl<R: Read> Reader<R> {
                 let (committed_list, range) = self.decode()?;
                 self.begin_range(Range { committed_list, ..range })
             }
-            envelope::RANGE_WITH_COMMITS => {
+            envelope::RANGE_WITH_COMMITS | envelope::METERED_RANGE => {
                 let ((closings, quorum), (committed_list, range)): ((Vec<_>, _), _) = self.decode()?;
                 self.require(closings.len() <= NAMESPACES_MAX, "a range has too many closings")?;
                 let committed_closings = closings.into_iter().collect();
                 self.begin_range(Range { committed_list, committed_closings, quorum, ..range })
             }
-            envelope::BLOCK => self.block(false).map(Item::Block),
-            envelope::BLOCK_WITH_DEADLINES => self.block(true).map(Item::Block),
+            kind @ (envelope::BLOCK | envelope::BLOCK_WITH_DEADLINES | envelope::METERED_BLOCK) => {
+                self.block(kind).map(Item::Block)
+            }
             envelope::EVENT_IDS => self.ids().map(Item::Ids),
-            envelope::KEYLESS_IDS => self.keyless_ids().map(Item::KeylessIds),
+            envelope::KEYLESS_IDS => self.keyless_ids(false).map(Item::KeylessIds),
+            envelope::METERED_KEYLESS_IDS => self.keyless_ids(true).map(Item::KeylessIds),
             envelope::HISTORY => Payload::decode(&self.envelopes.content)
                 .map(Item::History)
                 .map_err(|_| self.envelopes.damaged("the history of a namespace is invalid")),
-            envelope::CATALOG | envelope::CATALOG_WITH_CLOSINGS | envelope::CATALOG_WITH_ID_TTLS => {
-                self.catalog_and_end()
-            }
+            envelope::CATALOG
+            | envelope::CATALOG_WITH_CLOSINGS
+            | envelope::CATALOG_WITH_ID_TTLS
+            | envelope::METERED_CATALOG => self.catalog_and_end(),
             envelope::END => self.end(None),
             kind => Err(self.unexpected(kind)),
         }
@@ -114,11 +117,10 @@ impl<R: Read> Reader<R> {
         Ok(Item::Range(range))
     }
 
-    fn block(&mut self, has_deadlines: bool) -> Result<Block, ReadError> {
-        let block =
-            block::decode(&self.envelopes.content, has_deadlines).map_err(|reason| self.envelopes.damaged(reason))?;
-        let seed = block.table.scope.namespace.routing_seed(self.header.routing_seed);
-        let has_all = |hashes: HashRange| block.keys.iter().all(|key| hashes.contains(KeyHash::of(seed, key)));
+    fn block(&mut self, kind: u8) -> Result<Block, ReadError> {
+        let block = block::decode(&self.envelopes.content, kind).map_err(|reason| self.envelopes.damaged(reason))?;
+        let hasher = block.table.scope.hasher(self.header.routing_seed);
+        let has_all = |hashes: HashRange| block.keys.iter().all(|key| hashes.contains(hasher.hash(key)));
         self.require(self.hashes.is_some_and(has_all), "a key is outside its range")?;
 
         self.totals.blocks += 1;
@@ -134,8 +136,9 @@ impl<R: Read> Reader<R> {
         Ok(ids)
     }
 
-    fn keyless_ids(&mut self) -> Result<KeylessIds, ReadError> {
-        let block = KeylessIds::decode(&self.envelopes.content).map_err(|reason| self.envelopes.damaged(reason))?;
+    fn keyless_ids(&mut self, has_role: bool) -> Result<KeylessIds, ReadError> {
+        let block =
+            KeylessIds::decode(&self.envelopes.content, has_role).map_err(|reason| self.envelopes.damaged(reason))?;
         let has_all = |hashes: HashRange| block.ids.iter().all(|(hash, _)| hashes.contains(*hash));
         self.require(self.hashes.is_some_and(has_all), "an event id is outside its range")?;
         self.totals.ids += block.ids.len() as u64;
@@ -169,7 +172,9 @@ impl<R: Read> Reader<R> {
                     self.require(is_valid && catalog.restores.len() < SESSION_NAMES_MAX, "the restores are invalid")?;
                     catalog.restores.extend(restores);
                 }
-                envelope::USERS | envelope::USERS_WITH_INCREMENT if catalog.users.is_none() => {
+                envelope::USERS | envelope::USERS_WITH_INCREMENT | envelope::USERS_WITH_BILL
+                    if catalog.users.is_none() =>
+                {
                     let list: Result<UserList, _> = Payload::decode(&self.envelopes.content);
                     catalog.users =
                         Some(list.map_err(|_| self.envelopes.damaged("the users cannot be decoded"))?.users);
@@ -219,7 +224,9 @@ impl<R: Read> Reader<R> {
     fn unexpected(&self, kind: u8) -> ReadError {
         match kind {
             envelope::HEADER..=envelope::USERS_WITH_INCREMENT => self.envelopes.damaged("an envelope is out of order"),
-            envelope::RANGE_WITH_COMMITS | envelope::RESTORES => self.envelopes.damaged("an envelope is out of order"),
+            envelope::RANGE_WITH_COMMITS..=envelope::USERS_WITH_BILL => {
+                self.envelopes.damaged("an envelope is out of order")
+            }
             _ => ReadError::Newer,
         }
     }

@@ -22,7 +22,8 @@ use crate::types::calendar::{Calendar, Calendars};
 use crate::types::closing::Closing;
 use crate::types::ids::{KeyHash, NamespaceId, Revision, UnixSeconds};
 use crate::types::limits::NAMESPACE_PERIODS_MAX;
-use crate::types::namespace::{Namespace, NamespaceList};
+use crate::types::metering::Metering;
+use crate::types::namespace::{Namespace, NamespaceList, PartScope};
 use crate::types::session::{SavedName, namespace_of_session};
 use crate::types::update::Bounds;
 use crate::wire::calls::history::History;
@@ -73,7 +74,8 @@ pub struct Selection<'a> {
     /// The newest catalog, and the position of its file.
     pub catalog: Option<(usize, &'a Catalog)>,
     /// The namespaces to restore, by their numbers in the files, without the default one. If the catalog lacks a
-    /// namespace that has keys, it is called `salvaged-N`.
+    /// namespace that has keys, it is called `salvaged-N`. A metered namespace always has its companions, and they
+    /// have their parent.
     pub namespaces: BTreeMap<NamespaceId, Namespace>,
     /// Their calendars.
     pub calendars: Calendars,
@@ -161,8 +163,8 @@ impl<'a> Selection<'a> {
         }
         let Range { first, last, .. } = *self.range(source);
         if *self.span_of(first) != (Span { first, last, source: Some(source) }) {
-            let seed = block.table.scope.namespace.routing_seed(self.files[source.file].header.routing_seed);
-            block.retain(|key| self.span_of(KeyHash::of(seed, key)).source == Some(source));
+            let hasher = block.table.scope.hasher(self.files[source.file].header.routing_seed);
+            block.retain(|key| self.span_of(hasher.hash(key)).source == Some(source));
         }
     }
 
@@ -349,20 +351,26 @@ fn namespaces(files: &[Summary], catalog: Option<&Catalog>) -> BTreeMap<Namespac
 
     // The catalog may lag behind the counting shards. A namespace that is newer than the catalog gets a substitute
     // name, and the settings that the shards know.
+    let substitute = |id: NamespaceId, scope: PartScope, metering| {
+        let mut name = format!("salvaged-{id}");
+        let is_taken = |name: &str, role: &Metering| names.contains(format!("{name}{}", role.suffix()).as_str());
+        while Metering::COMPANIONS.iter().chain([&Metering::Off]).any(|role| is_taken(&name, role)) {
+            name.push('+');
+        }
+        let settings = list.settings_of(id);
+        let periods = settings.and_then(|settings| settings.periods).or(scope.periods);
+        let bounds = settings.map_or(Bounds::NONE, |settings| settings.bounds);
+        Namespace { id, name, periods, bounds, metering, ..Namespace::default() }
+    };
     let tables: BTreeSet<&Table> = files.iter().flat_map(|file| file.tables.keys()).collect();
     for &Table { scope, cleared } in tables {
-        let id = scope.namespace;
+        let (id, parent) = (scope.namespace, scope.metering.parent(scope.namespace));
         if id > last_known {
-            namespaces.entry(id).or_insert_with(|| {
-                let mut name = format!("salvaged-{id}");
-                while names.contains(name.as_str()) {
-                    name.push('+');
-                }
-                let settings = list.settings_of(id);
-                let periods = settings.and_then(|settings| settings.periods).or(scope.periods);
-                let bounds = settings.map_or(Bounds::NONE, |settings| settings.bounds);
-                Namespace { id, name, periods, bounds, cleared, ..Namespace::default() }
-            });
+            namespaces.entry(id).or_insert_with(|| substitute(id, scope, scope.metering));
+        }
+        if parent != id && parent > last_known {
+            let found = namespaces.entry(parent).or_insert_with(|| substitute(parent, scope, Metering::Usage));
+            found.periods = found.periods.or(scope.periods);
         }
         namespaces.entry(id).and_modify(|namespace| namespace.cleared = namespace.cleared.max(cleared));
     }
@@ -372,7 +380,28 @@ fn namespaces(files: &[Summary], catalog: Option<&Catalog>) -> BTreeMap<Namespac
         namespace.cleared = namespace.cleared.max(list.cleared(*id).unwrap_or_default());
         !list.was_dropped(*id)
     });
+    join_companions(&mut namespaces);
     namespaces
+}
+
+/// Gives each metered namespace its companions. If damage has left only a part of such a family, or one that no cluster
+/// would create, its members become ordinary namespaces.
+fn join_companions(namespaces: &mut BTreeMap<NamespaceId, Namespace>) {
+    let members = |parent: &Namespace| Metering::COMPANIONS.map(|role| (role.id(parent.id), role));
+    let is_whole = |parent: &&Namespace| {
+        let fits = |(id, role): (NamespaceId, Metering)| namespaces.get(&id).is_none_or(|one| one.metering == role);
+        parent.metering == Metering::Usage && parent.periods.is_some() && members(parent).into_iter().all(fits)
+    };
+    let parents: Vec<Namespace> = namespaces.values().filter(is_whole).cloned().collect();
+    namespaces.values_mut().for_each(|one| one.metering = Metering::Off);
+    for parent in parents {
+        for (id, metering) in members(&parent) {
+            let one = namespaces.entry(id).or_insert_with(|| Namespace { id, ..Namespace::default() });
+            one.name = format!("{}{}", parent.name, metering.suffix());
+            (one.metering, one.periods) = (metering, parent.periods.filter(|_| metering == Metering::TopUps));
+        }
+        namespaces.insert(parent.id, parent);
+    }
 }
 
 /// The calendar of a namespace. If no catalog has it, only its slots are known. They can be too many for periods of a
@@ -384,7 +413,11 @@ fn calendar(files: &[Summary], catalog: Option<&Catalog>, namespace: &Namespace)
     let slots = namespace
         .periods
         .filter(|slots| namespace.may_have_calendar() && slots.kept as usize >= NAMESPACE_PERIODS_MAX)?;
-    let tables = files.iter().flat_map(|file| file.tables.keys()).filter(|table| table.scope.namespace == namespace.id);
+    // Top-ups have the calendar of their parent.
+    let is_own = |Table { scope, .. }: &&Table| {
+        scope.periods.is_some() && scope.metering.parent(scope.namespace) == namespace.metering.parent(namespace.id)
+    };
+    let tables = files.iter().flat_map(|file| file.tables.keys()).filter(is_own);
     let starts: BTreeSet<_> = tables.map(|table| slots.start(table.scope.period)).collect();
     Calendar::fitting("Salvaged", slots, &Vec::from_iter(starts))
 }

@@ -10,6 +10,7 @@ use crate::cluster::codec::Encode;
 use crate::types::closing::Closing;
 use crate::types::event::EventRecord;
 use crate::types::limits::EVENT_TTL_SECONDS_DEFAULT;
+use crate::types::metering::Metering;
 use crate::types::operation::KeyState;
 use crate::types::quota::QuotaList;
 use crate::types::user::Right;
@@ -59,15 +60,16 @@ impl<W: Write> Writer<W> {
         self.write_keyless_ids()?;
         self.has_range = true;
         self.last_key.clear();
-        let has_closings = range.namespaces.settings.iter().flatten().any(|one| one.closing != Closing::default());
-        match has_closings {
-            true => {
-                let commits = (Vec::from_iter(range.committed_closings.clone()), range.quorum);
-                let content = (commits, (range.committed_list, range.clone())).encode();
-                self.envelopes.write(envelope::RANGE_WITH_COMMITS, &content)
-            }
-            false => self.envelopes.write(envelope::RANGE, &range.encode()),
-        }
+        let settings = || range.namespaces.settings.iter().flatten();
+        let kind = if settings().any(|one| one.metering != Metering::Off) {
+            envelope::METERED_RANGE
+        } else if settings().any(|one| one.closing != Closing::default()) {
+            envelope::RANGE_WITH_COMMITS
+        } else {
+            return self.envelopes.write(envelope::RANGE, &range.encode());
+        };
+        let commits = (Vec::from_iter(range.committed_closings.clone()), range.quorum);
+        self.envelopes.write(kind, &(commits, (range.committed_list, range.clone())).encode())
     }
 
     /// Adds a key of the present range. Add the keys of a table together: each change of the table ends a block.
@@ -142,6 +144,8 @@ impl<W: Write> Writer<W> {
             let kind = if has_closings { envelope::CATALOG_WITH_CLOSINGS } else { envelope::CATALOG };
             let has_id_ttls = catalog.namespaces.iter().any(|one| one.id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT);
             let kind = if has_id_ttls { envelope::CATALOG_WITH_ID_TTLS } else { kind };
+            let is_metered = catalog.namespaces.iter().any(|one| one.metering != Metering::Off);
+            let kind = if is_metered { envelope::METERED_CATALOG } else { kind };
             self.envelopes.write(kind, &catalog.encode())?;
             if !catalog.calendars.is_empty() {
                 self.envelopes.write(envelope::CALENDARS, &Payload::encode(&catalog.calendars))?;
@@ -158,8 +162,9 @@ impl<W: Write> Writer<W> {
                 self.envelopes.write(envelope::RESTORES, &restores.to_vec().encode())?;
             }
             if let Some(users) = &catalog.users {
-                let has_increment = users.iter().any(|user| user.rights.may.contains(&Right::Increment));
-                let kind = if has_increment { envelope::USERS_WITH_INCREMENT } else { envelope::USERS };
+                let has = |right| users.iter().any(|user| user.rights.may.contains(&right));
+                let kind = if has(Right::Increment) { envelope::USERS_WITH_INCREMENT } else { envelope::USERS };
+                let kind = if has(Right::Bill) { envelope::USERS_WITH_BILL } else { kind };
                 self.envelopes.write(kind, &Payload::encode(&UserList::of(users.clone())))?;
             }
         }
@@ -187,20 +192,20 @@ impl<W: Write> Writer<W> {
         self.totals.ids += self.keyless.ids.len() as u64;
         self.keyless.encode(&mut self.encoded);
         self.keyless.ids.clear();
-        self.envelopes.write(envelope::KEYLESS_IDS, &self.encoded)
+        let is_metered = self.keyless.table.scope.metering != Metering::Off;
+        self.envelopes
+            .write(if is_metered { envelope::METERED_KEYLESS_IDS } else { envelope::KEYLESS_IDS }, &self.encoded)
     }
 
     fn write_keys(&mut self) -> io::Result<()> {
         if self.block.keys.is_empty() {
             return Ok(());
         }
-        block::encode(&self.block, &mut self.encoded);
+        let kind = block::encode(&self.block, &mut self.encoded);
         self.totals.blocks += 1;
         self.totals.keys += self.block.keys.len() as u64;
         self.block.keys.clear();
         self.block.counts.clear();
-        // A file without deadlines stays readable for versions that know none.
-        let kind = if self.block.deadlines.is_empty() { envelope::BLOCK } else { envelope::BLOCK_WITH_DEADLINES };
         self.block.deadlines.clear();
         self.envelopes.write(kind, &self.encoded)
     }

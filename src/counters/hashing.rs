@@ -61,6 +61,8 @@ pub(super) struct Hashing {
     secret: HashSecret,
     /// [`KeyHash::of`]. Only tests replace it, to choose hashes themselves.
     route: RoutingHash,
+    /// Whether the keys of a group have neighbouring hashes.
+    is_grouped: bool,
 }
 
 /// A routing hash function. It takes the cluster's seed and a key.
@@ -78,7 +80,7 @@ impl Hashing {
         let (start, last) = (hashes.first.0, hashes.last.0);
         assert!(start <= last, "a shard owns at least one hash");
         let shift = (last - start).leading_zeros();
-        Hashing { start, shift, first: start, last, splits: 0, routing_seed, secret, route }
+        Hashing { start, shift, first: start, last, splits: 0, routing_seed, secret, route, is_grouped: false }
     }
 
     /// For a founding shard, or for a descendant of one.
@@ -94,7 +96,7 @@ impl Hashing {
             self.first <= first && first <= last && last <= self.last,
             "a child owns a part of its parent's hashes"
         );
-        Hashing { first, last, splits: config.splits(), ..self.clone() }
+        Hashing { first, last, splits: config.splits(), is_grouped: config.is_grouped, ..self.clone() }
     }
 
     /// Splits since the founding ancestor. After each, half of the positions belong to another shard.
@@ -110,6 +112,11 @@ impl Hashing {
     /// The seed of the routing hash. Each namespace has its own.
     pub(super) fn routing_seed(&self) -> u64 {
         self.routing_seed
+    }
+
+    /// Whether the keys of a group have neighbouring hashes.
+    pub(super) fn is_grouped(&self) -> bool {
+        self.is_grouped
     }
 
     /// The key of the secret hash.

@@ -3,11 +3,13 @@
 //! Replicas have the same keys, but may divide them into other pages. So these reads are defined by hashes and keys
 //! alone, and a reader can continue at any replica, after any change of the table.
 //!
-//! A subtable has no hash order, so a read that touches one visits all its pages. The result is bounded all the same.
+//! The pages of a subtable have no hash order, so its keys come from an index. A range can end anywhere in a subtable,
+//! except between keys with the same hash.
 
 use std::iter;
 
 use super::table::Cursor;
+use super::table::checkpoint::Extent;
 use super::{Counter, Counters, KeyRef, PageCursor, PageView};
 use crate::mutant::mutant;
 use crate::types::ids::{HashRange, KeyHash};
@@ -39,7 +41,7 @@ impl Counters {
         let keys_max = keys_max.max(1);
         let from = (from.0, KeyRef::from(from.1));
         let no_key = KeyRef::from(&[][..]);
-        let last = self.range_end(from.0, keys_max);
+        let last = self.read_end(from.0, keys_max);
 
         // A range may have far more keys than fit, so the list is cut back whenever it has doubled.
         let mut counters = Vec::new();
@@ -60,6 +62,16 @@ impl Counters {
             key_bytes <= key_bytes_max
         };
         let count = counters.iter().take(keys_max).take_while(fits).count().max(1);
+
+        // A linked call changes several keys of a group, so a group that fits into one read is not divided.
+        let next_group = counters.get(count).map(|next| next.hash.group_range().first);
+        if let Some(first) = next_group.filter(|first| self.is_grouped() && counters[0].hash < *first)
+            && !mutant!("ranges-end-within-a-group")
+        {
+            counters.truncate(counters.partition_point(|one| one.hash < first));
+            return RangeRead { counters, next: Some((first, no_key)) };
+        }
+
         // The keys of a hash share their event ids, so a backup needs them from the same moment.
         let whole = counters.get(count).map_or(count, |next| counters.partition_point(|one| one.hash < next.hash));
         let count = if whole == 0 || mutant!("ranges-end-within-a-hash") { count } else { whole };
@@ -73,45 +85,68 @@ impl Counters {
         RangeRead { counters, next }
     }
 
-    /// The last hash of a range that begins at `first` and ends with a page. It has as many pages as hold `keys_max`
-    /// keys together, but at least one. `first` must be in the shard's range.
+    /// As [`Counters::range_end`], but it ends within a group only after more than `keys_max` of its keys.
+    fn read_end(&self, first: KeyHash, keys_max: usize) -> KeyHash {
+        let last = self.range_end(first, keys_max);
+        let group = last.group_range();
+        let group_last = group.last.min(self.table.hashing().last());
+        if !self.is_grouped() || last == group_last {
+            last
+        } else if first < group.first {
+            KeyHash(group.first.0 - 1)
+        } else {
+            self.table.hashes_in_subtables(HashRange { first, last: group_last }).nth(keys_max).unwrap_or(group_last)
+        }
+    }
+
+    fn is_grouped(&self) -> bool {
+        self.table.hashing().is_grouped()
+    }
+
+    /// The last hash of a range that begins at `first`. It has as many pages as hold `keys_max` keys together, but at
+    /// least one. Or it ends in a subtable, after that many keys. `first` must be in the shard's range.
     #[must_use]
     pub fn range_end(&self, first: KeyHash, keys_max: usize) -> KeyHash {
         let hashing = self.table.hashing();
-        let mut end = hashing.position(first);
-        let mut keys = 0;
-        for taken in 0..RANGE_PAGES_MAX {
-            let mut next = None;
-            let mut pages = self.pages_from(end);
-            for page in &mut pages {
+        let (mut last, mut keys) = (first, 0);
+        for (taken, (page, extent)) in self.pages_from(first).take(RANGE_PAGES_MAX).enumerate() {
+            let page_last = extent.next_position().map_or(hashing.last(), |next| hashing.last_before(next));
+            if extent.second.is_some() {
+                let from = if taken == 0 { first } else { KeyHash(last.0.saturating_add(1)) };
+                for hash in self.table.hashes_in_subtables(HashRange { first: from, last: page_last }) {
+                    keys += 1;
+                    if keys > keys_max {
+                        return hash;
+                    }
+                }
+            } else {
                 keys += page.len();
-                next = page.next().and_then(|cursor| cursor.0.position_if_first());
-                if next.is_some() {
+                if taken > 0 && keys > keys_max {
                     break;
                 }
             }
-            match next {
-                _ if taken > 0 && keys > keys_max => break,
-                Some(next) => end = next,
-                None => return hashing.last(),
-            }
+            last = page_last;
         }
-        hashing.last_before(end)
+        last
     }
 
     /// The counters with these hashes, in no particular order. The hashes must be in the shard's range.
     pub fn counters_in(&self, hashes: HashRange) -> impl Iterator<Item = Counter<'_>> {
-        let hashing = self.table.hashing();
-        let last = hashing.position(hashes.last);
-        let pages = self.pages_from(hashing.position(hashes.first));
-        let pages = pages.take_while(move |page| page.extent().position <= last);
-        pages.flat_map(PageView::counters).filter(move |counter| hashes.contains(counter.hash))
+        let last = self.table.hashing().position(hashes.last);
+        let pages = self.pages_from(hashes.first).take_while(move |(_, extent)| extent.position <= last);
+        let ordered = pages.filter(|(_, extent)| extent.second.is_none()).flat_map(|(page, _)| page.counters());
+        ordered.filter(move |counter| hashes.contains(counter.hash)).chain(self.table.counters_in_subtables(hashes))
     }
 
-    /// The pages from the one with this position on. In a subtable they begin with its first page.
-    fn pages_from(&self, position: u64) -> impl Iterator<Item = PageView<'_>> {
-        let first = self.page(PageCursor(Cursor::at(position)));
-        iter::successors(Some(first), |page| page.next().map(|cursor| self.page(cursor)))
+    /// The pages from the one with this hash on. Of a subtable, only the first page.
+    fn pages_from(&self, first: KeyHash) -> impl Iterator<Item = (PageView<'_>, Extent)> {
+        let at = move |position| {
+            let page = self.page(PageCursor(Cursor::at(position)));
+            (page, page.extent())
+        };
+        iter::successors(Some(at(self.table.hashing().position(first))), move |(_, extent)| {
+            extent.next_position().map(at)
+        })
     }
 }
 

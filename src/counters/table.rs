@@ -32,7 +32,8 @@
 //! follows the largest number of keys that the table has had.
 //!
 //! A subtable is never turned back into a page. Its pages are ordered by (prefix, prefix of the secret hash), so a
-//! cursor keeps every key on the same side for ever.
+//! cursor keeps every key on the same side for ever. A large group of a metered namespace is in a subtable too.
+//! Range reads find its keys through [`hash_order`].
 //!
 //! **Batches.** A single lookup waits for memory four times: for the page's header, for its index, for the address of
 //! the block, and for the table entry. So the lookups of a batch overlap ([`Lookups`]): each step begins one, and
@@ -44,6 +45,7 @@ pub(super) mod checkpoint;
 mod defragment;
 mod divide;
 pub(super) mod dropped;
+mod hash_order;
 mod held_back;
 #[cfg(test)]
 mod tests;
@@ -67,6 +69,7 @@ use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::DIRECTORY_DEPTH_SLACK;
 use crate::types::totals::Totals;
+use hash_order::HashOrder;
 use upkeep::{PageTask, Upkeep};
 
 /// Where a table entry is stored. It becomes invalid when table entries move: after an insert, or when a count outgrows
@@ -91,11 +94,6 @@ impl Cursor {
     /// The cursor of the page with a position. In a subtable, that of its first page.
     pub(super) fn at(position: u64) -> Cursor {
         Cursor { position, second: 0 }
-    }
-
-    /// The position, unless the cursor is in the middle of a subtable.
-    pub(super) fn position_if_first(self) -> Option<u64> {
-        (self.second == 0).then_some(self.position)
     }
 }
 
@@ -249,6 +247,7 @@ pub(super) struct Table {
     directory: Directory,
     pages: Vec<Page>,
     subtables: Vec<Subtable>,
+    hash_order: HashOrder,
     /// The numbers of all fragmented pages, and of some that were split since.
     fragmented: BTreeSet<u32>,
     totals: Totals,
@@ -281,6 +280,7 @@ impl Table {
             directory: Directory::new(0),
             pages: vec![first],
             subtables: Vec::new(),
+            hash_order: HashOrder::default(),
             fragmented: BTreeSet::new(),
             totals: Totals::default(),
             deadlines: TableDeadlines::default(),
@@ -354,6 +354,7 @@ impl Table {
             + self.pages.capacity() * size_of::<Page>()
             + self.directory.heap_bytes()
             + self.subtables.capacity() * size_of::<Subtable>()
+            + self.hash_order.heap_bytes()
     }
 
     /// How many more bytes the table would use without compression.
@@ -542,7 +543,8 @@ impl Table {
         loop {
             let (number, index_hash) = self.locate(hash, || self.shared.hashing.secret_hash(key));
             let page = &self.pages[number as usize];
-            if page.subtable().is_none() && page.has_many_collisions(&self.shared, index_hash) {
+            let is_in_subtable = page.subtable().is_some();
+            if !is_in_subtable && page.has_many_collisions(&self.shared, index_hash) {
                 self.split_or_convert(number);
                 continue;
             }
@@ -558,6 +560,9 @@ impl Table {
                 self.totals.keys += 1;
                 self.totals.sum += i128::from(state.count);
                 self.keys_peak = self.keys_peak.max(self.totals.keys);
+                if is_in_subtable {
+                    self.add_to_hash_order(hash, key);
+                }
 
                 let page = &self.pages[number as usize];
                 if page.is_nearly_full(&self.shared) {
@@ -673,6 +678,9 @@ impl Table {
         if self.held_back.is_some() {
             self.note_deleted_if_hidden(entry_ref, hash, key);
         }
+        if self.pages[number as usize].subtable().is_some() {
+            self.remove_from_hash_order(hash, key);
+        }
         self.totals.keys -= 1;
         self.totals.sum -= i128::from(self.entry(entry_ref).count);
         self.change_page(number, |page, _| page.remove(index_hash, entry_ref.offset, key));
@@ -753,6 +761,7 @@ impl Table {
                 let subtable = self.subtables.len() as u32;
                 let (prefix, depth) = (page.prefix(), page.depth());
                 self.change_page(number, |page, shared| page.begin_subtable(shared, subtable));
+                self.add_page_to_hash_order(number as usize);
                 let directory = Directory::new(number);
                 self.page_bytes += directory.heap_bytes();
                 self.subtables.push(Subtable { prefix, depth, directory });
@@ -862,6 +871,7 @@ impl Table {
             "the savings are those of the pages"
         );
         self.shared.compressor.invariants(&self.pages);
+        self.hash_order_invariants();
     }
 }
 

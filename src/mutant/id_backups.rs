@@ -6,6 +6,7 @@ use super::Mutant;
 pub const ID_BACKUPS: &[Mutant] = &[
     Mutant { name: "ttls-begin-at-arrival", what: "an event that is dated ahead loses its id before it is too old" },
     Mutant { name: "ranges-end-within-a-hash", what: "two keys with the same hash are read at different log indexes" },
+    Mutant { name: "ranges-end-within-a-group", what: "a backup has a linked call for only some of its keys" },
     Mutant { name: "ids-saved-for-one-key-of-a-hash", what: "only one of the keys with the same hash gets its ids" },
     Mutant { name: "id-reads-end-with-the-shard", what: "after a split, a backup lacks the ids of the upper child" },
     Mutant { name: "restored-ids-have-foreign-hashes", what: "restored ids have the hashes of another routing seed" },

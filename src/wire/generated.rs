@@ -20086,6 +20086,7 @@ impl<'a> RangeReply<'a> {
   pub const VT_NEXT_TABLE: ::flatbuffers::VOffsetT = 26;
   pub const VT_DEADLINES: ::flatbuffers::VOffsetT = 28;
   pub const VT_HAS_IDS: ::flatbuffers::VOffsetT = 30;
+  pub const VT_METERING: ::flatbuffers::VOffsetT = 32;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -20110,6 +20111,7 @@ impl<'a> RangeReply<'a> {
     builder.add_periods_kept(args.periods_kept);
     builder.add_period_seconds(args.period_seconds);
     builder.add_shard(args.shard);
+    builder.add_metering(args.metering);
     builder.add_has_ids(args.has_ids);
     builder.finish()
   }
@@ -20222,6 +20224,14 @@ impl<'a> RangeReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(RangeReply::VT_HAS_IDS, Some(false)).unwrap()}
   }
+  /// The role of the table's namespace, which decides how its keys are hashed.
+  #[inline]
+  pub fn metering(&self) -> Metering {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<Metering>(RangeReply::VT_METERING, Some(Metering::Off)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for RangeReply<'_> {
@@ -20245,6 +20255,7 @@ impl ::flatbuffers::Verifiable for RangeReply<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<TableId>>("next_table", Self::VT_NEXT_TABLE, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
      .verify_field::<bool>("has_ids", Self::VT_HAS_IDS, false)?
+     .verify_field::<Metering>("metering", Self::VT_METERING, false)?
      .finish();
     Ok(())
   }
@@ -20264,6 +20275,7 @@ pub struct RangeReplyArgs<'a> {
     pub next_table: Option<::flatbuffers::WIPOffset<TableId<'a>>>,
     pub deadlines: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
     pub has_ids: bool,
+    pub metering: Metering,
 }
 impl<'a> Default for RangeReplyArgs<'a> {
   #[inline]
@@ -20283,6 +20295,7 @@ impl<'a> Default for RangeReplyArgs<'a> {
       next_table: None,
       deadlines: None,
       has_ids: false,
+      metering: Metering::Off,
     }
   }
 }
@@ -20349,6 +20362,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RangeReplyBuilder<'a, 'b, A> 
     self.fbb_.push_slot::<bool>(RangeReply::VT_HAS_IDS, has_ids, false);
   }
   #[inline]
+  pub fn add_metering(&mut self, metering: Metering) {
+    self.fbb_.push_slot::<Metering>(RangeReply::VT_METERING, metering, Metering::Off);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RangeReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     RangeReplyBuilder {
@@ -20383,6 +20400,7 @@ impl ::core::fmt::Debug for RangeReply<'_> {
       ds.field("next_table", &self.next_table());
       ds.field("deadlines", &self.deadlines());
       ds.field("has_ids", &self.has_ids());
+      ds.field("metering", &self.metering());
       ds.finish()
   }
 }
@@ -20609,6 +20627,7 @@ impl<'a> ::flatbuffers::Follow<'a> for ReadCatalog<'a> {
 impl<'a> ReadCatalog<'a> {
   pub const VT_AFTER: ::flatbuffers::VOffsetT = 4;
   pub const VT_KNOWS_CLOSED_PERIODS: ::flatbuffers::VOffsetT = 6;
+  pub const VT_KNOWS_METERING: ::flatbuffers::VOffsetT = 8;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -20621,6 +20640,7 @@ impl<'a> ReadCatalog<'a> {
   ) -> ::flatbuffers::WIPOffset<ReadCatalog<'bldr>> {
     let mut builder = ReadCatalogBuilder::new(_fbb);
     if let Some(x) = args.after { builder.add_after(x); }
+    builder.add_knows_metering(args.knows_metering);
     builder.add_knows_closed_periods(args.knows_closed_periods);
     builder.finish()
   }
@@ -20642,6 +20662,14 @@ impl<'a> ReadCatalog<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(ReadCatalog::VT_KNOWS_CLOSED_PERIODS, Some(false)).unwrap()}
   }
+  /// Whether the client backs up and restores metered namespaces. Otherwise the call is refused if there is one.
+  #[inline]
+  pub fn knows_metering(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(ReadCatalog::VT_KNOWS_METERING, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ReadCatalog<'_> {
@@ -20653,6 +20681,7 @@ impl ::flatbuffers::Verifiable for ReadCatalog<'_> {
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("after", Self::VT_AFTER, false)?
      .verify_field::<bool>("knows_closed_periods", Self::VT_KNOWS_CLOSED_PERIODS, false)?
+     .verify_field::<bool>("knows_metering", Self::VT_KNOWS_METERING, false)?
      .finish();
     Ok(())
   }
@@ -20660,6 +20689,7 @@ impl ::flatbuffers::Verifiable for ReadCatalog<'_> {
 pub struct ReadCatalogArgs<'a> {
     pub after: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub knows_closed_periods: bool,
+    pub knows_metering: bool,
 }
 impl<'a> Default for ReadCatalogArgs<'a> {
   #[inline]
@@ -20667,6 +20697,7 @@ impl<'a> Default for ReadCatalogArgs<'a> {
     ReadCatalogArgs {
       after: None,
       knows_closed_periods: false,
+      knows_metering: false,
     }
   }
 }
@@ -20683,6 +20714,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ReadCatalogBuilder<'a, 'b, A>
   #[inline]
   pub fn add_knows_closed_periods(&mut self, knows_closed_periods: bool) {
     self.fbb_.push_slot::<bool>(ReadCatalog::VT_KNOWS_CLOSED_PERIODS, knows_closed_periods, false);
+  }
+  #[inline]
+  pub fn add_knows_metering(&mut self, knows_metering: bool) {
+    self.fbb_.push_slot::<bool>(ReadCatalog::VT_KNOWS_METERING, knows_metering, false);
   }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ReadCatalogBuilder<'a, 'b, A> {
@@ -20704,6 +20739,7 @@ impl ::core::fmt::Debug for ReadCatalog<'_> {
     let mut ds = f.debug_struct("ReadCatalog");
       ds.field("after", &self.after());
       ds.field("knows_closed_periods", &self.knows_closed_periods());
+      ds.field("knows_metering", &self.knows_metering());
       ds.finish()
   }
 }

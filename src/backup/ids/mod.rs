@@ -19,6 +19,8 @@ mod keyless;
 mod queue;
 mod walk;
 
+use crate::types::metering::Metering;
+
 pub use block::IdBlock;
 pub use keyless::KeylessIds;
 pub use queue::IdQueue;
@@ -27,6 +29,14 @@ pub use walk::{IdWalk, Row};
 /// A hash with more keys is *crowded*, and its ids are left out. Only keys that were chosen to collide do that. Without
 /// a limit, they could multiply the size of a backup by thousands.
 pub const HASH_KEYS_MAX: usize = 4;
+/// The same in a metered namespace or a companion. Only 29 bits tell the keys of a group apart, so five can share a hash
+/// by chance. In a group of 100 million keys, the chance that any hash has more than this many is below 10⁻¹⁸.
+pub const GROUPED_HASH_KEYS_MAX: usize = 16;
+
+/// The most keys that a hash can have without being crowded.
+pub(crate) fn hash_keys_max(metering: Metering) -> usize {
+    if metering == Metering::Off { HASH_KEYS_MAX } else { GROUPED_HASH_KEYS_MAX }
+}
 
 /// The event ids that a backup or a salvage could not save.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,9 +47,9 @@ pub struct IdsLeftOut {
 
 impl IdsLeftOut {
     /// Notes an id whose hash has this many keys. Returns whether it is left out.
-    pub fn note(&mut self, keys: usize) -> bool {
-        self.has_crowded |= keys > HASH_KEYS_MAX;
-        keys > HASH_KEYS_MAX
+    pub fn note(&mut self, keys: usize, keys_max: usize) -> bool {
+        self.has_crowded |= keys > keys_max;
+        keys > keys_max
     }
 
     /// The lines of the report.

@@ -31,8 +31,8 @@ impl IdQueue {
 
     /// Adds ids, each with its key, for a namespace of that cluster.
     pub fn push<'a>(&mut self, to: &Namespace, period: u64, ids: impl Iterator<Item = (&'a [u8], EventRecord)>) {
-        let seed = to.id.routing_seed(self.routing_seed) ^ u64::from(mutant!("restored-ids-have-foreign-hashes"));
-        self.push_hashed(to, period, ids.map(|(key, id)| (KeyHash::of(seed, key), id)).collect());
+        let hasher = to.hasher(self.routing_seed ^ u64::from(mutant!("restored-ids-have-foreign-hashes")));
+        self.push_hashed(to, period, ids.map(|(key, id)| (hasher.hash(key), id)).collect());
     }
 
     /// The same for ids under the hashes that their keys have in that namespace.

@@ -3,7 +3,7 @@
 //! Keys and ids both come in the order of their hashes. If two keys have the same hash, the ids of that hash are read
 //! again for the second key. So the keys fall into *runs* of different hashes, and each run has its own reads.
 
-use super::{HASH_KEYS_MAX, IdsLeftOut};
+use super::{IdsLeftOut, hash_keys_max};
 use crate::backup::BadReply;
 use crate::mutant::mutant;
 use crate::types::event::{EventDigest, EventRecord};
@@ -27,6 +27,8 @@ pub enum Row {
 pub struct IdWalk {
     /// The hash of each key.
     hashes: Vec<KeyHash>,
+    /// A hash with more keys is crowded.
+    keys_max: usize,
     /// The positions of the keys that the present run has not returned yet.
     run: std::ops::Range<usize>,
     /// The last hash that the range read has covered.
@@ -41,11 +43,12 @@ impl IdWalk {
     #[must_use]
     pub fn after(routing_seed: u64, read: &ReadRange, reply: &RangeReply) -> Option<IdWalk> {
         let reply = reply.has_ids.then_some(reply)?;
-        let seed = read.table.0.routing_seed(routing_seed);
+        let hasher = reply.metering.hasher(read.table.0, routing_seed);
         let last_hash = reply.last_hash_read();
-        let hashes = reply.keys.iter().map(|key| KeyHash::of(seed, key)).collect();
+        let hashes = reply.keys.iter().map(|key| hasher.hash(key)).collect();
         let continued = (!read.from.key.is_empty()).then_some(read.from.hash);
-        let mut walk = IdWalk { hashes, run: 0..0, last_hash, continued, request: None };
+        let keys_max = hash_keys_max(reply.metering);
+        let mut walk = IdWalk { hashes, keys_max, run: 0..0, last_hash, continued, request: None };
         let request = ReadEventIds { table: read.table, up_to: reply.applied.index, ..ReadEventIds::default() };
         walk.begin_run(request, read.from.hash);
         Some(walk)
@@ -81,7 +84,7 @@ impl IdWalk {
             match self.keys_with(hash) {
                 0 if mutant!("keyless-ids-left-out") => {}
                 0 => rows.push(Row::Keyless(hash, id)),
-                keys if left_out.note(keys) => {}
+                keys if left_out.note(keys, self.keys_max) => {}
                 _ => rows.push(Row::Id(id)),
             }
         }
@@ -99,7 +102,7 @@ impl IdWalk {
 
     /// The number of keys with a hash, as far as it matters.
     fn keys_with(&self, hash: KeyHash) -> usize {
-        let rest = self.hashes[self.hashes.partition_point(|other| *other < hash)..].iter().take(HASH_KEYS_MAX + 1);
+        let rest = self.hashes[self.hashes.partition_point(|other| *other < hash)..].iter().take(self.keys_max + 1);
         if self.continued == Some(hash) { usize::MAX } else { rest.take_while(|other| **other == hash).count() }
     }
 
@@ -109,7 +112,7 @@ impl IdWalk {
         let hashes = &self.hashes;
         let repeats = |at: &usize| {
             hashes[*at] == hashes[at - 1]
-                && self.keys_with(hashes[*at]) <= HASH_KEYS_MAX
+                && self.keys_with(hashes[*at]) <= self.keys_max
                 && !mutant!("ids-saved-for-one-key-of-a-hash")
         };
         let end = (start + 1..hashes.len()).find(repeats);

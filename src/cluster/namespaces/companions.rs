@@ -33,7 +33,7 @@ impl Namespaces {
     }
 
     /// The numbers of the companions of a namespace; none unless it is metered.
-    pub(super) fn companions_of(&self, id: NamespaceId) -> impl Iterator<Item = NamespaceId> + use<> {
+    pub(crate) fn companions_of(&self, id: NamespaceId) -> impl Iterator<Item = NamespaceId> + use<> {
         let is_metered = self.find(id).is_some_and(|namespace| namespace.metering == Metering::Usage);
         Metering::COMPANIONS.into_iter().filter(move |_| is_metered).map(move |companion| companion.id(id))
     }

@@ -35,6 +35,11 @@ impl Extent {
         valid(self.position, self.depth) && self.second.is_none_or(|(prefix, depth)| valid(prefix, depth))
     }
 
+    /// The position after the page, or after its whole subtable; `None` after the last.
+    pub(in crate::counters) fn next_position(self) -> Option<u64> {
+        end(self.position, self.depth)
+    }
+
     fn start(self) -> Cursor {
         Cursor { position: self.position, second: self.second.map_or(0, |(prefix, _)| prefix) }
     }
@@ -45,7 +50,7 @@ impl Extent {
         {
             return Some(Cursor { position: self.position, second });
         }
-        end(self.position, self.depth).map(|position| Cursor { position, second: 0 })
+        self.next_position().map(|position| Cursor { position, second: 0 })
     }
 }
 
@@ -193,7 +198,7 @@ impl TableRestore {
         let counters = counters.map(|(key, state)| check(key).map(|()| (key, state)));
         let page = Page::of_counters(&self.table.shared, place, changed, keys, counters)?;
         let plain_bytes = page.plain_bytes();
-        self.append(extent, page);
+        self.append_restored(extent, page);
 
         // Restored pages may never grow, and so never be encoded again. They cannot wait for a training in steps.
         let shared = &self.table.shared;
@@ -217,7 +222,7 @@ impl TableRestore {
             each(key, state);
             check(key)
         })?;
-        self.append(extent, page);
+        self.append_restored(extent, page);
         Ok(extent.start())
     }
 
@@ -309,6 +314,11 @@ impl TableRestore {
         let subtable = self.subtable_of(extent)?;
         self.subtable_slot_values[subtable as usize].push(SlotValue { prefix, depth, value: number });
         Ok(PagePlace { subtable: Some(subtable), prefix, depth })
+    }
+
+    fn append_restored(&mut self, extent: Extent, page: Page) {
+        self.append(extent, page);
+        self.table.add_page_to_hash_order(self.table.pages.len() - 1);
     }
 
     fn append(&mut self, extent: Extent, page: Page) {

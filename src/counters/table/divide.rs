@@ -49,7 +49,10 @@ impl Table {
         for extent in siblings(cut).rev().filter(|sibling| sibling.position > cut.position) {
             lower.adopt(extent, empty(extent));
         }
-        [lower.assemble(), upper.assemble()]
+        let (mut lower, mut upper) = (lower.assemble(), upper.assemble());
+        upper.hash_order = self.hash_order.split_off(upper_first);
+        lower.hash_order = mem::take(&mut self.hash_order);
+        [lower, upper]
     }
 }
 

@@ -33,6 +33,6 @@ impl DroppedCounters {
             page.release(&table.shared);
         }
         table.page_bytes -= freed;
-        !table.pages.is_empty()
+        !table.pages.is_empty() || table.hash_order.free(SLICE_BYTES)
     }
 }

@@ -6,6 +6,7 @@ use crate::store::calls::{CallError, Handled};
 use crate::store::meta::MetaShard;
 use crate::types::error::ErrorCode;
 use crate::types::limits::{SESSION_NAMES_MAX, SESSIONS_LISTED_MAX};
+use crate::types::metering::Metering;
 use crate::types::warning::{Warning, WarningKind};
 use crate::wire::calls::backups::{CatalogReply, ReadFullCatalog, RestoreNames};
 
@@ -17,6 +18,12 @@ pub(crate) fn read_catalog(store: &mut Store, position: usize, call: &ReadFullCa
 
     let replica = &store.replicas[position];
     let MetaShard { registry, cluster, .. } = replica.machine.meta().ok_or(ErrorCode::WrongShard)?;
+    if call.lacks_metering && cluster.namespaces().staying().any(|one| one.metering != Metering::Off) {
+        let text = "the cluster has a metered namespace, which this version of dkc can neither back up nor restore; \
+                    upgrade dkc";
+        return Err(CallError::Refused(ErrorCode::Refused, text.to_owned()));
+    }
+
     let mut rest = registry.saved_names(&call.after);
     let names = rest.by_ref().take(SESSIONS_LISTED_MAX).collect();
     let is_last = rest.next().is_none();

@@ -22,18 +22,22 @@ use crate::types::session::namespace_of_session;
 pub(super) fn change_cluster(meta: &mut MetaShard, command: &ClusterCommand) -> Result<NodeNumber, ChangeError> {
     let before = meta.cluster.namespaces().revision();
     let namespaces_before = meta.cluster.namespaces().all().len();
-    let deleted_name = match *command {
+    let deleted = match *command {
+        ClusterCommand::Change(ClusterChange::DropNamespace(id)) => {
+            meta.cluster.namespaces().companions_of(id).chain([id]).collect()
+        }
         ClusterCommand::Change(
             ClusterChange::ClearNamespace { id, .. }
             | ClusterChange::DeleteSet { id, .. }
-            | ClusterChange::DropNamespace(id)
             | ClusterChange::DropPlainNamespace(id),
-        ) => meta.cluster.namespaces().find(id).map(|namespace| namespace.name.clone()),
-        _ => None,
+        ) => vec![id],
+        _ => Vec::new(),
     };
+    let name_of = |id| meta.cluster.namespaces().find(id).map(|namespace| namespace.name.clone());
+    let deleted_names: Vec<String> = deleted.into_iter().filter_map(name_of).collect();
     let result = meta.cluster.apply(command);
-    if let Some(name) = deleted_name.filter(|_| meta.cluster.namespaces().revision() != before) {
-        restores::end_in_namespace(meta, &name);
+    if meta.cluster.namespaces().revision() != before {
+        deleted_names.iter().for_each(|name| restores::end_in_namespace(meta, name));
     }
 
     let namespaces = meta.cluster.namespaces();

@@ -25,7 +25,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use crate::backup::{Freshness, HASH_KEYS_MAX, Header, IdsLeftOut, Range, Table, Totals, Writer};
+use crate::backup::{Freshness, Header, IdsLeftOut, Range, Table, Totals, Writer, hash_keys_max};
 use crate::cluster::FoundingMap;
 use crate::cluster::state::ClusterState;
 use crate::counters::{HashSecret, Pool};
@@ -217,6 +217,7 @@ impl<W: Write> Salvage<W> {
 
             // An event id knows only the hash of its key. So count the keys of each hash that has ids. The ids are left
             // out if it has too many.
+            let keys_max = hash_keys_max(table.metering);
             let mut owners: BTreeMap<KeyHash, usize> = BTreeMap::new();
             owners.extend(ids_in(first, last).map(|id| (id.hash, 0)));
             if !owners.is_empty() {
@@ -228,14 +229,14 @@ impl<W: Write> Salvage<W> {
             for id in ids_in(first, last) {
                 match owners[&id.hash] {
                     0 => self.writer.add_keyless_id(name, (id.hash, id.record))?,
-                    keys => _ = self.ids_left_out.note(keys),
+                    keys => _ = self.ids_left_out.note(keys, keys_max),
                 }
             }
 
             for counter in table.counters.counters_in(HashRange { first, last }) {
                 let state = KeyState { count: counter.count, deadline: counter.deadline };
                 counter.key.with(|key| self.writer.add(name, key, state))?;
-                if owners.get(&counter.hash).is_some_and(|keys| *keys <= HASH_KEYS_MAX) {
+                if owners.get(&counter.hash).is_some_and(|keys| *keys <= keys_max) {
                     ids_in(counter.hash, counter.hash).try_for_each(|id| self.writer.add_id(id.record))?;
                 }
                 keys += 1;

@@ -117,7 +117,7 @@ fn users_outlive_a_restart_and_hashes_are_listed_only_on_request() {
 #[test]
 fn a_client_whose_backup_would_be_incomplete_gets_no_catalog() {
     let mut host = start(MemoryDir::default());
-    let mut read = |is_outdated| call(&mut host, ReadFullCatalog { after: Vec::new(), is_outdated }).err();
+    let mut read = |is_outdated| call(&mut host, ReadFullCatalog { is_outdated, ..ReadFullCatalog::default() }).err();
     assert_eq!([read(true), read(false)], [Some(ErrorCode::Refused), None]);
 }
 

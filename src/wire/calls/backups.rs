@@ -10,6 +10,7 @@ use crate::types::ids::{
 };
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{KEY_BYTES_MAX, NAMESPACES_MAX, SESSION_NAME_BYTES_MAX, SESSIONS_LISTED_MAX};
+use crate::types::metering::Metering;
 use crate::types::namespace::{Namespace, Periods};
 use crate::types::session::{ClosedSession, InputProgress, SavedName};
 use crate::wire::client::{cluster, namespaces};
@@ -60,6 +61,8 @@ pub struct RangeReply {
     pub applied: EntryId,
     /// The periods that the table was created with.
     pub periods: Option<Periods>,
+    /// The role of the table's namespace, which decides how its keys are hashed.
+    pub metering: Metering,
     /// The last clear of the namespace that the shard has applied.
     pub cleared: Revision,
     /// All keys up to `next`. There may be none although more follow.
@@ -102,13 +105,15 @@ pub struct ReadFullCatalog {
     pub after: Vec<u8>,
     /// Whether the client is too old to save all that a cluster has. It is refused.
     pub is_outdated: bool,
+    /// Whether the client knows no metered namespaces. It is refused if the cluster has one.
+    pub lacks_metering: bool,
 }
 
 impl ReadFullCatalog {
     /// Reads the session names after this one.
     #[must_use]
     pub fn after(name: Vec<u8>) -> ReadFullCatalog {
-        ReadFullCatalog { after: name, is_outdated: false }
+        ReadFullCatalog { after: name, ..ReadFullCatalog::default() }
     }
 }
 
@@ -219,6 +224,7 @@ impl Payload for RangeReply {
             next: self.next.as_ref().map(|next| create_position(&mut builder, next)),
             next_table: self.next_table.map(|next| create_table_id(&mut builder, next)),
             has_ids: self.has_ids,
+            metering: fb::Metering(self.metering as u8),
         };
         let table = fb::RangeReply::create(&mut builder, &args);
         finish(builder, table)
@@ -233,6 +239,7 @@ impl Payload for RangeReply {
             last_hash: KeyHash(table.last_hash()),
             applied: EntryId { term: Term(table.applied_term()), index: Index(table.applied_index()) },
             periods: Periods::of_numbers(table.period_seconds(), table.periods_kept()),
+            metering: namespaces::decode_metering(table.metering().0)?,
             cleared: Revision(table.cleared()),
             deadlines: deadlines(table.deadlines(), keys.len())?,
             keys,
@@ -248,7 +255,11 @@ impl Payload for ReadFullCatalog {
     fn encode(&self) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::new();
         let after = Some(create_bytes(&mut builder, &self.after));
-        let args = fb::ReadCatalogArgs { after, knows_closed_periods: !self.is_outdated };
+        let args = fb::ReadCatalogArgs {
+            after,
+            knows_closed_periods: !self.is_outdated,
+            knows_metering: !self.lacks_metering,
+        };
         let table = fb::ReadCatalog::create(&mut builder, &args);
         finish(builder, table)
     }
@@ -256,7 +267,11 @@ impl Payload for ReadFullCatalog {
     fn decode(bytes: &[u8]) -> Result<ReadFullCatalog, PayloadError> {
         let table: fb::ReadCatalog<'_> = root(bytes, 1)?;
         let after = limited(table.after(), "bytes of a session name", SESSION_NAME_BYTES_MAX)?;
-        Ok(ReadFullCatalog { after, is_outdated: !table.knows_closed_periods() })
+        Ok(ReadFullCatalog {
+            after,
+            is_outdated: !table.knows_closed_periods(),
+            lacks_metering: !table.knows_metering(),
+        })
     }
 }
 

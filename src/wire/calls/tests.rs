@@ -105,12 +105,13 @@ fn the_calls_of_backups_round_trip_and_survive_damage() {
         counts: vec![-1, 7],
         next: Some(from),
         next_table: Some(table),
+        metering: crate::types::metering::Metering::TopUps,
         ..RangeReply::default()
     });
     let input = Some(InputProgress { digest: 8, is_complete: true });
     let saved = |closed| SavedName { name: b"job".to_vec(), session: SessionId(3), closed };
     let names = vec![saved(None), saved(Some(ClosedSession { progress: Sequence(4), input }))];
-    check(&AnyControl::from(ReadFullCatalog { after: b"a".to_vec(), is_outdated: true }));
+    check(&AnyControl::from(ReadFullCatalog { after: b"a".to_vec(), is_outdated: true, lacks_metering: true }));
     let closing = Closing {
         through: Some(UnixSeconds(0)),
         reopened: None,

@@ -2,6 +2,7 @@
 
 mod backups;
 mod event_ids;
+mod groups;
 mod rebuild;
 mod replica_checks;
 mod salvage;

@@ -80,9 +80,7 @@ fn check_selection(file: &[u8], summary: Summary) {
             Item::Block(mut block) => {
                 let source = SourceId { file: 0, range: ranges - 1 };
                 selection.filter(source, &mut block);
-                for hash in
-                    block.keys.iter().map(|key| KeyHash::of(block.table.scope.namespace.routing_seed(seed), key))
-                {
+                for hash in block.keys.iter().map(|key| block.table.scope.hasher(seed).hash(key)) {
                     assert!(
                         spans
                             .iter()

@@ -4,7 +4,9 @@ use crate::load::key_list::KeyList;
 use crate::load::mix::Operation;
 use crate::load::stream::{KeyColumn, first_number};
 use crate::plan::Plan;
-use dkc::types::ids::{KeyHash, NamespaceId, NodeId};
+use dkc::types::ids::{KeyHash, NodeId};
+use dkc::types::metering::KeyHasher;
+use dkc::types::namespace::Namespace;
 use dkc::wire::client::{StoreAddress, Welcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -61,6 +63,7 @@ pub(crate) fn await_leaders(
 #[derive(Clone, Debug)]
 pub(crate) struct Owners {
     routing_seed: u64,
+    hasher: KeyHasher,
     /// Start of each range of hashes, and the position of its store; sorted.
     ranges: Vec<(KeyHash, usize)>,
     /// The counters of each store. Empty if they are not listed.
@@ -87,12 +90,13 @@ impl Owners {
             idle.is_none() && !ranges.is_empty(),
             "a store of the cluster leads no shard, so a routed connection to it would have no keys to send"
         );
-        Ok(Owners { routing_seed: welcome.routing_seed, ranges, counters: Vec::new(), buckets: Vec::new() })
+        let routing_seed = welcome.routing_seed;
+        Ok(Owners { routing_seed, hasher: routing_seed.into(), ranges, counters: Vec::new(), buckets: Vec::new() })
     }
 
     /// The owners of a namespace's keys. Each namespace hashes them with a seed of its own.
-    pub(crate) fn within(self, namespace: NamespaceId) -> Owners {
-        Owners { routing_seed: namespace.routing_seed(self.routing_seed), ..self }
+    pub(crate) fn within(self, namespace: &Namespace) -> Owners {
+        Owners { hasher: namespace.hasher(self.routing_seed), ..self }
     }
 
     /// Number of stores. Each of them owns some keys.
@@ -140,7 +144,7 @@ impl Owners {
     /// The positions of the shard and of the store that own a key.
     #[inline]
     pub(crate) fn of_key(&self, key: &[u8]) -> (usize, usize) {
-        let hash = KeyHash::of(self.routing_seed, key);
+        let hash = self.hasher.hash(key);
         let shard = self.ranges.partition_point(|(start, _)| *start <= hash).saturating_sub(1);
         (shard, self.ranges[shard].1)
     }

@@ -116,7 +116,7 @@ pub(crate) fn run(plan: &mut Plan) -> anyhow::Result<Outcome> {
 /// Lets each connection send only the keys of its store. Returns the addresses of the stores that lead shards.
 fn route(plan: &mut Plan, map: &Welcome, control: &Connection) -> anyhow::Result<Vec<String>> {
     let leaders = leaders_of(map);
-    let owners = Owners::of(&leaders)?.within(plan.namespace.id).with_listed_keys(plan);
+    let owners = Owners::of(&leaders)?.within(&plan.namespace).with_listed_keys(plan);
     plan.fit_to_stores(owners.stores());
     plan.owners = Some(Arc::new(owners));
     if are_stores_reachable(plan, control) {
@@ -142,7 +142,7 @@ fn batch_by_shard(plan: &mut Plan, welcome: &Welcome) -> Option<Vec<String>> {
     let leaders = leaders_of(welcome);
     // A server that has just started may still name a leader on a node that was removed.
     let owners = Owners::of(&leaders).ok()?;
-    (plan.owners, plan.by_shard) = (Some(Arc::new(owners.within(plan.namespace.id))), true);
+    (plan.owners, plan.by_shard) = (Some(Arc::new(owners.within(&plan.namespace))), true);
     Some(addresses_of(&leaders))
 }
 
