@@ -84,8 +84,8 @@ impl Checkpoints {
         if draining {
             return self.transfers.deadline();
         }
-        let own = self.scheduler.deadline(now).into_iter().chain(self.purge.deadline().filter(|at| now < *at));
-        own.chain(self.transfers.deadline()).min()
+        let purge = self.purge.deadline().filter(|at| now < *at);
+        Micros::earliest([self.scheduler.deadline(now), purge, self.transfers.deadline()])
     }
 
     /// Begins a purge of deleted keys, if one is due. `plain_bytes` is the size of all states.

@@ -150,9 +150,6 @@ use split::Splits;
 pub use recovery::digest_of_log;
 pub use recovery::{RecoveredShard, RecoveryReport};
 
-/// The lists of an output keep room for this many items.
-const OUTPUT_ITEMS_KEPT: usize = 1_024;
-
 /// The configuration of a store.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
@@ -323,9 +320,10 @@ pub struct Store {
     /// Set by [`Input::Drain`].
     shutdown: Option<Shutdown>,
     now: Micros,
-    output: Output,
+    /// It is boxed because it changes hands several times in each turn.
+    output: Box<Output>,
     /// Empty buffers for the next output.
-    spare_output: Output,
+    spare_output: Option<Box<Output>>,
     entry_results: EntryResults,
     /// What the entries of the leaders here have done to holds since the start.
     hold_counts: HoldCounts,
@@ -418,8 +416,8 @@ impl Store {
             elections: Elections::default(),
             shutdown: None,
             now,
-            output: Output::default(),
-            spare_output: Output::default(),
+            output: Box::default(),
+            spare_output: None,
             entry_results: EntryResults::default(),
             hold_counts: HoldCounts::default(),
             relief: counting::held_back::Relief::default(),
@@ -525,7 +523,7 @@ impl Store {
     }
 
     /// What the runtime has to do about everything stepped since the last call.
-    pub fn take_output(&mut self) -> Output {
+    pub fn take_output(&mut self) -> Box<Output> {
         // Finish what the disk has made durable. That answers parts, and makes room for new proposals.
         if self.wal.poisoned().is_none() {
             self.release_synced();
@@ -558,34 +556,29 @@ impl Store {
         }
 
         // Disk operations come last, so that a write that begins now includes the records of the steps above.
-        let mut output = std::mem::replace(&mut self.output, std::mem::take(&mut self.spare_output));
+        let mut output = std::mem::replace(&mut self.output, self.spare_output.take().unwrap_or_default());
         self.wal.take_ops(self.now, &mut output.disk);
         self.checkpoints.take_output(self.now, self.wal.has_durable_segment(), &mut output);
         output.has_background_work = self.has_background_work() || self.has_deferred_upkeep();
 
         // The runtime sleeps until the earliest deadline. A timer that is missing here would never run in an idle
         // store.
-        let own = self.schedule.deadline(self.now);
-        let commit_updates = if mutant!("commit-updates-wake-nobody") { None } else { self.outbox.deadline() };
-        let checkpoints = self.checkpoints.deadline(self.now, self.shutdown.is_some());
-        let clock = self.clock.deadline(self.now, &self.cluster);
-        let controller = self.controller_deadline().into_iter().chain(clock).chain(self.announcements.deadline()).min();
-        let flow = if self.wal.poisoned().is_none() { self.flow.deadline() } else { None };
-        let deadlines = [
-            own,
+        let scans = self.reads.scanning().filter_map(|shard| self.replicas[self.position_of(shard)?].scans.deadline());
+        output.deadline = Micros::earliest([
+            self.schedule.deadline(self.now),
             self.wal.deadline(),
             self.sessions.deadline,
-            checkpoints,
-            commit_updates,
-            controller,
-            flow,
+            self.checkpoints.deadline(self.now, self.shutdown.is_some()),
+            if mutant!("commit-updates-wake-nobody") { None } else { self.outbox.deadline() },
+            self.controller_deadline(),
+            self.clock.deadline(self.now, &self.cluster),
+            self.announcements.deadline(),
+            if self.wal.poisoned().is_none() { self.flow.deadline() } else { None },
             self.relief.run_at,
-        ];
-        let scans = self.reads.scanning().filter_map(|shard| self.replicas[self.position_of(shard)?].scans.deadline());
-        output.deadline = deadlines.into_iter().flatten().chain(scans).chain(self.indexes.deadline()).min();
-        if let Some(until) = self.lingers_until() {
-            output.deadline = Some(output.deadline.map_or(until, |deadline| deadline.min(until)));
-        }
+            scans.min(),
+            self.indexes.deadline(),
+            self.lingers_until(),
+        ]);
 
         // A poisoned log is reported once. The runtime then stops the process.
         if let Some(why) = self.wal.poisoned()
@@ -597,15 +590,9 @@ impl Store {
     }
 
     /// Takes back the buffers of an output that was carried out, to reuse them.
-    pub fn recycle(&mut self, Output { peers, disk, replies, .. }: Output) {
-        fn emptied<T>(mut list: Vec<T>) -> Vec<T> {
-            list.clear();
-            list.shrink_to(OUTPUT_ITEMS_KEPT);
-            list
-        }
-        self.spare_output.peers = emptied(peers);
-        self.spare_output.disk = emptied(disk);
-        self.spare_output.replies = emptied(replies);
+    pub fn recycle(&mut self, mut output: Box<Output>) {
+        output.clear();
+        self.spare_output = Some(output);
     }
 
     /// Takes the log's operations ahead of the rest of the output. [`Store::take_output`] applies the entries that have

@@ -26,6 +26,9 @@ use crate::types::ids::{EntryId, Index, Micros, ReplicaId, Revision, SessionId, 
 use crate::types::location::StoreLocation;
 use crate::wal::DiskOp;
 
+/// The lists of an output keep room for this many items.
+const OUTPUT_ITEMS_KEPT: usize = 1_024;
+
 /// What has happened to replicas, for logs and metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaEvent {
@@ -207,6 +210,44 @@ impl Output {
         if self.broadcasts.last() != Some(&broadcast) {
             self.broadcasts.push(broadcast);
         }
+    }
+
+    /// Empties it, and keeps its buffers.
+    pub(super) fn clear(&mut self) {
+        #[inline(always)]
+        fn empty<T>(list: &mut Vec<T>) {
+            // Most lists are empty, and `clear` would still make a call to drop their items.
+            if !list.is_empty() {
+                list.clear();
+            }
+            list.shrink_to(OUTPUT_ITEMS_KEPT);
+        }
+
+        // The store sets the first two in each output.
+        let Output {
+            has_background_work: _,
+            deadline: _,
+            poisoned,
+            peers,
+            disk,
+            checkpoint,
+            notices,
+            scrub,
+            events,
+            replies,
+            broadcasts,
+            neighbours,
+        } = self;
+        *poisoned = None;
+        empty(peers);
+        empty(disk);
+        empty(checkpoint);
+        empty(notices);
+        empty(scrub);
+        empty(events);
+        empty(replies);
+        empty(broadcasts);
+        empty(neighbours);
     }
 
     /// Whether there is nothing to do but wait.

@@ -317,6 +317,14 @@ impl Micros {
         Micros(self.0.saturating_add(micros))
     }
 
+    /// The earliest of these deadlines, if there is any.
+    #[inline]
+    #[must_use]
+    pub fn earliest<const N: usize>(deadlines: [Option<Micros>; N]) -> Option<Micros> {
+        let earliest = deadlines.iter().fold(u64::MAX, |earliest, at| at.map_or(earliest, |at| earliest.min(at.0)));
+        deadlines.iter().any(Option::is_some).then_some(Micros(earliest))
+    }
+
     /// The first multiple of an interval after this time. Timers that use it fire together.
     #[must_use]
     pub fn next_tick(self, interval_micros: u64) -> Micros {

@@ -124,7 +124,7 @@ impl StoreHost {
     /// Takes an output and does what the store wants done: all disk operations, except those that a slow disk holds
     /// back, and telling the stores of the node, which is this one, about sessions.
     pub fn turn(&mut self) -> Turn {
-        let mut output = self.store.take_output();
+        let mut output = *self.store.take_output();
         let (disk, files) = (std::mem::take(&mut output.disk), std::mem::take(&mut output.checkpoint));
         let about_sessions = |one: &mut Broadcast| !matches!(one, Broadcast::Cluster(_));
         let sessions: Vec<Input> =

@@ -211,7 +211,7 @@ impl Follower {
             self.host.step(Input::Peer(from, PeerMessage::Raft(envelope)));
         }
         assert_eq!(self.store.group(SHARD).expect("it lives here").commit(), matched);
-        self.store.take_output()
+        *self.store.take_output()
     }
 
     /// Steps at each deadline that the store's outputs name, until this time. Returns the appends in all of them.
@@ -224,7 +224,7 @@ impl Follower {
                 _ => return appends,
             }
             self.host.step(Input::Tick);
-            output = self.store.take_output();
+            output = *self.store.take_output();
         }
     }
 }

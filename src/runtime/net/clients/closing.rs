@@ -27,10 +27,7 @@ impl Clients {
     pub fn deadline(&self) -> Option<Micros> {
         let timeout_check = self.timeout_checks.first().map(|&(check_at, _)| check_at);
         let accept_retry = self.listener.as_ref().and_then(Listener::deadline);
-        [timeout_check, self.lingering.deadline(), self.stop_deadline(), accept_retry, self.review_at]
-            .into_iter()
-            .flatten()
-            .min()
+        Micros::earliest([timeout_check, self.lingering.deadline(), self.stop_deadline(), accept_retry, self.review_at])
     }
 
     /// Closes the connections that have timed out, or that the node has no places for.
