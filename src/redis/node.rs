@@ -95,8 +95,8 @@ pub(super) struct Context<'a> {
 impl Context<'_> {
     /// The set with this name, if the user may read it.
     pub(super) fn set(&self, name: &[u8]) -> Option<&Namespace> {
-        let namespace = self.node.namespace(std::str::from_utf8(name).ok()?)?;
-        if self.may(Right::Read, name) { Some(namespace) } else { None }
+        let name = str::from_utf8(name).ok()?;
+        self.node.namespace(name).filter(|_| self.node.may(Right::Read, Some(name)))
     }
 
     /// Whether the user has a right in the set with this name.
