@@ -41,7 +41,9 @@ impl Counters {
                 })
             }
             Wanted::Range { start, rows } => {
-                let query = RankQuery { anchor: Anchor::Offset(start.cast_unsigned()), ties, after: rows };
+                let from_end = || self.table.visible_totals().keys.saturating_sub(start.unsigned_abs());
+                let offset = u64::try_from(start).unwrap_or_else(|_| from_end());
+                let query = RankQuery { anchor: Anchor::Offset(offset), ties, after: rows };
                 self.rank_step(&query, read, context).map(Ranking::from)
             }
             Wanted::Positions(ref positions) => self.positions_step(ties, positions, read, context),

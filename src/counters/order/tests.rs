@@ -188,6 +188,7 @@ impl Subject {
     /// A query about a row, an offset, or both.
     fn wanted(&mut self, (count, key): (i64, Vec<u8>), offset: u64, rows: u32) -> Wanted {
         match self.prng.below(5) {
+            0 if rows.is_multiple_of(3) => Wanted::Range { start: -1 - i64::from(rows), rows },
             0 => Wanted::Range { start: offset as i64, rows },
             1 | 2 => {
                 let mut keys = PackedKeys::default();

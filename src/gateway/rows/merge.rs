@@ -1,4 +1,4 @@
-//! Merges the rows of all shards on either side of a place: the top of the ranking, a key, or a count.
+//! Merges the rows of all shards on either side of a place: an end of the ranking, a key, or a count.
 //!
 //! Each shard is asked for its share and a margin. One whose rows all made it into the answer may have more, and is
 //! asked for twice as many. Its new list replaces the old one, so the answer shows one state of each shard.
@@ -22,6 +22,8 @@ type Row<'a> = (i64, &'a [u8]);
 pub(super) enum Origin {
     /// At the top. The answer skips this many.
     Top(usize),
+    /// At the bottom. The answer has the first so many.
+    Bottom(usize),
     /// Around a place with this count.
     Place(i64, Arc<Around>),
 }
@@ -60,6 +62,7 @@ impl Merge {
         let [before, after] = self.asked.map(|rows| rows as u32);
         let wanted = match &self.origin {
             Origin::Top(_) => Wanted::Range { start: 0, rows: after },
+            Origin::Bottom(_) => Wanted::Range { start: -i64::from(before), rows: before },
             Origin::Place(count, around) => {
                 Wanted::Around(Arc::new(Around { count: Some(*count), before, after, ..Around::clone(around) }))
             }
@@ -68,7 +71,11 @@ impl Merge {
     }
 
     fn precedes_place(&self, row: Row<'_>) -> bool {
-        matches!(&self.origin, Origin::Place(count, around) if self.ties.compare(row, (*count, &around.key)).is_lt())
+        match &self.origin {
+            Origin::Top(_) => false,
+            Origin::Bottom(_) => true,
+            Origin::Place(count, around) => self.ties.compare(row, (*count, &around.key)).is_lt(),
+        }
     }
 
     /// Takes the replies of a step.
@@ -107,11 +114,16 @@ impl Merge {
         Progress::Ask(self.ask(short.into_iter()))
     }
 
-    fn answer(&self, before: &[Row<'_>], after: &[Row<'_>]) -> Ranking {
+    fn answer(&self, mut before: &[Row<'_>], after: &[Row<'_>]) -> Ranking {
         let sum = |of: fn(&Ranking) -> u64| self.lists.iter().map(|list| of(&list.rows)).fold(0, u64::saturating_add);
         let (total, position) = (sum(|rows| rows.total), sum(Ranking::position));
         let (skipped, position, own) = match &self.origin {
             Origin::Top(skipped) => (*skipped, total.min(*skipped as u64), None),
+            Origin::Bottom(rows) => {
+                let position = total.saturating_sub(before.len() as u64);
+                before = &before[..before.len().min(*rows)];
+                (0, position, None)
+            }
             Origin::Place(count, around) => {
                 (0, position, Some((*count, &around.key[..])).filter(|own| !own.1.is_empty()))
             }

@@ -2,7 +2,7 @@
 //!
 //! | query | steps |
 //! |---|---|
-//! | a range near the top | usually one (`merge`) |
+//! | a range near the top, or counted from the bottom and near it | usually one (`merge`) |
 //! | any other range | usually three (`selection`) |
 //! | positions | one, in which all shards count |
 //! | the rows around a place | usually one (`merge`) |
@@ -21,7 +21,8 @@ use crate::types::ids::ShardId;
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::PartScope;
 use crate::types::ranking::{Anchor, Around, Place, Positions, RankQuery, RankWindow, Ranking, TieOrder, Wanted};
-use crate::wire::calls::rows::{RowList, top_for_range};
+use crate::wire::calls::rankings::merge_depth;
+use crate::wire::calls::rows::RowList;
 
 /// What all queries of a request have in common.
 #[derive(Clone, Copy)]
@@ -50,8 +51,12 @@ impl Search {
         let owner = |key: &[u8]| map.shard_of(hasher.hash(key));
         match wanted {
             Wanted::Range { start, rows } => {
-                if let Some(k) = u64::try_from(start).ok().and_then(|start| top_for_range(start, rows)) {
-                    let (merge, asks) = Merge::begin(map, ties, Origin::Top(start as usize), [0, k as usize], margin);
+                if let Some(depth) = merge_depth(start, rows) {
+                    let (origin, sides) = match usize::try_from(start) {
+                        Ok(skipped) => (Origin::Top(skipped), [0, depth as usize]),
+                        Err(_) => (Origin::Bottom(rows as usize), [depth as usize, 0]),
+                    };
+                    let (merge, asks) = Merge::begin(map, ties, origin, sides, margin);
                     return (Search::Merge(merge), asks);
                 }
                 let mut selection = Selection::new(ties, start, rows, margin);

@@ -80,7 +80,7 @@ pub struct RankWindow {
 pub enum Wanted {
     /// Consecutive rows.
     Range {
-        /// How many rows precede the first. For the cluster, a negative number counts from the end: -1 is the last row.
+        /// How many rows precede the first. A negative number counts from the end: -1 is the last row.
         start: i64,
         /// How many rows.
         rows: u32,

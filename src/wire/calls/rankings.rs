@@ -40,6 +40,17 @@ pub struct ReadRankings {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RankingList(pub Vec<Result<Ranking, ErrorCode>>);
 
+/// How many rows from the top, or with a negative `start` from the bottom, a gateway merges for a range. `None` if the
+/// range is so far from that end that a search costs less.
+pub(crate) fn merge_depth(start: i64, rows: u32) -> Option<u32> {
+    let distance = start.unsigned_abs();
+    match distance.checked_sub(rows.into()) {
+        _ if start >= 0 => top_for_range(distance, rows),
+        Some(skipped) => top_for_range(skipped, rows),
+        None => top_for_range(0, distance as u32),
+    }
+}
+
 /// How much of a request's limits some queries take.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct QueryCost {
@@ -55,10 +66,9 @@ impl QueryCost {
     /// The cost of one query.
     #[must_use]
     pub fn of(wanted: &Wanted) -> QueryCost {
-        let is_near_top = |start: i64, rows| u64::try_from(start).ok().and_then(|start| top_for_range(start, rows));
         let merged = |rows: usize| rows * 3 / 2 + MERGE_SPARE_ROWS;
         let (rows, key_bytes) = match wanted {
-            &Wanted::Range { start, rows } => match is_near_top(start, rows) {
+            &Wanted::Range { start, rows } => match merge_depth(start, rows) {
                 Some(k) => (merged(k as usize), 0),
                 None => (range_reserved_rows(rows as usize), 0),
             },

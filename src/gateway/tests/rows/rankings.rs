@@ -33,7 +33,7 @@ impl Cluster {
         });
         let [before, after] = [(); 2].map(|()| self.prng.below(60) as u32);
         match self.prng.below(5) {
-            0 => Wanted::Range { start: before.into(), rows: after + 1 },
+            0 => Wanted::Range { start: i64::from(before) * [1, -1][after as usize % 2], rows: after + 1 },
             1 => Wanted::Range { start: self.prng.below(2 * total + 2) as i64 - total as i64, rows: after + 1 },
             2 => {
                 let places = [Place::Count(count), Place::Row(count, 1), Place::Key(0)];
@@ -70,6 +70,8 @@ fn queries_share_their_parts() {
     cluster.check(&pages);
     assert!(cluster.cost.0 <= 5 * 4, "{} parts", cluster.cost.0);
     cluster.check(&vec![Wanted::Range { start: 0, rows: 10 }; 100]);
+    assert_eq!(cluster.cost.0, 4);
+    cluster.check(&[(-10, 10), (-100, 10), (-3, 10)].map(|(start, rows)| Wanted::Range { start, rows }));
     assert_eq!(cluster.cost.0, 4);
 }
 
