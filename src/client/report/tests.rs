@@ -213,7 +213,7 @@ fn a_listing_replaces_only_costly_rounds_and_is_tried_once() {
     // The second round proves this top with 1,600 candidates.
     let tables = [table((0..1_000).chain([0; 1_000])), table((0..1_000).rev().chain([0; 1_000]))];
     for (keys_max, scans) in [(2_000, 4), (1_999, 2), (1_600, 0)] {
-        assert_eq!(top_within(&tables, 50, keys_max), (Ok(highest(&sums(&tables), 50)), scans), "{keys_max}");
+        assert_eq!(top_within(&tables, 99, keys_max), (Ok(highest(&sums(&tables), 99)), scans), "{keys_max}");
     }
 }
 

@@ -28,8 +28,9 @@ use crate::wire::client::{GetReply, TopKReply};
 use std::cmp::Reverse;
 use std::iter;
 
-/// The first round reads this many times `k` keys of each period.
-const FIRST_DEPTH_FACTOR: u32 = 4;
+/// The first round reads this many times `k + 1` keys of each period. That proves the result unless the counts are
+/// both flat and erratic.
+const FIRST_DEPTH_FACTOR: u32 = 2;
 /// If the lists were too short, the next round reads this many times as many keys.
 const DEPTH_FACTOR: u32 = 8;
 /// With fewer periods, a request for their starts would cost as much as it saves.
@@ -218,7 +219,7 @@ impl TopReport {
     /// The last period is that of `scope`. Fails if an argument breaks a limit.
     pub fn new(scope: Scope, k: u32, periods: u32) -> Result<TopReport, ClientError> {
         check_top_k(k)?;
-        let depth = Depth::new(k * FIRST_DEPTH_FACTOR);
+        let depth = Depth::new((k + 1) * FIRST_DEPTH_FACTOR);
         let walk = PeriodWalk::new(scope, periods)?;
         Ok(TopReport {
             k: k as usize,
