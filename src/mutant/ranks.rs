@@ -25,6 +25,7 @@ pub const RANKS_CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "merges-trust-the-first-share", what: "a shard with more than its share is not asked again" },
     Mutant { name: "queries-overtake-a-miss", what: "a query shows an older state than an earlier one" },
     Mutant { name: "ranks-see-later-writes", what: "a rank in a pipeline reflects the writes behind it" },
+    Mutant { name: "ranks-miss-the-last-write", what: "a rank in a pipeline lacks the write just before it" },
     Mutant { name: "groups-ignore-other-commands", what: "a rank joins writes although a range is between them" },
     Mutant { name: "ranks-pass-a-range", what: "a rank is sent before an earlier range of its set" },
     Mutant { name: "reads-pass-a-wider-range", what: "later reads are answered while a range reads again" },

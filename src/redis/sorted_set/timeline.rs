@@ -70,6 +70,11 @@ impl Moment {
         let Timeline { initial, changes, .. } = &*self.timeline;
         scores[..initial.len()].copy_from_slice(initial);
         let is_earlier = |position: usize| position < self.operations || mutant!("ranks-see-later-writes");
-        changes.iter().take_while(|change| is_earlier(change.0)).for_each(|(_, index, score)| scores[*index] = *score);
+        for (position, index, score) in changes.iter().take_while(|change| is_earlier(change.0)) {
+            if position + 1 == self.operations && mutant!("ranks-miss-the-last-write") {
+                break;
+            }
+            scores[*index] = *score;
+        }
     }
 }

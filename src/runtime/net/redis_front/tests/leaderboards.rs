@@ -115,14 +115,17 @@ impl World {
     }
 }
 
-/// Compares the replies with those of a set in memory, up to the first write of unknown outcome. Returns how many
-/// reads it has checked.
+/// Compares the replies with those of a set in memory, up to the first write of unknown outcome. No later read may be
+/// answered, because that write could still be applied. Returns how many reads it has checked.
 fn check_in_order(mut set: BTreeMap<String, i64>, commands: &[String], replies: &[String]) -> usize {
     assert_eq!(commands.len(), replies.len(), "{replies:?}");
-    let mut checked = 0;
-    for (command, reply) in commands.iter().zip(replies).take_while(|(_, reply)| !reply.starts_with("-UNKNOWN")) {
+    let (mut checked, mut is_in_doubt) = (0, false);
+    for (command, reply) in commands.iter().zip(replies) {
+        let is_read = !command.starts_with("ZINCRBY") && !command.starts_with("ZREM");
+        is_in_doubt |= reply.starts_with("-UNKNOWN");
         let expected = match command.split(' ').collect::<Vec<_>>()[..] {
-            _ if reply.starts_with("-UNAVAILABLE") => continue,
+            _ if reply.starts_with("-UNAVAILABLE") || (is_in_doubt && !is_read) => continue,
+            _ if is_in_doubt => "-UNAVAILABLE".to_owned(),
             ["ZINCRBY", _, delta, member] => {
                 let score = set.entry(member.into()).or_default();
                 *score += delta.parse::<i64>().expect("a number");
@@ -136,7 +139,7 @@ fn check_in_order(mut set: BTreeMap<String, i64>, commands: &[String], replies: 
             }),
             _ => unreachable!("{command}"),
         };
-        checked += usize::from(!command.starts_with("ZINCRBY") && !command.starts_with("ZREM"));
+        checked += usize::from(is_read);
         assert_eq!(*reply, expected, "{command} in {commands:?}");
     }
     checked
@@ -144,7 +147,8 @@ fn check_in_order(mut set: BTreeMap<String, i64>, commands: &[String], replies: 
 
 #[test]
 fn ranks_in_pipelines_reflect_exactly_the_earlier_writes_through_kills_and_splits() {
-    let (mut checked, mut errors) = (0, 0);
+    // The reads that were answered after a fault in their pipeline.
+    let (mut after_kills, mut after_splits, mut unknown) = (0, 0, 0);
     for seed in 0..6 {
         let (mut prng, mut world) = (Prng::new(seed), World::new(3, 1));
         world.fill((0..300).map(|member| member % 40));
@@ -161,24 +165,26 @@ fn ranks_in_pipelines_reflect_exactly_the_earlier_writes_through_kills_and_split
 
             // The fault comes in any turn of the pipeline. The client's own node stays up.
             let (mut turns_left, victim) = (prng.below(9) as i64, 1 + prng.below(2) as usize);
+            let (splits, mut is_before_replies) = (matches!(pipeline, 2 | 7), false);
             world.send(0, &commands);
-            let replies = world.finish(0, |World { cluster, .. }| {
+            let replies = world.finish(0, |World { cluster, connections, .. }| {
                 turns_left -= 1;
-                match (turns_left, pipeline) {
-                    (-1, 2 | 7) => cluster.split_all(),
-                    (-1, _) => cluster.kill(NodeId(victim as u64 + 1)),
-                    _ => {}
+                if turns_left == -1 {
+                    // The first few replies may be those of writes.
+                    is_before_replies = connections[0].out.len() < 100;
+                    if splits { cluster.split_all() } else { cluster.kill(NodeId(victim as u64 + 1)) }
                 }
             });
-            checked += check_in_order(before, &commands, &replies);
-            errors += replies.iter().filter(|reply| reply.starts_with("-U")).count();
+            let checked = check_in_order(before, &commands, &replies);
+            *(if splits { &mut after_splits } else { &mut after_kills }) += if is_before_replies { checked } else { 0 };
+            unknown += replies.iter().filter(|reply| reply.starts_with("-UNKNOWN")).count();
             if world.cluster.down.remove(&victim) {
                 world.cluster.restart(victim);
                 world.cluster.advance(1_000_000);
             }
         }
     }
-    assert!(checked > 1_000 && errors > 0, "{checked} reads were checked, and {errors} commands failed");
+    assert!(after_kills > 100 && after_splits > 100 && unknown > 0, "{after_kills}, {after_splits}, {unknown}");
 }
 
 #[test]
@@ -266,8 +272,13 @@ fn ranks_between_writes_read_the_period_of_the_writes() {
 
 #[test]
 fn wrong_rows_and_ranks_are_noticed() {
-    let tests: [(&str, fn()); 4] = [
+    let tests: [(&str, fn()); 6] = [
         ("ranks-see-later-writes", ranks_in_pipelines_reflect_exactly_the_earlier_writes_through_kills_and_splits),
+        ("ranks-miss-the-last-write", ranks_in_pipelines_reflect_exactly_the_earlier_writes_through_kills_and_splits),
+        (
+            "pipelined-writes-pass-table-reads",
+            ranks_in_pipelines_reflect_exactly_the_earlier_writes_through_kills_and_splits,
+        ),
         ("rows-around-a-key-have-it-twice", a_player_is_among_its_neighbours_exactly_once_while_scores_change),
         ("trims-delete-members-that-have-risen", the_true_top_100_survive_while_50_clients_trim),
         ("merged-ranks-choose-a-period", ranks_between_writes_read_the_period_of_the_writes),
