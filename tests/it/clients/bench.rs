@@ -252,8 +252,8 @@ fn the_top_ten_are_compared_and_drawn_and_their_set_is_dropped() {
 fn commands_are_measured_with_correct_replies_and_drawn() {
     let folder = tempfile::tempdir().unwrap();
     let cases = "rank,deep-rank,rank-with-writes,deep-range,ties,prefix,prefix-small,pipeline,series,submit-and-rank,\
-                 submit-and-size,adjacent-pages,deep-pages,friend-ranks,unchanged-scores,around,shared-ranks,\
-                 page-by-score,profile,member-transactions,capped-board,many-tops,many-sets,top-of-periods";
+                 submit-and-size,adjacent-pages,deep-pages,friend-ranks,unchanged-scores,around,shared-rank,\
+                 score-range,capped-board,bottom,limiter,many-tops,many-sets,top-of-periods";
     let flags = "--fresh --keys 1000 --rounds 1 --turn-millis 10 --save saved.json -- --wal-segment 16MiB";
     let table = bench_in(folder.path(), &format!("commands --cases {cases} {flags}"));
     bench_in(folder.path(), "report saved.json -o chart.svg");

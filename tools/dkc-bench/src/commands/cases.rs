@@ -1,7 +1,7 @@
 //! The cases: their data, their commands, and the correct replies.
 
-use super::pipelines;
 use super::server::Server;
+use super::{libraries, pipelines};
 use crate::compare::redis::{Value, write_command};
 use anyhow::{bail, ensure};
 use clap::ValueEnum;
@@ -58,16 +58,16 @@ pub(super) enum Case {
     UnchangedScores,
     /// A member and five on either side: DKC.AROUND; ZREVRANK and then ZREVRANGE in Redis
     Around,
-    /// A pipeline of 20 times ZSCORE and the ZCOUNT of the higher scores
-    SharedRanks,
-    /// ZREVRANGEBYSCORE with LIMIT 0 25, spread over the set
-    PageByScore,
-    /// A pipeline of ZREVRANK, ZSCORE, ZCARD and ZREVRANGE 0 9
-    Profile,
-    /// A pipeline of 20 times MULTI, ZINCRBY, ZSCORE and EXEC
-    MemberTransactions,
-    /// A pipeline of ZADD and a ZREMRANGEBYRANK that keeps 100 members
+    /// ZSCORE, and then the ZCOUNT of the higher scores, as in Python's leaderboard
+    SharedRank,
+    /// ZREVRANGEBYSCORE of 25 members without LIMIT, as in Python's leaderboard
+    ScoreRange,
+    /// A transaction of one ZADD, and then a ZREMRANGEBYRANK that keeps 100 members, as in Python's leaderboard
     CappedBoard,
+    /// A pipeline of ZCARD and ZREVRANGE -10 -1, as in redis-rank
+    Bottom,
+    /// A script that counts in a fixed window, and then a transaction of GET and PTTL, as in rate-limiter-flexible
+    Limiter,
     /// A pipeline of ZREVRANGE 0 9 in 100 sets
     ManyTops,
     /// A pipeline of ZINCRBY in 100 sets
@@ -98,10 +98,10 @@ impl Case {
 
     /// Whether dkc builds an index once it is asked repeatedly.
     pub(super) fn uses_index(self) -> bool {
-        use Case::{Around, DeepPages, FriendRanks, PageByScore, Profile, SharedRanks, SubmitAndRank};
+        use Case::{Around, Bottom, DeepPages, FriendRanks, ScoreRange, SharedRank, SubmitAndRank};
         use Case::{DeepRange, DeepRank, Prefix, PrefixSmall, Rank, RankWithWrites, Ties};
         matches!(self, Rank | DeepRank | RankWithWrites | DeepRange | Ties | Prefix | PrefixSmall)
-            || matches!(self, SubmitAndRank | DeepPages | FriendRanks | Around | SharedRanks | PageByScore | Profile)
+            || matches!(self, SubmitAndRank | DeepPages | FriendRanks | Around | SharedRank | ScoreRange | Bottom)
     }
 
     /// Loads its data, unless an earlier case has.
@@ -122,11 +122,11 @@ impl Case {
             Case::FriendRanks => pipelines::friend_ranks(server, keys),
             Case::UnchangedScores => pipelines::unchanged_scores(server, keys),
             Case::Around => pipelines::around(server, keys),
-            Case::SharedRanks => pipelines::shared_ranks(server, keys),
-            Case::PageByScore => pipelines::page_by_score(server, keys),
-            Case::Profile => pipelines::profile(server, keys),
-            Case::MemberTransactions => pipelines::member_transactions(server, keys),
-            Case::CappedBoard => pipelines::capped_board(server),
+            Case::SharedRank => libraries::shared_rank(server, keys),
+            Case::ScoreRange => libraries::score_range(server, keys),
+            Case::CappedBoard => libraries::capped_board(server),
+            Case::Bottom => libraries::bottom(server, keys),
+            Case::Limiter => libraries::limiter(server),
             Case::ManyTops => pipelines::many_tops(server, keys),
             Case::ManySets => pipelines::many_sets(server, keys),
             Case::TopOfPeriods => pipelines::top_of_periods(server, keys),

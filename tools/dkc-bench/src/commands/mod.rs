@@ -4,6 +4,7 @@
 //! affects both alike.
 
 mod cases;
+mod libraries;
 mod pipelines;
 mod server;
 

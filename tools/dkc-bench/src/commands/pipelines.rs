@@ -1,4 +1,4 @@
-//! The cases of leaderboards: the pipelines that games and their libraries send. Each step leaves `board` as it was.
+//! The cases of leaderboards: the pipelines that games send. Each step leaves `board` as it was.
 
 use super::cases::{DAY_SECONDS, DAYS, Exchange, Step, groups_in_turn, in_turn, load, load_board, member, text};
 use super::server::Server;
@@ -12,10 +12,8 @@ use std::time::SystemTime;
 
 /// A case sends this many different pipelines in turn.
 const VARIANTS: u64 = 50;
-const PAGE_ROWS: u64 = 25;
+pub(super) const PAGE_ROWS: u64 = 25;
 const GUILDS: u64 = 100;
-/// The members that a capped set keeps.
-const KEPT: u64 = 100;
 
 /// Loads `board`, and sends each variant in turn. A variant gets distinct ranks, spread over the set.
 fn on_board(server: &mut Server, keys: u64, count: u64, pipeline: impl Fn(&[u64]) -> Exchange) -> anyhow::Result<Step> {
@@ -29,8 +27,13 @@ fn spread_ranks(keys: u64, count: u64, variant: u64) -> Vec<u64> {
     (0..count).map(|nth| PAGE_ROWS + nth * stretch + mix(variant * count + nth) % stretch).collect()
 }
 
+/// One rank for each variant, spread over the set.
+pub(super) fn single_ranks(keys: u64) -> impl Iterator<Item = u64> {
+    (0..VARIANTS).flat_map(move |variant| spread_ranks(keys, 1, variant))
+}
+
 /// The members at these ranks, each with its score.
-fn rows(keys: u64, ranks: Range<u64>) -> Value {
+pub(super) fn rows(keys: u64, ranks: Range<u64>) -> Value {
     Value::List(ranks.flat_map(|rank| [text(member(keys, rank)), text(keys - rank)]).collect())
 }
 
@@ -82,41 +85,6 @@ pub(super) fn unchanged_scores(server: &mut Server, keys: u64) -> anyhow::Result
     for_members(server, keys, 100, |pipeline, name, _| pipeline.and(&["ZADD", "board", "GT", "0", name], text(0)))
 }
 
-pub(super) fn shared_ranks(server: &mut Server, keys: u64) -> anyhow::Result<Step> {
-    for_members(server, keys, 20, |pipeline, name, rank| {
-        let higher = format!("({}", keys - rank);
-        pipeline
-            .and(&["ZSCORE", "board", name], text(keys - rank))
-            .and(&["ZCOUNT", "board", &higher, "+inf"], text(rank))
-    })
-}
-
-pub(super) fn page_by_score(server: &mut Server, keys: u64) -> anyhow::Result<Step> {
-    for_members(server, keys, 1, |pipeline, _, rank| {
-        let [score, count] = [keys - rank, PAGE_ROWS].map(|number| number.to_string());
-        let words = ["ZREVRANGEBYSCORE", "board", &score, "-inf", "WITHSCORES", "LIMIT", "0", &count];
-        pipeline.and(&words, rows(keys, rank..rank + PAGE_ROWS))
-    })
-}
-
-pub(super) fn profile(server: &mut Server, keys: u64) -> anyhow::Result<Step> {
-    for_members(server, keys, 1, |pipeline, name, rank| {
-        let pipeline = pipeline.and(&["ZREVRANK", "board", name], text(rank));
-        let pipeline = pipeline.and(&["ZSCORE", "board", name], text(keys - rank)).and(&["ZCARD", "board"], text(keys));
-        and_page(pipeline, keys, 0..10)
-    })
-}
-
-pub(super) fn member_transactions(server: &mut Server, keys: u64) -> anyhow::Result<Step> {
-    for_members(server, keys, 10, |pipeline, name, rank| {
-        [("7", keys - rank + 7), ("-7", keys - rank)].into_iter().fold(pipeline, |pipeline, (delta, score)| {
-            let pipeline = pipeline.and(&["MULTI"], text("OK")).and(&["ZINCRBY", "board", delta, name], text("QUEUED"));
-            let pipeline = pipeline.and(&["ZSCORE", "board", name], text("QUEUED"));
-            pipeline.and(&["EXEC"], Value::List(vec![text(score), text(score)]))
-        })
-    })
-}
-
 pub(super) fn around(server: &mut Server, keys: u64) -> anyhow::Result<Step> {
     if server.client.is_some() {
         return for_members(server, keys, 1, |pipeline, name, rank| {
@@ -129,19 +97,7 @@ pub(super) fn around(server: &mut Server, keys: u64) -> anyhow::Result<Step> {
         let page = and_page(Exchange::default(), keys, rank - 5..rank + 6);
         [Exchange::new(&["ZREVRANK", "board", &member(keys, rank)], text(rank)), page]
     };
-    Ok(groups_in_turn((0..VARIANTS).flat_map(|variant| spread_ranks(keys, 1, variant)).map(group).collect()))
-}
-
-/// Each new member has the highest score, and displaces the lowest.
-pub(super) fn capped_board(server: &mut Server) -> anyhow::Result<Step> {
-    let pair = |number: u64| [number.to_string(), format!("game:{number}")];
-    load(server, &["ZADD", "capped"], (0..KEPT).map(pair))?;
-    let last = format!("-{}", KEPT + 1);
-    Ok(Box::new(move |server, step| {
-        let [score, name] = pair(KEPT + step);
-        let pipeline = Exchange::new(&["ZADD", "capped", &score, &name], text(1));
-        pipeline.and(&["ZREMRANGEBYRANK", "capped", "0", &last], text(1)).run(server)
-    }))
+    Ok(groups_in_turn(single_ranks(keys).map(group).collect()))
 }
 
 fn guild(number: u64) -> String {
