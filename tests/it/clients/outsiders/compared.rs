@@ -1,5 +1,6 @@
 //! Random commands, which `redis-server` and this server have to answer alike. CI runs this.
 
+use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -9,8 +10,10 @@ use dkc::types::prng::Prng;
 
 use super::generator::{Generator, TIMES};
 use crate::harness::cluster::{Cluster, Setup};
+use crate::harness::operator::SECURE;
 use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, variable};
+use crate::harness::tls::Keys;
 
 const PIPELINE_COMMANDS_MAX: u64 = 3_000;
 const GAME_COMMANDS_MAX: u64 = 400;
@@ -72,12 +75,12 @@ fn is_alike(ours: &str, theirs: &str) -> bool {
 /// does not get what is refused, so later replies differ if a refusal has changed anything. Returns the first reply that says
 /// that a shard did not answer. Goes on until it has sent `total` commands and `may_end`.
 fn compare(addresses: &[String], total: usize, seed: u64, may_end: impl Fn() -> bool) -> Result<(), String> {
-    compare_commands(addresses, total, (seed, false), may_end)
+    compare_commands((addresses, RedisClient::connect), total, (seed, false), may_end)
 }
 
 /// The same, with `is_game` for the commands of leaderboards alone.
-fn compare_commands(
-    addresses: &[String],
+fn compare_commands<S: Read + Write>(
+    (addresses, connect): (&[String], impl Fn(&str) -> RedisClient<S>),
     total: usize,
     (seed, is_game): (u64, bool),
     may_end: impl Fn() -> bool,
@@ -94,7 +97,7 @@ fn compare_commands(
         generator.has_sets = sent > total / 5;
         let depth = 1 + generator.prng.below(if is_game { GAME_COMMANDS_MAX } else { PIPELINE_COMMANDS_MAX });
         let units: Vec<Vec<Vec<u8>>> = (0..depth).map(|_| generator.commands()).collect();
-        let (mut theirs, mut ours) = (redis.connect(), RedisClient::connect(address));
+        let (mut theirs, mut ours) = (redis.connect(), connect(address));
         let hello = generator.pick(&["HELLO 2", "HELLO 3"]);
         assert!(!theirs.ask(hello).starts_with('-') && !ours.ask(hello).starts_with('-'));
         let mut all_replies = ours.pipeline(&units.concat()).into_iter();
@@ -160,33 +163,42 @@ fn pipelines_of_leaderboards_get_the_replies_of_redis() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path(), &["--stores", "2"]);
     let (total, seed) = (variable("DKC_COMMANDS", 20_000) as usize, variable("DKC_SEED", 6));
-    compare_commands(std::slice::from_ref(&server.address), total, (seed, true), || true)
+    compare_commands((std::slice::from_ref(&server.address), RedisClient::connect), total, (seed, true), || true)
         .expect("a single server answers");
 }
 
 #[test]
 #[ignore = "it needs redis-server: cargo xtask long outsiders::"]
-fn pipelines_of_leaderboards_get_the_replies_of_redis_in_a_cluster() {
-    compare_in_a_cluster(5_000, (variable("DKC_SEED", 7), true));
+fn pipelines_of_leaderboards_get_the_replies_of_redis_in_a_cluster_with_tls_and_64_shards() {
+    let start = || Cluster::with_login(Setup { flags: SECURE, shards: 64, ..Setup::default() });
+    let connect = |cluster: &Cluster, address: &str| Keys::of(&cluster.data_dir(0)).log_in(address);
+    compare_in_a_cluster(start, connect, 5_000, (variable("DKC_SEED", 7), true));
 }
 
 #[test]
 #[ignore = "it needs redis-server: cargo xtask long outsiders::"]
 fn deep_pipelines_get_the_replies_of_redis_in_a_cluster() {
-    compare_in_a_cluster(10_000, (variable("DKC_SEED", 2), false));
+    let start = || Cluster::start(Setup::default());
+    compare_in_a_cluster(start, |_, address| RedisClient::connect(address), 10_000, (variable("DKC_SEED", 2), false));
 }
 
 /// A leader may change on a busy machine, and leave commands without a result. Only then it starts again.
-fn compare_in_a_cluster(total: usize, commands: (u64, bool)) {
+fn compare_in_a_cluster<S: Read + Write>(
+    start: fn() -> Cluster,
+    connect: fn(&Cluster, &str) -> RedisClient<S>,
+    total: usize,
+    commands: (u64, bool),
+) {
     for _ in 0..3 {
-        let cluster = Cluster::start(Setup::default());
+        let cluster = start();
         let terms = || -> Vec<_> {
             let stores = cluster.statuses().into_iter().flat_map(|node| node.stores);
             stores.flat_map(|store| store.shards).map(|shard| shard.term).collect()
         };
         cluster.client(TEST_TIMEOUT).namespaces().expect("the cluster serves");
         let before = terms();
-        let Err(error) = compare_commands(&cluster.endpoints(), total, commands, || true) else { return };
+        let servers = (&cluster.endpoints()[..], |address: &str| connect(&cluster, address));
+        let Err(error) = compare_commands(servers, total, commands, || true) else { return };
         assert_ne!(terms(), before, "without an election: {error}");
         println!("after an election: {error}");
     }
