@@ -605,6 +605,18 @@ impl Cluster {
         shards.filter(|shard| shard.role == "leader").map(|shard| shard.shard).collect()
     }
 
+    /// Whether each shard of a new cluster, in which all nodes have all shards, is led by its preferred node. Then no
+    /// leadership transfer is pending.
+    pub(crate) fn has_preferred_leaders(&self, stores: u16, shards: u32) -> bool {
+        let nodes: Vec<_> = (1..=self.len() as u64).map(|number| (NodeId(number), stores)).collect();
+        let map = dkc::cluster::FoundingMap::formatted(0, &nodes, shards, nodes.len());
+        let led_as_preferred = |node: usize| {
+            self.led_by(node).into_iter().filter(|shard| map.locations_of(*shard)[0].node == nodes[node].0).count()
+        };
+        let shards_with_meta = shards as usize + 1;
+        (0..nodes.len()).map(led_as_preferred).sum::<usize>() == shards_with_meta
+    }
+
     /// Waits until each shard of the running nodes has a leader among them. A split may replace shards meanwhile.
     pub(crate) fn await_leaders(&self) {
         await_that("all shards have leaders", || {

@@ -1,5 +1,6 @@
 //! Thousands of connections that pipeline every kind of command. `DKC_CONNECTIONS` sets their number, and `DKC_ROUNDS`
 //! the pipelines of each. Run them on an optimized build, with a limit of open files above twice the connections.
+//! The servers need the CPUs for themselves: a node that is not scheduled for seconds loses its leaderships.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -54,20 +55,33 @@ fn variable(name: &str, default: usize) -> usize {
     std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
+fn is_native(number: usize) -> bool {
+    number % 4 == 3
+}
+
 fn own_key(number: usize) -> String {
     format!("own:{number}")
 }
 
-fn pipeline_in_redis(client: &mut RedisClient<Box<dyn Stream>>, number: usize, tally: &mut Tally) {
-    let increment = array(["INCR", &own_key(number)]);
+fn redis_commands(number: usize) -> Vec<Vec<u8>> {
     let mut commands = repeated(&COMMANDS.replace("OWN", &own_key(number)), 200);
     commands.extend(match number % 50 {
         0 => vec![array(["ECHO", &"x".repeat(500_000)]); 4],
         1 => repeated("ZRANGE large 0 -1, INFO, DBSIZE", 3),
-        _ => vec![increment.clone(); 300],
+        _ => vec![array(["INCR", &own_key(number)]); 300],
     });
+    commands
+}
+
+fn pipeline_in_redis(
+    client: &mut RedisClient<Box<dyn Stream>>,
+    number: usize,
+    commands: &[Vec<u8>],
+    tally: &mut Tally,
+) {
+    let increment = array(["INCR", &own_key(number)]);
     client.send(commands.concat());
-    for command in &commands {
+    for command in commands {
         let reply = tally.await_reply(|| client.reply().expect("a client that reads is not disconnected"));
         let is_refused = reply.starts_with("-UNAVAILABLE") || reply.starts_with("-EXECABORT");
         let is_unknown = reply.starts_with("-UNKNOWN");
@@ -129,12 +143,14 @@ fn run_client(
     stalls: bool,
     start: &Barrier,
 ) -> (Tally, Option<RedisClient<Box<dyn Stream>>>) {
+    // This lowers the priority of one thread. Otherwise thousands of them leave the servers hardly any CPU time.
+    rustix::process::nice(19).expect("any thread may yield");
     let mut stream: Box<dyn Stream> = match keys {
         Some(keys) => Box::new(TlsStream::connect(address, &keys.connector)),
         None => Box::new(TcpStream::connect(address).expect("it listens")),
     };
     let (mut tally, rounds) = (Tally::default(), variable("DKC_ROUNDS", 3));
-    if number % 4 == 3 && !stalls {
+    if is_native(number) && !stalls {
         let (mut decoder, mut login) = (Decoder::new(REPLY_BYTES_MAX), Vec::new());
         Encoder::new().login(&mut login, 0, &Hello::new("crowd"), keys.map(|keys| keys.token));
         stream.write_all(&login).expect("the server reads");
@@ -147,10 +163,11 @@ fn run_client(
 
     let mut client = RedisClient::over(stream);
     let greeting = client.try_ask(&keys.map_or("PING".to_owned(), |keys| format!("AUTH {}", keys.token)));
+    let commands = redis_commands(number);
     start.wait();
     assert!(greeting.as_ref().is_ok_and(|reply| reply.starts_with('+')), "{greeting:?}");
     match (stalls, number % 20 < 10) {
-        (false, _) => (0..rounds).for_each(|_| pipeline_in_redis(&mut client, number, &mut tally)),
+        (false, _) => (0..rounds).for_each(|_| pipeline_in_redis(&mut client, number, &commands, &mut tally)),
         // If all its ranges are refused, it has no unread replies. So it also stops inside a command.
         (true, true) => client.send([repeated("ZRANGE large 0 -1", 10).concat(), b"*1\r\n".to_vec()].concat()),
         (true, false) => client.send(&array(["ECHO", &"x".repeat(1_000_000)])[..900_000]),
@@ -183,7 +200,7 @@ fn serve_a_crowd(mebibytes: u64, nodes: usize, has_stalls: bool) {
     let (keys, addresses) = ((nodes > 1).then(|| Keys::of(&cluster.data_dir(0))), cluster.endpoints());
     cluster.await_leaders();
     // A transfer of leadership begins a term, too.
-    await_that("the leaders are spread", || (0..nodes).all(|node| cluster.led_by(node).len() >= 2));
+    await_that("the leaders settle", || cluster.has_preferred_leaders(setup.stores, setup.shards));
     match &keys {
         Some(keys) => {
             addresses.iter().for_each(|address| add_members(&mut keys.log_in(address), "large", 2_000, 1_000));
@@ -207,12 +224,16 @@ fn serve_a_crowd(mebibytes: u64, nodes: usize, has_stalls: bool) {
 
     await_disconnections(&cluster);
     let peak = cluster.servers().iter().map(|server| server.peak_resident_bytes() >> 20).max().expect("a node");
-    let silence = clients.iter().map(|(tally, _)| tally.longest_silence).max().expect("a client");
+    let [redis_silence, native_silence] = [false, true].map(|native| {
+        let of_protocol = clients.iter().enumerate().filter(|(number, _)| is_native(*number) == native);
+        of_protocol.map(|(_, (tally, _))| tally.longest_silence).max().unwrap_or_default()
+    });
     let sum = |of: fn(&Tally) -> usize| clients.iter().map(|(tally, _)| of(tally)).sum::<usize>();
     let [replies, refused, unknown] = [sum(|one| one.replies), sum(|one| one.refused), sum(|one| one.unknown as usize)];
     println!(
         "{connections} connections to {nodes} nodes, stalls: {has_stalls}: peak {peak} of {mebibytes} MiB; {replies} \
-         replies, {refused} refused, {unknown} increments in doubt; longest silence {silence:.1?}"
+         replies, {refused} refused, {unknown} increments in doubt; longest silence {redis_silence:.1?} for Redis \
+         clients, {native_silence:.1?} for native ones"
     );
 
     let counts = cluster.client(PATIENCE).get(&(0..connections).map(own_key).collect::<Vec<_>>()).expect("it reads");
@@ -221,6 +242,7 @@ fn serve_a_crowd(mebibytes: u64, nodes: usize, has_stalls: bool) {
     }
     assert!(peak < mebibytes && refused < replies / 2);
     assert_eq!(terms(&cluster), terms_before, "no election");
+    let silence = redis_silence.max(native_silence);
     assert!(silence < LIBRARY_TIMEOUT || cfg!(debug_assertions), "a library would send its pipeline again");
 }
 

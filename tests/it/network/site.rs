@@ -4,9 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use dkc::cluster::FoundingMap;
 use dkc::types::cluster::{ClusterChange, ClusterStatus};
-use dkc::types::ids::{NodeId, ShardId};
+use dkc::types::ids::ShardId;
 use rustix::process::Signal;
 
 use super::report::Report;
@@ -196,15 +195,7 @@ impl Site {
 
     /// Waits until each shard of a new cluster is led by its preferred node, so that no leadership transfer is pending.
     pub(super) fn await_preferred_leaders(&self) {
-        let nodes = ALL.map(|node| (NodeId(node as u64 + 1), 1));
-        let map = FoundingMap::formatted(0, &nodes, SHARDS, 3);
-        let led_as_preferred = |node: usize| {
-            let led = self.cluster.led_by(node);
-            led.into_iter().filter(|shard| map.locations_of(*shard)[0].node == nodes[node].0).count()
-        };
-        let shards_with_meta = SHARDS as usize + 1;
-        time_until(|| ALL.into_iter().map(led_as_preferred).sum::<usize>() == shards_with_meta)
-            .expect("the leaders settle");
+        time_until(|| self.cluster.has_preferred_leaders(1, SHARDS)).expect("the leaders settle");
     }
 
     pub(super) fn begin_splits(&self, shards: u32) {
