@@ -15,7 +15,7 @@ pub(crate) struct CpuTicks {
 }
 
 /// The steal time during a run.
-#[derive(Clone, Copy, Debug, PartialEq, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Steal {
     /// Of all CPUs together.
     pub(crate) seconds: f64,

@@ -1,17 +1,15 @@
 //! The results of `compare`, `memory`, `events`, `commands`, `large`, `latency` and `clusters`. Each is a list of cases,
 //! with two figures of every contestant.
 
-use super::{Origin, Spread, speed_up};
+use super::Origin;
+use super::field::Field;
 use crate::latency::loads::Load;
 use crate::latency::table::PERCENTILES;
 use crate::memory::large::FIGURES;
 use crate::report::chart::{Bar, Unit, whole};
-use crate::results::steal::Steal;
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 use dkc::types::plural::counted;
-use serde::Deserialize;
-use std::collections::BTreeMap;
 
 pub(crate) struct Comparison {
     pub(crate) title: &'static str,
@@ -41,89 +39,39 @@ pub(crate) struct Contestant {
 
 const P99: Figure = ("p99 latency", Unit::Micros);
 
-#[derive(Deserialize)]
-pub(super) struct CompareFile {
-    rounds: f64,
-    loads: Vec<ComparedLoad>,
-    redis: Option<Peer>,
-    valkey: Option<Peer>,
-    steal: Option<Steal>,
-    #[serde(default)]
-    values: bool,
-}
-
-#[derive(Deserialize)]
-struct Peer {
-    product: Option<String>,
-    version: String,
-    appendonly: String,
-    appendfsync: String,
-    unfair_because: Option<String>,
-    #[serde(default)]
-    fair: bool,
-}
-
-#[derive(Deserialize)]
-struct ComparedLoad {
-    load: Option<String>,
-    connections: f64,
-    batch: f64,
-    contestants: Vec<Rounds>,
-    ratios: Vec<Ratio>,
-}
-
-#[derive(Deserialize)]
-struct Rounds {
-    name: String,
-    slices: Vec<Rate>,
-    #[serde(flatten)]
-    median: Rate,
-}
-
-#[derive(Deserialize)]
-struct Rate {
-    per_second: f64,
-    p99_micros: f64,
-}
-
-/// A ratio to a time of zero has no numbers.
-#[derive(Deserialize)]
-struct Ratio {
-    name: String,
-    median: Option<f64>,
-    min: Option<f64>,
-    max: Option<f64>,
-}
-
-pub(super) fn of_compare(file: CompareFile, origin: &mut Origin) -> Comparison {
-    let mut peers = BTreeMap::new();
-    for (key, peer) in [("redis", file.redis), ("valkey", file.valkey)] {
-        let Some(Peer { product, version, appendonly, appendfsync, unfair_because, fair }) = peer else { continue };
-        let name = format!("{} {version}", product.as_deref().unwrap_or("Redis"));
-        let verdict = if fair { "durable" } else { "NOT DURABLE" };
+pub(super) fn of_compare(root: &Field<'_>, origin: &mut Origin) -> Result<Comparison> {
+    let mut peers = Vec::new();
+    for key in ["redis", "valkey"] {
+        let Some(peer) = root.get(key).present() else { continue };
+        let product = peer.get("product").present().map_or(Ok("Redis"), |product| product.text())?;
+        let name = format!("{product} {}", peer.get("version").text()?);
+        let verdict = if peer.get("fair").flag() == Some(true) { "durable" } else { "NOT DURABLE" };
+        let (appendonly, appendfsync) = (peer.get("appendonly").text()?, peer.get("appendfsync").text()?);
         origin.durability += &format!(". {name}: {verdict}, appendonly {appendonly}, appendfsync {appendfsync}");
-        origin.warnings.extend(unfair_because);
-        peers.insert(key, name);
+        if let Some(reason) = peer.get("unfair_because").present() {
+            origin.warnings.push(reason.text()?.to_owned());
+        }
+        peers.push((key, name));
     }
-    if file.values {
+    if root.get("values").flag() == Some(true) {
         origin.facts.push(("Replies", "all servers reply with the new counts".to_owned()));
     }
-    origin.add_steal(file.steal);
+    origin.read_steal(root)?;
 
-    let rounds = file.rounds;
-    Comparison {
+    let rounds = root.get("rounds").number()?;
+    Ok(Comparison {
         title: "Side by side",
         summary: format!(
             "Medians of {rounds} rounds in which all take turns. Thin lines reach from the lowest round to the highest."
         ),
-        cases: file.loads.into_iter().map(|load| case_of_load(load, &peers)).collect(),
-    }
+        cases: root.get("loads").each(|load| case_of_load(&load, &peers))?,
+    })
 }
 
 /// `peers` has the names of contestants with their products and versions.
-fn case_of_load(load: ComparedLoad, peers: &BTreeMap<&str, String>) -> Case {
-    let ComparedLoad { load, connections, batch, contestants, ratios } = load;
-    let is_top = load.is_some_and(|name| name == "top");
+fn case_of_load(load: &Field<'_>, peers: &[(&str, String)]) -> Result<Case> {
+    let (connections, batch) = (load.get("connections").number()?, load.get("batch").number()?);
+    let is_top = load.get("load").text().is_ok_and(|name| name == "top");
     let title = if is_top {
         format!("Top ten by ZREVRANGE, {connections} connections")
     } else if batch > 1.0 {
@@ -133,254 +81,194 @@ fn case_of_load(load: ComparedLoad, peers: &BTreeMap<&str, String>) -> Case {
     } else {
         "One increment at a time".to_owned()
     };
-    let contestant = |Rounds { name, slices, median }| {
-        let bar = |figure: fn(&Rate) -> f64| {
-            let rounds = || slices.iter().map(figure);
-            Bar { value: figure(&median), range: rounds().reduce(f64::min).zip(rounds().reduce(f64::max)) }
+    let contestant = |field: Field<'_>| {
+        let bar = |figure| {
+            let rounds = field.get("slices").each(|slice| slice.get(figure).number())?;
+            let range = rounds.iter().copied().reduce(f64::min).zip(rounds.iter().copied().reduce(f64::max));
+            anyhow::Ok(Bar { value: field.get(figure).number()?, range })
         };
-        let peer = peers.get(name.as_str()).cloned();
-        let is_server = peer.is_some() || ["dkc", "other dkc"].contains(&name.as_str());
-        let bars = [bar(|rate| rate.per_second), bar(|rate| rate.p99_micros)];
-        Contestant { name: peer.unwrap_or(name), is_server, bars }
+        let name = field.get("name").text()?;
+        let peer = peers.iter().find(|(key, _)| *key == name).map(|(_, product)| product.as_str());
+        let is_server = peer.is_some() || ["dkc", "other dkc"].contains(&name);
+        Ok(Contestant {
+            name: peer.unwrap_or(name).to_owned(),
+            is_server,
+            bars: [bar("per_second")?, bar("p99_micros")?],
+        })
     };
-    let ratio = |Ratio { name, median, min, max }| Some((name, Bar { value: median?, range: min.zip(max) }));
-    Case {
+    let ratio = |field: Field<'_>| {
+        let range = field.get("min").optional_number()?.zip(field.get("max").optional_number()?);
+        // A ratio to a time of zero is null.
+        let bar = field.get("median").optional_number()?.map(|value| Bar { value, range });
+        Ok(bar.zip(Some(field.get("name").text()?.to_owned())).map(|(bar, name)| (name, bar)))
+    };
+    Ok(Case {
         title,
         figures: [(if is_top { "requests per second" } else { "increments per second" }, Unit::Count), P99],
-        contestants: contestants.into_iter().map(contestant).collect(),
-        ratios: ratios.into_iter().filter_map(ratio).collect(),
+        contestants: load.get("contestants").each(contestant)?,
+        ratios: load.get("ratios").each(ratio)?.into_iter().flatten().collect(),
+    })
+}
+
+pub(super) fn of_memory(root: &Field<'_>, origin: &mut Origin) -> Result<Comparison> {
+    if let Some(peer) = root.get("peer").present() {
+        origin.durability += &format!(". {}: without persistence", peer.text()?);
     }
-}
-
-#[derive(Deserialize)]
-pub(super) struct MemoryFile {
-    peer: Option<String>,
-    key_sets: Vec<KeySet>,
-}
-
-#[derive(Deserialize)]
-struct KeySet {
-    name: String,
-    keys: f64,
-    key_bytes_mean: f64,
-    layouts: Vec<Layout>,
-}
-
-#[derive(Deserialize)]
-struct Layout {
-    name: String,
-    counted_bytes_per_key: f64,
-    resident_bytes_per_key: f64,
-}
-
-pub(super) fn of_memory(file: MemoryFile, origin: &mut Origin) -> Comparison {
-    if let Some(peer) = file.peer {
-        origin.durability += &format!(". {peer}: without persistence");
-    }
-    let layout = |row: Layout| single(row.name, [row.counted_bytes_per_key, row.resident_bytes_per_key]);
-    let case = |set: KeySet| {
-        Case::new(
-            format!("{}: {} keys of {:.1} bytes", set.name, whole(set.keys), set.key_bytes_mean),
-            [("bytes a counter, counted by the server", Unit::Bytes), ("bytes a counter, resident", Unit::Bytes)],
-            set.layouts.into_iter().map(layout),
-        )
+    let case = |set: Field<'_>| {
+        let (name, keys, length) =
+            (set.get("name").text()?, set.get("keys").number()?, set.get("key_bytes_mean").number()?);
+        let figures = ["counted_bytes_per_key", "resident_bytes_per_key"];
+        Ok(Case {
+            title: format!("{name}: {} keys of {length:.1} bytes", whole(keys)),
+            figures: [
+                ("bytes a counter, counted by the server", Unit::Bytes),
+                ("bytes a counter, resident", Unit::Bytes),
+            ],
+            contestants: set
+                .get("layouts")
+                .each(|layout| single(layout.get("name").text()?.to_owned(), &layout, figures))?,
+            ratios: Vec::new(),
+        })
     };
-    Comparison {
+    Ok(Comparison {
         title: "Memory of a counter",
         summary: "Resident memory is the growth of the whole process, with its buffers and caches.".to_owned(),
-        cases: file.key_sets.into_iter().map(case).collect(),
-    }
+        cases: root.get("key_sets").each(case)?,
+    })
 }
 
-#[derive(Deserialize)]
-pub(super) struct LargeFile {
-    keys: f64,
-    rounds: f64,
-    steps: Vec<Step>,
-}
-
-#[derive(Deserialize)]
-struct Step {
-    name: String,
-    figures: [String; 2],
-    builds: Vec<Build>,
-}
-
-#[derive(Deserialize)]
-struct Build {
-    server: String,
-    figures: [Spread; 2],
-}
-
-pub(super) fn of_large(LargeFile { keys, rounds, steps }: LargeFile) -> Result<Comparison> {
-    let build = |build: Build| Contestant { name: build.server, is_server: true, bars: build.figures.map(Bar::from) };
-    let case = |step: Step| {
-        let names = FIGURES.into_iter().find(|known| step.figures == *known).context("a step has unknown figures")?;
-        Ok(Case::new(step.name, names.map(|name| (name, Unit::Count)), step.builds.into_iter().map(build)))
+pub(super) fn of_large(root: &Field<'_>) -> Result<Comparison> {
+    let contestant = |build: Field<'_>| {
+        let bars = build
+            .get("figures")
+            .each(|figure| figure.bar())?
+            .try_into()
+            .ok()
+            .context("a step must have two figures")?;
+        Ok(Contestant { name: build.get("server").text()?.to_owned(), is_server: true, bars })
     };
-    let keys = whole(keys);
+    let case = |step: Field<'_>| {
+        let names = step.get("figures").each(|name| name.text())?;
+        let names = FIGURES.into_iter().find(|known| names == known).context("a step has unknown figures")?;
+        Ok(Case {
+            title: step.get("name").text()?.to_owned(),
+            figures: names.map(|name| (name, Unit::Count)),
+            contestants: step.get("builds").each(contestant)?,
+            ratios: Vec::new(),
+        })
+    };
+    let (keys, rounds) = (whole(root.get("keys").number()?), root.get("rounds").number()?);
     let summary =
         format!("{keys} keys. Medians of {rounds} rounds. Thin lines reach from the lowest round to the highest.");
-    Ok(Comparison { title: "A large table", summary, cases: steps.into_iter().map(case).collect::<Result<_>>()? })
+    Ok(Comparison { title: "A large table", summary, cases: root.get("steps").each(case)? })
 }
 
-#[derive(Deserialize)]
-pub(super) struct EventsFile {
-    events: f64,
-    event_cases: Vec<EventCase>,
-    #[serde(default)]
-    holds: bool,
-}
-
-#[derive(Deserialize)]
-struct EventCase {
-    keys: f64,
-    contestants: Vec<EventRate>,
-}
-
-#[derive(Deserialize)]
-struct EventRate {
-    name: String,
-    per_second: f64,
-    counted_bytes_per_id: f64,
-}
-
-pub(super) fn of_events(file: EventsFile) -> Comparison {
-    let (title, bytes) = match file.holds {
-        true => ("Holds", "bytes per hold, counted by the server"),
-        false => ("Event ids", "bytes an id, counted by the server"),
+pub(super) fn of_events(root: &Field<'_>) -> Result<Comparison> {
+    let (title, bytes) = match root.get("holds").flag() {
+        Some(true) => ("Holds", "bytes per hold, counted by the server"),
+        _ => ("Event ids", "bytes an id, counted by the server"),
     };
-    let case = |case: EventCase| {
-        Case::new(
-            format!("keys: {}", whole(case.keys)),
-            [("events per second", Unit::Count), (bytes, Unit::Bytes)],
-            case.contestants.into_iter().map(|row| single(row.name, [row.per_second, row.counted_bytes_per_id])),
-        )
+    let contestant =
+        |row: Field<'_>| single(row.get("name").text()?.to_owned(), &row, ["per_second", "counted_bytes_per_id"]);
+    let case = |case: Field<'_>| {
+        Ok(Case {
+            title: format!("keys: {}", whole(case.get("keys").number()?)),
+            figures: [("events per second", Unit::Count), (bytes, Unit::Bytes)],
+            contestants: case.get("contestants").each(contestant)?,
+            ratios: Vec::new(),
+        })
     };
-    let summary = format!("{} events, one durable batch at a time per caller.", whole(file.events));
-    Comparison { title, summary, cases: file.event_cases.into_iter().map(case).collect() }
+    let summary = format!("{} events, one durable batch at a time per caller.", whole(root.get("events").number()?));
+    Ok(Comparison { title, summary, cases: root.get("event_cases").each(case)? })
 }
 
-#[derive(Deserialize)]
-pub(super) struct CommandsFile {
-    keys: f64,
-    command_cases: Vec<CommandCase>,
-}
-
-#[derive(Deserialize)]
-struct CommandCase {
-    name: String,
-    contestants: Vec<CommandCost>,
-}
-
-#[derive(Deserialize)]
-struct CommandCost {
-    name: String,
-    cpu_micros: f64,
-    elapsed_micros: f64,
-}
-
-pub(super) fn of_commands(file: CommandsFile) -> Comparison {
-    let case = |case: CommandCase| {
-        Case::new(
-            case.name,
-            [("CPU time of server and client", Unit::Micros), ("elapsed time", Unit::Micros)],
-            case.contestants.into_iter().map(|row| single(row.name, [row.cpu_micros, row.elapsed_micros])),
-        )
+pub(super) fn of_commands(root: &Field<'_>) -> Result<Comparison> {
+    let contestant =
+        |row: Field<'_>| single(row.get("name").text()?.to_owned(), &row, ["cpu_micros", "elapsed_micros"]);
+    let case = |case: Field<'_>| {
+        Ok(Case {
+            title: case.get("name").text()?.to_owned(),
+            figures: [("CPU time of server and client", Unit::Micros), ("elapsed time", Unit::Micros)],
+            contestants: case.get("contestants").each(contestant)?,
+            ratios: Vec::new(),
+        })
     };
-    let summary = format!("{} keys, one client.", whole(file.keys));
-    Comparison { title: "Commands", summary, cases: file.command_cases.into_iter().map(case).collect() }
+    let summary = format!("{} keys, one client.", whole(root.get("keys").number()?));
+    Ok(Comparison { title: "Commands", summary, cases: root.get("command_cases").each(case)? })
 }
 
-#[derive(Deserialize)]
-pub(super) struct LatencyFile {
-    rounds: f64,
-    latency_cases: Vec<LatencyCase>,
-}
-
-#[derive(Deserialize)]
-struct LatencyCase {
-    load: String,
-    nodes: f64,
-    contestants: Vec<Latencies>,
-}
-
-/// A server that was not measured has only its name and the reason.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Latencies {
-    name: String,
-    skipped: Option<String>,
-    failed: Option<String>,
-    errors: f64,
-    get_micros: BTreeMap<String, f64>,
-    incr_micros: BTreeMap<String, f64>,
-}
-
-pub(super) fn of_latency(file: LatencyFile, origin: &mut Origin) -> Comparison {
+pub(super) fn of_latency(root: &Field<'_>, origin: &mut Origin) -> Result<Comparison> {
     let mut cases = Vec::new();
-    for LatencyCase { load, nodes, contestants } in file.latency_cases {
+    for case in root.get("latency_cases").each(Ok)? {
+        let load = case.get("load").text()?;
         let load =
-            Load::from_str(&load, false).map_or_else(|_| format!("Alongside {load}"), |load| load.title().to_owned());
-        let title = format!("{load}, {}", counted(nodes, "node"));
+            Load::from_str(load, false).map_or_else(|_| format!("Alongside {load}"), |load| load.title().to_owned());
+        let title = format!("{load}, {}", counted(case.get("nodes").number()?, "node"));
 
         // Each percentile of a server is a row. Errors have no latency, so the bars alone would hide them.
-        let mut rows = Vec::new();
-        for Latencies { name, skipped, failed, errors, get_micros, incr_micros } in contestants {
-            if let Some(reason) = skipped.or(failed) {
-                origin.warnings.push(format!("{title}: {name} was not measured: {reason}"));
+        let mut contestants = Vec::new();
+        for server in case.get("contestants").each(Ok)? {
+            let name = server.get("name").text()?;
+            if let Some(reason) = server.get("skipped").present().or(server.get("failed").present()) {
+                origin.warnings.push(format!("{title}: {name} was not measured: {}", reason.text()?));
                 continue;
             }
+            let errors = server.get("errors").number()?;
             if errors > 0.0 {
                 origin.warnings.push(format!("{title}: the light client of {name} got {} errors", whole(errors)));
             }
-            rows.extend(PERCENTILES.iter().filter_map(|&(percentile, _)| {
-                let micros = [*get_micros.get(percentile)?, *incr_micros.get(percentile)?];
-                Some(single(format!("{name}, {percentile}"), micros))
-            }));
+            for (percentile, _) in PERCENTILES {
+                let micros = |command| server.get(command).get(percentile).optional_number();
+                let (Some(get), Some(incr)) = (micros("get_micros")?, micros("incr_micros")?) else { continue };
+                let bars = [get, incr].map(|value| Bar { value, range: None });
+                contestants.push(Contestant { name: format!("{name}, {percentile}"), is_server: true, bars });
+            }
         }
-        if !rows.is_empty() {
-            cases.push(Case::new(title, [("latency of GET", Unit::Micros), ("latency of INCR", Unit::Micros)], rows));
+        if !contestants.is_empty() {
+            let figures = [("latency of GET", Unit::Micros), ("latency of INCR", Unit::Micros)];
+            cases.push(Case { title, figures, contestants, ratios: Vec::new() });
         }
     }
-    let summary = format!("Percentiles of all requests in {} rounds.", file.rounds);
-    Comparison { title: "A light client alongside other work", summary, cases }
+    let summary = format!("Percentiles of all requests in {} rounds.", root.get("rounds").number()?);
+    Ok(Comparison { title: "A light client alongside other work", summary, cases })
 }
 
-pub(super) fn of_clusters(file: &speed_up::File) -> Comparison {
-    let has_stores = file.clusters.iter().any(|cluster| cluster.stores > 1.0);
-    let mut cases: Vec<Case> = Vec::new();
-    for cluster in &file.clusters {
-        let shards = format!("{} shards", whole(cluster.shards));
-        let name = if has_stores { format!("{}, {shards}", counted(cluster.stores, "store")) } else { shards };
-        for (position, load) in cluster.loads.iter().enumerate() {
-            if position == cases.len() {
-                // The name has the connections of one thread of the generator.
-                let connections = format!("{} connections", whole(load.connections.unwrap_or(50.0)));
-                let rate = if load.name.starts_with("top") { "requests per second" } else { "keys per second" };
-                cases.push(Case::new(
-                    load.name.replace("50 connections", &connections),
-                    [(rate, Unit::Count), P99],
-                    [],
-                ));
+pub(super) fn of_clusters(root: &Field<'_>) -> Result<Comparison> {
+    // Released versions measured nodes with one store, and did not record that.
+    let stores = |cluster: &Field<'_>| anyhow::Ok(cluster.get("stores").optional_number()?.unwrap_or(1.0));
+    let has_stores = root.get("clusters").each(|cluster| stores(&cluster))?.iter().any(|stores| *stores > 1.0);
+    let clusters = root.get("clusters").each(|cluster| {
+        let shards = format!("{} shards", whole(cluster.get("shards").number()?));
+        let name = if has_stores { format!("{}, {shards}", counted(stores(&cluster)?, "store")) } else { shards };
+        let load = |load: Field<'_>| {
+            // The name has the connections of one thread of the generator.
+            let mut title = load.get("name").text()?.to_owned();
+            if let Some(connections) = load.get("connections").optional_number()? {
+                title = title.replace("50 connections", &format!("{} connections", whole(connections)));
             }
-            cases[position].contestants.push(single(name.clone(), [load.per_second, load.p99_micros]));
+            Ok((title, single(name.clone(), &load, ["per_second", "p99_micros"])?))
+        };
+        cluster.get("loads").each(load)
+    })?;
+    let mut cases: Vec<Case> = Vec::new();
+    for (position, (title, contestant)) in clusters.into_iter().flat_map(|loads| loads.into_iter().enumerate()) {
+        if position == cases.len() {
+            let rate = if title.starts_with("top") { "requests per second" } else { "keys per second" };
+            let figures = [(rate, Unit::Count), P99];
+            cases.push(Case { title, figures, contestants: Vec::new(), ratios: Vec::new() });
         }
+        cases[position].contestants.push(contestant);
     }
     let (title, legend) = match has_stores {
         true => ("Numbers of stores", " Each bar is named by the stores of one node, and the shards of the cluster."),
         false => ("Numbers of shards", ""),
     };
-    Comparison { title, summary: format!("{} on one machine.{legend}", counted(file.nodes, "node")), cases }
-}
-
-impl Case {
-    fn new(title: String, figures: [Figure; 2], contestants: impl IntoIterator<Item = Contestant>) -> Case {
-        Case { title, figures, contestants: Vec::from_iter(contestants), ratios: Vec::new() }
-    }
+    let summary = format!("{} on one machine.{legend}", counted(root.get("nodes").number()?, "node"));
+    Ok(Comparison { title, summary, cases })
 }
 
 /// A contestant that was measured once.
-fn single(name: String, figures: [f64; 2]) -> Contestant {
-    Contestant { name, is_server: true, bars: figures.map(|value| Bar { value, range: None }) }
+fn single(name: String, field: &Field<'_>, figures: [&str; 2]) -> Result<Contestant> {
+    let bar = |figure| field.get(figure).number().map(|value| Bar { value, range: None });
+    Ok(Contestant { name, is_server: true, bars: [bar(figures[0])?, bar(figures[1])?] })
 }

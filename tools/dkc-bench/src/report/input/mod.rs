@@ -1,19 +1,17 @@
 //! Reads result files, also those of released versions. Their fields are a subset of today's.
 
 pub(super) mod comparison;
+mod field;
 pub(super) mod run;
 pub(super) mod speed_up;
 
-use crate::report::chart::Bar;
 use crate::results::report::describe_steal;
 use crate::results::steal::Steal;
 use crate::steady_state::LogState;
 use anyhow::{Context, Result, bail, ensure};
 use comparison::Comparison;
+use field::Field;
 use run::{Distribution, Run};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 use speed_up::SpeedUp;
 use std::fs::File;
 use std::io::Read;
@@ -21,8 +19,6 @@ use std::path::Path;
 
 /// A comparison of 1,000 rounds, the largest result, has a few MiB.
 const FILE_BYTES_MAX: u64 = 16 << 20;
-/// No measurement is larger. The limit keeps all arithmetic on the numbers finite.
-const NUMBER_MAX: f64 = 1e18;
 const NOT_A_RESULT: &str = "it is not a result of dkc-bench; make one with --save FILE or --hgrm FILE";
 const NOT_RECORDED: &str = "not recorded in this file";
 
@@ -55,69 +51,6 @@ pub(super) struct Origin {
     pub(super) failed_validation: Option<String>,
 }
 
-/// What the results of all commands begin with.
-#[derive(Deserialize)]
-struct Header {
-    environment: Option<Environment>,
-    log_state: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Environment {
-    command_line: Vec<String>,
-    cpus: f64,
-    cpu_model: String,
-    memory_bytes: f64,
-    kernel: String,
-    server: Option<Server>,
-    busy: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Server {
-    version: String,
-    log_in_memory: Option<bool>,
-}
-
-/// One figure in several rounds.
-#[derive(Deserialize)]
-struct Spread {
-    median: f64,
-    min: f64,
-    max: f64,
-}
-
-impl From<Spread> for Bar {
-    fn from(spread: Spread) -> Bar {
-        Bar { value: spread.median, range: Some((spread.min, spread.max)) }
-    }
-}
-
-fn is_measurement(number: f64) -> bool {
-    (0.0..=NUMBER_MAX).contains(&number)
-}
-
-/// Drops null fields, and turns each number that is no measurement into a text. Reading it as a number then fails, but
-/// a field that no report shows, such as a seed, may have any value.
-fn normalize(json: &mut Value) {
-    match json {
-        Value::Array(list) => list.iter_mut().for_each(normalize),
-        Value::Object(fields) => {
-            fields.retain(|_, value| !value.is_null());
-            fields.values_mut().for_each(normalize);
-        }
-        Value::Number(number) if !number.as_f64().is_some_and(is_measurement) => {
-            *json = format!("{number}, which is not a number from 0 to 10^18").into();
-        }
-        _ => {}
-    }
-}
-
-/// Errors name the field.
-fn typed<T: DeserializeOwned>(json: &Value) -> Result<T> {
-    Ok(serde_path_to_error::deserialize(json)?)
-}
-
 impl Input {
     /// # Errors
     /// The file cannot be read, or is no result of `dkc-bench`.
@@ -139,29 +72,29 @@ impl Input {
             return Ok(Input { name, origin: Origin::unknown(), content: Content::Histogram(run::hgrm(text)?) });
         }
         ensure!(text.trim_start().starts_with('{'), NOT_A_RESULT);
-        let mut json = serde_json::from_str(text).context("it is not one complete JSON object")?;
-        normalize(&mut json);
-        let Header { environment, log_state } = typed(&json)?;
-        let mut origin = environment.map_or_else(Origin::unknown, Origin::of);
-        origin.facts.extend(log_state.map(|state| ("State of dkc", LogState::named(&state).description().to_owned())));
-        let has = |name| json.get(name).is_some();
+        let json = serde_json::from_str(text).context("it is not one complete JSON object")?;
+        let root = Field::root(&json);
+        let mut origin = root.get("environment").present().map_or(Ok(Origin::unknown()), |field| Origin::of(&field))?;
+        if let Some(state) = root.get("log_state").present() {
+            origin.facts.push(("State of dkc", LogState::named(state.text()?).description().to_owned()));
+        }
+        let has = |name| root.get(name).present().is_some();
         let content = if has("operations") {
-            Content::Run(run::read(typed(&json)?, &mut origin)?)
+            Content::Run(run::read(&root, &mut origin)?)
         } else if has("loads") {
-            Content::Comparison(comparison::of_compare(typed(&json)?, &mut origin))
+            Content::Comparison(comparison::of_compare(&root, &mut origin)?)
         } else if has("key_sets") {
-            Content::Comparison(comparison::of_memory(typed(&json)?, &mut origin))
+            Content::Comparison(comparison::of_memory(&root, &mut origin)?)
         } else if has("steps") {
-            Content::Comparison(comparison::of_large(typed(&json)?)?)
+            Content::Comparison(comparison::of_large(&root)?)
         } else if has("event_cases") {
-            Content::Comparison(comparison::of_events(typed(&json)?))
+            Content::Comparison(comparison::of_events(&root)?)
         } else if has("command_cases") {
-            Content::Comparison(comparison::of_commands(typed(&json)?))
+            Content::Comparison(comparison::of_commands(&root)?)
         } else if has("latency_cases") {
-            Content::Comparison(comparison::of_latency(typed(&json)?, &mut origin))
+            Content::Comparison(comparison::of_latency(&root, &mut origin)?)
         } else if has("clusters") {
-            let file = typed(&json)?;
-            Content::Clusters(comparison::of_clusters(&file), speed_up::read(file, &mut origin)?)
+            Content::Clusters(comparison::of_clusters(&root)?, speed_up::read(&root, &mut origin)?)
         } else {
             bail!(NOT_A_RESULT)
         };
@@ -175,25 +108,40 @@ impl Origin {
         Origin { command, machine, durability, facts: Vec::new(), warnings: Vec::new(), failed_validation: None }
     }
 
-    fn add_steal(&mut self, steal: Option<Steal>) {
-        self.facts.extend(steal.map(|steal| ("Steal time", describe_steal(steal))));
+    /// Adds the steal time, if the file has it.
+    fn read_steal(&mut self, root: &Field<'_>) -> Result<()> {
+        if let Some(steal) = root.get("steal").present() {
+            let steal = Steal { seconds: steal.get("seconds").number()?, percent: steal.get("percent").number()? };
+            self.facts.push(("Steal time", describe_steal(steal)));
+        }
+        Ok(())
     }
 
-    fn of(environment: Environment) -> Origin {
-        let Environment { command_line: mut words, cpus, cpu_model, memory_bytes, kernel, server, busy } = environment;
+    fn of(environment: &Field<'_>) -> Result<Origin> {
+        let mut words = environment.get("command_line").each(|word| word.text())?;
         if let Some(program) = words.first_mut() {
-            program.drain(..program.rfind('/').map_or(0, |slash| slash + 1));
+            *program = program.rsplit('/').next().unwrap_or_default();
         }
-        let machine =
-            format!("{cpus} CPUs ({cpu_model}), {:.1} GiB, Linux {kernel}", memory_bytes / f64::from(1 << 30));
-        let durability = server.map_or(NOT_RECORDED.to_owned(), |server| {
-            let writes = match server.log_in_memory {
-                Some(false) => "durable, its log is on disk before each reply",
-                Some(true) => "NOT DURABLE, its log is on a file system in memory",
-                None => "syncs its log before each reply; the file does not say whether that was on a disk",
-            };
-            format!("dkc {}: {writes}", server.version)
-        });
-        Origin { command: words.join(" "), machine, durability, warnings: Vec::from_iter(busy), ..Origin::unknown() }
+        let machine = format!(
+            "{} CPUs ({}), {:.1} GiB, Linux {}",
+            environment.get("cpus").number()?,
+            environment.get("cpu_model").text()?,
+            environment.get("memory_bytes").number()? / f64::from(1u32 << 30),
+            environment.get("kernel").text()?,
+        );
+        let durability = match environment.get("server").present() {
+            None => NOT_RECORDED.to_owned(),
+            Some(server) => {
+                let writes = match server.get("log_in_memory").flag() {
+                    Some(false) => "durable, its log is on disk before each reply",
+                    Some(true) => "NOT DURABLE, its log is on a file system in memory",
+                    None => "syncs its log before each reply; the file does not say whether that was on a disk",
+                };
+                format!("dkc {}: {writes}", server.get("version").text()?)
+            }
+        };
+        let busy = environment.get("busy").present().map(|busy| busy.text().map(str::to_owned));
+        let warnings = busy.into_iter().collect::<Result<_>>()?;
+        Ok(Origin { command: words.join(" "), machine, durability, warnings, ..Origin::unknown() })
     }
 }

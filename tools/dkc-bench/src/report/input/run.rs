@@ -1,12 +1,10 @@
 //! The results of `dkc-bench run`: its JSON, and its `.hgrm` files.
 
-use super::{Origin, is_measurement};
+use super::Origin;
+use super::field::{Field, is_measurement};
 use crate::results::report::{PERCENTILES, for_readers, without_validation};
-use crate::results::steal::Steal;
 use crate::topology::Topology;
 use anyhow::{Context, Result, ensure};
-use serde::Deserialize;
-use std::collections::BTreeMap;
 
 /// Latencies in microseconds.
 pub(crate) struct Distribution {
@@ -31,37 +29,28 @@ pub(crate) struct Totals {
 }
 
 /// One second of a run, or a longer interval of a long run.
-#[derive(Deserialize)]
 pub(crate) struct Interval {
-    #[serde(rename = "start_seconds")]
     pub(crate) start: f64,
     pub(crate) seconds: f64,
     pub(crate) requests: f64,
     /// Keys that a bound or a token bucket has refused.
-    #[serde(default)]
     pub(crate) over_limit: f64,
     pub(crate) refused: f64,
     pub(crate) unknown: f64,
     /// Latencies in microseconds, if there was a reply.
-    #[serde(rename = "p50_micros")]
     pub(crate) p50: Option<f64>,
-    #[serde(rename = "p99_micros")]
     pub(crate) p99: Option<f64>,
-    #[serde(rename = "max_micros")]
     pub(crate) max: Option<f64>,
 }
 
 /// A time in which a node had broken connections.
-#[derive(Deserialize)]
 pub(crate) struct Outage {
     /// `None` if the address belongs to no store.
     pub(crate) node: Option<f64>,
     pub(crate) address: String,
     pub(crate) reason: String,
-    #[serde(rename = "start_seconds")]
     pub(crate) start: f64,
     /// `None` if it lasted until the end of the run.
-    #[serde(rename = "end_seconds")]
     pub(crate) end: Option<f64>,
 }
 
@@ -74,117 +63,50 @@ pub(crate) struct Run {
     pub(crate) is_open_loop: bool,
 }
 
-#[derive(Deserialize)]
-pub(super) struct File {
-    operations: BTreeMap<String, Operation>,
-    failures: Vec<String>,
-    timeline: Option<Vec<Interval>>,
-    cluster: Option<Cluster>,
-    steal: Option<Steal>,
-    validation: Option<Validation>,
-    generator: Option<Generator>,
-    #[serde(default)]
-    plan: Plan,
-    #[serde(default)]
-    outages: Vec<Outage>,
-    #[serde(default)]
-    warnings: Vec<String>,
-}
-
-#[derive(Deserialize)]
-struct Operation {
-    requests: f64,
-    requests_per_second: f64,
-    keys_per_second: f64,
-    #[serde(default)]
-    over_limit: f64,
-    refused: BTreeMap<String, f64>,
-    unknown: f64,
-    latency_micros: BTreeMap<String, f64>,
-    #[serde(default)]
-    latency_curve: Vec<CurvePoint>,
-}
-
-#[derive(Deserialize)]
-struct CurvePoint {
-    quantile: f64,
-    micros: f64,
-}
-
-#[derive(Deserialize)]
-struct Cluster {
-    nodes: f64,
-    stores: f64,
-    shards: f64,
-    replication_factor: Option<f64>,
-    #[serde(default)]
-    tls: bool,
-    connected_nodes: f64,
-    connected_stores: f64,
-}
-
-#[derive(Deserialize)]
-struct Validation {
-    verdict: String,
-    valid: Option<bool>,
-}
-
-#[derive(Deserialize)]
-struct Generator {
-    lateness: Option<Lateness>,
-}
-
-#[derive(Deserialize)]
-struct Lateness {
-    kept_up: Option<bool>,
-}
-
-#[derive(Default, Deserialize)]
-struct Plan {
-    rate: Option<f64>,
-    validate: Option<bool>,
-    warmup_seconds: Option<f64>,
-}
-
-pub(super) fn read(mut file: File, origin: &mut Origin) -> Result<Run> {
-    if let Some(first) = file.failures.first() {
-        origin.warnings.push(format!("broken connections: {}; one of them: {first}", file.failures.len()));
+pub(super) fn read(root: &Field<'_>, origin: &mut Origin) -> Result<Run> {
+    let failures = root.get("failures").each(|failure| failure.text())?;
+    if let Some(first) = failures.first() {
+        origin.warnings.push(format!("broken connections: {}; one of them: {first}", failures.len()));
     }
-    add_facts(&file, origin);
-    origin.warnings.extend(file.warnings);
-    if file.generator.and_then(|generator| generator.lateness?.kept_up) == Some(false) {
+    read_facts(root, origin)?;
+    if let Some(warnings) = root.get("warnings").present() {
+        origin.warnings.extend(warnings.each(|warning| warning.text().map(str::to_owned))?);
+    }
+    if root.get("generator").get("lateness").get("kept_up").flag() == Some(false) {
         origin.warnings.push("the load generator did not keep up with its schedule".to_owned());
     }
-    file.timeline.iter_mut().flatten().for_each(|interval| interval.seconds = interval.seconds.max(1e-9));
     Ok(Run {
-        operations: file.operations.into_iter().map(totals).collect::<Result<_>>()?,
-        timeline: file.timeline,
-        outages: file.outages,
-        is_open_loop: file.plan.rate.is_some(),
+        operations: root.get("operations").each_named(|name, field| totals(name, &field))?,
+        timeline: root.get("timeline").present().map(|list| list.each(|field| interval(&field))).transpose()?,
+        outages: root.get("outages").present().map_or(Ok(Vec::new()), |list| list.each(|field| outage(&field)))?,
+        is_open_loop: root.get("plan").get("rate").present().is_some(),
     })
 }
 
 /// Adds what the run has recorded about the cluster, the machine and the validation.
-fn add_facts(file: &File, origin: &mut Origin) {
-    if let Some(cluster) = &file.cluster {
+fn read_facts(root: &Field<'_>, origin: &mut Origin) -> Result<()> {
+    if let Some(cluster) = root.get("cluster").present() {
+        let count = |name| cluster.get(name).number().map(|count| count as usize);
         let topology = Topology {
-            nodes: cluster.nodes as usize,
-            stores: cluster.stores as usize,
-            shards: cluster.shards as usize,
-            replication_factor: cluster.replication_factor.map(|factor| factor as usize),
-            is_tls: cluster.tls,
-            connected_nodes: cluster.connected_nodes as usize,
-            connected_stores: cluster.connected_stores as usize,
+            nodes: count("nodes")?,
+            stores: count("stores")?,
+            shards: count("shards")?,
+            replication_factor: cluster.get("replication_factor").optional_number()?.map(|factor| factor as usize),
+            is_tls: cluster.get("tls").flag() == Some(true),
+            connected_nodes: count("connected_nodes")?,
+            connected_stores: count("connected_stores")?,
             ..Topology::default()
         };
         origin.facts.push(("Cluster", topology.text()));
     }
-    origin.add_steal(file.steal);
+    origin.read_steal(root)?;
 
     // Released versions do not record whether a validation was asked for.
-    let (verdict, has_failed) = match (&file.validation, file.plan.validate) {
-        (Some(Validation { verdict, valid }), _) => {
-            (for_readers(verdict, file.plan.warmup_seconds > Some(0.0)), *valid == Some(false))
+    let plan = root.get("plan");
+    let (verdict, has_failed) = match (root.get("validation").present(), plan.get("validate").flag()) {
+        (Some(validation), _) => {
+            let has_warm_up = plan.get("warmup_seconds").optional_number()?.is_some_and(|seconds| seconds > 0.0);
+            (for_readers(validation.get("verdict").text()?, has_warm_up), validation.get("valid").flag() == Some(false))
         }
         (None, Some(was_asked)) => (without_validation(was_asked).to_owned(), was_asked),
         (None, None) => ("not validated".to_owned(), false),
@@ -195,25 +117,54 @@ fn add_facts(file: &File, origin: &mut Origin) {
     } else {
         origin.facts.push(("Counts", verdict));
     }
+    Ok(())
 }
 
-fn totals((operation, read): (String, Operation)) -> Result<Totals> {
-    let micros = |name: &str| {
-        let missing = || format!("operations.{}.latency_micros: missing field `{name}`", operation.escape_debug());
-        read.latency_micros.get(name).copied().with_context(missing)
-    };
-    let percentiles = PERCENTILES.iter().map(|(name, _)| micros(name)).collect::<Result<Vec<_>>>()?;
-    let mut curve: Vec<_> = read.latency_curve.iter().map(|point| (point.quantile, point.micros)).collect();
+fn outage(field: &Field<'_>) -> Result<Outage> {
+    Ok(Outage {
+        node: field.get("node").optional_number()?,
+        address: field.get("address").text()?.to_owned(),
+        reason: field.get("reason").text()?.to_owned(),
+        start: field.get("start_seconds").number()?,
+        end: field.get("end_seconds").optional_number()?,
+    })
+}
+
+fn totals(operation: &str, field: &Field<'_>) -> Result<Totals> {
+    let micros = field.get("latency_micros");
+    let percentiles = PERCENTILES.iter().map(|(name, _)| micros.get(name).number()).collect::<Result<Vec<_>>>()?;
+    let point = |point: Field<'_>| Ok((point.get("quantile").number()?, point.get("micros").number()?));
+    let mut curve = field.get("latency_curve").present().map_or(Ok(Vec::new()), |list| list.each(point))?;
     curve.extend(PERCENTILES.iter().zip(&percentiles).map(|((_, percent), &micros)| (percent / 100.0, micros)));
     curve.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let (requests, max) = (field.get("requests").number()?, micros.get("max").number()?);
     Ok(Totals {
-        latency: Distribution { requests: read.requests, curve, percentiles: Some(percentiles), max: micros("max")? },
-        operation,
-        requests_per_second: read.requests_per_second,
-        keys_per_second: read.keys_per_second,
-        over_limit: read.over_limit,
-        refused: read.refused.values().fold(0.0, |sum, count| sum + count),
-        unknown: read.unknown,
+        operation: operation.to_owned(),
+        requests_per_second: field.get("requests_per_second").number()?,
+        keys_per_second: field.get("keys_per_second").number()?,
+        over_limit: over_limit(field)?,
+        refused: field.get("refused").each_named(|_, count| count.number())?.iter().fold(0.0, |sum, count| sum + count),
+        unknown: field.get("unknown").number()?,
+        latency: Distribution { requests, curve, percentiles: Some(percentiles), max },
+    })
+}
+
+/// Older versions do not record it: they met no bounds and no buckets.
+fn over_limit(field: &Field<'_>) -> Result<f64> {
+    Ok(field.get("over_limit").optional_number()?.unwrap_or(0.0))
+}
+
+fn interval(field: &Field<'_>) -> Result<Interval> {
+    Ok(Interval {
+        start: field.get("start_seconds").number()?,
+        seconds: field.get("seconds").number()?.max(1e-9),
+        requests: field.get("requests").number()?,
+        over_limit: over_limit(field)?,
+        refused: field.get("refused").number()?,
+        unknown: field.get("unknown").number()?,
+        p50: field.get("p50_micros").optional_number()?,
+        p99: field.get("p99_micros").optional_number()?,
+        max: field.get("max_micros").optional_number()?,
     })
 }
 

@@ -1,11 +1,10 @@
 //! The routed loads of `clusters --stores`, as curves, and their controls.
 
-use super::{Origin, Spread};
+use super::Origin;
+use super::field::Field;
 use crate::report::chart::{Bar, whole};
-use anyhow::{Context, Result};
+use anyhow::Result;
 use dkc::types::plural::counted;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 pub(crate) struct SpeedUp {
     /// The physical cores of the machine. Older files have only its CPUs.
@@ -69,129 +68,58 @@ pub(crate) struct Limits {
     pub(crate) was_overloaded: bool,
 }
 
-#[derive(Deserialize)]
-pub(super) struct File {
-    pub(super) nodes: f64,
-    pub(super) clusters: Vec<Cluster>,
-    environment: Option<Cores>,
-}
-
-#[derive(Deserialize)]
-struct Cores {
-    cores: Option<f64>,
-    cpus: f64,
-}
-
-#[derive(Deserialize)]
-pub(super) struct Cluster {
-    /// Released versions measured nodes with one store, and did not record that.
-    #[serde(default = "one")]
-    pub(super) stores: f64,
-    pub(super) shards: f64,
-    pub(super) loads: Vec<Load>,
-    shards_asked: Option<f64>,
-    replication_factor: Option<f64>,
-    ideal_speed_up: Option<f64>,
-    #[serde(default)]
-    lacks_cores: bool,
-}
-
-fn one() -> f64 {
-    1.0
-}
-
-#[derive(Deserialize)]
-pub(super) struct Load {
-    pub(super) name: String,
-    pub(super) connections: Option<f64>,
-    pub(super) per_second: f64,
-    pub(super) p99_micros: f64,
-    speed_up: Option<f64>,
-    control: Option<ControlRounds>,
-    steal_percent: Option<f64>,
-    stores_busy_percent: Option<f64>,
-    log_bytes_per_second: Option<f64>,
-    probable_limit: Option<String>,
-    #[serde(flatten)]
-    limits: Causes,
-}
-
-#[derive(Deserialize)]
-struct ControlRounds {
-    one_server: Side,
-    separate_servers: Side,
-    ratio: Spread,
-    speed_up: Option<LimitedSpread>,
-    #[serde(flatten)]
-    limits: Causes,
-}
-
-#[derive(Deserialize)]
-struct Side {
-    per_second: f64,
-    rounds: Vec<IgnoredAny>,
-}
-
-#[derive(Deserialize)]
-struct LimitedSpread {
-    #[serde(flatten)]
-    spread: Spread,
-    #[serde(flatten)]
-    limits: Causes,
-}
-
-#[derive(Clone, Copy, Default, Deserialize)]
-#[serde(default)]
-struct Causes {
-    generator_was_limit: bool,
-    overloaded: f64,
-}
-
-impl From<Causes> for Limits {
-    fn from(causes: Causes) -> Limits {
-        Limits { was_generator_the_limit: causes.generator_was_limit, was_overloaded: causes.overloaded > 0.0 }
+impl Limits {
+    fn read(figure: &Field<'_>) -> Result<Limits> {
+        Ok(Limits {
+            was_generator_the_limit: figure.get("generator_was_limit").flag() == Some(true),
+            was_overloaded: figure.get("overloaded").optional_number()? > Some(0.0),
+        })
     }
 }
 
-pub(super) fn read(file: File, origin: &mut Origin) -> Result<SpeedUp> {
-    if let Some(factor) = file.clusters.first().and_then(|first| first.replication_factor) {
-        let nodes = counted(file.nodes, "node");
-        origin.facts.push(("Clusters", format!("{nodes} on this machine, replication factor {factor}")));
+impl Control {
+    fn read(cluster: &Field<'_>, load: &Field<'_>) -> Result<Option<Control>> {
+        let Some(control) = load.get("control").present() else { return Ok(None) };
+        let speed_up = control.get("speed_up").present().map(|field| anyhow::Ok((field.bar()?, Limits::read(&field)?)));
+        Ok(Some(Control {
+            load: load.get("name").text()?.to_owned(),
+            stores: cluster.get("stores").number()?,
+            rounds: control.get("one_server").get("rounds").each(Ok)?.len(),
+            one_per_second: control.get("one_server").get("per_second").number()?,
+            separate_per_second: control.get("separate_servers").get("per_second").number()?,
+            ratio: control.get("ratio").bar()?,
+            speed_up: speed_up.transpose()?,
+            limits: Limits::read(&control)?,
+        }))
     }
-    let loads = file.clusters.iter().flat_map(|cluster| &cluster.loads);
-    let steal_percent = loads.filter_map(|load| load.steal_percent).reduce(f64::max);
-    origin.facts.extend(steal_percent.map(|most| ("Steal time", format!("at most {most:.1} % during a load"))));
+}
 
+pub(super) fn read(root: &Field<'_>, origin: &mut Origin) -> Result<SpeedUp> {
     let mut curves: Vec<Curve> = Vec::new();
     let mut controls = Vec::new();
-    for cluster in file.clusters {
-        let shards = cluster.shards_asked.map(|shards| format!(", {} shards", whole(shards))).unwrap_or_default();
-        for load in cluster.loads {
-            controls.extend(load.control.map(|control| Control {
-                load: load.name.clone(),
-                stores: cluster.stores,
-                rounds: control.one_server.rounds.len(),
-                one_per_second: control.one_server.per_second,
-                separate_per_second: control.separate_servers.per_second,
-                ratio: control.ratio.into(),
-                speed_up: control.speed_up.map(|speed_up| (speed_up.spread.into(), speed_up.limits.into())),
-                limits: control.limits.into(),
-            }));
-            let Some(speed_up) = load.speed_up else { continue };
-            let Limits { was_generator_the_limit, was_overloaded } = load.limits.into();
+    let mut steal_percent = None::<f64>;
+    for cluster in root.get("clusters").each(Ok)? {
+        let asked = cluster.get("shards_asked").optional_number()?;
+        let shards = asked.map(|shards| format!(", {} shards", whole(shards))).unwrap_or_default();
+        for load in cluster.get("loads").each(Ok)? {
+            let steal = load.get("steal_percent").optional_number()?;
+            steal_percent = steal_percent.into_iter().chain(steal).reduce(f64::max);
+            controls.extend(Control::read(&cluster, &load)?);
+            let Some(speed_up) = load.get("speed_up").optional_number()? else { continue };
+            let limit = load.get("probable_limit").present().map(|limit| limit.text().map(str::to_owned));
             let point = Point {
-                stores: cluster.stores,
-                per_second: load.per_second,
+                stores: cluster.get("stores").number()?,
+                per_second: load.get("per_second").number()?,
                 speed_up,
-                ideal: cluster.ideal_speed_up.context("a cluster with a speed-up lacks the field `ideal_speed_up`")?,
-                lacks_cores: cluster.lacks_cores,
-                was_generator_the_limit,
-                was_overloaded,
-                busy_percent: load.stores_busy_percent,
-                log_bytes_per_second: load.log_bytes_per_second,
-                probable_limit: load.probable_limit,
+                ideal: cluster.get("ideal_speed_up").number()?,
+                lacks_cores: cluster.get("lacks_cores").flag() == Some(true),
+                was_generator_the_limit: load.get("generator_was_limit").flag() == Some(true),
+                was_overloaded: load.get("overloaded").optional_number()? > Some(0.0),
+                busy_percent: load.get("stores_busy_percent").optional_number()?,
+                log_bytes_per_second: load.get("log_bytes_per_second").optional_number()?,
+                probable_limit: limit.transpose()?,
             };
-            let name = format!("{}{shards}", load.name);
+            let name = format!("{}{shards}", load.get("name").text()?);
             match curves.iter_mut().find(|curve| curve.name == name) {
                 Some(curve) => curve.points.push(point),
                 None => curves.push(Curve { name, points: vec![point] }),
@@ -200,6 +128,14 @@ pub(super) fn read(file: File, origin: &mut Origin) -> Result<SpeedUp> {
     }
     curves.retain(|curve| curve.points.len() > 1);
     curves.iter_mut().for_each(|curve| curve.points.sort_by(|a, b| a.stores.total_cmp(&b.stores)));
-    let cores = file.environment.map_or(0.0, |machine| machine.cores.unwrap_or(machine.cpus));
-    Ok(SpeedUp { cores, curves, controls })
+
+    if let Some(first) = root.get("clusters").each(Ok)?.first()
+        && let Some(factor) = first.get("replication_factor").optional_number()?
+    {
+        let nodes = counted(root.get("nodes").number()?, "node");
+        origin.facts.push(("Clusters", format!("{nodes} on this machine, replication factor {factor}")));
+    }
+    origin.facts.extend(steal_percent.map(|most| ("Steal time", format!("at most {most:.1} % during a load"))));
+    let count = |name| root.get("environment").get(name).optional_number();
+    Ok(SpeedUp { cores: count("cores")?.or(count("cpus")?).unwrap_or(0.0), curves, controls })
 }
