@@ -4,6 +4,7 @@ use super::Client;
 use crate::client::batch::Batch;
 use crate::client::{CallKeys, ClientError, EventBatch, EventOptions, EventOutcome};
 
+#[expect(clippy::needless_pass_by_value, reason = "keys are passed as in all other calls")]
 impl Client {
     /// Adds to the count of a key, unless the key has had an event with this id. In a namespace with periods,
     /// [`select`](Client::select) the time of the event first.

@@ -9,6 +9,7 @@ use crate::client::{
     ReleaseBatch, ReserveBatch, ReserveOptions, Reserved,
 };
 
+#[expect(clippy::needless_pass_by_value, reason = "keys are passed as in all other calls")]
 impl Client {
     /// Holds an amount of a key, if the count, the other holds and the amount together stay within the maximum. To
     /// repeat the call renews the hold. In a namespace with periods, first [`select`](Client::select) a time, and keep

@@ -22,7 +22,7 @@ enum Stage {
     /// Looks up the key in the next period.
     Key,
     /// Erases what the period has.
-    Period(KeyWalk),
+    Period(Box<KeyWalk>),
 }
 
 /// Erases keys, and returns how many counts it has removed.

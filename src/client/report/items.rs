@@ -158,9 +158,9 @@ impl KeyWalk {
     /// Keys of a portion. They fit a request at any length.
     const PORTION_KEYS: usize = 512;
 
-    pub(super) fn new(scope: Scope, prefix: &[u8]) -> Result<KeyWalk, ClientError> {
+    pub(super) fn new(scope: Scope, prefix: &[u8]) -> Result<Box<KeyWalk>, ClientError> {
         let listing = Listing::new(scope, prefix);
-        Ok(KeyWalk { report: listing.report().transpose()?, listing })
+        Ok(Box::new(KeyWalk { report: listing.report().transpose()?, listing }))
     }
 
     /// The request that has to be sent before [`KeyWalk::next_portion`], if any.

@@ -58,7 +58,7 @@ enum Stage {
     /// Fixes the period.
     Period,
     /// Lists the keys of the namespace with this role.
-    Keys(Metering, KeyWalk),
+    Keys(Metering, Box<KeyWalk>),
 }
 
 /// Reads the [`Usage`] of keys.

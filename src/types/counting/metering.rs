@@ -242,7 +242,7 @@ pub enum LinkError {
 ///
 /// # Errors
 /// They cannot be linked.
-pub fn check_linked<'a>(keys: impl Iterator<Item = &'a [u8]> + Clone) -> Result<(), LinkError> {
+pub fn check_linked<'a>(mut keys: impl Iterator<Item = &'a [u8]> + Clone) -> Result<(), LinkError> {
     let mut others = keys.clone();
     let Some(group) = others.next().map(group_of).filter(|_| others.next().is_some()) else { return Ok(()) };
     if keys.clone().nth(LINKED_KEYS_MAX).is_some() {
@@ -251,7 +251,7 @@ pub fn check_linked<'a>(keys: impl Iterator<Item = &'a [u8]> + Clone) -> Result<
         Err(LinkError::OtherGroup)
     } else if keys.clone().enumerate().any(|(nth, key)| keys.clone().take(nth).any(|earlier| earlier == key)) {
         Err(LinkError::Repeated)
-    } else if keys.clone().all(|key| key != group) {
+    } else if keys.all(|key| key != group) {
         Err(LinkError::WithoutGroup)
     } else {
         Ok(())

@@ -631,7 +631,7 @@ impl<'a> RecordContent<'a> {
                             holds.push((increment.key, format!("reserve {} for {ttl_seconds} s", increment.delta)));
                         }
                         EventAction::Release | EventAction::ReleaseHandle => {
-                            holds.push((increment.key, "release".to_owned()))
+                            holds.push((increment.key, "release".to_owned()));
                         }
                     }
                 }
