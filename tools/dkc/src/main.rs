@@ -32,7 +32,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use commands::operator::majority::MajorityNotice;
 use commands::operator::{self, node_list};
 use commands::{
-    change, cluster, event, expiry, hot, metering, namespace, programs, read, resolve, session, status, throttle, user,
+    change, cluster, event, expiry, hot, namespace, programs, read, resolve, session, status, throttle, user,
 };
 use dkc::client::blocking::{Client, Surveyor};
 use dkc::client::{ClientError, EventOptions, IncrementOptions, TimeToLive};
@@ -197,9 +197,9 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
         Command::Release(args) => event::holds::release(client, &mut out, format, args)?,
         Command::Lookup(args) => event::holds::lookup(client, &mut out, format, args)?,
         Command::Holds(args) => event::holds::list(client, &mut out, format, args)?,
-        Command::Usage(args) => metering::usage(client, &mut out, format, args)?,
+        Command::Usage(args) => event::metering::usage(client, &mut out, format, args)?,
         Command::Correct(args) => return event::correct(client, &mut out, format, args),
-        Command::Erase(args) => metering::erase(client, &mut out, format, args)?,
+        Command::Erase(args) => event::metering::erase(client, &mut out, format, args)?,
         Command::Delete { prefix: Some(prefix), escaped, all_periods, .. } => {
             change::delete_prefix(client, &keys::from_argument(prefix, *escaped)?, *all_periods)?;
         }
@@ -243,13 +243,7 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
             let after = after.as_ref().map_or(Ok(Vec::new()), |name| session::name_of(name, *escaped))?;
             session::list(client, &mut out, format, after)?;
         }
-        Command::Session(SessionCommand::Forget { names, escaped }) => {
-            let names: Result<Vec<_>, _> = names.iter().map(|name| session::name_of(name, *escaped)).collect();
-            let within = namespace::session_name(client, "").into_bytes();
-            let names =
-                names.map(|names| names.into_iter().map(|name| [name, within.clone()].concat()).collect::<Vec<_>>());
-            return session::forget(client, &names?);
-        }
+        Command::Session(SessionCommand::Forget { names, escaped }) => return forget(client, names, *escaped),
 
         Command::Count(input) => return count::run(client, input),
 
@@ -314,6 +308,13 @@ fn increment(
     }
     out.flush()?;
     Ok(0)
+}
+
+/// Runs `session forget`. Returns the exit code.
+fn forget(client: &mut Client, names: &[std::ffi::OsString], escaped: bool) -> anyhow::Result<u8> {
+    let within = namespace::session_name(client, "").into_bytes();
+    let names = names.iter().map(|name| Ok([session::name_of(name, escaped)?, within.clone()].concat()));
+    session::forget(client, &names.collect::<anyhow::Result<Vec<_>>>()?)
 }
 
 /// Runs `status`. Returns the exit code.

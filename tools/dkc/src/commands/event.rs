@@ -1,6 +1,7 @@
 //! `incr --id` and `correct`: increments that count once, however often the command runs.
 
 pub(crate) mod holds;
+pub(crate) mod metering;
 
 use crate::args::{At, CallKeyArgs, CorrectArgs, Format, UsageError};
 use crate::commands::change::AtLimit;

@@ -7,7 +7,6 @@ mod disk_io;
 pub(crate) mod event;
 pub(crate) mod expiry;
 pub(crate) mod hot;
-pub(crate) mod metering;
 pub(crate) mod namespace;
 mod open_nodes;
 pub(crate) mod operator;

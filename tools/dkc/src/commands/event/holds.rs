@@ -1,9 +1,9 @@
 //! `reserve`, `settle`, `release`, `holds` and `lookup`.
 
+use super::metering::limit_text;
 use super::{event_time, increment, keys_of, linked};
 use crate::args::{Format, LookupArgs, OneKeyArgs, ReleaseArgs, ReserveArgs, SettleArgs, UsageError};
 use crate::commands::change::AtLimit;
-use crate::commands::metering::limit_text;
 use crate::commands::namespace::{is_metered, selected_calendar};
 use crate::output::spreadsheet::csv_key;
 use crate::output::{add_bytes, keys, periods};
