@@ -101,6 +101,10 @@ impl Context<'_> {
 
     /// Whether the user has a right in the set with this name.
     pub(super) fn may(&self, right: Right, name: &[u8]) -> bool {
-        self.node.may(right, Some(&String::from_utf8_lossy(name)))
+        match str::from_utf8(name) {
+            Ok(name) => self.node.may(right, Some(name)),
+            // Patterns can match the start of such a name.
+            Err(_) => self.node.may(right, Some(&String::from_utf8_lossy(name))),
+        }
     }
 }

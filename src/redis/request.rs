@@ -254,15 +254,22 @@ impl RequestScratch {
     }
 
     /// Gives this id and this time to the keys that have none yet. If there are several, they are linked.
+    #[inline]
     pub(super) fn push_id(&mut self, id: &[u8], at: Option<UnixSeconds>) {
-        let (first, end) = (self.ids.len(), self.keys.len());
-        for _ in first..end {
+        self.ids.push(id);
+        self.times.extend(at.map(|at| at.0));
+        if self.ids.len() < self.keys.len() {
+            self.link_last_keys(id, at);
+        }
+    }
+
+    #[inline(never)]
+    fn link_last_keys(&mut self, id: &[u8], at: Option<UnixSeconds>) {
+        self.links.resize(self.ids.len(), 0);
+        while self.ids.len() < self.keys.len() {
             self.ids.push(id);
             self.times.extend(at.map(|at| at.0));
-        }
-        if end > first + 1 {
-            self.links.resize(first + 1, 0);
-            self.links.resize(end, 1);
+            self.links.push(1);
         }
     }
 

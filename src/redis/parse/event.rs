@@ -23,6 +23,8 @@ use crate::types::update::{Bounds, Update};
 use crate::wire::resp::{WordsOf, number};
 
 type Value<'a> = Option<&'a [u8]>;
+/// All options of a command, if `ALSO` is among them.
+type Also<'a> = Option<WordsOf<'a>>;
 
 /// Parses the words behind `DKC.INCR`.
 #[inline(never)]
@@ -74,7 +76,7 @@ pub(super) fn release(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
 pub(super) fn lookup(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
     let keys = first_key(&mut rest)?;
     let ([id, set, at], also) = options(rest, ["ID", "IN", "AT"])?;
-    if !also.is_empty() {
+    if also.is_some() {
         return Err(SYNTAX.into());
     }
     let id = id.map(checked_id).transpose()?.unwrap_or_default();
@@ -82,13 +84,22 @@ pub(super) fn lookup(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
     Ok(Command::Task { set, keys: Some(keys), work: Work::Lookup(Box::new(lookup)) })
 }
 
-fn task<'a>(set: Value<'a>, keys: WordsOf<'a>, also: Vec<&'a [u8]>, event: Event) -> Result<Command<'a>, Refusal> {
-    if also.is_empty() {
-        return Ok(Command::Task { set, keys: Some(keys), work: Work::Event(Box::new(event)) });
+#[inline(always)]
+fn task<'a>(set: Value<'a>, keys: WordsOf<'a>, also: Also<'a>, event: Event) -> Result<Command<'a>, Refusal> {
+    let event = Box::new(event);
+    match also {
+        None => Ok(Command::Task { set, keys: Some(keys), work: Work::Event(event) }),
+        Some(options) => Ok(Command::Linked { set, keys: linked_keys(keys, options)?, event }),
     }
-    let keys: Box<[&[u8]]> = keys.chain(also).collect();
+}
+
+#[inline(never)]
+fn linked_keys<'a>(key: WordsOf<'a>, options: WordsOf<'a>) -> Result<Box<[&'a [u8]]>, Refusal> {
+    let pairs = options.clone().zip(options.skip(1)).step_by(2);
+    let also = pairs.filter(|(name, _)| is(name, "ALSO")).map(|(_, key)| key);
+    let keys: Box<[&[u8]]> = key.chain(also).map(checked_key).collect::<Result<_, _>>()?;
     check_linked(keys.iter().copied()).map_err(|error| format!("ERR {error}"))?;
-    Ok(Command::Linked { set, keys, event: Box::new(event) })
+    Ok(keys)
 }
 
 /// An event that adds 0.
@@ -110,21 +121,19 @@ fn first_key<'a>(rest: &mut WordsOf<'a>) -> Result<WordsOf<'a>, Refusal> {
     key(rest).map(|_| keys)
 }
 
-/// The value of each option, and the keys behind `ALSO`. The other options may come once. Their order is free.
-fn options<'a, const N: usize>(
-    mut rest: WordsOf<'a>,
-    names: [&str; N],
-) -> Result<([Value<'a>; N], Vec<&'a [u8]>), Refusal> {
-    let (mut values, mut also) = ([None; N], Vec::new());
+/// The value of each option. They may come in any order, and only `ALSO` more than once.
+#[inline(always)]
+fn options<'a, const N: usize>(all: WordsOf<'a>, names: [&str; N]) -> Result<([Value<'a>; N], Also<'a>), Refusal> {
+    let (mut values, mut has_also, mut rest) = ([None; N], false, all.clone());
     while let Some(name) = rest.next() {
         let value = rest.next().ok_or(SYNTAX)?;
         match names.iter().position(|option| is(name, option)) {
             Some(option) if values[option].is_none() => values[option] = Some(value),
-            None if is(name, "ALSO") => also.push(checked_key(value)?),
+            None if is(name, "ALSO") => has_also = true,
             _ => return Err(SYNTAX.into()),
         }
     }
-    Ok((values, also))
+    Ok((values, has_also.then_some(all)))
 }
 
 fn checked_id(id: &[u8]) -> Result<Vec<u8>, Refusal> {
