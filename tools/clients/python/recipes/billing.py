@@ -1,22 +1,20 @@
-"""Meters calls whose cost is known only afterwards, and invoices them. Arguments: a journal file, and a command.
-
-serve        makes the calls. Each line of the input: id, time with UTC offset, customer, prompt
-invoice DATE closes the month that contains the date, and prints its invoices
-replay TIME  after a restore, counts the calls since that time, unless the backup has them
-"""
+"""Bills calls whose cost is known only afterwards. Each line of the input: time with UTC offset, command, arguments."""
 
 import csv
-import sqlite3
 import sys
+from collections.abc import Callable
 from datetime import date, datetime, timedelta
 from decimal import Decimal
+from zoneinfo import ZoneInfo
 
 import dkc
 
+ZONE = "Europe/Berlin"
+PLANS = {"basic": 700, "pro": 2000}  # Units per month.
+FEES = {0: 0, 700: 10, 2000: 25}  # EUR per month, by the plan's units.
+PRICE = Decimal("0.02")  # EUR per unit.
 ESTIMATE = 400  # The most that one call can use.
 CALL_TIME_MAX = timedelta(minutes=5)
-ID_TTL = timedelta(days=35)  # It must cover the age of the oldest call in a replay.
-PRICE = Decimal("0.02")
 
 
 def call_model(prompt: str) -> int:
@@ -26,81 +24,82 @@ def call_model(prompt: str) -> int:
     return min(10 * len(prompt), ESTIMATE)
 
 
-def unix_time(text: str) -> float:
-    """Parses a time. Without a UTC offset, its month would be unknown."""
-    time = datetime.fromisoformat(text)
-    return time.timestamp() if time.tzinfo else sys.exit(f"{text} has no UTC offset")
+def saved_plan(customer: str, ended: date) -> int:
+    """Returns the plan with which a month ended. Limits have no history, so the first call saves it."""
+    plans = client.create_namespace("plans", every="month", zone=ZONE, exist_ok=True).at(ended)
+    saved = plans.get(customer)
+    return plans.increment_once(customer, limits.get(customer) or 0, id="plan").value if saved is None else saved
 
 
-def serve(request: str, started: float, customer: str, prompt: str) -> str:
-    """Makes a call if the customer's quota has room for it, and returns the outcome."""
-    month = tokens.at(started)
+def plan(time: datetime, customer: str, name: str) -> str:
+    """Starts or changes a plan. The previous month may not be invoiced yet, so its plan is saved first."""
+    saved_plan(customer, time.date().replace(day=1) - timedelta(days=1))
+    limits.set(customer, PLANS[name])
+    return f"{customer} has {name}"
+
+
+def cap(_: datetime, customer: str, team: str, units: str) -> str:
+    """Limits a team's share of each month."""
+    limits.set(f"{customer}/{team}", int(units))
+    return f"{team} has {units}"
+
+
+def top_up(time: datetime, customer: str, units: str, payment: str) -> str:
+    """Raises the limit for one month, once per payment."""
+    total = client.namespace("tokens:topups").at(time).increment_once(customer, int(units), id=payment).value
+    return f"{customer} has {total} extra"
+
+
+def call(time: datetime, customer: str, team: str, request: str, prompt: str) -> str:
+    """Makes a call if the customer and the team both have room for it."""
     try:
-        if not month.reserve(customer, ESTIMATE, id=request, ttl=CALL_TIME_MAX, id_ttl=ID_TTL):
-            return "already served"
+        hold = tokens.at(time).hold(customer, ESTIMATE, also=[f"{customer}/{team}"], id=request, ttl=CALL_TIME_MAX)
     except dkc.OutOfBounds as error:
-        return f"over quota: {error.count} used, {error.held} held"
+        return f"{request} refused: {error.key} has used {error.count} and holds {error.held} of {error.maximum}"
+    if not hold:
+        return f"{request} already served"
 
     try:
         units = call_model(prompt)
     except ValueError as error:  # After any other failure, the hold expires by itself.
-        month.release(customer, id=request)
-        return f"failed: {error}"
-
-    # The journal comes first, so that neither a crash nor a restore can lose a call.
-    journal.execute("INSERT OR IGNORE INTO calls VALUES (?, ?, ?, ?, FALSE)", (request, started, customer, units))
-    return f"used {settle(request).value}"
+        hold.release()
+        return f"{request} failed: {error}"
+    hold.settle(units)
+    return f"{request} used {units}"
 
 
-def settle(request: str) -> dkc.Counted:
-    """Counts the amount that the journal has for a call. Repeating this changes nothing."""
-    query = "SELECT started, customer, units FROM calls WHERE id = ?"
-    started, customer, units = journal.execute(query, (request,)).fetchone()
-    counted = tokens.at(started).settle(customer, units, id=request, id_ttl=ID_TTL)
-    journal.execute("UPDATE calls SET settled = TRUE WHERE id = ?", (request,))
-    return counted
+def used(time: datetime, customer: str, team: str, request: str, units: str) -> str:
+    """Counts a call from the application's log, unless it is in the counts already."""
+    counted = tokens.at(time).settle(customer, int(units), also=[f"{customer}/{team}"], id=request)
+    return f"{request} {'counted' if counted.is_new else 'already counted'}"
 
 
-def settle_remaining() -> int:
-    """Settles what a crash or a restore has left. Returns how many calls were missing from the counts."""
-    missing, refused = 0, []
-    for (request,) in journal.execute("SELECT id FROM calls WHERE NOT settled").fetchall():
-        try:
-            missing += settle(request).is_new
-        except dkc.Refused as error:
-            refused.append(f"{request}: {error}")
-    if refused:
-        sys.exit("\n".join(refused))
-    return missing
+def correct(time: datetime, customer: str, team: str, ticket: str, units: str) -> str:
+    """Changes the counts of a month once per ticket, even if it is closed."""
+    total = tokens.at(time).correct(customer, int(units), also=[f"{customer}/{team}"], id=ticket).value
+    return f"{customer} has used {total}"
 
 
-def invoice(day: date) -> None:
-    """Closes a month, and prints its final counts as CSV."""
-    settle_remaining()
-    client.close_periods("tokens", through=day)
-    settle_remaining()  # This fails if a call has just missed the closing.
-    output = csv.writer(sys.stdout, lineterminator="\n")
-    output.writerow(("customer", "units", "EUR"))
-    output.writerows((customer, units, units * PRICE) for customer, units in sorted(tokens.at(day).items()))
+def invoice(time: datetime) -> str:
+    """Closes a month, and returns its invoices. The teams are left out, or each call would be billed twice."""
+    client.close_periods("tokens", through=time)
+    counts = dict(tokens.at(time).items(groups=True))
+    lines = []
+    for customer in sorted(counts.keys() | dict(limits.items(groups=True))):
+        fee, units = FEES[saved_plan(customer, time.date())], counts.get(customer, 0)
+        lines.append(f"invoice for {customer}: fee {fee} + {units} units = EUR {fee + units * PRICE}")
+    return "\n".join(lines)
 
 
-journal = sqlite3.connect(sys.argv[1], isolation_level=None)
-journal.execute("CREATE TABLE IF NOT EXISTS calls (id PRIMARY KEY, started, customer, units, settled)")
+COMMANDS: dict[str, Callable[..., str]] = {f.__name__: f for f in (plan, cap, top_up, call, used, correct, invoice)}
+
 with dkc.Client() as client:
-    tokens = client.create_namespace("tokens", every="month", zone="Europe/Berlin", maximum=700, exist_ok=True)
-    match sys.argv[2:]:
-        case ["serve"]:
-            for request, time, customer, prompt in csv.reader(sys.stdin):
-                try:
-                    print(request, serve(request, unix_time(time), customer, prompt))
-                except dkc.Refused as error:  # For example, its month is closed.
-                    print(request, "refused:", error)
-        case ["invoice", day]:
-            invoice(date.fromisoformat(day))
-        case ["replay", time]:
-            if unix_time(time) < datetime.now().timestamp() - ID_TTL.total_seconds():
-                sys.exit("the cluster has forgotten the ids of calls that old")
-            journal.execute("UPDATE calls SET settled = FALSE WHERE started >= ?", (unix_time(time),))
-            print("missing calls:", settle_remaining())
-        case _:
-            sys.exit(__doc__)
+    # A customer without a plan gets the maximum of 0. The id TTL must cover the oldest call that is sent again.
+    tokens = client.create_namespace(
+        "tokens", every="month", zone=ZONE, maximum=0, id_ttl=timedelta(days=35), metered=True, exist_ok=True
+    )
+    limits = client.namespace("tokens:limits")
+    for text, command, *arguments in csv.reader(sys.stdin):
+        if (time := datetime.fromisoformat(text)).tzinfo is None:
+            sys.exit(f"{text} has no UTC offset")
+        print(COMMANDS[command](time.astimezone(ZoneInfo(ZONE)), *arguments))

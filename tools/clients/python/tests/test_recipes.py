@@ -7,11 +7,9 @@ import re
 import shlex
 import shutil
 import socket
-import sqlite3
 import subprocess
 import sys
 from collections import Counter
-from contextlib import closing
 from datetime import date, datetime, time, timedelta, timezone
 from pathlib import Path
 from types import ModuleType
@@ -51,83 +49,75 @@ def test_the_commands_print_what_the_page_shows(client: dkc.Client, tmp_path: Pa
     printed = subprocess.check_output(["sh", "-e", "-c", script], cwd=tmp_path, text=True, timeout=PATIENCE)
     assert printed == command.sub("", blocks)
     client.drop_namespace("tokens")
+    client.drop_namespace("plans")
 
 
-def test_an_invoice_has_each_served_call_once_after_crashes_and_a_restore(client: dkc.Client, tmp_path: Path) -> None:
-    day = date.today().replace(day=1) - timedelta(days=2)
-    noon = datetime.combine(day, time(12), timezone.utc)
+def billing(when: datetime, *commands: str, environment: dict[str, str] | None = None) -> tuple[int, list[str]]:
+    """The exit code and the output of the billing recipe."""
+    command, lines = (
+        [sys.executable, str(RECIPES / "billing.py")],
+        "".join(f"{when.isoformat()},{one}\n" for one in commands),
+    )
+    ended = subprocess.run(command, input=lines, env=environment, stdout=subprocess.PIPE, text=True, timeout=PATIENCE)
+    return ended.returncode, ended.stdout.splitlines()
 
-    def run(*command: str | Path, lines: str = "") -> tuple[int, str]:
-        ended = subprocess.run(command, input=lines, stdout=subprocess.PIPE, cwd=tmp_path, text=True, timeout=PATIENCE)
-        return ended.returncode, ended.stdout
 
-    def billing(*arguments: str, lines: str = "") -> tuple[int, str]:
-        return run(sys.executable, RECIPES / "billing.py", "calls.db", *arguments, lines=lines)
+def test_an_invoice_has_each_served_call_once_after_a_crash_and_a_restore(client: dkc.Client, tmp_path: Path) -> None:
+    noon = datetime.combine(date.today().replace(day=1) - timedelta(days=2), time(12), timezone.utc)
 
-    def serve(request: str, customer: str, units: int) -> str:
-        code, output = billing("serve", lines=f"{request},{noon.isoformat()},{customer},{'x' * (units // 10)}")
-        assert code == 0
-        return output.removeprefix(request).strip()
+    def run_dkc(*arguments: str) -> None:
+        subprocess.run([os.environ["DKC_TEST_CLI"], *arguments], cwd=tmp_path, check=True, timeout=PATIENCE)
 
-    def die_before_settling(request: str, customer: str, units: int) -> None:
-        with closing(sqlite3.connect(tmp_path / "calls.db", isolation_level=None)) as journal:
-            journal.execute("INSERT INTO calls VALUES (?, ?, ?, ?, 0)", (request, noon.timestamp(), customer, units))
+    assert billing(noon, "call,acme,red,r0,Hello") == (0, ["r0 refused: acme has used 0 and holds 0 of 0"])
+    assert billing(noon, "plan,acme,basic", "call,acme,red,r1,Hello") == (0, ["acme has basic", "r1 used 50"])
+    run_dkc("backup", "night.dkc")
+    assert billing(noon, "call,acme,red,r2,Hello again") == (0, ["r2 used 110"])
 
-    assert serve("r1", "acme", 100) == "used 100"
-    assert run(os.environ["DKC_TEST_CLI"], "backup", "night.dkc")[0] == 0
-    assert serve("r2", "acme", 150) == "used 250"
-
-    # Another worker is in the middle of a call, and then dies.
-    client.namespace("tokens").at(noon).reserve("acme", 400, id="r3", ttl=3600)
-    assert serve("r4", "acme", 10) == "over quota: 250 used, 400 held"
+    # Another worker dies after its call.
+    client.namespace("tokens").at(noon).hold("acme", 400, also=["acme/red"], id="r3", ttl=3600)
+    assert billing(noon, "call,acme,red,r4,Hi") == (0, ["r4 refused: acme has used 160 and holds 400 of 700"])
 
     client.drop_namespace("tokens")
-    assert run(os.environ["DKC_TEST_CLI"], "restore", "night.dkc", "-n", "tokens")[0] == 0
-    assert client.namespace("tokens").at(noon).lookup("acme") == (100, 0, "unknown")
-    assert [billing("replay", noon.isoformat()) for _ in range(2)] == [(0, f"missing calls: {n}\n") for n in (1, 0)]
+    run_dkc("restore", "night.dkc", "-n", "tokens")
+    log = ["used,acme,red,r1,50", "used,acme,red,r2,110", "used,acme,red,r3,40"]
+    assert billing(noon, *log) == (0, ["r1 already counted", "r2 counted", "r3 counted"])
+    invoice = (0, ["invoice for acme: fee 10 + 200 units = EUR 14.00"])
+    assert billing(noon, "invoice") == invoice
 
-    # One call is made again and uses more. The invoice settles the other one.
-    die_before_settling("r5", "bolt", 20)
-    die_before_settling("r6", "bolt", 30)
-    assert serve("r5", "bolt", 90) == "used 20"
-    invoice = (0, "customer,units,EUR\nacme,250,5.00\nbolt,50,1.00\n")
-    assert billing("invoice", str(day)) == invoice
-
-    assert serve("r7", "acme", 10).startswith("refused: the period is closed")
-    assert billing("replay", (noon - timedelta(days=40)).isoformat()) == (1, "")
-    assert billing("serve", lines=f"r9,{day}T12:00,acme,Hello") == (1, "")
-    assert billing("invoice", str(day)) == invoice
-    die_before_settling("r8", "acme", 10)
-    assert billing("invoice", str(day)) == (1, "")
+    assert billing(noon, "call,acme,red,r7,Hello") == (1, [])
+    assert billing(noon.replace(tzinfo=None), "invoice") == (1, [])
+    assert billing(noon, "invoice") == invoice
     client.drop_namespace("tokens")
+    client.drop_namespace("plans")
 
 
-def test_a_worker_needs_only_the_increment_permission(key: str, tmp_path: Path) -> None:
-    with TLS.client() as admin:
-        admin.create_namespace("tokens", every="month", zone="Europe/Berlin")
-    credentials, now = tmp_path / "worker.pem", datetime.now(timezone.utc).isoformat()
-    environment = os.environ | {"DKC_ENDPOINTS": TLS.endpoints, "DKC_CREDENTIALS": str(TLS.credentials)}
-    create = [
-        os.environ["DKC_TEST_CLI"],
-        "user",
-        "create",
-        key,
-        "--may",
-        "increment",
-        "-n",
-        "tokens",
-        "--home",
-        "tokens",
-    ]
-    credentials.write_bytes(subprocess.check_output(create, env=environment, timeout=PATIENCE))
-    environment["DKC_CREDENTIALS"] = str(credentials)
+def test_a_change_of_plan_does_not_reach_the_month_before_it(client: dkc.Client) -> None:
+    first = datetime.now(ZoneInfo("Europe/Berlin")).replace(day=1, hour=0, minute=0, second=0)
+    assert billing(first - timedelta(days=9), "plan,acme,basic")[0] == 0
+    # In UTC, it is still the month before.
+    assert billing(first.astimezone(timezone.utc), "plan,acme,pro", "plan,acme,pro", "plan,bolt,pro")[0] == 0
+    invoices = ["invoice for acme: fee 10 + 0 units = EUR 10.00", "invoice for bolt: fee 0 + 0 units = EUR 0.00"]
+    assert billing(first - timedelta(days=9), "invoice") == (0, invoices)
+    client.drop_namespace("tokens")
+    client.drop_namespace("plans")
 
-    def billing(*arguments: str) -> str:
-        command = [sys.executable, str(RECIPES / "billing.py"), "calls.db", *arguments]
-        lines = f"r1,{now},{key},Hello"
-        return subprocess.check_output(command, input=lines, env=environment, cwd=tmp_path, text=True, timeout=PATIENCE)
 
-    assert (billing("serve"), billing("replay", now)) == ("r1 used 50\n", "missing calls: 0\n")
+def test_workers_need_only_increment_and_billing_needs_only_bill(key: str, tmp_path: Path) -> None:
+    then = datetime.now(timezone.utc).replace(day=1) - timedelta(days=9)
+    admin = os.environ | {"DKC_ENDPOINTS": TLS.endpoints, "DKC_CREDENTIALS": str(TLS.credentials)}
+    assert billing(then, "plan,acme,basic", environment=admin)[0] == 0
+
+    def user(permission: str, *namespaces: str) -> dict[str, str]:
+        create = [os.environ["DKC_TEST_CLI"], "user", "create", f"{key}-{permission}", "--may", permission]
+        credentials = tmp_path / permission
+        credentials.write_bytes(subprocess.check_output([*create, *namespaces], env=admin, timeout=PATIENCE))
+        return admin | {"DKC_CREDENTIALS": str(credentials)}
+
+    worker, office = user("increment", "-n", "tokens", "--home", "tokens"), user("bill", "-n", "tokens", "-n", "plans")
+    served = billing(then, "call,acme,red,r1,Hello", "used,acme,red,r1,50", environment=worker)
+    assert served == (0, ["r1 used 50", "r1 already counted"])
+    for command in ("cap,acme,red,900", "top_up,acme,5,pay", "correct,acme,red,t1,5", "invoice", "plan,acme,pro"):
+        assert [billing(then, command, environment=who)[0] for who in (worker, office)] == [1, 0], command
 
 
 def test_an_invoiced_month_is_saved_corrected_and_merged_once(client: dkc.Client, key: str, tmp_path: Path) -> None:
@@ -138,7 +128,7 @@ def test_an_invoiced_month_is_saved_corrected_and_merged_once(client: dkc.Client
         month.increment_once(customer, units, id="e1")
     (block,) = re.findall(r"```sh\n(.*?)```", (DOCS / "metering.md").read_text(), re.DOTALL)
     script = 'dkc() { "$DKC_TEST_CLI" "$@"; }\n' + block.replace("usage", key).replace("2026-12", f"{day:%Y-%m}")
-    script = script.replace("acme", "4711")  # A numeric customer could be taken for the count.
+    script = script.replace("acme", "4711")
 
     # The second run changes nothing, so `diff` succeeds.
     for code, changed in ((1, 3), (0, 0)):
