@@ -44,9 +44,9 @@ impl Quotas {
     }
 }
 
-/// The server's code for a refused call. Keys that knew its id had no part in the refusal.
+/// The server's code for a call, which may be more exact than that of its row.
 pub(super) fn cause_of_call(calls: &Calls, reply: &IncrementReply, row: usize) -> Option<ErrorCode> {
-    calls.iter().nth(row)?.map(|position| reply.outcome(position)).find(|code| *code != ErrorCode::Duplicate)
+    calls.iter().nth(row).map(|call| reply.decisive_key(&call).0)
 }
 
 impl From<Vec<ListedHold>> for Outcome {
