@@ -13,13 +13,17 @@ use dkc::client::blocking::Client;
 use dkc::client::{BoundedCount, EventBatch, EventOptions, EventOutcome, Linked, Scope, TimePrecision};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::UnixSeconds;
+use dkc::types::metering::check_linked;
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::io::{self, Write};
 
 /// The keys of one call: `key`, and those of `--also`.
 pub(crate) fn call_keys(key: &OsString, also: &[OsString], escaped: bool) -> Result<Vec<Vec<u8>>, UsageError> {
-    std::iter::once(key).chain(also).map(|key| keys::from_argument(key, escaped)).collect()
+    let keys: Vec<_> =
+        std::iter::once(key).chain(also).map(|key| keys::from_argument(key, escaped)).collect::<Result<_, _>>()?;
+    check_linked(keys.iter().map(Vec::as_slice)).map_err(|error| UsageError(error.to_string()))?;
+    Ok(keys)
 }
 
 fn keys_of(args: &CallKeyArgs) -> Result<Vec<Vec<u8>>, UsageError> {
