@@ -3,6 +3,7 @@
 mod backups;
 mod event_ids;
 mod groups;
+mod large_group;
 mod rebuild;
 mod replica_checks;
 mod salvage;
