@@ -379,6 +379,9 @@ pub enum Command {
         /// Print only keys that begin with PREFIX
         #[arg(long)]
         prefix: Option<OsString>,
+        /// Print only keys without a /, such as customers without their teams and users
+        #[arg(long)]
+        groups: bool,
         /// Sort by key, byte by byte; long lists need a temporary file
         #[arg(long)]
         sorted: bool,
@@ -662,6 +665,10 @@ pub struct ExportArgs {
     /// Start with a byte order mark; without it, Excel shows "café" in CSV as "cafÃ©"
     #[arg(long)]
     pub bom: bool,
+    /// Write only keys without a /, such as customers without their teams and users. An invoice needs this, or it bills
+    /// each linked call several times
+    #[arg(long, conflicts_with = "all")]
+    pub groups: bool,
     /// Sort by key, byte by byte, so that exports can be compared; large ones need a temporary file
     #[arg(long)]
     pub sorted: bool,

@@ -13,7 +13,8 @@ pub(crate) mod report;
 pub(crate) mod unnamed;
 
 use crate::args::CountArgs;
-use crate::commands::namespace::{has_maximum, is_at_relative, session_name};
+use crate::commands::namespace::{has_maximum, is_at_relative, selected_metering, session_name};
+use crate::import::refusal;
 use crate::input::progress::{KeyCounts, ReadState};
 use crate::input::sink::{ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS};
 use crate::input::source::{Observed, PausableReader, Source, Stoppable, shown};
@@ -45,6 +46,11 @@ const SAMPLE_WAIT: Duration = Duration::from_millis(100);
 /// # Errors
 /// A file cannot be opened, is not text, or lacks the field. Nothing was counted.
 pub(crate) fn run(client: &mut Client, args: &CountArgs) -> anyhow::Result<u8> {
+    let advice =
+        "nothing was counted: lines cannot be counted into limits or top-ups; use `dkc set`, `incr` or `import`";
+    if selected_metering(client).is_companion() {
+        return Err(refusal(advice.to_owned()));
+    }
     // A named session selects its period.
     in_scope(client, client.scope(), |client| count_all(client, args))
 }

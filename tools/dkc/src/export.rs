@@ -23,6 +23,7 @@ use anyhow::{Context, anyhow};
 use dkc::client::Scope;
 use dkc::client::blocking::Client;
 use dkc::output_file::{AtomicFile, is_standard_output};
+use dkc::types::metering::is_group;
 use dkc::types::operation::KeyState;
 use dkc::types::plural::counted;
 use dkc_cli::reader::BYTE_ORDER_MARK;
@@ -145,8 +146,9 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
     let mark = if args.bom { BYTE_ORDER_MARK } else { b"" };
     let prefix = Vec::new();
     let earlier = Some(EarlierRows::default());
+    let (is_sorted, groups_only) = (args.sorted, args.groups);
     let mut export =
-        Export { client, format, mark, earlier, prefix, is_sorted: args.sorted, shards, progress: progress() };
+        Export { client, format, mark, earlier, prefix, groups_only, is_sorted, shards, progress: progress() };
 
     let path = args.file.as_deref().filter(|path| !is_standard_output(path));
     let exported = match path {
@@ -173,13 +175,20 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
 ///
 /// # Errors
 /// As for [`run`].
-pub(crate) fn list(client: &mut Client, format: Format, prefix: Vec<u8>, is_sorted: bool) -> anyhow::Result<u8> {
+pub(crate) fn list(
+    client: &mut Client,
+    format: Format,
+    prefix: Vec<u8>,
+    groups_only: bool,
+    is_sorted: bool,
+) -> anyhow::Result<u8> {
     let shards = Scan::begin(client)?;
     let progress = ProgressBar::hidden();
     let format = RowFormat::Standard(format);
     let out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     in_one_period(client, |client| {
-        Export { client, format, mark: b"", earlier: None, prefix, is_sorted, shards, progress }.write_open(out)
+        Export { client, format, mark: b"", earlier: None, prefix, groups_only, is_sorted, shards, progress }
+            .write_open(out)
     })?;
     Ok(0)
 }
@@ -201,6 +210,8 @@ struct Export<'a> {
     earlier: Option<EarlierRows>,
     /// Only keys that begin with these bytes.
     prefix: Vec<u8>,
+    /// Only keys without a `/`.
+    groups_only: bool,
     is_sorted: bool,
     shards: Scan,
     progress: ProgressBar,
@@ -276,8 +287,11 @@ impl Export<'_> {
     fn scan(&mut self, rows: &mut impl RowSink) -> anyhow::Result<Exported> {
         let mut exported = Exported::default();
         if let Some(whole) = read_whole(self.client, &self.prefix)? {
-            whole.states().try_for_each(|(key, state)| rows.add(key, state))?;
-            return Ok(Exported { keys: whole.counts.len() as u64, ..exported });
+            for (key, state) in whole.states().filter(|(key, _)| !self.groups_only || is_group(key)) {
+                rows.add(key, state)?;
+                exported.keys += 1;
+            }
+            return Ok(exported);
         }
         while let Some(shard) = self.shards.current() {
             self.progress.set_length(self.progress.position() + self.shards.shards_left() as u64);
@@ -311,8 +325,9 @@ impl Export<'_> {
     /// `tally` counts its own keys, from the first piece on.
     fn scan_shard(&mut self, before: u64, tally: &mut Option<Exported>, rows: &mut impl RowSink) -> anyhow::Result<()> {
         let progress = &self.progress;
-        let format = self.format;
+        let (format, groups_only) = (self.format, self.groups_only);
         self.shards.read_shard(self.client, &self.prefix, |_, found| {
+            let found = Vec::from_iter(found.iter().filter(|(key, _)| !groups_only || is_group(key)));
             found.iter().try_for_each(|(key, state)| rows.add(key, *state))?;
             let Exported { keys, deadlines, escaped } = tally.get_or_insert_default();
             *escaped += found.iter().filter(|(key, _)| format.escapes(key)).count() as u64;

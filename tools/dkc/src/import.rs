@@ -2,7 +2,8 @@
 //!
 //! It always uses a named session, so that an interrupted import can resume and counts nothing twice. By default, the
 //! name is made from the file's decompressed content and the selected columns. Such a name does not recognize a file
-//! that was saved again, so without `--add` or `--session`, the keys must be new.
+//! that was saved again, so without `--add` or `--session`, the keys must be new. An import never changes a limit or a
+//! top-up that exists.
 
 mod claims;
 mod existing;
@@ -14,9 +15,11 @@ pub(crate) use claims::KeySample;
 pub(crate) use file::{CheckedFile, Content};
 
 use crate::args::{Format, ImportArgs};
+use crate::commands::namespace::selected_metering;
 use crate::count::named::{PeriodTarget, Tracked, count_nothing};
 use crate::count::report::Report;
 use crate::count::{Input, call, progress};
+use crate::input::destination::Destination;
 use crate::input::sink::{ClusterSink, Difference, EndReason, InputPosition, Outcome};
 use crate::input::source::shown;
 use crate::interrupt::Interrupt;
@@ -78,9 +81,10 @@ fn load(
 ) -> anyhow::Result<u8> {
     let target = if args.session.is_some() { PeriodTarget::select(client, false)? } else { PeriodTarget::default() };
     let session = prepare(client, file, args, choice)?;
-    let claims = if needs_new_keys(args) { Claims::take(client, &file.keys, &session)? } else { Claims::default() };
+    let needs_new_keys = needs_new_keys(client, args);
+    let claims = if needs_new_keys { Claims::take(client, &file.keys, &session)? } else { Claims::default() };
     let check_and_send = || {
-        if needs_new_keys(args) {
+        if needs_new_keys {
             existing::check(client, file, &session, claims.conflict(), interrupt)?;
         }
         if !args.all
@@ -98,8 +102,8 @@ fn load(
     result
 }
 
-fn needs_new_keys(args: &ImportArgs) -> bool {
-    !args.add && args.session.is_none()
+fn needs_new_keys(client: &Client, args: &ImportArgs) -> bool {
+    !args.add && (args.session.is_none() || selected_metering(client).is_companion())
 }
 
 /// Checks that a file of `dkc export --all` can be loaded into the selected namespace and period.
@@ -113,7 +117,7 @@ pub(crate) fn check_exported(
     interrupt: &Interrupt,
 ) -> anyhow::Result<()> {
     let session = prepare(client, file, args, PeriodChoice::Absolute)?;
-    if needs_new_keys(args) { existing::check(client, file, &session, None, interrupt) } else { Ok(()) }
+    if needs_new_keys(client, args) { existing::check(client, file, &session, None, interrupt) } else { Ok(()) }
 }
 
 /// Loads a file that has passed [`check_exported`], unless another import has come first. Returns the exit code.
@@ -147,6 +151,13 @@ pub(crate) fn refusal(text: String) -> anyhow::Error {
 
 /// Selects the period, checks that the file may be loaded there, and returns the name of its session.
 fn prepare(client: &mut Client, file: &CheckedFile, args: &ImportArgs, choice: PeriodChoice) -> anyhow::Result<String> {
+    let is_companion = selected_metering(client).is_companion();
+    if is_companion && args.add && !args.all {
+        return Err(refusal(existing::COMPANION_ADVICE.to_owned()));
+    }
+    if is_companion && file.has_deadlines {
+        return Err(refusal("limits and top-ups cannot have a TTL; remove the deadlines from the file".to_owned()));
+    }
     let name = target::select(client, args.session.as_deref().map_or(Naming::Content(file), Naming::Given), choice)?;
     // The server would refuse the first deadline, and leave a session that can never finish.
     if client.scope().at.is_some() && file.has_deadlines {
@@ -190,7 +201,11 @@ fn send(
     };
     let Some(known) = named.input else { return count_nothing(client, name, &named, &report) };
     let mut input = Input::new(progress(Some(file.content.bytes)), interrupt);
-    let sink = Tracked::new(client, name, &named, known, job.target).restoring();
+    let destination = Destination { metering: selected_metering(client), may_have_keys: args.add };
+    if destination.metering.is_companion() && args.add {
+        warn("limits and top-ups that exist keep their values; only the others are loaded");
+    }
+    let sink = Tracked::new(client, name, &named, known, job.target).restoring(destination);
     let mut outcome = add_rows(file, &args.file, &mut input, sink);
     input.finish();
 

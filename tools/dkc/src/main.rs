@@ -207,10 +207,10 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
             let keys = parse(keys, *escaped)?;
             output::write_one_or_many(&mut out, format, &change::delete(client, &keys, *all_periods)?)?;
         }
-        Command::List { prefix, sorted, escaped } => {
+        Command::List { prefix, groups, sorted, escaped } => {
             drop(out);
             let prefix = prefix.as_ref().map_or(Ok(Vec::new()), |prefix| keys::from_argument(prefix, *escaped))?;
-            return export::list(client, format, prefix, *sorted);
+            return export::list(client, format, prefix, *groups, *sorted);
         }
         Command::Rank { key, around, escaped } => read::rank(client, &mut out, format, (&**key, *escaped), *around)?,
         Command::Get { keys, escaped, periods: Some(periods), .. } => {

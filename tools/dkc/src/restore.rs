@@ -14,6 +14,7 @@
 //! |---|---|
 //! | `part` | says what the options select |
 //! | `sources` | chooses among the files, and reads them |
+//! | `companions` | decides whether limits and top-ups are restored with their metered namespace |
 //! | `survey` | reads what the plan needs to know of the cluster |
 //! | `plan` | decides whether the restore is refused, has finished, resumes or begins |
 //! | `earlier`, `legacy` | read the records of restores, also those that older versions keep in session names |
@@ -32,6 +33,7 @@
 
 mod closings;
 mod cluster;
+mod companions;
 mod compare;
 mod earlier;
 mod event_ids;

@@ -44,9 +44,14 @@ pub(crate) fn is_at_relative() -> bool {
 
 static HAS_MAXIMUM: OnceLock<bool> = OnceLock::new();
 
-/// Whether the namespace of this run had a highest count when it was selected.
+/// Whether the namespace of this run had a highest count when it was selected, or its keys have limits.
 pub(crate) fn has_maximum() -> bool {
     HAS_MAXIMUM.get() == Some(&true)
+}
+
+/// The role in metering of the namespace that the client has selected.
+pub(crate) fn selected_metering(client: &Client) -> Metering {
+    met().iter().find(|one| one.id == client.scope().namespace).map_or(Metering::Off, |one| one.metering)
 }
 
 static CALENDAR: Mutex<Option<Calendar>> = Mutex::new(None);
@@ -72,7 +77,7 @@ pub(crate) fn met() -> Vec<Namespace> {
 
 /// Whether the namespace that the client has selected is metered.
 pub(crate) fn is_metered(client: &Client) -> bool {
-    met().iter().any(|one| (one.id, one.metering) == (client.scope().namespace, Metering::Usage))
+    selected_metering(client) == Metering::Usage
 }
 
 /// Makes all later calls of the client about the counters that the command line names. A local selection needs no
@@ -103,7 +108,7 @@ pub(crate) fn select(client: &mut Client, args: &ScopeArgs, reading: ReadConsist
     let at = scope.at.map_or_else(String::new, |time| format!(" {}", at_option(time)));
     let _ = OPTIONS.set(format!(" {}{at}", shell::namespace_option(name)));
     let _ = AT.set(args.at);
-    let _ = HAS_MAXIMUM.set(namespace.bounds.maximum != Bounds::NONE.maximum);
+    let _ = HAS_MAXIMUM.set(namespace.bounds.maximum != Bounds::NONE.maximum || namespace.metering == Metering::Usage);
     *CALENDAR.lock().unwrap_or_else(PoisonError::into_inner) = calendar;
     note_met(&namespace);
     client.select(scope);
@@ -270,6 +275,7 @@ pub(crate) fn create_saved(
     let Some(calendar) = calendar else { return client.create_namespace(saved.clone()) };
     let mut wanted = CreateCalendar::restoring(&saved.name, saved.bounds, calendar);
     wanted.id_ttl_seconds = saved.id_ttl_seconds;
+    wanted.is_metered = saved.metering == Metering::Usage;
     Ok(client.create_calendar(wanted)?.namespace)
 }
 
@@ -365,6 +371,10 @@ pub(crate) fn with_closing(mut object: Value, closing: Closing) -> Value {
     object
 }
 
+/// The values of the JSON field `metering`.
+const ROLES: [(Metering, &str); 3] =
+    [(Metering::Usage, "usage"), (Metering::Limits, "limits"), (Metering::TopUps, "topups")];
+
 /// The name and the settings of a namespace as JSON.
 pub(crate) fn settings_of(namespace: &Namespace, calendar: Option<&Calendar>) -> Value {
     let Namespace { name, periods, bounds, id_ttl_seconds, .. } = namespace;
@@ -386,6 +396,9 @@ pub(crate) fn settings_of(namespace: &Namespace, calendar: Option<&Calendar>) ->
     if *id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT {
         object["id_ttl_seconds"] = json!(id_ttl_seconds);
     }
+    if let Some((_, role)) = ROLES.iter().find(|(role, _)| *role == namespace.metering) {
+        object["metering"] = json!(role);
+    }
     object
 }
 
@@ -401,6 +414,7 @@ pub(crate) fn of_settings(object: &Value) -> Option<Namespace> {
         periods,
         bounds,
         id_ttl_seconds,
+        metering: ROLES.iter().find(|(_, name)| object["metering"] == *name).map_or(Metering::Off, |(role, _)| *role),
         ..Namespace::default()
     })
 }

@@ -124,7 +124,10 @@ fn load(
     interrupt: &Interrupt,
 ) -> anyhow::Result<u8> {
     let (mut code, mut has_imported) = (0, false);
-    for (number, file) in files.iter().enumerate().filter(|(_, file)| file.summary.rows > 0) {
+    // Limits come first, so that no client finds a count without its limit.
+    let mut ordered = Vec::from_iter(files.iter().enumerate().filter(|(_, file)| file.summary.rows > 0));
+    ordered.sort_by_key(|(_, file)| !file.table.is_companion());
+    for (number, file) in ordered {
         let name = file.table.file_name(number);
         let scope = scope_of(client, &file.table, namespaces);
         let Some(scope) = scope.map_err(|error| failed_after(has_imported, error.into()))? else {
@@ -150,7 +153,9 @@ fn load(
         }
     }
 
-    for files in files.chunk_by(|one, next| one.table.namespace == next.table.namespace) {
+    // Top-ups are closed with their metered namespace.
+    let namespaces = files.chunk_by(|one, next| one.table.namespace == next.table.namespace);
+    for files in namespaces.filter(|files| !files[0].table.is_companion()) {
         let totals: anyhow::Result<Vec<_>> =
             files.iter().map(|file| Ok((&file.table, file.closed_totals(interrupt)?))).collect();
         let closed = totals.and_then(|totals| closings::restore(client, &totals, files[0].args.add));
@@ -169,7 +174,10 @@ fn check_scope(client: &mut Client, files: &[CheckedFile]) -> anyhow::Result<()>
     let selected = selected.context("the selected namespace was dropped; nothing was counted")?;
     let period = selected.periods.zip(scope.at).map(|(periods, time)| periods.start(periods.number(time)));
     let is_selected = |table: &Table| {
-        table.namespace.as_ref().is_some_and(|exported| exported.name == selected.name)
+        table
+            .namespace
+            .as_ref()
+            .is_some_and(|exported| [&*exported.name, exported.owner_name()].contains(&&*selected.name))
             && (period.is_none() || period == table.period)
     };
     if let Some(file) = files.iter().find(|file| file.summary.rows > 0 && !is_selected(&file.table)) {
@@ -301,8 +309,12 @@ fn create_namespaces(client: &mut Client, files: &[CheckedFile]) -> anyhow::Resu
     let mut created = Namespaces::new();
     for (exported, table) in namespaces_of(files) {
         if !created.contains_key(&exported.name) {
-            // If the namespace exists with the same settings, this returns it.
-            created.insert(exported.name.clone(), create_saved(client, exported, table.calendar.as_ref())?);
+            // If the namespace exists with the same settings, this returns it. Companions come with their parent.
+            let namespace = match table.is_companion() {
+                true => client.namespace(&exported.name)?,
+                false => create_saved(client, exported, table.calendar.as_ref())?,
+            };
+            created.insert(exported.name.clone(), namespace);
         }
     }
 

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `file` | the name of the file |
 //! | `name`, `every_seconds`, `keep`, `min`, `max`, `id_ttl_seconds` | its namespace; missing for the default one |
+//! | `metering` | `usage` in a metered namespace, and `limits` or `topups` in its companions |
 //! | `at` | the start of its period, in seconds since 1970 |
 //! | `closed_through`, `reopened` | the starts of the newest closed period of its namespace, and of a reopened one |
 //! | `every`, `zone` | its calendar, if it has one; then `every_seconds` is too large, so older versions refuse it |
@@ -14,7 +15,7 @@
 //! | `files` | the number of lines of the whole manifest, so that a truncated one is noticed |
 //! | `line_crc32` | the checksum of this object without this field, as compact JSON with sorted fields |
 //!
-//! Release 2b067a5 wrote only the first three rows of this table. It ignores the other fields, so it can still restore.
+//! Release 2b067a5 wrote only the first two rows of this table and `at`. It ignores the other fields, so it can still restore.
 
 use crate::commands::namespace::{of_settings, settings_of};
 use crate::import::Content;
@@ -47,6 +48,10 @@ pub(super) struct Table {
 }
 
 impl Table {
+    pub(super) fn is_companion(&self) -> bool {
+        self.namespace.as_ref().is_some_and(|namespace| namespace.metering.is_companion())
+    }
+
     pub(super) fn description(&self) -> String {
         let Some(namespace) = &self.namespace else { return "the default namespace".to_owned() };
         let period = self.period.map_or_else(String::new, |start| {

@@ -28,10 +28,15 @@ impl Restore<'_> {
         self.mode == RestoreMode::Empty && self.sources.part.prefix.is_none()
     }
 
+    /// Top-ups are closed with their metered namespace.
+    fn closable(&self) -> impl Iterator<Item = (&NamespaceId, &Namespace)> {
+        self.target.namespaces.iter().filter(|(_, to)| !to.metering.is_companion())
+    }
+
     /// Closes periods. Every call is idempotent. Returns the exit code.
     pub(super) fn restore_closings(&self, client: &mut Client) -> Result<u8> {
         let (mut closed, mut code) = (Closings::new(), 0);
-        for (&id, to) in &self.target.namespaces {
+        for (&id, to) in self.closable() {
             let newest = self.selected(to, self.sources.selection.newest_closing(id));
             let closing = self.selected(to, self.sources.selection.closing(id));
             let is_in_force =
@@ -71,7 +76,7 @@ impl Restore<'_> {
 
     /// Warns of the periods that a finished restore should have closed. Returns the exit code.
     pub(super) fn report_open_periods(&self) -> u8 {
-        let open = self.target.namespaces.iter().filter(|_| self.closes_periods()).filter_map(|(&id, to)| {
+        let open = self.closable().filter(|_| self.closes_periods()).filter_map(|(&id, to)| {
             let newest = self.selected(to, self.sources.selection.newest_closing(id));
             (!has_all(to, newest)).then(|| self.warn_of_open(id, newest, "the periods were left open, or reopened"))
         });

@@ -18,7 +18,7 @@ use dkc::backup::{Block, IdQueue};
 use dkc::client::blocking::Client;
 use dkc::client::core::Answer;
 use dkc::types::event::{EventRecord, EventVerdict};
-use dkc::types::ids::{Index, KeyHash};
+use dkc::types::ids::Index;
 use dkc::types::limits::ROUND_REQUESTS_MAX;
 use dkc::types::namespace::TableKey;
 use dkc::wire::calls::event_ids::{IdPosition, RestoreEventIds};
@@ -116,9 +116,9 @@ pub(super) fn counted_events<'a>(
 ) -> impl Iterator<Item = (&'a [u8], (TableKey, IdPosition), u32)> {
     let scope = block.table.scope;
     let table = TableKey { namespace: target.namespaces[&scope.namespace].id, period: scope.period };
-    let seed = table.namespace.routing_seed(target.routing_seed);
+    let hasher = target.hasher(scope);
     rows.flat_map(move |(key, ids)| {
-        let (hash, counted) = (KeyHash::of(seed, key), ids.iter().filter(|id| id.verdict == EventVerdict::Counted));
+        let (hash, counted) = (hasher.hash(key), ids.iter().filter(|id| id.verdict == EventVerdict::Counted));
         counted.map(move |id| (key, (table, (hash, id.digest)), id.deadline))
     })
 }

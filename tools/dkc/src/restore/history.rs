@@ -62,9 +62,9 @@ impl Restore<'_> {
     /// The ids whose hashes hold in the cluster, and those that every shard needs a copy of.
     pub(super) fn divide_keyless(&self, block: KeylessIds) -> (Vec<HashedId>, Vec<HashedId>) {
         let KeylessIds { table, ids } = block;
-        let saved_seed = table.scope.namespace.routing_seed(self.sources.summaries[0].header.routing_seed);
-        let seed = self.target.scope(table.scope).map(|to| to.namespace.routing_seed(self.target.routing_seed));
-        ids.into_iter().partition(|(hash, _)| seed == Some(saved_seed) && *hash != KeyHash(0))
+        let saved = table.scope.hasher(self.sources.summaries[0].header.routing_seed);
+        let hasher = self.target.scope(table.scope).map(|_| self.target.hasher(table.scope));
+        ids.into_iter().partition(|(hash, _)| hasher == Some(saved) && *hash != KeyHash(0))
     }
 
     /// Restores the ids that the files have without a key, and those of keys that have expired since.
@@ -81,12 +81,12 @@ impl Restore<'_> {
         self.sources.read("restoring event ids", |content| {
             journal.note_progress(client)?;
             let (table, (hashed, mut copied)) = match content {
-                Content::Ids(block, ids) if let Some(to) = self.target.scope(block.table.scope) => {
-                    let seed = to.namespace.routing_seed(self.target.routing_seed);
+                Content::Ids(block, ids) if self.target.scope(block.table.scope).is_some() => {
+                    let hasher = self.target.hasher(block.table.scope);
                     let rows = block.rows().filter(|(_, state)| state.deadline.is_some_and(|at| at.0 / 1_000 <= now.0));
                     let expired = BTreeSet::from_iter(rows.map(|(key, _)| key));
                     let rows = ids.rows().filter(|(key, _)| expired.contains(key));
-                    let ids = rows.flat_map(|(key, ids)| ids.iter().map(move |id| (KeyHash::of(seed, key), *id)));
+                    let ids = rows.flat_map(|(key, ids)| ids.iter().map(move |id| (hasher.hash(key), *id)));
                     (block.table.scope, (ids.collect(), Vec::new()))
                 }
                 Content::KeylessIds(block) => (block.table.scope, self.divide_keyless(block)),

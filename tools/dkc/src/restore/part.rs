@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::Xxh3;
 /// What is restored.
 #[derive(Clone)]
 pub(super) struct Part {
-    /// Whether the default namespace is. Otherwise `namespaces` has exactly one.
+    /// Whether the default namespace is. Otherwise `namespaces` has one, followed by its companions.
     pub(super) has_default: bool,
     /// The other namespaces, with their numbers in the backup.
     pub(super) namespaces: Vec<Namespace>,
@@ -37,12 +37,22 @@ impl Part {
             args.prefix.as_ref().map(|it| if it.is_empty() { Ok(Vec::new()) } else { parse(it) }).transpose()?;
         let keys: BTreeSet<_> = args.keys.iter().map(parse).collect::<Result<_, _>>()?;
         let (name, at) = (args.scope.namespace.as_ref(), args.scope.at);
-        let is_selected = |one: &&Namespace| name.map_or(prefix.is_none() && keys.is_empty(), |name| one.name == *name);
+        let is_selected = |own: &str| name.map_or(prefix.is_none() && keys.is_empty(), |name| own == name);
+        // Limits have no periods, so --at leaves them out.
+        let is_whole = prefix.is_none() && keys.is_empty() && !args.missing && !args.add_skipped;
+        let follows_parent = |one: &Namespace| is_whole && (at.is_none() || one.periods.is_some());
+        let is_selected = |one: &&Namespace| match one.metering.is_companion() {
+            true => name == Some(&one.name) || (follows_parent(one) && is_selected(one.owner_name())),
+            false => is_selected(&one.name),
+        };
         let namespaces: Vec<_> = selection.namespaces.values().filter(is_selected).cloned().collect();
         if let Some(name) = name.map(|name| escape(name.as_bytes())) {
             ensure!(!namespaces.is_empty(), "the backup has no namespace {name}; `dkc inspect backup` lists all");
             let has_periods = namespaces[0].periods.is_some();
             ensure!(at.is_none() || has_periods, "namespace {name} has no periods, so --at does not fit");
+            let never_adds = "a restore never adds to limits or top-ups; --missing restores those that do not exist";
+            let adds = args.add || args.add_skipped;
+            ensure!(!adds || !namespaces[0].metering.is_companion(), UsageError(never_adds.to_owned()));
         } else {
             ensure!(at.is_none(), UsageError("--at needs --namespace: only namespaces have periods".to_owned()));
         }

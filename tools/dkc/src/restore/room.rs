@@ -62,7 +62,8 @@ impl Restore<'_> {
 
             for (pattern, used, limit) in [(None, store.memory_bytes, store.memory_bytes_max)].into_iter().chain(quotas)
             {
-                let name = |id: &NamespaceId| Some(&*self.target.namespaces[id].name).filter(|name| !name.is_empty());
+                let name =
+                    |id: &NamespaceId| Some(self.target.namespaces[id].owner_name()).filter(|name| !name.is_empty());
                 let own = needs.iter().filter(|(id, _)| pattern.is_none_or(|all: &QuotaPattern| all.matches(name(id))));
                 let (copied, shared) = own.fold((0, 0), |sum, (_, need)| (sum.0 + need.0, sum.1 + need.1));
                 // The size of the rest is an estimate, so it alone refuses no restore.

@@ -64,6 +64,7 @@ impl Restore<'_> {
             journal.change(client, RestoreChange::Forget)?;
             return Ok(None);
         }
+        self.report_companions();
         if survey.contents.has_ids {
             warn(&format!(
                 "the cluster has event ids, and a deleted key keeps its ids: {HIDDEN_EVENTS}; to count them, restore \

@@ -117,14 +117,19 @@ impl<'a> Sender<'a> {
 
     /// Sends the files until an interrupt. Without one to wait for, it only repeats what earlier runs have sent.
     pub(super) fn send(&mut self, client: &mut Client, sources: &Sources<'_>, until: Option<&Interrupt>) -> Result<()> {
-        let sent = sources.read(if until.is_some() { "restoring" } else { "resuming" }, |content| {
-            ensure!(until.and_then(Interrupt::signal).is_none(), "stopped");
-            self.journal.note_progress(client)?;
-            match content {
-                Content::Keys(block) => self.add_keys(client, block, until.is_none()),
-                Content::Ids(block, ids) => self.add_ids(client, block, ids),
-                Content::KeylessIds(_) => Ok(()),
-            }
+        // Limits and top-ups have a pass of their own, so that no client finds a count without its limit.
+        let has_companions = sources.tables().any(|table| table.metering.is_companion() && self.target.selects(table));
+        let sent = [true, false].into_iter().skip(usize::from(!has_companions)).try_for_each(|of_companions| {
+            let is_due = |block: &Block| block.table.scope.metering.is_companion() == of_companions;
+            sources.read(if until.is_some() { "restoring" } else { "resuming" }, |content| {
+                ensure!(until.and_then(Interrupt::signal).is_none(), "stopped");
+                self.journal.note_progress(client)?;
+                match content {
+                    Content::Keys(block) if is_due(block) => self.add_keys(client, block, until.is_none()),
+                    Content::Ids(block, ids) if is_due(block) => self.add_ids(client, block, ids),
+                    _ => Ok(()),
+                }
+            })
         });
         self.finish(client, sent)
     }

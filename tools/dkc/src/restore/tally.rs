@@ -6,6 +6,7 @@ use crate::output::keys::escape;
 use crate::warn;
 use anyhow::{Context, Result, anyhow};
 use dkc::backup::Block;
+use dkc::client::Metering;
 use dkc::client::batch::{Batch, BatchError};
 use dkc::output_file::{Existing, OutputFile};
 use dkc::types::error::ErrorCode;
@@ -17,13 +18,15 @@ use dkc::wire::client::IncrementReply;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-/// The request that restores a block: it either creates the keys that do not exist, or adds to all.
+/// The request that restores a block: it either creates the keys that do not exist, or adds to all. It never adds to a
+/// limit or a top-up.
 pub(super) fn batch(block: &Block, creates: bool) -> Result<Batch, BatchError> {
-    // A count may be outside the bounds of its namespace, as it was in the old cluster.
+    // A count may be outside the bounds of its namespace or above its limit, as it was in the old cluster.
+    let metering = block.table.scope.metering;
     let mut batch =
         Batch::of(if block.table.scope.is_default() { Update::Add } else { Update::AddWithin(Bounds::NONE) });
     for (key, state) in block.rows() {
-        if creates {
+        if creates || metering.is_companion() {
             let deadline = state.deadline.map_or(DeadlineEffect::Keep, DeadlineEffect::At);
             let create = Case::new(Guard::Missing, CountEffect::Add(state.count), deadline);
             batch.push_operation(key, &[Case { until: state.deadline, ..create }])?;
@@ -31,7 +34,7 @@ pub(super) fn batch(block: &Block, creates: bool) -> Result<Batch, BatchError> {
             push_row(&mut batch, key, state)?;
         }
     }
-    Ok(batch)
+    Ok(batch.ignoring_limits(metering != Metering::Off))
 }
 
 /// Numbers of keys by their outcome.
@@ -43,6 +46,8 @@ pub(super) struct Tally {
     pub(super) existed: u64,
     /// Skipped keys with a lower count than in the backup.
     lower: u64,
+    /// Limits and top-ups that clients have written first.
+    preceded: u64,
     expired: u64,
     overflows: u64,
     /// The file of --skipped.
@@ -56,7 +61,7 @@ impl Tally {
             OutputFile::create(path, Existing::Refuse).with_context(|| format!("cannot create {}", path.display()))
         };
         let skipped = skipped.map(create).transpose()?.map(BufWriter::new);
-        Ok(Tally { mode, restored: 0, existed: 0, lower: 0, expired: 0, overflows: 0, skipped })
+        Ok(Tally { mode, restored: 0, existed: 0, lower: 0, preceded: 0, expired: 0, overflows: 0, skipped })
     }
 
     /// Notes the reply to a block. Its only refusals are overflows. `table` describes a table that the options do not
@@ -68,14 +73,17 @@ impl Tally {
         table: Option<&str>,
     ) -> Result<[PackedKeys; 2]> {
         let (mut restored, mut skipped) = (PackedKeys::default(), PackedKeys::default());
+        let is_companion = block.table.scope.metering.is_companion();
         for (position, (key, saved)) in block.rows().enumerate() {
             match reply.operation(position).filter(|outcome| outcome.verdict == Verdict::NoCase) {
+                // They are not recorded as skipped, because --add-skipped must not add to them.
+                Some(_) if is_companion && self.mode != RestoreMode::Missing => self.preceded += 1,
                 Some(Outcome { before: Some(present), time, .. }) if !saved.is_due(time) => {
                     skipped.push(key);
                     // A plain restore lists its keys at the end, with those of its earlier runs.
                     if self.mode == RestoreMode::Missing {
                         self.existed += 1;
-                        self.lower += u64::from(present.count < saved.count);
+                        self.lower += u64::from(present.count < saved.count && !is_companion);
                         self.list_skipped((key, table), saved.count, present.count)?;
                     }
                 }
@@ -118,7 +126,10 @@ impl Tally {
         if self.expired > 0 {
             warn(&format!("{expired} left out: the deadline has passed"));
         }
+        let preceded = "clients wrote some limits or top-ups first, which keep their values; to compare them with the saved \
+                        ones, restore NAME:limits and NAME:topups with --missing --skipped FILE";
         refuse_if(self.overflows > 0, &format!("{overflows} not changed: the sum would overflow"))
+            .max(refuse_if(self.preceded > 0, preceded))
     }
 }
 

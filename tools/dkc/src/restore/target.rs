@@ -17,6 +17,7 @@ use dkc::client::{Calendar, ClientError, Closing, Namespace, Periods, Scope};
 use dkc::types::calendar::Calendars;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{NamespaceId, UnixSeconds};
+use dkc::types::metering::KeyHasher;
 use dkc::types::namespace::{PartScope, TableKey};
 use dkc::wire::calls::restores::RestoreMode;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,7 +50,8 @@ impl Restore<'_> {
     pub(super) fn create_target(&mut self, client: &mut Client, journal: &Journal) -> Result<()> {
         let Sources { part, selection, .. } = &self.sources;
         let absent = Target::find(client, &self.sources)?.absent;
-        for saved in part.namespaces.iter().filter(|saved| absent.contains(&saved.id)) {
+        for saved in part.namespaces.iter().filter(|saved| absent.contains(&saved.id) && !saved.metering.is_companion())
+        {
             let created = create_saved(client, saved, selection.calendars.get(&saved.id));
             created.with_context(|| format!("namespace {}", escape(saved.name.as_bytes())))?;
         }
@@ -67,16 +69,22 @@ impl Restore<'_> {
             let (existing, name) = (&target.namespaces[&saved.id], escape(saved.name.as_bytes()));
             let (calendar, saved_calendar) = (target.calendars.get(&saved.id), calendars.get(&saved.id));
             let unit = |calendar: Option<&Calendar>| calendar.map(|calendar| calendar.unit);
+            if target.absent.contains(&saved.id) && !self.sources.part.has_namespace(saved.metering.parent(saved.id)) {
+                let option = shell::namespace_option(saved.owner_name());
+                return Err(refusal(format!("namespace {name} does not exist; restore it with its parent: {option}")));
+            }
             if !existing.is_compatible_with(saved) || unit(calendar) != unit(saved_calendar) {
+                let is_same_role = existing.metering == saved.metering;
+                let setting = if is_same_role { "another length of period" } else { "another setting of --metered" };
                 return Err(refusal(format!(
-                    "namespace {name} has another length of period than in the backup; use another cluster, or delete \
-                     the namespace and all its keys with `dkc namespace drop {}`",
-                    as_argument(&saved.name)
+                    "namespace {name} has {setting} than in the backup; use another cluster, or delete the namespace and \
+                     all its keys with `dkc namespace drop {}`",
+                    as_argument(existing.owner_name())
                 )));
             }
             let (present, mut options) = (as_options(existing, calendar), as_options(saved, saved_calendar));
             options.retain(|option| !present.contains(option));
-            if !options.is_empty() {
+            if !options.is_empty() && !saved.metering.is_companion() {
                 let options = options.join(" ");
                 warn(&format!("namespace {name} keeps its current settings; in the backup it has {options}"));
             }
@@ -120,7 +128,7 @@ impl Restore<'_> {
                          `dkc namespace set --keep={} {}`, or leave the period out with --partial; if this cluster has \
                          already deleted the period, only another cluster can take it",
                         saved_calendar.map_or(saved.kept, |calendar| calendar.kept),
-                        as_argument(&to.name)
+                        as_argument(to.owner_name())
                     )));
                 }
                 format!("{described}, is no longer kept")
@@ -186,6 +194,11 @@ impl Target {
     /// The name of the namespace of a selected table.
     pub(super) fn name(&self, table: PartScope) -> &str {
         &self.namespaces[&table.namespace].name
+    }
+
+    /// How the cluster hashes the keys of a selected table.
+    pub(super) fn hasher(&self, table: PartScope) -> KeyHasher {
+        self.namespaces[&table.namespace].hasher(self.routing_seed)
     }
 
     /// The namespace of `--namespace`.

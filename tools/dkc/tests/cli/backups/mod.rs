@@ -5,6 +5,7 @@ mod compressed;
 mod deadlines;
 mod event_ids;
 mod export_folder;
+mod metered;
 mod mistakes;
 mod old_events;
 mod periods;
