@@ -23,7 +23,7 @@
 
 use dkc::archive::{
     CheckpointFooter, CheckpointHeader, ClusterPiece, DeadlinePagePiece, DedupPiece, EnvelopeContent, EventIdsPiece,
-    PageImage, PagePiece, RegistryPiece, VerdictsPiece,
+    MeteredTablePiece, PageImage, PagePiece, RegistryPiece, SeenLimitsPiece, TablePiece, VerdictsPiece,
 };
 use dkc::cluster::FoundingMap;
 use dkc::cluster::codec::Encode;
@@ -454,6 +454,18 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     event_parts[3].extend(envelope(EnvelopeKind::EventIds, &ids.archive()));
     event_parts[3].extend(envelope(EnvelopeKind::Verdicts, &verdicts.archive()));
     event_parts[4] = envelope(EnvelopeKind::CheckpointFooter, &CheckpointFooter { index: 6, ..foot }.archive());
+    let mut metered_parts = event_parts.clone();
+    let table = TablePiece { namespace: 1, period: 9, period_seconds: 60, periods_kept: 3, born: 2, is_gone: 0 };
+    let limits = SeenLimitsPiece { records: ((Index(5), 0u32), 700i64).encode() };
+    metered_parts[3] = [
+        envelope(EnvelopeKind::Page, &whole.archive()),
+        envelope(EnvelopeKind::MeteredTable, &MeteredTablePiece { table, metering: 1 }.archive()),
+        envelope(EnvelopeKind::Page, &PagePiece { applied: 4, ..PagePiece::default() }.archive()),
+        envelope(EnvelopeKind::SeenLimits, &limits.archive()),
+    ]
+    .concat();
+    metered_parts[4] =
+        envelope(EnvelopeKind::CheckpointFooter, &CheckpointFooter { index: 6, pages: 2, ..foot }.archive());
     let mut deadline_parts = counting_parts.clone();
     let expiring = DeadlinePagePiece { page: whole, deadlines: vec![9, dkc::archive::NO_DEADLINE] };
     deadline_parts[3] = envelope(EnvelopeKind::DeadlinePage, &expiring.archive());
@@ -483,6 +495,7 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         ("file".to_owned(), [&[FILE][..], &counting].concat()),
         ("sealed-counters".to_owned(), counting_parts.concat()),
         ("sealed-events".to_owned(), event_parts.concat()),
+        ("sealed-metered".to_owned(), metered_parts.concat()),
         ("sealed-deadlines".to_owned(), deadline_parts.concat()),
         ("sealed-image".to_owned(), image_parts.concat()),
         ("history-deadlines".to_owned(), history_with_deadlines()),
@@ -494,4 +507,18 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         ("history".to_owned(), steps),
         ("history-short".to_owned(), vec![HISTORY, 0, 1, 200, 2, 0, 1, 7, 0, 2, 9]),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_seed_with_a_metered_table_is_loaded() {
+        let (_, seed) = seeds().into_iter().find(|(name, _)| name == "sealed-metered").expect("a seed");
+        let preamble = preamble_of(SHARD);
+        let mut dir = OneFile::new(preamble.file, sealed(&preamble, &mut Script::new(&seed[2..])));
+        let manifest = dir.manifest().expect("its envelopes are intact");
+        assert_eq!(restored(&mut dir, &preamble, &manifest.reference).err(), None);
+    }
 }

@@ -105,8 +105,9 @@ fn check_request(kind: u8, payload: &[u8], fault: Fault) {
     let mut bytes = Vec::new();
     encode_request(&mut bytes, &request, fault);
     let (kind_again, again) = only_frame(&bytes);
-    assert_eq!(kind_again, kind, "a request changes its kind");
-    check_same(&request, &decode_request(kind, &again).expect("what was encoded decodes"));
+    // A request that needs nothing of its kind gets an older one.
+    assert!(kind_again == kind || kind == FrameKind::LinkedEvents as u8, "a request changes its kind");
+    check_same(&request, &decode_request(kind_again, &again).expect("what was encoded decodes"));
 }
 
 fn check_reply(kind: u8, payload: &[u8]) {
@@ -135,9 +136,17 @@ fn packed(keys: &Keys<'_>) -> PackedKeys {
     packed
 }
 
+fn ignores_limits(request: &Request<'_>) -> bool {
+    match request {
+        Request::Increment(increment) => increment.ignores_limits,
+        Request::Operate(operate) => operate.ignores_limits,
+        _ => false,
+    }
+}
+
 fn encode_request(out: &mut Vec<u8>, request: &Request<'_>, fault: Fault) {
     let mut encoder = Encoder::new();
-    encoder.within(request.scope());
+    encoder.within(request.scope()).ignoring_limits(ignores_limits(request));
     match request {
         Request::Hello(hello) => encoder.hello(out, 1, hello),
         Request::Login(hello, token) => encoder.login(out, 1, hello, Some(*token)),
@@ -146,7 +155,7 @@ fn encode_request(out: &mut Vec<u8>, request: &Request<'_>, fault: Fault) {
             let deltas: Vec<i64> = increment.deltas().collect();
             let (increments, ids) =
                 ((&packed(&increment.keys), &deltas[..]), (&packed(&events.ids), events.ttl_seconds));
-            let ids = dkc::wire::client::EventIds { action: events.action, ..ids.into() };
+            let ids = dkc::wire::client::EventIds { action: events.action, links: events.links, ..ids.into() };
             encoder.events(out, 1, increments, ids, increment.update, increment.stamp.as_ref());
         }
         Request::Increment(increment) if increment.update != Update::Add => {
@@ -200,7 +209,7 @@ fn encode_request(out: &mut Vec<u8>, request: &Request<'_>, fault: Fault) {
 
 fn check_same(one: &Request<'_>, other: &Request<'_>) {
     let keys = |keys: &Keys<'_>| keys.iter().map(<[u8]>::to_vec).collect::<Vec<_>>();
-    assert_eq!(one.scope(), other.scope());
+    assert_eq!((one.scope(), ignores_limits(one)), (other.scope(), ignores_limits(other)));
     match (one, other) {
         (Request::Hello(one), Request::Hello(other)) => assert_eq!(one, other),
         (Request::Login(one, token), Request::Login(other, again)) => assert_eq!((one, token), (other, again)),

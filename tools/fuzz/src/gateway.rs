@@ -277,9 +277,9 @@ impl Node {
 
 /// The kind of the reply to a request that succeeds.
 fn reply_kind(request: u8) -> u8 {
-    use FrameKind::{Events, Lookup, Operate, Release, Reserve, TopRecent, Update};
+    use FrameKind::{Events, LinkedEvents, Lookup, Operate, Release, Reserve, TopRecent, Update};
     match FrameKind::from_u8(request) {
-        Some(Update | Operate | Events | Reserve | Release) => FrameKind::IncrementReply as u8,
+        Some(Update | Operate | Events | LinkedEvents | Reserve | Release) => FrameKind::IncrementReply as u8,
         Some(Lookup) => FrameKind::GetReply as u8,
         Some(TopRecent) => FrameKind::TopKReply as u8,
         _ => request.wrapping_add(128),

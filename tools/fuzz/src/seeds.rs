@@ -26,7 +26,10 @@ use dkc::types::ids::{
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::FRAME_HEADER_BYTES;
 use dkc::types::location::{ShardRange, StoreAddress, StoreLocation};
-use dkc::types::namespace::{NamespaceChange, NamespaceList, NamespaceSettings, PartScope, Periods, TableKey};
+use dkc::types::metering::Metering;
+use dkc::types::namespace::{
+    Namespace, NamespaceChange, NamespaceList, NamespaceSettings, PartScope, Periods, TableKey,
+};
 use dkc::types::operation::{Operation, Operations};
 use dkc::types::operator::{ClusterPlan, PlannedNode};
 use dkc::types::ranking::{Anchor, Around, Place, Positions, RankQuery, TieOrder, Wanted};
@@ -42,12 +45,14 @@ use dkc::wal::record::{Chain, RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use dkc::wal::segment::{SegmentEnd, SegmentHeader};
 use dkc::wire::calls::closings::ReadClosings;
 use dkc::wire::calls::event_ids::{ReadEventIds, RestoreEventIds};
+use dkc::wire::calls::holds::ListHolds;
 use dkc::wire::calls::rankings::ReadRankings;
 use dkc::wire::calls::rows::{ReadRows, WantedRows};
 use dkc::wire::calls::users::{CreateUser, SetUser};
 use dkc::wire::client::{
-    AttachReply, Encoder, EventIds, ExtraColumns, GetReply, Hello, IncrementReply, NamespacesRequest, OperateOptions,
-    Part, Resolution, ResolveReply, ResolvedPart, ScanReply, ScanRequest, SessionStamp, Status, TopKReply, Welcome,
+    AttachReply, Encoder, EventIds, ExtraColumns, GetReply, Hello, IncrementReply, KeyLimits, NamespacesRequest,
+    OperateOptions, Part, Resolution, ResolveReply, ResolvedPart, ScanReply, ScanRequest, SessionStamp, Status,
+    TopKReply, Welcome,
 };
 use dkc::wire::frame::Decoder;
 use std::rc::Rc;
@@ -313,6 +318,35 @@ fn requests() -> Vec<Message> {
         message("rankings", |e, out| e.control(out, 53, &rankings().into())),
         message("prefix", |e, out| e.control(out, 52, &rows(WantedRows::Prefix(b"k".to_vec())))),
     ]
+    .into_iter()
+    .chain(metering_requests())
+    .collect()
+}
+
+fn metering_requests() -> [Message; 8] {
+    let (linked, ids, one) = (keys(&["a", "a/b", "a/c"]), keys(&["x", "x", "x"]), keys(&["a"]));
+    let call = |action| EventIds { action, links: &[0, 1, 1], ..(&ids, 60).into() };
+    let metered =
+        Namespace { name: "tokens".into(), periods: MINUTES, metering: Metering::Usage, ..Default::default() };
+    [
+        message("create-metered", |e, out| e.namespaces(out, 54, &NamespacesRequest::Create(metered))),
+        message("linked", |e, out| e.events(out, 55, (&linked, &[3; 3]), call(EventAction::Count), Update::Add, None)),
+        message("linked-reserve", |e, out| {
+            e.events(out, 56, (&linked, &[3; 3]), call(EventAction::Reserve { ttl_seconds: 1 }), Update::Add, None);
+        }),
+        message("correct", |e, out| {
+            let correction = EventIds { action: EventAction::Correct, ..(&one, 60).into() };
+            e.events(out, 57, (&one, &[-3]), correction, Update::Add, Some(&stamp()));
+        }),
+        message("release-handle", |e, out| {
+            let handle = keys(&["handle"]);
+            let release = EventIds { action: EventAction::ReleaseHandle, ..(&handle, 60).into() };
+            e.events(out, 58, (&one, &[0]), release, Update::Add, None);
+        }),
+        message("erase", |e, out| e.update(out, 59, (&linked, &[0; 3]), Update::Erase, None)),
+        message("ignore-limits", |e, out| e.ignoring_limits(true).increment(out, 60, &one, &[3], true, None)),
+        message("list-holds", |e, out| e.control(out, 61, &ListHolds::new(Default::default(), b"a").into())),
+    ]
 }
 
 pub(crate) fn calendar() -> Calendar {
@@ -337,7 +371,7 @@ fn replies() -> Vec<Message> {
         operations: Vec::new(),
         capped_counts: vec![3, 0, 0],
         held: vec![0, 2, 0],
-        key_limits: None,
+        key_limits: Some(Box::new(KeyLimits { maxima: vec![i64::MAX, 5, i64::MAX], lacks_room: vec![0, 1, 0] })),
     };
     let get = GetReply {
         parts: parts.clone(),
@@ -350,7 +384,7 @@ fn replies() -> Vec<Message> {
             earlier_counts: vec![1, 0, 2],
             held: vec![0, 2, 0],
             states: vec![IdState::Counted, IdState::Held, IdState::Unknown],
-            limits: Vec::new(),
+            limits: vec![5, 0, i64::MAX],
         })),
         ..GetReply::default()
     };
@@ -501,6 +535,7 @@ fn wal_record() -> Vec<(String, Vec<u8>)> {
     batch.extend(command::attach_part(SessionId(300), SessionEpoch(2)));
     batch.extend(command::resolve_part(&stamp));
     seed("batch", ENTRY, &batch);
+    seed("metered", ENTRY, &crate::wal_record::metered_entry());
     seed("throttles", ENTRY, &throttle_batch());
     seed("namespace-batch", ENTRY, &namespace_batch());
     crate::wal_record::event_entries().iter().for_each(|(name, entry)| seed(name, ENTRY, entry));

@@ -21,7 +21,8 @@ use dkc::types::bounds::Limits;
 use dkc::types::event::EventDigest;
 use dkc::types::ids::{NamespaceId, SegmentEpoch, SessionId, ShardEpoch, ShardId, StoreId, UnixMillis, UnixSeconds};
 use dkc::types::limits::SESSION_RANGES_MAX;
-use dkc::types::namespace::{NamespaceList, PartScope, TableKey};
+use dkc::types::metering::Metering;
+use dkc::types::namespace::{NamespaceList, PartScope, Periods, TableKey};
 use dkc::types::operation::Operation;
 use dkc::types::reservation::EventAction;
 use dkc::types::session::RequestSeq;
@@ -176,6 +177,35 @@ pub(crate) fn event_entries() -> [(&'static str, Vec<u8>); 5] {
     ]
 }
 
+/// A seed: an entry with each kind of part that metered namespaces have added.
+pub(crate) fn metered_entry() -> Vec<u8> {
+    let periods = Some(Periods { seconds: 60, kept: 3 });
+    let scope = PartScope { namespace: NamespaceId(1), periods, period: 1_440, metering: Metering::Usage };
+    let mut batch = Vec::new();
+    command::begin_batch(&mut batch, ShardEpoch(1), Some(UnixSeconds(86_400)));
+    let linked: [&[u8]; 2] = [b"acme", b"acme/team"];
+    for (action, keys, update, delta) in [
+        (Some(EventAction::Reserve { ttl_seconds: 30 }), &linked[..], Update::Add, 5),
+        (Some(EventAction::Correct), &linked, Update::Add, -5),
+        (Some(EventAction::ReleaseHandle), &linked[..1], Update::Add, 0),
+        (None, &linked, Update::Erase, 0),
+    ] {
+        if let Some(action) = action {
+            command::push_links(&mut batch, [0, 1].into_iter().take(keys.len()));
+            command::push_action(&mut batch, action);
+            command::push_events(&mut batch, 60, keys.iter().map(|key| Metering::Usage.digest(key, b"id")));
+        }
+        let from = if delta > 0 { command::BoundsFrom::Merged } else { command::BoundsFrom::Request };
+        command::push_bounds_from(&mut batch, from);
+        command::push_scope(&mut batch, scope);
+        command::begin_part(&mut batch, update, keys.len() as u32, None);
+        keys.iter().for_each(|key| command::push_increment(&mut batch, key, delta));
+    }
+    let Ok(Command::Batch(written)) = command::decode(&batch) else { panic!("the seed is not a batch") };
+    assert_eq!(read_batch(written).map(|parts| parts.len()), Ok(4), "a seed is valid");
+    batch
+}
+
 /// A decoded part of a batch.
 #[derive(Debug, PartialEq, Eq)]
 enum DecodedPart<'a> {
@@ -253,6 +283,12 @@ fn check_batch(batch: Batch<'_>) {
         match said {
             DecodedPart::Increments(cases, events, scope, update, bounds_from, request, increments) => {
                 cases.iter().for_each(|cases| cases.push_to(&mut again));
+                // No encoder writes links that link nothing.
+                let links = events.map_or(&[][..], |events| events.links);
+                if !links.is_empty() && links.iter().all(|link| *link == 0) {
+                    return;
+                }
+                command::push_links(&mut again, links.iter().copied());
                 events.iter().for_each(|events| command::push_action(&mut again, events.action));
                 events.iter().for_each(|events| command::push_event_times(&mut again, events.rule, events.times()));
                 events.iter().for_each(|events| command::push_events(&mut again, events.ttl_seconds, events.digests()));
