@@ -17,6 +17,7 @@ mod holds;
 mod id_backups;
 mod indexes;
 mod log_reuse;
+mod metering;
 mod network;
 mod partial_failures;
 mod ports;
@@ -38,6 +39,7 @@ pub use holds::HOLDS;
 pub use id_backups::ID_BACKUPS;
 pub use indexes::INDEXES;
 pub use log_reuse::LOG_REUSE;
+pub use metering::METERING;
 pub use network::{NETWORK, SICK_NODES};
 pub use partial_failures::PARTIAL_FAILURES;
 pub use ports::PORTS;
@@ -859,6 +861,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
         ID_BACKUPS,
         INDEXES,
         LOG_REUSE,
+        METERING,
         QUOTAS,
         PORTS,
         RANKS,
@@ -872,7 +875,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
 
 /// The bugs that the simulator of whole nodes must find.
 pub fn simulated() -> impl Iterator<Item = &'static Mutant> {
-    [NODE, CLUSTER, RANKS, TURN, NETWORK, SICK_NODES, EVENTS, HOLDS, BUCKETS, CLOSED_PERIODS, INCREMENT_USERS]
+    [NODE, CLUSTER, RANKS, TURN, NETWORK, SICK_NODES, EVENTS, HOLDS, BUCKETS, CLOSED_PERIODS, INCREMENT_USERS, METERING]
         .into_iter()
         .flatten()
 }

@@ -13,6 +13,7 @@
 //! | `deadlines` | conditional operations, implemented a second time, and checks of expiry against the clocks |
 //! | `events` | event ids, implemented a second time, and a broker that delivers events again |
 //! | `holds` | holds, implemented a second time, and workers that reserve, settle and release |
+//! | `metering` | worlds with a metered namespace: stored limits, linked calls and billing, implemented a second time |
 //! | `trending` | checks answers about windows of time |
 //! | `disasters` | salvages damaged copies of some nodes' disks, and checks counts and reports |
 //! | `ranges` | checks replies to range reads |
@@ -40,6 +41,7 @@ mod holds;
 pub mod host;
 mod ledger;
 mod lineage;
+mod metering;
 mod model;
 mod namespace_changes;
 mod physics;
@@ -55,6 +57,7 @@ mod workload;
 mod world;
 
 pub use disk::Faults;
+pub use metering::metered_seed;
 pub use report::{Report, Violation};
 pub use sabotage::Sabotage;
-pub use world::{Tracer, World, run, run_sabotaged, search, seed_with_splits, sick_seed, slow_seed};
+pub use world::{Tracer, World, run, run_sabotaged, run_traced, search, seed_with_splits, sick_seed, slow_seed};

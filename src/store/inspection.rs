@@ -5,11 +5,12 @@ use crate::counters::Increment;
 use crate::raft::{Entry, Group};
 use crate::sessions::ended::SessionRange;
 use crate::store::Store;
+use crate::store::counting::CountingShard;
 use crate::store::counting::events::{IdKey, StoredId};
 use crate::store::counting::tables::Table;
 use crate::store::meta::cluster_view::MetaLeader;
 use crate::types::cluster::ClusterStatus;
-use crate::types::ids::{FormatLevel, SessionId, ShardId, UnixMillis, UnixSeconds};
+use crate::types::ids::{FormatLevel, Index, SessionId, ShardId, UnixMillis, UnixSeconds};
 use crate::types::namespace::{PartScope, Periods};
 use crate::types::update::Update;
 
@@ -49,6 +50,12 @@ impl Store {
         };
         let key = key.unwrap_or_default();
         counters.update(update, &[Increment { hash: hasher.hash(&key), key: &key, delta }], &mut Vec::new());
+    }
+
+    /// The last applied entry and the state of a counting shard's replica, unless that is being loaded or divided.
+    pub(crate) fn counting_state(&self, shard: ShardId) -> Option<(Index, &CountingShard)> {
+        let replica = self.replicas.iter().find(|replica| replica.shard == shard && replica.machine.is_consistent())?;
+        Some((replica.group.applied(), replica.machine.counting().filter(|state| !state.tables.is_dividing())?))
     }
 
     /// Whether the replica of a shard is quarantined here.

@@ -343,6 +343,7 @@ impl IncrementRequest<'_> {
         };
         let right = Right::to_write(self.only_adds() && !self.ignores_limits);
         match &self.events {
+            _ if self.amends() && mutant!("amendments-need-only-count") => spec(Count, columns + 1),
             _ if self.amends() => spec(Bill, columns + 1).needs(FormatLevel::METERING),
             None => spec(right, columns),
             // It ends the hold of another caller.
@@ -360,7 +361,12 @@ impl IncrementRequest<'_> {
 
 impl NamespacesRequest {
     fn spec(&self) -> Spec<'_> {
-        let manage = |id: &NamespaceId| Spec::write(Access::Namespace(Manage, *id), Route::Meta);
+        let manage = |id: &NamespaceId| {
+            if mutant!("billers-manage-namespaces") {
+                return Spec::write(Access::Namespace(Bill, *id), Route::Meta);
+            }
+            Spec::write(Access::Namespace(Manage, *id), Route::Meta)
+        };
         let close = |id: &NamespaceId| Spec::write(Access::Namespace(Bill, *id), Route::Meta);
         let create = |name| Spec::write(Access::NamespaceNamed(Manage, name), Route::Meta);
         match self {

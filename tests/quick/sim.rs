@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dkc::mutant::{self, Search};
-use dkc::sim::{Sabotage, run, run_sabotaged, search};
+use dkc::sim::{Report, Sabotage, metered_seed, run, run_sabotaged, search};
 
 #[test]
 fn smoke_seeds_pass_and_are_deterministic() {
@@ -14,7 +14,19 @@ fn smoke_seeds_pass_and_are_deterministic() {
 #[test]
 #[ignore = "takes a minute; `cargo xtask check simulator` runs it"]
 fn more_smoke_seeds_pass_and_are_deterministic() {
-    run_seeds(12..50);
+    run_seeds((12..50).chain((4..24).map(metered_seed)));
+}
+
+#[test]
+fn metered_worlds_pass_are_deterministic_and_reach_their_rare_events() {
+    let mut all = Report::default();
+    for seed in (0..4).map(metered_seed) {
+        all.add(&run(seed).unwrap_or_else(|violation| panic!("{violation}")));
+    }
+    let rare =
+        [all.limit_refusals, all.billing_forbidden, all.splits, all.started_from_checkpoint, all.metered_ids_restored];
+    assert!(!rare.contains(&0), "{all:?}");
+    assert_eq!(run(metered_seed(1)), run(metered_seed(1)));
 }
 
 /// In these slow worlds, leadership transfers and moves meet fsyncs of 300 ms and stalls of all disks.

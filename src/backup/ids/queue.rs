@@ -31,7 +31,10 @@ impl IdQueue {
 
     /// Adds ids, each with its key, for a namespace of that cluster.
     pub fn push<'a>(&mut self, to: &Namespace, period: u64, ids: impl Iterator<Item = (&'a [u8], EventRecord)>) {
-        let hasher = to.hasher(self.routing_seed ^ u64::from(mutant!("restored-ids-have-foreign-hashes")));
+        let mut hasher = to.hasher(self.routing_seed ^ u64::from(mutant!("restored-ids-have-foreign-hashes")));
+        if mutant!("restored-ids-not-grouped") {
+            hasher.is_grouped = false;
+        }
         self.push_hashed(to, period, ids.map(|(key, id)| (hasher.hash(key), id)).collect());
     }
 

@@ -3,6 +3,7 @@
 use super::Namespaces;
 use crate::cluster::codec::{DecodeError, Encode, Reader};
 use crate::cluster::state::ChangeError;
+use crate::mutant::mutant;
 use crate::types::cluster::ClusterChange;
 use crate::types::ids::NamespaceId;
 use crate::types::limits::NAMESPACE_NAME_BYTES_MAX;
@@ -45,6 +46,9 @@ impl Namespaces {
         let top_ups = Metering::TopUps.id(id);
         for namespace in self.existing.iter_mut().filter(|namespace| namespace.id == top_ups) {
             (namespace.periods, namespace.closing) = (periods, closing);
+            if mutant!("top-ups-stay-open") {
+                namespace.closing = closing.without_periods();
+            }
         }
         let calendar = self.calendars.get(&id).cloned();
         self.calendars.extend(calendar.map(|calendar| (top_ups, calendar)));

@@ -171,6 +171,9 @@ impl AccessControl {
         request: &IncrementRequest<'_>,
         scope: PartScope,
     ) {
+        if mutant!("amendments-not-audited") {
+            return;
+        }
         let detail = audit::describe_amendment(view.namespaces.all(), request, scope);
         let event = AuditEvent::new(AuditKind::Change, self.user_of(connection), self.address_of(connection), detail);
         self.audit(now, event);

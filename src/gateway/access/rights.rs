@@ -233,6 +233,9 @@ impl Caller<'_> {
         {
             return Ok(right);
         }
+        if mutant!("companions-need-only-count") {
+            return Ok(right);
+        }
         Ok(if self.find(id)?.is_some_and(|one| one.metering.is_companion()) { right.in_companion() } else { right })
     }
 

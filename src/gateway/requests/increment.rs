@@ -354,6 +354,9 @@ fn bounds_from(view: &GatewayView, request: &IncrementRequest<'_>, scope: PartSc
         Update::AddWithin(Bounds::NONE) if action == Some(EventAction::Count) && !scope.is_default() => {
             BoundsFrom::Request
         }
+        Update::AddWithin(_) if scope.metering == Metering::Usage && mutant!("own-maximum-replaces-the-limit") => {
+            BoundsFrom::Request
+        }
         update if scope.metering == Metering::Usage => {
             match update.deletes() || action.is_some_and(EventAction::releases) {
                 true => BoundsFrom::Request,

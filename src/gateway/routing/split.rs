@@ -51,6 +51,10 @@ impl Split {
 
         let scope = if mutant!("namespaces-share-a-seed") { PartScope::DEFAULT } else { scope };
         match scope.hasher(map.founding().routing_seed) {
+            _ if scope.metering.is_companion() && mutant!("companions-have-their-own-seed") => {
+                let seed = scope.namespace.routing_seed(map.founding().routing_seed);
+                self.assign(map, keys, |key| KeyHash::grouped(seed, key));
+            }
             // Most requests get a loop that does not ask each key how to hash it.
             KeyHasher { seed, is_grouped: false } => self.assign(map, keys, |key| KeyHash::of(seed, key)),
             KeyHasher { seed, is_grouped: true } => self.assign(map, keys, |key| KeyHash::grouped(seed, key)),

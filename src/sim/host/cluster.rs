@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::{CoreHost, MemoryDir, Outbox, store_config};
 use crate::cluster::control::ControlMessage;
 use crate::cluster::{FoundingMap, ShardMap};
+use crate::gateway::audit::AuditEvent;
 use crate::gateway::{ConnectionId, ReplyFrame, Unencoded};
 use crate::peer_wire::Encoder;
 use crate::raft::Group;
@@ -79,6 +80,8 @@ pub struct ClusterHost {
     pub frames: Vec<(ReplyFrame, Vec<u8>)>,
     /// The replies of the frames that have no bytes, in the same order.
     pub unencoded: Vec<(u64, Unencoded)>,
+    /// The audit logs of all gateways.
+    pub audit: Vec<AuditEvent>,
     /// Replies to [`ClusterHost::submit`] and [`ClusterHost::ask_shard`].
     pub replies: Vec<PartReply>,
     /// The messages so far. Only [`ClusterHost::of_stores`] records them.
@@ -120,6 +123,7 @@ impl ClusterHost {
             refusing: None,
             frames: Vec::new(),
             unencoded: Vec::new(),
+            audit: Vec::new(),
             replies: Vec::new(),
             sent: Vec::new(),
             events: Vec::new(),
@@ -406,6 +410,7 @@ impl ClusterHost {
         self.parts_taken += outbox.parts_taken;
         self.frames.append(&mut outbox.frames);
         self.unencoded.append(&mut outbox.unencoded);
+        self.audit.append(&mut outbox.audit);
         self.route(site, &mut outbox);
         let first_site = site - site % self.stores_per_node;
         for (to, message) in outbox.messages.drain(..) {

@@ -1,5 +1,6 @@
 //! The twin of the server's driver in memory: it collects the effects of a turn.
 
+use crate::gateway::audit::AuditEvent;
 use crate::gateway::{GatewayMessage, GatewayOutput, ReplyFrame, Unencoded};
 use crate::store::Store;
 use crate::store::output::{Broadcast, Output};
@@ -23,6 +24,8 @@ pub struct Outbox {
     pub frames: Vec<(ReplyFrame, Vec<u8>)>,
     /// The replies of the frames that have no bytes, in the same order.
     pub unencoded: Vec<(u64, Unencoded)>,
+    /// Lines for the audit log.
+    pub audit: Vec<AuditEvent>,
     /// The format level that the node has to save.
     pub adopting: FormatLevel,
     adopted: FormatLevel,
@@ -52,6 +55,7 @@ impl Outbox {
             messages,
             frames,
             unencoded,
+            audit: Vec::new(),
             adopting: adopted,
             adopted,
             parts_taken: 0,
@@ -139,5 +143,6 @@ impl Host for Outbox {
         let with_bytes = |frame: &ReplyFrame| (frame.clone(), output.bytes[frame.range.clone()].to_vec());
         self.frames.extend(output.frames.iter().map(with_bytes));
         self.unencoded.extend_from_slice(&output.unencoded);
+        self.audit.extend_from_slice(&output.audit);
     }
 }

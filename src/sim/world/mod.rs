@@ -78,6 +78,7 @@ use std::sync::Arc;
 
 use super::disk::SimDisk;
 use super::ledger::Ledger;
+use super::metering::{self, is_metered, metered_seed};
 use super::model::Model;
 use super::physics::DiskQueue;
 use super::report::{Report, Violation};
@@ -210,17 +211,27 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
 /// # Errors
 /// The check that failed.
 pub fn run_sabotaged(seed: u64, sabotage: Sabotage) -> Result<Report, Violation> {
-    World::new(seed, sabotage, None).run()
+    run_traced(seed, sabotage, None)
+}
+
+/// Runs one seed, and calls `trace_to` with every event. A metered world has no runtime to sabotage.
+///
+/// # Errors
+/// The check that failed.
+pub fn run_traced(seed: u64, sabotage: Sabotage, trace_to: Option<Tracer>) -> Result<Report, Violation> {
+    if is_metered(seed) { metering::run(seed, trace_to) } else { World::new(seed, sabotage, trace_to).run() }
 }
 
 /// Runs worlds with an injected bug until one notices it, `runs_max` at most. Bugs that a single node can show are
-/// searched for in worlds of one node, bugs of splits, event ids, holds and buckets in worlds that have them, bugs of timing in slow worlds,
-/// and the rest in clusters with faults. A search from 0 first tries the [stored seed](Mutant::stored_seed).
+/// searched for in worlds of one node, bugs of splits, event ids, holds, buckets and metering in worlds that have them,
+/// bugs of timing in slow worlds, and the rest in clusters with faults. A search from 0 first tries the
+/// [stored seed](Mutant::stored_seed).
 #[must_use]
 pub fn search(mutant: &Mutant, first: u64, runs_max: u64) -> Search {
     let of_one_node = mutant::NODE.contains(mutant);
     let seed = |number| match mutant {
         _ if mutant::SPLITS.contains(mutant) => Some(seed_with_splits(number)),
+        _ if mutant::METERING.contains(mutant) => Some(metered_seed(number)),
         _ if mutant::EVENTS.contains(mutant) => {
             (has_one_node(number) && World::new(number, Sabotage::None, None).workload.has_events()).then_some(number)
         }

@@ -66,6 +66,9 @@ impl<'a> IncrementPart<'a> {
                 &mut encoded,
                 offsets.iter().map(|&offset| events.links.get(offset as usize).map_or(0, |link| *link)),
             );
+            if mutant!("links-lost-in-a-split") {
+                encoded.clear();
+            }
             push_action(&mut encoded, events.action);
             match events.times().len() {
                 0 | 1 => push_event_times(&mut encoded, events.rule, events.times()),

@@ -139,7 +139,11 @@ impl CountingShard {
         for _ in 0..count {
             let Increment { hash, key, .. } = batch.next_increment(scope.hasher(routing_seed))?;
             let holds = table.holds_of(hash, key, EventDigest::default()).collect();
-            visited += table.end_holds(hash, holds, scope.metering == Metering::Usage && is_group(key));
+            let mut are_linked = scope.metering == Metering::Usage && is_group(key);
+            if mutant!("erasures-keep-linked-holds") {
+                are_linked = false;
+            }
+            visited += table.end_holds(hash, holds, are_linked);
         }
         self.tables.charge(visited);
         self.tables.account(key_of(scope));
@@ -159,6 +163,9 @@ pub(in crate::store) fn list_holds(replica: &Replica, call: &ListHolds) -> Handl
         deadline: UnixSeconds(hold.deadline.into()),
     };
     let mut all = table.holds_of(call.hash, &call.key, call.from.unwrap_or_default());
+    if mutant!("lists-lack-a-hold") {
+        all.next();
+    }
     let holds = all.by_ref().take(HOLDS_LISTED_MAX).map(listed).collect();
     Ok(HoldList { holds, next: all.next().map(|hold| hold.id().digest) })
 }

@@ -1,6 +1,7 @@
 //! The limits of the keys of a metered namespace. Its companions hash keys alike, so this shard has their tables too.
 
 use crate::counters::{Counters, Increment};
+use crate::mutant::mutant;
 use crate::store::command::{Batch, CommandError};
 use crate::store::counting::CountingShard;
 use crate::store::counting::operations::PartHead;
@@ -34,6 +35,9 @@ impl Tables {
             self.get(TableKey { namespace: role.id(scope.namespace), period }).map(|table| &table.counters)
         };
         let (stored, top_ups) = (companion(Metering::Limits, 0), companion(Metering::TopUps, scope.period));
+        if mutant!("top-ups-ignored") {
+            return PeriodLimits { stored, top_ups: None, namespace_maximum };
+        }
         PeriodLimits { stored, top_ups, namespace_maximum }
     }
 }
@@ -65,6 +69,9 @@ impl CountingShard {
             batch.next_increments(head.scope.hasher(routing_seed), head.count as usize, &mut keys)?;
         }
         let mut limits = self.limits_of(head, &keys);
+        if mutant!("replay-reads-newer-limits") {
+            return Ok(limits);
+        }
         if self.replay.is_some() {
             for (position, limit) in (head.first_position..).zip(&mut limits) {
                 *limit = self.seen_limits.replayed((index, position), *limit);
@@ -75,6 +82,9 @@ impl CountingShard {
 
     /// Saves the limits of the `refused` writes of a part for the checkpoint that is being written, if any.
     pub(super) fn record_limits(&mut self, index: Index, head: &PartHead<'_>, limits: &[i64], refused: &[u32]) {
+        if mutant!("seen-limits-not-saved") {
+            return;
+        }
         for (offset, limit) in refused.iter().filter_map(|offset| Some((offset, limits.get(*offset as usize)?))) {
             self.seen_limits.record((index, head.first_position + offset), *limit);
         }

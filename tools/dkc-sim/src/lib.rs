@@ -39,6 +39,9 @@ pub struct Args {
     /// stalled links or a slow disk.
     #[arg(long, conflicts_with_all = ["one_node", "splits", "slow"])]
     pub sick: bool,
+    /// With --runs or --minutes: run only simulations with a metered namespace. Their seeds start at 1000000000000.
+    #[arg(long, conflicts_with_all = ["one_node", "splits", "slow", "sick", "sabotage"])]
+    pub metered: bool,
     /// With --runs or --minutes: continue after a violation.
     #[arg(long)]
     pub keep_going: bool,

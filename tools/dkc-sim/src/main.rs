@@ -11,10 +11,13 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use dkc::mutant::{self, Mutant};
-use dkc::sim::{Report, Sabotage, World, run, search, seed_with_splits, sick_seed, slow_seed};
+use dkc::sim::{Report, Sabotage, metered_seed, run, run_traced, search, seed_with_splits, sick_seed, slow_seed};
 use dkc_sim::{Args, OtherWorld};
 
 use swarm::{SeedRange, SwarmResult, print_event_counts, swarm};
+
+/// An ordinary sweep adds a metered world to one in this many seeds.
+const METERED_EVERY: u64 = 4;
 
 fn main() -> ExitCode {
     let args = Args::parse();
@@ -61,8 +64,7 @@ fn exit_code(is_well: bool) -> ExitCode {
 }
 
 fn one(seed: u64, sabotage: Sabotage) -> ExitCode {
-    let world = World::new(seed, sabotage, Some(Box::new(print_line)));
-    let result = world.run();
+    let result = run_traced(seed, sabotage, Some(Box::new(print_line)));
     print_line(&result.as_ref().map_or_else(ToString::to_string, |report| format!("{report:#?}")));
     exit_code(result.is_ok())
 }
@@ -81,9 +83,15 @@ fn many(args: &Args, sabotage: Sabotage) -> ExitCode {
             (_, true) => seed_with_splits(number),
             _ if args.slow => slow_seed(number),
             _ if args.sick => sick_seed(number),
+            _ if args.metered => metered_seed(number),
             _ => number,
         };
         match sabotage {
+            Sabotage::None if seed == number && number % METERED_EVERY == 0 && !args.one_node => {
+                let mut report = run(seed)?;
+                report.add(&run(metered_seed(number / METERED_EVERY))?);
+                Ok(report)
+            }
             Sabotage::None => run(seed),
             _ => dkc::sim::run_sabotaged(seed, sabotage),
         }

@@ -22,6 +22,7 @@ use super::verdicts::Effect;
 use super::{EVENT_ID_WORK, EventWriter, HOLD_WORK, IdKey};
 use crate::counters::Increment;
 use crate::counters::event_ids::PREFETCHED_IDS_MAX;
+use crate::mutant::mutant;
 use crate::store::command::{Batch, CommandError, PartEvents};
 use crate::store::counting::CountingShard;
 use crate::store::counting::operations::PartHead;
@@ -62,6 +63,9 @@ impl EventWriter<'_> {
     fn count_call(&mut self, keys: &mut [CallKey<'_>]) {
         if self.is_closing {
             self.is_closed = keys.iter().all(|key| self.table.holds.get(key.id()).is_none());
+            if mutant!("calls-settle-without-a-hold") {
+                self.is_closed = false;
+            }
         }
         let refusal = self.refusal_by_ids(keys);
         let mut verdict = EventVerdict::Counted;
@@ -76,12 +80,18 @@ impl EventWriter<'_> {
         let is_closing = std::mem::take(&mut self.is_closing);
         for key in keys {
             let is_applied = key.outcome.is_new && refusal.is_none();
+            if mutant!("linked-keys-counted-alone") {
+                verdict = if key.is_bystander { EventVerdict::Counted } else { EventVerdict::OutOfBounds };
+            }
             self.decided = Some(if is_applied { Effect::New(verdict) } else { Effect::Nothing });
             let (outcome, held) = self.settle(key.increment, key.digest, key.time);
             let count = if is_applied && verdict == EventVerdict::Counted { outcome.count } else { key.outcome.count };
             key.outcome = EventOutcome { count, is_new: is_applied, code: refusal.unwrap_or(outcome.code) };
             key.held = held;
             key.is_bystander &= refusal.is_none();
+            if mutant!("refusals-name-keys-with-room") {
+                key.is_bystander = false;
+            }
         }
         self.is_closing = is_closing;
     }
@@ -119,6 +129,7 @@ impl EventWriter<'_> {
         let Increment { hash, key: name, delta } = key.increment;
         let held = match key.limits.maximum() {
             i64::MAX => 0,
+            _ if mutant!("calls-ignore-other-holds") => 0,
             _ => self.table.held(hash, name) - self.table.holds.get(key.id()).map_or(0, |hold| hold.amount),
         };
         match (Limits { held, ..key.limits }).decide(key.outcome.count, Change::Add(delta)) {
@@ -144,7 +155,11 @@ impl EventWriter<'_> {
         let is_for_room = decisive.outcome.is_new && decisive.outcome.code == ErrorCode::OutOfBounds;
 
         for (key, own) in keys.iter_mut().zip(&*judged) {
-            key.held = self.grant_if(decisive.fits(), own, (key.increment, key.digest), ttl_seconds);
+            let mut is_granted = decisive.fits();
+            if mutant!("linked-keys-held-alone") {
+                is_granted = own.fits();
+            }
+            key.held = self.grant_if(is_granted, own, (key.increment, key.digest), ttl_seconds);
             key.outcome = EventOutcome { count: own.outcome.count, ..decisive.outcome };
             key.is_bystander = is_for_room && own.fits();
         }

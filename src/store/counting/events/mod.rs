@@ -204,7 +204,10 @@ impl EventWriter<'_> {
 
         // A replay follows the effect that the checkpoint has saved (`verdicts`). The key's page may have been copied
         // after this entry. Then it has the event already, and its count must not change again.
-        let saved = self.verdicts.saved(index).or(self.decided);
+        let mut saved = self.verdicts.saved(index).or(self.decided);
+        if mutant!("replay-decides-calls-again") {
+            saved = self.decided.or(saved);
+        }
         let is_in_page = applied.as_ref().is_some_and(|applied| counters.already_includes(applied, hash, key, index))
             && !mutant!("events-replayed-over-newer-pages");
 
@@ -358,6 +361,10 @@ impl CountingShard {
     ) -> EventWriter<'a> {
         let corrects = events.action == EventAction::Correct;
         let is_closed = self.tables.is_closed(head.scope) && !corrects && !mutant!("events-change-closed-periods");
+        let mut keeps_ids = corrects || head.scope.metering == Metering::TopUps;
+        if (corrects && mutant!("correction-ids-expire")) || (!corrects && mutant!("top-up-ids-expire")) {
+            keeps_ids = false;
+        }
         EventWriter {
             bounds: self.limit(head.scope, Update::Add, head.bounds_from).map_or(Bounds::NONE, |limit| limit.bounds),
             is_closed,
@@ -372,7 +379,7 @@ impl CountingShard {
             ttl_seconds: events.ttl_seconds,
             rule: events.rule,
             update: head.update,
-            keeps_ids: corrects || head.scope.metering == Metering::TopUps,
+            keeps_ids,
             decided: None,
             outcomes: Vec::new(),
         }
@@ -386,8 +393,11 @@ impl CountingShard {
         };
 
         let mut count = 0;
-        for id in ids {
+        for mut id in ids {
             count += 1;
+            if table.metering == Metering::TopUps && mutant!("restored-top-up-ids-expire") {
+                id.record.deadline = 0;
+            }
             let entry = table.ids.entry(id.key());
             let decided = if entry.stored().is_some() { Effect::Nothing } else { Effect::New(id.record.verdict) };
             let effect = self.verdicts.saved(index).unwrap_or(decided);

@@ -143,9 +143,16 @@ impl EventWriter<'_> {
         self.verdicts.skip(self.index, 1);
         let count = self.present_count(increment);
         let own = self.table.holds_of(hash, key, handle.first_digest()).take_while(|hold| hold.handle() == handle);
-        let own: Vec<_> = own.collect();
+        let mut own: Vec<_> = own.collect();
+        if mutant!("handles-release-later-holds") && !own.is_empty() {
+            own = self.table.holds_of(hash, key, handle.first_digest()).collect();
+        }
         let outcome = if own.is_empty() { NO_HOLD } else { EventOutcome { count, is_new: true, code: ErrorCode::Ok } };
-        let visited = self.table.end_holds(hash, own, self.table.metering == Metering::Usage);
+        let mut are_linked = self.table.metering == Metering::Usage;
+        if mutant!("handles-release-one-key") {
+            are_linked = false;
+        }
+        let visited = self.table.end_holds(hash, own, are_linked);
         (EventOutcome { count, ..outcome }, self.table.held(hash, key), visited)
     }
 
