@@ -1,4 +1,7 @@
 -- The load of `dkc-bench events --holds --linked` in PostgreSQL. A reserve and a settle are one transaction each.
+--
+--     psql -v customers=1000 -f schema.sql
+--     pgbench -n -M prepared -c 100 -j 2 -T 8 -D customers=1000 -f call.sql
 do $$ begin
     assert current_setting('fsync') = 'on' and current_setting('synchronous_commit') = 'on', 'commits are not durable';
 end $$;
