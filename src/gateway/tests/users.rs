@@ -234,7 +234,7 @@ fn a_status_names_only_the_rights_that_are_known_to_be_missing() {
         Right::ALL.into_iter().zip(missing).filter_map(|(right, lacks)| lacks.then_some(right)).collect::<Vec<_>>()
     };
     let (state, operator) = (cluster(Rights::of(Right::Count)), Some(SECRET.operator_key().into()));
-    assert_eq!(missing(&state, Some(TOKEN)), [Right::Monitor, Right::Manage, Right::Admin]);
+    assert_eq!(missing(&state, Some(TOKEN)), [Right::Monitor, Right::Bill, Right::Manage, Right::Admin]);
     assert_eq!(missing(&state, operator), []);
     assert_eq!(missing(&state, None), [], "an open port");
     assert_eq!(missing(&ClusterState::default(), operator), [], "a backup must not leave out the users");

@@ -128,10 +128,7 @@ impl Server {
 
 fn limited(right: Right, has_default: bool) -> Rights {
     let filter = NamespaceFilter { patterns: vec!["ow*".into()], has_default };
-    Rights {
-        may: vec![right],
-        namespaces: matches!(right, Right::Read | Right::Increment | Right::Count | Right::Manage).then_some(filter),
-    }
+    Rights { may: vec![right], namespaces: (!matches!(right, Right::Monitor | Right::Admin)).then_some(filter) }
 }
 
 /// The commands that every user may send, and those about counters and about the set `#`, with the right that they need.
