@@ -12,8 +12,8 @@ Permissions:
   read       get, top, list, export
   increment  also adding to counts, reserving, and sessions
   count      also lowering, setting, expiring and deleting, and token buckets
-  bill       also closing periods, correcting, erasing, and setting limits and top-ups
-  manage     also creating, changing, reopening, clearing and dropping namespaces
+  bill       also closing, correcting, erasing, and setting limits and top-ups
+  manage     also creating, changing, clearing and dropping namespaces
   admin      everything, including monitor, users, nodes and settings
 
 Every permission applies to every namespace of the user. For different permissions in different \
