@@ -188,7 +188,7 @@ fn adversarial_hashes_cause_no_wrong_results_and_bounded_memory_use() {
         }
         pair.check(&[10, 50, 500]);
         // A key in a subtable is also in the index for range reads.
-        let index_bytes = 28 * pair.counters.table.hashes_in_subtables(HashRange::ALL).count();
+        let index_bytes = 28 * pair.counters.table.hashes_in_subtables(HashRange::ALL).count() as u64;
         let a_key = (pair.counters.memory_bytes() - index_bytes) as f64 / hostile_keys as f64;
         assert!(a_key < 33.0, "{name}: {a_key} bytes a key");
     }
