@@ -84,7 +84,7 @@ pub(super) fn subject_of(change: &ClusterChange) -> Option<NamespaceId> {
 /// The first byte of an encoded role.
 const KIND: u8 = 107;
 
-/// It precedes a value whose first byte is never [`KIND`]. [`Metering::Off`] takes no bytes, as below format level 13.
+/// It precedes a value whose first byte is never `KIND`. [`Metering::Off`] takes no bytes, as below format level 13.
 impl Encode for Metering {
     fn put(&self, out: &mut Vec<u8>) {
         if *self != Metering::Off {
