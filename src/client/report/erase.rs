@@ -77,7 +77,8 @@ impl EraseReport {
         Ok(())
     }
 
-    /// Continues with the period before this one, or else with the next namespace. Returns the result at the end.
+    /// Moves to the previous period, or to the next companion if there is none. After the last companion, returns the
+    /// number of removed counts.
     fn move_on(&mut self, may_have_earlier: bool) -> Option<u64> {
         let earlier = self.scope.at.and_then(|start| start.0.checked_sub(1)).filter(|_| may_have_earlier);
         self.stage = Stage::Key;

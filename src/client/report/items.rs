@@ -182,7 +182,8 @@ impl KeyWalk {
         Ok(())
     }
 
-    /// The next keys that are wanted. If there are none, the walk has ended, unless it has a request.
+    /// Returns the next keys that pass the filter. An empty result means that the listing is complete, or that
+    /// [`KeyWalk::request`] has to fetch the next page first.
     pub(super) fn next_portion(&mut self, is_wanted: impl Fn(&[u8]) -> bool) -> Result<Vec<Vec<u8>>, ClientError> {
         let keys = std::iter::from_fn(|| self.listing.next_row()).map(|(key, _)| key);
         let portion: Vec<_> = keys.filter(|key| is_wanted(key)).take(KeyWalk::PORTION_KEYS).collect();

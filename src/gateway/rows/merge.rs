@@ -22,7 +22,7 @@ type Row<'a> = (i64, &'a [u8]);
 pub(super) enum Origin {
     /// At the top. The answer skips this many.
     Top(usize),
-    /// At the bottom. The answer has the first so many.
+    /// At the bottom. The answer is limited to this many rows, starting with the highest of the merged ones.
     Bottom(usize),
     /// Around a place with this count.
     Place(i64, Arc<Around>),

@@ -1,4 +1,4 @@
-//! The writes of a metered world. Amounts and limits are close to each other, so many writes meet a limit.
+//! Generates the writes of a metered world. Amounts are large relative to the limits, so many writes are refused.
 
 use super::requests::{Action, Call, Id, Key, User, Write};
 use crate::types::limits::LINKED_KEYS_MAX;

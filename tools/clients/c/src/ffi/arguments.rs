@@ -210,7 +210,7 @@ pub(super) unsafe fn events<'a>(
     }
 }
 
-/// The linked keys of each of the `calls` of a batch. Empty if there are none.
+/// Returns one list of linked keys per call in the batch, or no lists if no call links any keys.
 unsafe fn linked_keys<'a>(also: *const DkcAlso, calls: usize) -> Result<Vec<Vec<&'a [u8]>>, Failure> {
     // SAFETY: the caller passes the struct.
     let DkcAlso { count, keys, ends, per_call, .. } = unsafe { read_struct(also) }?;
