@@ -36,7 +36,7 @@ impl IdBlock {
 
     /// Makes the deadlines of all ids later.
     pub fn delay(&mut self, seconds: u32) {
-        self.ids.iter_mut().for_each(|id| id.deadline = id.deadline.saturating_add(seconds));
+        self.ids.iter_mut().for_each(|id| id.delay(seconds));
     }
 
     pub(in crate::backup) fn is_full(&self) -> bool {

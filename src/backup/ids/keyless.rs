@@ -22,7 +22,7 @@ pub struct KeylessIds {
 impl KeylessIds {
     /// Makes the deadlines of all ids later.
     pub fn delay(&mut self, seconds: u32) {
-        self.ids.iter_mut().for_each(|(_, id)| id.deadline = id.deadline.saturating_add(seconds));
+        self.ids.iter_mut().for_each(|(_, id)| id.delay(seconds));
     }
 
     /// Replaces `out` by the encoded block.

@@ -174,6 +174,13 @@ impl EventRecord {
         EventRecord { digest, deadline, verdict, delta_check: delta.rem_euclid(Self::DELTA_MODULUS) as u32 }
     }
 
+    /// Makes the deadline later, for a restore. A counted event gets a deadline below the highest one, which clients'
+    /// top-ups and corrections have, so that a restore can tell its ids from replayed ones.
+    pub fn delay(&mut self, seconds: u32) {
+        let deadline_max = u32::MAX - u32::from(self.verdict == EventVerdict::Counted);
+        self.deadline = self.deadline.saturating_add(seconds).min(deadline_max);
+    }
+
     /// Whether a copy with this delta passes for the same event.
     #[must_use]
     pub fn has_delta(self, delta: i64) -> bool {

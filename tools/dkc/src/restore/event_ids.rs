@@ -4,7 +4,7 @@
 //! next group is sent, and the next group waits for the ids. So a run that resumes gets the same replies, and sends the
 //! same ids.
 //!
-//! A restored id never replaces one that the cluster has, and its deadline is later than in the backup. So an id with
+//! A restored id never replaces one that the cluster has, and its deadline differs from that in the backup. So an id with
 //! another deadline was stored by a client. Its log index shows whether that was before or after its count was restored.
 
 use super::amount;

@@ -79,6 +79,23 @@ fn a_dated_event_that_is_replayed_while_its_restore_has_stopped_is_reported() {
 }
 
 #[test]
+fn a_correction_or_top_up_that_is_replayed_while_its_restore_has_stopped_is_reported() {
+    for (namespace, write) in [("usage", "correct"), ("usage:topups", "incr")] {
+        let write = |id| format!("-n {namespace} --at 2020-06-15T12:00:00Z {write} a 5 --id {id}");
+        let from = Site::start();
+        from.run_all(&["namespace create usage --metered --every month", &write("1"), "backup f"]);
+        let restore = format!("restore {} -n {namespace} --missing", from.path("f"));
+        for (id, code) in [("1", 4), ("new", 0)] {
+            let to = Site::start();
+            to.printed("namespace create usage --metered --every month");
+            stop_before_ids(&to, &restore);
+            assert_eq!(to.printed(&write(id)), "10\n");
+            assert_eq!(to.run(code, &restore).1.contains("have replayed 1 event"), code != 0, "{namespace}");
+        }
+    }
+}
+
+#[test]
 fn the_ids_that_a_deleted_key_has_kept_are_not_taken_for_a_replay() {
     for option in ["--missing", "--add"] {
         let (site, restore) = backed_up();
