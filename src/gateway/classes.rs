@@ -1,5 +1,4 @@
-//! Decides once whether a request is *light* or *bulk*. Its parts carry the class. Only a part from an older node has
-//! none, and is classed by its size.
+//! Decides once whether a request is *light* or *bulk*. Its parts carry the class.
 //!
 //! A request is light if its connection, with this request, has no more than its fair share in flight. So a large batch
 //! is bulk, however many shards divide it, and so is a deep pipeline of small requests. Long reads are always bulk.

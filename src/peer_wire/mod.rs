@@ -137,15 +137,11 @@ pub fn decode(kind: u8, payload: &[u8], gateway_at: StoreLocation) -> Result<Pee
             let ticket =
                 Ticket { origin: gateway_at, slot: table.slot(), generation: table.generation(), part: table.part() };
             let shard = ShardId(table.shard());
-            let request = PartRequest::new(ticket, shard, part(shard, table.body())?);
             let class = match table.request_class() {
                 fb::RequestClass::Light => RequestClass::Light,
-                fb::RequestClass::Bulk => {
-                    RequestClass::Bulk { wait_micros: table.wait_micros().min(PART_WAIT_MICROS_MAX as u32) }
-                }
-                _ => request.class,
+                _ => RequestClass::Bulk { wait_micros: table.wait_micros().min(PART_WAIT_MICROS_MAX as u32) },
             };
-            Ok(PeerFrame::Part(PartRequest { class, ..request }))
+            Ok(PeerFrame::Part(PartRequest { ticket, shard, body: part(shard, table.body())?, class }))
         }
         Some(FrameKind::PartReply) => {
             let table: fb::PartReply<'_> = root(payload, 2)?;

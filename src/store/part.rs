@@ -107,21 +107,12 @@ pub enum RequestClass {
     },
 }
 
-/// Without a class, a write above this size is bulk.
-const UNCLASSIFIED_BYTES_MAX: usize = 1 << 10;
-
 impl PartRequest {
-    /// A part whose class no gateway has stated. Long reads and large writes are bulk.
+    /// A bulk part, until its gateway gives it the class of its request.
     #[inline]
     #[must_use]
     pub fn new(ticket: Ticket, shard: ShardId, body: PartBody) -> PartRequest {
-        let is_bulk = match body.unscoped() {
-            PartBody::Increment { encoded, .. } => encoded.len() > UNCLASSIFIED_BYTES_MAX,
-            PartBody::Rank(_) | PartBody::Rankings(_) | PartBody::Prefix { .. } => true,
-            body => matches!(body, PartBody::TopK { .. } | PartBody::TopRecent { .. } | PartBody::Scan(..)),
-        };
-        let bulk = RequestClass::Bulk { wait_micros: PART_WAIT_MICROS_MAX as u32 };
-        PartRequest { ticket, shard, body, class: if is_bulk { bulk } else { RequestClass::Light } }
+        PartRequest { ticket, shard, body, class: RequestClass::Bulk { wait_micros: PART_WAIT_MICROS_MAX as u32 } }
     }
 
     /// About how much memory it takes.

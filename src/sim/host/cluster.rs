@@ -289,7 +289,7 @@ impl ClusterHost {
     /// Sends a store a part without any gateway.
     pub fn ask_shard(&mut self, site: usize, shard: ShardId, body: PartBody) {
         let ticket = Ticket { origin: OUTSIDE, slot: 0, generation: 0, part: 0 };
-        self.submit(site, PartRequest::new(ticket, shard, body));
+        self.submit(site, super::classed_part(ticket, shard, body));
     }
 
     /// Waits for the next of [`ClusterHost::replies`], and takes it.

@@ -21,4 +21,5 @@ pub use memory_dir::{LogWrite, MemoryDir};
 pub use outbox::Outbox;
 pub use ports::{ClosedPort, start_http_server};
 pub use server::Server;
+pub(crate) use store::classed_part;
 pub use store::{StoreHost, Turn, store_config};

@@ -10,7 +10,7 @@ use crate::store::checkpoint::PurgeDelay;
 use crate::store::checkpoint::{CheckpointConfig, FileDone, FileOp};
 use crate::store::input::Input;
 use crate::store::output::{Broadcast, Output};
-use crate::store::part::{PartBody, PartRequest, Ticket};
+use crate::store::part::{PartBody, PartRequest, RequestClass, Ticket};
 use crate::store::peer::PeerMessage;
 use crate::store::{OpenError, RecoveryReport, SessionLimits, Store, StoreConfig};
 use crate::types::cluster::NodeDescription;
@@ -101,7 +101,7 @@ impl StoreHost {
     pub fn ask_shard(&mut self, shard: ShardId, body: PartBody) -> u32 {
         self.asked += 1;
         let ticket = Ticket { origin: StoreLocation::default(), slot: self.asked, generation: 0, part: 0 };
-        self.step(Input::Part(PartRequest::new(ticket, shard, body)));
+        self.step(Input::Part(classed_part(ticket, shard, body)));
         self.asked
     }
 
@@ -141,4 +141,15 @@ impl StoreHost {
         }
         Turn { output, had_work, had_files }
     }
+}
+
+/// A part that has passed no gateway. Long reads and writes above 1 KiB are bulk.
+pub(crate) fn classed_part(ticket: Ticket, shard: ShardId, body: PartBody) -> PartRequest {
+    let is_bulk = match body.unscoped() {
+        PartBody::Increment { encoded, .. } => encoded.len() > 1 << 10,
+        PartBody::Rank(_) | PartBody::Rankings(_) | PartBody::Prefix { .. } => true,
+        body => matches!(body, PartBody::TopK { .. } | PartBody::TopRecent { .. } | PartBody::Scan(..)),
+    };
+    let part = PartRequest::new(ticket, shard, body);
+    if is_bulk { part } else { PartRequest { class: RequestClass::Light, ..part } }
 }

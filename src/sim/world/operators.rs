@@ -9,8 +9,9 @@ use super::World;
 use super::node::{Event, SimNode};
 use crate::cluster::is_at_target;
 use crate::cluster::state::ClusterState;
+use crate::sim::host::classed_part;
 use crate::store::input::Input;
-use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
+use crate::store::part::{PartBody, PartReply, PartResult, Ticket};
 use crate::types::cluster::{ClusterChange, ClusterSettings, NodeDescription, NodeState, Placement};
 use crate::types::ids::{NodeId, NodeNumber, ShardId};
 
@@ -150,7 +151,7 @@ impl World {
             let Some(member) = group.current_configuration().member(group.replica()) else { continue };
             let ticket = Ticket { origin: member.location, slot: OPERATOR_SLOT, generation, part: 0 };
             let body = PartBody::ChangeCluster(change.clone());
-            core.inbox.push_back(Event::Part(PartRequest::new(ticket, ShardId::META, body)));
+            core.inbox.push_back(Event::Part(classed_part(ticket, ShardId::META, body)));
         }
     }
 
