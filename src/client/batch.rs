@@ -115,8 +115,8 @@ impl Batch {
     }
 
     /// An empty batch that does something else to its keys than to add the deltas. Such a request has to ask for new
-    /// counts (`want_values`), and needs a cluster of format level 2. Only [`Update::AddWithin`] [`Bounds::NONE`] can
-    /// track its input: it restores counts even if the namespace does not allow them.
+    /// counts (`want_values`). Only [`Update::AddWithin`] [`Bounds::NONE`] can track its input: it
+    /// restores counts even if the namespace does not allow them.
     #[must_use]
     pub fn of(update: Update) -> Batch {
         Batch { update, ..Batch::default() }
@@ -250,7 +250,7 @@ impl Batch {
         self.push_any(key, delta, Operation::Cases(&[create, add]))
     }
 
-    /// Adds a conditional operation. The batch then needs a cluster of format level 6, and its reply has
+    /// Adds a conditional operation. The batch's reply then has
     /// [`operations`](crate::wire::client::IncrementReply::operations) instead of new counts. The bounds of the
     /// namespace apply, unless the batch is of [`Update::AddWithin`] [`Bounds::NONE`]. [`Update::AddInheriting`] lifts
     /// the namespace's bound on one side, where the cases must check their own.
@@ -264,8 +264,8 @@ impl Batch {
         self.push_any(key, 0, Operation::Cases(cases))
     }
 
-    /// Adds a throttle. It is an operation, and [`Throttle::decision`] reads its outcome. The batch then needs a
-    /// cluster of format level 9, and is not retried while memory or a disk is full.
+    /// Adds a throttle. It is an operation, and [`Throttle::decision`] reads its outcome. The batch is then not
+    /// retried while memory or a disk is full.
     ///
     /// # Errors
     /// As for [`Batch::push`].

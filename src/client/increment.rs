@@ -125,8 +125,7 @@ impl IncrementOptions {
         }
     }
 
-    /// Fills in the bounds that a step of `delta` would inherit. The result works below format level 7, but does not
-    /// follow later changes of the namespace.
+    /// Fills in the bounds that a step of `delta` would inherit. The result does not follow later changes of the namespace.
     #[must_use]
     pub fn filled_in(self, namespace: Bounds, delta: i64) -> IncrementOptions {
         let Some(own) = self.update().own_bound() else { return self };

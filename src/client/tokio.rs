@@ -139,7 +139,7 @@ impl Client {
     }
 
     /// Adds to the count of a key, exactly once, if the new count is within the bounds. A key that does not exist
-    /// counts as 0. Needs a cluster of format level 2.
+    /// counts as 0.
     ///
     /// # Errors
     /// As for [`Client::increment`].
@@ -152,8 +152,7 @@ impl Client {
         Ok(self.increment_with(key, delta, bounds.into().options()).await?.count)
     }
 
-    /// Adds to the count of a key, exactly once, and caps the new count at the bounds. Needs a cluster of format
-    /// level 2.
+    /// Adds to the count of a key, exactly once, and caps the new count at the bounds.
     ///
     /// # Errors
     /// As for [`Client::increment`].
@@ -180,8 +179,7 @@ impl Client {
         options.result(delta, &self.update(batch).await?)
     }
 
-    /// Deletes keys, and returns their last counts; `None` for a key that did not exist. Needs a cluster of format
-    /// level 2.
+    /// Deletes keys, and returns their last counts; `None` for a key that did not exist.
     ///
     /// # Errors
     /// As for [`Client::increment`], for all of them together.
@@ -191,8 +189,7 @@ impl Client {
 
     /// Adds to the count of a key, exactly once, if the new count is within the bounds. If the key has no deadline, it
     /// then expires after `ttl`. See
-    /// [`blocking::Client::increment_expiring`](super::blocking::Client::increment_expiring). This and the next four
-    /// calls need a cluster of format level 6.
+    /// [`blocking::Client::increment_expiring`](super::blocking::Client::increment_expiring).
     ///
     /// # Errors
     /// As for [`Client::increment`]. Namespaces with periods refuse a TTL.
@@ -263,7 +260,7 @@ impl Client {
     }
 
     /// Takes tokens from the bucket of a key, exactly once, if it has enough according to the cluster's clock. A
-    /// refusal is not an error. Needs a cluster of format level 9.
+    /// refusal is not an error.
     ///
     /// ```
     /// # use dkc::client::Throttle;
@@ -376,7 +373,6 @@ impl Client {
     }
 
     /// Creates a namespace, or returns the one that has this name and the same settings. The cluster assigns its id.
-    /// Needs a cluster of format level 3.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with different settings, or a limit was reached.
@@ -403,7 +399,7 @@ impl Client {
     }
 
     /// Changes the bounds or the retention of a namespace, and keeps its counts. When this returns, every shard applies
-    /// the new settings. Needs a cluster of format level 4.
+    /// the new settings.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: the settings are invalid, or the namespace was dropped.

@@ -243,7 +243,7 @@ impl Connection {
         }
     }
 
-    /// Reads the use of each memory quota in the server's fullest store. Needs a cluster of format level 10.
+    /// Reads the use of each memory quota in the server's fullest store.
     ///
     /// # Errors
     /// See [`ClientError`].

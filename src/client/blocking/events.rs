@@ -1,4 +1,4 @@
-//! The calls of the blocking client for increments with ids. They need a cluster of format level 7.
+//! The calls of the blocking client for increments with ids.
 
 use super::Client;
 use crate::client::batch::Batch;

@@ -1,5 +1,4 @@
-//! The calls of the blocking client for keys that expire. They need a cluster of format level 6, and token buckets
-//! level 9.
+//! The calls of the blocking client for keys that expire.
 
 use std::time::Duration;
 
@@ -44,7 +43,7 @@ impl Client {
     }
 
     /// Takes tokens from the bucket of a key, exactly once, if it has them by the cluster's clock. A refusal is not an
-    /// error. Needs a cluster of format level 9.
+    /// error.
     ///
     /// ```
     /// # use dkc::client::{Throttle, blocking::Client};

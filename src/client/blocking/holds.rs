@@ -1,4 +1,4 @@
-//! The calls of the blocking client for holds. They need a cluster of format level 12.
+//! The calls of the blocking client for holds.
 
 use super::Client;
 use crate::client::batch::Batch;

@@ -215,7 +215,7 @@ impl Client {
     }
 
     /// Adds to the count of a key, exactly once, if the new count is within the bounds. A key that does not exist
-    /// counts as 0. Needs a cluster of format level 2.
+    /// counts as 0.
     ///
     /// # Errors
     /// As for [`Client::increment`].
@@ -228,8 +228,7 @@ impl Client {
         Ok(self.increment_with(key, delta, bounds.into().options())?.count)
     }
 
-    /// Adds to the count of a key, exactly once, and caps the new count at the bounds. Needs a cluster of format
-    /// level 2.
+    /// Adds to the count of a key, exactly once, and caps the new count at the bounds.
     ///
     /// # Errors
     /// As for [`Client::increment`].
@@ -256,8 +255,7 @@ impl Client {
         options.result(delta, &self.update(batch)?)
     }
 
-    /// Deletes keys, and returns what each had counted; `None` for a key that did not exist. Needs a cluster of format
-    /// level 2.
+    /// Deletes keys, and returns what each had counted; `None` for a key that did not exist.
     ///
     /// # Errors
     /// As for [`Client::increment`], for all of them together.
@@ -373,7 +371,7 @@ impl Client {
     }
 
     /// Creates a namespace, or returns the one that has this name and the same settings. Its number is given out by the
-    /// cluster. Needs a cluster of format level 3.
+    /// cluster.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: there is one with other settings, or a limit was reached.
@@ -400,7 +398,7 @@ impl Client {
     }
 
     /// Changes the bounds or the retention of a namespace, and keeps its counts. When this returns, every shard applies
-    /// the new settings. Needs a cluster of format level 4.
+    /// the new settings.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: the settings are not possible, or the namespace was dropped.

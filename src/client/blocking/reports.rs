@@ -11,7 +11,7 @@ use crate::types::{error::ErrorCode, limits};
 
 impl Client {
     /// Reads a key's count in each of `periods` periods. The last of them is the [selected](Client::select) period.
-    /// It is one request, so all counts are from the same moment. A cluster below format level 12 needs one per period.
+    /// It is one request, so all counts are from the same moment.
     ///
     /// # Errors
     /// [`ErrorCode::NoPeriod`]: a period has expired. [`ErrorCode::Malformed`]: the namespace has no periods, or

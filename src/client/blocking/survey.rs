@@ -21,7 +21,7 @@ use std::time::Duration;
 /// A node and its status.
 #[derive(Debug)]
 pub struct NodeReport {
-    /// Its number in the cluster. Below format level 1, its position in `cluster.toml`.
+    /// Its number in the cluster.
     pub number: NodeNumber,
     /// Its id.
     pub node: NodeId,
@@ -51,8 +51,7 @@ pub struct Survey {
     /// All its shards, including those without a replica on a node that replied. If any node has a child of a shard,
     /// the children are listed instead.
     pub shards: Vec<ShardId>,
-    /// The controller's view. `None` if the meta shard has no leader, the cluster has format level 0, or the user does
-    /// not have the `monitor` permission.
+    /// The controller's view. `None` if the meta shard has no leader, or the user lacks the `monitor` permission.
     pub status: Option<ClusterStatus>,
 }
 
@@ -192,8 +191,8 @@ impl Surveyor {
             };
             let reply = read_node(&mut first, reads_user_load).map(|reply| note(welcome.node, reply));
             replies.push((welcome.node, first.endpoint().to_owned(), reply));
-            // An error is no failure: the cluster may have format level 0, or no leader of the meta shard. But a
-            // request without the permission would be audited.
+            // An error is no failure: the meta shard may have no leader. But a request without the permission
+            // would be audited.
             if !first.lacks_permission(Right::Monitor) {
                 status = first.cluster_status().ok();
             }

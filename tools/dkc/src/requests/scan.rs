@@ -117,8 +117,7 @@ impl Scan {
     }
 }
 
-/// All keys with a prefix, if they fit into one reply and the cluster can read them that way. Otherwise they have to be
-/// scanned.
+/// All keys with a prefix, if they fit into one reply. Otherwise they have to be scanned.
 ///
 /// # Errors
 /// Those of the cluster.
@@ -129,7 +128,7 @@ pub(crate) fn read_whole(client: &mut Client, prefix: &[u8]) -> anyhow::Result<O
     let wanted = WantedRows::Prefix(prefix.to_vec());
     match client.control(ReadRows { scope: client.scope(), ties: TieOrder::Ascending, wanted }) {
         // A scan can skip the shards that have deleted the period.
-        Err(error) if matches!(error.code(), Some(ErrorCode::Unsupported | ErrorCode::NoPeriod)) => Ok(None),
+        Err(error) if error.code() == Some(ErrorCode::NoPeriod) => Ok(None),
         result => Ok(Some(result?).filter(|rows| !rows.needs_scan)),
     }
 }
