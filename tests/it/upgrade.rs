@@ -3,13 +3,15 @@
 //! its share.
 //!
 //! The load also counts in namespaces. `cargo xtask upgrade` builds each release and runs
-//! this test with it (the variable `DKC_OLDER_PROGRAMS` names the folder with its `dkc-server`).
+//! this test with it (the variable `DKC_OLDER_PROGRAMS` names the folder with its `dkc-server` and `dkc`).
 
 mod growth;
 mod many_stores;
+mod metering;
 mod mixed;
 mod secure;
 
+use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -121,7 +123,12 @@ fn finalize(cluster: &Cluster, timeout: &str) -> Output {
 
 /// Runs `dkc` as an admin, with one node as its endpoint.
 fn operate(cluster: &Cluster, node: usize, command: &str) -> Output {
-    let mut dkc = Command::new(dkc());
+    operate_with(dkc(), cluster, node, command)
+}
+
+/// The same with any `dkc` program.
+fn operate_with(program: &Path, cluster: &Cluster, node: usize, command: &str) -> Output {
+    let mut dkc = Command::new(program);
     dkc.env("DKC_OPERATOR_KEY", cluster.operator_key().to_string()).env("DKC_ENDPOINTS", &cluster.endpoints()[node]);
     dkc.args(command.split(' ')).output().expect("dkc runs")
 }

@@ -127,6 +127,11 @@ pub(crate) fn older_server() -> Option<PathBuf> {
     std::env::var_os("DKC_OLDER_PROGRAMS").map(|folder| Path::new(&folder).join("dkc-server"))
 }
 
+/// The `dkc` of that release.
+pub(crate) fn older_dkc() -> PathBuf {
+    older_server().expect("DKC_OLDER_PROGRAMS names a folder").with_file_name("dkc")
+}
+
 /// Where distributions install libfaketime.
 const FAKETIME_FOLDERS: [&str; 5] = [
     "/usr/lib/x86_64-linux-gnu/faketime",

@@ -1,8 +1,7 @@
 //! A single server of the latest release is upgraded, and grows to twelve nodes under load and random kills. Its shards
-//! split by themselves. Meanwhile `dkc` of every release counts, reads, resolves and exports.
+//! split by themselves. Meanwhile that release's `dkc` counts, reads, resolves and exports.
 //!
-//! `cargo xtask long upgrade::growth::` runs it. The variable `DKC_RELEASED_TOOLS` lists the released `dkc` programs,
-//! separated by commas.
+//! `cargo xtask long upgrade::growth::` runs it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,7 +19,7 @@ use dkc::wire::client::{Encoder, Reply, SessionStamp};
 use super::{KEY_PREFIX, Load, finalize};
 use crate::harness::cluster::Cluster;
 use crate::harness::raw::RawConnection;
-use crate::harness::server::{STORES, TEST_TIMEOUT, await_that, dkc, stdout, variable};
+use crate::harness::server::{STORES, TEST_TIMEOUT, await_that, dkc, older_dkc, stdout, variable};
 use crate::resizing::grow::is_settled;
 
 const NODES: usize = 12;
@@ -147,43 +146,37 @@ impl Drop for StopOnDrop<'_> {
 }
 
 #[test]
-#[ignore = "it needs the programs of all releases: cargo xtask long upgrade::growth::"]
+#[ignore = "it needs the programs of an older version: cargo xtask long upgrade::growth::"]
 fn a_released_single_server_grows_to_twelve_nodes_and_64_shards() {
-    let programs = std::env::var("DKC_RELEASED_TOOLS").expect("DKC_RELEASED_TOOLS lists programs");
+    let program = older_dkc();
     let mut cluster = Cluster::start_single_of(4, true);
     let endpoint = &cluster.endpoints()[0];
-    let tools: Vec<Tool<'_>> = programs.split(',').map(|path| Tool { program: Path::new(path), endpoint }).collect();
-    let latest = *tools.last().expect("there is a release");
+    let older = Tool { program: &program, endpoint };
 
     let names = |what: &str, count: usize| (0..count).map(|number| format!("{what} {number}")).collect::<Vec<_>>();
     let (lines, resolved) = (names("stored", STORED_KEYS), names("resolved", RESOLVED_KEYS));
     let input = tempfile::NamedTempFile::new().expect("a temporary file");
     std::fs::write(&input, lines.join("\n") + "\n").expect("written");
     let job = ["count", "--session", "job", input.path().to_str().expect("text")];
-    stdout(&latest.run(&job));
+    stdout(&older.run(&job));
     let id = count_without_acknowledging(endpoint, &resolved);
     let stored: Counts = lines.into_iter().chain(resolved).map(|key| (key, 1)).collect();
 
     let (load, stop) = (Load::start(&cluster), AtomicBool::new(false));
-    let keys = names("tool", tools.len());
-    let (status, counts) = std::thread::scope(|scope| {
+    let (status, count) = std::thread::scope(|scope| {
         let (stored, stop) = (&stored, &stop);
-        let users: Vec<_> = tools
-            .iter()
-            .zip(&keys)
-            .map(|(tool, key)| scope.spawn(move || tool.use_until(key, stored, id, stop)))
-            .collect();
+        let user = scope.spawn(move || older.use_until("tool", stored, id, stop));
         let stopper = StopOnDrop(stop);
         let status = upgrade_and_grow(&mut cluster, &mut Prng::new(variable("DKC_GROW_SEED", 1)));
         drop(stopper);
-        (status, users.into_iter().map(|user| user.join().expect("every reply was right")).collect::<Vec<i64>>())
+        (status, user.join().expect("every reply was right"))
     });
     let counted = load.finish(&cluster);
 
     // The named session remembers that its input was counted.
-    stdout(&latest.run(&job));
-    let expected: Counts = stored.into_iter().chain(keys.into_iter().zip(counts)).collect();
-    for tool in tools.iter().chain([&Tool { program: dkc(), endpoint }]) {
+    stdout(&older.run(&job));
+    let expected: Counts = stored.into_iter().chain([("tool".to_owned(), count)]).collect();
+    for tool in [older, Tool { program: dkc(), endpoint }] {
         let mut exported = parse(&stdout(&tool.run(&["export", "-o", "csv"])));
         // The load has checked its own keys.
         exported.retain(|key, _| !key.starts_with(KEY_PREFIX));

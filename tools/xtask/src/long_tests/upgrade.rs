@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// The released commits from which a rolling upgrade is supported, oldest first.
 pub(super) const RELEASES: [&str; 1] = ["c6f80d72954165b329ccfaa9b4353bc336780f23"];
 
-/// It needs the `dkc` of every release, so only `cargo xtask long` runs it.
+/// It takes minutes, so only `cargo xtask long` runs it.
 pub(super) const GROWTH_TEST: &str = "upgrade::growth::";
 
 /// Test upgrading from each release: upgrade a cluster under load, downgrade one node along the way, add a node, and
@@ -21,7 +21,7 @@ pub(crate) struct Flags {
     /// Test only the upgrade from the latest release.
     #[arg(long, conflicts_with = "programs")]
     latest: bool,
-    /// Test only the upgrade from the `dkc-server` in this directory, instead of building earlier releases.
+    /// Test only the upgrade from the `dkc-server` and `dkc` in this directory, instead of building earlier releases.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
 }
@@ -35,12 +35,12 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
         return test(programs);
     }
     let first = if flags.latest { RELEASES.len() - 1 } else { 0 };
-    RELEASES[first..].iter().try_for_each(|commit| test(&build(commit, "dkc-server")?))
+    RELEASES[first..].iter().try_for_each(|commit| test(&build(commit)?))
 }
 
 /// The absolute path of the folder with the server of the latest release. It is built unless a folder is given.
 pub(crate) fn older_programs(given: Option<PathBuf>) -> Result<String> {
-    absolute(&given.map_or_else(|| build(RELEASES[RELEASES.len() - 1], "dkc-server"), Ok)?)
+    absolute(&given.map_or_else(|| build(RELEASES[RELEASES.len() - 1]), Ok)?)
 }
 
 /// The name of a release.
@@ -54,14 +54,14 @@ pub(crate) fn absolute(folder: &Path) -> Result<String> {
     Ok(folder.to_string_lossy().into_owned())
 }
 
-/// Builds a program of a commit in a folder of its own, unless it was built before. Returns that folder.
+/// Builds the server and `dkc` of a commit in a folder of their own, unless they were built before. Returns that folder.
 ///
 /// Intermediate files go to this workspace's build directory, so dependencies that are compiled already are reused. The
 /// server itself is not optimized. That is faster to build, and keeps its files apart from those of this version.
-pub(super) fn build(commit: &str, program: &str) -> Result<PathBuf> {
+pub(super) fn build(commit: &str) -> Result<PathBuf> {
     let folder = Path::new("target/upgrade").join(&commit[..12]);
     let programs = folder.join("target/debug");
-    if programs.join(program).is_file() {
+    if ["dkc-server", "dkc"].iter().all(|program| programs.join(program).is_file()) {
         return Ok(programs);
     }
     let is_known = output("git", &["cat-file", "-t", commit]).is_ok_and(|kind| kind.trim() == "commit");
@@ -82,7 +82,7 @@ pub(super) fn build(commit: &str, program: &str) -> Result<PathBuf> {
     )?;
     let unoptimized = "profile.dev.package.distributed-key-counter.opt-level=0";
     // With all of the workspace and a test, the dependencies have the features with which `cargo test` has compiled them.
-    let targets = ["--workspace", "--bin", program, "--test", "tidy"];
+    let targets = ["--workspace", "--bin=dkc-server", "--bin=dkc", "--test", "tidy"];
     let build = [&["build", "--locked", "--manifest-path", &manifest, "--config", unoptimized][..], &targets].concat();
     let shared = std::env::var("CARGO_TARGET_DIR").unwrap_or_else(|_| "target".to_owned());
     run_program(

@@ -100,9 +100,9 @@ fn of_test(executable: &Executable, test: &str, sizes: Sizes) -> Vec<Case> {
     };
 
     if test.starts_with(GROWTH_TEST) {
-        vec![case(test, &[Need::OlderServer(RELEASES[RELEASES.len() - 1]), Need::ReleasedTools])]
+        vec![case(test, &[Need::Release(RELEASES[RELEASES.len() - 1])])]
     } else if test.starts_with("upgrade::") {
-        RELEASES.map(|commit| case(&format!("{test}::{}", short(commit)), &[Need::OlderServer(commit)])).into()
+        RELEASES.map(|commit| case(&format!("{test}::{}", short(commit)), &[Need::Release(commit)])).into()
     } else if test.starts_with("clients::outsiders::") {
         vec![case(test, &[Need::Outsiders])]
     } else if test.starts_with("databases::real::") {

@@ -2,7 +2,7 @@
 
 use super::{Flags, outsiders};
 use crate::executables;
-use crate::long_tests::upgrade::{self, RELEASES, absolute, short};
+use crate::long_tests::upgrade::{self, absolute, short};
 use crate::process::install_packages;
 use anyhow::{Error, Result};
 use std::collections::BTreeMap;
@@ -41,10 +41,8 @@ pub(super) enum Need {
     Clients,
     /// Redis and its client libraries.
     Outsiders,
-    /// The server of this released commit.
-    OlderServer(&'static str),
-    /// The `dkc` of each release.
-    ReleasedTools,
+    /// The server and the `dkc` of this released commit.
+    Release(&'static str),
     Benchmark(&'static str),
 }
 
@@ -73,9 +71,9 @@ impl Setup<'_> {
 }
 
 fn prepare(need: Need, flags: &Flags) -> Result<Option<Variable>> {
-    let release = |commit, program| match &flags.releases {
+    let release = |commit| match &flags.releases {
         Some(folder) => absolute(&folder.join(short(commit))),
-        None => absolute(&upgrade::build(commit, program)?),
+        None => absolute(&upgrade::build(commit)?),
     };
     Ok(Some(match need {
         Need::Packages => return install_packages(&DEBIAN).map(|()| None),
@@ -84,10 +82,6 @@ fn prepare(need: Need, flags: &Flags) -> Result<Option<Variable>> {
         Need::Clients => return executables::clients().map(|_| None),
         Need::Programs => ("DKC_PROGRAMS", absolute(&flags.programs.clone().map_or_else(executables::programs, Ok)?)?),
         Need::Outsiders => ("DKC_OUTSIDERS", outsiders::install()?),
-        Need::OlderServer(commit) => ("DKC_OLDER_PROGRAMS", release(commit, "dkc-server")?),
-        Need::ReleasedTools => {
-            let tools = RELEASES.into_iter().map(|commit| Ok(release(commit, "dkc")? + "/dkc"));
-            ("DKC_RELEASED_TOOLS", tools.collect::<Result<Vec<_>>>()?.join(","))
-        }
+        Need::Release(commit) => ("DKC_OLDER_PROGRAMS", release(commit)?),
     }))
 }
