@@ -114,6 +114,18 @@ fn a_key_without_room_refuses_the_whole_call_and_is_named() {
 }
 
 #[test]
+fn a_refused_call_ends_no_hold_except_its_own_which_could_never_settle() {
+    tokens().expect(
+        "reserve acme 600 --also acme/red --id r --ttl 1h -> 0 600 held
+         reserve acme 30 --also acme/red --id s --ttl 1h -> 0 630 held
+         reserve acme 21 --also acme/red --id t --ttl 1h !4 acme/red; incr acme 21 --also acme/red --id u !4 acme/red
+         usage -> acme/red 0 630 650|acme 0 630 700
+         incr acme 51 --also acme/red --id s !4 acme/red; settle acme 51 --also acme/red --id s !4 refused
+         usage -> acme/red 0 600 650|acme 0 600 700",
+    );
+}
+
+#[test]
 fn keys_that_cannot_be_linked_are_refused() {
     let site = tokens();
     let nine = String::from_iter((1..=9).map(|user| format!(" --also acme/{user}")));
