@@ -14,6 +14,7 @@
 //! Each change has a [`Revision`]. That of a placement also goes into the log of the shard that follows it, so that a
 //! late copy of an older placement is recognized there.
 
+mod codec;
 mod sets;
 mod settings;
 mod splits;
@@ -23,7 +24,6 @@ pub use settings::AUTOMATIC_FACTOR;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::namespaces::Namespaces;
 use super::quotas::{self, QuotasError};
 use super::users::Users;
@@ -33,8 +33,6 @@ use crate::types::ids::{EntryId, FormatLevel, NamespaceId, NodeId, NodeNumber, R
 use crate::types::limits::{ADDRESS_BYTES_MAX, DEAD_AFTER_MICROS_MAX, GROUP_VOTERS_MAX, NODES_MAX, STORES_MAX};
 use crate::types::location::StoreLocation;
 use crate::types::quota::QuotaList;
-use crate::wire::calls::Payload;
-use crate::wire::calls::extension::ClusterExtension;
 use crate::wire::calls::quotas::SetQuotas;
 use crate::wire::calls::restores::EventBlock;
 
@@ -86,10 +84,6 @@ pub struct ClusterState {
     redis_sets: BTreeSet<NamespaceId>,
     /// Empty below [`FormatLevel::RESTORE_RECORDS`].
     event_blocks: Vec<EventBlock>,
-}
-
-encode_structs! {
-    NodeRecord { description state invitation drain_micros drained_at }
 }
 
 /// A change of the cluster state, as the log has it.
@@ -711,158 +705,6 @@ impl ClusterState {
         let mut state = ClusterState::default();
         state.apply(&ClusterCommand::Found(vec![node], 1)).expect("the first node");
         std::sync::Arc::new(state)
-    }
-}
-
-impl Encode for ClusterState {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.revision.put(out);
-        self.nodes_revision.put(out);
-        self.settings.put(out);
-        self.nodes.put(out);
-        (self.placements.len() as u64).put(out);
-        for (shard, placement) in &self.placements {
-            shard.put(out);
-            placement.put(out);
-        }
-        if self.level >= FormatLevel::UPDATES {
-            self.level.put(out);
-        }
-        if self.level >= FormatLevel::TIMES {
-            self.namespaces.put_without_calendars(out);
-        }
-        if self.level >= FormatLevel::CALLS {
-            out.extend(Payload::encode(&ClusterExtension {
-                users: self.users.list().clone(),
-                further_invitations: self.further_invitations.clone(),
-                splits: self.splits.clone(),
-                min_shards: self.min_shards,
-                calendars: self.namespaces.calendars.clone(),
-                quotas: self.quotas().clone(),
-                redis_sets: self.redis_sets.clone(),
-                event_blocks: self.event_blocks.clone(),
-                is_factor_automatic: self.is_factor_automatic,
-            }));
-        }
-    }
-
-    /// The state is always the last value.
-    fn take(rest: &mut Reader<'_>) -> Result<ClusterState, DecodeError> {
-        let revision = Encode::take(rest)?;
-        let nodes_revision = Encode::take(rest)?;
-        let settings = Encode::take(rest)?;
-        let nodes = Encode::take(rest)?;
-        let count = u64::take(rest)?;
-        let placements = (0..count).map(|_| Ok((ShardId::take(rest)?, Placement::take(rest)?)));
-        let placements = placements.collect::<Result<_, DecodeError>>()?;
-
-        // The format level says which of the later parts follow.
-        let level = if rest.is_empty() { FormatLevel::FIRST } else { Encode::take(rest)? };
-        let mut namespaces =
-            if level < FormatLevel::TIMES { Namespaces::default() } else { Namespaces::take_without_calendars(rest)? };
-        let extension = if level < FormatLevel::CALLS {
-            Ok(ClusterExtension::default())
-        } else {
-            Payload::decode(rest.take_rest())
-        };
-        let ClusterExtension {
-            users,
-            further_invitations,
-            splits,
-            min_shards,
-            calendars,
-            quotas,
-            redis_sets,
-            event_blocks,
-            is_factor_automatic,
-        } = extension.map_err(|_| DecodeError("its extension is invalid"))?;
-        namespaces.calendars = calendars;
-
-        Ok(ClusterState {
-            revision,
-            nodes_revision,
-            settings,
-            is_factor_automatic,
-            nodes,
-            placements,
-            level,
-            namespaces: Arc::new(namespaces),
-            users: Users::of(users),
-            further_invitations,
-            splits,
-            min_shards,
-            quotas: Arc::new(quotas),
-            redis_sets,
-            event_blocks,
-        })
-    }
-}
-
-const CHANGE: u8 = 0;
-const FOUND: u8 = 1;
-const DESCRIBE: u8 = 2;
-const PLACE: u8 = 3;
-const REMOVE: u8 = 4;
-const END_DRAIN: u8 = 5;
-const SPLIT: u8 = 6;
-const RAISE_FACTOR: u8 = 7;
-
-impl Encode for ClusterCommand {
-    fn put(&self, out: &mut Vec<u8>) {
-        match self {
-            ClusterCommand::Change(change) => {
-                out.push(CHANGE);
-                change.put(out);
-            }
-            ClusterCommand::Found(nodes, copies) => {
-                out.push(FOUND);
-                nodes.put(out);
-                copies.put(out);
-            }
-            ClusterCommand::Describe(description) => {
-                out.push(DESCRIBE);
-                description.put(out);
-            }
-            ClusterCommand::Place { shard, locations, after } => {
-                out.push(PLACE);
-                shard.put(out);
-                locations.put(out);
-                after.put(out);
-            }
-            ClusterCommand::Remove(node, after) | ClusterCommand::EndDrain(node, after) => {
-                out.push(if matches!(self, ClusterCommand::Remove(..)) { REMOVE } else { END_DRAIN });
-                node.put(out);
-                after.put(out);
-            }
-            ClusterCommand::Split { parent, entry, children: [lower, upper] } => {
-                out.push(SPLIT);
-                (*parent, *entry).put(out);
-                (*lower, *upper).put(out);
-            }
-            ClusterCommand::RaiseFactor => out.push(RAISE_FACTOR),
-        }
-    }
-
-    fn take(rest: &mut Reader<'_>) -> Result<ClusterCommand, DecodeError> {
-        Ok(match u8::take(rest)? {
-            CHANGE => ClusterCommand::Change(Encode::take(rest)?),
-            FOUND => ClusterCommand::Found(Encode::take(rest)?, Encode::take(rest)?),
-            DESCRIBE => ClusterCommand::Describe(Encode::take(rest)?),
-            PLACE => ClusterCommand::Place {
-                shard: Encode::take(rest)?,
-                locations: Encode::take(rest)?,
-                after: Encode::take(rest)?,
-            },
-            REMOVE => ClusterCommand::Remove(Encode::take(rest)?, Encode::take(rest)?),
-            END_DRAIN => ClusterCommand::EndDrain(Encode::take(rest)?, Encode::take(rest)?),
-            SPLIT => ClusterCommand::Split {
-                parent: Encode::take(rest)?,
-                entry: Encode::take(rest)?,
-                children: [Encode::take(rest)?, Encode::take(rest)?],
-            },
-            RAISE_FACTOR => ClusterCommand::RaiseFactor,
-            _ => return Err(DecodeError("unknown kind of cluster command")),
-        })
     }
 }
 

@@ -20,6 +20,7 @@ mod lookups;
 pub(crate) mod namespaces;
 mod operations;
 mod reply;
+mod status;
 #[cfg(test)]
 mod tests;
 
@@ -30,11 +31,12 @@ pub use encode::Encoder;
 pub use events::{EventColumn, EventIds};
 pub use lookups::LookupIds;
 pub use operations::{OperateOptions, OperateRequest};
-pub(crate) use reply::StatusExtras;
 pub use reply::{
     AttachReply, ExtraColumns, FinalizeReply, GetReply, IncrementReply, KeyLimits, NodeReadiness, Part, Readiness,
-    Reply, Resolution, ResolveReply, ResolvedPart, ScanReply, SessionList, Status, TopKReply, Welcome, decode_reply,
+    Reply, Resolution, ResolveReply, ResolvedPart, ScanReply, SessionList, TopKReply, Welcome, decode_reply,
 };
+pub use status::Status;
+pub(crate) use status::StatusExtras;
 
 use crate::mutant::mutant;
 use crate::types::closing::ClosingChange;

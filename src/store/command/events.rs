@@ -15,8 +15,7 @@ use std::ops::RangeInclusive;
 
 use super::{
     Batch, COMMAND_FORMAT, CommandError, CommandPart, CommandReader, KIND_ID_SWEEP, KIND_MARKING_ID_SWEEP,
-    PART_CORRECTION, PART_EVENT_TIMES, PART_EVENTS, PART_HANDLE, PART_HOLDS, PART_LINKS, PART_TIMES_NAMESPACE_TTL,
-    PART_TIMES_REQUEST_TTL, push_varint,
+    PART_EVENT_TIMES, PART_EVENTS, PART_LINKS, PART_TIMES_NAMESPACE_TTL, PART_TIMES_REQUEST_TTL, push_varint,
 };
 use crate::counters::event_ids::IdKey;
 use crate::types::event::EventDigest;
@@ -31,14 +30,14 @@ use crate::types::update::Update;
 /// The pattern of the kinds with which a part with ids can begin.
 macro_rules! event_prefixes {
     () => {
-        PART_EVENTS
-            | PART_EVENT_TIMES
-            | PART_TIMES_REQUEST_TTL
-            | PART_TIMES_NAMESPACE_TTL
-            | PART_HOLDS
-            | PART_LINKS
-            | PART_CORRECTION
-            | PART_HANDLE
+        super::PART_EVENTS
+            | super::PART_EVENT_TIMES
+            | super::PART_TIMES_REQUEST_TTL
+            | super::PART_TIMES_NAMESPACE_TTL
+            | super::PART_HOLDS
+            | super::PART_LINKS
+            | super::PART_CORRECTION
+            | super::PART_HANDLE
     };
 }
 pub(super) use event_prefixes;
@@ -269,7 +268,7 @@ mod tests {
         let [whole, divided] = [&b"abc"[..], b"ac"].map(|keys| part(u32::MAX, keys, Update::Add, keys));
         assert!(!is_increment_part(&timed(&[5], &whole), 3, None));
         for rule in [AgeRule::RequestTtl, AgeRule::NamespaceTtl] {
-            for prefix in [&[][..], &[PART_HOLDS, 9]] {
+            for prefix in [&[][..], &[super::super::PART_HOLDS, 9]] {
                 let [whole, divided] = [&whole, &divided].map(|part| [prefix, &judged(rule, &[5], part)].concat());
                 assert_eq!(level_of_part(&whole), FormatLevel::ID_TTLS);
                 assert_eq!(IncrementPart::decode(&whole).unwrap().select(&[0, 2]), divided);

@@ -3,11 +3,16 @@
 use proptest::prelude::*;
 
 use crate::raft::configuration::Change;
+use crate::raft::configuration::Configuration;
 use crate::store::command::*;
 use crate::types::event::EventDigest;
 use crate::types::ids::{FormatLevel, KeyHash, NameVersion, OpeningId, Revision};
+use crate::types::ids::{NamespaceId, Sequence, SessionEpoch, ShardEpoch, UnixSeconds};
 use crate::types::location::StoreLocation;
+use crate::types::namespace::Periods;
 use crate::types::session::InputProgress;
+use crate::types::session::RequestSeq;
+use crate::types::update::{Bounds, Update};
 
 const EPOCH: ShardEpoch = ShardEpoch(300);
 
