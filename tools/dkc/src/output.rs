@@ -18,8 +18,7 @@ pub(crate) mod time_left;
 
 use crate::args::Format;
 pub(crate) use crate::output::spreadsheet::csv_field;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use data_encoding::BASE64;
 use dkc::client::report::{Rank, RowsAround};
 use dkc::client::request_id::RequestId;
 use dkc::client::resolved::{Fate, Resolved};
@@ -160,7 +159,7 @@ pub(crate) fn json_of(row: &Row<'_>) -> Value {
 pub(crate) fn add_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
     match str::from_utf8(bytes) {
         Ok(text) => object[name] = json!(text),
-        Err(_) => object[format!("{name}_base64")] = json!(STANDARD.encode(bytes)),
+        Err(_) => object[format!("{name}_base64")] = json!(BASE64.encode(bytes)),
     }
 }
 

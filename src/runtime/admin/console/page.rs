@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
+use data_encoding::BASE64;
 use sha2::{Digest as _, Sha256};
 
 use crate::runtime::admin::http::Response;
@@ -25,7 +25,7 @@ pub(super) fn response() -> Response {
 /// cannot turn text into HTML. Other sites can embed neither the page nor its data.
 pub(super) fn security_headers() -> &'static str {
     static HEADERS: LazyLock<String> = LazyLock::new(|| {
-        let [script, style] = [SCRIPT, STYLE].map(|text| BASE64_STANDARD.encode(Sha256::digest(text)));
+        let [script, style] = [SCRIPT, STYLE].map(|text| BASE64.encode(&Sha256::digest(text)));
         format!(
             "Content-Security-Policy: default-src 'none'; script-src 'sha256-{script}'; style-src 'sha256-{style}'; \
              connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
@@ -48,7 +48,7 @@ mod tests {
             let (element, rest) = element.split_once(&format!("</{tag}")).expect("it ends");
             let (_, content) = element.split_once('>').expect("its start tag ends");
             assert!(content.len() > 1_000 && !rest.contains(&format!("<{tag}")), "{tag}");
-            let source = format!("{tag}-src 'sha256-{}';", BASE64_STANDARD.encode(Sha256::digest(content)));
+            let source = format!("{tag}-src 'sha256-{}';", BASE64.encode(&Sha256::digest(content)));
             assert!(security_headers().contains(&source), "{source}");
         }
     }

@@ -8,8 +8,7 @@ use super::output::Output;
 use super::text::{ROW_BYTES_MAX, Text};
 use super::{Error, Options, counts};
 use crate::keys::excerpt;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use data_encoding::BASE64;
 use dkc::types::ids::UnixMillis;
 use dkc::types::limits::DEADLINE_MILLIS_MAX;
 use dkc::types::operation::KeyState;
@@ -218,8 +217,10 @@ impl<'a> Finder<'a> {
             match (self.fields[0].kind == Kind::Text, encoded.kind == Kind::Text) {
                 (true, false) => {}
                 (false, true) => {
-                    let decoded = STANDARD.decode_vec(&encoded.text, &mut self.key);
-                    return decoded.map_err(|error| format!("key_base64: {error}"));
+                    self.key.extend(
+                        BASE64.decode(encoded.text.as_bytes()).map_err(|error| format!("key_base64: {error}"))?,
+                    );
+                    return Ok(());
                 }
                 _ => return Err(r#"one of "key" and "key_base64" is expected, with a string"#.to_owned()),
             }

@@ -13,8 +13,7 @@
 
 use super::earlier::Earlier;
 use crate::commands::session::forget_command;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD_NO_PAD;
+use data_encoding::BASE64_NOPAD;
 use dkc::backup::Summary;
 use dkc::client::Namespace;
 use dkc::types::ids::{NamespaceId, UnixSeconds};
@@ -137,7 +136,7 @@ fn add_lists(runs: &mut BTreeMap<(u64, NamespaceId), Earlier>, names: &[NamedSes
             ["skipped", keys] => (&mut record.skipped, keys),
             _ => continue,
         };
-        let bytes = STANDARD_NO_PAD.decode(keys).unwrap_or_default();
+        let bytes = BASE64_NOPAD.decode(keys.as_bytes()).unwrap_or_default();
         list.extend(bytes.as_chunks().0.iter().map(|hash| u64::from_le_bytes(*hash) ^ namespace));
     }
     let incomplete = runs.iter_mut().filter(|(id, one)| totals.get(id).is_some_and(|all| one.record.only.len() < *all));
