@@ -443,6 +443,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "pipelined-updates-of-a-key-race",
         what: "a Redis pipeline sends two updates of a key in two requests",
     },
+    Mutant { name: "pipelined-commands-pass-their-limits", what: "a Redis command overtakes a change of its limit" },
     Mutant {
         name: "bounds-not-in-the-digest",
         what: "a request with other bounds is taken for a retry of the one without, and the other way round",

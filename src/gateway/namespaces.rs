@@ -54,7 +54,7 @@ impl KnownNamespaces {
 
     /// The name by which permissions judge the namespace with this name, and whether that is a companion.
     pub(crate) fn owner_of<'a>(&'a self, name: &'a str) -> (&'a str, bool) {
-        let found = Metering::is_companion_name(name.as_bytes()).then(|| self.named(name)).flatten();
+        let found = Metering::parent_name(name.as_bytes()).and_then(|_| self.named(name));
         found.map_or((name, false), |namespace| (namespace.owner_name(), namespace.metering.is_companion()))
     }
 

@@ -190,8 +190,8 @@ pub(super) struct Batch {
     login_namespace: Option<Arc<str>>,
     /// What its commands take of a request.
     size: Size,
-    /// Whether its commands are about stored limits or top-ups.
-    is_for_companions: bool,
+    /// Whether any command may be about stored limits or top-ups.
+    has_companions: bool,
     /// Whether any command is an operation that writes a counter.
     has_operations: bool,
     /// Whether its waves depend on merged commands (`task/merging.rs`).
@@ -258,15 +258,13 @@ impl Batch {
 
     /// Reserves space for a command that follows `read_bytes` of earlier commands. Returns false if the batch is full:
     /// all its keys must fit into one request.
-    ///
-    /// Limits and top-ups decide about the commands of another namespace, which no lock says. So they get batches of
-    /// their own.
     pub(super) fn reserve(&mut self, size: Size, read_bytes: usize, is_for_companion: bool) -> bool {
         let size = self.size.plus(size);
         let has_room = size.fits() && self.entries.len() < COMMANDS_MAX && read_bytes < REQUEST_BYTES_MAX;
-        let fits = self.is_empty() || (has_room && is_for_companion == self.is_for_companions);
+        let fits = self.is_empty() || has_room;
         if fits {
-            (self.size, self.is_for_companions) = (size, is_for_companion);
+            self.size = size;
+            self.has_companions |= is_for_companion;
         }
         fits
     }
@@ -342,7 +340,9 @@ impl Batch {
             Entry::Unfinished(command) => Some(&command.task),
             Entry::Finished(_) => None,
         });
-        if !tasks.next().is_none_or(|first| tasks.all(|task| task.never_conflicts_with(first))) {
+        if self.has_companions {
+            self.assign_waves(|_| true, 0, usize::MAX);
+        } else if !tasks.next().is_none_or(|first| tasks.all(|task| task.never_conflicts_with(first))) {
             // The gateway sees no reads in a request of operations, so it cannot check the permission for them.
             let has_counters =
                 self.entries.iter().any(|entry| matches!(entry, Entry::Unfinished(one) if one.set.is_none()));
@@ -377,7 +377,7 @@ impl Batch {
     /// Assigns waves from `first` on to the unfinished commands at the chosen positions. Returns the wave after them, or
     /// `None` as soon as they need more than `log_writes_max` log writes.
     fn assign_waves(&mut self, is_chosen: impl Fn(u32) -> bool, first: u32, log_writes_max: usize) -> Option<u32> {
-        let mut waves = Waves::new(self.is_merged, self.has_lists);
+        let mut waves = Waves::new(self.is_merged, self.has_lists, self.has_companions);
         let mut end = first;
         for (_, entry) in (0..).zip(&mut self.entries).filter(|(position, _)| is_chosen(*position)) {
             let Entry::Unfinished(command) = entry else { continue };

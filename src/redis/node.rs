@@ -71,7 +71,7 @@ pub(super) fn period_start(node: &dyn Node, namespace: &Namespace, time: UnixSec
 #[inline]
 pub(super) fn may_be_companion(node: &dyn Node, name: &[u8]) -> bool {
     let known = || node.namespace(std::str::from_utf8(name).ok()?);
-    Metering::is_companion_name(name) && known().is_none_or(|namespace| namespace.metering.is_companion())
+    Metering::parent_name(name).is_some() && known().is_none_or(|namespace| namespace.metering.is_companion())
 }
 
 /// The statistics of a node since its start.

@@ -19,9 +19,10 @@
 //! Unlike in a database, reads conflict with each other: other clients go on writing, so a read that overtakes an
 //! earlier one would show an older count. Two reads that cover one key share a request, or the later one waits.
 //! The reads of a set's ranking share a list of queries (`sorted_set::list`), and so do scores between them. Ranks can
-//! even join the writes of their set (`groups`).
+//! even join the writes of their set (`groups`). Stored limits and top-ups also order the commands of their parent (`limits`).
 
 mod groups;
+mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,6 +32,7 @@ use super::work::{SharedWrite, Work};
 use crate::mutant::mutant;
 use crate::types::ids::UnixSeconds;
 use groups::Groups;
+use limits::LimitWaves;
 
 /// What a command locks. A table is named by its namespace; `None` is the default one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -143,6 +145,8 @@ pub(super) struct Waves<'a> {
     searched: BTreeSet<usize>,
     /// Set if ranks may join the writes of their sets.
     groups: Option<Groups>,
+    /// Set if some commands may be about limits or top-ups. Then none is merged.
+    limits: Option<LimitWaves<'a>>,
     /// The position of each resource in `holders`.
     resources: BTreeMap<Resource<'a>, usize>,
     holders: Vec<Holders>,
@@ -160,8 +164,10 @@ pub(super) struct Waves<'a> {
 }
 
 impl<'a> Waves<'a> {
-    pub(super) fn new(merges_reads: bool, has_lists: bool) -> Waves<'a> {
-        Waves { merges_reads, has_lists, groups: (merges_reads && has_lists).then(Groups::default), ..Waves::default() }
+    pub(super) fn new(merges_reads: bool, has_lists: bool, has_companions: bool) -> Waves<'a> {
+        let (groups, limits) =
+            ((merges_reads && has_lists).then(Groups::default), has_companions.then(LimitWaves::default));
+        Waves { merges_reads, has_lists, groups, limits, ..Waves::default() }
     }
 
     /// How many of the waves so far need a log write.
@@ -201,6 +207,9 @@ impl<'a> Waves<'a> {
             // It is sent when all earlier commands have their replies.
             wave = wave.max(self.highest);
         }
+        if let Some(limits) = self.limits.as_ref().filter(|_| !mutant!("pipelined-commands-pass-their-limits")) {
+            wave = wave.max(limits.first_free(&self.locks));
+        }
         let writes = self.locks.iter().any(|(_, mode)| *mode == Mode::Write);
         if writes && wave > 0 && grouped.is_none() {
             // It has to wait anyway, so it joins the next log write instead of causing another.
@@ -214,6 +223,9 @@ impl<'a> Waves<'a> {
         }
 
         // Record its locks for the commands that follow.
+        if let Some(limits) = &mut self.limits {
+            limits.record(&self.locks, wave);
+        }
         if let Some(groups) = &mut self.groups {
             let tables =
                 self.locks.iter().zip(&self.positions).filter(|(lock, _)| matches!(lock.0, Resource::Table(_)));

@@ -6,6 +6,7 @@ use super::{Subject, array};
 use crate::redis::{REPLY_BYTES_AHEAD_MAX, command_table};
 use crate::types::error::ErrorCode;
 use crate::types::limits::BATCH_KEYS_MAX;
+use crate::types::metering::Metering;
 use crate::types::prng::Prng;
 use crate::wire::resp::{COMMAND_BYTES_MAX, INLINE_BYTES_MAX};
 
@@ -61,6 +62,33 @@ fn a_pipeline_gets_the_replies_of_single_commands_however_its_requests_are_reord
         assert_eq!(pipelined.take(), expected, "seed {seed}");
         assert_eq!(pipelined.counts, single.counts, "seed {seed}");
     }
+}
+
+#[test]
+fn a_limit_orders_only_the_commands_of_its_group() {
+    let rounds = |commands: &str| {
+        let mut subject = Subject::new();
+        subject.ask("ZADD t 0 x\nZADD t:limits 0 x\nZADD other 0 x\n");
+        subject.view.namespaces.iter_mut().find(|one| one.name == "t:limits").unwrap().metering = Metering::Limits;
+        subject.send(commands);
+        let mut rounds = 0;
+        while !subject.requests.is_empty() {
+            (0..subject.requests.len()).for_each(|_| subject.answer(None));
+            subject.run();
+            rounds += 1;
+        }
+        rounds
+    };
+    let customers = String::from_iter((0..100).map(|nth| format!("ZADD t:limits 5 c{nth}\nZINCRBY t 1 c{nth}/red\n")));
+    assert_eq!(rounds(&customers), 2);
+    assert_eq!(rounds("ZINCRBY t 1 a\nZADD t:limits 5 a/red\nZINCRBY t 1 a/blue\n"), 3);
+    assert_eq!(rounds("ZADD t:limits 5 a\nZINCRBY t 1 b\nZINCRBY other 1 a\n"), 1);
+    assert_eq!(rounds("ZSCORE t:limits a\nZINCRBY t 1 a\n"), 1);
+}
+
+#[test]
+fn commands_that_pass_their_limits_are_noticed() {
+    crate::mutant::assert_caught("pipelined-commands-pass-their-limits", a_limit_orders_only_the_commands_of_its_group);
 }
 
 #[test]

@@ -48,11 +48,11 @@ impl Metering {
         self > Metering::Usage
     }
 
-    /// Whether a companion can have this name.
+    /// The name of the parent, if a companion can have this name.
     #[inline]
     #[must_use]
-    pub fn is_companion_name(name: &[u8]) -> bool {
-        Metering::COMPANIONS.iter().any(|role| name.ends_with(role.suffix().as_bytes()))
+    pub fn parent_name(name: &[u8]) -> Option<&[u8]> {
+        Metering::COMPANIONS.iter().find_map(|role| name.strip_suffix(role.suffix().as_bytes()))
     }
 
     /// What its name adds to the name of its parent.
