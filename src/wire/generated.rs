@@ -2362,16 +2362,17 @@ impl ::flatbuffers::SimpleToVerifyInSlice for RestoreState {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_RESTORE_CHANGE_KIND: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_RESTORE_CHANGE_KIND: u8 = 5;
+pub const ENUM_MAX_RESTORE_CHANGE_KIND: u8 = 6;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_RESTORE_CHANGE_KIND: [RestoreChangeKind; 6] = [
+pub const ENUM_VALUES_RESTORE_CHANGE_KIND: [RestoreChangeKind; 7] = [
   RestoreChangeKind::Progress,
   RestoreChangeKind::Skip,
   RestoreChangeKind::Doubled,
   RestoreChangeKind::Finish,
   RestoreChangeKind::Abandon,
   RestoreChangeKind::Forget,
+  RestoreChangeKind::Preceded,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -2385,9 +2386,10 @@ impl RestoreChangeKind {
   pub const Finish: Self = Self(3);
   pub const Abandon: Self = Self(4);
   pub const Forget: Self = Self(5);
+  pub const Preceded: Self = Self(6);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 5;
+  pub const ENUM_MAX: u8 = 6;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Progress,
     Self::Skip,
@@ -2395,6 +2397,7 @@ impl RestoreChangeKind {
     Self::Finish,
     Self::Abandon,
     Self::Forget,
+    Self::Preceded,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -2405,6 +2408,7 @@ impl RestoreChangeKind {
       Self::Finish => Some("Finish"),
       Self::Abandon => Some("Abandon"),
       Self::Forget => Some("Forget"),
+      Self::Preceded => Some("Preceded"),
       _ => None,
     }
   }
@@ -21662,6 +21666,7 @@ impl<'a> RestoreRecord<'a> {
   pub const VT_HAS_IDS: ::flatbuffers::VOffsetT = 38;
   pub const VT_OMITS_COPIES: ::flatbuffers::VOffsetT = 40;
   pub const VT_HAS_DOUBLED: ::flatbuffers::VOffsetT = 42;
+  pub const VT_WAS_PRECEDED: ::flatbuffers::VOffsetT = 44;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -21687,6 +21692,7 @@ impl<'a> RestoreRecord<'a> {
     if let Some(x) = args.namespaces { builder.add_namespaces(x); }
     if let Some(x) = args.clusters { builder.add_clusters(x); }
     if let Some(x) = args.command { builder.add_command(x); }
+    builder.add_was_preceded(args.was_preceded);
     builder.add_has_doubled(args.has_doubled);
     builder.add_omits_copies(args.omits_copies);
     builder.add_has_ids(args.has_ids);
@@ -21851,6 +21857,14 @@ impl<'a> RestoreRecord<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(RestoreRecord::VT_HAS_DOUBLED, Some(false)).unwrap()}
   }
+  /// Whether it has skipped limits or top-ups that clients wrote first.
+  #[inline]
+  pub fn was_preceded(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(RestoreRecord::VT_WAS_PRECEDED, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for RestoreRecord<'_> {
@@ -21880,6 +21894,7 @@ impl ::flatbuffers::Verifiable for RestoreRecord<'_> {
      .verify_field::<bool>("has_ids", Self::VT_HAS_IDS, false)?
      .verify_field::<bool>("omits_copies", Self::VT_OMITS_COPIES, false)?
      .verify_field::<bool>("has_doubled", Self::VT_HAS_DOUBLED, false)?
+     .verify_field::<bool>("was_preceded", Self::VT_WAS_PRECEDED, false)?
      .finish();
     Ok(())
   }
@@ -21905,6 +21920,7 @@ pub struct RestoreRecordArgs<'a> {
     pub has_ids: bool,
     pub omits_copies: bool,
     pub has_doubled: bool,
+    pub was_preceded: bool,
 }
 impl<'a> Default for RestoreRecordArgs<'a> {
   #[inline]
@@ -21930,6 +21946,7 @@ impl<'a> Default for RestoreRecordArgs<'a> {
       has_ids: false,
       omits_copies: false,
       has_doubled: false,
+      was_preceded: false,
     }
   }
 }
@@ -22020,6 +22037,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RestoreRecordBuilder<'a, 'b, 
     self.fbb_.push_slot::<bool>(RestoreRecord::VT_HAS_DOUBLED, has_doubled, false);
   }
   #[inline]
+  pub fn add_was_preceded(&mut self, was_preceded: bool) {
+    self.fbb_.push_slot::<bool>(RestoreRecord::VT_WAS_PRECEDED, was_preceded, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RestoreRecordBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     RestoreRecordBuilder {
@@ -22057,6 +22078,7 @@ impl ::core::fmt::Debug for RestoreRecord<'_> {
       ds.field("has_ids", &self.has_ids());
       ds.field("omits_copies", &self.omits_copies());
       ds.field("has_doubled", &self.has_doubled());
+      ds.field("was_preceded", &self.was_preceded());
       ds.finish()
   }
 }

@@ -236,7 +236,10 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
         Request::Call(AnyControl::BeginRestore(call)) => format!("begin restore {}", call.record.number),
         Request::Call(AnyControl::ChangeRestore(ChangeRestore(id, change))) => {
             let verb = match change {
-                RestoreChange::Progress(_) | RestoreChange::Skip(_) | RestoreChange::Doubled => "continue",
+                RestoreChange::Progress(_)
+                | RestoreChange::Skip(_)
+                | RestoreChange::Doubled
+                | RestoreChange::Preceded => "continue",
                 RestoreChange::Finish(_) => "finish",
                 RestoreChange::Abandon => "abandon",
                 RestoreChange::Forget => "forget",

@@ -81,6 +81,7 @@ pub(crate) fn change(meta: &mut MetaShard, ChangeRestore(id, change): &ChangeRes
 
         (RestoreChange::Progress(time), _) => renew_block(meta, position, *time),
         (RestoreChange::Doubled, _) => record_at(meta, position).has_doubled = true,
+        (RestoreChange::Preceded, _) => record_at(meta, position).was_preceded = true,
         (RestoreChange::Skip(keys), _) if !fits(keys.difference(&record.skipped).count()) => return Err(no_room()),
         (RestoreChange::Skip(keys), _) => record_at(meta, position).skipped.extend(keys),
         (RestoreChange::Finish(Narrowing { untouched, only, kept }), _) => {

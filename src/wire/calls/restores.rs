@@ -82,6 +82,8 @@ pub struct RestoreRecord {
     pub omits_copies: bool,
     /// Whether it has found events that were counted twice.
     pub has_doubled: bool,
+    /// Whether it has skipped limits or top-ups that clients wrote first.
+    pub was_preceded: bool,
 }
 
 /// What a restore has done to a key.
@@ -256,6 +258,8 @@ pub enum RestoreChange {
     Skip(BTreeSet<u64>),
     /// It has found events that were counted twice.
     Doubled,
+    /// It has skipped limits or top-ups that clients wrote first.
+    Preceded,
     /// It has finished.
     Finish(Narrowing),
     /// It is given up, unless it has finished.
@@ -355,6 +359,7 @@ impl Payload for ChangeRestore {
                 fb::RestoreChangeKind::Skip
             }
             RestoreChange::Doubled => fb::RestoreChangeKind::Doubled,
+            RestoreChange::Preceded => fb::RestoreChangeKind::Preceded,
             RestoreChange::Finish(Narrowing { untouched, only, kept }) => {
                 args.untouched = Some(create_names(&mut builder, untouched));
                 args.only = create_hashes(&mut builder, only);
@@ -374,6 +379,7 @@ impl Payload for ChangeRestore {
             fb::RestoreChangeKind::Progress => RestoreChange::Progress(UnixSeconds(table.time())),
             fb::RestoreChangeKind::Skip => RestoreChange::Skip(hashes(table.skipped())),
             fb::RestoreChangeKind::Doubled => RestoreChange::Doubled,
+            fb::RestoreChangeKind::Preceded => RestoreChange::Preceded,
             fb::RestoreChangeKind::Finish => RestoreChange::Finish(Narrowing {
                 untouched: names(table.untouched())?,
                 only: hashes(table.only()),
@@ -423,6 +429,7 @@ fn create_record<'a>(builder: &mut FlatBufferBuilder<'a>, record: &RestoreRecord
         has_ids: record.has_ids,
         omits_copies: record.omits_copies,
         has_doubled: record.has_doubled,
+        was_preceded: record.was_preceded,
     };
     fb::RestoreRecord::create(builder, &args)
 }
@@ -454,6 +461,7 @@ fn decode_record(table: fb::RestoreRecord<'_>) -> Result<RestoreRecord, PayloadE
         has_ids: table.has_ids(),
         omits_copies: table.omits_copies(),
         has_doubled: table.has_doubled(),
+        was_preceded: table.was_preceded(),
     };
     at_most("bytes of the command of a restore", record.command.len(), RestoreRecord::COMMAND_BYTES_MAX)?;
     at_most("clusters of a restore", record.clusters.len(), RestoreRecord::CLUSTERS_MAX)?;

@@ -43,7 +43,8 @@ impl Restore<'_> {
             if is_left_out && self.sources.tables().any(|table| table.namespace == id) {
                 let (name, option) = (escape(saved.name.as_bytes()), shell::namespace_option(&saved.name));
                 warn(&format!(
-                    "namespace {name} is left as it is; `{option} --missing` restores the keys that it lacks"
+                    "namespace {name} is left as it is; repeat the command with `{option} --missing` to restore the keys \
+                     that it lacks, after reopening any closed periods that need them"
                 ));
             }
         }

@@ -21,6 +21,13 @@ use std::time::Instant;
 
 const DOUBLED: &str = "events were counted twice; stop the clients, clear the namespace or use a new cluster, restore \
                        again, and then replay";
+const PRECEDED: &str = "clients wrote some limits or top-ups first, which keep their values; to compare them with the \
+                        saved ones, restore NAME:limits and NAME:topups with --missing --skipped FILE";
+
+/// Prints what any run of a restore has found. Returns the exit code.
+fn report_findings(record: &RestoreRecord) -> u8 {
+    refuse_if(record.has_doubled, DOUBLED).max(refuse_if(record.was_preceded, PRECEDED))
+}
 
 impl Restore<'_> {
     /// Continues the record of an unfinished run.
@@ -87,7 +94,7 @@ impl Restore<'_> {
         }
         self.check_none_gone(client, own)?;
         let code = self.report_skipped(client, all, &mut tally)?;
-        let code = code.max(self.report_open_periods()).max(refuse_if(own.record.has_doubled, DOUBLED));
+        let code = code.max(self.report_open_periods()).max(report_findings(&own.record));
         if code == 0 {
             let forget = &own.forget;
             warn(&format!("this restore has finished before, so nothing was added; to repeat it, first run {forget}"));
@@ -155,8 +162,7 @@ impl Restore<'_> {
         }
         let lacking =
             "an interrupted run could not be resumed; the last keys that it has restored may lack their event ids";
-        let code =
-            code.max(tally.report()).max(refuse_if(record.has_doubled, DOUBLED)).max(refuse_if(may_lack_ids, lacking));
+        let code = code.max(tally.report()).max(report_findings(&record)).max(refuse_if(may_lack_ids, lacking));
         let earlier = if record.skipped.is_empty() {
             Vec::new()
         } else {

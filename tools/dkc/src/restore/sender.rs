@@ -301,6 +301,10 @@ impl<'a> Sender<'a> {
             Ok(Some(reply)) => {
                 let keys = self.tally.note(&request.block, &reply, self.target.distinguish(table).as_deref())?;
                 self.journal.note_keys(client, (self.target.name(table), table.period), &keys)?;
+                if self.tally.preceded > 0 && !self.journal.record.was_preceded {
+                    self.journal.change(client, RestoreChange::Preceded)?;
+                    self.journal.record.was_preceded = true;
+                }
                 request.indexes = if self.journal.record.has_ids { reply.applied_indexes() } else { Vec::new() };
                 [request.restored, _] = keys;
             }

@@ -47,7 +47,7 @@ pub(super) struct Tally {
     /// Skipped keys with a lower count than in the backup.
     lower: u64,
     /// Limits and top-ups that clients have written first.
-    preceded: u64,
+    pub(super) preceded: u64,
     expired: u64,
     overflows: u64,
     /// The file of --skipped.
@@ -126,10 +126,7 @@ impl Tally {
         if self.expired > 0 {
             warn(&format!("{expired} left out: the deadline has passed"));
         }
-        let preceded = "clients wrote some limits or top-ups first, which keep their values; to compare them with the saved \
-                        ones, restore NAME:limits and NAME:topups with --missing --skipped FILE";
         refuse_if(self.overflows > 0, &format!("{overflows} not changed: the sum would overflow"))
-            .max(refuse_if(self.preceded > 0, preceded))
     }
 }
 

@@ -169,6 +169,7 @@ fn a_limit_that_a_client_sets_during_a_restore_stays() {
     let said = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code() == Some(4) && said.contains("which keep their values"), "{said}");
     assert_eq!(to.family(), [COUNTS, &LIMITS.replace("700", "2000"), TOP_UPS]);
+    to.assert_says(4, &line, "which keep their values");
 }
 
 #[test]
