@@ -12,6 +12,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::limits::KEY_BYTES_MAX;
 use crate::types::metering::GROUP_SEPARATOR;
+use crate::types::plural::counted;
 use crate::types::update::Update;
 use crate::wire::client::NamespacesRequest;
 
@@ -90,24 +91,12 @@ impl EraseReport {
         }
         None
     }
-}
 
-impl Report for EraseReport {
-    type Output = u64;
-
-    fn request(&self) -> (Scope, AnyOp) {
-        let op = match &self.stage {
-            Stage::Namespaces => Op::Namespaces(NamespacesRequest::List),
-            Stage::Key => Op::Lookup(self.key.clone()),
-            Stage::Period(walk) if let Some(request) = walk.request() => return request,
-            Stage::Period(_) => {
-                Op::Increment { batch: self.batch.clone(), want_values: true, delivery: Delivery::ExactlyOnce }
-            }
-        };
-        (self.scope, op.into())
-    }
-
-    fn step(&mut self, result: Result<Answer, ClientError>, shards: &ShardStarts) -> Result<Option<u64>, ClientError> {
+    fn advance(
+        &mut self,
+        result: Result<Answer, ClientError>,
+        shards: &ShardStarts,
+    ) -> Result<Option<u64>, ClientError> {
         // This period is no longer kept, and neither are the earlier ones.
         if self.scope.at.is_some() && result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::NoPeriod)) {
             return Ok(self.move_on(false));
@@ -129,5 +118,32 @@ impl Report for EraseReport {
         let Stage::Period(walk) = &mut self.stage else { return Ok(None) };
         walk.next_portion(|_| true)?.iter().try_for_each(|key| self.batch.push(key, 0))?;
         Ok(if self.batch.is_empty() && walk.request().is_none() { self.move_on(true) } else { None })
+    }
+}
+
+impl Report for EraseReport {
+    type Output = u64;
+
+    fn request(&self) -> (Scope, AnyOp) {
+        let op = match &self.stage {
+            Stage::Namespaces => Op::Namespaces(NamespacesRequest::List),
+            Stage::Key => Op::Lookup(self.key.clone()),
+            Stage::Period(walk) if let Some(request) = walk.request() => return request,
+            Stage::Period(_) => {
+                Op::Increment { batch: self.batch.clone(), want_values: true, delivery: Delivery::ExactlyOnce }
+            }
+        };
+        (self.scope, op.into())
+    }
+
+    fn step(&mut self, result: Result<Answer, ClientError>, shards: &ShardStarts) -> Result<Option<u64>, ClientError> {
+        self.advance(result, shards).map_err(|error| match self.removed {
+            0 => error,
+            removed => {
+                let reason =
+                    format!("the erasure stopped after {}, and is safe to repeat: {error}", counted(removed, "count"));
+                ClientError::InDoubt { reason, last: error.code() }
+            }
+        })
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::args::{At, UsageError};
 use crate::output::periods;
+use crate::output::shell::namespace_option;
 use crate::warn;
 use anyhow::bail;
 use dkc::client::blocking::Client;
@@ -269,9 +270,10 @@ pub(crate) fn refuse_keys_in_closed_periods(
                 return Ok(());
             }
             let text = format!(
-                "nothing was deleted, because the closed period {} has such keys; `dkc erase KEY` removes a key from \
-                 closed periods too",
-                name(start)
+                "nothing was deleted, because the closed period {} has such keys; reopen it, or run `dkc {} erase KEY`, \
+                 which removes KEY and the keys below KEY/ from all periods, with their holds and limits",
+                name(start),
+                namespace_option(&namespace.name)
             );
             bail!(ClientError::Refused { code: ErrorCode::PeriodClosed, text })
         })?;

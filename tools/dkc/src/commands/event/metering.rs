@@ -3,7 +3,6 @@
 use crate::args::{Format, OneKeyArgs, UsageArgs};
 use crate::output::spreadsheet::csv_key;
 use crate::output::{add_bytes, keys};
-use anyhow::Context;
 use dkc::client::blocking::Client;
 use dkc::client::report::{Usage, UsageFilter};
 use serde_json::json;
@@ -47,7 +46,7 @@ pub(crate) fn erase(
     args: &OneKeyArgs,
 ) -> anyhow::Result<()> {
     let key = keys::from_argument(&args.key, args.escaped)?;
-    let erased = client.erase(&key).context("the erasure is not complete; it is safe to run this command again")?;
+    let erased = client.erase(&key)?;
     match format {
         Format::Text => writeln!(out, "{erased}")?,
         Format::Csv => writeln!(out, "{},{erased}", csv_key(&key))?,

@@ -55,7 +55,7 @@ fn deleting_a_key_in_all_periods_needs_them_reopened() {
     site.printed("-n usage incr acme 6");
     for command in ["delete acme --all-periods", "delete --prefix ac --all-periods"] {
         let (_, said) = site.run(4, &format!("-n usage {command}"));
-        let remedy = ["the closed period 2020-04", "`dkc erase KEY`"];
+        let remedy = ["the closed period 2020-04", "`dkc -n usage erase KEY`"];
         assert!(remedy.iter().all(|part| said.contains(part)) && !said.contains("run it again"), "{said}");
     }
     let (_, said) = site.run(4, "-n usage --at 2020-05 delete --prefix ac");
