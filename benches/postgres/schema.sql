@@ -1,21 +1,21 @@
 -- The load of `dkc-bench events --holds --linked` in PostgreSQL. A reserve and a settle are one transaction each.
 --
 --     psql -v customers=1000 -f schema.sql
---     pgbench -n -M prepared -c 100 -j 2 -T 8 -D customers=1000 -f call.sql
+--     PGOPTIONS='-c plan_cache_mode=force_generic_plan' pgbench -n -M prepared -c 100 -j 2 -T 8 -D customers=1000 -f call.sql
 do $$ begin
     assert current_setting('fsync') = 'on' and current_setting('synchronous_commit') = 'on', 'commits are not durable';
 end $$;
 
 drop table if exists usage, holds, counted;
 create table usage (
-    key text primary key,
+    key text collate "C" primary key,
     count bigint not null default 0,
     held bigint not null default 0,
     plan bigint,
     topup bigint not null default 0
 ) with (fillfactor = 50);
-create table holds (id text primary key, keys text[] not null, amount bigint not null, deadline timestamptz not null);
-create table counted (id text primary key);
+create table holds (id text collate "C" primary key, keys text[] not null, amount bigint not null, deadline timestamptz not null);
+create table counted (id text collate "C" primary key);
 
 insert into usage (key, plan)
 select 'customer:' || customer || suffix, case when suffix = '' then 1::bigint << 50 end

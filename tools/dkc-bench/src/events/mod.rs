@@ -238,6 +238,11 @@ fn verify(server: &mut Server, args: &EventsArgs, keys: u64) -> anyhow::Result<(
         let events_below = |end: u64| (end - number).div_ceil(keys);
         let (count, expected) = (server.count(&key(number))?, events_below(total));
         anyhow::ensure!(count == expected, "a count is {count} instead of {expected}; is --expire too short?");
+        if args.linked {
+            let model = |nth| format!("{}/model:{nth}", key(number));
+            let sum = server.count(&model(0))? + server.count(&model(1))?;
+            anyhow::ensure!(sum == count, "the linked keys of a customer have counted {sum} instead of {count}");
+        }
         if args.holds {
             let (held, expected) = (server.held(&key(number))?, ESTIMATE * (events_below(2 * total) - expected));
             anyhow::ensure!(held == expected, "a key has {held} held instead of {expected}");

@@ -175,7 +175,7 @@ impl Server {
         Ok(match &mut self.product {
             _ if !self.is_linked => self.pipeline.call(&["GET", key])?.parse()?,
             Product::Dkc { client, .. } => client.lookup(key, None)?.count.try_into()?,
-            Product::Redis => self.pipeline.call(&["HGET", key, "count"])?.parse()?,
+            Product::Redis => self.pipeline.call(&["HINCRBY", key, "count", "0"])?.parse()?,
         })
     }
 
