@@ -66,14 +66,15 @@ struct Transfer {
     told: bool,
     /// Whether it has been asked at all.
     may_campaign: bool,
+    /// When it last replied to a heartbeat. Other replies may have waited for its disk since before its campaign.
+    followed_at: Micros,
 }
 
 impl Transfer {
     /// A successor that campaigns replies to nothing until its vote is durable, and its disk may be slow. If the leader
     /// appended entries meanwhile, the successor would depose it and then lose the election.
-    fn has_failed(&self, now: Micros, timing: Timing, peers: &[Progress]) -> bool {
-        let is_silent = |peer: &Progress| peer.last_contact.plus(2 * timing.heartbeat_micros) < now;
-        let campaigns = self.may_campaign && peers.iter().any(|peer| peer.replica == self.to && is_silent(peer));
+    fn has_failed(&self, now: Micros, timing: Timing) -> bool {
+        let campaigns = self.may_campaign && self.followed_at.plus(2 * timing.heartbeat_micros) < now;
         self.until.plus(if campaigns { SUCCESSOR_VOTE_ELECTIONS * timing.election_micros } else { 0 }) <= now
     }
 }
@@ -341,8 +342,8 @@ impl Group {
         if !votes || to == self.me {
             return Err(Refusal::Impossible(ConfigurationError::NotAMember));
         }
-        leader.transfer =
-            Some(Transfer { to, until: now.plus(self.timing.campaign_micros()), told: false, may_campaign: false });
+        let until = now.plus(self.timing.campaign_micros());
+        leader.transfer = Some(Transfer { to, until, told: false, may_campaign: false, followed_at: now });
         Ok(())
     }
 
@@ -380,8 +381,7 @@ impl Group {
         }
 
         // A transfer blocks proposals, so it must end even if the successor never campaigns.
-        let mut has_failed =
-            leader.transfer.as_ref().is_some_and(|transfer| transfer.has_failed(now, self.timing, &leader.peers));
+        let mut has_failed = leader.transfer.as_ref().is_some_and(|transfer| transfer.has_failed(now, self.timing));
         if has_failed && mutant!("transfers-never-end") {
             has_failed = false;
         }
@@ -697,6 +697,9 @@ impl Group {
     ) {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return };
+        if let Some(transfer) = leader.transfer.as_mut().filter(|transfer| transfer.to == from) {
+            transfer.followed_at = now;
+        }
         let Some(peer) = leader.peer(from) else { return };
         if matches!(peer.flow, Flow::Lost) {
             return;
