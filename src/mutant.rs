@@ -28,6 +28,9 @@ mod splits;
 mod turn;
 mod users;
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
 pub use bounds::BOUNDS;
 pub use buckets::{BUCKETS, BUCKETS_CAUGHT_BY_TESTS};
 pub use clocks::CLOCKS;
@@ -947,10 +950,20 @@ std::thread_local! {
     static ACTIVE: std::cell::Cell<Option<&'static str>> = const { std::cell::Cell::new(None) };
 }
 
+/// Whether any thread has ever had a bug. The compiler does not always inline the access to a thread-local, which
+/// would then change the instruction counts of benchmarks by a percent.
+static WAS_ANY_ACTIVE: AtomicBool = AtomicBool::new(false);
+
 /// Whether a bug is active on this thread.
+#[inline(always)]
 #[must_use]
 pub fn is_active(name: &str) -> bool {
-    ACTIVE.get() == Some(name)
+    #[cold]
+    #[inline(never)]
+    fn is_active_here(name: &str) -> bool {
+        ACTIVE.get() == Some(name)
+    }
+    WAS_ANY_ACTIVE.load(Relaxed) && is_active_here(name)
 }
 
 /// Whether any bug is active on this thread. An assertion may then leave the finding to the simulator's checks.
@@ -970,6 +983,7 @@ impl Drop for Restore {
 
 /// Runs a function with a bug injected. Without the feature `mutants` the bug has no effect.
 pub fn with<T>(mutant: &Mutant, run: impl FnOnce() -> T) -> T {
+    WAS_ANY_ACTIVE.store(true, Relaxed);
     let _restored = Restore(ACTIVE.replace(Some(mutant.name)));
     run()
 }
