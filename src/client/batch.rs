@@ -206,6 +206,10 @@ impl Batch {
         delta: i64,
         id: &[u8],
     ) -> Result<(), EventError> {
+        let mut rest = keys.clone();
+        if let (Some(key), None) = (rest.next(), rest.next()) {
+            return Ok(self.push_event(key, delta, id)?);
+        }
         check_linked(keys.clone())?;
         let first = self.len();
         let pushed = keys.enumerate().try_for_each(|(nth, key)| self.push_key_of_call(key, delta, id, nth > 0));

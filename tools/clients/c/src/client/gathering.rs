@@ -19,7 +19,7 @@ const GATHERED_REQUESTS_MAX: usize = 32;
 const GATHERED_BYTES_MAX: usize = 64 << 10;
 
 struct Gathered {
-    pending: Pending,
+    pending: Box<Pending>,
     /// `None` while it is being started.
     op: Option<AnyOp>,
     scope: Scope,
@@ -44,7 +44,7 @@ impl Gathering {
         self.requests.is_empty()
     }
 
-    pub(super) fn into_pending(self) -> impl Iterator<Item = Pending> {
+    pub(super) fn into_pending(self) -> impl Iterator<Item = Box<Pending>> {
         self.requests.into_iter().map(|gathered| gathered.pending)
     }
 
@@ -55,7 +55,7 @@ impl Gathering {
     }
 
     #[inline]
-    fn remove(&mut self, index: usize) -> Pending {
+    fn remove(&mut self, index: usize) -> Box<Pending> {
         // `pop_front` copies the large entry less often.
         let gathered = if index == 0 { self.requests.pop_front() } else { self.requests.remove(index) };
         let gathered = gathered.expect("it was found");
@@ -71,7 +71,7 @@ impl Gathering {
 }
 
 impl Client {
-    pub(super) fn gather(&mut self, pending: Pending, op: AnyOp, scope: Scope, limit: GatheringLimit) {
+    pub(super) fn gather(&mut self, pending: Box<Pending>, op: AnyOp, scope: Scope, limit: GatheringLimit) {
         self.gathered.push(Gathered { pending, op: Some(op), scope, limit });
         if self.gathered.is_full(self.polled.connections()) {
             self.start_gathered();
@@ -159,7 +159,7 @@ mod tests {
                 retry: None,
                 unsent_read: None,
             };
-            Gathered { pending, op: None, scope: Scope::default(), limit }
+            Gathered { pending: Box::new(pending), op: None, scope: Scope::default(), limit }
         };
         let fill = |gathering: &mut Gathering, connections, bytes| {
             while !gathering.is_full(connections) {

@@ -12,7 +12,7 @@ use dkc::client::{ClientError, ReadLocalState, Scope};
 
 impl Client {
     /// Begins to find the namespace of a request that the cache cannot serve.
-    pub(super) fn find_namespace(&mut self, mut pending: Pending, named: Named) {
+    pub(super) fn find_namespace(&mut self, mut pending: Box<Pending>, named: Named) {
         if !named.work.is_local_read() {
             return self.defer(pending, named);
         }
@@ -50,7 +50,7 @@ impl Client {
     }
 
     /// Keeps a request until its operation ends, or ends it if that was not sent.
-    fn await_operation(&mut self, sent: Result<OpId, Failure>, pending: Pending) {
+    fn await_operation(&mut self, sent: Result<OpId, Failure>, pending: Box<Pending>) {
         match sent {
             Ok(id) => self.keep_in_flight(id, pending),
             Err(failure) => {

@@ -55,7 +55,7 @@ pub(crate) struct Client {
     gathered: Gathering,
     /// Whether the descriptor was made readable for the gathered requests.
     is_announced: bool,
-    in_flight: RingMap<OpId, Pending>,
+    in_flight: RingMap<OpId, Box<Pending>>,
     spares: Spares,
     /// The bytes of the requests that are deferred, gathered or in flight.
     bytes: usize,
@@ -329,8 +329,9 @@ impl Client {
             self.start_gathered();
         }
         let deadline = self.polled.deadline(timeout);
-        let mut pending =
+        let pending =
             Pending { tag, kind, bytes, timeout, deadline, patience, report: None, retry: None, unsent_read: None };
+        let mut pending = self.spares.boxed(pending);
 
         // A request in a named namespace starts with the cached id, or is deferred until a lookup has found the id.
         let Start { op, scope, report } = match name {
@@ -373,7 +374,7 @@ impl Client {
     }
 
     /// Keeps a request until the operation that was just sent for it ends.
-    fn keep_in_flight(&mut self, id: OpId, pending: Pending) {
+    fn keep_in_flight(&mut self, id: OpId, pending: Box<Pending>) {
         self.polled.set_patience(id, pending.patience);
         self.polled.return_request(id);
         self.in_flight.insert(id, pending);
@@ -413,6 +414,7 @@ impl Client {
                 self.forget_namespace(name);
             }
             self.finish(&pending, outcome);
+            self.spares.keep_box(pending);
         }
     }
 

@@ -65,7 +65,7 @@ impl Retry {
 }
 
 pub(super) struct Deferred {
-    pub(super) pending: Pending,
+    pub(super) pending: Box<Pending>,
     /// `None` while it is being sent.
     work: Option<Work>,
     name: String,
@@ -152,7 +152,7 @@ pub(super) fn scope_in(info: &NamespaceInfo, at: Option<At>) -> Result<Scope, Fa
 }
 
 impl Client {
-    pub(super) fn defer(&mut self, pending: Pending, Named { work, name, at }: Named) {
+    pub(super) fn defer(&mut self, pending: Box<Pending>, Named { work, name, at }: Named) {
         let is_covered = self.lookup.as_ref().is_some_and(|lookup| lookup.deadline <= pending.deadline);
         self.deferred.push_back(Deferred { pending, work: Some(work), name, at, is_looked_up: false });
         if !is_covered {

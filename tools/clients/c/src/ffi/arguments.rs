@@ -205,7 +205,8 @@ pub(super) unsafe fn events<'a>(
     unsafe {
         let columns = columns(batch, has_deltas)?;
         let (ids, id_ttl) = event_ids(ids, columns.ends.len())?;
-        let also = linked_keys(std::mem::take(&mut parameters.also), columns.ends.len())?;
+        let also = std::mem::take(&mut parameters.also);
+        let also = if also.is_null() { Vec::new() } else { linked_keys(also, columns.ends.len())? };
         Ok(Events { columns, ids, id_ttl, also })
     }
 }
