@@ -211,7 +211,9 @@ fn a_file_keeps_the_roles_of_tables_and_ids_stay_permanent() {
             _ => {}
         }
     }
-    assert_eq!(delayed, [permanent_id(); 6]);
+    let mut restored = permanent_id();
+    restored.deadline = u32::MAX - 1;
+    assert_eq!(delayed, [restored; 6]);
 
     let Table { scope, cleared } = table(Metering::Limits);
     for (scope, reason) in [
