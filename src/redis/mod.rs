@@ -14,7 +14,7 @@
 //! | `prepare`, `counter` | how expiry, `SET` and transactions become conditional operations |
 //! | `scores`, `throttle` | the operations and the replies of `ZADD` and `CL.THROTTLE` |
 //! | `script` | what scripts may do |
-//! | `fast_path`, `intake` | which commands form the next request or batch |
+//! | `intake` | which commands form the next request or batch |
 //! | `order` | which commands of a pipeline depend on each other |
 //! | `batch` | when requests are sent, and replies written |
 //! | `task`, `keyspace`, `sorted_set`, `event` | which requests a command needs |
@@ -46,7 +46,6 @@ mod command_table;
 mod counter;
 mod event;
 pub mod facts;
-mod fast_path;
 mod intake;
 mod keyspace;
 mod local;
@@ -81,7 +80,7 @@ use crate::wire::frame::Frame;
 use crate::wire::resp::{self, Parsed, Replies, RespError, Skip, Words};
 use batch::Batch;
 use command::{Command, Local};
-use fast_path::Gathered;
+use intake::Gathered;
 use local::ConnectionState;
 use login::LoginFailure;
 pub use node::Node;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Mode, Resource};
+use super::locks::{Mode, Resource};
 use crate::types::metering::{Metering, group_of};
 
 /// The limits of one group in a namespace, or those of all its groups.
