@@ -40,9 +40,9 @@ fn restored(files: &[&Path]) -> (Server, TempDir) {
     (server, folder)
 }
 
-/// The length and the time of the last change of a folder, and of all that is in it.
+/// The length and the time of the last change of a folder, and of all that is in it. A running server may rename a file.
 fn listing(path: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
-    let metadata = path.metadata().expect("it exists");
+    let Ok(metadata) = path.metadata() else { return BTreeMap::new() };
     let mut all = BTreeMap::from([(path.to_owned(), (metadata.len(), metadata.modified().expect("a time")))]);
     for entry in fs::read_dir(path).into_iter().flatten() {
         all.extend(listing(&entry.expect("it is listed").path()));

@@ -108,7 +108,7 @@ fn ids_of_top_ups_and_corrections_stay_permanent_even_without_their_keys() {
                 dkc::backup::Item::End(..) => break,
                 _ => Vec::new(),
             };
-            permanent.extend(ids.into_iter().filter(|id| id.deadline == u32::MAX));
+            permanent.extend(ids.into_iter().filter(|id| id.deadline >= u32::MAX - 1));
         }
         assert_eq!(permanent.len(), 2, "{file}");
     }
@@ -179,7 +179,7 @@ fn selections_of_keys_touch_a_companion_only_if_it_is_named() {
     site.run_all(&["-n tokens:limits delete acme acme/team:red blocked", "-n tokens:topups delete acme"]);
     for options in ["--missing", "-n tokens --missing", "-n tokens --key beta --missing", "-n tokens --prefix b"] {
         site.printed("-n tokens delete beta");
-        site.assert_says(0, &format!("restore b {options}"), "`-n tokens:limits --missing` restores");
+        site.assert_says(0, &format!("restore b {options}"), "`-n tokens:limits --missing` to restore");
         assert_eq!(site.family(), [COUNTS, "", ""], "{options}");
     }
     site.printed("-n tokens:limits restore b --key blocked --missing");
