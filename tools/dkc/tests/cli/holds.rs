@@ -53,6 +53,17 @@ fn each_command_has_each_format() {
 }
 
 #[test]
+fn a_late_settle_does_not_block_a_rate_limit_forever() {
+    let (site, request) = (Site::start(), "incr k 1 --max 100 --ttl 4s");
+    site.run_all(&[request, "reserve k 99 --id r --ttl 1h"]);
+    site.server.pass(5);
+    assert_eq!(site.printed("settle k 100 --id r"), "100\n");
+    site.run(4, request);
+    site.server.pass(5);
+    assert_eq!(site.printed(request), "1\n");
+}
+
+#[test]
 fn increments_and_sets_see_holds_but_a_settle_does_not() {
     let site = Site::start();
     site.printed("namespace create quota --max 10");

@@ -52,7 +52,7 @@ impl<'a> Doubts<'a> {
             table,
             options,
             is_bare,
-            padding: (!is_settled && !is_exact).then(Padding::new),
+            padding: (!is_settled && !is_exact).then(|| Padding::new(options.is_import())),
             is_quote_open: false,
             decodes: options.is_import() && !options.reading.plain && !options.reading.unescape,
             is_first: true,

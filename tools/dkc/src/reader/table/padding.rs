@@ -11,7 +11,7 @@ use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// Distinct keys that are remembered, at most, with and without spaces each. Later ones are only compared with these.
+/// Keys that are remembered, at most, with and without spaces each. Later ones are only compared with these.
 const KEYS_MAX: usize = 200_000;
 const ADVICE: &str = "if they are padding, use --trim; if they belong to the key, use --no-trim";
 
@@ -30,18 +30,24 @@ pub(super) struct Padding {
     first: Option<Padded>,
     /// The hashes of the keys without spaces.
     plain: HashSet<u64, BuildHasherDefault<Unchanged>>,
+    /// More of them, until a key has spaces. Only for an import, whose keys hardly repeat: a list is cheaper to fill.
+    listed: Option<Vec<u64>>,
     /// The line and the hash of each key with spaces, by the hash that it has without them.
     padded: HashMap<u64, (u64, u64), BuildHasherDefault<Unchanged>>,
 }
 
 impl Padding {
-    pub(super) fn new() -> Padding {
-        Padding { seed: RandomState::new().hash_one(0), ..Padding::default() }
+    pub(super) fn new(is_import: bool) -> Padding {
+        Padding { seed: RandomState::new().hash_one(0), listed: is_import.then(Vec::new), ..Padding::default() }
     }
 
     #[inline]
     pub(super) fn add_plain(&mut self, line: u64, key: &[u8]) -> Result<(), Error> {
         self.rows += 1;
+        if let Some(listed) = &mut self.listed {
+            listed.extend((listed.len() < KEYS_MAX).then(|| xxh3_64_with_seed(key, self.seed)));
+            return Ok(());
+        }
         let is_full = self.plain.len() >= KEYS_MAX;
         if is_full && self.padded.is_empty() {
             return Ok(());
@@ -60,6 +66,7 @@ impl Padding {
     pub(super) fn add_padded(&mut self, line: u64, key: &[u8], trimmed: &[u8], is_stream: bool) -> Result<(), Error> {
         self.rows += 1;
         self.padded_rows += 1;
+        self.plain.extend(self.listed.take().unwrap_or_default());
         let [hash, trimmed_hash] = [key, trimmed].map(|key| xxh3_64_with_seed(key, self.seed));
         let earlier = self.padded.get(&trimmed_hash).map(|(_, earlier)| *earlier);
         if self.plain.contains(&trimmed_hash) || earlier.is_some_and(|earlier| earlier != hash) {

@@ -65,8 +65,17 @@ impl AmountColumns {
 
 /// Reads a number as a report shows it, such as `1,200`, `-$3.50` or `12,5 %`. The result only has to add up in most
 /// reports, so the last mark is taken as decimal unless three digits follow it.
-#[inline]
+#[inline(always)]
 fn parse(cell: &[u8]) -> Option<i64> {
+    // Most numbers in logs are short integers.
+    let add_digit = |number, byte: &u8| byte.is_ascii_digit().then(|| number * 10 + i64::from(byte - b'0'));
+    match (1..=12).contains(&cell.len()).then(|| cell.iter().try_fold(0, add_digit)).flatten() {
+        Some(number) => Some(number * 10_i64.pow(DECIMAL_PLACES)),
+        None => parse_formatted(cell),
+    }
+}
+
+fn parse_formatted(cell: &[u8]) -> Option<i64> {
     let (mut number, mut digits, mut digits_before_mark, mut sign) = (0_i64, 0, None, 1);
     for &byte in cell {
         match byte {
