@@ -339,12 +339,14 @@ fn series(server: &mut Server, pages: u64) -> anyhow::Result<Step> {
         client.create_namespace(Namespace { name: "views".to_owned(), periods, ..Namespace::default() })?.id;
     let today = SystemTime::UNIX_EPOCH.elapsed()?.as_secs() / DAY_SECONDS;
     let start_of = move |day: u64| UnixSeconds((today + 1 + day - DAYS) * DAY_SECONDS);
-    // The last day stays selected.
-    for day in 0..DAYS {
-        client.select(Scope { namespace, at: Some(start_of(day)) });
-        let increments: Vec<_> = (0..pages).map(|number| (page(number), count(number, day) as i64)).collect();
-        increments.chunks(LOAD_KEYS).try_for_each(|portion| client.increment_many(portion).map(drop))?;
+    if server.loaded.insert("series") {
+        for day in 0..DAYS {
+            client.select(Scope { namespace, at: Some(start_of(day)) });
+            let increments: Vec<_> = (0..pages).map(|number| (page(number), count(number, day) as i64)).collect();
+            increments.chunks(LOAD_KEYS).try_for_each(|portion| client.increment_many(portion).map(drop))?;
+        }
     }
+    client.select(Scope { namespace, at: Some(start_of(DAYS - 1)) });
     let counts = |number| (0..DAYS).map(|day| (start_of(day), count(number, day) as i64)).collect();
     let all: Vec<(String, Vec<(UnixSeconds, i64)>)> = asked.map(|number| (page(number), counts(number))).collect();
     Ok(Box::new(move |server, step| {
