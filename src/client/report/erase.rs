@@ -68,14 +68,12 @@ impl EraseReport {
 
     fn count_removed(&mut self, answer: Answer) -> Result<(), ClientError> {
         let reply = answer.into_increments()?;
-        for position in 0..self.batch.take().len() {
-            match reply.outcome(position) {
-                ErrorCode::Ok => self.removed += 1,
-                ErrorCode::NoKey => {}
-                code => return Err(ClientError::from_code(code, code.advice().to_owned(), 1)),
-            }
+        let mut outcomes = (0..self.batch.take().len()).map(|position| reply.outcome(position));
+        self.removed += outcomes.clone().filter(|code| *code == ErrorCode::Ok).count() as u64;
+        match outcomes.find(|code| !matches!(code, ErrorCode::Ok | ErrorCode::NoKey)) {
+            Some(code) => Err(ClientError::from_code(code, code.advice().to_owned(), 1)),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Moves to the previous period, or to the next companion if there is none. After the last companion, returns the

@@ -236,6 +236,21 @@ fn an_erasure_removes_a_customer_but_not_its_ids() {
 }
 
 #[test]
+fn an_erasure_that_only_one_shard_applies_is_not_reported_as_refused() {
+    for shard in [1, 2].map(dkc::types::ids::ShardId) {
+        crate::stalls::with_short_timeout(1, |timeout| {
+            let site = Site::of(Server::start_cluster(1, 2));
+            (0..12).for_each(|nth| _ = site.printed(&format!("incr acme/{nth}")));
+            site.server.fill_disk_of(shard);
+            match site.try_run(&format!("erase acme --timeout {timeout}")) {
+                (Some(5), _, said) if said.contains("is safe to repeat") => Ok(()),
+                (_, _, said) => Err(said),
+            }
+        });
+    }
+}
+
+#[test]
 fn companions_follow_their_parent() {
     let site = tokens();
     site.expect(
