@@ -36,10 +36,9 @@ fn benchmark_cell(source: &Source) -> &'static str {
     row.zip(column).map(|(row, column)| row[column]).unwrap_or_else(|| panic!("there is no {source:?}"))
 }
 
-/// The median in a cell, which must have a range too.
+/// The figure in a cell, without its range.
 fn median(source: &Source) -> &'static str {
-    let (median, _) = benchmark_cell(source).split_once(" (").unwrap_or_else(|| panic!("{source:?} has no range"));
-    median.trim_end_matches("/s")
+    benchmark_cell(source).split(" (").next().unwrap_or_default().trim_end_matches("/s")
 }
 
 /// The sources of a row of the README's table, column by column.
@@ -67,6 +66,10 @@ fn sources_of(workload: &str) -> [Option<Source>; 4] {
         "Redis `INCRBY`, pipelines of 128" => compared("Pipelined INCRBY", "128"),
         "top ten, 50 connections" => compared(ONE_NODE, "top ten (`ZREVRANGE` on all three), 50 connections"),
         "increments with event ids, in batches" => event_ids(),
+        "reserve and settle over four keys, 100 connections" => {
+            let source = |column| Some(("Linked calls", vec!["100 connections with one call each"], column));
+            ["reserved and settled per second", "ratio to Redis", "p99", "p99 / Redis"].map(source)
+        }
         "one node: increments with event ids, 500 callers of one C client" => callers("one node with one store"),
         "three nodes, four stores each, TLS: the same 500 callers" => {
             callers("three nodes with four stores each, over TLS")
@@ -132,7 +135,7 @@ fn the_headline_of_the_readme_agrees_with_its_chart_and_its_table() {
         assert!(README.contains(&words), "README.md does not say `{words}`");
     }
 
-    // The table has the median ratio of several runs, but the chart has each server's median in one run.
+    // The table has the median of the rounds' ratios, but the chart has each server's median.
     let charted = dkc / redis;
     assert!((charted / ratio - 1.0).abs() < 0.1, "the chart's ratio is {charted:.1}, but the table's is {ratio}");
 }
