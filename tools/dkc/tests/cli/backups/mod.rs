@@ -53,7 +53,7 @@ impl Site {
     }
 
     /// Runs a command line. Returns its exit code, standard output and standard error.
-    fn try_run(&self, line: &str) -> (Option<i32>, String, String) {
+    pub(crate) fn try_run(&self, line: &str) -> (Option<i32>, String, String) {
         let output = self.command(line).output().expect("dkc runs");
         let [printed, said] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("text"));
         (output.status.code(), printed, said)
