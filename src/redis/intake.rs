@@ -5,20 +5,13 @@ use super::command::{Command, Local};
 use super::prepare::{Preparer, Queued, Shared, Transaction};
 use super::reply::Effect;
 use super::request::RequestScratch;
-use super::{BATCH_STEPS_MAX, COMMAND_BYTES, Node, REPLY_BYTES_AHEAD_MAX, Read, Running, Session};
+use super::{BATCH_STEPS_MAX, COMMAND_BYTES, Gathered, Node, REPLY_BYTES_AHEAD_MAX, Read, Running, Session};
 use super::{node, parse, reply, unsupported, work};
 use crate::mutant::mutant;
 use crate::types::ids::Micros;
 use crate::types::load::RefusalReason;
 use crate::types::user::Right;
 use crate::wire::resp::{self, Parsed, Replies, Words};
-
-/// The commands that the fast path has gathered.
-pub(super) struct Gathered {
-    /// Their size in the client's bytes.
-    pub(super) bytes: usize,
-    pub(super) effect: Effect,
-}
 
 impl Session {
     /// The fast path: if all whole commands are plain increments, or all are `GET`, gathers them for one request.

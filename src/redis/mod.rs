@@ -80,7 +80,6 @@ use crate::wire::frame::Frame;
 use crate::wire::resp::{self, Parsed, Replies, RespError, Skip, Words};
 use batch::Batch;
 use command::{Command, Local};
-use intake::Gathered;
 use local::ConnectionState;
 use login::LoginFailure;
 pub use node::Node;
@@ -179,6 +178,13 @@ struct Skipping {
     name: &'static str,
     /// Whether it is refused for lack of memory. Otherwise it is oversized.
     is_shed: bool,
+}
+
+/// The commands that the fast path has gathered.
+struct Gathered {
+    /// Their size in the client's bytes.
+    bytes: usize,
+    effect: Effect,
 }
 
 /// What the next bytes of the client are.
