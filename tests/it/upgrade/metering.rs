@@ -7,7 +7,7 @@ use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::server::{older_dkc, stdout};
 
 const CREATE: &str = "namespace create tokens --metered --every 366d --max 100";
-const BILL: &str = "user create biller --may bill";
+const BILL: [&str; 5] = ["user", "create", "biller", "--may", "bill"];
 
 #[track_caller]
 fn assert_refused(output: &Output, reason: &str) {
@@ -22,18 +22,23 @@ fn older_servers_refuse_metering_and_older_clients_obey_limits() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).display().to_string();
     let older = |cluster: &Cluster, line: &str| operate_with(&older_dkc(), cluster, 0, line);
-    stdout(&operate(&cluster, 0, "incr plain"));
+    cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
+    for line in ["incr plain", "incr plain --id e"] {
+        stdout(&operate(&cluster, 0, line));
+    }
     stdout(&older(&cluster, &format!("backup {}", path("before"))));
 
     // First on the older servers, and then on this version before `finalize`.
     for is_upgraded in [false, true] {
         (0..cluster.len()).filter(|_| is_upgraded).for_each(|node| cluster.change_program(node, false));
-        for line in [CREATE, BILL, "incr a --also a/b --id e"] {
-            assert_refused(&operate(&cluster, 0, line), "finalize");
+        let reason = if is_upgraded { "finalize" } else { "know" };
+        assert_refused(&cluster.dkc(&BILL), reason);
+        for line in [CREATE, "incr a --also a/b --id e"] {
+            assert_refused(&operate(&cluster, 0, line), reason);
         }
-        assert_eq!(stdout(&operate(&cluster, 0, "list")), "plain\t1\n");
+        assert_eq!(stdout(&operate(&cluster, 0, "list")), "plain\t2\n");
         assert!(!stdout(&operate(&cluster, 0, "namespace list")).contains("tokens"));
-        assert!(!stdout(&operate(&cluster, 0, "user list")).contains("biller"));
+        assert!(!stdout(&cluster.dkc(&["user", "list"])).contains("biller"));
     }
     stdout(&finalize(&cluster, "120"));
     for line in [CREATE, "-n tokens:limits set acme 700", "-n tokens:limits set acme/red 50"] {
@@ -45,15 +50,16 @@ fn older_servers_refuse_metering_and_older_clients_obey_limits() {
         assert_eq!(stdout(&older(&cluster, &format!("-n tokens incr acme/{team} 1000"))), "1000\n");
     }
     assert_eq!(stdout(&older(&cluster, "-n tokens incr acme 650")), "650\n");
-    for (key, limit) in [("acme 51", 700), ("acme 51 --max 9999", 700), ("acme/red 51", 50), ("globex 101", 100)] {
-        let output = older(&cluster, &format!("-n tokens incr {key}"));
-        assert_eq!(output.status.code(), Some(4), "{key}, whose limit is {limit}: {output:?}");
+    for increment in ["acme 51", "acme 51 --max 9999", "acme/red 51", "globex 101"] {
+        let output = older(&cluster, &format!("-n tokens incr {increment}"));
+        assert_eq!(output.status.code(), Some(4), "{increment}: {output:?}");
     }
     std::fs::write(path("rows.csv"), "acme/red,51\n").unwrap();
     assert!(!older(&cluster, &format!("-n tokens import {}", path("rows.csv"))).status.success());
-    assert_eq!(stdout(&operate(&cluster, 0, "-n tokens usage")), "acme\t650\t0\t700\nacme/red\t0\t0\t50\n");
+    let usage = stdout(&operate(&cluster, 0, "-n tokens usage"));
+    assert!(usage.starts_with("acme\t650\t0\t700\nacme/red\t0\t0\t50\nacme/0\t1000\t"), "{usage}");
 
     assert_refused(&older(&cluster, &format!("backup {}", path("after"))), "metered");
     assert_refused(&older(&cluster, &format!("restore {} --missing", path("before"))), "metered");
-    stdout(&operate(&cluster, 0, BILL));
+    stdout(&cluster.dkc(&BILL));
 }
