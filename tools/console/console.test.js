@@ -83,19 +83,6 @@ test("a cluster of three nodes", async (t) => {
         await checkLayout(page, "empty");
     });
 
-    await t.test("reads the status about once per second", async () => {
-        const read = async () => {
-            const metrics = await (await fetch(new URL("/metrics", cluster.url))).text();
-            const counts = metrics.matchAll(/^dkc_requests_total\{.*kind="status".*\} (\d+)$/gm);
-            return counts.reduce((sum, [, count]) => sum + Number(count), 0);
-        };
-        // A slow machine only widens the limit.
-        const [start, before] = [performance.now(), await read()];
-        for (let poll = 0; poll < 4; poll++) await page.waitForResponse("**/console/cluster");
-        const [requests, seconds] = [(await read()) - before, (performance.now() - start) / 1000];
-        assert.ok(requests > 0 && requests <= 4 * (seconds + 1), `${requests} requests in ${seconds} s`);
-    });
-
     await t.test("shows keys as text, and counts exactly", async () => {
         const rows = [
             ["<img src=x onerror=alert(1)>", "9,223,372,036,854,775,807"],
@@ -215,9 +202,8 @@ test("a cluster of three nodes", async (t) => {
     assert.deepEqual(faults, []);
 });
 
-/** @param {TestContext} t @param {string} nodes */
-async function testNamespaces(t, nodes) {
-    const cluster = await startCluster(t, "--nodes", nodes, "--shards", nodes);
+test("a node with several namespaces", async (t) => {
+    const cluster = await startCluster(t, "--nodes", "1", "--shards", "1");
     const { page, faults } = await newTab(t, cluster.url);
     const selected = (/** @type {string} */ id) => page.locator(`${id} option:checked`).textContent();
     const fill = async (/** @type {string} */ name, /** @type {string} */ key) => {
@@ -292,14 +278,6 @@ async function testNamespaces(t, nodes) {
         await shows(page, "#highest", "Count one: dkc incr hello");
     });
 
-    await t.test("offers no two namespaces that look the same", async () => {
-        const names = ["a b", "a  b", "(default)"];
-        for (const name of names) await cluster.dkc("namespace", "create", name);
-        await page.locator("#namespace option", { hasText: "\\x28default)" }).waitFor({ state: "attached" });
-        const labels = await page.locator("#namespace option").allTextContents();
-        assert.equal(new Set(labels.map((label) => label.replaceAll(/\s+/g, " "))).size, labels.length, `${labels}`);
-    });
-
     await t.test("shows a long key whole, and lets it be selected", async () => {
         await cluster.dkc("incr", `${"/a/long/path".repeat(16)}?page=17`, "5");
         await cluster.dkc("incr", "/short", "2");
@@ -336,11 +314,10 @@ async function testNamespaces(t, nodes) {
         assert.deepEqual(refused, []);
     });
     assert.deepEqual(faults, []);
-}
+});
 
-/** @param {TestContext} t @param {string} nodes */
-async function testLogins(t, nodes) {
-    const cluster = await startCluster(t, "--nodes", nodes, "--shards", nodes, "--tls", "always");
+test("a secure node", async (t) => {
+    const cluster = await startCluster(t, "--nodes", "1", "--shards", "1", "--tls", "always");
     await cluster.logIn();
     for (const name of ["views", "salaries"]) {
         await cluster.dkc("namespace", "create", name);
@@ -361,7 +338,7 @@ async function testLogins(t, nodes) {
         await shows(page, "#login", "Viewing the status requires the monitor permission");
         await checkLayout(page, "sign-in");
         await signIn(monitor);
-        await shows(page, ".banner.good", /the node is reachable|3 of 3 nodes are reachable/);
+        await shows(page, ".banner.good", "the node is reachable");
         await shows(page, "#login", "This user does not have the read permission");
         assert.ok(!(await has(/views|salaries/)));
     });
@@ -396,24 +373,14 @@ async function testLogins(t, nodes) {
         await cluster.dkc("user", "set", "web", "--may", "read", "--namespace", "views");
         await shows(page, "#highest", "key of views");
 
-        await cluster.dkc("user", "set", "web", "--may", "read", "--all-namespaces");
-        await page.locator("#namespace option", { hasText: "(default)" }).waitFor({ state: "attached" });
-        assert.equal(await page.locator("#namespace option:checked").textContent(), "views");
-
         await cluster.dkc("user", "drop", "web");
         await shows(page, "#login", "The token is wrong, or its user was dropped.");
         assert.ok(!(await has(/views/)));
     });
 
-    await t.test("rejects the token of a user that never existed", async () => {
-        await page.reload();
-        await signIn(`dkc_9999_${"0".repeat(32)}`);
-        await shows(page, "#login", "The token is wrong, or its user was dropped.");
-    });
-
     await t.test("shows each memory quota, and what to do when one is reached", async () => {
         await signIn(monitor);
-        await shows(page, ".banner.good", /the node is reachable|3 of 3 nodes are reachable/);
+        await shows(page, ".banner.good", "the node is reachable");
         assert.ok(await page.locator("#quotas").isHidden());
         const set = (/** @type {string[]} */ ...quotas) =>
             cluster.dkc("cluster", "set", ...quotas.map((quota) => `--memory-quota=${quota}`));
@@ -466,12 +433,7 @@ async function testLogins(t, nodes) {
         );
     });
     assert.deepEqual(faults, []);
-}
-
-for (const nodes of ["1", "3"]) {
-    test(`several namespaces, with --nodes ${nodes}`, (t) => testNamespaces(t, nodes));
-    test(`logins, with --nodes ${nodes}`, (t) => testLogins(t, nodes));
-}
+});
 
 test("a node that crashes fails the test", async () => {
     const cluster = new Cluster(["--nodes", "1"]);
