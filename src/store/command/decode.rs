@@ -112,7 +112,7 @@ pub enum CommandPart<'a> {
     },
     /// A request is resolved: if it has not been applied by now, it never will be.
     Resolve(RequestSeq),
-    /// Which namespaces exist: an encoded [`NamespaceList`].
+    /// Which namespaces exist: an encoded `NamespaceList`.
     Namespaces(&'a [u8]),
     /// An encoded [`AnyControl`](crate::wire::calls::AnyControl).
     Call(&'a [u8]),

@@ -199,7 +199,7 @@ pub fn increment_bytes_max(key_bytes: usize) -> usize {
     2 + key_bytes + 10
 }
 
-/// Bytes that [`begin_part`] writes for this many increments, at most: a position below [`BATCH_KEYS_MAX`] takes two
+/// Bytes that [`begin_part`] writes for this many increments, at most: a position below `BATCH_KEYS_MAX` takes two
 /// bytes.
 #[must_use]
 pub fn part_bytes_max(count: usize) -> usize {

@@ -272,10 +272,10 @@ pub enum BoundsFrom {
     Gateway,
     /// Those of the request, if it has any.
     Request,
-    /// Those that the namespace has when the part is applied, except for an [`OwnBound`]. A step towards them is
+    /// Those that the namespace has when the part is applied, except for an `OwnBound`. A step towards them is
     /// allowed.
     Namespace,
-    /// The same, but a cap leaves a count that is beyond them where it is, and operations can have an [`OwnBound`].
+    /// The same, but a cap leaves a count that is beyond them where it is, and operations can have an `OwnBound`.
     /// Needs [`FormatLevel::BOUNDS_PER_KEY`].
     NamespacePerKey,
     /// Those of the request, and those of the namespace where it has none. The rule is that of
