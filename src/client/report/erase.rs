@@ -76,8 +76,8 @@ impl EraseReport {
         }
     }
 
-    /// Moves to the previous period, or to the next companion if there is none. After the last companion, returns the
-    /// number of removed counts.
+    /// Selects what to erase next: the previous period, or else the next companion namespace. Returns the number of
+    /// deleted counts once nothing is left.
     fn move_on(&mut self, may_have_earlier: bool) -> Option<u64> {
         let earlier = self.scope.at.and_then(|start| start.0.checked_sub(1)).filter(|_| may_have_earlier);
         self.stage = Stage::Key;

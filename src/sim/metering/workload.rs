@@ -1,4 +1,4 @@
-//! Generates the writes of a metered world. Amounts are large relative to the limits, so many writes are refused.
+//! Generates random writes to a metered namespace. The amounts are large, so that many writes exceed their quota.
 
 use super::requests::{Action, Call, Id, Key, User, Write};
 use crate::types::limits::LINKED_KEYS_MAX;
