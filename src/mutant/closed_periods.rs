@@ -13,6 +13,10 @@ pub const CLOSED_PERIODS: &[Mutant] = &[
 
 /// Each is named in the test that finds it.
 pub const CLOSED_PERIODS_CAUGHT_BY_TESTS: &[Mutant] = &[
+    Mutant {
+        name: "cancelled-closings-complete",
+        what: "a closing is completed although a reopening has cancelled it",
+    },
     Mutant { name: "closings-complete-before-shards-know", what: "a shard that still counts confirms a closing" },
     Mutant { name: "closings-ignore-holds", what: "a closing is completed while holds can still settle" },
     Mutant { name: "late-reopenings-applied", what: "a late attempt to reopen a period undoes a later closing" },

@@ -7,7 +7,7 @@ use crate::cluster::codec::{DecodeError, Encode, Reader, encode_structs};
 use crate::cluster::state::ChangeError;
 use crate::mutant::mutant;
 use crate::types::calendar::{NamespaceInfo, show_utc};
-use crate::types::closing::{Closing, ClosingChange, PendingClosing};
+use crate::types::closing::{Closing, ClosingChange, PendingClosing, reopened_meanwhile};
 use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
 use crate::types::namespace::{Namespace, Periods};
 
@@ -126,7 +126,7 @@ fn check_not_reopened(NamespaceInfo { namespace, .. }: &NamespaceInfo, after: Re
     if namespace.closing.opened <= after {
         return Ok(());
     }
-    refused(format!("namespace {:?} was reopened or cleared meanwhile; check it, and close it again", namespace.name))
+    refused(reopened_meanwhile(&namespace.name))
 }
 
 /// The pending closing of a namespace after another one has begun.

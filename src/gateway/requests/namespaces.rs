@@ -155,7 +155,7 @@ impl PendingNamespaces {
             match progress {
                 Progress::Asking => self.step = Step::Confirming,
                 Progress::Completing => self.step = Step::Completing,
-                Progress::HoldsRemain(why) => self.why_not = Some((ErrorCode::HoldsRemain, why)),
+                Progress::Failed(code, why) => self.why_not = Some((code, why)),
             }
             return self.why_not.is_none();
         }

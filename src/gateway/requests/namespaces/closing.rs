@@ -15,6 +15,7 @@ use crate::gateway::routing::PartSender;
 use crate::mutant::mutant;
 use crate::store::part::{PartBody, PartResult};
 use crate::types::calendar::show_utc;
+use crate::types::closing::reopened_meanwhile;
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, UnixSeconds};
@@ -28,8 +29,8 @@ pub(super) enum Progress {
     Asking,
     /// It waits for the meta shard to complete the closing.
     Completing,
-    /// It fails with `HoldsRemain` and this text.
-    HoldsRemain(String),
+    /// It fails with this code and text.
+    Failed(ErrorCode, String),
 }
 
 /// Finds out whether a pending closing can be completed.
@@ -60,8 +61,15 @@ impl Confirmation {
         let CountHolds { namespace: id, through } = self.periods;
         let info = all.describe(id)?;
         let closing = info.namespace.closing;
-        if closing.covers_through(info.period(through)?.start) {
+        let start = info.period(through)?.start;
+        if closing.covers_through(start) {
             return None;
+        }
+
+        // The reply shows the state after the whole log entry, in which a later change may have cancelled the closing.
+        // Its periods then take new holds, so counting them would prove nothing.
+        if closing.pending.is_none_or(|pending| pending.through < start) && !mutant!("cancelled-closings-complete") {
+            return Some(Progress::Failed(ErrorCode::Refused, reopened_meanwhile(&info.namespace.name)));
         }
 
         match self.found.take() {
@@ -71,13 +79,14 @@ impl Confirmation {
             }
             Some(RemainingHolds { holds: holds @ 1.., until, .. }) if !mutant!("closings-ignore-holds") => {
                 let at_least = if holds > RemainingHolds::DEADLINES_MAX as u64 { "at least " } else { "" };
-                return Some(Progress::HoldsRemain(format!(
+                let why = format!(
                     "waiting for {} in the periods through {}, until {at_least}{}; {}",
                     counted(holds, "hold"),
                     info.period_name(through),
                     show_utc(until),
                     ErrorCode::HoldsRemain.advice()
-                )));
+                );
+                return Some(Progress::Failed(ErrorCode::HoldsRemain, why));
             }
             Some(_) => {
                 let change = ClusterChange::CompleteClosing { id, through, after: closing.revision };

@@ -22,6 +22,16 @@ impl Server {
         server
     }
 
+    fn at_level_12() -> Server {
+        let mut server = Server::start_at(FormatLevel::OLDEST);
+        let periods = Some(Periods { seconds: DAY as u32, kept: 3 });
+        server.gateways[OPERATOR].gateway.view.config.level = FormatLevel::OLDEST;
+        server.change(&NamespacesRequest::Create(Namespace { name: "a".into(), periods, ..Namespace::default() }));
+        server.list(STALE);
+        server.at = Some(YESTERDAY.0);
+        server
+    }
+
     fn change_closing(&mut self, change: ClosingChange) -> ErrorCode {
         code_of(&self.reply_to_closing(change))
     }
@@ -29,6 +39,27 @@ impl Server {
     fn reply_to_closing(&mut self, change: ClosingChange) -> Reply {
         let after = self.list(OPERATOR)[0].closing.revision;
         self.change(&NamespacesRequest::Closing { id: ID, change, after })
+    }
+
+    /// Closes yesterday, with another change right behind it in the same log entry. Returns the codes of both replies.
+    fn close_before(&mut self, other: &NamespacesRequest) -> Vec<ErrorCode> {
+        let close = NamespacesRequest::Closing { id: ID, change: CLOSE, after: Revision(0) };
+        let (subject, cluster) = (&mut self.gateways[OPERATOR], &mut self.cluster);
+        subject.now = cluster.now;
+        subject.send(|encoder, out| encoder.namespaces(out, 1, &close));
+        subject.send(|encoder, out| encoder.namespaces(out, 2, other));
+
+        let mut codes = std::collections::BTreeMap::new();
+        for _ in 0..20 {
+            let (replies, parts) = subject.output();
+            codes.extend(replies.iter().map(|(id, reply)| (*id, code_of(reply))));
+            let level = subject.gateway.view.level();
+            assert!(parts.iter().all(|part| part.body.level() <= level), "a part is above level {level}: {parts:?}");
+            parts.into_iter().for_each(|part| cluster.submit(0, part));
+            cluster.settle();
+            cluster.replies.drain(..).for_each(|reply| subject.gateway.on_reply(reply));
+        }
+        codes.into_values().collect()
     }
 
     /// Sends one step of a job, whose id is its key.
@@ -192,6 +223,22 @@ fn a_closing_waits_until_each_live_hold_is_settled_released_or_expired() {
 }
 
 #[test]
+fn the_retry_of_a_closing_does_not_undo_a_reopening_in_the_same_entry() {
+    let test = || {
+        let mut server = Server::with_yesterday();
+        server.gateways[OPERATOR].gateway.view.config.level = FormatLevel::NEWEST;
+        server.reserve("job", 600);
+        assert_eq!([server.change_closing(CLOSE), server.settle("job")], [HoldsRemain, ErrorCode::Ok]);
+        let after = server.list(OPERATOR)[0].closing.revision;
+        let reopen = NamespacesRequest::Closing { id: ID, change: ClosingChange::Reopen(YESTERDAY), after };
+        assert_eq!(server.close_before(&reopen), [ErrorCode::Refused, ErrorCode::Ok]);
+        assert_eq!((server.is_closed(), server.reserve("next", 600)), ([false; 2], ErrorCode::Ok));
+    };
+    test();
+    mutant::assert_caught("cancelled-closings-complete", test);
+}
+
+#[test]
 fn in_a_closing_period_only_the_first_copy_of_a_settle_counts() {
     let mut server = Server::with_yesterday();
     let job = keys(1).remove(0);
@@ -250,14 +297,16 @@ fn a_clear_is_refused_until_all_periods_are_reopened() {
 
 #[test]
 fn format_level_12_closes_and_clears_as_its_older_nodes_do() {
-    let mut server = Server::start_at(FormatLevel::OLDEST);
-    let periods = Some(Periods { seconds: DAY as u32, kept: 3 });
-    server.gateways[OPERATOR].gateway.view.config.level = FormatLevel::OLDEST;
-    server.change(&NamespacesRequest::Create(Namespace { name: "a".into(), periods, ..Namespace::default() }));
-    server.list(STALE);
-    server.at = Some(YESTERDAY.0);
+    let mut server = Server::at_level_12();
     assert_eq!(server.reserve("job", 600), ErrorCode::Ok);
     assert_eq!(server.change_closing(ClosingChange::ForceClose(YESTERDAY)), ErrorCode::Unsupported);
     assert_eq!([server.change_closing(CLOSE), server.settle("job")], [ErrorCode::Ok, PeriodClosed]);
     assert_eq!((server.clear(), server.is_closed()), (ErrorCode::Ok, [false; 2]));
+}
+
+#[test]
+fn at_format_level_12_a_closing_that_a_clear_overtakes_takes_no_step_of_level_13() {
+    let mut server = Server::at_level_12();
+    let replies = server.close_before(&NamespacesRequest::Clear { id: ID, after: Revision(0) });
+    assert_eq!((replies, server.is_closed()), (vec![ErrorCode::Refused, ErrorCode::Ok], [false; 2]));
 }
