@@ -412,7 +412,9 @@ fn right_for(operations: &Operations) -> Right {
 /// The row of a call that changes users, and stores these.
 fn change_users(stored: &[User]) -> Spec<'static> {
     let spec = Spec::write(Access::Operator, Route::MetaThenAllStores).reply_bytes(USERS_BYTES_MAX);
-    if stored.iter().any(|user| user.rights.may.contains(&Bill)) { spec.needs(FormatLevel::METERING) } else { spec }
+    // Servers without `bill` also cannot decode a list that has more entries than they have permissions.
+    let is_newer = |user: &User| user.rights.may.contains(&Bill) || user.rights.may.len() >= Right::ALL.len();
+    if stored.iter().any(is_newer) { spec.needs(FormatLevel::METERING) } else { spec }
 }
 
 /// The row of a backup's read that begins at this hash.
@@ -423,4 +425,16 @@ fn backup(from: KeyHash, reply_bytes: usize) -> Spec<'static> {
 /// The row of a TopK whose reply has `number_bytes` beside each key.
 fn top(spec: Spec<'_>, k: u32, number_bytes: usize) -> Spec<'_> {
     spec.long().reply_bytes(k as usize * (KEY_BYTES_MAX + number_bytes)).shard_bytes(TOP_PART_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::user::Rights;
+
+    #[test]
+    fn a_user_that_level_12_cannot_decode_needs_level_13() {
+        let level = |may| change_users(&[User { rights: Rights { may, namespaces: None }, ..User::default() }]).level;
+        assert_eq!([vec![Bill], vec![Read; 7], vec![Read; 6]].map(|may| level(may).0), [13, 13, 12]);
+    }
 }
