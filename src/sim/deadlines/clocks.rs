@@ -90,8 +90,27 @@ impl ClockLog {
             || self.shown.range(UnixMillis(second * 1_000)..UnixMillis((second + 1) * 1_000)).next().is_some()
     }
 
+    /// The same for a sweep of event ids. One that frees held-back ids stops at the end of their jump, which has passed.
+    pub(in crate::sim) fn admits_id_sweep(&self, time: UnixSeconds) -> bool {
+        let ends_jump = self.hidden.iter().any(|until| until.0 / 1_000 + 1 == time.0);
+        self.admits_second(time) || (ends_jump && self.shown.last().is_some_and(|latest| time.0 <= latest.0 / 1_000))
+    }
+
     /// Whether an entry can have this time.
     pub(in crate::sim) fn admits(&self, time: UnixMillis) -> bool {
         self.shown.is_empty() || self.shown.contains(&time)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sweep_of_ids_has_a_time_that_was_shown_or_the_end_of_a_past_jump() {
+        let mut log = ClockLog::default();
+        log.note(Some(WallClock::showing(Micros(0), 20_500_000)), Micros(0));
+        [10_500, 20_400].into_iter().for_each(|until| log.note_hidden(Some(UnixMillis(until))));
+        assert_eq!(Vec::from_iter((0..30).filter(|second| log.admits_id_sweep(UnixSeconds(*second)))), [11, 20]);
     }
 }

@@ -94,6 +94,8 @@ impl MeteredWorld {
 
     fn run(&mut self) -> Result<(), String> {
         let events = (1_500 + self.prng.below(1_500)) * (1 + self.nodes() as u64) / 2;
+        // The model learns the entries of the setup before a fault can compare a replica with it.
+        self.observe()?;
         for _ in 0..events {
             match self.prng.below(100 * (1 + self.nodes() as u64) / 2) {
                 0..=15 => self.client_event(),

@@ -24,6 +24,7 @@ use std::ops::Range;
 use super::World;
 use crate::sim::model::PausedRead;
 use crate::sim::workload::CountersAsked;
+use crate::store::meta::cluster_clock::OWN_STEP_MICROS_MIN;
 use crate::store::part::{PartReply, PartResult};
 use crate::types::clock::WallClock;
 use crate::types::cluster::NodeState;
@@ -105,6 +106,8 @@ pub(super) struct ProcessClocks {
 #[derive(Clone, Copy)]
 struct SeenClock {
     error_micros: i64,
+    /// The sum of the true time's leaps until then.
+    leaped_micros: u64,
     /// The time of the world at which the process started, or the store last saw a step of more than the largest skew.
     stepped_at: Micros,
 }
@@ -161,6 +164,14 @@ impl ProcessClocks {
         })
     }
 
+    /// Whether a step of the wall clock has cancelled a leap since a store's last reading. Then neither clock shows
+    /// that time has passed, as on a machine that was paused.
+    fn hides_leap(&mut self, store: usize, leaped_micros: u64) -> bool {
+        let seen = &mut self.seen[store];
+        let leap = leaped_micros - std::mem::replace(&mut seen.leaped_micros, leaped_micros);
+        leap > 0 && (leap as i64 + self.error_micros - seen.error_micros).unsigned_abs() <= OWN_STEP_MICROS_MIN
+    }
+
     /// A store has read the wall clock. Returns when it last saw a step.
     fn note_reading(&mut self, store: usize, now: Micros) -> Micros {
         let seen = &mut self.seen[store];
@@ -180,7 +191,10 @@ impl World {
             stopped_until: Micros(0),
             pauses: Vec::new(),
             error_micros,
-            seen: vec![SeenClock { error_micros, stepped_at: self.now }; self.stores],
+            seen: vec![
+                SeenClock { error_micros, leaped_micros: self.clocks.leaped_micros, stepped_at: self.now };
+                self.stores
+            ],
         }
     }
 
@@ -428,6 +442,7 @@ impl World {
         self.note_clock_majority();
         let is_cluster = self.is_cluster();
         let Some(process) = &mut self.nodes[site / self.stores].process else { return Ok(()) };
+        self.clocks.may_be_wrong |= process.clocks.hides_leap(site % self.stores, self.clocks.leaped_micros);
         let stepped_at = process.clocks.note_reading(site % self.stores, self.now);
         let store = &process.stores[site % self.stores].store;
         if !is_cluster && self.now < stepped_at.plus(self.clocks.steady_micros_min) {
@@ -578,6 +593,17 @@ mod tests {
         let passed = [99, 100, 199, 200].map(|measured| clocks.with_pauses(Micros(600), measured));
         assert_eq!(passed, [99, 200, 299, 500]);
         assert_eq!(clocks.with_pauses(Micros(450), 10), 60, "the pause continues");
+    }
+
+    #[test]
+    fn only_a_step_that_cancels_a_leap_hides_it() {
+        let hides = |leaped_micros, error_micros| {
+            let seen = vec![SeenClock { error_micros: 56_500_000, leaped_micros: 7, stepped_at: Micros(0) }];
+            ProcessClocks { origin: 0, stopped_until: Micros(0), pauses: Vec::new(), error_micros, seen }
+                .hides_leap(0, leaped_micros)
+        };
+        assert!(hides(56_450_000, 0));
+        assert_eq!([hides(56_300_000, 0), hides(56_450_000, 56_500_000), hides(7, 56_500_000)], [false; 3]);
     }
 
     /// The node of client 0 sleeps while client 1 counts. Its first request after that is a local read.

@@ -163,7 +163,8 @@ impl World {
         if self.nodes[node].levels.adopted == FormatLevel::NEWEST {
             return Ok(());
         }
-        self.check_level(node, level_of_entry(&entry.payload).map_err(|error| error.to_string())?, "an entry")
+        let level = level_of_entry(&entry.payload).map_err(|error| error.to_string())?;
+        self.check_level(node, level, "an entry").map_err(|error| format!("{error}: {entry:?}"))
     }
 
     /// A node gets a message.

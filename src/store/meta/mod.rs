@@ -19,7 +19,7 @@
 pub(super) mod backups;
 pub(super) mod calendars;
 mod clears;
-pub(super) mod cluster_clock;
+pub(crate) mod cluster_clock;
 pub(super) mod cluster_view;
 mod control;
 pub(super) mod controller;

@@ -54,7 +54,7 @@ use jumps::JumpTracker;
 
 /// The node's own clock has stepped if it has moved by more than this against the monotonic clock. NTP slews both
 /// alike.
-const OWN_STEP_MICROS_MIN: u64 = 100_000;
+pub(crate) const OWN_STEP_MICROS_MIN: u64 = 100_000;
 /// A sample of a node's clock counts for this number of poll intervals.
 const SAMPLE_POLLS_MAX: u64 = 5;
 /// The first backoff of a store without a time is the poll interval divided by this.
