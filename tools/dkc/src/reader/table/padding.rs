@@ -30,7 +30,7 @@ pub(super) struct Padding {
     first: Option<Padded>,
     /// The hashes of the keys without spaces.
     plain: HashSet<u64, BuildHasherDefault<Unchanged>>,
-    /// More of them, until a key has spaces. Only for an import, whose keys hardly repeat: a list is cheaper to fill.
+    /// Takes them until it is full or a key has spaces. Only for an import: its keys hardly repeat, so this is cheaper.
     listed: Option<Vec<u64>>,
     /// The line and the hash of each key with spaces, by the hash that it has without them.
     padded: HashMap<u64, (u64, u64), BuildHasherDefault<Unchanged>>,
@@ -45,7 +45,10 @@ impl Padding {
     pub(super) fn add_plain(&mut self, line: u64, key: &[u8]) -> Result<(), Error> {
         self.rows += 1;
         if let Some(listed) = &mut self.listed {
-            listed.extend((listed.len() < KEYS_MAX).then(|| xxh3_64_with_seed(key, self.seed)));
+            listed.push(xxh3_64_with_seed(key, self.seed));
+            if listed.len() == KEYS_MAX {
+                self.index_listed();
+            }
             return Ok(());
         }
         let is_full = self.plain.len() >= KEYS_MAX;
@@ -66,7 +69,7 @@ impl Padding {
     pub(super) fn add_padded(&mut self, line: u64, key: &[u8], trimmed: &[u8], is_stream: bool) -> Result<(), Error> {
         self.rows += 1;
         self.padded_rows += 1;
-        self.plain.extend(self.listed.take().unwrap_or_default());
+        self.index_listed();
         let [hash, trimmed_hash] = [key, trimmed].map(|key| xxh3_64_with_seed(key, self.seed));
         let earlier = self.padded.get(&trimmed_hash).map(|(_, earlier)| *earlier);
         if self.plain.contains(&trimmed_hash) || earlier.is_some_and(|earlier| earlier != hash) {
@@ -77,6 +80,10 @@ impl Padding {
         }
         self.first.get_or_insert_with(|| Padded { line, key: key.to_vec() });
         if is_stream && self.is_systematic() { Err(systematic(line, key)) } else { Ok(()) }
+    }
+
+    fn index_listed(&mut self) {
+        self.plain.extend(self.listed.take().unwrap_or_default());
     }
 
     fn is_systematic(&self) -> bool {
@@ -121,5 +128,21 @@ impl Hasher for Unchanged {
     #[inline]
     fn finish(&self) -> u64 {
         self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_keys_do_not_use_up_the_keys_that_are_remembered() {
+        for is_import in [false, true] {
+            let mut padding = Padding::new(is_import);
+            let keys = std::iter::repeat_n(&b"alice"[..], KEYS_MAX + 1).chain([&b"bob"[..]]);
+            assert!((1..).zip(keys).all(|(line, key)| padding.add_plain(line, key).is_ok()));
+            assert!(padding.add_padded(KEYS_MAX as u64 + 3, b"carol ", b"carol", false).is_ok());
+            assert!(padding.add_padded(KEYS_MAX as u64 + 4, b"bob ", b"bob", false).is_err(), "import: {is_import}");
+        }
     }
 }
