@@ -83,6 +83,19 @@ test("a cluster of three nodes", async (t) => {
         await checkLayout(page, "empty");
     });
 
+    await t.test("reads the status about once per second", async () => {
+        const read = async () => {
+            const metrics = await (await fetch(new URL("/metrics", cluster.url))).text();
+            const counts = metrics.matchAll(/^dkc_requests_total\{.*kind="status".*\} (\d+)$/gm);
+            return [...counts].reduce((sum, [, count]) => sum + Number(count), 0);
+        };
+        // A slow machine only widens the limit.
+        const [start, before] = [performance.now(), await read()];
+        for (let poll = 0; poll < 4; poll++) await page.waitForResponse("**/console/cluster");
+        const [requests, seconds] = [(await read()) - before, (performance.now() - start) / 1000];
+        assert.ok(requests > 0 && requests <= 4 * (seconds + 1), `${requests} requests in ${seconds} s`);
+    });
+
     await t.test("shows keys as text, and counts exactly", async () => {
         const rows = [
             ["<img src=x onerror=alert(1)>", "9,223,372,036,854,775,807"],
@@ -103,14 +116,22 @@ test("a cluster of three nodes", async (t) => {
     });
 
     await t.test("tells keys apart that look the same, and keeps the order of right-to-left parts", async () => {
-        for (const key of ["admin", "ad\u200bmin", "admin ", "שלום:42"]) await cluster.dkc("incr", key, "9");
+        const keys = ["admin", "ad\u200bmin", "admin ", "שלום:42", "مصر-2026-10-05"];
+        for (const key of keys) await cluster.dkc("incr", key, "9");
         for (const shown of [/^admin$/, "ad\\xe2\\x80\\x8bmin", "admin\\x20"])
             await shows(page, "#highest .key", shown);
-        await shows(page, "#highest .key", "שלום:42");
-        const parts = await page.locator("#highest .key", { hasText: "שלום:42" }).locator("bdi").all();
-        const [word, number] = await Promise.all(parts.map((one) => one.boundingBox()));
-        assert.ok(word && number && word.x < number.x);
-        await cluster.dkc("delete", "admin", "ad\u200bmin", "admin ", "שלום:42");
+        for (const hasText of keys.slice(-2)) {
+            await shows(page, "#highest .key", hasText);
+            const lefts = await page
+                .locator("#highest .key", { hasText })
+                .evaluate((key) => [...key.querySelectorAll("bdi")].map((one) => one.getBoundingClientRect().x));
+            assert.ok(lefts.length > 1);
+            assert.deepEqual(
+                lefts,
+                lefts.toSorted((one, other) => one - other),
+            );
+        }
+        await cluster.dkc("delete", ...keys);
     });
 
     await t.test("leaves a trending key room beside a long count and its bound", async () => {
@@ -202,8 +223,9 @@ test("a cluster of three nodes", async (t) => {
     assert.deepEqual(faults, []);
 });
 
-test("a node with several namespaces", async (t) => {
-    const cluster = await startCluster(t, "--nodes", "1", "--shards", "1");
+/** @param {TestContext} t @param {string} nodes */
+async function testNamespaces(t, nodes) {
+    const cluster = await startCluster(t, "--nodes", nodes, "--shards", nodes);
     const { page, faults } = await newTab(t, cluster.url);
     const selected = (/** @type {string} */ id) => page.locator(`${id} option:checked`).textContent();
     const fill = async (/** @type {string} */ name, /** @type {string} */ key) => {
@@ -246,6 +268,10 @@ test("a node with several namespaces", async (t) => {
         await page.goto(`${cluster.url}?at=${last}#usage`);
         await shows(page, "#highest", /Closed.*acme/);
 
+        await page.goto(`${cluster.url}?at=1999-12#usage`);
+        await shows(page, "#lists", "This period has expired");
+        assert.equal(await selected("#period"), "–");
+
         await page.goto(`${cluster.url}?at=1#usage`);
         await shows(page, "#highest", "This period has expired");
         await page.selectOption("#period", { label: current });
@@ -276,6 +302,14 @@ test("a node with several namespaces", async (t) => {
         await checkLayout(page, "missing");
         await page.selectOption("#namespace", { label: "(default)" });
         await shows(page, "#highest", "Count one: dkc incr hello");
+    });
+
+    await t.test("offers no two namespaces that look the same", async () => {
+        const names = ["a b", "a  b", "(default)"];
+        for (const name of names) await cluster.dkc("namespace", "create", name);
+        await page.locator("#namespace option", { hasText: "\\x28default)" }).waitFor({ state: "attached" });
+        const labels = await page.locator("#namespace option").allTextContents();
+        assert.equal(new Set(labels.map((label) => label.replaceAll(/\s+/g, " "))).size, labels.length, `${labels}`);
     });
 
     await t.test("shows a long key whole, and lets it be selected", async () => {
@@ -314,10 +348,11 @@ test("a node with several namespaces", async (t) => {
         assert.deepEqual(refused, []);
     });
     assert.deepEqual(faults, []);
-});
+}
 
-test("a secure node", async (t) => {
-    const cluster = await startCluster(t, "--nodes", "1", "--shards", "1", "--tls", "always");
+/** @param {TestContext} t @param {string} nodes */
+async function testLogins(t, nodes) {
+    const cluster = await startCluster(t, "--nodes", nodes, "--shards", nodes, "--tls", "always");
     await cluster.logIn();
     for (const name of ["views", "salaries"]) {
         await cluster.dkc("namespace", "create", name);
@@ -338,7 +373,7 @@ test("a secure node", async (t) => {
         await shows(page, "#login", "Viewing the status requires the monitor permission");
         await checkLayout(page, "sign-in");
         await signIn(monitor);
-        await shows(page, ".banner.good", "the node is reachable");
+        await shows(page, ".banner.good", /the node is reachable|3 of 3 nodes are reachable/);
         await shows(page, "#login", "This user does not have the read permission");
         assert.ok(!(await has(/views|salaries/)));
     });
@@ -373,14 +408,42 @@ test("a secure node", async (t) => {
         await cluster.dkc("user", "set", "web", "--may", "read", "--namespace", "views");
         await shows(page, "#highest", "key of views");
 
+        await cluster.dkc("user", "set", "web", "--may", "read", "--all-namespaces");
+        await page.locator("#namespace option", { hasText: "(default)" }).waitFor({ state: "attached" });
+        assert.equal(await page.locator("#namespace option:checked").textContent(), "views");
+
         await cluster.dkc("user", "drop", "web");
         await shows(page, "#login", "The token is wrong, or its user was dropped.");
         assert.ok(!(await has(/views/)));
+        assert.equal(new URL(page.url()).hash, "");
+    });
+
+    await t.test("removes the keys of a revoked namespace at once, and its name at the sign-out", async () => {
+        await signIn(await cluster.dkc("user", "create", "team", "--may", "read", "--namespace", "views"));
+        await shows(page, "#highest", "key of views");
+        // The list of namespaces stays as it was.
+        const body = await (await page.waitForResponse("**/console/namespaces")).body();
+        await page.route("**/console/namespaces", (route) => route.fulfill({ contentType: "application/json", body }));
+        await cluster.dkc("user", "set", "team", "--may", "read", "--namespace", "salaries");
+        await page.locator("#highest", { hasText: "key of views" }).waitFor({ state: "detached" });
+        await page.unroute("**/console/namespaces");
+
+        await cluster.dkc("user", "set", "team", "--may", "monitor", "--all-namespaces", "--home", "");
+        await shows(page, "#login", "This user does not have the read permission");
+        await page.click("#sign-out");
+        assert.equal(new URL(page.url()).hash, "");
+    });
+
+    await t.test("rejects the token of a user that never existed", async () => {
+        await page.reload();
+        await signIn(`dkc_9999_${"0".repeat(32)}`);
+        await shows(page, "#login", "This node does not know the token.");
+        assert.ok(await page.locator("#sign-out").isHidden());
     });
 
     await t.test("shows each memory quota, and what to do when one is reached", async () => {
         await signIn(monitor);
-        await shows(page, ".banner.good", "the node is reachable");
+        await shows(page, ".banner.good", /the node is reachable|3 of 3 nodes are reachable/);
         assert.ok(await page.locator("#quotas").isHidden());
         const set = (/** @type {string[]} */ ...quotas) =>
             cluster.dkc("cluster", "set", ...quotas.map((quota) => `--memory-quota=${quota}`));
@@ -433,7 +496,12 @@ test("a secure node", async (t) => {
         );
     });
     assert.deepEqual(faults, []);
-});
+}
+
+for (const nodes of ["1", "3"]) {
+    test(`several namespaces, with --nodes ${nodes}`, (t) => testNamespaces(t, nodes));
+    test(`logins, with --nodes ${nodes}`, (t) => testLogins(t, nodes));
+}
 
 test("a node that crashes fails the test", async () => {
     const cluster = new Cluster(["--nodes", "1"]);

@@ -216,7 +216,7 @@ impl Refusal {
             Refusal::Login(LoginError::Wrong) => {
                 (401, "the token is wrong, or its user was dropped; see `dkc user list`".into())
             }
-            Refusal::Login(LoginError::NotYetKnown) => (503, "this node does not know the token yet; try again".into()),
+            Refusal::Login(error @ LoginError::NotYetKnown) => (503, error.to_string()),
             Refusal::Forbidden(user, _) => (
                 403,
                 format!("user {user} does not have the `{right}` permission; run `dkc user create NAME --may {right}`"),

@@ -15,11 +15,10 @@ pub fn escape(key: &[u8]) -> String {
 #[must_use]
 pub fn escape_for_display(key: &[u8]) -> String {
     escape_where(key, |before, character, after| {
-        let is_joinable = |other: Option<char>| other.is_some_and(|other| other >= '\u{600}');
         match character {
             ' ' => before.is_none() || after.is_none_or(|after| after == ' '),
             // Joiners.
-            '\u{200c}' | '\u{200d}' => !(is_joinable(before) && is_joinable(after)),
+            '\u{200c}' | '\u{200d}' => !(before.is_some_and(is_joinable) && after.is_some_and(is_joinable)),
             // The selector of an emoji, as in a heart or a keycap.
             '\u{fe0f}' => {
                 !(before.is_some_and(|before| !before.is_alphanumeric() && !before.is_ascii())
@@ -52,6 +51,11 @@ fn escape_where(key: &[u8], is_escaped: impl Fn(Option<char>, char, Option<char>
         push_hex(&mut escaped, chunk.invalid());
     }
     escaped
+}
+
+/// Whether a joiner beside it can change its shape: the scripts from Arabic to Myanmar, Khmer, Mongolian, and emoji.
+fn is_joinable(character: char) -> bool {
+    matches!(u32::from(character), 0x600..=0x109f | 0x1780..=0x18af | 0x2190..=0x2bff | 0xfe0f | 0x1f000..=0x1faff)
 }
 
 /// Unicode's property `Default_Ignorable_Code_Point`, and the blank Braille pattern.
@@ -89,6 +93,7 @@ mod tests {
         for (key, displayed) in [
             ("ad\u{200b}min", r"ad\xe2\x80\x8bmin"),
             ("ad\u{200d}min", r"ad\xe2\x80\x8dmin"),
+            ("管\u{200d}理", r"管\xe2\x80\x8d理"),
             ("ad\u{ad}min", r"ad\xc2\xadmin"),
             ("admin\u{fe0f}", r"admin\xef\xb8\x8f"),
             ("admin\u{e0061}", r"admin\xf3\xa0\x81\xa1"),

@@ -12,7 +12,7 @@ use crate::client::blocking::health::{Finding, Health, Leader};
 use crate::client::blocking::{NodeReport, QuotaReport, Survey};
 use crate::cluster::state::ClusterState;
 use crate::types::cluster::{NodeState, NodeStatus};
-use crate::types::escape::escape;
+use crate::types::escape::{escape, escape_for_display};
 use crate::types::ids::{NodeId, NodeNumber, ShardId, StoreId};
 use crate::types::latency::LatencyHistogram;
 use crate::types::status::{PeerStatus, StoreStatus};
@@ -67,7 +67,7 @@ impl QuotaView {
             _ => "",
         };
         QuotaView {
-            pattern: escape(usage.quota.pattern.as_str().as_bytes()),
+            pattern: escape_for_display(usage.quota.pattern.as_str().as_bytes()),
             size: usage.quota.size.to_string(),
             node: *node,
             store: usage.store,

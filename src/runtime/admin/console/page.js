@@ -39,6 +39,8 @@ const POLL_MILLIS = 1000;
 const RETRY_MILLIS = 200;
 const SLOW_POLL_MILLIS = 5000;
 const TIMEOUT_MILLIS = 8000;
+/** A node learns of a new user within this time, unless it is cut off. */
+const NEW_TOKEN_MILLIS = 3000;
 /** The time span of a chart grows from the first to the second. */
 const CHART_MILLIS = { min: 30_000, max: 300_000 };
 /** Samples that are further apart are not joined by a line. */
@@ -50,6 +52,7 @@ const MOVES_LISTED_MAX = 4;
 const FRESH_MICROS = 5_000_000;
 /** Colors of nodes. Red and amber are left for problems. */
 const COLORS = ["#2f6fde", "#0d8a7b", "#8455d6", "#64748b", "#b04aa6", "#4c8a2f", "#1783a8", "#4a4fb0"];
+const NO_PERIOD = "This period has expired, or has not begun.";
 const TOKEN_ITEM = "dkc-token";
 const TITLE = document.title;
 /** Tells the node which views this tab has left. */
@@ -262,6 +265,10 @@ let chosen;
 let periods = [];
 /** Why the last token was dropped. */
 let loginError = "";
+/** When this tab has begun to use its token. */
+let signedInAt = 0;
+/** Whether its user has been allowed to read at any time since. */
+let hasRead = false;
 
 // Health
 
@@ -560,7 +567,7 @@ function quotaItem({ pattern, size, node, store, memory: [used, limit], state })
         "li",
         { class: QUOTA_TONES[state] },
         h("span", { class: "state" }, state ? `${capitalized(state)}, ${share}` : share),
-        h("strong", {}, h("bdi", {}, pattern || "(default)")),
+        h("strong", {}, h("bdi", {}, labelOf(pattern))),
         " ",
         h("small", {}, `${size} on each node`),
         meter(used, limit),
@@ -689,8 +696,8 @@ function link(hash, time) {
     history.replaceState(null, "", `${location.pathname}${query.size ? `?${query}` : ""}${hash}`);
 }
 
-/** The default namespace has no name, but another one may be named like its label. @param {Namespace} namespace */
-const labelOf = ({ name }) => (name === "(default)" ? "\\x28default)" : name || "(default)");
+/** The default namespace has no name, but another one may be named like its label. @param {string} name */
+const labelOf = (name) => (name === "(default)" ? "\\x28default)" : name || "(default)");
 
 function onNamespaces() {
     const all = namespaces.value ?? [];
@@ -700,7 +707,7 @@ function onNamespaces() {
     if (wanted?.name && !name) link(hashOf(wanted), linkedPeriod());
     draw(
         namespaceSelect,
-        ...all.map((one) => h("option", { value: hashOf(one) }, labelOf(one))),
+        ...all.map((one) => h("option", { value: hashOf(one) }, labelOf(one.name))),
         !wanted && h("option", { value: "none", disabled: "" }, "–"),
     );
     namespaceSelect.value = wanted ? hashOf(wanted) : "none";
@@ -723,7 +730,7 @@ function restartKeys() {
 function drawChoices() {
     part("period-label").hidden = !chosen?.has_periods;
     part("window-label").hidden = !chosen || chosen.has_periods === true;
-    const start = linkedTime() && String(keys.value?.period ?? linkedTime());
+    const start = linkedTime() ? String(keys.value?.period ?? linkedTime()) : linkedPeriod();
     const position = start ? periods.findIndex((period) => String(period[0]) === start) : 0;
     const option = (/** @type {Period} */ [start, name, state], /** @type {number} */ age) =>
         h(
@@ -789,7 +796,7 @@ function highestKeys(view) {
     const head = (/** @type {string} */ note) => h("div", { class: "heading" }, title, h("small", {}, note));
     if ("error" in list) {
         const isRetained = periods.some(([start]) => start === view.period);
-        return [head(""), empty(isRetained ? capitalized(list.error) : "This period has expired, or has not begun.")];
+        return [head(""), empty(isRetained ? capitalized(list.error) : NO_PERIOD)];
     }
     const totals =
         list.keys === null || list.sum === null
@@ -833,6 +840,7 @@ function drawKeys() {
         return draw(part("lists"), linkedName() ? missing : empty("This user cannot read any existing namespace."));
     }
     if (!value) return draw(part("lists"), empty(failure ? `No keys: ${failure.text}` : "Reading the keys…"));
+    if (chosen.has_periods && linkedPeriod() && !linkedTime()) return draw(part("lists"), empty(NO_PERIOD));
     const isOld = "age_micros" in value.highest && value.highest.age_micros > FRESH_MICROS;
     const note = failure
         ? `These keys are from ${showTime(keys.at)}: ${failure.text}`
@@ -854,6 +862,10 @@ function drawLogin() {
     const rejection = [permissions, cluster, namespaces, keys].some((poller) => poller.failure?.code === 401);
     if (rejection && sessionStorage.getItem(TOKEN_ITEM))
         return setToken("", "The token is wrong, or its user was dropped.");
+    // A node cannot tell the token of a new user from one of another cluster.
+    const unknown = !permissions.value && permissions.failure?.text.includes("does not know the token");
+    if (unknown && performance.now() > signedInAt + NEW_TOKEN_MILLIS)
+        return setToken("", "This node does not know the token. It is from another cluster, or this node is cut off.");
     const isSignedIn = sessionStorage.getItem(TOKEN_ITEM) !== null;
     const needs =
         permissions.value?.monitor === false
@@ -884,13 +896,15 @@ function setToken(token, error = "") {
     else sessionStorage.removeItem(TOKEN_ITEM);
     loginError = error;
     // The address may name a namespace of the previous user.
-    if (permissions.value?.read) link("", "");
+    if (hasRead) link("", "");
+    hasRead = false;
     start();
 }
 
 /** Requests only what the user may see. */
 function onPermissions() {
     const { monitor = false, read = false } = permissions.value ?? {};
+    hasRead ||= read;
     if (!monitor) cluster.stop();
     else if (!cluster.isRunning) void cluster.start("cluster");
     if (!read) namespaces.stop();
@@ -903,6 +917,7 @@ function onPermissions() {
 
 function start() {
     samples = [];
+    signedInAt = performance.now();
     void permissions.start("permissions");
     onPermissions();
 }

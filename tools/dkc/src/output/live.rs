@@ -199,6 +199,12 @@ mod tests {
     }
 
     #[test]
+    fn the_table_shows_invisible_characters() {
+        let lines = reading(&[("ad\u{200b}min ", Some(1))]).table(None, 3);
+        assert!(lines[1].ends_with(r"ad\xe2\x80\x8bmin\x20"), "{lines:?}");
+    }
+
+    #[test]
     fn no_key_begins_a_formula() {
         let mut csv = Vec::new();
         reading(&[("x;=1+1;y", Some(8))]).write_csv(&mut csv, Timestamp::UNIX_EPOCH).expect("memory");
