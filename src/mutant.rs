@@ -33,6 +33,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 pub use bounds::BOUNDS;
 pub use buckets::{BUCKETS, BUCKETS_CAUGHT_BY_TESTS};
+pub use catch::fails_a_check;
 pub use clocks::CLOCKS;
 pub use closed_periods::{CLOSED_PERIODS, CLOSED_PERIODS_CAUGHT_BY_TESTS};
 pub use compression::COMPRESSION;

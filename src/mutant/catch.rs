@@ -47,7 +47,16 @@ impl Panic {
 
 /// Runs a function with a bug injected, and catches its panic.
 pub(super) fn run<T>(mutant: &Mutant, run: impl FnOnce() -> T + UnwindSafe) -> Result<T, Panic> {
-    catch_unwind(|| with(mutant, run)).map_err(|payload| {
+    catch(|| with(mutant, run))
+}
+
+/// Whether a check fails in this function. A crash by accident does not count.
+pub fn fails_a_check(run: impl FnOnce() + UnwindSafe) -> bool {
+    matches!(catch(run), Err(Panic::Check(_)))
+}
+
+fn catch<T>(run: impl FnOnce() -> T + UnwindSafe) -> Result<T, Panic> {
+    catch_unwind(run).map_err(|payload| {
         let text = payload.downcast_ref::<String>().map(String::as_str).or(payload.downcast_ref::<&str>().copied());
         let message = text.unwrap_or_default().to_owned();
         match ACCIDENTS.iter().any(|start| message.starts_with(start)) {

@@ -3,13 +3,12 @@
 
 mod workers;
 
-use std::process::Output;
 use std::time::UNIX_EPOCH;
 
 use crate::admin::samples;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::redis_client::{RedisClient, array};
-use crate::harness::server::{ReservedAddress, Server, await_that, run_dkc, stdout};
+use crate::harness::server::{ReservedAddress, Server, assert_refused, await_that, run_dkc, stdout};
 
 /// Its periods are long, so that none ends during a test.
 const CREATE: &str = "namespace create tokens --metered --every 366d --max 100";
@@ -20,12 +19,6 @@ fn now() -> u64 {
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
-}
-
-#[track_caller]
-fn assert_refused(output: &Output, reason: &str) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains(reason), "{reason}: {output:?}");
 }
 
 #[test]

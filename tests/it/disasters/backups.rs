@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -14,6 +15,7 @@ use dkc::client::{Namespace, Scope};
 use dkc::types::prng::mix;
 
 use crate::harness::cluster::{Cluster, Setup};
+use crate::harness::hosts::script_after;
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, dkc, run_dkc, stdout, variable};
 
 /// Periods so long that no test sees one end.
@@ -97,6 +99,18 @@ fn five_tables_go_from_one_node_to_three_and_back(keys: u64) {
         assert!(content(to) == expected);
         assert_eq!(["top --last 5m", "-n stock top --last 5m"].map(|line| run(to, line)), ["", ""]);
     }
+}
+
+#[test]
+fn the_nightly_script_of_the_manual_leaves_a_readable_metric_under_a_strict_umask() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(folder.path(), "data");
+    let script = script_after(include_str!("../../../docs/operating/backup.md"), "## Alert on a stale backup");
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("umask 027; dkc() {{ \"$0\" \"$@\"; }}\n{script}")]).arg(dkc());
+    shell.env("DKC_TIMEOUT", TEST_TIMEOUT.as_secs().to_string()).env("DKC_ENDPOINTS", &server.address);
+    stdout(&shell.env("BACKUPS", folder.path()).env("TEXTFILES", folder.path()).output().unwrap());
+    assert_eq!(fs::metadata(folder.path().join("dkc-backup.prom")).unwrap().permissions().mode() & 0o777, 0o644);
 }
 
 #[test]

@@ -392,3 +392,10 @@ pub(crate) fn stdout(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout.clone()).expect("text")
 }
+
+/// Asserts that a command has failed, with this text in its message.
+#[track_caller]
+pub(crate) fn assert_refused(output: &Output, reason: &str) {
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && said.contains(reason), "{reason}: {output:?}");
+}

@@ -6,9 +6,9 @@ use std::process::Output;
 use std::time::{Duration, Instant};
 
 use dkc::client::batch::Batch;
-use dkc::client::blocking::{Client, Surveyor};
+use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Delivery, Op};
-use dkc::client::{EventBatch, EventOptions, QuotaUse, Throttle};
+use dkc::client::{EventBatch, EventOptions, Throttle};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::ShardId;
 
@@ -102,22 +102,6 @@ impl Teams {
         });
     }
 
-    /// The use of team A's quota in the fullest store.
-    fn usage(&self) -> QuotaUse {
-        let mut surveyor = Surveyor::new(self.a.options().clone());
-        surveyor.survey().expect("a node replies");
-        let [own] = surveyor.quotas() else { panic!("team A sees {:?}", surveyor.quotas()) };
-        own.usage.clone()
-    }
-
-    fn print_overshoot(&self, load: &str) {
-        let QuotaUse { used_bytes, bytes_max, .. } = self.usage();
-        println!(
-            "{load}: the fullest store is {} bytes over its part of {bytes_max}",
-            used_bytes as i64 - bytes_max as i64
-        );
-    }
-
     /// Team B counts new events and limits a new address. Team A counts its known keys.
     fn assert_only_growth_of_a_is_refused(&mut self) {
         let customer = self.new_name();
@@ -175,7 +159,6 @@ impl Teams {
         let node = (0..self.cluster.len()).find(leads_meta).unwrap_or(0);
         self.cluster.kill(node);
         self.fill(growth);
-        self.print_overshoot(&format!("{growth:?} after a failover"));
         self.assert_only_growth_of_a_is_refused();
         self.cluster.start_node(node);
     }
@@ -201,7 +184,6 @@ fn a_team_at_its_quota_stops_no_other_team_across_failovers_and_splits_at_full_s
     for (growth, mebibytes) in [(Growth::Keys, 4), (Growth::EventIds, 8), (Growth::Buckets, 12)] {
         teams.assert_a_counts_again("a higher quota", |teams| teams.set_quota(&format!("ads-*={mebibytes}MiB")));
         teams.fill(growth);
-        teams.print_overshoot(&format!("{growth:?}"));
         teams.assert_only_growth_of_a_is_refused();
         teams.assert_quotas_are_private();
         teams.fail_over(growth);
@@ -214,14 +196,11 @@ fn a_team_at_its_quota_stops_no_other_team_across_failovers_and_splits_at_full_s
     fs::write(teams.cluster.path("lines"), lines).expect("written");
     let count = teams.dkc_as("a", &format!("-n ads-eu --timeout 10 count {}", teams.cluster.path("lines").display()));
     assert!(!count.status.success() && String::from_utf8_lossy(&count.stderr).contains("memory quota"), "{count:?}");
-    teams.print_overshoot("dkc count");
 
     teams.clear_a();
     teams.a.increment("known", 0).expect("counted");
     teams.fill(Growth::Keys);
-    teams.print_overshoot("Keys before the splits");
     teams.cluster.split_into(128);
-    teams.print_overshoot("Keys after the splits");
     teams.fill(Growth::Keys);
     teams.assert_only_growth_of_a_is_refused();
     teams.clear_a();

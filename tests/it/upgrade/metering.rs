@@ -1,19 +1,11 @@
 //! Metered namespaces and the previous release: its servers refuse them, and its clients obey their limits.
 
-use std::process::Output;
-
 use super::{finalize, operate, operate_with};
 use crate::harness::cluster::{Cluster, Setup};
-use crate::harness::server::{older_dkc, stdout};
+use crate::harness::server::{assert_refused, older_dkc, stdout};
 
 const CREATE: &str = "namespace create tokens --metered --every 366d --max 100";
 const BILL: [&str; 5] = ["user", "create", "biller", "--may", "bill"];
-
-#[track_caller]
-fn assert_refused(output: &Output, reason: &str) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains(reason), "{reason}: {output:?}");
-}
 
 #[test]
 #[ignore = "it needs the programs of an older version: cargo xtask upgrade"]

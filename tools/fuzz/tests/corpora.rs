@@ -6,7 +6,6 @@
 mod environment;
 
 use std::fs;
-use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
 
 use dkc_fuzz::{Fault, INPUT_BYTES_MAX, Target, seeds};
@@ -53,8 +52,8 @@ fn every_planted_fault_is_noticed() {
     for target in Target::ALL {
         let input = fs::read(folder("canaries").join(target.name)).expect("each target has a canary");
         (target.run)(&input, Fault::None);
-        let noticed = catch_unwind(|| (target.run)(&input, Fault::Planted));
-        assert!(noticed.is_err(), "{} does not notice the fault that is planted in it", target.name);
+        let is_noticed = dkc::mutant::fails_a_check(|| (target.run)(&input, Fault::Planted));
+        assert!(is_noticed, "{} does not notice the fault that is planted in it", target.name);
     }
 }
 
