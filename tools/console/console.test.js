@@ -498,9 +498,11 @@ async function testLogins(t, nodes) {
     assert.deepEqual(faults, []);
 }
 
-for (const nodes of ["1", "3"]) {
-    test(`several namespaces, with --nodes ${nodes}`, (t) => testNamespaces(t, nodes));
-    test(`logins, with --nodes ${nodes}`, (t) => testLogins(t, nodes));
+// These tests mostly wait for the page's next poll, so both sizes run at once.
+for (const [name, suite] of Object.entries({ "several namespaces": testNamespaces, logins: testLogins })) {
+    test(name, { concurrency: true }, async (t) => {
+        await Promise.all(["1", "3"].map((nodes) => t.test(`with --nodes ${nodes}`, (t) => suite(t, nodes))));
+    });
 }
 
 test("a node that crashes fails the test", async () => {
