@@ -529,7 +529,7 @@ impl Model {
                         tables.iter_mut().for_each(|(key, table)| table.divide(map, *child, key.namespace));
                         continue;
                     }
-                    LoggedChange::IdsSwept(sweep) if !self.clocks.admits_id_sweep(sweep.time) => {
+                    LoggedChange::IdsSwept(sweep) if !self.clocks.admits_id_sweep(sweep.time, sweep.jump) => {
                         return Err(located(format!("{sweep:?} lacks the cluster's time")));
                     }
                     LoggedChange::IdsSwept(sweep) => {

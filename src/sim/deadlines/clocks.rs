@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::types::clock::WallClock;
+use crate::types::held_back::Jump;
 use crate::types::ids::{Micros, UnixMillis, UnixSeconds};
 
 /// The earliest and the latest time that any store had during a part of the run.
@@ -91,8 +92,9 @@ impl ClockLog {
     }
 
     /// The same for a sweep of event ids. One that frees held-back ids stops at the end of their jump, which has passed.
-    pub(in crate::sim) fn admits_id_sweep(&self, time: UnixSeconds) -> bool {
-        let ends_jump = self.hidden.iter().any(|until| until.0 / 1_000 + 1 == time.0);
+    /// It holds nothing back itself.
+    pub(in crate::sim) fn admits_id_sweep(&self, time: UnixSeconds, jump: Jump) -> bool {
+        let ends_jump = jump == Jump::default() && self.hidden.iter().any(|until| until.0 / 1_000 + 1 == time.0);
         self.admits_second(time) || (ends_jump && self.shown.last().is_some_and(|latest| time.0 <= latest.0 / 1_000))
     }
 
@@ -111,6 +113,8 @@ mod tests {
         let mut log = ClockLog::default();
         log.note(Some(WallClock::showing(Micros(0), 20_500_000)), Micros(0));
         [10_500, 20_400].into_iter().for_each(|until| log.note_hidden(Some(UnixMillis(until))));
-        assert_eq!(Vec::from_iter((0..30).filter(|second| log.admits_id_sweep(UnixSeconds(*second)))), [11, 20]);
+        let admitted = |jump| Vec::from_iter((0..30).filter(|second| log.admits_id_sweep(UnixSeconds(*second), jump)));
+        assert_eq!(admitted(Jump::default()), [11, 20]);
+        assert_eq!(admitted(Jump { delay_millis: 1, ..Jump::default() }), [20]);
     }
 }

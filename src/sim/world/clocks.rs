@@ -9,7 +9,8 @@
 //!
 //! - While only a minority of the clocks is faulty, no store has a wrong time. It may have none.
 //! - In a healed world, a shifted machine gives no other node a wrong time, and gets the true time back. During faults it
-//!   may be the only node that another one can ask, so there a shift suspends the first law.
+//!   may be the only node that another one can ask, so there a shift suspends the first law. So does a step that
+//!   cancels a leap of the true time, which to that machine is a pause.
 //! - A single server deletes nothing by a time that has not been steady yet, except to make room for writes.
 //! - With enough memory, nothing is deleted that only a jump has made expire (`clocks/wrong_clock.rs`).
 //! - No leader sweeps event ids by a time that it has not reached.
@@ -108,6 +109,7 @@ struct SeenClock {
     error_micros: i64,
     /// The sum of the true time's leaps until then.
     leaped_micros: u64,
+    origin: i64,
     /// The time of the world at which the process started, or the store last saw a step of more than the largest skew.
     stepped_at: Micros,
 }
@@ -169,7 +171,9 @@ impl ProcessClocks {
     fn hides_leap(&mut self, store: usize, leaped_micros: u64) -> bool {
         let seen = &mut self.seen[store];
         let leap = leaped_micros - std::mem::replace(&mut seen.leaped_micros, leaped_micros);
-        leap > 0 && (leap as i64 + self.error_micros - seen.error_micros).unsigned_abs() <= OWN_STEP_MICROS_MIN
+        let jump = self.origin - std::mem::replace(&mut seen.origin, self.origin);
+        let step = leap as i64 + self.error_micros - seen.error_micros;
+        leap > 0 && [step, jump].iter().all(|micros| micros.unsigned_abs() <= OWN_STEP_MICROS_MIN)
     }
 
     /// A store has read the wall clock. Returns when it last saw a step.
@@ -192,7 +196,12 @@ impl World {
             pauses: Vec::new(),
             error_micros,
             seen: vec![
-                SeenClock { error_micros, leaped_micros: self.clocks.leaped_micros, stepped_at: self.now };
+                SeenClock {
+                    error_micros,
+                    leaped_micros: self.clocks.leaped_micros,
+                    origin,
+                    stepped_at: self.now
+                };
                 self.stores
             ],
         }
@@ -597,13 +606,13 @@ mod tests {
 
     #[test]
     fn only_a_step_that_cancels_a_leap_hides_it() {
-        let hides = |leaped_micros, error_micros| {
-            let seen = vec![SeenClock { error_micros: 56_500_000, leaped_micros: 7, stepped_at: Micros(0) }];
-            ProcessClocks { origin: 0, stopped_until: Micros(0), pauses: Vec::new(), error_micros, seen }
+        let hides = |leaped_micros, error_micros, origin| {
+            let seen = vec![SeenClock { error_micros: 56_500_000, leaped_micros: 7, origin: 0, stepped_at: Micros(0) }];
+            ProcessClocks { origin, stopped_until: Micros(0), pauses: Vec::new(), error_micros, seen }
                 .hides_leap(0, leaped_micros)
         };
-        assert!(hides(56_450_000, 0));
-        assert_eq!([hides(56_300_000, 0), hides(56_450_000, 56_500_000), hides(7, 56_500_000)], [false; 3]);
+        assert_eq!([hides(56_450_000, 0, 0), hides(56_450_000, 0, 200_000)], [true, false]);
+        assert_eq!([hides(56_300_000, 0, 0), hides(56_450_000, 56_500_000, 0), hides(7, 56_500_000, 0)], [false; 3]);
     }
 
     /// The node of client 0 sleeps while client 1 counts. Its first request after that is a local read.
