@@ -265,9 +265,9 @@ let chosen;
 let periods = [];
 /** Why the last token was dropped. */
 let loginError = "";
-/** When this tab has begun to use its token. */
-let signedInAt = 0;
-/** Whether its user has been allowed to read at any time since. */
+/** Since when the node has been replying that it does not know the token. @type {?number} */
+let unknownSince = null;
+/** Whether the present user has been allowed to read at any time. */
 let hasRead = false;
 
 // Health
@@ -864,7 +864,8 @@ function drawLogin() {
         return setToken("", "The token is wrong, or its user was dropped.");
     // A node cannot tell the token of a new user from one of another cluster.
     const unknown = !permissions.value && permissions.failure?.text.includes("does not know the token");
-    if (unknown && performance.now() > signedInAt + NEW_TOKEN_MILLIS)
+    unknownSince = unknown ? (unknownSince ?? performance.now()) : null;
+    if (unknownSince !== null && performance.now() > unknownSince + NEW_TOKEN_MILLIS)
         return setToken("", "This node does not know the token. It is from another cluster, or this node is cut off.");
     const isSignedIn = sessionStorage.getItem(TOKEN_ITEM) !== null;
     const needs =
@@ -917,7 +918,6 @@ function onPermissions() {
 
 function start() {
     samples = [];
-    signedInAt = performance.now();
     void permissions.start("permissions");
     onPermissions();
 }
