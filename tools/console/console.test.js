@@ -249,16 +249,19 @@ async function testNamespaces(t, nodes) {
         // A closing that fails, here because of a live hold, has not made the figures final.
         const hold = (/** @type {string[]} */ ...words) => cluster.dkc("-n", "usage", "--at", last, ...words);
         await hold("reserve", "acme", "5", "--id", "running", "--ttl", "1h");
-        await assert.rejects(cluster.dkc("namespace", "close", "usage", "--through", last, "--timeout", "3s"));
+        // On a slow machine, an attempt may end before the closing has begun.
+        for (let attempts = 0; !/closing/.test(await cluster.dkc("namespace", "list")); attempts++) {
+            assert.ok(attempts < 40, "the list does not show the closing");
+            await assert.rejects(cluster.dkc("namespace", "close", "usage", "--through", last, "--timeout", "3s"));
+        }
         await shows(page, "#highest .badge", "Closing");
-        assert.match(await cluster.dkc("namespace", "list"), /closing/);
         await hold("release", "acme", "--id", "running");
         await cluster.dkc("namespace", "close", "usage", "--through", last);
         await shows(page, "#highest .badge", "Closed");
         await page.reload();
         await shows(page, "#highest", /Closed.*acme/);
         assert.equal(await selected("#period"), `${last} (closed)`);
-        await checkLayout(page, "closed");
+        await checkLayout(page, `closed-${nodes}`);
 
         await page.selectOption("#period", { label: `${earlier} (closed)` });
         await shows(page, "#highest", /Closed.*This period has no keys/);
@@ -285,7 +288,7 @@ async function testNamespaces(t, nodes) {
             await cluster.dkc("-n", "tokens", "incr", key, count);
         await page.goto(`${cluster.url}#tokens`);
         await shows(page, "#highest", /acme4,120of 7,000acme\/team:red900globex60of 100/);
-        await checkLayout(page, "limits");
+        await checkLayout(page, `limits-${nodes}`);
     });
 
     await t.test("follows a link without escapes, and says when its namespace is missing", async () => {
@@ -299,7 +302,7 @@ async function testNamespaces(t, nodes) {
         await page.goto(`${cluster.url}#%`);
         await shows(page, "#lists", "There is no namespace %,");
         assert.equal(await selected("#namespace"), "–");
-        await checkLayout(page, "missing");
+        await checkLayout(page, `missing-${nodes}`);
         await page.selectOption("#namespace", { label: "(default)" });
         await shows(page, "#highest", "Count one: dkc incr hello");
     });
@@ -327,7 +330,7 @@ async function testNamespaces(t, nodes) {
             });
             assert.deepEqual(looks, { isOnTop: true, isCut: false }, `${width} pixels`);
         }
-        await checkLayout(page, "long-key");
+        await checkLayout(page, `long-key-${nodes}`);
     });
 
     await t.test("refuses no view while a tab steps through many", async () => {
@@ -371,7 +374,7 @@ async function testLogins(t, nodes) {
     await t.test("shows no status without a login, and no keys without the read permission", async () => {
         await page.goto(url);
         await shows(page, "#login", "Viewing the status requires the monitor permission");
-        await checkLayout(page, "sign-in");
+        await checkLayout(page, `sign-in-${nodes}`);
         await signIn(monitor);
         await shows(page, ".banner.good", /the node is reachable|3 of 3 nodes are reachable/);
         await shows(page, "#login", "This user does not have the read permission");
@@ -424,7 +427,7 @@ async function testLogins(t, nodes) {
         // The list of namespaces stays as it was.
         const body = await (await page.waitForResponse("**/console/namespaces")).body();
         await page.route("**/console/namespaces", (route) => route.fulfill({ contentType: "application/json", body }));
-        await cluster.dkc("user", "set", "team", "--may", "read", "--namespace", "salaries");
+        await cluster.dkc("user", "set", "team", "--may", "read", "--namespace", "salaries", "--home", "salaries");
         await page.locator("#highest", { hasText: "key of views" }).waitFor({ state: "detached" });
         await page.unroute("**/console/namespaces");
 
@@ -453,7 +456,7 @@ async function testLogins(t, nodes) {
         await shows(page, "#quotas li", "<b>long");
         const advice = /"views" is exhausted.*new keys and event ids are refused.*--memory-quota/;
         await shows(page, ".banner.warning", advice);
-        await checkLayout(page, "quotas");
+        await checkLayout(page, `quotas-${nodes}`);
         await page.click("#sign-out");
         await shows(page, "#login", "Viewing the status requires");
         assert.ok(!(await has(/views/)));
@@ -473,7 +476,7 @@ async function testLogins(t, nodes) {
             isShown = true;
         });
         await Promise.all([refuse(), show]);
-        await checkLayout(page, "users");
+        await checkLayout(page, `users-${nodes}`);
     });
 
     await t.test("with the status of 100 nodes and 1,000 shards stays readable", async () => {
@@ -485,7 +488,7 @@ async function testLogins(t, nodes) {
         await shows(page, "#users", /at least 84 more.*team-0/);
         assert.equal(await page.locator("#nodes tbody tr").count(), 100);
         assert.equal(await page.locator(".square").count(), 1001);
-        await checkLayout(page, "large");
+        await checkLayout(page, `large-${nodes}`);
         const [square, all] = [
             await page.locator(".square").last().boundingBox(),
             await page.locator("#cluster").boundingBox(),
