@@ -235,10 +235,11 @@ fn one_store_stays_within_256_mib() {
     stays_within(256, 1);
 }
 
+/// Four stores need 240 MiB beside the counters, and those get at least a quarter. With less, the server warns.
 #[test]
 #[ignore = "it fills two servers, and sends some 700 MB"]
-fn four_stores_stay_within_256_mib() {
-    stays_within(256, 4);
+fn four_stores_stay_within_328_mib() {
+    stays_within(328, 4);
 }
 
 #[test]
