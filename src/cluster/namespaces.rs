@@ -10,7 +10,7 @@
 //! So nobody sees the namespace empty while a shard still has its keys. A dropped namespace keeps its name until then.
 
 mod calendars;
-mod closing;
+pub(crate) mod closing;
 mod companions;
 mod differences;
 

@@ -7,7 +7,7 @@ use crate::cluster::codec::{DecodeError, Encode, Reader, encode_structs};
 use crate::cluster::state::ChangeError;
 use crate::mutant::mutant;
 use crate::types::calendar::{NamespaceInfo, show_utc};
-use crate::types::closing::{Closing, ClosingChange, PendingClosing, reopened_meanwhile};
+use crate::types::closing::{Closing, ClosingChange, PendingClosing};
 use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
 use crate::types::namespace::{Namespace, Periods};
 
@@ -127,6 +127,11 @@ fn check_not_reopened(NamespaceInfo { namespace, .. }: &NamespaceInfo, after: Re
         return Ok(());
     }
     refused(reopened_meanwhile(&namespace.name))
+}
+
+/// Why a closing of the namespace with this name has failed.
+pub(crate) fn reopened_meanwhile(name: &str) -> String {
+    format!("namespace {name:?} was reopened or cleared meanwhile; check it, and close it again")
 }
 
 /// The pending closing of a namespace after another one has begun.

@@ -51,11 +51,6 @@ pub enum ClosingChange {
     ReopenAll,
 }
 
-/// Why a closing of the namespace with this name has failed.
-pub(crate) fn reopened_meanwhile(name: &str) -> String {
-    format!("namespace {name:?} was reopened or cleared meanwhile; check it, and close it again")
-}
-
 impl ClosingChange {
     /// The time through which it closes periods. `None` if it reopens them.
     #[must_use]

@@ -11,11 +11,11 @@
 use std::sync::Arc;
 
 use crate::cluster::namespaces::Namespaces;
+use crate::cluster::namespaces::closing::reopened_meanwhile;
 use crate::gateway::routing::PartSender;
 use crate::mutant::mutant;
 use crate::store::part::{PartBody, PartResult};
 use crate::types::calendar::show_utc;
-use crate::types::closing::reopened_meanwhile;
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, UnixSeconds};
