@@ -42,21 +42,17 @@ fn median(source: &Source) -> &'static str {
 }
 
 /// The sources of a row of the README's table, column by column.
-fn sources_of(workload: &str) -> [Option<Source>; 4] {
+fn sources_of(workload: &str) -> [Source; 4] {
     const ONE_NODE: &str = "One node compared with Redis and Valkey";
     const THREE_NODES: &str = "Three nodes compared with Redis and Valkey";
     let compared = |heading, load| {
         [("rate", "dkc"), ("rate", "ratio to Redis"), ("p99", "dkc"), ("p99", "ratio to Redis")]
-            .map(|(figure, column)| Some((heading, vec![load, figure], column)))
-    };
-    let callers = |servers| {
-        let source = |column| ("Many callers of one client", vec![servers], column);
-        [Some(source("events per second")), None, Some(source("p99")), None]
+            .map(|(figure, column)| (heading, vec![load, figure], column))
     };
     let event_ids = || {
         let (dkc, ratio) = ("dkc, Rust client", "ratio of the Rust client to Redis with one call per batch");
         [(dkc, "events per second"), (ratio, "events per second"), (dkc, "p99 of a batch"), (ratio, "p99 of a batch")]
-            .map(|(row, column)| Some(("Event ids", vec![row], column)))
+            .map(|(row, column)| ("Event ids", vec![row], column))
     };
 
     match workload {
@@ -67,12 +63,8 @@ fn sources_of(workload: &str) -> [Option<Source>; 4] {
         "top ten, 50 connections" => compared(ONE_NODE, "top ten (`ZREVRANGE` on all three), 50 connections"),
         "increments with event ids, in batches" => event_ids(),
         "reserve and settle over four keys, 100 connections" => {
-            let source = |column| Some(("Linked calls", vec!["100 connections with one call each"], column));
+            let source = |column| ("Linked calls", vec!["100 connections with one call each"], column);
             ["reserved and settled per second", "ratio to Redis", "p99", "p99 / Redis"].map(source)
-        }
-        "one node: increments with event ids, 500 callers of one C client" => callers("one node with one store"),
-        "three nodes, four stores each, TLS: the same 500 callers" => {
-            callers("three nodes with four stores each, over TLS")
         }
         "three nodes, not routed: batches of 1,024" => {
             compared(THREE_NODES, "batches of 1,024, 8 connections with one batch in flight on each")
@@ -87,7 +79,7 @@ fn each_figure_in_the_table_of_the_readme_equals_its_source_on_the_benchmark_pag
     let rows = table(section(README, "Speed"));
     assert!(rows.len() > 1, "the section on speed has no table");
     for row in &rows[1..] {
-        let expected = sources_of(row[0]).map(|source| source.as_ref().map_or("", median));
+        let expected = sources_of(row[0]).map(|source| median(&source));
         assert_eq!(row[1..], expected, "{}", row[0]);
     }
 }
