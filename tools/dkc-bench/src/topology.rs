@@ -5,25 +5,29 @@ use dkc::client::blocking::Survey;
 use dkc::types::ids::NodeNumber;
 use dkc::types::plural::counted;
 use dkc::wire::client::Welcome;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
 /// A cluster at the start of a run.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Topology {
-    pub(crate) nodes: usize,
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Topology<N = usize> {
+    pub(crate) nodes: N,
     /// Of all nodes together.
-    pub(crate) stores: usize,
-    pub(crate) shards: usize,
-    pub(crate) replication_factor: Option<usize>,
+    pub(crate) stores: N,
+    pub(crate) shards: N,
+    pub(crate) replication_factor: Option<N>,
     /// Whether the connections of the load use TLS.
+    #[serde(rename = "tls")]
     pub(crate) is_tls: bool,
     /// The nodes and stores that have a connection of the load.
-    pub(crate) connected_nodes: usize,
-    pub(crate) connected_stores: usize,
+    pub(crate) connected_nodes: N,
+    pub(crate) connected_stores: N,
     /// The shards whose keys the load may send.
+    #[serde(skip_deserializing)]
     pub(crate) loaded_shards: usize,
     /// With `--route`: the stores that lead a shard.
+    #[serde(skip)]
     pub(crate) leading_stores: Option<usize>,
 }
 
@@ -64,7 +68,9 @@ impl Topology {
         }
         warnings
     }
+}
 
+impl<N: Copy + Display> Topology<N> {
     /// One line.
     pub(crate) fn text(&self) -> String {
         let factor = self.replication_factor.map_or_else(|| "unknown".to_owned(), |factor| factor.to_string());
@@ -77,19 +83,6 @@ impl Topology {
             counted(self.connected_stores, "store"),
             counted(self.connected_nodes, "node"),
         )
-    }
-
-    pub(crate) fn json(&self) -> Value {
-        json!({
-            "nodes": self.nodes,
-            "stores": self.stores,
-            "shards": self.shards,
-            "replication_factor": self.replication_factor,
-            "tls": self.is_tls,
-            "connected_nodes": self.connected_nodes,
-            "connected_stores": self.connected_stores,
-            "loaded_shards": self.loaded_shards,
-        })
     }
 }
 

@@ -25,6 +25,7 @@ use anyhow::{Context, ensure};
 use dkc::client::blocking::Connection;
 use dkc::types::plural::counted;
 use rustix::thread::{CpuSet, sched_getaffinity};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::fs;
 use std::sync::Arc;
@@ -100,40 +101,67 @@ impl Control {
         Ratio::new(name.to_owned(), pairs.map(|(one, other)| one / other.max(1.0)).collect())
     }
 
-    /// The turns from which the ratio to the `other` side is computed.
-    fn compared_turns(&self, other: Side) -> impl Iterator<Item = Turn> {
-        self.rounds.iter().flat_map(move |round| [Side::OneServer, other].map(|side| round[side as usize]))
+    /// What has limited the turns of the one server or of the `other` side, which distorts their ratio.
+    pub(super) fn limits(&self, other: Side) -> Limits<u64> {
+        let turns = || self.rounds.iter().flat_map(|round| [Side::OneServer, other].map(|side| round[side as usize]));
+        Limits {
+            overloaded: turns().map(|turn| turn.throughput.overloaded).sum(),
+            generator_was_limit: turns().any(|turn| turn.was_generator_the_limit),
+        }
     }
 
-    /// The keys that were refused with `Overloaded` by the one server or by the `other` side.
-    pub(super) fn overloaded(&self, other: Side) -> u64 {
-        self.compared_turns(other).map(|turn| turn.throughput.overloaded).sum()
+    pub(super) fn saved(&self) -> SavedControl {
+        let rates = |side| Rates { per_second: self.median_rate(side), rounds: self.rates(side) };
+        let speed_up = self.speed_up().map(|ratio| SpeedUp { ratio, limits: self.limits(Side::OneStore) });
+        let one_store = speed_up.is_some().then(|| rates(Side::OneStore));
+        SavedControl {
+            one_server: rates(Side::OneServer),
+            separate_servers: rates(Side::SeparateServers),
+            ratio: self.ratio(),
+            limits: self.limits(Side::SeparateServers),
+            speed_up,
+            unread: json!({ "one_store": one_store, "log_state": self.log_state.name() }),
+        }
     }
+}
 
-    /// Whether the generator limited a turn of the one server or of the `other` side, which distorts their ratio.
-    pub(super) fn was_generator_the_limit(&self, other: Side) -> bool {
-        self.compared_turns(other).any(|turn| turn.was_generator_the_limit)
-    }
+/// A control in a result file.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct SavedControl<N: Default = u64> {
+    pub(crate) one_server: Rates,
+    pub(crate) separate_servers: Rates,
+    pub(crate) ratio: Ratio,
+    /// Those of the `ratio`.
+    #[serde(flatten)]
+    pub(crate) limits: Limits<N>,
+    /// Over a single store, in the same rounds. Older files lack it.
+    pub(crate) speed_up: Option<SpeedUp<N>>,
+    #[serde(flatten, skip_deserializing)]
+    unread: Value,
+}
 
-    pub(super) fn json(&self) -> Value {
-        let side = |side| json!({ "per_second": self.median_rate(side), "rounds": self.rates(side) });
-        let speed_up = self.speed_up().map(|ratio| {
-            let mut json = ratio.json();
-            json["overloaded"] = self.overloaded(Side::OneStore).into();
-            json["generator_was_limit"] = self.was_generator_the_limit(Side::OneStore).into();
-            json
-        });
-        json!({
-            "one_server": side(Side::OneServer),
-            "separate_servers": side(Side::SeparateServers),
-            "ratio": self.ratio().json(),
-            "one_store": speed_up.is_some().then(|| side(Side::OneStore)),
-            "speed_up": speed_up,
-            "overloaded": self.overloaded(Side::SeparateServers),
-            "generator_was_limit": self.was_generator_the_limit(Side::SeparateServers),
-            "log_state": self.log_state.name(),
-        })
-    }
+/// The keys per second of one side: the median, and each round.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Rates {
+    pub(crate) per_second: f64,
+    pub(crate) rounds: Vec<f64>,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(crate) struct SpeedUp<N: Default> {
+    #[serde(flatten)]
+    pub(crate) ratio: Ratio,
+    #[serde(flatten)]
+    pub(crate) limits: Limits<N>,
+}
+
+/// What has limited the loads from which a figure is computed. Older files do not say.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Limits<N: Default> {
+    /// Keys that were refused with `Overloaded`.
+    pub(crate) overloaded: N,
+    pub(crate) generator_was_limit: bool,
 }
 
 /// Starts the sides, and compares them under each routed load.
@@ -252,7 +280,7 @@ pub(super) mod tests {
 
     #[test]
     fn the_sides_alternate_in_going_first_and_the_ratio_is_taken_within_rounds() {
-        let json = control(&[10.0, 20.0, 40.0, 30.0, 90.0, 30.0], false).json();
+        let json = json!(control(&[10.0, 20.0, 40.0, 30.0, 90.0, 30.0], false).saved());
         assert_eq!(json["one_server"], json!({ "per_second": 30.0, "rounds": [10.0, 30.0, 90.0] }));
         assert_eq!(json["separate_servers"], json!({ "per_second": 30.0, "rounds": [20.0, 40.0, 30.0] }));
         assert_eq!(["median", "min", "max"].map(|at| json["ratio"][at].clone()), [0.75, 0.5, 3.0]);
@@ -261,10 +289,10 @@ pub(super) mod tests {
 
     #[test]
     fn the_speed_up_is_taken_within_the_same_rounds() {
-        let json = control_of(&SIDES, &[20.0, 20.0, 10.0, 40.0, 60.0, 60.0, 30.0, 30.0, 30.0], false).json();
+        let json = json!(control_of(&SIDES, &[20.0, 20.0, 10.0, 40.0, 60.0, 60.0, 30.0, 30.0, 30.0], false).saved());
         assert_eq!(json["one_store"]["rounds"], json!([10.0, 40.0, 30.0]));
         assert_eq!(["median", "min", "max"].map(|at| json["speed_up"][at].clone()), [1.5, 1.0, 2.0]);
-        assert!(control(&[5.0, 5.0], false).json()["speed_up"].is_null());
+        assert!(json!(control(&[5.0, 5.0], false).saved())["speed_up"].is_null());
     }
 
     #[test]
@@ -272,7 +300,7 @@ pub(super) mod tests {
         for (side, expected) in SIDES.into_iter().zip([[true, true], [true, false], [false, true]]) {
             let mut control = control_limited_in(side);
             control.rounds[0][side as usize].throughput.overloaded = 1;
-            let json = control.json();
+            let json = json!(control.saved());
             let figures = [&json, &json["speed_up"]];
             assert_eq!(figures.map(|figure| figure["generator_was_limit"].clone()), expected, "{side:?}");
             assert_eq!(figures.map(|figure| figure["overloaded"].clone()), expected.map(u64::from), "{side:?}");

@@ -9,7 +9,7 @@
 //! only its keys. The other loads have fixed numbers of connections, and most of their requests are forwarded.
 //! The [`control`] tells whether the server or the machine limits that speed-up.
 
-mod control;
+pub(crate) mod control;
 mod setup;
 mod usage;
 
@@ -23,12 +23,13 @@ use crate::run;
 use crate::steady_state::{LogState, Logs, warm_up};
 use crate::topology::Topology;
 use anyhow::Context;
-use control::{Control, Side};
+use control::{Control, Limits, SavedControl, Side};
 use dkc::client::blocking::Connection;
 use dkc::types::limits::SHARDS_MAX;
 use dkc::types::plural::counted;
 use dkc::wire::client::Status;
 use indicatif::HumanCount;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use setup::{CONNECT_MAX, LOADS, ROUTED_LOADS, Throughput, loads, operation_of, options_of, plan_of, routed_loads};
 use std::collections::BTreeSet;
@@ -159,16 +160,16 @@ pub(crate) fn execute(args: &ClustersArgs) -> anyhow::Result<bool> {
             environment = environment.with_server(Some(&status));
         }
     }
-    let clusters: Value = results.clusters.iter().map(|cluster| json_of(&results, cluster)).collect();
+    let clusters: Vec<_> = results.clusters.iter().map(|cluster| saved(&results, cluster)).collect();
     let json = json!({
-        "environment": environment.json(),
+        "environment": environment,
         "log_state": results.log_state().name(),
         "nodes": args.nodes,
         "clusters": clusters,
     });
     args.output.write(&json, |out| {
         text(out, args, &results)?;
-        environment.busy().iter().try_for_each(|warning| writeln!(out, "\n{warning}"))
+        environment.busy.iter().try_for_each(|warning| writeln!(out, "\n{warning}"))
     })?;
     Ok(true)
 }
@@ -364,8 +365,8 @@ fn text_of_control(out: &mut impl Write, results: &Results, rounds: u32) -> io::
 
 /// The median of a control's `ratio` to the `other` side, with a mark if one of their turns was limited.
 fn marked_median(control: &Control, other: Side, ratio: &Ratio) -> String {
-    let limit = mark_of_limit(control.overloaded(other), control.was_generator_the_limit(other));
-    format!("{limit}{:.2}", ratio.median)
+    let limits = control.limits(other);
+    format!("{}{:.2}", mark_of_limit(limits.overloaded, limits.generator_was_limit), ratio.median)
 }
 
 fn range_of(ratio: &Ratio) -> String {
@@ -397,40 +398,76 @@ fn row(
     writeln!(out)
 }
 
-fn json_of(results: &Results, cluster: &ClusterResults) -> Value {
-    let load = |(position, load): (usize, &LoadResults)| {
-        json!({
-            "name": load.name,
+/// A cluster in a result file. Older files have only its shards and its loads, and measured nodes with one store.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct SavedCluster<N: Default = u64> {
+    /// Of each node.
+    pub(crate) stores: Option<N>,
+    pub(crate) shards: N,
+    pub(crate) shards_asked: Option<N>,
+    pub(crate) replication_factor: Option<N>,
+    /// Its stores, relative to the cluster with the fewest.
+    pub(crate) ideal_speed_up: Option<f64>,
+    /// Whether the stores of all nodes and the generator's threads outnumber the cores.
+    #[serde(default)]
+    pub(crate) lacks_cores: bool,
+    pub(crate) loads: Vec<SavedLoad<N>>,
+    #[serde(flatten, skip_deserializing)]
+    unread: Value,
+}
+
+/// Older files lack the optional fields.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct SavedLoad<N: Default> {
+    pub(crate) name: String,
+    pub(crate) connections: Option<N>,
+    pub(crate) per_second: f64,
+    pub(crate) p99_micros: f64,
+    /// The rate of a routed load, relative to the cluster with the fewest stores.
+    pub(crate) speed_up: Option<f64>,
+    #[serde(flatten)]
+    pub(crate) limits: Limits<N>,
+    pub(crate) steal_percent: Option<f64>,
+    pub(crate) stores_busy_percent: Option<f64>,
+    pub(crate) log_bytes_per_second: Option<f64>,
+    pub(crate) probable_limit: Option<String>,
+    pub(crate) control: Option<SavedControl<N>>,
+    #[serde(flatten, skip_deserializing)]
+    unread: Value,
+}
+
+fn saved(results: &Results, cluster: &ClusterResults) -> SavedCluster {
+    let load = |(position, load): (usize, &LoadResults)| SavedLoad {
+        name: load.name.to_owned(),
+        connections: Some(load.connections as u64),
+        per_second: load.rate,
+        p99_micros: load.p99_micros,
+        speed_up: results.speed_up(cluster, position),
+        limits: Limits { overloaded: load.overloaded, generator_was_limit: load.was_generator_the_limit },
+        steal_percent: load.steal_percent,
+        stores_busy_percent: load.usage.busy_percent,
+        log_bytes_per_second: Some(load.usage.log_bytes_per_second),
+        probable_limit: results.limit(cluster, position).map(|limit| limit.name().to_owned()),
+        control: load.control.as_ref().map(Control::saved),
+        unread: json!({
             "arguments": load.arguments,
-            "per_second": load.rate,
             "p50_micros": load.p50_micros,
-            "p99_micros": load.p99_micros,
-            "speed_up": results.speed_up(cluster, position),
             "connected_stores": load.topology.connected_stores,
-            "overloaded": load.overloaded,
-            "generator_was_limit": load.was_generator_the_limit,
-            "steal_percent": load.steal_percent,
-            "connections": load.connections,
-            "stores_busy_percent": load.usage.busy_percent,
             "stores_cpu_wait_percent": load.usage.cpu_wait_percent,
             "log_writing_percent": load.usage.log_writing_percent,
-            "log_bytes_per_second": load.usage.log_bytes_per_second,
             "log_state": load.log_state.name(),
-            "probable_limit": results.limit(cluster, position).map(Limit::name),
-            "control": load.control.as_ref().map(Control::json),
-        })
+        }),
     };
-    json!({
-        "stores": cluster.shape.stores,
-        "shards": cluster.shards,
-        "shards_asked": cluster.shape.shards,
-        "replication_factor": cluster.loads.first().and_then(|load| load.topology.replication_factor),
-        "idle_percent": cluster.idle,
-        "ideal_speed_up": results.ideal_speed_up(cluster),
-        "threads": cluster.threads,
-        "lacks_cores": results.lacks_cores(cluster),
-        "loads": cluster.loads.iter().enumerate().map(load).collect::<Value>(),
-    })
+    SavedCluster {
+        stores: Some(cluster.shape.stores.into()),
+        shards: cluster.shards.into(),
+        shards_asked: cluster.shape.shards.map(u64::from),
+        replication_factor: cluster.loads.first().and_then(|load| Some(load.topology.replication_factor? as u64)),
+        ideal_speed_up: Some(results.ideal_speed_up(cluster)),
+        lacks_cores: results.lacks_cores(cluster),
+        loads: cluster.loads.iter().enumerate().map(load).collect(),
+        unread: json!({ "idle_percent": cluster.idle, "threads": cluster.threads }),
+    }
 }
 
 #[cfg(test)]
@@ -489,7 +526,7 @@ pub(crate) mod tests {
     }
 
     fn json_of_all(results: &Results) -> Value {
-        let clusters: Value = results.clusters.iter().map(|cluster| json_of(results, cluster)).collect();
+        let clusters: Vec<_> = results.clusters.iter().map(|cluster| saved(results, cluster)).collect();
         json!({ "nodes": 1, "clusters": clusters })
     }
 

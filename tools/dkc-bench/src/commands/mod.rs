@@ -17,7 +17,8 @@ use anyhow::Context;
 use cases::{Case, Step};
 use clap::{ValueEnum, value_parser};
 use indicatif::HumanCount;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use server::Server;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -74,19 +75,21 @@ pub(crate) struct CommandsArgs {
 }
 
 /// The result of a case.
-struct Row {
-    name: String,
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Row {
+    pub(crate) name: String,
     /// dkc, and then Redis if it is installed.
-    contestants: Vec<Contestant>,
+    pub(crate) contestants: Vec<Contestant>,
     /// dkc's CPU time divided by that of Redis.
     ratio: Option<Ratio>,
 }
 
 /// The medians of a step on one server.
-struct Contestant {
-    name: String,
-    cpu_micros: f64,
-    elapsed_micros: f64,
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Contestant {
+    pub(crate) name: String,
+    pub(crate) cpu_micros: f64,
+    pub(crate) elapsed_micros: f64,
 }
 
 /// Measures and reports. Returns whether every case had correct replies.
@@ -120,9 +123,7 @@ pub(crate) fn execute(args: &CommandsArgs) -> anyhow::Result<bool> {
     let status = clusters.values_mut().find_map(|dkc| dkc.client.as_mut()?.status().ok());
     let environment = environment.with_server(status.as_ref());
     let peer = redis.as_ref().map(|redis| redis.name.as_str());
-    let cases: Value = rows.iter().map(json_of).collect();
-    let json =
-        json!({ "environment": environment.json(), "keys": args.keys, "nodes": args.nodes, "command_cases": cases });
+    let json = json!({ "environment": environment, "keys": args.keys, "nodes": args.nodes, "command_cases": rows });
     args.output.write(&json, |out| {
         environment.text(out)?;
         text(out, args.keys, peer, &rows)
@@ -202,10 +203,4 @@ fn text(out: &mut impl Write, keys: u64, peer: Option<&str>, rows: &[Row]) -> io
         writeln!(out)?;
     }
     Ok(())
-}
-
-fn json_of(row: &Row) -> Value {
-    let contestant = |Contestant { name, cpu_micros, elapsed_micros }: &Contestant| json!({ "name": name, "cpu_micros": cpu_micros, "elapsed_micros": elapsed_micros });
-    let contestants: Value = row.contestants.iter().map(contestant).collect();
-    json!({ "name": row.name, "contestants": contestants, "ratio": row.ratio.as_ref().map(Ratio::json) })
 }

@@ -14,7 +14,7 @@ mod library;
 pub(crate) mod pipeline;
 pub(crate) mod redis;
 mod replicas;
-mod summary;
+pub(crate) mod summary;
 
 use crate::args::{CompareArgs, Load, options_for};
 use crate::control;

@@ -10,20 +10,25 @@ use crate::results::steal::Steal;
 use crate::steady_state::LogState;
 use hdrhistogram::Histogram;
 use indicatif::HumanCount;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::time::Duration;
 
 /// The result of one slice.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 pub(crate) struct Sample {
     /// Increments, top requests, writes or round trips per second.
-    per_second: f64,
+    pub(crate) per_second: f64,
     /// Latencies of a request, in microseconds.
+    #[serde(rename = "p50_micros")]
     p50: f64,
-    p99: f64,
+    #[serde(rename = "p99_micros")]
+    pub(crate) p99: f64,
+    #[serde(rename = "p99.9_micros")]
     p999: f64,
     /// Processor time that the server used for a request, in microseconds, if that is known.
+    #[serde(rename = "processor_micros")]
     processor: Option<f64>,
 }
 
@@ -60,6 +65,13 @@ impl Table {
     /// The median of one figure of a contestant.
     fn median(&self, who: Contestant, figure: fn(&Sample) -> f64) -> f64 {
         median(self.samples(who).unwrap_or_default().iter().map(figure).collect())
+    }
+
+    /// The medians of all its figures.
+    fn medians(&self, who: Contestant) -> Sample {
+        let of = |figure| self.median(who, figure);
+        let (p50, p99, p999) = (of(|sample| sample.p50), of(|sample| sample.p99), of(|sample| sample.p999));
+        Sample { per_second: of(|sample| sample.per_second), p50, p99, p999, processor: self.processor(who) }
     }
 
     /// The median of the processor time of a request, if it is known.
@@ -222,17 +234,16 @@ impl Report<'_> {
                 "per second", "p50 µs", "p99 µs", "p99.9 µs", "CPU µs"
             )?;
             for &(who, _) in &table.rows {
-                let rate = HumanCount(table.median(who, |sample| sample.per_second).round() as u64).to_string();
-                let (p50, p99) = (table.median(who, |sample| sample.p50), table.median(who, |sample| sample.p99));
-                let p999 = table.median(who, |sample| sample.p999);
-                let processor = table.processor(who).map_or_else(String::new, |micros| format!(" {micros:>10.1}"));
+                let Sample { per_second, p50, p99, p999, processor } = table.medians(who);
+                let rate = HumanCount(per_second.round() as u64).to_string();
+                let processor = processor.map_or_else(String::new, |micros| format!(" {micros:>10.1}"));
                 writeln!(out, "  {:<38} {rate:>14} {p50:>10.1} {p99:>10.1} {p999:>10.1}{processor}", who.name())?;
             }
             for Ratio { name, median, min, max } in table.ratios(&self.fair_peers()) {
                 writeln!(out, "  {name:<38} {median:>14.2}   ({min:.2} to {max:.2})")?;
             }
         }
-        if let Some(warning) = self.environment.busy() {
+        if let Some(warning) = &self.environment.busy {
             writeln!(out, "\n{warning}")?;
         }
         for reason in self.peers.iter().filter_map(|(_, settings)| settings.unfair()) {
@@ -244,63 +255,73 @@ impl Report<'_> {
     /// The same as JSON, with every slice.
     pub(crate) fn json(&self) -> Value {
         json!({
-            "environment": self.environment.json(),
-            "redis": self.peer_json(Contestant::Redis),
-            "valkey": self.peer_json(Contestant::Valkey),
+            "environment": self.environment,
+            "redis": self.saved_peer(Contestant::Redis),
+            "valkey": self.saved_peer(Contestant::Valkey),
             "durable_write_direct": self.is_direct,
             "rounds": self.rounds,
             "slice_seconds": self.slice.as_secs_f64(),
             "values": self.has_values,
             "log_state": self.log_state.name(),
-            "steal": self.steal.map(Steal::json),
-            "loads": self.summary.tables.iter().map(|table| self.table_json(table)).collect::<Value>(),
+            "steal": self.steal,
+            "loads": self.summary.tables.iter().map(|table| self.saved_table(table)).collect::<Vec<_>>(),
         })
     }
 
-    fn peer_json(&self, peer: Contestant) -> Option<Value> {
+    fn saved_peer(&self, peer: Contestant) -> Option<SavedPeer> {
         let (_, settings) = self.peers.iter().find(|(who, _)| *who == peer)?;
-        Some(json!({
-            "product": settings.product,
-            "version": settings.version,
-            "appendonly": settings.appendonly,
-            "appendfsync": settings.appendfsync,
-            "waits_for_replicas": self.waits_for_replicas,
-            "fair": settings.unfair().is_none(),
-            "unfair_because": settings.unfair(),
-        }))
-    }
-
-    fn table_json(&self, table: &Table) -> Value {
-        let sample = |sample: &Sample| {
-            json!({
-                "per_second": sample.per_second,
-                "p50_micros": sample.p50,
-                "p99_micros": sample.p99,
-                "p99.9_micros": sample.p999,
-                "processor_micros": sample.processor,
-            })
-        };
-        let contestant = |(who, samples): &(Contestant, Vec<Sample>)| {
-            json!({
-                "name": who.name(),
-                "per_second": table.median(*who, |sample| sample.per_second),
-                "p50_micros": table.median(*who, |sample| sample.p50),
-                "p99_micros": table.median(*who, |sample| sample.p99),
-                "p99.9_micros": table.median(*who, |sample| sample.p999),
-                "processor_micros": table.processor(*who),
-                "slices": samples.iter().map(sample).collect::<Value>(),
-            })
-        };
-        let (connections, depth, batch) = table.shape;
-        json!({
-            "load": table.load.name(),
-            "connections": connections,
-            "depth": depth,
-            "batch": batch,
-            "contestants": table.rows.iter().map(contestant).collect::<Value>(),
-            "ratios": table.ratios(&self.fair_peers()).iter().map(Ratio::json).collect::<Value>(),
+        Some(SavedPeer {
+            product: Some(settings.product.to_owned()),
+            version: settings.version.clone(),
+            appendonly: settings.appendonly.clone(),
+            appendfsync: settings.appendfsync.clone(),
+            waits_for_replicas: Some(self.waits_for_replicas),
+            fair: settings.unfair().is_none(),
+            unfair_because: settings.unfair(),
         })
     }
+
+    fn saved_table(&self, table: &Table) -> SavedTable {
+        let contestant = |(who, slices): &(Contestant, Vec<Sample>)| SavedContestant {
+            name: who.name().to_owned(),
+            medians: table.medians(*who),
+            slices: slices.clone(),
+        };
+        let (load, (connections, depth, batch)) = (Some(table.load.name().to_owned()), table.shape);
+        let contestants = table.rows.iter().map(contestant).collect();
+        SavedTable { load, connections, depth, batch, contestants, ratios: table.ratios(&self.fair_peers()) }
+    }
+}
+
+/// Redis or Valkey in a result file. Older files lack the product and the replicas.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct SavedPeer {
+    pub(crate) product: Option<String>,
+    pub(crate) version: String,
+    pub(crate) appendonly: String,
+    pub(crate) appendfsync: String,
+    waits_for_replicas: Option<bool>,
+    pub(crate) fair: bool,
+    pub(crate) unfair_because: Option<String>,
+}
+
+/// A load in a result file. Older files lack its name.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct SavedTable<N = usize, R = f64> {
+    pub(crate) load: Option<String>,
+    pub(crate) connections: N,
+    depth: N,
+    pub(crate) batch: N,
+    pub(crate) contestants: Vec<SavedContestant>,
+    pub(crate) ratios: Vec<Ratio<R>>,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(crate) struct SavedContestant {
+    pub(crate) name: String,
+    #[serde(flatten)]
+    pub(crate) medians: Sample,
+    pub(crate) slices: Vec<Sample>,
 }
 
 #[cfg(test)]

@@ -19,7 +19,8 @@ use dkc::types::limits::{EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX};
 use dkc::types::prng::mix;
 use dkc::wire::client::Status;
 use indicatif::HumanCount;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use server::{Contestant, Server};
 use std::io::{self, Write};
 use std::ops::Range;
@@ -131,24 +132,34 @@ struct Event {
 }
 
 /// The results of one contestant.
-struct Row {
-    name: String,
-    per_second: f64,
-    /// The p50 and p99 latency of a batch.
-    latency_micros: [f64; 2],
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Row {
+    pub(crate) name: String,
+    pub(crate) per_second: f64,
+    /// The latency of a batch.
+    #[serde(skip_deserializing)]
+    p50_micros: f64,
+    #[serde(skip_deserializing)]
+    p99_micros: f64,
     /// The server's processor time for each event.
+    #[serde(rename = "cpu_micros_per_event", skip_deserializing)]
     cpu_micros: f64,
     /// The growth of the memory for each id or hold: as the server counts it, and resident.
-    bytes_per_id: [f64; 2],
+    pub(crate) counted_bytes_per_id: f64,
+    resident_bytes_per_id: f64,
     /// From the end of the load until no id was left.
-    expired_after: Option<Duration>,
+    expired_after_seconds: Option<f64>,
 }
 
 /// The results for one number of keys.
-struct Case {
-    keys: u64,
-    rows: Vec<Row>,
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Case {
+    pub(crate) keys: u64,
+    #[serde(rename = "contestants")]
+    pub(crate) rows: Vec<Row>,
+    #[serde(skip)]
     status: Option<Status>,
+    #[serde(skip)]
     log_state: Option<LogState>,
 }
 
@@ -161,17 +172,16 @@ pub(crate) fn execute(args: &EventsArgs) -> anyhow::Result<()> {
     let cases = args.keys.iter().map(|keys| measure(args, contestants, args.events.min(*keys)));
     let cases = cases.collect::<anyhow::Result<Vec<Case>>>()?;
     let environment = Environment::new(cases.iter().find_map(|case| case.status.as_ref()));
-    let event_cases: Value = cases.iter().map(json_of).collect();
     let log_state = cases.iter().filter_map(|case| case.log_state).min();
     let json = json!({
-        "environment": environment.json(),
+        "environment": environment,
         "log_state": log_state.map(LogState::name),
         "events": args.events,
         "holds": args.holds,
         "linked": args.linked,
         "callers": args.callers,
         "batch": args.batch,
-        "event_cases": event_cases,
+        "event_cases": cases,
     });
     args.output.write(&json, |out| {
         environment.text(out)?;
@@ -212,18 +222,24 @@ fn measure(args: &EventsArgs, contestants: &[Contestant], keys: u64) -> anyhow::
             turns(args, args.events..2 * args.events, keys).try_for_each(|turn| server.send(Step::Reserve, &turn))?;
         }
         let after = server.memory_bytes()?;
-        let bytes_per_id = [0, 1].map(|kind| after[kind].saturating_sub(before[kind]) as f64 / args.events as f64);
+        let bytes_per_id = |kind: usize| after[kind].saturating_sub(before[kind]) as f64 / args.events as f64;
         verify(server, args, keys).with_context(|| name.clone())?;
 
-        let per_second = args.events as f64 / time.as_secs_f64();
-        let latency_micros = [50.0, 99.0].map(|percent| micros(latency.value_at_percentile(percent)));
-        let cpu_micros = cpu_time.as_secs_f64() * 1e6 / args.events as f64;
-        case.rows.push(Row { name, per_second, latency_micros, cpu_micros, bytes_per_id, expired_after: None });
+        case.rows.push(Row {
+            name,
+            per_second: args.events as f64 / time.as_secs_f64(),
+            p50_micros: micros(latency.value_at_percentile(50.0)),
+            p99_micros: micros(latency.value_at_percentile(99.0)),
+            cpu_micros: cpu_time.as_secs_f64() * 1e6 / args.events as f64,
+            counted_bytes_per_id: bytes_per_id(0),
+            resident_bytes_per_id: bytes_per_id(1),
+            expired_after_seconds: None,
+        });
         case.status = case.status.or(server.status()?);
     }
     if args.expire.is_some() {
         for ((server, ..), row) in runs.iter().zip(&mut case.rows) {
-            row.expired_after = server.await_expiry(loaded)?;
+            row.expired_after_seconds = server.await_expiry(loaded)?.map(|time| time.as_secs_f64());
         }
     }
     Ok(case)
@@ -277,35 +293,14 @@ fn text(out: &mut impl Write, args: &EventsArgs, case: &Case) -> io::Result<()> 
     let bytes = format!("bytes per {}", args.stored());
     write!(out, "  {:<38} {:>10} {bytes:>14} {:>9}", "", "events/s", "resident")?;
     writeln!(out, " {:>13} {:>13} {:>17}", "batch p50 µs", "batch p99 µs", "CPU µs per event")?;
-    for Row {
-        name,
-        per_second,
-        latency_micros: [p50, p99],
-        cpu_micros,
-        bytes_per_id: [counted, resident],
-        expired_after,
-    } in &case.rows
-    {
+    for row in &case.rows {
+        let Row { name, per_second, counted_bytes_per_id: counted, resident_bytes_per_id: resident, .. } = row;
         write!(out, "  {name:<38} {:>10} {counted:>14.1} {resident:>9.1}", HumanCount(*per_second as u64).to_string())?;
-        write!(out, " {p50:>13.0} {p99:>13.0} {cpu_micros:>17.2}")?;
-        expired_after.iter().try_for_each(|time| write!(out, "  0 ids left {} s after the load", time.as_secs()))?;
+        write!(out, " {:>13.0} {:>13.0} {:>17.2}", row.p50_micros, row.p99_micros, row.cpu_micros)?;
+        row.expired_after_seconds
+            .iter()
+            .try_for_each(|at| write!(out, "  0 ids left {} s after the load", at.floor()))?;
         writeln!(out)?;
     }
     Ok(())
-}
-
-fn json_of(case: &Case) -> Value {
-    let row = |row: &Row| {
-        json!({
-            "name": row.name,
-            "per_second": row.per_second,
-            "p50_micros": row.latency_micros[0],
-            "p99_micros": row.latency_micros[1],
-            "cpu_micros_per_event": row.cpu_micros,
-            "counted_bytes_per_id": row.bytes_per_id[0],
-            "resident_bytes_per_id": row.bytes_per_id[1],
-            "expired_after_seconds": row.expired_after.map(|time| time.as_secs_f64()),
-        })
-    };
-    json!({ "keys": case.keys, "contestants": case.rows.iter().map(row).collect::<Value>() })
 }

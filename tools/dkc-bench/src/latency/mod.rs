@@ -134,7 +134,7 @@ pub(crate) fn execute(args: &LatencyArgs) -> anyhow::Result<bool> {
     // The machine is described first, while its load average shows only other programs.
     let contestants = args.contestants()?;
     let environment = Environment::new(Some(&Server::start(args, &contestants[0], Load::None, 1)?.client().status()?));
-    environment.busy().iter().for_each(|warning| crate::warn(warning));
+    environment.busy.iter().for_each(|warning| crate::warn(warning));
 
     let mut cases = Vec::new();
     let mut log_states = Vec::new();
@@ -144,7 +144,7 @@ pub(crate) fn execute(args: &LatencyArgs) -> anyhow::Result<bool> {
     let log_state = log_states.into_iter().min();
 
     let json = json!({
-        "environment": environment.json(),
+        "environment": environment,
         "log_state": log_state.map(LogState::name),
         "shards": args.shards,
         "keys": args.keys,

@@ -79,7 +79,7 @@ impl Figures {
         let rounds: Vec<_> = above.iter().map(of_round).zip(below.iter().map(of_round)).collect();
         let median = |figure: &dyn Fn(&Figures) -> Option<f64>| {
             let ratios = rounds.iter().filter_map(|(above, below)| Some(figure(above)? / figure(below)?));
-            spread(ratios.collect()).map(|[_, median, _]| median)
+            spread(ratios.collect()).map(|spread| spread.median)
         };
         Figures {
             latencies: [0, 1].map(|command| [0, 1, 2].map(|at| median(&|figures| figures.latencies[command][at]))),

@@ -4,14 +4,15 @@
 use crate::plan::Plan;
 use crate::warn;
 use dkc::types::ids::NodeNumber;
+use serde::{Deserialize, Serialize};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
 /// The time from the first broken connection of a node until all its connections are back.
-#[derive(Clone, Debug)]
-pub(crate) struct Outage {
-    /// `None` if the address belongs to no store, like that of a load balancer.
-    pub(crate) node: Option<NodeNumber>,
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Outage<N = u32> {
+    /// Its number. `None` if the address belongs to no store, like that of a load balancer.
+    pub(crate) node: Option<N>,
     /// The address of the first broken connection, and why it broke.
     pub(crate) address: String,
     pub(crate) reason: String,
@@ -22,13 +23,14 @@ pub(crate) struct Outage {
     /// Why the last attempt to dial has failed.
     pub(crate) dial_error: Option<String>,
     /// Connections that are broken now.
+    #[serde(skip)]
     broken: usize,
 }
 
 impl Outage {
     /// The node and its address.
     pub(crate) fn place(&self) -> String {
-        place(self.node, &self.address)
+        place(self.node.map(NodeNumber), &self.address)
     }
 }
 
@@ -52,7 +54,7 @@ struct State {
 impl State {
     /// The outage of the node at an address, if it has not ended.
     fn open(&mut self, plan: &Plan, address: &str) -> Option<&mut Outage> {
-        let node = plan.node_at(address);
+        let node = plan.node_at(address).map(|node| node.0);
         let is_of_node = |outage: &Outage| outage.node == node && (node.is_some() || outage.address == address);
         self.list.iter_mut().rfind(|outage| outage.broken > 0 && is_of_node(outage))
     }
@@ -89,7 +91,7 @@ impl Outages {
             return;
         }
         let outage = Outage {
-            node: plan.node_at(address),
+            node: plan.node_at(address).map(|node| node.0),
             address: address.to_owned(),
             reason: reason.to_owned(),
             start_seconds: self.seconds(),

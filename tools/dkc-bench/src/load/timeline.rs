@@ -6,7 +6,7 @@
 use crate::load::tally::histogram;
 use dkc::types::error::ErrorCode;
 use hdrhistogram::Histogram;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 
 /// When a run has more intervals, their length doubles.
@@ -25,6 +25,28 @@ pub(crate) struct Interval {
     unknown: u64,
     latency: Histogram<u32>,
     latency_nanos_max: u64,
+}
+
+/// An interval in a result file.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct SavedInterval<N = u64> {
+    #[serde(rename = "start_seconds")]
+    pub(crate) start: f64,
+    pub(crate) seconds: f64,
+    pub(crate) requests: N,
+    keys: N,
+    /// Keys that a bound or a token bucket has refused. Older versions met neither, and do not record it.
+    #[serde(default)]
+    pub(crate) over_limit: N,
+    pub(crate) refused: N,
+    pub(crate) unknown: N,
+    /// Latencies in microseconds, if there was a reply.
+    #[serde(rename = "p50_micros")]
+    pub(crate) p50: Option<f64>,
+    #[serde(rename = "p99_micros")]
+    pub(crate) p99: Option<f64>,
+    #[serde(rename = "max_micros")]
+    pub(crate) max: Option<f64>,
 }
 
 impl Interval {
@@ -65,21 +87,12 @@ impl Interval {
     }
 
     /// The maximum is rounded as `run_latency` would, so the highest one equals that of the whole run.
-    fn json(&self, run_latency: &Histogram<u64>, start_seconds: f64, seconds: f64) -> Value {
+    fn saved(&self, run_latency: &Histogram<u64>, start: f64, seconds: f64) -> SavedInterval {
         let max = run_latency.highest_equivalent(self.latency_nanos_max);
         let micros = |nanos: u64| (self.requests > 0).then(|| nanos.min(max) as f64 / 1e3);
-        json!({
-            "start_seconds": start_seconds,
-            "seconds": seconds,
-            "requests": self.requests,
-            "keys": self.keys,
-            "over_limit": self.over_limit,
-            "refused": self.refused,
-            "unknown": self.unknown,
-            "p50_micros": micros(self.latency.value_at_percentile(50.0)),
-            "p99_micros": micros(self.latency.value_at_percentile(99.0)),
-            "max_micros": micros(max),
-        })
+        let Interval { requests, keys, over_limit, refused, unknown, .. } = *self;
+        let [p50, p99] = [50.0, 99.0].map(|percent| micros(self.latency.value_at_percentile(percent)));
+        SavedInterval { start, seconds, requests, keys, over_limit, refused, unknown, p50, p99, max: micros(max) }
     }
 }
 
@@ -133,16 +146,16 @@ impl Timeline {
 
     /// The intervals of a run whose last reply arrived after `elapsed`. The last replies arrive a moment after the
     /// planned end. An interval of their own would have a meaningless rate, so a short rest joins the interval before it.
-    pub(crate) fn json(&self, elapsed: Duration) -> Value {
+    pub(crate) fn saved(&self, elapsed: Duration) -> Vec<SavedInterval> {
         let length = (1u64 << self.doublings) as f64;
-        let Some(last) = self.intervals.len().checked_sub(1) else { return json!([]) };
+        let Some(last) = self.intervals.len().checked_sub(1) else { return Vec::new() };
         // Requests that time out are recorded after the last reply.
         let rest = Some(elapsed.as_secs_f64() - last as f64 * length).filter(|rest| *rest >= 0.0).unwrap_or(length);
         let (whole, rest) = if rest < length / 2.0 && last > 0 { (last - 1, length + rest) } else { (last, rest) };
         let run_latency = histogram();
-        let json = |at: usize, interval: &Interval, seconds| interval.json(&run_latency, at as f64 * length, seconds);
-        let intervals = self.intervals[..whole].iter().enumerate().map(|(at, interval)| json(at, interval, length));
-        intervals.chain([json(whole, &sum(&self.intervals[whole..]), rest)]).collect()
+        let saved = |at: usize, interval: &Interval, seconds| interval.saved(&run_latency, at as f64 * length, seconds);
+        let intervals = self.intervals[..whole].iter().enumerate().map(|(at, interval)| saved(at, interval, length));
+        intervals.chain([saved(whole, &sum(&self.intervals[whole..]), rest)]).collect()
     }
 }
 
@@ -155,6 +168,7 @@ fn sum(intervals: &[Interval]) -> Interval {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::{Value, json};
 
     fn column(json: &Value, name: &str) -> Value {
         json.as_array().expect("a list").iter().map(|interval| interval[name].clone()).collect()
@@ -171,14 +185,14 @@ mod tests {
         threads[1].at(at(3_250)).note_answer(Duration::from_micros(100));
         let [mut all, other] = threads;
         all.merge(&other);
-        let json = all.json(Duration::from_millis(3_250));
+        let json = json!(all.saved(Duration::from_millis(3_250)));
         assert_eq!(column(&json, "seconds"), json!([1.0, 1.0, 1.25]));
         assert_eq!(column(&json, "requests"), json!([1, 0, 2]));
         assert_eq!(column(&json, "refused"), json!([0, 7, 0]));
         let percent_of =
             |at: usize, micros: f64| json[at]["p99_micros"].as_f64().map(|p99| (100.0 * p99 / micros).round());
         assert_eq!([percent_of(0, 200.0), percent_of(1, 1.0), percent_of(2, 1.3e6)], [Some(100.0), None, Some(100.0)]);
-        assert_eq!(Timeline::new(start).json(Duration::ZERO), json!([]));
+        assert_eq!(json!(Timeline::new(start).saved(Duration::ZERO)), json!([]));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use dkc::client::blocking::Client;
 use dkc::types::totals::Totals;
 use dkc::wire::client::{Status, TopKReply};
 use indicatif::HumanCount;
+use serde::{Deserialize, Serialize};
 use std::cell::OnceCell;
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -26,13 +27,13 @@ const TOP_REQUESTS: usize = 101;
 const PROGRESS_KEYS: u64 = 50_000_000;
 
 /// What a load has put into the server.
-#[derive(Clone, Debug)]
-pub(super) struct Loaded {
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Loaded {
     /// Increments that were counted.
     pub(super) increments: u64,
     /// Distinct keys.
-    pub(super) keys: u64,
-    pub(super) key_bytes_mean: f64,
+    pub(crate) keys: u64,
+    pub(crate) key_bytes_mean: f64,
     /// Why the load ended early, such as full memory or a full disk.
     pub(super) refusal: Option<String>,
 }

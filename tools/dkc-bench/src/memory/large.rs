@@ -12,7 +12,8 @@ use dkc::client::blocking::Client;
 use dkc::types::totals::Totals;
 use dkc::wire::client::Status;
 use indicatif::HumanCount;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use std::cell::OnceCell;
 use std::io::{self, Write};
 use std::ops::ControlFlow;
@@ -136,11 +137,11 @@ pub(crate) fn execute(args: &LargeArgs) -> anyhow::Result<()> {
     }
     let (environment, kind) = (Environment::new(last_status.as_ref()), Source::Generated(args.kind).name());
     let json = json!({
-        "environment": environment.json(),
+        "environment": environment,
         "kind": kind,
         "keys": args.keys,
         "rounds": args.rounds,
-        "steps": json_of(&builds),
+        "steps": saved(&builds),
     });
     args.output.write(&json, |out| {
         environment.text(out)?;
@@ -217,15 +218,22 @@ pub(crate) fn increment_in_batches(
     failure.into_inner().map_or(Ok(()), |error| anyhow::bail!("an increment failed: {error}"))
 }
 
-/// The lowest value, the median and the highest value; `None` without values.
-pub(crate) fn spread(mut values: Vec<f64>) -> Option<[f64; 3]> {
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Spread {
+    pub(crate) min: f64,
+    pub(crate) median: f64,
+    pub(crate) max: f64,
+}
+
+/// `None` without values.
+pub(crate) fn spread(mut values: Vec<f64>) -> Option<Spread> {
     values.sort_by(f64::total_cmp);
     let last = values.len().checked_sub(1)?;
-    Some([values[0], values[last / 2].midpoint(values[last.div_ceil(2)]), values[last]])
+    Some(Spread { min: values[0], median: values[last / 2].midpoint(values[last.div_ceil(2)]), max: values[last] })
 }
 
 /// The spread of a figure's ratios within rounds, of the second build to the first.
-fn ratio(builds: &[Build], step: usize, figure: usize) -> Option<[f64; 3]> {
+fn ratio(builds: &[Build], step: usize, figure: usize) -> Option<Spread> {
     let [first, second] = builds else { return None };
     let ratios = first.values(step, figure).into_iter().zip(second.values(step, figure)).map(|(a, b)| b / a);
     spread(ratios.filter(|ratio| ratio.is_finite()).collect())
@@ -241,10 +249,10 @@ fn text(out: &mut impl Write, builds: &[Build]) -> io::Result<()> {
     for (step, Step { name, figures, .. }) in builds[0].runs[0].iter().enumerate() {
         for (figure, unit) in figures.iter().enumerate() {
             write!(out, "{:<27}{unit:<21}", if figure == 0 { name } else { "" })?;
-            for [_, median, _] in builds.iter().filter_map(|build| spread(build.values(step, figure))) {
+            for Spread { median, .. } in builds.iter().filter_map(|build| spread(build.values(step, figure))) {
                 write!(out, "{median:>12.1}")?;
             }
-            if let Some([min, median, max]) = ratio(builds, step, figure) {
+            if let Some(Spread { min, median, max }) = ratio(builds, step, figure) {
                 write!(out, "   {median:.3} ({min:.2} to {max:.2})")?;
             }
             writeln!(out)?;
@@ -253,16 +261,30 @@ fn text(out: &mut impl Write, builds: &[Build]) -> io::Result<()> {
     Ok(())
 }
 
-fn json_of(builds: &[Build]) -> Value {
-    let of_spread = |[min, median, max]: [f64; 3]| json!({ "min": min, "median": median, "max": max });
-    let of_step = |(step, Step { name, figures, .. }): (usize, &Step)| {
+/// A step in a result file.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct SavedStep {
+    pub(crate) name: String,
+    pub(crate) figures: [String; 2],
+    pub(crate) builds: Vec<SavedBuild>,
+    ratios: [Option<Spread>; 2],
+}
+
+#[derive(Deserialize, Serialize)]
+pub(crate) struct SavedBuild {
+    pub(crate) server: String,
+    pub(crate) figures: [Spread; 2],
+}
+
+fn saved(builds: &[Build]) -> Vec<SavedStep> {
+    let of_step = |(step, &Step { name, figures, .. }): (usize, &Step)| {
         let of_build = |build: &Build| {
-            let figures = [0, 1].map(|figure| spread(build.values(step, figure)).map(of_spread));
-            json!({ "server": build.server.display().to_string(), "figures": figures })
+            let figures = [0, 1].map(|figure| spread(build.values(step, figure)).expect("there is a round"));
+            SavedBuild { server: build.server.display().to_string(), figures }
         };
-        let ratios = [0, 1].map(|figure| ratio(builds, step, figure).map(of_spread));
-        let builds: Value = builds.iter().map(of_build).collect();
-        json!({ "name": name, "figures": figures, "builds": builds, "ratios": ratios })
+        let ratios = [0, 1].map(|figure| ratio(builds, step, figure));
+        let builds = builds.iter().map(of_build).collect();
+        SavedStep { name: name.to_owned(), figures: figures.map(str::to_owned), builds, ratios }
     };
     builds[0].runs[0].iter().enumerate().map(of_step).collect()
 }

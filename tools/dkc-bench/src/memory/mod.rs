@@ -17,6 +17,7 @@ use dkc::wire::client::Status;
 use dkc_server::{Loaded, Restart};
 use indicatif::HumanCount;
 use keys::{Kind, Source};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::ops::ControlFlow;
@@ -161,8 +162,8 @@ pub(crate) fn execute(args: &MemoryArgs) -> anyhow::Result<bool> {
     let sets = sources.iter().map(measure).collect::<anyhow::Result<Vec<KeySet>>>()?;
     let environment = Environment::new(sets.first().map(|set| &set.status));
     let peer = sets.iter().find_map(|set| set.peer.as_deref());
-    let key_sets: Value = sets.iter().map(json_of).collect();
-    let json = json!({ "environment": environment.json(), "peer": peer, "key_sets": key_sets });
+    let key_sets: Vec<_> = sets.iter().map(saved).collect();
+    let json = json!({ "environment": environment, "peer": peer, "key_sets": key_sets });
     args.output.write(&json, |out| {
         environment.text(out)?;
         peer.iter().try_for_each(|peer| writeln!(out, "{peer}, without persistence"))?;
@@ -230,13 +231,28 @@ fn text(out: &mut impl Write, set: &KeySet) -> io::Result<()> {
     Ok(())
 }
 
-fn json_of(set: &KeySet) -> Value {
+/// A source of keys in a result file.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct SavedKeySet {
+    pub(crate) name: String,
+    #[serde(flatten)]
+    pub(crate) loaded: Loaded,
+    pub(crate) layouts: Vec<SavedLayout>,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(crate) struct SavedLayout {
+    pub(crate) name: String,
+    pub(crate) counted_bytes_per_key: f64,
+    pub(crate) resident_bytes_per_key: f64,
+    #[serde(flatten, skip_deserializing)]
+    unread: Value,
+}
+
+fn saved(set: &KeySet) -> SavedKeySet {
     let layout = |(layout, footprint): &(Layout, Footprint)| {
-        let (counted, resident) = footprint.per_key(set.loaded.keys);
-        json!({
-            "name": layout.name(),
-            "counted_bytes_per_key": counted,
-            "resident_bytes_per_key": resident,
+        let (counted_bytes_per_key, resident_bytes_per_key) = footprint.per_key(set.loaded.keys);
+        let unread = json!({
             "counted_bytes": footprint.counted_bytes,
             "resident_bytes": footprint.resident_bytes,
             "load_seconds": footprint.load_time.as_secs_f64(),
@@ -246,14 +262,12 @@ fn json_of(set: &KeySet) -> Value {
                 "top_micros": restart.top.as_secs_f64() * 1e6,
                 "resident_bytes": restart.resident_bytes,
             })),
-        })
+        });
+        SavedLayout { name: layout.name().to_owned(), counted_bytes_per_key, resident_bytes_per_key, unread }
     };
-    json!({
-        "name": set.name,
-        "increments": set.loaded.increments,
-        "keys": set.loaded.keys,
-        "key_bytes_mean": set.loaded.key_bytes_mean,
-        "refusal": set.loaded.refusal,
-        "layouts": set.layouts.iter().map(layout).collect::<Value>(),
-    })
+    SavedKeySet {
+        name: set.name.clone(),
+        loaded: set.loaded.clone(),
+        layouts: set.layouts.iter().map(layout).collect(),
+    }
 }

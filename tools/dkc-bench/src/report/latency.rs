@@ -42,10 +42,10 @@ pub(super) fn sections(inputs: &[Input]) -> Vec<Section> {
     for input in inputs {
         match &input.content {
             Content::Histogram(latency) => curves.push(Curve { name: input.name.clone(), input, latency }),
-            Content::Run(run) => curves.extend(run.operations.iter().map(|totals| Curve {
-                name: format!("{}, {}", input.name, totals.operation),
+            Content::Run(run) => curves.extend(run.latencies.iter().map(|(operation, latency)| Curve {
+                name: format!("{}, {operation}", input.name),
                 input,
-                latency: &totals.latency,
+                latency,
             })),
             Content::Comparison(_) | Content::Clusters(..) => {}
         }

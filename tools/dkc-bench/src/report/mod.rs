@@ -64,9 +64,9 @@ fn sections(inputs: &[Input], servers_only: bool) -> Vec<Section> {
         Content::Run(run) => vec![timeline::section(input, run)],
         Content::Histogram(_) => Vec::new(),
         Content::Comparison(comparison) => vec![peers::section(input, comparison, servers_only)],
-        Content::Clusters(comparison, speed_up) => {
-            let mut sections = speed_up::sections(input, speed_up);
-            sections.extend(control::section(input, &speed_up.controls));
+        Content::Clusters(comparison, clusters) => {
+            let mut sections = speed_up::sections(input, clusters);
+            sections.extend(control::section(input, &clusters.controls()));
             sections.push(peers::section(input, comparison, servers_only));
             sections
         }

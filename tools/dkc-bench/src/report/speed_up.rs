@@ -2,7 +2,7 @@
 
 use super::chart::{Axis, CHARACTER_WIDTH, COLORS, Panel, Plot, WIDTH, fitted, whole};
 use super::input::Input;
-use super::input::speed_up::{Curve, Point, SpeedUp};
+use super::input::speed_up::{Clusters, Curve, Point};
 use super::page::{Note, Section, Table};
 
 const HEIGHT: f64 = 340.0;
@@ -11,8 +11,8 @@ const LEGEND_LINE: f64 = 20.0;
 const TICK_DISTANCE: f64 = 4.0 * CHARACTER_WIDTH / WIDTH;
 
 /// One section, or several if there are more curves than colors.
-pub(super) fn sections(input: &Input, speed_up: &SpeedUp) -> Vec<Section> {
-    let section = |curves: &[Curve]| {
+pub(super) fn sections(input: &Input, clusters: &Clusters) -> Vec<Section> {
+    let section = |curves: &[Curve<'_>]| {
         let mut summary = "Each store has a connection that sends only its keys. On the ideal line, twice the stores \
                            give twice the rate."
             .to_owned();
@@ -20,7 +20,7 @@ pub(super) fn sections(input: &Input, speed_up: &SpeedUp) -> Vec<Section> {
             summary += &format!(
                 " In the shaded part, the stores of all nodes and the generator's threads outnumber the {} cores. They \
                  share cores there, so that part does not show what more cores would give.",
-                whole(speed_up.cores)
+                whole(clusters.cores())
             );
         }
         if points(curves).any(|point| point.is_limited_by("disk")) {
@@ -29,15 +29,15 @@ pub(super) fn sections(input: &Input, speed_up: &SpeedUp) -> Vec<Section> {
         let (title, notes) = ("Speed-up by stores".to_owned(), vec![Note::of(input, false)]);
         Section { title, summary, panels: vec![panel(curves)], notes, tables: vec![table(curves)] }
     };
-    speed_up.curves.chunks(COLORS).map(section).collect()
+    clusters.curves().chunks(COLORS).map(section).collect()
 }
 
-fn points(curves: &[Curve]) -> impl Iterator<Item = &Point> + Clone {
+fn points<'a>(curves: &'a [Curve<'a>]) -> impl Iterator<Item = &'a Point<'a>> + Clone {
     curves.iter().flat_map(|curve| &curve.points)
 }
 
 /// An axis with a label at each measured number of stores, as far as there is room.
-fn stores_axis(curves: &[Curve]) -> Axis {
+fn stores_axis(curves: &[Curve<'_>]) -> Axis {
     let mut stores: Vec<f64> = points(curves).map(|point| point.stores).collect();
     stores.sort_by(f64::total_cmp);
     let mut axis = Axis::up_to(stores.last().map_or(1.0, |most| most * 1.04));
@@ -49,7 +49,7 @@ fn stores_axis(curves: &[Curve]) -> Axis {
     axis
 }
 
-fn panel(curves: &[Curve]) -> Panel {
+fn panel(curves: &[Curve<'_>]) -> Panel {
     let x = stores_axis(curves);
     let highest = points(curves).map(|point| point.speed_up.max(point.ideal)).fold(1.0, f64::max);
     let y = Axis::linear(highest * 1.05, 8.0, |factor| format!("{} ×", (factor * 100.0).round() / 100.0));
@@ -85,20 +85,21 @@ fn panel(curves: &[Curve]) -> Panel {
     plot.panel
 }
 
-fn table(curves: &[Curve]) -> Table {
-    let row = |curve: &Curve, point: &Point| {
+fn table(curves: &[Curve<'_>]) -> Table {
+    let row = |curve: &Curve<'_>, point: &Point<'_>| {
         let limits = [
             (point.is_limited_by("stores"), "the stores"),
             (point.lacks_cores || point.is_limited_by("cores"), "too few cores"),
             (point.is_limited_by("disk"), "the disk"),
-            (point.was_generator_the_limit, "the generator"),
-            (point.was_overloaded, "overload"),
+            (point.load.limits.generator_was_limit, "the generator"),
+            (point.load.limits.overloaded > 0.0, "overload"),
         ];
         let limits: Vec<&str> = limits.into_iter().filter_map(|(is_so, name)| is_so.then_some(name)).collect();
         let [speed_up, ideal] = [point.speed_up, point.ideal].map(|factor| format!("{factor:.2}"));
-        let megabytes = point.log_bytes_per_second.map(|bytes| bytes / 1e6);
-        let [busy, logs] = [point.busy_percent, megabytes].map(|figure| figure.map(whole).unwrap_or_default());
-        let [stores, rate] = [point.stores, point.per_second].map(whole);
+        let megabytes = point.load.log_bytes_per_second.map(|bytes| bytes / 1e6);
+        let [busy, logs] =
+            [point.load.stores_busy_percent, megabytes].map(|figure| figure.map(whole).unwrap_or_default());
+        let [stores, rate] = [point.stores, point.load.per_second].map(whole);
         vec![curve.name.clone(), stores, rate, speed_up, ideal, busy, logs, limits.join(", ")]
     };
     let header =

@@ -195,7 +195,7 @@ fn names_in_files_stay_text() {
 
 #[test]
 fn extreme_numbers_are_drawn() {
-    for number in [0.0, 1e-300, 1.0, 1e18] {
+    for number in [0.0, 1e-300, 1.0, 1e18, u64::MAX as f64] {
         for mut json in [
             run_with_outages(),
             serde_json::from_str(RELEASED_COMPARISON).expect("JSON"),
@@ -238,8 +238,11 @@ fn a_bad_file_is_an_error_that_says_what_is_wrong() {
         (&RELEASED_RUN[..200], "not one complete JSON object"),
         (&"{\"a\":".repeat(1_000), "not one complete JSON object"),
         (&changed("/timeline/3/requests", json!(-1)), ".timeline[3].requests is not a number from 0"),
-        (&changed("/operations/increment/latency_micros/p99", Value::Null), "latency_micros.p99 is missing"),
-        (&changed("/environment/command_line", json!("a")), ".environment.command_line is not a list"),
+        (&changed("/timeline/3/requests", json!(1e20)), ".timeline[3].requests is not a number from 0"),
+        (&changed("/timeline/3", json!({})), "missing field `start_seconds` at line 1 column"),
+        (&changed("/operations/increment/latency_micros", json!({})), "latency_micros.p50 is missing"),
+        (&changed("/operations/increment/latency_micros/p99", Value::Null), "null, expected f64 at line 1 column"),
+        (&changed("/environment/command_line", json!("a")), "expected a sequence at line 1 column"),
         (&hgrm[..hgrm.find('#').expect("a footer")], "it is cut off"),
         ("Value\n\n1 0.5 1\nNaN 0.6 2\n", "line 4 does not begin with three numbers"),
         ("Value\n1 0.5 1\n2 0.4 2\n", "line 3 is out of order"),

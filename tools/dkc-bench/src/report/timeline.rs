@@ -5,9 +5,14 @@
 
 use super::chart::{Axis, Panel, Plot, Unit, WIDTH, whole};
 use super::input::Input;
-use super::input::run::{Interval, Outage, Run, Totals};
+use super::input::run::Run;
 use super::page::{Note, Section, Table};
+use crate::load::timeline::SavedInterval;
+use crate::results::report::Totals;
 use std::collections::BTreeMap;
+
+type Interval = SavedInterval<f64>;
+type Outage = crate::load::outages::Outage<f64>;
 
 /// An interval has a stall if a reply took this long, and also this many times the usual p99.
 const STALL_MICROS_MIN: f64 = 100_000.0;
@@ -43,7 +48,7 @@ pub(super) fn section(input: &Input, run: &Run) -> Section {
             let time =
                 Axis::linear(end.max(end.round()), 12.0, |seconds| format!("{} s", (seconds * 1e6).round() / 1e6));
             let timeline = Timeline { intervals, time, stalled: stalled(intervals) };
-            let pace = if run.is_open_loop {
+            let pace = if run.plan.rate.is_some() {
                 "Open loop: latency counts from the time at which a request was due."
             } else {
                 "Closed loop: a slow server gets fewer requests."
@@ -180,8 +185,8 @@ impl Timeline<'_> {
         let mut plot = Plot::new("Nodes with broken connections", OUTAGES_MARGIN + OUTAGE_ROW * rows, &self.time, y);
         for (middle, outages) in middles.zip(nodes.values()) {
             for outage in outages {
-                let (left, top) = plot.point(outage.start, middle + 0.3);
-                let (right, bottom) = plot.point(outage.end.unwrap_or(f64::MAX), middle - 0.3);
+                let (left, top) = plot.point(outage.start_seconds, middle + 0.3);
+                let (right, bottom) = plot.point(outage.end_seconds.unwrap_or(f64::MAX), middle - 0.3);
                 plot.panel.rectangle("c4", (left, top), (right.max(left + 2.0), bottom));
             }
         }
@@ -205,11 +210,12 @@ impl Timeline<'_> {
 type Count = fn(&Interval) -> f64;
 type Latency = fn(&Interval) -> Option<f64>;
 
-fn totals_table(operations: &[Totals]) -> Table {
-    let row = |totals: &Totals| {
-        let Totals { requests_per_second, keys_per_second, refused, unknown, over_limit, .. } = *totals;
-        let numbers = [totals.latency.requests, requests_per_second, keys_per_second, refused, unknown, over_limit];
-        [totals.operation.clone()].into_iter().chain(numbers.map(whole)).collect()
+fn totals_table(operations: &BTreeMap<String, Totals<f64>>) -> Table {
+    let row = |(operation, totals): (&String, &Totals<f64>)| {
+        let Totals { requests, requests_per_second, keys_per_second, unknown, over_limit, .. } = *totals;
+        let numbers =
+            [requests, requests_per_second, keys_per_second, totals.refused.values().sum(), unknown, over_limit];
+        [operation.clone()].into_iter().chain(numbers.map(whole)).collect()
     };
     let header =
         ["", "requests", "requests per second", "keys per second", "refused keys", "unknown outcomes", "over a limit"];
@@ -222,8 +228,9 @@ fn name_of(outage: &Outage) -> String {
 
 fn outages_table(outages: &[Outage]) -> Table {
     let row = |outage: &Outage| {
-        let end = outage.end.map_or_else(|| "not back".to_owned(), |seconds| format!("{seconds:.1} s"));
-        vec![name_of(outage), outage.address.clone(), format!("{:.1} s", outage.start), end, outage.reason.clone()]
+        let time = |seconds: f64| format!("{seconds:.1} s");
+        let end = outage.end_seconds.map_or_else(|| "not back".to_owned(), time);
+        vec![name_of(outage), outage.address.clone(), time(outage.start_seconds), end, outage.reason.clone()]
     };
     let header = ["", "address", "lost at", "back at", "reason"];
     Table { folded_title: None, header: header.map(str::to_owned).into(), rows: outages.iter().map(row).collect() }

@@ -2,7 +2,7 @@
 
 use dkc::wire::client::Status;
 use rustix::thread::{CpuSet, sched_getaffinity};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::Path;
@@ -11,32 +11,37 @@ use std::{env, fs, thread};
 const CPU_FOLDER: &str = "/sys/devices/system/cpu";
 
 /// The load generator's machine, and both programs.
-pub(crate) struct Environment {
-    kernel: String,
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Environment<N = u64> {
+    pub(crate) kernel: String,
     /// The hardware threads that this process may use.
-    cpus: usize,
-    cores: usize,
-    cpu_model: String,
-    memory_bytes: u64,
-    /// Load averages of the machine, as the kernel prints them.
-    load: String,
+    pub(crate) cpus: N,
+    /// Their physical cores. Older files lack them.
+    pub(crate) cores: Option<N>,
+    pub(crate) cpu_model: String,
+    pub(crate) memory_bytes: N,
+    /// Of the machine, as the kernel prints them.
+    load_averages: String,
+    /// A warning, if the machine was busy when the run began.
+    pub(crate) busy: Option<String>,
+    bench_version: String,
     /// `None` if it did not report its status.
-    server: Option<Server>,
-    command_line: Vec<String>,
+    pub(crate) server: Option<Server<N>>,
+    pub(crate) command_line: Vec<String>,
 }
 
 /// The parts of a server's status that influence the figures.
-#[derive(Clone, Debug)]
-struct Server {
-    version: String,
-    stores: usize,
-    shards: usize,
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Server<N = u64> {
+    pub(crate) version: String,
+    stores: N,
+    shards: N,
     /// Whether all logs are written with O_DIRECT.
     direct_io: bool,
-    /// Whether a log is on a file system in memory, so that nothing is durable.
-    log_in_memory: bool,
-    memory_bytes_max: u64,
-    segment_bytes: u64,
+    /// Whether a log is on a file system in memory, so that nothing is durable. Older files do not say.
+    pub(crate) log_in_memory: Option<bool>,
+    memory_bytes_max: N,
+    segment_bytes: N,
 }
 
 impl Server {
@@ -44,10 +49,10 @@ impl Server {
         let stores = &status.stores;
         Server {
             version: status.server_version.clone(),
-            stores: stores.len(),
-            shards: stores.iter().map(|store| store.shards.len()).sum(),
+            stores: stores.len() as u64,
+            shards: stores.iter().map(|store| store.shards.len() as u64).sum(),
             direct_io: stores.iter().all(|store| store.direct_io),
-            log_in_memory: stores.iter().any(|store| store.log_in_memory),
+            log_in_memory: Some(stores.iter().any(|store| store.log_in_memory)),
             memory_bytes_max: stores.iter().map(|store| store.memory_bytes_max).sum(),
             segment_bytes: stores.iter().map(|store| store.segment_bytes).sum(),
         }
@@ -67,13 +72,16 @@ impl Environment {
         // A quota of CPU time can allow fewer CPUs than the affinity does.
         let cpus = thread::available_parallelism().map_or(0, usize::from);
         let cores = sched_getaffinity(None).ok().and_then(|allowed| count_cores(Path::new(CPU_FOLDER), &allowed));
+        let load_averages = read("/proc/loadavg").split(' ').take(3).collect::<Vec<_>>().join(" ");
         Environment {
             kernel: read("/proc/sys/kernel/osrelease"),
-            cpus,
-            cores: cores.unwrap_or(cpus).min(cpus),
+            cpus: cpus as u64,
+            cores: Some(cores.unwrap_or(cpus).min(cpus) as u64),
             cpu_model: value(&read("/proc/cpuinfo"), "model name"),
             memory_bytes: memory.trim_end_matches(" kB").parse::<u64>().unwrap_or(0) << 10,
-            load: read("/proc/loadavg").split(' ').take(3).collect::<Vec<_>>().join(" "),
+            busy: busy_warning(&load_averages, cpus),
+            load_averages,
+            bench_version: env!("CARGO_PKG_VERSION").to_owned(),
             server: status.map(Server::new),
             command_line: env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect(),
         }
@@ -86,19 +94,7 @@ impl Environment {
 
     /// The physical cores that this process may use; 0 if the system does not tell.
     pub(crate) fn cores(&self) -> usize {
-        self.cores
-    }
-
-    /// A warning, if the machine was busy when the run began.
-    pub(crate) fn busy(&self) -> Option<String> {
-        let load: f64 = self.load.split(' ').next()?.parse().ok()?;
-        (load > self.cpus as f64 / 2.0).then(|| {
-            format!(
-                "the machine was busy before the run (load average {load} on {} CPUs): latencies of single requests are \
-                 then mostly scheduling delays",
-                self.cpus
-            )
-        })
+        self.cores.unwrap_or(0) as usize
     }
 
     /// Prints two lines.
@@ -113,33 +109,20 @@ impl Environment {
             }
             None => writeln!(out, "server: did not report its status")?,
         }
-        let Environment { kernel, cpus, cpu_model, memory_bytes, load, .. } = self;
+        let Environment { kernel, cpus, cpu_model, memory_bytes, load_averages, .. } = self;
         let gib = *memory_bytes as f64 / f64::from(1u32 << 30);
-        writeln!(out, "kernel {kernel}, {cpus} CPUs {cpu_model}, {gib:.1} GiB, load averages {load}")
+        writeln!(out, "kernel {kernel}, {cpus} CPUs {cpu_model}, {gib:.1} GiB, load averages {load_averages}")
     }
+}
 
-    pub(crate) fn json(&self) -> Value {
-        json!({
-            "kernel": self.kernel,
-            "cpus": self.cpus,
-            "cores": self.cores,
-            "cpu_model": self.cpu_model,
-            "memory_bytes": self.memory_bytes,
-            "load_averages": self.load,
-            "busy": self.busy(),
-            "bench_version": env!("CARGO_PKG_VERSION"),
-            "command_line": self.command_line,
-            "server": self.server.as_ref().map(|server| json!({
-                "version": server.version,
-                "stores": server.stores,
-                "shards": server.shards,
-                "direct_io": server.direct_io,
-                "log_in_memory": server.log_in_memory,
-                "memory_bytes_max": server.memory_bytes_max,
-                "segment_bytes": server.segment_bytes,
-            })),
-        })
-    }
+fn busy_warning(load_averages: &str, cpus: usize) -> Option<String> {
+    let load: f64 = load_averages.split(' ').next()?.parse().ok()?;
+    (load > cpus as f64 / 2.0).then(|| {
+        format!(
+            "the machine was busy before the run (load average {load} on {cpus} CPUs): latencies of single requests are \
+             then mostly scheduling delays"
+        )
+    })
 }
 
 /// The physical cores of some CPUs. All hyperthreads of a core have the same list of siblings.
@@ -153,6 +136,7 @@ fn count_cores(folder: &Path, cpus: &CpuSet) -> Option<usize> {
 mod tests {
     use super::*;
     use dkc::types::status::{ShardStatus, StoreStatus};
+    use serde_json::json;
 
     #[test]
     fn the_hyperthreads_of_a_core_count_once() {
@@ -172,11 +156,7 @@ mod tests {
 
     #[test]
     fn a_busy_machine_is_noticed() {
-        let mut environment = Environment::new(None);
-        let mut busy = |load: &str, cpus| {
-            (environment.load, environment.cpus) = (load.to_owned(), cpus);
-            environment.busy().is_some()
-        };
+        let busy = |load, cpus| busy_warning(load, cpus).is_some();
         assert!(busy("4.45 4.20 3.03", 2) && !busy("0.99 4.20 3.03", 2) && !busy("4.45 4.20 3.03", 16) && !busy("", 2));
     }
 
@@ -185,7 +165,7 @@ mod tests {
         let store =
             |direct_io| StoreStatus { direct_io, shards: vec![ShardStatus::default(); 3], ..StoreStatus::default() };
         let status = Status { stores: vec![store(true), store(false)], ..Status::default() };
-        let json = Environment::new(Some(&status)).json();
+        let json = json!(Environment::new(Some(&status)));
         let server = &json["server"];
         assert_eq!((&server["stores"], &server["shards"], &server["direct_io"]), (&json!(2), &json!(6), &json!(false)));
         assert!(json["memory_bytes"].as_u64() > Some(1 << 20), "{json}");

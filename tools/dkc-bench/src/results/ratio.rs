@@ -1,14 +1,14 @@
 //! The ratio of two contestants that take turns. It is taken within each round, so that both see the same noise.
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
-/// A ratio of two contestants over all rounds.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Ratio {
+/// A ratio of two contestants over all rounds. JSON has null for a ratio to zero, so `R` is an `Option` where that is read.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+pub(crate) struct Ratio<R = f64> {
     pub(crate) name: String,
-    pub(crate) median: f64,
-    pub(crate) min: f64,
-    pub(crate) max: f64,
+    pub(crate) median: R,
+    pub(crate) min: R,
+    pub(crate) max: R,
 }
 
 impl Ratio {
@@ -16,10 +16,6 @@ impl Ratio {
     pub(crate) fn new(name: String, rounds: Vec<f64>) -> Ratio {
         let fold = |start, pick: fn(f64, f64) -> f64| rounds.iter().copied().fold(start, pick);
         Ratio { name, min: fold(f64::INFINITY, f64::min), max: fold(0.0, f64::max), median: median(rounds) }
-    }
-
-    pub(crate) fn json(&self) -> Value {
-        json!({ "name": self.name, "median": self.median, "min": self.min, "max": self.max })
     }
 }
 

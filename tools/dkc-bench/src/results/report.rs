@@ -14,7 +14,9 @@ use dkc::types::consistency::ReadConsistency;
 use dkc::types::units::show_micros;
 use hdrhistogram::Histogram;
 use indicatif::HumanCount;
-use serde_json::{Map, Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -184,19 +186,19 @@ impl Report<'_> {
     pub(crate) fn json(&self) -> Value {
         let measured = self.measured;
         let seconds = measured.elapsed.as_secs_f64();
-        let of_tally = |tally: &Tally| tally_json(tally, seconds);
-        let operations: Map<String, Value> = (self.plan.mix.operations())
-            .map(|operation| (operation.name().to_owned(), of_tally(measured.tallies.of(operation))))
+        let of_tally = |tally: &Tally| Totals::new(tally, seconds);
+        let operations: BTreeMap<_, _> = (self.plan.mix.operations())
+            .map(|operation| (operation.name(), of_tally(measured.tallies.of(operation))))
             .collect();
         json!({
-            "environment": self.environment.json(),
+            "environment": self.environment,
             "plan": plan_json(self.plan, self.addresses),
-            "cluster": self.topology.json(),
-            "steal": measured.steal.map(Steal::json),
+            "cluster": self.topology,
+            "steal": measured.steal,
             "elapsed_seconds": seconds,
             "operations": operations,
             "total": of_tally(&measured.tallies.total()),
-            "timeline": measured.tallies.timeline.json(measured.elapsed),
+            "timeline": measured.tallies.timeline.saved(measured.elapsed),
             "generator": {
                 "busy_seconds": measured.cost.cpu_time.as_secs_f64(),
                 "elapsed_seconds": measured.cost.elapsed.as_secs_f64(),
@@ -204,13 +206,13 @@ impl Report<'_> {
                 "busiest_thread_percent": measured.cost.busiest_thread_percent,
                 "was_limit": was_generator_the_limit(measured),
                 "lateness": measured.lateness.as_ref().map(|lateness| json!({
-                    "own_micros": latency_json(&lateness.own),
-                    "all_micros": latency_json(&lateness.all),
+                    "own_micros": latencies_by_name(&lateness.own),
+                    "all_micros": latencies_by_name(&lateness.all),
                     "kept_up": kept_up(&lateness.own),
                 })),
             },
             "failures": measured.failures().collect::<Vec<_>>(),
-            "outages": measured.outages.iter().map(outage_json).collect::<Value>(),
+            "outages": measured.outages,
             "warnings": self.warnings(),
             "validation": self.validation.map(|validation| json!({
                 "valid": validation.is_ok(),
@@ -225,33 +227,52 @@ impl Report<'_> {
     }
 }
 
-fn outage_json(outage: &Outage) -> Value {
-    json!({
-        "node": outage.node.map(|node| node.0),
-        "address": outage.address,
-        "reason": outage.reason,
-        "start_seconds": outage.start_seconds,
-        "end_seconds": outage.end_seconds,
-        "dial_error": outage.dial_error,
-    })
+/// The totals of an operation in a result file.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Totals<N = u64> {
+    pub(crate) requests: N,
+    pub(crate) requests_per_second: f64,
+    pub(crate) keys_per_second: f64,
+    /// Keys that a bound or a token bucket has refused. Older versions met neither, and do not record it.
+    #[serde(default)]
+    pub(crate) over_limit: N,
+    /// By the name of the error.
+    pub(crate) refused: BTreeMap<String, N>,
+    pub(crate) unknown: N,
+    /// By the names of [`latencies`].
+    pub(crate) latency_micros: BTreeMap<String, f64>,
+    /// Older versions do not record it.
+    #[serde(default)]
+    pub(crate) latency_curve: Vec<CurvePoint>,
+    #[serde(flatten, skip_deserializing)]
+    unread: Value,
 }
 
-fn tally_json(tally: &Tally, seconds: f64) -> Value {
-    let refused: Map<String, Value> = tally.refused_by_name().map(|(name, count)| (name, json!(count))).collect();
-    let per_second = |count| count as f64 / seconds.max(1e-9);
-    json!({
-        "requests": tally.requests,
-        "requests_per_second": per_second(tally.requests),
-        "keys": tally.keys,
-        "keys_per_second": per_second(tally.keys),
-        "keys_found": tally.found,
-        "over_limit": tally.over_limit,
-        "over_limit_per_second": per_second(tally.over_limit),
-        "refused": refused,
-        "unknown": tally.unknown,
-        "latency_micros": latency_json(&tally.latency),
-        "latency_curve": curve_json(&tally.latency),
-    })
+#[derive(Deserialize, Serialize)]
+pub(crate) struct CurvePoint {
+    pub(crate) quantile: f64,
+    pub(crate) micros: f64,
+}
+
+impl Totals {
+    fn new(tally: &Tally, seconds: f64) -> Totals {
+        let per_second = |count| count as f64 / seconds.max(1e-9);
+        Totals {
+            requests: tally.requests,
+            requests_per_second: per_second(tally.requests),
+            keys_per_second: per_second(tally.keys),
+            over_limit: tally.over_limit,
+            refused: tally.refused_by_name().collect(),
+            unknown: tally.unknown,
+            latency_micros: latencies_by_name(&tally.latency),
+            latency_curve: curve(&tally.latency),
+            unread: json!({
+                "keys": tally.keys,
+                "keys_found": tally.found,
+                "over_limit_per_second": per_second(tally.over_limit),
+            }),
+        }
+    }
 }
 
 /// The plan with all defaults.
@@ -387,14 +408,14 @@ pub(crate) fn latencies(nanos: &Histogram<u64>) -> Vec<(&'static str, f64)> {
     [("mean", nanos.mean() / 1e3)].into_iter().chain(percentiles).chain([("max", micros(nanos.max()))]).collect()
 }
 
-fn latency_json(nanos: &Histogram<u64>) -> Value {
-    latencies(nanos).into_iter().map(|(name, micros)| (name.to_owned(), json!(micros))).collect::<Map<_, _>>().into()
+fn latencies_by_name(nanos: &Histogram<u64>) -> BTreeMap<String, f64> {
+    latencies(nanos).into_iter().map(|(name, micros)| (name.to_owned(), micros)).collect()
 }
 
 /// The latencies at many percentiles, which lie closer together towards the tail.
-fn curve_json(nanos: &Histogram<u64>) -> Value {
+fn curve(nanos: &Histogram<u64>) -> Vec<CurvePoint> {
     let steps = nanos.iter_quantiles(CURVE_POINTS_PER_HALVING);
-    steps.map(|at| json!({ "quantile": at.quantile_iterated_to(), "micros": micros(at.value_iterated_to()) })).collect()
+    steps.map(|at| CurvePoint { quantile: at.quantile_iterated_to(), micros: micros(at.value_iterated_to()) }).collect()
 }
 
 /// A summary of how late requests were sent.

@@ -2,7 +2,7 @@
 //! and local servers alike, and can decide the tail of the latencies.
 
 use rustix::param::clock_ticks_per_second;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
 /// The columns of the line `cpu` in `/proc/stat`, up to the steal time. Later ones repeat parts of these.
 const COLUMNS: usize = 8;
@@ -15,7 +15,7 @@ pub(crate) struct CpuTicks {
 }
 
 /// The steal time during a run.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 pub(crate) struct Steal {
     /// Of all CPUs together.
     pub(crate) seconds: f64,
@@ -27,10 +27,6 @@ impl Steal {
     /// The steal time from a reading until now. `None` if the system does not tell.
     pub(crate) fn since(earlier: Option<CpuTicks>) -> Option<Steal> {
         Some(CpuTicks::read()?.steal_since(earlier?))
-    }
-
-    pub(crate) fn json(self) -> Value {
-        json!({ "seconds": self.seconds, "percent": self.percent })
     }
 }
 

@@ -159,7 +159,8 @@ fn a_broken_connection_is_dialed_again_and_its_node_is_named() {
         assert_eq!((tally.requests, tally.unknown), (6, 2), "every third request has no answer");
         let failure = format!("node 7 at {}: the server closed the connection", server[0]);
         assert_eq!(measured.failures().collect::<Vec<_>>(), [&failure; 2]);
-        let outages: Vec<_> = measured.outages.iter().map(|at| (at.node, at.end_seconds.is_some())).collect();
+        let outages: Vec<_> =
+            measured.outages.iter().map(|at| (at.node.map(NodeNumber), at.end_seconds.is_some())).collect();
         assert_eq!(outages, [(Some(NodeNumber(7)), true); 2]);
     }
 }

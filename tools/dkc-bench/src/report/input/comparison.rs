@@ -2,14 +2,22 @@
 //! with two figures of every contestant.
 
 use super::Origin;
-use super::field::Field;
+use super::speed_up::{Clusters, stores};
+use crate::compare::summary::{Sample, SavedContestant, SavedPeer, SavedTable};
 use crate::latency::loads::Load;
 use crate::latency::table::PERCENTILES;
-use crate::memory::large::FIGURES;
+use crate::memory::large::{FIGURES, SavedBuild, SavedStep, Spread};
+use crate::memory::{SavedKeySet, SavedLayout};
 use crate::report::chart::{Bar, Unit, whole};
+use crate::results::ratio::Ratio;
+use crate::results::steal::Steal;
+use crate::{commands, events};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 use dkc::types::plural::counted;
+use serde::Deserialize;
+use serde_json::from_str;
+use std::collections::BTreeMap;
 
 pub(crate) struct Comparison {
     pub(crate) title: &'static str,
@@ -39,39 +47,46 @@ pub(crate) struct Contestant {
 
 const P99: Figure = ("p99 latency", Unit::Micros);
 
-pub(super) fn of_compare(root: &Field<'_>, origin: &mut Origin) -> Result<Comparison> {
+pub(super) fn of_compare(text: &str, origin: &mut Origin) -> Result<Comparison> {
+    #[derive(Deserialize)]
+    struct File {
+        redis: Option<SavedPeer>,
+        valkey: Option<SavedPeer>,
+        rounds: f64,
+        values: Option<bool>,
+        steal: Option<Steal>,
+        loads: Vec<SavedTable<f64, Option<f64>>>,
+    }
+    let File { redis, valkey, rounds, values, steal, loads } = from_str(text)?;
     let mut peers = Vec::new();
-    for key in ["redis", "valkey"] {
-        let Some(peer) = root.get(key).present() else { continue };
-        let product = peer.get("product").present().map_or(Ok("Redis"), |product| product.text())?;
-        let name = format!("{product} {}", peer.get("version").text()?);
-        let verdict = if peer.get("fair").flag() == Some(true) { "durable" } else { "NOT DURABLE" };
-        let (appendonly, appendfsync) = (peer.get("appendonly").text()?, peer.get("appendfsync").text()?);
+    for (key, peer) in [("redis", redis), ("valkey", valkey)] {
+        let Some(SavedPeer { product, version, appendonly, appendfsync, fair, unfair_because, .. }) = peer else {
+            continue;
+        };
+        let name = format!("{} {version}", product.as_deref().unwrap_or("Redis"));
+        let verdict = if fair { "durable" } else { "NOT DURABLE" };
         origin.durability += &format!(". {name}: {verdict}, appendonly {appendonly}, appendfsync {appendfsync}");
-        if let Some(reason) = peer.get("unfair_because").present() {
-            origin.warnings.push(reason.text()?.to_owned());
-        }
+        origin.warnings.extend(unfair_because);
         peers.push((key, name));
     }
-    if root.get("values").flag() == Some(true) {
+    if values == Some(true) {
         origin.facts.push(("Replies", "all servers reply with the new counts".to_owned()));
     }
-    origin.read_steal(root)?;
+    origin.add_steal(steal);
 
-    let rounds = root.get("rounds").number()?;
     Ok(Comparison {
         title: "Side by side",
         summary: format!(
             "Medians of {rounds} rounds in which all take turns. Thin lines reach from the lowest round to the highest."
         ),
-        cases: root.get("loads").each(|load| case_of_load(&load, &peers))?,
+        cases: loads.into_iter().map(|load| case_of_load(load, &peers)).collect(),
     })
 }
 
 /// `peers` has the names of contestants with their products and versions.
-fn case_of_load(load: &Field<'_>, peers: &[(&str, String)]) -> Result<Case> {
-    let (connections, batch) = (load.get("connections").number()?, load.get("batch").number()?);
-    let is_top = load.get("load").text().is_ok_and(|name| name == "top");
+fn case_of_load(table: SavedTable<f64, Option<f64>>, peers: &[(&str, String)]) -> Case {
+    let SavedTable { load, connections, batch, contestants, ratios, .. } = table;
+    let is_top = load.is_some_and(|name| name == "top");
     let title = if is_top {
         format!("Top ten by ZREVRANGE, {connections} connections")
     } else if batch > 1.0 {
@@ -81,147 +96,161 @@ fn case_of_load(load: &Field<'_>, peers: &[(&str, String)]) -> Result<Case> {
     } else {
         "One increment at a time".to_owned()
     };
-    let contestant = |field: Field<'_>| {
-        let bar = |figure| {
-            let rounds = field.get("slices").each(|slice| slice.get(figure).number())?;
-            let range = rounds.iter().copied().reduce(f64::min).zip(rounds.iter().copied().reduce(f64::max));
-            anyhow::Ok(Bar { value: field.get(figure).number()?, range })
+    let contestant = |SavedContestant { name, medians, slices }| {
+        let bar = |figure: fn(&Sample) -> f64| {
+            let rounds = || slices.iter().map(figure);
+            Bar { value: figure(&medians), range: rounds().reduce(f64::min).zip(rounds().reduce(f64::max)) }
         };
-        let name = field.get("name").text()?;
-        let peer = peers.iter().find(|(key, _)| *key == name).map(|(_, product)| product.as_str());
-        let is_server = peer.is_some() || ["dkc", "other dkc"].contains(&name);
-        Ok(Contestant {
-            name: peer.unwrap_or(name).to_owned(),
-            is_server,
-            bars: [bar("per_second")?, bar("p99_micros")?],
-        })
+        let peer = peers.iter().find(|(key, _)| *key == name).map(|(_, product)| product.clone());
+        let is_server = peer.is_some() || ["dkc", "other dkc"].contains(&name.as_str());
+        Contestant { name: peer.unwrap_or(name), is_server, bars: [bar(|at| at.per_second), bar(|at| at.p99)] }
     };
-    let ratio = |field: Field<'_>| {
-        let range = field.get("min").optional_number()?.zip(field.get("max").optional_number()?);
-        // A ratio to a time of zero is null.
-        let bar = field.get("median").optional_number()?.map(|value| Bar { value, range });
-        Ok(bar.zip(Some(field.get("name").text()?.to_owned())).map(|(bar, name)| (name, bar)))
-    };
-    Ok(Case {
+    let ratio =
+        |ratio: Ratio<Option<f64>>| Some((ratio.name, Bar { value: ratio.median?, range: ratio.min.zip(ratio.max) }));
+    Case {
         title,
         figures: [(if is_top { "requests per second" } else { "increments per second" }, Unit::Count), P99],
-        contestants: load.get("contestants").each(contestant)?,
-        ratios: load.get("ratios").each(ratio)?.into_iter().flatten().collect(),
-    })
+        contestants: contestants.into_iter().map(contestant).collect(),
+        ratios: ratios.into_iter().filter_map(ratio).collect(),
+    }
 }
 
-pub(super) fn of_memory(root: &Field<'_>, origin: &mut Origin) -> Result<Comparison> {
-    if let Some(peer) = root.get("peer").present() {
-        origin.durability += &format!(". {}: without persistence", peer.text()?);
+pub(super) fn of_memory(text: &str, origin: &mut Origin) -> Result<Comparison> {
+    #[derive(Deserialize)]
+    struct File {
+        peer: Option<String>,
+        key_sets: Vec<SavedKeySet>,
     }
-    let case = |set: Field<'_>| {
-        let (name, keys, length) =
-            (set.get("name").text()?, set.get("keys").number()?, set.get("key_bytes_mean").number()?);
-        let figures = ["counted_bytes_per_key", "resident_bytes_per_key"];
-        Ok(Case {
-            title: format!("{name}: {} keys of {length:.1} bytes", whole(keys)),
-            figures: [
-                ("bytes a counter, counted by the server", Unit::Bytes),
-                ("bytes a counter, resident", Unit::Bytes),
-            ],
-            contestants: set
-                .get("layouts")
-                .each(|layout| single(layout.get("name").text()?.to_owned(), &layout, figures))?,
-            ratios: Vec::new(),
-        })
+    let File { peer, key_sets } = from_str(text)?;
+    origin.durability.extend(peer.map(|peer| format!(". {peer}: without persistence")));
+    let contestant = |at: SavedLayout| single(at.name, [at.counted_bytes_per_key, at.resident_bytes_per_key]);
+    let case = |SavedKeySet { name, loaded, layouts }| Case {
+        title: format!("{name}: {} keys of {:.1} bytes", whole(loaded.keys as f64), loaded.key_bytes_mean),
+        figures: [("bytes a counter, counted by the server", Unit::Bytes), ("bytes a counter, resident", Unit::Bytes)],
+        contestants: layouts.into_iter().map(contestant).collect(),
+        ratios: Vec::new(),
     };
     Ok(Comparison {
         title: "Memory of a counter",
         summary: "Resident memory is the growth of the whole process, with its buffers and caches.".to_owned(),
-        cases: root.get("key_sets").each(case)?,
+        cases: key_sets.into_iter().map(case).collect(),
     })
 }
 
-pub(super) fn of_large(root: &Field<'_>) -> Result<Comparison> {
-    let contestant = |build: Field<'_>| {
-        let bars = build
-            .get("figures")
-            .each(|figure| figure.bar())?
-            .try_into()
-            .ok()
-            .context("a step must have two figures")?;
-        Ok(Contestant { name: build.get("server").text()?.to_owned(), is_server: true, bars })
+pub(super) fn of_large(text: &str) -> Result<Comparison> {
+    #[derive(Deserialize)]
+    struct File {
+        keys: f64,
+        rounds: f64,
+        steps: Vec<SavedStep>,
+    }
+    let File { keys, rounds, steps } = from_str(text)?;
+    let bar = |Spread { min, median, max }| Bar { value: median, range: Some((min, max)) };
+    let contestant =
+        |build: SavedBuild| Contestant { name: build.server, is_server: true, bars: build.figures.map(bar) };
+    let case = |step: SavedStep| {
+        let names = FIGURES.into_iter().find(|known| step.figures == *known).context("a step has unknown figures")?;
+        let contestants = step.builds.into_iter().map(contestant).collect();
+        Ok(Case { title: step.name, figures: names.map(|name| (name, Unit::Count)), contestants, ratios: Vec::new() })
     };
-    let case = |step: Field<'_>| {
-        let names = step.get("figures").each(|name| name.text())?;
-        let names = FIGURES.into_iter().find(|known| names == known).context("a step has unknown figures")?;
-        Ok(Case {
-            title: step.get("name").text()?.to_owned(),
-            figures: names.map(|name| (name, Unit::Count)),
-            contestants: step.get("builds").each(contestant)?,
-            ratios: Vec::new(),
-        })
-    };
-    let (keys, rounds) = (whole(root.get("keys").number()?), root.get("rounds").number()?);
+    let keys = whole(keys);
     let summary =
         format!("{keys} keys. Medians of {rounds} rounds. Thin lines reach from the lowest round to the highest.");
-    Ok(Comparison { title: "A large table", summary, cases: root.get("steps").each(case)? })
+    Ok(Comparison { title: "A large table", summary, cases: steps.into_iter().map(case).collect::<Result<_>>()? })
 }
 
-pub(super) fn of_events(root: &Field<'_>) -> Result<Comparison> {
-    let (title, bytes) = match root.get("holds").flag() {
+pub(super) fn of_events(text: &str) -> Result<Comparison> {
+    #[derive(Deserialize)]
+    struct File {
+        events: f64,
+        holds: Option<bool>,
+        event_cases: Vec<events::Case>,
+    }
+    let File { events, holds, event_cases } = from_str(text)?;
+    let (title, bytes) = match holds {
         Some(true) => ("Holds", "bytes per hold, counted by the server"),
         _ => ("Event ids", "bytes an id, counted by the server"),
     };
-    let contestant =
-        |row: Field<'_>| single(row.get("name").text()?.to_owned(), &row, ["per_second", "counted_bytes_per_id"]);
-    let case = |case: Field<'_>| {
-        Ok(Case {
-            title: format!("keys: {}", whole(case.get("keys").number()?)),
-            figures: [("events per second", Unit::Count), (bytes, Unit::Bytes)],
-            contestants: case.get("contestants").each(contestant)?,
-            ratios: Vec::new(),
-        })
+    let case = |events::Case { keys, rows, .. }| Case {
+        title: format!("keys: {}", whole(keys as f64)),
+        figures: [("events per second", Unit::Count), (bytes, Unit::Bytes)],
+        contestants: rows.into_iter().map(|row| single(row.name, [row.per_second, row.counted_bytes_per_id])).collect(),
+        ratios: Vec::new(),
     };
-    let summary = format!("{} events, one durable batch at a time per caller.", whole(root.get("events").number()?));
-    Ok(Comparison { title, summary, cases: root.get("event_cases").each(case)? })
+    let summary = format!("{} events, one durable batch at a time per caller.", whole(events));
+    Ok(Comparison { title, summary, cases: event_cases.into_iter().map(case).collect() })
 }
 
-pub(super) fn of_commands(root: &Field<'_>) -> Result<Comparison> {
-    let contestant =
-        |row: Field<'_>| single(row.get("name").text()?.to_owned(), &row, ["cpu_micros", "elapsed_micros"]);
-    let case = |case: Field<'_>| {
-        Ok(Case {
-            title: case.get("name").text()?.to_owned(),
-            figures: [("CPU time of server and client", Unit::Micros), ("elapsed time", Unit::Micros)],
-            contestants: case.get("contestants").each(contestant)?,
-            ratios: Vec::new(),
-        })
+pub(super) fn of_commands(text: &str) -> Result<Comparison> {
+    #[derive(Deserialize)]
+    struct File {
+        keys: f64,
+        command_cases: Vec<commands::Row>,
+    }
+    let File { keys, command_cases } = from_str(text)?;
+    let case = |commands::Row { name, contestants, .. }| Case {
+        title: name,
+        figures: [("CPU time of server and client", Unit::Micros), ("elapsed time", Unit::Micros)],
+        contestants: contestants
+            .into_iter()
+            .map(|who| single(who.name, [who.cpu_micros, who.elapsed_micros]))
+            .collect(),
+        ratios: Vec::new(),
     };
-    let summary = format!("{} keys, one client.", whole(root.get("keys").number()?));
-    Ok(Comparison { title: "Commands", summary, cases: root.get("command_cases").each(case)? })
+    let summary = format!("{} keys, one client.", whole(keys));
+    Ok(Comparison { title: "Commands", summary, cases: command_cases.into_iter().map(case).collect() })
 }
 
-pub(super) fn of_latency(root: &Field<'_>, origin: &mut Origin) -> Result<Comparison> {
+#[derive(Deserialize)]
+struct LatencyCase {
+    load: String,
+    nodes: f64,
+    contestants: Vec<LatencyServer>,
+}
+
+/// It has either figures, or the reason why it was not measured.
+#[derive(Deserialize)]
+struct LatencyServer {
+    name: String,
+    #[serde(rename = "skipped", alias = "failed")]
+    reason: Option<String>,
+    errors: Option<f64>,
+    /// By the names of [`PERCENTILES`].
+    #[serde(default)]
+    get_micros: BTreeMap<String, Option<f64>>,
+    #[serde(default)]
+    incr_micros: BTreeMap<String, Option<f64>>,
+}
+
+pub(super) fn of_latency(text: &str, origin: &mut Origin) -> Result<Comparison> {
+    #[derive(Deserialize)]
+    struct File {
+        rounds: f64,
+        latency_cases: Vec<LatencyCase>,
+    }
+    let File { rounds, latency_cases } = from_str(text)?;
     let mut cases = Vec::new();
-    for case in root.get("latency_cases").each(Ok)? {
-        let load = case.get("load").text()?;
+    for LatencyCase { load, nodes, contestants: servers } in latency_cases {
         let load =
-            Load::from_str(load, false).map_or_else(|_| format!("Alongside {load}"), |load| load.title().to_owned());
-        let title = format!("{load}, {}", counted(case.get("nodes").number()?, "node"));
+            Load::from_str(&load, false).map_or_else(|_| format!("Alongside {load}"), |load| load.title().to_owned());
+        let title = format!("{load}, {}", counted(nodes, "node"));
 
         // Each percentile of a server is a row. Errors have no latency, so the bars alone would hide them.
         let mut contestants = Vec::new();
-        for server in case.get("contestants").each(Ok)? {
-            let name = server.get("name").text()?;
-            if let Some(reason) = server.get("skipped").present().or(server.get("failed").present()) {
-                origin.warnings.push(format!("{title}: {name} was not measured: {}", reason.text()?));
+        for LatencyServer { name, reason, errors, get_micros, incr_micros } in servers {
+            if let Some(reason) = reason {
+                origin.warnings.push(format!("{title}: {name} was not measured: {reason}"));
                 continue;
             }
-            let errors = server.get("errors").number()?;
+            let errors = errors.with_context(|| format!("the field errors of {name:?} is missing in {title:?}"))?;
             if errors > 0.0 {
                 origin.warnings.push(format!("{title}: the light client of {name} got {} errors", whole(errors)));
             }
             for (percentile, _) in PERCENTILES {
-                let micros = |command| server.get(command).get(percentile).optional_number();
-                let (Some(get), Some(incr)) = (micros("get_micros")?, micros("incr_micros")?) else { continue };
-                let bars = [get, incr].map(|value| Bar { value, range: None });
-                contestants.push(Contestant { name: format!("{name}, {percentile}"), is_server: true, bars });
+                if let [Some(&Some(get)), Some(&Some(incr))] = [&get_micros, &incr_micros].map(|at| at.get(percentile))
+                {
+                    contestants.push(single(format!("{name}, {percentile}"), [get, incr]));
+                }
             }
         }
         if !contestants.is_empty() {
@@ -229,46 +258,37 @@ pub(super) fn of_latency(root: &Field<'_>, origin: &mut Origin) -> Result<Compar
             cases.push(Case { title, figures, contestants, ratios: Vec::new() });
         }
     }
-    let summary = format!("Percentiles of all requests in {} rounds.", root.get("rounds").number()?);
+    let summary = format!("Percentiles of all requests in {rounds} rounds.");
     Ok(Comparison { title: "A light client alongside other work", summary, cases })
 }
 
-pub(super) fn of_clusters(root: &Field<'_>) -> Result<Comparison> {
-    // Released versions measured nodes with one store, and did not record that.
-    let stores = |cluster: &Field<'_>| anyhow::Ok(cluster.get("stores").optional_number()?.unwrap_or(1.0));
-    let has_stores = root.get("clusters").each(|cluster| stores(&cluster))?.iter().any(|stores| *stores > 1.0);
-    let clusters = root.get("clusters").each(|cluster| {
-        let shards = format!("{} shards", whole(cluster.get("shards").number()?));
-        let name = if has_stores { format!("{}, {shards}", counted(stores(&cluster)?, "store")) } else { shards };
-        let load = |load: Field<'_>| {
-            // The name has the connections of one thread of the generator.
-            let mut title = load.get("name").text()?.to_owned();
-            if let Some(connections) = load.get("connections").optional_number()? {
-                title = title.replace("50 connections", &format!("{} connections", whole(connections)));
-            }
-            Ok((title, single(name.clone(), &load, ["per_second", "p99_micros"])?))
-        };
-        cluster.get("loads").each(load)
-    })?;
+pub(super) fn of_clusters(file: &Clusters) -> Comparison {
+    let has_stores = file.clusters.iter().any(|cluster| stores(cluster) > 1.0);
     let mut cases: Vec<Case> = Vec::new();
-    for (position, (title, contestant)) in clusters.into_iter().flat_map(|loads| loads.into_iter().enumerate()) {
-        if position == cases.len() {
-            let rate = if title.starts_with("top") { "requests per second" } else { "keys per second" };
-            let figures = [(rate, Unit::Count), P99];
-            cases.push(Case { title, figures, contestants: Vec::new(), ratios: Vec::new() });
+    for cluster in &file.clusters {
+        let shards = format!("{} shards", whole(cluster.shards));
+        let name = if has_stores { format!("{}, {shards}", counted(stores(cluster), "store")) } else { shards };
+        for (position, load) in cluster.loads.iter().enumerate() {
+            if position == cases.len() {
+                // The name has the connections of one thread of the generator.
+                let connections = whole(load.connections.unwrap_or(50.0));
+                let title = load.name.replace("50 connections", &format!("{connections} connections"));
+                let rate = if title.starts_with("top") { "requests per second" } else { "keys per second" };
+                let figures = [(rate, Unit::Count), P99];
+                cases.push(Case { title, figures, contestants: Vec::new(), ratios: Vec::new() });
+            }
+            cases[position].contestants.push(single(name.clone(), [load.per_second, load.p99_micros]));
         }
-        cases[position].contestants.push(contestant);
     }
     let (title, legend) = match has_stores {
         true => ("Numbers of stores", " Each bar is named by the stores of one node, and the shards of the cluster."),
         false => ("Numbers of shards", ""),
     };
-    let summary = format!("{} on one machine.{legend}", counted(root.get("nodes").number()?, "node"));
-    Ok(Comparison { title, summary, cases })
+    let summary = format!("{} on one machine.{legend}", counted(file.nodes, "node"));
+    Comparison { title, summary, cases }
 }
 
 /// A contestant that was measured once.
-fn single(name: String, field: &Field<'_>, figures: [&str; 2]) -> Result<Contestant> {
-    let bar = |figure| field.get(figure).number().map(|value| Bar { value, range: None });
-    Ok(Contestant { name, is_server: true, bars: [bar(figures[0])?, bar(figures[1])?] })
+fn single(name: String, figures: [f64; 2]) -> Contestant {
+    Contestant { name, is_server: true, bars: figures.map(|value| Bar { value, range: None }) }
 }
