@@ -1,8 +1,11 @@
 // Tests of the console in headless Chromium, against real clusters. Screenshots go to the folder `screenshots`.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { readFileSync } from "node:fs";
+import { connect } from "node:net";
 import { after, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Cluster, launchChromium, PATIENCE_MILLIS, variable } from "./harness.js";
 
 /** @typedef {import("playwright-core").Page} Page */
@@ -94,6 +97,34 @@ test("a cluster of three nodes", async (t) => {
         for (let poll = 0; poll < 4; poll++) await page.waitForResponse("**/console/cluster");
         const [requests, seconds] = [(await read()) - before, (performance.now() - start) / 1000];
         assert.ok(requests > 0 && requests <= 4 * (seconds + 1), `${requests} requests in ${seconds} s`);
+    });
+
+    await t.test("shows a steady load as a steady rate", async () => {
+        const { hostname, port } = new URL(`tcp://${cluster.nodes[0]?.address}`);
+        const socket = connect(Number(port), hostname);
+        const ask = (/** @type {string} */ command) => {
+            socket.write(`${command}\r\n`);
+            return once(socket, "data");
+        };
+        let isDone = false;
+        const count = async () => {
+            // At most 20 increments per second. A slow machine only lowers the rate.
+            while (!isDone) await ask("INCR steady").then(() => sleep(50));
+            await ask("DEL steady");
+        };
+        const counting = count();
+        try {
+            /** @type {number[]} */
+            const rates = [];
+            while (rates.length < 5 || rates.slice(-5).includes(0)) {
+                await page.waitForResponse("**/console/cluster");
+                rates.push(Number((await page.textContent("#increments strong"))?.replaceAll(/\D/g, "")));
+                assert.ok(Math.max(...rates) <= 40 && rates.length < PATIENCE_MILLIS / 1000, `it shows ${rates}`);
+            }
+        } finally {
+            isDone = true;
+            await counting.finally(() => socket.destroy());
+        }
     });
 
     await t.test("shows keys as text, and counts exactly", async () => {
