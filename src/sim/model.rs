@@ -557,7 +557,15 @@ impl Model {
                         continue;
                     }
                 };
-                let table = tables.entry(item.table).or_default();
+                // A release creates no table, so it begins no window in one that is created later.
+                let mut missing;
+                let releases = item.event.as_ref().is_some_and(|event| event.action.releases());
+                let table = if releases && !tables.contains_key(&item.table) {
+                    missing = ModelTable::default();
+                    &mut missing
+                } else {
+                    tables.entry(item.table).or_default()
+                };
                 table.begin_entry(time);
                 let outcome = table.apply(item, &mut times, &self.clocks).map_err(located)?;
                 let (count, held) = (table.state(&item.key).unwrap_or_default().count, table.ids.holds.held(&item.key));

@@ -22,7 +22,6 @@ use crate::types::ids::{
 };
 use crate::types::namespace::{Limit, NamespaceList, TableKey};
 use crate::types::operation::{Case, Operation};
-use crate::types::reservation::EventAction;
 use crate::types::session::{RequestSeq, SavedName, namespace_of_session};
 use crate::types::throttle::Throttle;
 use crate::types::update::{Bounds, OwnBound, Update};
@@ -299,7 +298,7 @@ impl Replay {
                     let is_bounded =
                         !matches!(bounds_from, BoundsFrom::Gateway | BoundsFrom::Request) && !overrides_both;
                     let bounds = if is_bounded { self.tables.bounds(scope.namespace) } else { Bounds::NONE };
-                    if applies && events.is_none_or(|events| events.action != EventAction::Release) {
+                    if applies && events.is_none_or(|events| !events.action.releases()) {
                         items.extend(self.tables.enter(scope, batch.time).into_iter().map(LoggedChange::Emptied));
                     }
                     let number = stamped.map(|stamped| (stamped.stamp.session, stamped.stamp.sequence));

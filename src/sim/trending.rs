@@ -165,7 +165,7 @@ impl<'a> History<'a> {
         };
         check_list(reply, asked.k, reply.counts.len(), state)
             .and_then(|()| check_any(self.beginnings(answer, state), check))
-            .map_err(|what| format!("{what}: {answer:?}"))
+            .map_err(|what| format!("{what}: {answer:?}; the log has {:?}", self.slices))
     }
 
     /// Checks this shard's keys in a merged answer, which has `own` of them. `answers` are all that the shard has given in

@@ -58,6 +58,12 @@ fn a_restart_may_apply_entries_that_no_replica_has_applied() {
     run_seeds([586]);
 }
 
+/// A release is the first call in a namespace, and the first increments have no time.
+#[test]
+fn a_release_without_a_table_begins_no_window() {
+    run_seeds([2_902_241]);
+}
+
 /// Applying has paused, and a salvage reports the time of an entry that is committed.
 #[test]
 fn salvage_may_apply_entries_that_no_replica_has_applied() {
