@@ -250,6 +250,11 @@ impl Batch {
         self.held_bytes + self.scripts.bytes
     }
 
+    /// The number of its commands.
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
     /// About how much memory it takes. Rounds copy the keys, and replies may have to wait.
     pub(super) fn memory_bytes(&self) -> usize {
         let commands = self.entries.capacity() * size_of::<Entry>() + 2 * self.words.size_bytes() + self.size.bytes;

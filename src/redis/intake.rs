@@ -41,26 +41,29 @@ impl Session {
             let rest = &bytes[taken..];
             let length = match resp::parse(rest, words) {
                 Ok(Parsed::Command(length)) => length,
-                Ok(Parsed::Incomplete(wanted)) => break wanted,
-                _ => return None,
+                Ok(Parsed::Incomplete(wanted)) => break Some(wanted),
+                _ => break None,
             };
             let (effect, key, delta) = match parse::plain_get(words.of(rest)) {
                 Some(key) => (Effect::Reads, key, 0),
                 None if let Command::Add { key, delta } = parse::command(words.of(rest)) => {
                     (Effect::Counts, key, delta)
                 }
-                None => return None,
+                None => break None,
             };
             if *common_effect.get_or_insert(effect) != effect {
-                return None;
+                break None;
             }
             if !request.has_room_for(key) {
-                break 1;
+                break Some(1);
             }
             request.push(key, delta);
             sign_bits |= delta;
             taken += length;
         };
+
+        // A run that would fill a batch goes alone. Otherwise each small batch would parse the rest of it again.
+        let wanted = wanted.or_else(|| (request.len() >= self.batch_commands_max).then_some(1))?;
 
         // The gateway would refuse the other increments together with a forbidden decrement.
         if sign_bits < 0 && !node.may(Right::Count, None) {
@@ -90,7 +93,8 @@ impl Session {
         let mut taken = 0;
         let mut steps = 0;
         let reply_bytes_max = REPLY_BYTES_AHEAD_MAX.min(self.batch_bytes_max);
-        let commands_end = self.commands.saturating_add(self.batch_bytes_max.div_ceil(COMMAND_BYTES) as u64);
+        let commands_max = self.batch_bytes_max.div_ceil(COMMAND_BYTES).min(self.batch_commands_max);
+        let commands_end = self.commands.saturating_add(commands_max as u64);
         while self.can_read(&bytes[taken..])
             && out.len() + batch.held_bytes() < reply_bytes_max
             && self.commands < commands_end

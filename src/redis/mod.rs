@@ -135,6 +135,7 @@ pub struct Session {
     owed_refusals: u64,
     /// See [`Session::limit_batches`].
     batch_bytes_max: usize,
+    batch_commands_max: usize,
     /// Whether the last command for the cluster was refused because the node is cut off.
     is_refusing: bool,
     /// See [`Session::refuse_new_commands`].
@@ -210,6 +211,7 @@ impl Session {
             skipping: None,
             owed_refusals: 0,
             batch_bytes_max: usize::MAX,
+            batch_commands_max: usize::MAX,
             is_refusing: false,
             is_stopping: false,
             last_request: 0,
@@ -444,9 +446,17 @@ impl Session {
         }
     }
 
-    /// From now on a batch takes about this much memory, and at least one command.
-    pub fn limit_batches(&mut self, bytes_max: usize) {
+    /// From now on a batch takes about this much memory and up to this many commands, but at least one.
+    pub fn limit_batches(&mut self, bytes_max: usize, commands_max: usize) {
         self.batch_bytes_max = bytes_max;
+        self.batch_commands_max = commands_max.max(1);
+    }
+
+    /// The commands of the batch that is under way. Those of the fast path cost too little to count.
+    #[inline]
+    #[must_use]
+    pub fn batch_commands(&self) -> usize {
+        if let Running::Batch(batch) = &self.running { batch.len() } else { 0 }
     }
 
     /// The memory of the commands that were read and have no replies yet, and of an open transaction.

@@ -47,9 +47,22 @@ fn a_limited_batch_takes_little_memory_and_all_commands_are_answered() {
     subject.ask("ZINCRBY s 1 m\r\n");
     let pipeline = "ZREVRANK s m\r\n".repeat(1_500);
     for (bytes_max, expected) in [(usize::MAX, 100_000..1_000_000), (4_096, 1..8_192)] {
-        subject.session.limit_batches(bytes_max);
+        subject.session.limit_batches(bytes_max, usize::MAX);
         subject.send(&pipeline);
         assert!(expected.contains(&subject.session.memory_bytes()), "{}", subject.session.memory_bytes());
         assert_eq!((subject.ask(""), subject.session.memory_bytes()), (":0\r\n".repeat(1_500), 0));
+    }
+}
+
+#[test]
+fn a_long_run_of_increments_is_not_cut_into_small_batches() {
+    for (increments, batch_commands) in [(7, 8), (8, 0), (100, 0)] {
+        let mut subject = Subject::new();
+        subject.ask("PING\r\n");
+        subject.session.limit_batches(usize::MAX, 8);
+        subject.send(&("INCR a\r\n".repeat(increments) + &"PING\r\n".repeat(2)));
+        assert_eq!(subject.session.batch_commands(), batch_commands);
+        let counts: String = (1..=increments).map(|count| format!(":{count}\r\n")).collect();
+        assert_eq!(subject.ask(""), counts + "+PONG\r\n+PONG\r\n");
     }
 }

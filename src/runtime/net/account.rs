@@ -13,13 +13,17 @@
 //! down. The reserve holds the shares of all connections, so small requests never wait for other clients. A request or a
 //! reply that exceeds a share waits for room below the limit (`clients/memory.rs`). Links between nodes are not charged,
 //! so Raft never waits for the account.
+//!
+//! A large account has room for more Redis commands than a store can answer in time. So each store limits these too.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::gateway::ReadRoom;
 use crate::types::ids::Micros;
-use crate::types::limits::{CONNECTION_RECEIVE_BYTES, CONNECTION_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::types::limits::{
+    CONNECTION_RECEIVE_BYTES, CONNECTION_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, STORE_REDIS_COMMANDS,
+};
 
 /// A store publishes its balance when that has changed by this much. So small requests touch nothing that stores share.
 const STEP_BYTES_MAX: usize = 64 << 10;
@@ -123,6 +127,9 @@ pub(super) struct StoreAccount {
     node: Arc<MemoryAccount>,
     /// What its connections are charged.
     pub(super) connection_bytes: usize,
+    /// The batches of its Redis connections that are under way, and their commands.
+    pub(super) batches: usize,
+    pub(super) commands: usize,
     /// What the gateway has reserved for requests in flight.
     pub(super) request_bytes: usize,
     pub(super) scan_bytes: usize,
@@ -142,6 +149,8 @@ impl StoreAccount {
             terms: Terms::new(node.size_bytes, seen),
             node,
             connection_bytes: 0,
+            batches: 0,
+            commands: 0,
             request_bytes: 0,
             scan_bytes: 0,
             published_bytes: 0,
@@ -159,9 +168,24 @@ impl StoreAccount {
         self.node.connections.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn remove_connection(&mut self, charged_bytes: usize) {
+    pub(super) fn remove_connection(&mut self, charged_bytes: usize, charged_commands: usize) {
         self.node.connections.fetch_sub(1, Ordering::Relaxed);
         self.connection_bytes -= charged_bytes;
+        self.replace_batch(charged_commands, 0);
+    }
+
+    /// The batch of a connection has `now` commands instead of `before`. With 0, there is none.
+    #[inline]
+    pub(super) fn replace_batch(&mut self, before: usize, now: usize) {
+        self.commands = self.commands + now - before;
+        self.batches = self.batches + usize::from(now > 0) - usize::from(before > 0);
+    }
+
+    /// How many commands the next batch of a Redis connection may have. Busy connections share half of the limit,
+    /// because earlier batches were larger.
+    #[inline]
+    pub(super) fn batch_commands_max(&self) -> usize {
+        if self.commands < STORE_REDIS_COMMANDS { UNLIMITED } else { STORE_REDIS_COMMANDS / 2 / self.batches }
     }
 
     #[inline]

@@ -537,7 +537,7 @@ impl Clients {
         connection.report_load(id, gateway, &self.redis);
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(slot_index(id) as u32);
-        self.account.remove_connection(connection.charged_bytes);
+        self.account.remove_connection(connection.charged_bytes, connection.charged_commands);
         self.evictable.remove(&(connection.accepted_at, id));
         if connection.is_refused {
             self.refusals.slots -= 1;

@@ -70,6 +70,7 @@ pub(super) struct Connection {
     pub(super) redis_reply_bytes_max: usize,
     /// What it was last charged in the node's memory account.
     pub(super) charged_bytes: usize,
+    pub(super) charged_commands: usize,
     /// Backpressure: its share of that account, as of the last visit or review.
     pub(super) share_bytes: usize,
     /// The room that it was given for its incomplete request, or its wait for that.
@@ -161,6 +162,7 @@ impl Connection {
             waiting_bytes_max: CONNECTION_REQUEST_BYTES_MAX,
             redis_reply_bytes_max: REDIS_REPLY_BYTES_MAX,
             charged_bytes: 0,
+            charged_commands: 0,
             share_bytes: UNLIMITED,
             granted_bytes: 0,
             room_wait: None,

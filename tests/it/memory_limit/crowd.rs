@@ -5,6 +5,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::Barrier;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use dkc::types::consistency::ReadConsistency::Linearizable;
@@ -39,16 +40,6 @@ struct Tally {
     unknown: i64,
     replies: usize,
     refused: usize,
-    longest_silence: Duration,
-}
-
-impl Tally {
-    fn await_reply<T>(&mut self, reply: impl FnOnce() -> T) -> T {
-        let (since, reply) = (Instant::now(), reply());
-        self.longest_silence = self.longest_silence.max(since.elapsed());
-        self.replies += 1;
-        reply
-    }
 }
 
 fn variable(name: &str, default: usize) -> usize {
@@ -61,6 +52,17 @@ fn is_native(number: usize) -> bool {
 
 fn own_key(number: usize) -> String {
     format!("own:{number}")
+}
+
+fn connect(address: &str, keys: Option<&Keys>) -> Box<dyn Stream> {
+    match keys {
+        Some(keys) => Box::new(TlsStream::connect(address, &keys.connector)),
+        None => Box::new(TcpStream::connect(address).expect("it listens")),
+    }
+}
+
+fn greeting(keys: Option<&Keys>) -> String {
+    keys.map_or("PING".to_owned(), |keys| format!("AUTH {}", keys.token))
 }
 
 fn redis_commands(number: usize) -> Vec<Vec<u8>> {
@@ -81,8 +83,9 @@ fn pipeline_in_redis(
 ) {
     let increment = array(["INCR", &own_key(number)]);
     client.send(commands.concat());
+    tally.replies += commands.len();
     for command in commands {
-        let reply = tally.await_reply(|| client.reply().expect("a client that reads is not disconnected"));
+        let reply = client.reply().expect("a client that reads is not disconnected");
         let is_refused = reply.starts_with("-UNAVAILABLE") || reply.starts_with("-EXECABORT");
         let is_unknown = reply.starts_with("-UNKNOWN");
         assert!(!reply.starts_with('-') || is_refused || is_unknown, "{reply}");
@@ -123,7 +126,8 @@ fn pipeline_in_frames(stream: &mut dyn Stream, decoder: &mut Decoder, number: us
     encoder.status(&mut bytes, INCREMENTS + 4);
     stream.write_all(&bytes).expect("the server reads");
     for _ in 0..INCREMENTS + 5 {
-        let (id, reply) = tally.await_reply(|| next_reply(stream, decoder));
+        let (id, reply) = next_reply(stream, decoder);
+        tally.replies += 1;
         let code = match reply {
             Reply::Increment(reply) => reply.outcome(0),
             Reply::Error { code, .. } => code,
@@ -145,10 +149,7 @@ fn run_client(
 ) -> (Tally, Option<RedisClient<Box<dyn Stream>>>) {
     // This lowers the priority of one thread. Otherwise thousands of them leave the servers hardly any CPU time.
     rustix::process::nice(19).expect("any thread may yield");
-    let mut stream: Box<dyn Stream> = match keys {
-        Some(keys) => Box::new(TlsStream::connect(address, &keys.connector)),
-        None => Box::new(TcpStream::connect(address).expect("it listens")),
-    };
+    let mut stream = connect(address, keys);
     let (mut tally, rounds) = (Tally::default(), variable("DKC_ROUNDS", 3));
     if is_native(number) && !stalls {
         let (mut decoder, mut login) = (Decoder::new(REPLY_BYTES_MAX), Vec::new());
@@ -162,7 +163,7 @@ fn run_client(
     }
 
     let mut client = RedisClient::over(stream);
-    let greeting = client.try_ask(&keys.map_or("PING".to_owned(), |keys| format!("AUTH {}", keys.token)));
+    let greeting = client.try_ask(&greeting(keys));
     let commands = redis_commands(number);
     start.wait();
     assert!(greeting.as_ref().is_ok_and(|reply| reply.starts_with('+')), "{greeting:?}");
@@ -173,6 +174,26 @@ fn run_client(
         (true, false) => client.send(&array(["ECHO", &"x".repeat(1_000_000)])[..900_000]),
     }
     (tally, stalls.then_some(client))
+}
+
+/// Sends pipelines until the crowd has ended, and returns the longest wait for a reply. The clients of the crowd cannot
+/// measure that, because they wait for a CPU for seconds. They also hold the allocator's locks meanwhile, so this client
+/// parses no reply.
+fn longest_silence(address: &str, keys: Option<&Keys>, has_ended: &AtomicBool) -> Duration {
+    let mut stream = connect(address, keys);
+    let commands = [repeated(&greeting(keys), 1), redis_commands(usize::MAX), repeated("ECHO end", 1)];
+    let (pipeline, mut replies, mut longest) = (commands.concat().concat(), vec![1; 1 << 20], Duration::ZERO);
+    while !has_ended.load(Ordering::Relaxed) {
+        stream.write_all(&pipeline).expect("the server reads");
+        let mut received = 0;
+        while !replies[..received].ends_with(b"$3\r\nend\r\n") {
+            let since = Instant::now();
+            let count = stream.read(&mut replies[received..]).expect("it replies");
+            assert!(count > 0, "a client that reads is not disconnected");
+            (received, longest) = (received + count, longest.max(since.elapsed()));
+        }
+    }
+    longest
 }
 
 fn terms(cluster: &Cluster) -> Vec<Term> {
@@ -209,8 +230,8 @@ fn serve_a_crowd(mebibytes: u64, nodes: usize, has_stalls: bool) {
     }
 
     let (connections, terms_before) = (variable("DKC_CONNECTIONS", 4_000), terms(&cluster));
-    let start = Barrier::new(connections);
-    let clients: Vec<_> = std::thread::scope(|scope| {
+    let (start, has_ended) = (Barrier::new(connections), AtomicBool::new(false));
+    let (clients, silence): (Vec<_>, _) = std::thread::scope(|scope| {
         let spawn = |number: usize| {
             let (server, start) = ((&*addresses[number % nodes], keys.as_ref()), &start);
             let run = move || run_client(number, server, has_stalls && number % 10 == 9, start);
@@ -219,31 +240,28 @@ fn serve_a_crowd(mebibytes: u64, nodes: usize, has_stalls: bool) {
             std::thread::Builder::new().stack_size(512 << 10).spawn_scoped(scope, run).expect("a thread")
         };
         let threads: Vec<_> = (0..connections).map(spawn).collect();
-        threads.into_iter().map(|thread| thread.join().expect("it is served")).collect()
+        let witness = scope.spawn(|| longest_silence(&addresses[0], keys.as_ref(), &has_ended));
+        let ended: Vec<_> = threads.into_iter().map(|thread| thread.join()).collect();
+        has_ended.store(true, Ordering::Relaxed);
+        (ended.into_iter().map(|client| client.expect("it is served")).collect(), witness.join().expect("it is served"))
     });
 
     await_disconnections(&cluster);
     let peak = cluster.servers().iter().map(|server| server.peak_resident_bytes() >> 20).max().expect("a node");
-    let [redis_silence, native_silence] = [false, true].map(|native| {
-        let of_protocol = clients.iter().enumerate().filter(|(number, _)| is_native(*number) == native);
-        of_protocol.map(|(_, (tally, _))| tally.longest_silence).max().unwrap_or_default()
-    });
     let sum = |of: fn(&Tally) -> usize| clients.iter().map(|(tally, _)| of(tally)).sum::<usize>();
     let [replies, refused, unknown] = [sum(|one| one.replies), sum(|one| one.refused), sum(|one| one.unknown as usize)];
     println!(
         "{connections} connections to {nodes} nodes, stalls: {has_stalls}: peak {peak} of {mebibytes} MiB; {replies} \
-         replies, {refused} refused, {unknown} increments in doubt; longest silence {redis_silence:.1?} for Redis \
-         clients, {native_silence:.1?} for native ones"
+         replies, {refused} refused, {unknown} increments in doubt; longest silence {silence:.1?}"
     );
 
     let counts = cluster.client(PATIENCE).get(&(0..connections).map(own_key).collect::<Vec<_>>()).expect("it reads");
     for ((Tally { applied, unknown, .. }, _), count) in clients.iter().zip(counts) {
         assert!((*applied..=applied + unknown).contains(&count.unwrap_or(0)), "{count:?} after {applied} replies");
     }
-    assert!(peak < mebibytes && refused < replies / 2);
+    assert!(peak < mebibytes && refused < replies / 10);
     assert_eq!(terms(&cluster), terms_before, "no election");
-    let silence = redis_silence.max(native_silence);
-    assert!(silence < LIBRARY_TIMEOUT || cfg!(debug_assertions), "a library would send its pipeline again");
+    assert!(silence < LIBRARY_TIMEOUT, "a library would send its pipeline again");
 }
 
 #[test]

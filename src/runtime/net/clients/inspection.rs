@@ -46,6 +46,8 @@ impl Clients {
         assert_eq!(self.count(), sum(|_| 1), "slots in use");
         assert_eq!(self.count(), self.slots.iter().filter(|slot| slot.place.is_some()).count(), "places of slots");
         assert_eq!(self.account.connection_bytes, sum(|one| one.charged_bytes), "charged bytes");
+        assert_eq!(self.account.commands, sum(|one| one.charged_commands), "charged commands");
+        assert_eq!(self.account.batches, sum(|one| (one.charged_commands > 0).into()), "charged batches");
         assert!(!self.account.has_changed(), "the balance is published");
         assert_eq!(self.refusals.slots, sum(|one| one.is_refused.into()), "refused connections");
         assert_eq!(self.timeout_checks.len(), sum(|one| one.check_at.is_some().into()), "timeout checks");

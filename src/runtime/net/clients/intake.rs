@@ -161,7 +161,7 @@ fn take_commands(
 ) -> ControlFlow<(), bool> {
     let share_bytes = connection.share_bytes;
     let Some((session, out)) = connection.redis() else { return ControlFlow::Break(()) };
-    session.limit_batches(share_bytes);
+    session.limit_batches(share_bytes, intake.account.batch_commands_max());
 
     // The session translates commands. Scripts are charged by their steps, because a short script can take long.
     let commands_before = session.commands();

@@ -17,10 +17,14 @@ impl Connection {
     /// Charges the account for what it holds now. The gateway counts its requests in flight, which can outlast it.
     #[inline]
     pub(in crate::runtime::net) fn charge(&mut self, account: &mut StoreAccount) {
-        let parsed_bytes = if let Protocol::Redis(session) = &self.protocol { session.memory_bytes() } else { 0 };
+        let (parsed_bytes, commands) = match &self.protocol {
+            Protocol::Redis(session) => (session.memory_bytes(), session.batch_commands()),
+            _ => (0, 0),
+        };
         let bytes = self.unfinished.memory_bytes().max(self.granted_bytes) + parsed_bytes + self.queue_bytes();
         account.connection_bytes = account.connection_bytes + bytes - self.charged_bytes;
         self.charged_bytes = bytes;
+        account.replace_batch(std::mem::replace(&mut self.charged_commands, commands), commands);
     }
 
     #[inline]

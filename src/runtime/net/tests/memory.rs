@@ -8,7 +8,7 @@ use super::*;
 use crate::runtime::net::cause::Cause;
 use crate::store::command::{Batch, CommandPart};
 use crate::store::part::PartBody;
-use crate::types::limits::{MEMORY_STALL_MICROS, MEMORY_WAIT_MICROS_MAX, REDIS_REPLY_MICROS_MAX};
+use crate::types::limits::{MEMORY_STALL_MICROS, MEMORY_WAIT_MICROS_MAX, REDIS_REPLY_MICROS_MAX, STORE_REDIS_COMMANDS};
 
 const SMALL_BYTES: usize = 256 << 10;
 const REFUSAL: &str = "-UNAVAILABLE the server is short of memory";
@@ -155,6 +155,31 @@ fn whole_pipelines_that_exceed_the_account_together_are_all_answered() {
     assert!(callers.iter().all(|caller| caller.lines() == [":1", "$1", "x"].repeat(300)));
     assert_eq!((node.applied, node.causes()), (80 * 300, vec![]));
     assert!((ACCOUNT_BYTES / 4..2 * ACCOUNT_BYTES).contains(&node.peak_bytes), "{} bytes", node.peak_bytes);
+}
+
+#[test]
+fn with_ample_memory_a_crowd_of_pipelines_still_waits_outside_the_store() {
+    const CALLERS: usize = 80;
+    let mut node = Node::new(1 << 30);
+    let mut callers: Vec<Caller> = (0..CALLERS).map(|_| node.connect("INCR a\r\nPING\r\n".repeat(1_000))).collect();
+    let _idle_pool: Vec<Caller> = (0..10).map(|_| node.connect("")).collect();
+
+    // The shard answers nothing yet.
+    let batches = |node: &Node| {
+        Vec::from_iter(node.store.clients.connections().map(|one| one.charged_commands).filter(|count| *count > 0))
+    };
+    await_kernel(|| {
+        callers.iter_mut().for_each(|caller| _ = caller.write());
+        node.store.turn();
+        batches(&node).len() == CALLERS
+    });
+    let batches = batches(&node);
+    assert!((STORE_REDIS_COMMANDS..2 * STORE_REDIS_COMMANDS).contains(&batches.iter().sum()), "{batches:?}");
+    assert_eq!(batches.iter().min(), Some(&(STORE_REDIS_COMMANDS / 2 / (CALLERS - 1))));
+
+    node.run_until(0, |_| callers.iter_mut().map(Caller::advance).sum::<usize>() == CALLERS * 2_000);
+    assert!(callers.iter().all(|caller| caller.lines() == [":1", "+PONG"].repeat(1_000)));
+    assert_eq!((node.applied, node.causes()), (CALLERS * 1_000, vec![]));
 }
 
 /// Writes this many pairs of a long `ECHO` and an increment before it reads. Returns the number of refused commands.
