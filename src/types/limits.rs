@@ -259,9 +259,9 @@ pub const SESSION_AGE_MICROS_MAX: u64 = 366 * 24 * 3_600_000_000;
 pub const STORE_REQUESTS_MAX: usize = 65_536;
 /// Maximum size of the requests in flight in one store's gateway, with the largest replies that they may get, bytes.
 pub const STORE_REQUEST_BYTES_MAX: usize = 256 << 20;
-/// Backpressure: while the Redis pipelines of a store have this many commands under way, new batches are small. A longer
-/// queue would only make commands exceed [`REDIS_REPLY_MICROS_MAX`].
-pub const STORE_REDIS_COMMANDS: usize = 32_768;
+/// Backpressure: while the Redis pipelines of a store have this many commands under way, a new batch gets only its share
+/// of them. A longer queue makes commands exceed [`REDIS_REPLY_MICROS_MAX`], and smaller batches take more CPU time.
+pub const STORE_REDIS_COMMANDS: usize = 65_536;
 /// The longest stall of all disks that causes no error. It causes no election either, unless it delays a leadership
 /// transfer: then a voter with a fast disk and a fast network may start a second election.
 pub const DISK_STALL_MICROS_MAX: u64 = 1_500_000;

@@ -181,11 +181,10 @@ impl StoreAccount {
         self.batches = self.batches + usize::from(now > 0) - usize::from(before > 0);
     }
 
-    /// How many commands the next batch of a Redis connection may have. Busy connections share half of the limit,
-    /// because earlier batches were larger.
+    /// How many commands the next batch of a Redis connection may have.
     #[inline]
     pub(super) fn batch_commands_max(&self) -> usize {
-        if self.commands < STORE_REDIS_COMMANDS { UNLIMITED } else { STORE_REDIS_COMMANDS / 2 / self.batches }
+        if self.commands < STORE_REDIS_COMMANDS { UNLIMITED } else { STORE_REDIS_COMMANDS / self.batches }
     }
 
     #[inline]

@@ -175,7 +175,7 @@ fn with_ample_memory_a_crowd_of_pipelines_still_waits_outside_the_store() {
     });
     let batches = batches(&node);
     assert!((STORE_REDIS_COMMANDS..2 * STORE_REDIS_COMMANDS).contains(&batches.iter().sum()), "{batches:?}");
-    assert_eq!(batches.iter().min(), Some(&(STORE_REDIS_COMMANDS / 2 / (CALLERS - 1))));
+    assert_eq!(batches.iter().min(), Some(&(STORE_REDIS_COMMANDS / (CALLERS - 1))));
 
     node.run_until(0, |_| callers.iter_mut().map(Caller::advance).sum::<usize>() == CALLERS * 2_000);
     assert!(callers.iter().all(|caller| caller.lines() == [":1", "+PONG"].repeat(1_000)));
