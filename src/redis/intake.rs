@@ -62,7 +62,8 @@ impl Session {
             taken += length;
         };
 
-        // A run that would fill a batch goes alone. Otherwise each small batch would parse the rest of it again.
+        // Plain commands that would fill a batch take the fast path even if other commands follow. Otherwise each small
+        // batch would parse the remaining ones again.
         let wanted = wanted.or_else(|| (request.len() >= self.batch_commands_max).then_some(1))?;
 
         // The gateway would refuse the other increments together with a forbidden decrement.

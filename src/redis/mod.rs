@@ -452,7 +452,7 @@ impl Session {
         self.batch_commands_max = commands_max.max(1);
     }
 
-    /// The commands of the batch that is under way. Those of the fast path cost too little to count.
+    /// The number of commands in the in-flight batch. Commands on the fast path are cheap, and are not counted.
     #[inline]
     #[must_use]
     pub fn batch_commands(&self) -> usize {

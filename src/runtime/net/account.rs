@@ -14,7 +14,8 @@
 //! reply that exceeds a share waits for room below the limit (`clients/memory.rs`). Links between nodes are not charged,
 //! so Raft never waits for the account.
 //!
-//! A large account has room for more Redis commands than a store can answer in time. So each store limits these too.
+//! A large account has room for more Redis commands than a store can answer in time. So each store also limits the
+//! commands in flight.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -127,7 +128,7 @@ pub(super) struct StoreAccount {
     node: Arc<MemoryAccount>,
     /// What its connections are charged.
     pub(super) connection_bytes: usize,
-    /// The batches of its Redis connections that are under way, and their commands.
+    /// The number of Redis pipeline batches in flight, and of the commands in them.
     pub(super) batches: usize,
     pub(super) commands: usize,
     /// What the gateway has reserved for requests in flight.
@@ -174,7 +175,7 @@ impl StoreAccount {
         self.replace_batch(charged_commands, 0);
     }
 
-    /// The batch of a connection has `now` commands instead of `before`. With 0, there is none.
+    /// Updates the totals when a connection's in-flight batch changes from `before` to `now` commands. 0 means no batch.
     #[inline]
     pub(super) fn replace_batch(&mut self, before: usize, now: usize) {
         self.commands = self.commands + now - before;
