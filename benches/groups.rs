@@ -12,8 +12,7 @@ mod mode;
 use std::time::Instant;
 
 use dkc::cluster::FoundingMap;
-use dkc::mutant;
-use dkc::sim::host::{ClusterHost, location};
+use dkc::host::{ClusterHost, location};
 use dkc::store::StoreConfig;
 use dkc::store::command::{begin_part, push_increment};
 use dkc::store::part::{PartBody, PartResult};
@@ -22,6 +21,7 @@ use dkc::types::ids::{FormatLevel, KeyHash, Micros, ShardId};
 use dkc::types::limits::WAL_SEGMENT_BYTES_DEFAULT;
 use dkc::types::update::Update;
 use dkc::wal::WalConfig;
+use dkc_testkit::mutant;
 use mode::is_measuring;
 
 const NODES: usize = 3;

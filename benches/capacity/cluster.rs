@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dkc::cluster::FoundingMap;
 use dkc::cluster::state::ClusterState;
 use dkc::gateway::Sharing;
-use dkc::sim::host::ClusterHost;
+use dkc::host::ClusterHost;
 use dkc::store::StoreConfig;
 use dkc::types::clock::WallClock;
 use dkc::types::cluster::NodeDescription;

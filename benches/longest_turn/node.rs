@@ -7,7 +7,7 @@ use dkc::cluster::FoundingMap;
 use dkc::cluster::control::ControlMessage;
 use dkc::counters::{Compression, Pool};
 use dkc::gateway::{ConnectionId, Gateway};
-use dkc::sim::host::{MemoryDir, Outbox, gateway_config, location, store_config};
+use dkc::host::{MemoryDir, Outbox, gateway_config, location, store_config};
 use dkc::store::checkpoint::{FileAction, FileDone, FileOp};
 use dkc::store::input::Input;
 use dkc::store::output::{Broadcast, Output};

@@ -1,20 +1,20 @@
 //! A batch: increments that are sent in one request.
 
 use super::{Calls, EventError};
-use crate::types::error::ErrorCode;
-use crate::types::event_time::TimePrecision;
-use crate::types::ids::UnixMillis;
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{
+use dkc_types::error::ErrorCode;
+use dkc_types::event_time::TimePrecision;
+use dkc_types::ids::UnixMillis;
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{
     BATCH_KEYS_MAX, FLATBUFFER_TABLE_OVERHEAD_BYTES, KEY_BYTES_MAX, OPERATION_CASES_MAX, OPERATIONS_BYTES_MAX,
     REQUEST_BYTES_MAX,
 };
-use crate::types::metering::check_linked;
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
-use crate::types::reservation::EventAction;
-use crate::types::throttle::Throttle;
-use crate::types::update::{Bounds, OwnBound, Update};
-use crate::wire::client::EventIds;
+use dkc_types::metering::check_linked;
+use dkc_types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
+use dkc_types::reservation::EventAction;
+use dkc_types::throttle::Throttle;
+use dkc_types::update::{Bounds, OwnBound, Update};
+use dkc_wire::client::EventIds;
 use thiserror::Error;
 
 /// Increments that fit in one request, or keys to delete. To avoid allocations, [`clear`](Batch::clear) a batch and
@@ -70,7 +70,8 @@ impl BatchBuffers {
     }
 
     /// An empty batch for [`Batch::push_event`].
-    pub(crate) fn into_events(mut self, update: Update, ttl_seconds: Option<u32>, precision: TimePrecision) -> Batch {
+    #[doc(hidden)]
+    pub fn into_events(mut self, update: Update, ttl_seconds: Option<u32>, precision: TimePrecision) -> Batch {
         let mut events = self.events.take().unwrap_or_default();
         events.ttl_seconds = ttl_seconds;
         events.precision = precision;
@@ -171,13 +172,15 @@ impl Batch {
     }
 
     /// Sets what a batch of events does with its ids.
-    pub(crate) fn with_action(mut self, action: EventAction) -> Batch {
+    #[doc(hidden)]
+    pub fn with_action(mut self, action: EventAction) -> Batch {
         self.events.iter_mut().for_each(|events| events.action = action);
         self
     }
 
     /// Adds an increment with an id, whose length was checked.
-    pub(crate) fn push_event(&mut self, key: &[u8], delta: i64, id: &[u8]) -> Result<(), BatchError> {
+    #[doc(hidden)]
+    pub fn push_event(&mut self, key: &[u8], delta: i64, id: &[u8]) -> Result<(), BatchError> {
         self.push_key_of_call(key, delta, id, false)
     }
 
@@ -255,7 +258,7 @@ impl Batch {
     }
 
     /// Adds a conditional operation. The batch's reply then has
-    /// [`operations`](crate::wire::client::IncrementReply::operations) instead of new counts. The bounds of the
+    /// [`operations`](dkc_wire::client::IncrementReply::operations) instead of new counts. The bounds of the
     /// namespace apply, unless the batch is of [`Update::AddWithin`] [`Bounds::NONE`]. [`Update::AddInheriting`] lifts
     /// the namespace's bound on one side, where the cases must check their own.
     ///
@@ -410,9 +413,9 @@ pub(super) fn check_key_beside(keys: &PackedKeys, key: &[u8], other_bytes: usize
 
 #[cfg(test)]
 mod tests {
-    use crate::client::batch::*;
-    use crate::wire::client::{Encoder, decode_request};
-    use crate::wire::frame::Frame;
+    use crate::batch::*;
+    use dkc_wire::client::{Encoder, decode_request};
+    use dkc_wire::frame::Frame;
 
     /// Fills a batch with keys of one length, encodes and decodes it, and returns how many fitted.
     fn fill(key_bytes: usize) -> usize {

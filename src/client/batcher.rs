@@ -2,8 +2,8 @@
 //! its keys.
 
 use super::batch::{Batch, BatchError};
-use crate::types::ids::KeyHash;
-use crate::types::limits::{BATCH_KEYS_MAX, ENTRY_KEYS_TARGET};
+use dkc_types::ids::KeyHash;
+use dkc_types::limits::{BATCH_KEYS_MAX, ENTRY_KEYS_TARGET};
 use hashbrown::HashTable;
 
 /// Increments in a batch, at most, unless configured otherwise. Other clients wait while a store applies a batch, so
@@ -132,7 +132,7 @@ fn hash(key: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use crate::client::batcher::*;
+    use crate::batcher::*;
 
     fn content(batch: &Batch) -> Vec<(Vec<u8>, i64)> {
         batch.keys().iter().map(<[u8]>::to_vec).zip(batch.deltas().iter().copied()).collect()

@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "it reads and prints a file")]
 
-use crate::types::user::Token;
+use dkc_types::user::Token;
 use rustix::fs::{Mode, OFlags};
 use std::fs::File;
 use std::io::{self, Read};
@@ -223,7 +223,7 @@ fn parse(text: &str) -> Result<Credentials, String> {
     })
 }
 
-#[cfg(all(test, feature = "server"))]
+#[cfg(test)]
 impl Credentials {
     /// The same credentials, read from a new file, and a function that replaces the file's content.
     pub(super) fn in_temporary_file(self) -> (Credentials, impl Fn(Credentials)) {
@@ -237,7 +237,7 @@ impl Credentials {
 
 #[cfg(test)]
 mod tests {
-    use crate::client::credentials::*;
+    use crate::credentials::*;
 
     const CA: &str = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     const SECRET: &str = "0123456789abcdef0123456789abcdef";

@@ -1,18 +1,18 @@
 //! *Events* are increments that the application names. An event is applied only once, whichever process sends it again
 //! within the TTL of its id.
 
-#[cfg(all(test, feature = "sim"))]
+#[cfg(test)]
 mod tests;
 
 use super::batch::{Batch, BatchBuffers, BatchError};
 use super::{BoundedCount, ClientError, IncrementOptions, Limit, unexpected_reply, whole_seconds};
 use super::{CallKeys, Calls};
-use crate::types::error::ErrorCode;
-use crate::types::event_time::TimePrecision;
-use crate::types::limits::EVENT_ID_BYTES_MAX;
-use crate::types::metering::LinkError;
-use crate::types::reservation::EventAction;
-use crate::wire::client::IncrementReply;
+use dkc_types::error::ErrorCode;
+use dkc_types::event_time::TimePrecision;
+use dkc_types::limits::EVENT_ID_BYTES_MAX;
+use dkc_types::metering::LinkError;
+use dkc_types::reservation::EventAction;
+use dkc_wire::client::IncrementReply;
 use std::ops::Range;
 use std::time::Duration;
 use thiserror::Error;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::batch::Batch;
 use super::{BoundedCount, ClientError, unexpected_reply};
-use crate::types::error::ErrorCode;
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Outcome, Verdict};
-use crate::types::update::Bounds;
-use crate::wire::client::{GetReply, IncrementReply};
+use dkc_types::error::ErrorCode;
+use dkc_types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Outcome, Verdict};
+use dkc_types::update::Bounds;
+use dkc_wire::client::{GetReply, IncrementReply};
 
 /// The result of an increment with a TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,8 @@ impl ExpiringIncrement {
         ExpiringIncrement::with_deadline(delta, bounds, deadline_after(Some(ttl)))
     }
 
-    pub(crate) fn with_deadline(delta: i64, bounds: Bounds, deadline: DeadlineEffect) -> ExpiringIncrement {
+    #[doc(hidden)]
+    pub fn with_deadline(delta: i64, bounds: Bounds, deadline: DeadlineEffect) -> ExpiringIncrement {
         let case = |guard, deadline| Case::new(guard, CountEffect::Add(delta), deadline);
         let mut cases = Vec::new();
         if bounds.contains(delta) {
@@ -147,13 +148,13 @@ fn refusal(code: ErrorCode) -> ClientError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::blocking::Client;
-    use crate::client::core::{Delivery, Op};
-    use crate::sim::host::Server;
-    use crate::types::bounds::Limits;
-    use crate::types::ids::UnixMillis;
-    use crate::types::limits::DEADLINE_MILLIS_MAX;
-    use crate::types::operation::{KeyState, evaluate};
+    use crate::blocking::Client;
+    use crate::core::{Delivery, Op};
+    use dkc_engine::host::Server;
+    use dkc_types::bounds::Limits;
+    use dkc_types::ids::UnixMillis;
+    use dkc_types::limits::DEADLINE_MILLIS_MAX;
+    use dkc_types::operation::{KeyState, evaluate};
 
     const HOUR: Duration = Duration::from_secs(3_600);
 

@@ -1,7 +1,7 @@
 //! *Holds* enforce a quota on work whose cost is known only afterwards: reserve an estimate, do the work, and settle
 //! the true amount. To settle is to send the event with the hold's id.
 
-#[cfg(all(test, feature = "sim"))]
+#[cfg(test)]
 mod tests;
 
 use std::ops::Range;
@@ -11,13 +11,13 @@ use super::batch::{Batch, BatchBuffers, check_key_beside};
 use super::events::check_id;
 use super::{CallKeys, Calls, Linked, Scope};
 use super::{ClientError, EventBatch, EventError, EventOptions, Limit, unexpected_reply, whole_seconds};
-use crate::types::error::ErrorCode;
-use crate::types::event_time::TimePrecision;
-use crate::types::keys::PackedKeys;
-use crate::types::limits::HOLD_TTL_SECONDS_MAX;
-use crate::types::reservation::{EventAction, HoldHandle, IdState};
-use crate::types::update::Update;
-use crate::wire::client::{GetReply, IncrementReply};
+use dkc_types::error::ErrorCode;
+use dkc_types::event_time::TimePrecision;
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::HOLD_TTL_SECONDS_MAX;
+use dkc_types::reservation::{EventAction, HoldHandle, IdState};
+use dkc_types::update::Update;
+use dkc_wire::client::{GetReply, IncrementReply};
 
 /// The options of reservations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 use super::batch::Batch;
 use super::expiry::{ExpiringCount, ExpiringIncrement};
 use super::{BoundedCount, ClientError, Limit, SaturatedCount, Scope, bounded_count, saturated_count};
-use crate::types::error::ErrorCode;
-use crate::types::ids::NamespaceId;
-use crate::types::update::{Bounds, OwnBound, Update};
-use crate::wire::client::IncrementReply;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::NamespaceId;
+use dkc_types::update::{Bounds, OwnBound, Update};
+use dkc_wire::client::IncrementReply;
 use std::ops::{RangeFrom, RangeInclusive, RangeToInclusive};
 use std::time::Duration;
 
@@ -207,10 +207,10 @@ impl IncrementOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::Namespace;
-    use crate::client::blocking::{Client, Connection};
-    use crate::client::core::{Delivery, Op};
-    use crate::sim::host::Server;
+    use crate::Namespace;
+    use crate::blocking::{Client, Connection};
+    use crate::core::{Delivery, Op};
+    use dkc_engine::host::Server;
 
     const HOUR: Duration = Duration::from_secs(3_600);
 

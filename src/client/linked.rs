@@ -3,7 +3,7 @@
 use std::iter;
 use std::ops::Range;
 
-use crate::types::metering::calls;
+use dkc_types::metering::calls;
 
 /// A key and up to eight more of its group. An event, a reservation, a release or a correction changes all of them, or
 /// none. One of them must be the key that names the group, such as `acme` for `acme/team:red`.

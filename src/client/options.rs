@@ -4,12 +4,12 @@ use super::TIMEOUT_MAX;
 #[cfg(feature = "tls")]
 use super::{Credentials, CredentialsError, credentials::FollowedFile};
 #[cfg(feature = "tls")]
-use crate::tls::Connector;
-use crate::types::ids::ClusterId;
-use crate::types::limits::{
+use dkc_tls::Connector;
+use dkc_types::ids::ClusterId;
+use dkc_types::limits::{
     CLIENT_NAME_BYTES_MAX, CLIENT_PORT_DEFAULT, CLIENT_REQUEST_BYTES_DEFAULT, CLIENT_REQUESTS_DEFAULT,
 };
-use crate::types::user::Token;
+use dkc_types::user::Token;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -249,12 +249,12 @@ impl From<Config> for Options {
     }
 }
 
-#[cfg(all(test, feature = "server"))]
+#[cfg(test)]
 #[allow(clippy::disallowed_methods, reason = "the tests write files")]
 mod tests {
     use super::*;
-    use crate::tls::Authority;
-    use crate::types::operator::OperatorKey;
+    use dkc_tls::Authority;
+    use dkc_types::operator::OperatorKey;
     use std::fs;
 
     fn token(number: u8) -> Token {

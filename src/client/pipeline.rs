@@ -8,17 +8,15 @@ use super::ClientError;
 use super::batch::Batch;
 use super::options::Options;
 use super::transport::Transport;
-use crate::types::consistency::ReadConsistency;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{ClusterId, NodeId};
-use crate::types::keys::PackedKeys;
-use crate::types::namespace::Scope;
-use crate::types::ring_map::RingMap;
-use crate::types::update::Update;
-use crate::wire::client::{
-    Encoder, Hello, OperateOptions, Reply, ScanRequest, SessionStamp, StatusExtras, decode_reply,
-};
-use crate::wire::frame::FrameKind;
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{ClusterId, NodeId};
+use dkc_types::keys::PackedKeys;
+use dkc_types::namespace::Scope;
+use dkc_types::ring_map::RingMap;
+use dkc_types::update::Update;
+use dkc_wire::client::{Encoder, Hello, OperateOptions, Reply, ScanRequest, SessionStamp, StatusExtras, decode_reply};
+use dkc_wire::frame::FrameKind;
 use std::collections::VecDeque;
 use std::num::NonZero;
 
@@ -360,10 +358,10 @@ impl Pipeline {
 
 #[cfg(test)]
 mod tests {
-    use crate::client::pipeline::*;
-    use crate::types::limits::REQUEST_BYTES_MAX;
-    use crate::wire::client::{GetReply, IncrementReply, Part, TopKReply};
-    use crate::wire::frame::Decoder;
+    use crate::pipeline::*;
+    use dkc_types::limits::REQUEST_BYTES_MAX;
+    use dkc_wire::client::{GetReply, IncrementReply, Part, TopKReply};
+    use dkc_wire::frame::Decoder;
 
     fn batch(count: usize) -> Batch {
         let mut batch = Batch::new();

@@ -109,7 +109,7 @@ pub(super) fn seed() -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use crate::client::process::*;
+    use crate::process::*;
 
     #[test]
     fn the_current_process_is_distinguished_from_its_parent() {

@@ -1,7 +1,7 @@
 //! The id of a request, by which its outcome can be looked up later.
 
-use crate::types::ids::{Sequence, SessionEpoch, SessionId, SessionToken};
-use crate::types::session::Credentials;
+use dkc_types::ids::{Sequence, SessionEpoch, SessionId, SessionToken};
+use dkc_types::session::Credentials;
 use std::fmt;
 use std::str::FromStr;
 use thiserror::Error;
@@ -63,7 +63,7 @@ impl FromStr for RequestId {
 
 #[cfg(test)]
 mod tests {
-    use crate::client::request_id::*;
+    use crate::request_id::*;
 
     #[test]
     fn an_id_is_one_word_and_reads_back() {

@@ -1,7 +1,7 @@
 //! The outcome of a request, as [`Resolve`](super::core::Op::Resolve) returns it.
 
 use super::request_id::RequestId;
-use crate::wire::client::{Resolution, ResolveReply, ResolvedPart};
+use dkc_wire::client::{Resolution, ResolveReply, ResolvedPart};
 
 /// The outcome of a request. It is final.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,9 +59,9 @@ impl Resolved {
 
 #[cfg(test)]
 mod tests {
-    use crate::client::resolved::*;
-    use crate::types::ids::{Sequence, SessionEpoch, SessionId, SessionToken};
-    use crate::types::session::Credentials;
+    use crate::resolved::*;
+    use dkc_types::ids::{Sequence, SessionEpoch, SessionId, SessionToken};
+    use dkc_types::session::Credentials;
 
     fn fate(parts: &[(Resolution, u32, u32)]) -> Fate {
         let credentials = Credentials { session: SessionId(1), epoch: SessionEpoch(1), token: SessionToken(0) };

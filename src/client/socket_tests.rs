@@ -8,9 +8,9 @@ use super::batch::Batch;
 use super::blocking::Client;
 use super::core::{Answer, Config, Delivery, Op};
 use super::resolved::Fate;
-use crate::sim::host::{ClosedPort, Server};
-use crate::types::error::ErrorCode;
-use crate::types::ids::Sequence;
+use dkc_engine::host::{ClosedPort, Server};
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::Sequence;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,67 +1,21 @@
 //! Token buckets: the request and the result that all clients share.
 
-use std::time::Duration;
-
 use super::ClientError;
 use super::batch::Batch;
 use super::expiry::single_outcome;
-use crate::types::error::ErrorCode;
-use crate::types::operation::Outcome;
-use crate::types::throttle::{Throttle, ThrottleError};
-use crate::wire::client::IncrementReply;
+use dkc_types::error::ErrorCode;
+use dkc_types::throttle::durations::Decision;
+use dkc_types::throttle::{Throttle, ThrottleError};
+use dkc_wire::client::IncrementReply;
 
-/// The result of a throttle.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-#[must_use = "a refusal is not an error: check `allowed`"]
-pub struct Decision {
-    /// Whether the tokens were taken. Otherwise nothing has changed.
-    pub allowed: bool,
-    /// The whole tokens that are left.
-    pub remaining: u64,
-    /// The time until the bucket has the tokens; zero if they were taken. `None`: never, because the cost is above the
-    /// burst.
-    pub retry_after: Option<Duration>,
-    /// The time until the bucket is full.
-    pub reset_after: Duration,
+pub(super) fn batch(key: &[u8], throttle: Throttle) -> Result<Batch, ClientError> {
+    let mut batch = Batch::new();
+    batch.push_throttle(key, throttle)?;
+    Ok(batch)
 }
 
-impl Throttle {
-    /// Takes one token from a bucket that holds `burst` tokens, and gains `rate` tokens in each `period`, evenly. The
-    /// period is rounded up to milliseconds.
-    ///
-    /// # Errors
-    /// A number is 0 or too large.
-    pub fn new(rate: u64, period: Duration, burst: u64) -> Result<Throttle, ThrottleError> {
-        let rate = rate.try_into().map_err(|_| ThrottleError::Rate)?;
-        let period_millis = period.as_nanos().div_ceil(1_000_000).try_into().map_err(|_| ThrottleError::Period)?;
-        let burst = burst.try_into().map_err(|_| ThrottleError::Burst)?;
-        Throttle::of_numbers([rate, period_millis, burst, 1])
-    }
-
-    /// What the outcome of its operation means.
-    ///
-    /// # Errors
-    /// [`ThrottleError::NotABucket`].
-    pub fn decision(self, outcome: Outcome) -> Result<Decision, ThrottleError> {
-        let decision = self.decision_at(outcome.before, outcome.time)?;
-        Ok(Decision {
-            allowed: decision.allowed,
-            remaining: decision.remaining,
-            retry_after: decision.retry_after.map(Duration::from_millis),
-            reset_after: Duration::from_millis(decision.reset_after),
-        })
-    }
-
-    pub(super) fn batch(self, key: &[u8]) -> Result<Batch, ClientError> {
-        let mut batch = Batch::new();
-        batch.push_throttle(key, self)?;
-        Ok(batch)
-    }
-
-    pub(super) fn result(self, reply: &IncrementReply) -> Result<Decision, ClientError> {
-        Ok(self.decision(single_outcome(reply)?)?)
-    }
+pub(super) fn decision(throttle: Throttle, reply: &IncrementReply) -> Result<Decision, ClientError> {
+    Ok(throttle.decision(single_outcome(reply)?)?)
 }
 
 impl From<ThrottleError> for ClientError {
@@ -73,11 +27,13 @@ impl From<ThrottleError> for ClientError {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
-    use crate::client::TimeToLive;
-    use crate::client::blocking::Client;
-    use crate::sim::host::Server;
-    use crate::types::limits::DEADLINE_MILLIS_MAX;
+    use crate::TimeToLive;
+    use crate::blocking::Client;
+    use dkc_engine::host::Server;
+    use dkc_types::limits::DEADLINE_MILLIS_MAX;
 
     const SECOND: Duration = Duration::from_secs(1);
     const HOUR: Duration = Duration::from_secs(3_600);

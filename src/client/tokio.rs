@@ -11,7 +11,7 @@
 //! ```
 //! # use dkc::client::tokio::Client;
 //! # use std::time::Duration;
-//! # let server = dkc::sim::host::Server::start();
+//! # let server = dkc::host::Server::start();
 //! # let endpoints = [server.endpoint()];
 //! # let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
 //! # runtime.block_on(async {
@@ -42,18 +42,18 @@ use super::report::NamespacesReport;
 use super::request_id::RequestId;
 use super::resolved::Resolved;
 use super::{BoundedCount, CallBounds, ClientError, Decision, IncrementOptions, Incremented, Options, SaturatedCount};
-use crate::types::cluster::{ClusterChange, ClusterStatus};
-use crate::types::consistency::ReadConsistency;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{KeyHash, NodeNumber, ShardId};
-use crate::types::namespace::{Namespace, NamespaceChange, Scope};
-use crate::types::operation::{self, Case};
-use crate::types::operator::{ClusterPlan, OperatorKey, PlannedNode};
-use crate::types::throttle::Throttle;
-use crate::wire::calls::Control;
-use crate::wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
 use ::tokio::sync::{mpsc, oneshot};
 use ::tokio::time::Instant;
+use dkc_types::cluster::{ClusterChange, ClusterStatus};
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{KeyHash, NodeNumber, ShardId};
+use dkc_types::namespace::{Namespace, NamespaceChange, Scope};
+use dkc_types::operation::{self, Case};
+use dkc_types::operator::{ClusterPlan, OperatorKey, PlannedNode};
+use dkc_types::throttle::Throttle;
+use dkc_wire::calls::Control;
+use dkc_wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
 use driver::Driver;
 use std::future::poll_fn;
 use std::time::Duration;
@@ -207,7 +207,7 @@ impl Client {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # let server = dkc::sim::host::Server::start();
+    /// # let server = dkc::host::Server::start();
     /// # let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     /// # runtime.block_on(async {
     /// # let client = dkc::client::tokio::Client::connect(&[server.endpoint()], Duration::from_secs(10)).await?;
@@ -265,7 +265,7 @@ impl Client {
     /// ```
     /// # use dkc::client::Throttle;
     /// # use std::time::Duration;
-    /// # let server = dkc::sim::host::Server::start();
+    /// # let server = dkc::host::Server::start();
     /// # let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     /// # runtime.block_on(async {
     /// # let client = dkc::client::tokio::Client::connect(&[server.endpoint()], Duration::from_secs(10)).await?;
@@ -279,8 +279,8 @@ impl Client {
     /// # Errors
     /// As for [`blocking::Client::throttle`](super::blocking::Client::throttle).
     pub async fn throttle(&self, key: impl AsRef<[u8]>, throttle: Throttle) -> Result<Decision, ClientError> {
-        let batch = throttle.batch(key.as_ref())?;
-        throttle.result(&self.update(batch).await?)
+        let batch = super::throttle::batch(key.as_ref(), throttle)?;
+        super::throttle::decision(throttle, &self.update(batch).await?)
     }
 
     async fn update(&self, batch: Batch) -> Result<IncrementReply, ClientError> {
@@ -298,7 +298,7 @@ impl Client {
         Ok(self.call(Op::Get { keys, reading: ReadConsistency::Linearizable }).await?.into_counts()?.to_vec())
     }
 
-    /// Reads the `k` highest counts, from 1 to [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX).
+    /// Reads the `k` highest counts, from 1 to [`TOP_KEYS_MAX`](dkc_types::limits::TOP_KEYS_MAX).
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -307,12 +307,12 @@ impl Client {
     }
 
     /// Reads the TopK of a time window: the `k` keys whose counts increased most in it, from 1 to
-    /// [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX). The reply has the increase of each key instead of its
+    /// [`TOP_KEYS_MAX`](dkc_types::limits::TOP_KEYS_MAX). The reply has the increase of each key instead of its
     /// count, and [`TopKReply::window`] has the error bounds. The window is at most 30 days long, and its start is
     /// rounded down to a minute, hour or day, depending on its length.
     ///
     /// A short or empty list does not mean that no other key increased: each may have, by up to
-    /// [`unlisted_max`](crate::types::totals::TopWindow::unlisted_max).
+    /// [`unlisted_max`](dkc_types::totals::TopWindow::unlisted_max).
     ///
     /// # Errors
     /// See [`ClientError`].

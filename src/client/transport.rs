@@ -9,9 +9,9 @@
 //! connection writes nothing, and a forked process cannot end the TLS session of its parent.
 
 #[cfg(feature = "tls")]
-use crate::tls::{Connector, TlsError, Tunnel};
-use crate::types::limits::REPLY_BYTES_MAX;
-use crate::wire::frame::Decoder;
+use dkc_tls::{Connector, TlsError, Tunnel};
+use dkc_types::limits::REPLY_BYTES_MAX;
+use dkc_wire::frame::Decoder;
 
 use super::{ClientError, Options};
 
@@ -231,12 +231,12 @@ fn explain(error: &TlsError) -> ClientError {
     ClientError::Tls { reason }
 }
 
-#[cfg(all(test, feature = "server"))]
+#[cfg(test)]
 mod tests {
-    use crate::client::Credentials;
-    use crate::client::transport::*;
-    use crate::tls::{Authority, NodeTls};
-    use crate::types::ids::ClusterId;
+    use crate::Credentials;
+    use crate::transport::*;
+    use dkc_tls::{Authority, NodeTls};
+    use dkc_types::ids::ClusterId;
 
     const SECRET: [u8; 16] = [1; 16];
 

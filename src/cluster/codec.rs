@@ -5,17 +5,18 @@
 //! 1, an enum with its number. A struct is its fields in order. What is encoded never changes: a new field needs a new
 //! kind of message or command, and so a new format level.
 
-use crate::types::cluster::{
+use dkc_types::cluster::{
     ClusterChange, ClusterSettings, ClusterStatus, LoadReport, MemberLoad, NodeDescription, NodeState, NodeStatus,
     Placement, SettingsChange, ShardLoad,
 };
-use crate::types::ids::{
-    EntryId, FormatLevel, Index, NamespaceId, NodeId, NodeNumber, Revision, SessionId, ShardId, StoreId, Term,
-    UnixMillis, UnixSeconds,
+use dkc_types::ids::{
+    EntryId, FormatLevel, Index, NamespaceId, NodeId, NodeNumber, Revision, Sequence, SessionId, ShardId, StoreId,
+    Term, UnixMillis, UnixSeconds,
 };
-use crate::types::limits::{NODES_MAX, SHARDS_MAX};
-use crate::types::location::StoreLocation;
-use crate::types::namespace::TableKey;
+use dkc_types::limits::{NODES_MAX, SHARDS_MAX};
+use dkc_types::location::StoreLocation;
+use dkc_types::namespace::TableKey;
+use dkc_types::session::{ClosedSession, InputProgress, SavedName};
 
 /// No list has more elements. The longest ones have a few for each node and each shard.
 const LIST_MAX: u64 = 2 * (NODES_MAX + SHARDS_MAX) as u64;
@@ -407,5 +408,26 @@ impl Encode for ClusterChange {
             }
             _ => return Err(DecodeError("unknown change of the cluster")),
         })
+    }
+}
+
+/// As a backup stores it.
+impl Encode for SavedName {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.name.put(out);
+        self.session.0.put(out);
+        let input = |input: InputProgress| (input.digest, input.is_complete);
+        self.closed.map(|closed| (closed.progress.0, closed.input.map(input))).put(out);
+    }
+
+    fn take(rest: &mut Reader<'_>) -> Result<SavedName, DecodeError> {
+        let name = Encode::take(rest)?;
+        let session = SessionId(Encode::take(rest)?);
+        let closed =
+            <Option<(u64, Option<(u64, bool)>)> as Encode>::take(rest)?.map(|(progress, input)| ClosedSession {
+                progress: Sequence(progress),
+                input: input.map(|(digest, is_complete)| InputProgress { digest, is_complete }),
+            });
+        Ok(SavedName { name, session, closed })
     }
 }

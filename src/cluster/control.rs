@@ -8,10 +8,10 @@ use std::sync::Arc;
 use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::health::{HealthReport, Mark};
 use super::state::ClusterState;
-use crate::types::cluster::{LoadReport, NodeDescription, Placement};
-use crate::types::held_back::{ClockRecord, Jump, Jumps};
-use crate::types::ids::{EntryId, NodeId, Revision, SessionId, ShardId, Term};
-use crate::types::location::StoreLocation;
+use dkc_types::cluster::{LoadReport, NodeDescription, Placement};
+use dkc_types::held_back::{ClockRecord, Jump, Jumps};
+use dkc_types::ids::{EntryId, NodeId, Revision, SessionId, ShardId, Term};
+use dkc_types::location::StoreLocation;
 
 /// The size of [`ControlMessage::LargeProbe`]: more than a jumbo frame.
 pub const LARGE_PROBE_BYTES: usize = 16 << 10;

@@ -7,7 +7,7 @@
 //! A mark is only a preference, and is in no log. So it needs no commit in the meta shard, whose leader may be sick.
 
 use super::codec::{DecodeError, Encode, Reader, encode_structs};
-use crate::types::ids::NodeId;
+use dkc_types::ids::NodeId;
 
 /// Why a node should not lead. The most harmful reason comes first. The numbers are in messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -10,7 +10,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::state::ClusterState;
-use crate::types::cluster::NodeState;
+use dkc_types::cluster::NodeState;
 
 /// The newest cluster state that a store of this node has applied: twice its revision, plus 1 if no newer state can
 /// be applied elsewhere first.
@@ -20,7 +20,7 @@ pub struct LatestState(AtomicU64);
 impl LatestState {
     /// A replica of the meta shard has applied entries. Unless it `leads` and has applied its own term, it may be
     /// replaying the time before other nodes joined.
-    pub(crate) fn note(&self, state: &ClusterState, leads: bool) {
+    pub fn note(&self, state: &ClusterState, leads: bool) {
         let mut present = state.nodes().filter(|(_, node)| node.state != NodeState::Removed);
         let is_alone = leads && present.next().is_some() && present.next().is_none();
         self.0.fetch_max(state.nodes_revision().0 << 1 | u64::from(is_alone), Ordering::SeqCst);
@@ -28,18 +28,18 @@ impl LatestState {
 
     /// Whether a gateway's state is known to be the newest.
     #[inline]
-    pub(crate) fn is(&self, state: &ClusterState) -> bool {
+    pub fn is(&self, state: &ClusterState) -> bool {
         self.0.load(Ordering::SeqCst) == state.nodes_revision().0 << 1 | 1
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::cluster::latest::*;
-    use crate::cluster::state::ClusterCommand;
-    use crate::types::cluster::{ClusterChange, NodeDescription};
-    use crate::types::ids::{FormatLevel, NodeId};
-    use crate::types::namespace::Namespace;
+    use crate::latest::*;
+    use crate::state::ClusterCommand;
+    use dkc_types::cluster::{ClusterChange, NodeDescription};
+    use dkc_types::ids::{FormatLevel, NodeId};
+    use dkc_types::namespace::Namespace;
 
     fn founded(nodes: u64) -> ClusterState {
         let node = |node| NodeDescription { node: NodeId(node), stores: 2, ..NodeDescription::default() };

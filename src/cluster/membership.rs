@@ -15,11 +15,11 @@
 //! - **One voter becomes three at once.** With two, each failure would stop the group. For the same reason only the
 //!   first of two replicas votes.
 
-use crate::mutant::mutant;
-use crate::raft::configuration::{Change, Configuration};
-use crate::types::cluster::Placement;
-use crate::types::ids::{NodeId, ReplicaId};
-use crate::types::location::StoreLocation;
+use dkc_mutant::mutant;
+use dkc_raft::configuration::{Change, Configuration};
+use dkc_types::cluster::Placement;
+use dkc_types::ids::{NodeId, ReplicaId};
+use dkc_types::location::StoreLocation;
 
 /// The next change of a group that follows a placement. `None` if nothing can be done now, or nothing is left to do, or
 /// the group follows a newer placement. `keeps_up` says whether a replica answers and has almost all of the log.
@@ -122,11 +122,11 @@ fn next_voters(
 
 #[cfg(test)]
 mod tests {
-    use crate::cluster::membership::*;
-    use crate::mutant;
-    use crate::raft::configuration::Member;
-    use crate::types::ids::{Revision, StoreId};
-    use crate::types::prng::Prng;
+    use crate::membership::*;
+    use dkc_raft::configuration::Member;
+    use dkc_testkit::mutant;
+    use dkc_types::ids::{Revision, StoreId};
+    use dkc_types::prng::Prng;
 
     /// Nodes in the table of placements.
     const NODES: u64 = 10;

@@ -10,7 +10,7 @@
 //! So nobody sees the namespace empty while a shard still has its keys. A dropped namespace keeps its name until then.
 
 mod calendars;
-pub(crate) mod closing;
+pub mod closing;
 mod companions;
 mod differences;
 
@@ -18,20 +18,20 @@ use std::collections::BTreeMap;
 
 use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::state::ChangeError;
-use crate::mutant::mutant;
-use crate::types::calendar::{Calendar, Calendars};
-use crate::types::closing::Closing;
-use crate::types::cluster::ClusterChange;
-use crate::types::ids::{NamespaceId, Revision};
-use crate::types::limits::{
+use closing::{ClosablePeriods, all_reopened};
+use dkc_mutant::mutant;
+use dkc_types::calendar::{Calendar, Calendars};
+use dkc_types::closing::Closing;
+use dkc_types::cluster::ClusterChange;
+use dkc_types::ids::{NamespaceId, Revision};
+use dkc_types::limits::{
     EVENT_TTL_SECONDS_DEFAULT, NAMESPACE_NAME_BYTES_MAX, NAMESPACE_PERIOD_SECONDS_MAX, NAMESPACE_PERIODS_MAX,
     NAMESPACES_MAX,
 };
-use crate::types::metering::Metering;
-use crate::types::namespace::{Namespace, NamespaceChange, NamespaceList, NamespaceSettings, Periods};
-use crate::types::update::Bounds;
-use crate::wire::calls::Payload;
-use closing::{ClosablePeriods, all_reopened};
+use dkc_types::metering::Metering;
+use dkc_types::namespace::{Namespace, NamespaceChange, NamespaceList, NamespaceSettings, Periods};
+use dkc_types::update::Bounds;
+use dkc_wire::calls::Payload;
 
 /// How many changes of settings are remembered, to recognize their retries.
 const NONCES_MAX: usize = 64;

@@ -5,8 +5,8 @@
 //! over their stores. Which nodes follow a leader changes from round to round: when a node fails, its leaderships go to
 //! all other nodes and not just to its neighbour. In a large cluster this would be too many: [`place_in_ring`].
 
-use crate::types::ids::{NodeId, StoreId};
-use crate::types::location::StoreLocation;
+use dkc_types::ids::{NodeId, StoreId};
+use dkc_types::location::StoreLocation;
 
 /// How many leaders and followers each node has got. Both kinds are assigned to the node's stores in turn.
 struct Given<'a> {
@@ -79,7 +79,7 @@ pub fn place_in_ring(nodes: &[(NodeId, u16)], shards: u32, copies: usize) -> Vec
 
 #[cfg(test)]
 mod tests {
-    use crate::cluster::placement::*;
+    use crate::placement::*;
     use std::collections::BTreeMap;
 
     type Place = fn(&[(NodeId, u16)], u32, usize) -> Vec<Vec<StoreLocation>>;

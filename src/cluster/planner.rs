@@ -53,19 +53,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::FoundingMap;
 use super::state::ClusterState;
-use crate::mutant::mutant;
-use crate::types::cluster::{NodeState, ShardLoad};
-use crate::types::ids::{NodeId, NodeNumber, ShardId};
-use crate::types::limits::{CHECKPOINT_RATE_MIN, DEAD_AFTER_MICROS_MIN};
-use crate::types::location::StoreLocation;
-use crate::types::warning::Warning;
+use dkc_mutant::mutant;
+use dkc_types::cluster::{NodeState, ShardLoad};
+use dkc_types::ids::{NodeId, NodeNumber, ShardId};
+use dkc_types::limits::{CHECKPOINT_RATE_MIN, DEAD_AFTER_MICROS_MIN};
+use dkc_types::location::StoreLocation;
+use dkc_types::warning::Warning;
 use growth::Growth;
 use layout::Layout;
 
 /// A node gets replicas and leaders only if it was heard within this time, and is not dead. Nodes report more often.
-pub(crate) const NODE_UNREACHABLE_MICROS_MAX: u64 = 8_000_000;
+pub const NODE_UNREACHABLE_MICROS_MAX: u64 = 8_000_000;
 /// A replica that was unreachable for longer does not answer at the moment. Leaders send heartbeats much more often.
-pub(crate) const ANSWER_MICROS_MAX: u64 = DEAD_AFTER_MICROS_MIN;
+pub const ANSWER_MICROS_MAX: u64 = DEAD_AFTER_MICROS_MIN;
 /// A store that should get a replica and is unreachable for this long is given up for another one.
 const TARGET_UNREACHABLE_MICROS_MAX: u64 = 60_000_000;
 /// After a node has returned, its replicas have this long to answer before they are re-replicated to other nodes.
@@ -75,7 +75,7 @@ const SUCCESSOR_MICROS_MAX: u64 = 60_000_000;
 /// A move is reported as slow if it takes this much longer than its bytes need at the lowest rate of transfers.
 const SLOW_MOVE_MICROS: u64 = 120_000_000;
 /// A store is full when it uses this much of its memory limit.
-pub(crate) const FULL_PERCENT: u64 = 85;
+pub const FULL_PERCENT: u64 = 85;
 /// Smaller replicas count like this one for balancing: then their number matters, and not their size.
 const REPLICA_BYTES_MIN: u64 = 16 << 20;
 /// A shard that is reported as larger counts with this size.

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::mutant::mutant;
-use crate::types::limits::QUOTAS_MAX;
-use crate::types::quota::{Quota, QuotaChange, QuotaList};
-use crate::wire::calls::quotas::SetQuotas;
+use dkc_mutant::mutant;
+use dkc_types::limits::QUOTAS_MAX;
+use dkc_types::quota::{Quota, QuotaChange, QuotaList};
+use dkc_wire::calls::quotas::SetQuotas;
 
 /// Why the quotas were not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -47,7 +47,7 @@ pub(super) fn changed(before: &QuotaList, call: &SetQuotas) -> Result<QuotaList,
 }
 
 /// Makes one change. It gets a revision of its own, unless the quota is like that already.
-fn apply(list: &mut QuotaList, QuotaChange { pattern, size }: &QuotaChange) {
+fn apply(list: &mut QuotaList, QuotaChange { pattern, size, .. }: &QuotaChange) {
     let found = list.quotas.binary_search_by(|quota| quota.pattern.cmp(pattern));
     if found.ok().map(|position| list.quotas[position].size) == *size {
         return;
@@ -59,14 +59,14 @@ fn apply(list: &mut QuotaList, QuotaChange { pattern, size }: &QuotaChange) {
         list.quotas.remove(position);
     }
     if let Some(size) = *size {
-        list.quotas.insert(position, Quota { pattern: pattern.clone(), size, revision: list.revision });
+        list.quotas.insert(position, Quota::new(pattern.clone(), size, list.revision));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mutant::assert_caught;
+    use dkc_testkit::mutant::assert_caught;
 
     fn call(list: &QuotaList, changes: &[&str]) -> SetQuotas {
         SetQuotas::new(changes.iter().map(|text| text.parse().expect("a change")).collect(), list.revision)

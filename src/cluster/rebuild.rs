@@ -17,9 +17,9 @@
 //! crash.
 
 use super::state::ClusterState;
-use crate::mutant::mutant;
-use crate::types::cluster::NodeState;
-use crate::types::ids::NodeId;
+use dkc_mutant::mutant;
+use dkc_types::cluster::NodeState;
+use dkc_types::ids::NodeId;
 
 /// The next thing that a rebuild has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

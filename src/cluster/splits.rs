@@ -16,9 +16,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::FoundingMap;
-use crate::mutant::mutant;
-use crate::types::ids::{HashRange, KeyHash, ShardId};
-use crate::types::limits::SHARDS_MAX;
+use dkc_mutant::mutant;
+use dkc_types::ids::{HashRange, KeyHash, ShardId};
+use dkc_types::limits::SHARDS_MAX;
 
 impl FoundingMap {
     /// The lower and the upper child of a shard. `None` if the shard cannot be split: it is the meta shard, there is no
@@ -216,10 +216,10 @@ impl ShardMap {
 
 #[cfg(test)]
 mod tests {
-    use crate::cluster::splits::*;
-    use crate::mutant::assert_caught;
-    use crate::types::ids::{HashRange, KeyHash, NodeId};
-    use crate::types::prng::Prng;
+    use crate::splits::*;
+    use dkc_testkit::mutant::assert_caught;
+    use dkc_types::ids::{HashRange, KeyHash, NodeId};
+    use dkc_types::prng::Prng;
 
     fn founding(shards: u32) -> Arc<FoundingMap> {
         Arc::new(FoundingMap::even(5, NodeId(1), 3, shards))

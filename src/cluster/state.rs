@@ -27,14 +27,14 @@ use std::sync::Arc;
 use super::namespaces::Namespaces;
 use super::quotas::{self, QuotasError};
 use super::users::Users;
-use crate::mutant::mutant;
-use crate::types::cluster::{ClusterChange, ClusterSettings, NodeDescription, NodeState, Placement, address_of};
-use crate::types::ids::{EntryId, FormatLevel, NamespaceId, NodeId, NodeNumber, Revision, ShardId, StoreId};
-use crate::types::limits::{ADDRESS_BYTES_MAX, DEAD_AFTER_MICROS_MAX, GROUP_VOTERS_MAX, NODES_MAX, STORES_MAX};
-use crate::types::location::StoreLocation;
-use crate::types::quota::QuotaList;
-use crate::wire::calls::quotas::SetQuotas;
-use crate::wire::calls::restores::EventBlock;
+use dkc_mutant::mutant;
+use dkc_types::cluster::{ClusterChange, ClusterSettings, NodeDescription, NodeState, Placement, address_of};
+use dkc_types::ids::{EntryId, FormatLevel, NamespaceId, NodeId, NodeNumber, Revision, ShardId, StoreId};
+use dkc_types::limits::{ADDRESS_BYTES_MAX, DEAD_AFTER_MICROS_MAX, GROUP_VOTERS_MAX, NODES_MAX, STORES_MAX};
+use dkc_types::location::StoreLocation;
+use dkc_types::quota::QuotaList;
+use dkc_wire::calls::quotas::SetQuotas;
+use dkc_wire::calls::restores::EventBlock;
 
 /// A node in the cluster state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -246,7 +246,7 @@ impl ClusterState {
     }
 
     /// Sets the level. Returns whether it has changed.
-    pub(crate) fn note_level(&mut self, level: FormatLevel) -> bool {
+    pub fn note_level(&mut self, level: FormatLevel) -> bool {
         let is_higher = level >= FormatLevel::UPDATES && level > self.level;
         self.level = if is_higher { level } else { self.level };
         if self.level >= FormatLevel::NAMESPACE_SETTINGS && !self.namespaces.has_settings() {
@@ -697,10 +697,10 @@ fn check_description(description: &NodeDescription) -> Result<(), String> {
     Ok(())
 }
 
-#[cfg(test)]
+#[cfg(feature = "sim")]
 impl ClusterState {
     /// The state of a new cluster of node 1.
-    pub(crate) fn of_one_node() -> std::sync::Arc<ClusterState> {
+    pub fn of_one_node() -> std::sync::Arc<ClusterState> {
         let node = NodeDescription { node: NodeId(1), stores: 1, ..NodeDescription::default() };
         let mut state = ClusterState::default();
         state.apply(&ClusterCommand::Found(vec![node], 1)).expect("the first node");

@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use crate::mutant::mutant;
-use crate::types::ids::Revision;
-use crate::types::limits::{NUMBER_MAX, USERS_BYTES_MAX, USERS_MAX};
-use crate::types::user::{OPERATOR, TokenHash, User};
-use crate::wire::calls::users::{CreateUser, DropUser, RestoreUsers, SetUser, UserList, UsersChanged};
+use dkc_mutant::mutant;
+use dkc_types::ids::Revision;
+use dkc_types::limits::{NUMBER_MAX, USERS_BYTES_MAX, USERS_MAX};
+use dkc_types::user::{OPERATOR, TokenHash, User};
+use dkc_wire::calls::users::{CreateUser, DropUser, RestoreUsers, SetUser, UserList, UsersChanged};
 
 /// The name that Redis clients send when they have none.
 const REDIS_DEFAULT: &str = "default";
@@ -213,11 +213,11 @@ fn stored_bytes(user: &User) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use crate::cluster::users::*;
-    use crate::mutant::assert_caught;
-    use crate::types::limits::REQUEST_BYTES_MAX;
-    use crate::types::user::{NamespaceFilter, Right, Rights, Token};
-    use crate::wire::calls::{AnyControl, Payload as _};
+    use crate::users::*;
+    use dkc_testkit::mutant::assert_caught;
+    use dkc_types::limits::REQUEST_BYTES_MAX;
+    use dkc_types::user::{NamespaceFilter, Right, Rights, Token};
+    use dkc_wire::calls::{AnyControl, Payload as _};
 
     fn user(name: &str, secret: u128) -> User {
         let hash = Token { revision: Revision(0), secret }.hash();

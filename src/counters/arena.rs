@@ -53,12 +53,12 @@ use super::compression::{KEY_BUFFER, KeyRef, Symbols};
 use super::long_keys::LongKeys;
 use super::pool::{Block, Pool};
 use super::prefetch::{CACHE_LINE_BYTES, prefetch};
-use crate::counters::EntryState;
-use crate::mutant::mutant;
-use crate::types::ids::UnixMillis;
-use crate::types::limits::{BLOCK_BYTES, DEADLINE_MILLIS_MAX, KEY_BYTES_MAX, KEY_INLINE_BYTES_MAX, PAGE_BLOCKS_MAX};
-use crate::types::operation::KeyState;
-use crate::types::throttle::Rate;
+use crate::EntryState;
+use dkc_mutant::mutant;
+use dkc_types::ids::UnixMillis;
+use dkc_types::limits::{BLOCK_BYTES, DEADLINE_MILLIS_MAX, KEY_BYTES_MAX, KEY_INLINE_BYTES_MAX, PAGE_BLOCKS_MAX};
+use dkc_types::operation::KeyState;
+use dkc_types::throttle::Rate;
 
 const MEMBER: u8 = 0x80;
 const WIDTH_SHIFT: u32 = 5;

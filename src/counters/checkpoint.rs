@@ -16,13 +16,13 @@ use super::table::{Cursor, Table};
 use super::top::{CandidateSet, Selection};
 use super::trending::Trending;
 use super::{Counters, CountersConfig, HashSecret, Hashing, Increment, KEY_BUFFER, PageView, RoutingHash};
+use crate::EntryState;
 use crate::archive::{
     ArchivedDeadlinePagePiece, ArchivedPageImage, DeadlinePagePiece, HAS_RATE, NO_DEADLINE, PageImage, SlicePiece,
 };
-use crate::counters::EntryState;
-use crate::mutant::mutant;
-use crate::types::ids::{HashRange, Index, KeyHash, UnixMillis};
-use crate::types::throttle::Rate;
+use dkc_mutant::mutant;
+use dkc_types::ids::{HashRange, Index, KeyHash, UnixMillis};
+use dkc_types::throttle::Rate;
 
 pub use super::table::checkpoint::{DirectorySizeCheck, Extent};
 
@@ -380,12 +380,12 @@ impl CountersRestore {
 
 #[cfg(test)]
 mod tests {
-    use crate::counters::checkpoint::*;
-    use crate::counters::{HashSecret, IncrementOutcome, PageCursor, Pool};
-    use crate::mutant;
-    use crate::types::ids::{HashRange, KeyHash};
-    use crate::types::prng::Prng;
-    use crate::types::update::Update;
+    use crate::checkpoint::*;
+    use crate::{HashSecret, IncrementOutcome, PageCursor, Pool};
+    use dkc_testkit::mutant;
+    use dkc_types::ids::{HashRange, KeyHash};
+    use dkc_types::prng::Prng;
+    use dkc_types::update::Update;
 
     struct Image {
         extent: Extent,

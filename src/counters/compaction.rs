@@ -35,7 +35,7 @@ use super::arena::TableEntry;
 use super::table::{EntryRef, MemberHashes, Probe, Table};
 use super::top::{CandidateSet, Pairs, Quickselect};
 use super::work::{COMPARISONS_PER_WORK, MEMBER_WORK, VISITED_KEYS_PER_WORK};
-use crate::mutant::mutant;
+use dkc_mutant::mutant;
 
 /// The progress of a compaction in slices.
 pub(super) enum Compaction {

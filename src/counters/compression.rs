@@ -29,9 +29,9 @@ use std::rc::Rc;
 use super::page::Page;
 use super::pool::Pool;
 use super::work::{Meter, REVIEWED_BYTES_PER_WORK, TRAINED_BYTES_PER_WORK, VISITED_KEYS_PER_WORK};
-use crate::mutant::mutant;
-use crate::types::keys::PackedKeys;
-use crate::types::limits::ENTRY_KEYS_TARGET;
+use dkc_mutant::mutant;
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::ENTRY_KEYS_TARGET;
 use shared::{NamespaceSymbols, Reviews};
 use training::ROUNDS;
 

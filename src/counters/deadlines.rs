@@ -18,11 +18,11 @@ use std::collections::btree_map::Entry;
 use super::arena::{Arena, TableEntry};
 use super::table::{EntryRef, Lookups};
 use super::{Counters, EntryState, Increment, PageCursor};
-use crate::mutant::mutant;
-use crate::types::held_back::Jumps;
-use crate::types::ids::{KeyHash, UnixMillis};
-use crate::types::keys::PackedKeys;
-use crate::types::operation::KeyState;
+use dkc_mutant::mutant;
+use dkc_types::held_back::Jumps;
+use dkc_types::ids::{KeyHash, UnixMillis};
+use dkc_types::keys::PackedKeys;
+use dkc_types::operation::KeyState;
 
 /// Pages that one slice of a search for due keys skips or visits, at most.
 const SEARCH_PAGES_MAX: usize = 1_024;

@@ -14,8 +14,8 @@
 
 use super::table::HeldBack;
 use super::{Counters, CountersConfig, candidates_per_large_table, candidates_per_shard, trending};
-use crate::types::held_back::Jumps;
-use crate::types::ids::{HashRange, KeyHash};
+use dkc_types::held_back::Jumps;
+use dkc_types::ids::{HashRange, KeyHash};
 
 impl CountersConfig {
     /// The configuration of the child shard, or later descendant, that owns `hashes`.

@@ -1,8 +1,8 @@
 //! What a table stores for a key.
 
-use crate::types::ids::UnixMillis;
-use crate::types::operation::KeyState;
-use crate::types::throttle::Rate;
+use dkc_types::ids::UnixMillis;
+use dkc_types::operation::KeyState;
+use dkc_types::throttle::Rate;
 
 /// A [`KeyState`], and what only the shard needs to know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

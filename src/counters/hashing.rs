@@ -34,7 +34,7 @@
 use siphasher::sip::SipHasher24;
 
 use super::CountersConfig;
-use crate::types::ids::{HashRange, KeyHash};
+use dkc_types::ids::{HashRange, KeyHash};
 
 /// The key of the secret hash: 128 random bits of the process. No answer depends on them.
 #[derive(Clone, Copy, Default)]
@@ -203,9 +203,9 @@ pub(super) fn index_hash(hash: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use crate::counters::hashing::*;
-    use crate::types::ids::{HashRange, KeyHash};
-    use crate::types::prng::Prng;
+    use crate::hashing::*;
+    use dkc_types::ids::{HashRange, KeyHash};
+    use dkc_types::prng::Prng;
 
     #[test]
     fn the_secret_hash_is_siphash_2_4() {

@@ -22,13 +22,13 @@ use super::index_memory::{self, IndexMemory};
 use super::pool::Pool;
 use super::prefetch::{CACHE_LINE_BYTES, prefetch};
 use super::work::{COPIED_KEYS_PER_WORK, Meter};
-use crate::counters::EntryState;
-use crate::mutant::mutant;
-use crate::types::held_back::Jumps;
-use crate::types::ids::{Index, KeyHash, UnixMillis};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::PAGE_BLOCKS_MAX;
-use crate::types::totals::Totals;
+use crate::EntryState;
+use dkc_mutant::mutant;
+use dkc_types::held_back::Jumps;
+use dkc_types::ids::{Index, KeyHash, UnixMillis};
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::PAGE_BLOCKS_MAX;
+use dkc_types::totals::Totals;
 
 /// What the pages of a table share.
 pub(super) struct TableContext {

@@ -31,8 +31,8 @@ use std::ptr::NonNull;
 use std::rc::Rc;
 
 use super::compression::SymbolStore;
-use crate::mutant::mutant;
-use crate::types::limits::BLOCK_BYTES;
+use dkc_mutant::mutant;
+use dkc_types::limits::BLOCK_BYTES;
 use free_units::{FRAME_UNITS, FreeUnits, Place, SIZE_UNITS};
 
 /// A pool grows and shrinks by this many bytes.

@@ -11,8 +11,8 @@ use std::iter;
 use super::table::Cursor;
 use super::table::checkpoint::Extent;
 use super::{Counter, Counters, KeyRef, PageCursor, PageView};
-use crate::mutant::mutant;
-use crate::types::ids::{HashRange, KeyHash};
+use dkc_mutant::mutant;
+use dkc_types::ids::{HashRange, KeyHash};
 
 /// Pages that one range spans, at most. A subtable counts as one. Deletes can leave any number of empty pages.
 const RANGE_PAGES_MAX: usize = 64;
@@ -152,11 +152,11 @@ impl Counters {
 
 #[cfg(test)]
 mod tests {
-    use crate::counters::range::*;
-    use crate::counters::{CountersConfig, HashSecret, Increment};
-    use crate::types::ids::{HashRange, KeyHash};
-    use crate::types::prng::Prng;
-    use crate::types::update::Update;
+    use crate::range::*;
+    use crate::{CountersConfig, HashSecret, Increment};
+    use dkc_types::ids::{HashRange, KeyHash};
+    use dkc_types::prng::Prng;
+    use dkc_types::update::Update;
 
     /// A routing hash for tests: the first eight bytes of the key.
     fn first_bytes(_: u64, key: &[u8]) -> KeyHash {
@@ -172,7 +172,7 @@ mod tests {
     fn replica((first, last): (u64, u64), page_keys_max: usize, keys: &[Vec<u8>]) -> Counters {
         let config = CountersConfig::new(HashRange { first: KeyHash(first), last: KeyHash(last) }, 0, 4);
         let secret = HashSecret([page_keys_max as u64, 1]);
-        let compression = crate::counters::tests::compression_of(page_keys_max as u64);
+        let compression = crate::tests::compression_of(page_keys_max as u64);
         let mut counters =
             Counters::with_hash(CountersConfig { page_keys_max, secret, compression, ..config }, first_bytes);
         update(&mut counters, Update::Add, keys);

@@ -28,11 +28,11 @@ use super::compression::KEY_BUFFER;
 use super::table::{Cursor, Table};
 use super::work::VISITED_KEYS_PER_WORK;
 use super::{Counters, IndexContext};
-use crate::mutant::mutant;
-use crate::types::ids::UnixMillis;
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{KEY_BYTES_MAX, SCAN_CHANGES_BYTES_MAX};
-use crate::types::operation::KeyState;
+use dkc_mutant::mutant;
+use dkc_types::ids::UnixMillis;
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{KEY_BYTES_MAX, SCAN_CHANGES_BYTES_MAX};
+use dkc_types::operation::KeyState;
 
 /// Approximate memory for a saved count, without the bytes of the key.
 const CHANGE_BYTES: usize = 80;
@@ -282,11 +282,11 @@ const _: () = assert!(SCAN_CHANGES_BYTES_MAX > KEY_BYTES_MAX + CHANGE_BYTES);
 
 #[cfg(test)]
 mod tests {
-    use crate::counters::scan::*;
-    use crate::counters::{CountersConfig, HashSecret, Increment};
-    use crate::types::ids::{HashRange, KeyHash};
-    use crate::types::prng::Prng;
-    use crate::types::update::Update;
+    use crate::scan::*;
+    use crate::{CountersConfig, HashSecret, Increment};
+    use dkc_types::ids::{HashRange, KeyHash};
+    use dkc_types::prng::Prng;
+    use dkc_types::update::Update;
 
     /// The counts when a scan began, and the keys and counts that it has returned since.
     type Reading = (BTreeMap<Vec<u8>, i64>, PackedKeys, Vec<i64>);
@@ -307,7 +307,7 @@ mod tests {
     }
 
     fn all(counters: &Counters) -> BTreeMap<Vec<u8>, i64> {
-        let pages = counters.pages().flat_map(crate::counters::PageView::counters);
+        let pages = counters.pages().flat_map(crate::PageView::counters);
         pages.map(|counter| (counter.key.to_vec(), counter.count)).collect()
     }
 
@@ -320,7 +320,7 @@ mod tests {
             let setup = CountersConfig {
                 secret: HashSecret([seed, 7]),
                 page_keys_max: 8,
-                compression: crate::counters::tests::compression_of(seed),
+                compression: crate::tests::compression_of(seed),
                 ..CountersConfig::new(all_hashes, 0, 4)
             };
             let mut counters = Counters::with_hash(setup, route);
@@ -373,7 +373,7 @@ mod tests {
     #[test]
     fn a_scan_that_forgets_changes_is_noticed() {
         for mutant in ["scan-shows-changes", "scan-lacks-deleted-keys"] {
-            crate::mutant::assert_caught(mutant, a_scan_returns_a_point_in_time_view_despite_concurrent_writes);
+            dkc_testkit::mutant::assert_caught(mutant, a_scan_returns_a_point_in_time_view_despite_concurrent_writes);
         }
     }
 

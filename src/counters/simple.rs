@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 use hashbrown::HashTable;
 
 use super::{Increment, IncrementOutcome};
-use crate::types::ids::{KeyHash, UnixMillis};
-use crate::types::limits::{DIRECTORY_DEPTH_SLACK, PAGE_KEYS_MAX};
-use crate::types::operation::KeyState;
-use crate::types::prng::mix;
-use crate::types::totals::Totals;
-use crate::types::update::{Bounds, Update};
+use dkc_types::ids::{KeyHash, UnixMillis};
+use dkc_types::limits::{DIRECTORY_DEPTH_SLACK, PAGE_KEYS_MAX};
+use dkc_types::operation::KeyState;
+use dkc_types::prng::mix;
+use dkc_types::totals::Totals;
+use dkc_types::update::{Bounds, Update};
 
 const KEY_INLINE_BYTES: usize = 22;
 

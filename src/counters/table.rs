@@ -63,12 +63,12 @@ use super::hashing::{Hashing, index_hash};
 use super::page::{NearlyFull, Page, TableContext, end};
 use super::pool::Pool;
 use super::work::{INSERT_WORK, Meter};
-use crate::counters::EntryState;
-use crate::types::held_back::Jumps;
-use crate::types::ids::{Index, KeyHash, UnixMillis};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::DIRECTORY_DEPTH_SLACK;
-use crate::types::totals::Totals;
+use crate::EntryState;
+use dkc_types::held_back::Jumps;
+use dkc_types::ids::{Index, KeyHash, UnixMillis};
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::DIRECTORY_DEPTH_SLACK;
+use dkc_types::totals::Totals;
 use hash_order::HashOrder;
 use upkeep::{PageTask, Upkeep};
 

@@ -104,14 +104,14 @@ use super::compaction::Compaction;
 use super::compression::{KEY_BUFFER, KeyRef};
 use super::table::{Cursor, EntryRef, MemberHashes, Table};
 use super::work::{MEMBER_WORK, VISITED_KEYS_PER_WORK};
-use crate::mutant::mutant;
-use crate::types::ids::KeyHash;
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{
+use boundary::prefix;
+use dkc_mutant::mutant;
+use dkc_types::ids::KeyHash;
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{
     ENTRY_KEYS_TARGET, TOP_CANDIDATES, TOP_CANDIDATES_MAX, TOP_CANDIDATES_MIN, TOP_FIRST_MARGIN, TOP_KEYS_MAX,
     TOP_LARGER_INCREMENTS, TOP_SLICE_MEMBERS,
 };
-use boundary::prefix;
 use heads::{Heads, ReadStep, SetView};
 use members::Members;
 
@@ -150,7 +150,7 @@ pub fn candidates_per_shard(shards: usize) -> usize {
 
 /// How many candidates a large table of one of `shards` shards certifies: what a gateway first asks it for in the
 /// largest read, and an eighth more for deletes and for the children of a split.
-pub(crate) fn candidates_per_large_table(shards: usize) -> usize {
+pub fn candidates_per_large_table(shards: usize) -> usize {
     let share = TOP_KEYS_MAX.div_ceil(shards.max(1));
     let asked = TOP_KEYS_MAX.min(share + TOP_FIRST_MARGIN * (share.isqrt() + 1));
     (asked + asked / 8).max(candidates_per_shard(shards))

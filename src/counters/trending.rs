@@ -56,14 +56,14 @@ use hashbrown::hash_table::Entry;
 
 use super::table::{EntryRef, MemberHashes, Table};
 use super::work::MEMBER_WORK;
-use crate::mutant::mutant;
-use crate::types::ids::{KeyHash, UnixSeconds};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::TREND_SPANS as SPANS;
 use deferred::{PendingMerges, SEQUENTIAL_PER_UNIT};
 use divide::Division;
-#[cfg(test)]
-pub(crate) use packed::take_members_read;
+use dkc_mutant::mutant;
+use dkc_types::ids::{KeyHash, UnixSeconds};
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::TREND_SPANS as SPANS;
+#[cfg(any(test, feature = "sim"))]
+pub use packed::take_members_read;
 use packed::{KeyList, Members};
 use read::Reader;
 pub use read::{TrendRead, TrendStep};

@@ -6,7 +6,7 @@
 //! entry begins. So upkeep never falls behind.
 
 use super::Counters;
-use crate::types::ids::Index;
+use dkc_types::ids::Index;
 
 impl Counters {
     /// Whether [`Counters::run_upkeep_step`] has work.
@@ -52,9 +52,9 @@ impl Counters {
 
 #[cfg(test)]
 mod tests {
-    use crate::counters::*;
-    use crate::types::ids::HashRange;
-    use crate::types::limits::ENTRY_KEYS_TARGET;
+    use crate::*;
+    use dkc_types::ids::HashRange;
+    use dkc_types::limits::ENTRY_KEYS_TARGET;
 
     fn empty() -> Counters {
         let config = CountersConfig::new(HashRange::ALL, 0, 3_000);

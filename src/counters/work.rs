@@ -26,7 +26,7 @@ pub(super) const REVIEWED_BYTES_PER_WORK: usize = 16;
 /// Bytes of a sample that a round of training reads in one unit.
 pub(super) const TRAINED_BYTES_PER_WORK: usize = 6;
 /// Bytes that return to the pool in one unit.
-pub(crate) const FREED_BYTES_PER_WORK: usize = 512;
+pub const FREED_BYTES_PER_WORK: usize = 512;
 
 /// The work since it was last taken. Reads count too, so counting needs no mutable reference.
 #[derive(Default)]

@@ -16,8 +16,8 @@
 
 use super::leader::Leader;
 use super::{Group, Role};
-use crate::mutant::mutant;
-use crate::types::ids::{Index, Micros, ReadNumber, Round};
+use dkc_mutant::mutant;
+use dkc_types::ids::{Index, Micros, ReadNumber, Round};
 
 /// What a replica knows about the age of its state.
 #[derive(Debug, Default)]
@@ -172,7 +172,7 @@ impl Leader {
 
 #[cfg(test)]
 mod tests {
-    use crate::raft::age::*;
+    use crate::age::*;
 
     #[test]
     fn a_freshness_timestamp_takes_effect_once_its_commit_index_is_applied() {

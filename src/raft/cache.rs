@@ -14,8 +14,8 @@
 
 use super::progress::Progress;
 use super::{Group, Role};
-use crate::mutant::mutant;
-use crate::types::limits::{
+use dkc_mutant::mutant;
+use dkc_types::limits::{
     RAFT_CACHE_BYTES_MAX, RAFT_CACHE_PINNED_BYTES_MAX, REPLICA_CACHE_BYTES_MIN, STORE_CACHE_PINNED_FACTOR,
 };
 

@@ -12,8 +12,8 @@ use std::cmp::Reverse;
 use super::leader::Leader;
 use super::quorum::{self, VoteCount};
 use super::{Deferral, Effects, Group, Message, Notice, Role};
-use crate::mutant::mutant;
-use crate::types::ids::{EntryId, Index, Micros, ReplicaId, Round, Term};
+use dkc_mutant::mutant;
+use dkc_types::ids::{EntryId, Index, Micros, ReplicaId, Round, Term};
 
 /// Who has voted, and how. It belongs to one term and one kind of vote, and is dropped with the role that holds it.
 pub(super) type Votes = Vec<(ReplicaId, bool)>;

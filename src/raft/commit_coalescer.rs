@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 
 use super::{Envelope, Message};
-use crate::types::ids::{Micros, ReplicaId, ShardId};
-use crate::types::location::StoreLocation;
+use dkc_types::ids::{Micros, ReplicaId, ShardId};
+use dkc_types::location::StoreLocation;
 
 /// How long a new commit index may wait for another message to the followers that can carry it.
 pub const COMMIT_UPDATE_DELAY_MICROS_MAX: u64 = 5_000;
@@ -66,9 +66,9 @@ impl CommitCoalescer {
 mod tests {
     use std::rc::Rc;
 
-    use crate::raft::Entry;
-    use crate::raft::commit_coalescer::*;
-    use crate::types::ids::{AppendNumber, EntryId, Index, NodeId, StoreId, Term};
+    use crate::Entry;
+    use crate::commit_coalescer::*;
+    use dkc_types::ids::{AppendNumber, EntryId, Index, NodeId, StoreId, Term};
 
     const TO: StoreLocation = StoreLocation { node: NodeId(2), store: StoreId(0) };
 

@@ -34,10 +34,10 @@
 //!
 //! The second form needs no check of the format level: placements exist only from level 1 on.
 
-use crate::mutant::mutant;
-use crate::types::ids::{Index, NodeId, ReplicaId, Revision, StoreId};
-use crate::types::limits::{GROUP_MEMBERS_MAX, GROUP_VOTERS_MAX};
-use crate::types::location::StoreLocation;
+use dkc_mutant::mutant;
+use dkc_types::ids::{Index, NodeId, ReplicaId, Revision, StoreId};
+use dkc_types::limits::{GROUP_MEMBERS_MAX, GROUP_VOTERS_MAX};
+use dkc_types::location::StoreLocation;
 
 /// The first bytes of the payload of a configuration entry. No other command begins with them.
 const PREFIX: [u8; 2] = [2, 5];
@@ -404,7 +404,7 @@ impl ConfigurationHistory {
 
 #[cfg(test)]
 mod tests {
-    use crate::raft::configuration::*;
+    use crate::configuration::*;
 
     fn locations(count: u64) -> Vec<StoreLocation> {
         (1..=count).map(|node| StoreLocation { node: NodeId(node), store: StoreId(0) }).collect()

@@ -1,10 +1,10 @@
 //! Following: how a replica handles appends and heartbeats, and what it answers.
 
 use super::{Effects, Entry, Envelope, Group, Message, Role};
-use crate::mutant::mutant;
-use crate::raft::configuration::{Configuration, NO_OP};
-use crate::types::ids::{AppendNumber, EntryId, Index, Micros, ReadNumber, ReplicaId, Round, Term};
-use crate::wal::Record;
+use crate::configuration::{Configuration, NO_OP};
+use dkc_mutant::mutant;
+use dkc_types::ids::{AppendNumber, EntryId, Index, Micros, ReadNumber, ReplicaId, Round, Term};
+use dkc_wal::Record;
 
 /// The fields of [`Message::Heartbeat`] that [`Group::on_heartbeat`] needs.
 #[derive(Clone, Copy)]

@@ -11,10 +11,10 @@
 //! the same again. And no group counts as alive because another one of its store is.
 
 use super::{Envelope, Message};
-use crate::mutant::mutant;
-use crate::types::ids::{Index, ReadNumber, ReplicaId, Round, ShardId, Term};
-use crate::types::limits::HEARTBEATS_FRAME_MAX;
-use crate::types::location::StoreLocation;
+use dkc_mutant::mutant;
+use dkc_types::ids::{Index, ReadNumber, ReplicaId, Round, ShardId, Term};
+use dkc_types::limits::HEARTBEATS_FRAME_MAX;
+use dkc_types::location::StoreLocation;
 
 /// One group's heartbeat, or the answer to one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,8 +118,8 @@ impl Beat {
 
 #[cfg(test)]
 mod tests {
-    use crate::raft::heartbeats::*;
-    use crate::types::ids::{NodeId, StoreId};
+    use crate::heartbeats::*;
+    use dkc_types::ids::{NodeId, StoreId};
 
     #[test]
     fn beats_of_many_groups_share_a_frame_and_keep_their_terms() {

@@ -22,9 +22,9 @@
 use super::leader::Leader;
 use super::progress::{Flow, Progress};
 use super::{Effects, Group, Role, Timing};
-use crate::mutant::mutant;
-use crate::types::ids::{Index, Micros, ReplicaId, Term};
-use crate::types::limits::RAFT_IDLE_AFTER_MICROS;
+use dkc_mutant::mutant;
+use dkc_types::ids::{Index, Micros, ReplicaId, Term};
+use dkc_types::limits::RAFT_IDLE_AFTER_MICROS;
 
 /// For a member that does not reply, one idle heartbeat interval counts as this many intervals. So a new replica that
 /// has missed its first append gets another one within seconds.

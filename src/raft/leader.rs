@@ -11,10 +11,10 @@ use super::reads::ReadRounds;
 use super::snapshot_transfer::{CheckpointSender, Offer};
 use super::split::Split;
 use super::{Conditions, Effects, Entry, Group, LinkWindows, Message, Notice, Refusal, Role, Timing, log, quorum};
-use crate::mutant::mutant;
-use crate::raft::configuration::NO_OP;
-use crate::types::ids::{AppendNumber, EntryId, Index, Micros, NodeId, ReadNumber, ReplicaId, Round};
-use crate::types::limits::GROUP_UNCOMMITTED_BYTES_MAX;
+use crate::configuration::NO_OP;
+use dkc_mutant::mutant;
+use dkc_types::ids::{AppendNumber, EntryId, Index, Micros, NodeId, ReadNumber, ReplicaId, Round};
+use dkc_types::limits::GROUP_UNCOMMITTED_BYTES_MAX;
 use std::rc::Rc;
 
 /// How many more election timeouts a transfer waits for a successor that is writing its vote.
@@ -159,7 +159,7 @@ impl Leader {
     fn durable_on_quorum(&self, me: ReplicaId, configuration: &Configuration) -> Index {
         let of = self.reached_by(me, self.durable, Progress::matched);
         let reached = quorum::reached(configuration, &of);
-        debug_assert!(is_quorum(configuration, reached, &of) || crate::mutant::is_any_active());
+        debug_assert!(is_quorum(configuration, reached, &of) || dkc_mutant::is_any_active());
 
         if mutant!("leader-counts-itself-always") && !configuration.votes(me) {
             return reached.max(reached_with_extra_vote(configuration, self.durable, &of));

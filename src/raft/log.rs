@@ -12,8 +12,8 @@
 use std::collections::VecDeque;
 
 use super::message::Entry;
-use crate::types::ids::{EntryId, Index, Term};
-use crate::types::limits::RAFT_ENTRY_OVERHEAD_BYTES;
+use dkc_types::ids::{EntryId, Index, Term};
+use dkc_types::limits::RAFT_ENTRY_OVERHEAD_BYTES;
 
 /// When a replica applies an entry, it removes up to this many old ones from memory, or more if the new one needs the
 /// space. There can be many, because a leader keeps entries for a follower that lags.
@@ -175,8 +175,8 @@ pub(super) fn bytes_of(entry: &Entry) -> usize {
 mod tests {
     use std::rc::Rc;
 
-    use crate::raft::log::*;
-    use crate::types::limits::APPEND_BYTES_TARGET;
+    use crate::log::*;
+    use dkc_types::limits::APPEND_BYTES_TARGET;
 
     fn log(before: (u64, u64), terms: &[u64]) -> Log {
         let entry = |(position, &term): (usize, &u64)| Entry {

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use super::configuration::{Configuration, SPLIT};
 use super::reads::ReadAnswer;
 use super::snapshot_transfer::{Bytes, CheckpointId, CheckpointWork};
-use crate::types::ids::{AppendNumber, EntryId, Index, ReadNumber, ReplicaId, Round, ShardId, Term};
-use crate::wal::Record;
+use dkc_types::ids::{AppendNumber, EntryId, Index, ReadNumber, ReplicaId, Round, ShardId, Term};
+use dkc_wal::Record;
 
 /// An entry of a group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]

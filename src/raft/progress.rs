@@ -25,9 +25,9 @@ use super::Timing;
 use super::age::Questions;
 use super::snapshot_transfer::CheckpointSender;
 use super::window::AppendWindow;
-use crate::mutant::mutant;
-use crate::types::ids::{AppendNumber, Index, Micros, ReplicaId, Round};
-use crate::types::limits::{APPEND_ENTRIES_MAX, APPEND_WINDOW_BYTES_MAX, APPEND_WINDOW_MESSAGES_MAX};
+use dkc_mutant::mutant;
+use dkc_types::ids::{AppendNumber, Index, Micros, ReplicaId, Round};
+use dkc_types::limits::{APPEND_ENTRIES_MAX, APPEND_WINDOW_BYTES_MAX, APPEND_WINDOW_MESSAGES_MAX};
 
 /// Heartbeat intervals from one attempt to the next at a follower that does not answer.
 const SILENT_INTERVALS: u32 = 16;
@@ -316,10 +316,10 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
-    use crate::raft::LinkWindows;
-    use crate::raft::progress::*;
-    use crate::types::limits::{APPEND_BYTES_TARGET, APPEND_WINDOW_MESSAGES_MIN};
-    use crate::types::location::StoreLocation;
+    use crate::LinkWindows;
+    use crate::progress::*;
+    use dkc_types::limits::{APPEND_BYTES_TARGET, APPEND_WINDOW_MESSAGES_MIN};
+    use dkc_types::location::StoreLocation;
 
     fn progress() -> Progress {
         Progress::new(

@@ -1,5 +1,5 @@
 //! The rules that keep a Raft group correct, and what shows that each is kept: scripts (`tests/quick/raft/scripts`), other
-//! tests, and injected bugs that tests have to find (`src/mutant.rs`). A test reads this table and checks that
+//! tests, and injected bugs that tests have to find (`tests/kit/mutant/mod.rs`). A test reads this table and checks that
 //! everything it names exists.
 //!
 //! The rules come from the literature and from bugs of other implementations. A is safety, B persistence and flow

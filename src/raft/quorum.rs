@@ -5,9 +5,9 @@
 //! wrong. Groups have only a few voters, so the simplest way is fast as well.
 
 use super::configuration::Configuration;
-use crate::mutant::mutant;
-use crate::types::ids::ReplicaId;
-use crate::types::limits::GROUP_VOTERS_MAX;
+use dkc_mutant::mutant;
+use dkc_types::ids::ReplicaId;
+use dkc_types::limits::GROUP_VOTERS_MAX;
 
 /// How many of `voters` are a majority.
 #[must_use]
@@ -90,10 +90,10 @@ fn half_tally(half: impl Iterator<Item = ReplicaId>, of: impl Fn(ReplicaId) -> O
 
 #[cfg(test)]
 mod tests {
-    use crate::raft::configuration::Member;
-    use crate::raft::quorum::*;
-    use crate::types::location::StoreLocation;
-    use crate::types::prng::Prng;
+    use crate::configuration::Member;
+    use crate::quorum::*;
+    use dkc_types::location::StoreLocation;
+    use dkc_types::prng::Prng;
 
     fn configuration(incoming: &[u64], outgoing: &[u64]) -> Configuration {
         let mut ids: Vec<u64> = incoming.iter().chain(outgoing).copied().collect();

@@ -23,8 +23,8 @@ use std::collections::VecDeque;
 use super::age::LeadershipCheck;
 use super::progress::{Flow, Progress};
 use super::{Effects, Group, Message, Refusal, Role, Timing, quorum};
-use crate::mutant::mutant;
-use crate::types::ids::{Index, Micros, ReadNumber, ReadToken, ReplicaId, Round};
+use dkc_mutant::mutant;
+use dkc_types::ids::{Index, Micros, ReadNumber, ReadToken, ReplicaId, Round};
 
 /// How many reads of a group may wait for the leader's confirmation. Further ones are refused.
 const GROUP_READS_MAX: usize = 4_096;

@@ -33,10 +33,10 @@ use super::configuration::{Configuration, ConfigurationHistory};
 use super::progress::Flow;
 use super::window::DeliveryRate;
 use super::{Chunk, Effects, Group, Message, Notice, Role, Timing};
-use crate::mutant::mutant;
-use crate::types::ids::{CheckpointNumber, EntryId, Index, Micros, ReplicaId};
-use crate::types::limits::CHECKPOINT_CHUNK_BYTES_MAX;
-use crate::wal::{CheckpointPair, CheckpointRef, Record};
+use dkc_mutant::mutant;
+use dkc_types::ids::{CheckpointNumber, EntryId, Index, Micros, ReplicaId};
+use dkc_types::limits::CHECKPOINT_CHUNK_BYTES_MAX;
+use dkc_wal::{CheckpointPair, CheckpointRef, Record};
 
 /// After this many transfers to a follower have arrived damaged, the leader makes a new checkpoint.
 const CHECKPOINT_REFUSALS_MAX: u32 = 2;

@@ -14,8 +14,8 @@
 use super::age::Age;
 use super::configuration::SPLIT;
 use super::{Effects, Group, GroupSetup, RecoveredReplica, Refusal, Role};
-use crate::mutant::mutant;
-use crate::types::ids::{EntryId, Index, Micros};
+use dkc_mutant::mutant;
+use dkc_types::ids::{EntryId, Index, Micros};
 
 /// A split in progress at a leader, which accepts no proposals meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl Group {
     }
 
     /// Whether the log has a split entry that is not applied yet.
-    #[cfg(feature = "sim")]
+    #[cfg(any(test, feature = "sim"))]
     #[must_use]
     pub fn has_split_entry(&self) -> bool {
         self.inherited_split().is_some()

@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use super::configuration::Configuration;
-use crate::raft::snapshot_transfer::{CheckpointId, CheckpointWork};
-use crate::raft::*;
-use crate::types::ids::CheckpointNumber;
-use crate::types::location::StoreLocation;
+use crate::snapshot_transfer::{CheckpointId, CheckpointWork};
+use crate::*;
+use dkc_types::ids::CheckpointNumber;
+use dkc_types::location::StoreLocation;
 
 const ME: ReplicaId = ReplicaId(1);
 const NOW: Micros = Micros(5);
@@ -113,7 +113,7 @@ fn what_is_committed_is_never_taken_back() {
     let mut effects = Effects::default();
     let entries = vec![Entry { term: Term(4), index: Index(8), payload: Rc::new(vec![1]) }];
     let previous = EntryId { index: Index(7), term: Term(1) };
-    let message = Message::Append { number: crate::types::ids::AppendNumber(1), previous, commit: Index(8), entries };
+    let message = Message::Append { number: dkc_types::ids::AppendNumber(1), previous, commit: Index(8), entries };
     let envelope = Envelope { shard: ShardId(1), from: ReplicaId(2), to: ME, term: Term(4), message };
     group.receive(NOW, envelope.clone(), &mut effects);
     assert!(matches!(effects.notices[..], [Notice::Faulty(_)]) && group.faulty().is_some());
@@ -135,7 +135,7 @@ fn uncommitted_proposals_are_limited_in_bytes() {
     let (mut group, mut effects) = (alone(), Effects::default());
     group.campaign_alone(NOW, &mut effects);
     durable(&mut group, &mut effects);
-    let quarter = crate::types::limits::GROUP_UNCOMMITTED_BYTES_MAX / 4;
+    let quarter = dkc_types::limits::GROUP_UNCOMMITTED_BYTES_MAX / 4;
     for _ in 0..3 {
         group.propose(vec![0; quarter], &mut effects).expect("there is room");
     }
@@ -183,7 +183,7 @@ fn a_follower_that_finds_each_checkpoint_damaged_is_reported_once() {
     durable(&mut group, &mut effects);
     receive(&mut group, Message::VoteReply { granted: true }, &mut effects);
     group.flush(now, &mut effects);
-    let (number, previous, hint) = (crate::types::ids::AppendNumber(1), Index(8), EntryId::default());
+    let (number, previous, hint) = (dkc_types::ids::AppendNumber(1), Index(8), EntryId::default());
     receive(&mut group, Message::Rejected { number, previous, hint, last: Index(0) }, &mut effects);
     for number in (1..=4).map(CheckpointNumber) {
         let checkpoint = CheckpointId { maker: ME, number };

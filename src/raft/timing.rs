@@ -1,8 +1,8 @@
 //! The timeouts of a group. They grow with the round-trip time and the fsync time, so that slow is not taken for dead.
 //! Only availability depends on them: there are no leases.
 
-use crate::mutant::mutant;
-use crate::types::limits::{DISK_STALL_MICROS_MAX, RAFT_ELECTION_MICROS, RAFT_HEARTBEAT_MICROS, RAFT_IDLE_FACTOR};
+use dkc_mutant::mutant;
+use dkc_types::limits::{DISK_STALL_MICROS_MAX, RAFT_ELECTION_MICROS, RAFT_HEARTBEAT_MICROS, RAFT_IDLE_FACTOR};
 
 /// The fsyncs of an election. Candidate and voter each wait for the write in progress, and then for their own.
 const ELECTION_SYNCS: u64 = 4;

@@ -3,7 +3,7 @@
 use super::configuration::Configuration;
 use super::progress::Flow;
 use super::{Entry, Group, Role, quorum};
-use crate::types::ids::{EntryId, Index, Micros, ReplicaId, ShardId, Term};
+use dkc_types::ids::{EntryId, Index, Micros, ReplicaId, ShardId, Term};
 
 /// What a leader knows of another member of its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

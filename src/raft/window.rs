@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use super::Timing;
-use crate::mutant::mutant;
-use crate::types::ids::{Index, Micros};
-use crate::types::limits::{
+use dkc_mutant::mutant;
+use dkc_types::ids::{Index, Micros};
+use dkc_types::limits::{
     APPEND_BYTES_TARGET, APPEND_WINDOW_BYTES_MAX, APPEND_WINDOW_MESSAGES_MAX, APPEND_WINDOW_MESSAGES_MIN,
     LINK_WINDOW_BYTES_MAX, LINK_WINDOW_BYTES_MIN,
 };
-use crate::types::location::StoreLocation;
+use dkc_types::location::StoreLocation;
 
 /// The size of the one append that a group may send on a full link, give or take one entry.
 const FULL_LINK_APPEND_BYTES_TARGET: usize = 16 << 10;
@@ -126,8 +126,8 @@ impl Drop for AppendWindow {
 
 #[cfg(test)]
 mod tests {
-    use crate::raft::window::*;
-    use crate::types::ids::NodeId;
+    use crate::window::*;
+    use dkc_types::ids::NodeId;
 
     /// Sends appends of at most `bytes_max` until the window is full. Returns their bytes.
     fn fill(window: &mut AppendWindow, timing: Timing, bytes_max: usize) -> usize {

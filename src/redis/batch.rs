@@ -34,17 +34,17 @@ use super::task::{Listing, Task};
 use super::unsupported::CommandName;
 use super::words::is_valid_key;
 use super::work::{MemberCommands, Work};
-use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Micros, UnixMillis};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, REDIS_REPLY_MICROS_MAX, REQUEST_BYTES_MAX};
-use crate::types::load::Load;
-use crate::types::namespace::{Limit, Scope};
-use crate::types::operation::{KeyState, Operations};
-use crate::types::update::Bounds;
-use crate::types::user::Right;
-use crate::wire::client::{IncrementReply, Reply};
-use crate::wire::resp::{Replies, RespVersion};
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{FormatLevel, Micros, UnixMillis};
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{NAMESPACE_NAME_BYTES_MAX, REDIS_REPLY_MICROS_MAX, REQUEST_BYTES_MAX};
+use dkc_types::load::Load;
+use dkc_types::namespace::{Limit, Scope};
+use dkc_types::operation::{KeyState, Operations};
+use dkc_types::update::Bounds;
+use dkc_types::user::Right;
+use dkc_wire::client::{IncrementReply, Reply};
+use dkc_wire::resp::{Replies, RespVersion};
 
 /// Maximum number of commands in a batch.
 const COMMANDS_MAX: usize = 4_096;

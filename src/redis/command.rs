@@ -8,7 +8,7 @@ use super::login::Login;
 use super::request::{ID_OVERHEAD_BYTES, Size};
 use super::words::Refusal;
 use super::work::Work;
-use crate::wire::resp::{RespVersion, WordsOf};
+use dkc_wire::resp::{RespVersion, WordsOf};
 
 /// A command.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// Whether it is known before it runs that it gets a [refusal](crate::wire::resp::Replies::refusal).
+    /// Whether it is known before it runs that it gets a [refusal](dkc_wire::resp::Replies::refusal).
     pub(super) fn is_refused(&self) -> bool {
         match self {
             Command::Refused(text) => !text.starts_with("UNAVAILABLE"),

@@ -1,9 +1,9 @@
 //! The table of all commands, and the replies to `COMMAND`. `redis-cli` takes its help and its hints from them.
 
 use super::words::{Refusal, is};
-use crate::wire::resp::{Replies, WordsOf};
 use Access::{Other, Read, Write};
 use KeyArguments::{All, No, One};
+use dkc_wire::resp::{Replies, WordsOf};
 
 /// Names that one `COMMAND INFO` may have. Each makes the reply longer.
 const NAMES_MAX: usize = 1_024;

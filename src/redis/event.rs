@@ -15,15 +15,15 @@ use super::node::{Node, period_start};
 use super::reply::{Effect, Failure, KeyResult, Outcome};
 use super::request::{Arguments, Call};
 use super::words::Refusal;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{NamespaceId, UnixMillis, UnixSeconds};
-use crate::types::limits::EVENT_TTL_SECONDS_MAX;
-use crate::types::metering::{LINKS_NEED_METERING, Metering};
-use crate::types::namespace::{Limit, Namespace};
-use crate::types::reservation::{EventAction, IdState};
-use crate::types::update::{Bounds, Update};
-use crate::wire::client::IncrementReply;
-use crate::wire::resp::Replies;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{NamespaceId, UnixMillis, UnixSeconds};
+use dkc_types::limits::EVENT_TTL_SECONDS_MAX;
+use dkc_types::metering::{LINKS_NEED_METERING, Metering};
+use dkc_types::namespace::{Limit, Namespace};
+use dkc_types::reservation::{EventAction, IdState};
+use dkc_types::update::{Bounds, Update};
+use dkc_wire::client::IncrementReply;
+use dkc_wire::resp::Replies;
 
 /// The error for `IN` with an unknown name. To create the namespace would hide a typo, and count without the quota.
 pub(super) const NO_NAMESPACE: &str = "ERR there is no such namespace; `dkc namespace create` creates one";

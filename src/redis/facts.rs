@@ -8,10 +8,10 @@ pub use super::node::Statistics;
 use super::reply::{Effect, Failure, Outcome};
 use super::request::Call;
 use super::words::is;
-use crate::types::ids::NamespaceId;
-use crate::types::status::StoreStatus;
-use crate::wire::client::{Reply, Status};
-use crate::wire::resp::{Replies, WordsOf};
+use dkc_types::ids::NamespaceId;
+use dkc_types::status::StoreStatus;
+use dkc_wire::client::{Reply, Status};
+use dkc_wire::resp::{Replies, WordsOf};
 
 /// Clients choose by this what they may ask for.
 pub const REDIS_VERSION: &str = "7.4.0";

@@ -7,11 +7,11 @@ use super::reply::Effect;
 use super::request::RequestScratch;
 use super::{BATCH_STEPS_MAX, COMMAND_BYTES, Gathered, Node, REPLY_BYTES_AHEAD_MAX, Read, Running, Session};
 use super::{node, parse, reply, unsupported, work};
-use crate::mutant::mutant;
-use crate::types::ids::Micros;
-use crate::types::load::RefusalReason;
-use crate::types::user::Right;
-use crate::wire::resp::{self, Parsed, Replies, Words};
+use dkc_mutant::mutant;
+use dkc_types::ids::Micros;
+use dkc_types::load::RefusalReason;
+use dkc_types::user::Right;
+use dkc_wire::resp::{self, Parsed, Replies, Words};
 
 impl Session {
     /// The fast path: if all whole commands are plain increments, or all are `GET`, gathers them for one request.

@@ -15,15 +15,15 @@ use std::ops::ControlFlow;
 use super::node::Context;
 use super::reply::{self, Effect, Failure, KeyResult, Outcome};
 use super::request::{Arguments, Call};
-use crate::types::error::ErrorCode;
-use crate::types::ids::NamespaceId;
-use crate::types::limits::NAMESPACE_NAME_BYTES_MAX;
-use crate::types::load::Load;
-use crate::types::namespace::Namespace;
-use crate::types::update::Update;
-use crate::types::user::Right;
-use crate::wire::client::Reply;
-use crate::wire::resp::Replies;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::NamespaceId;
+use dkc_types::limits::NAMESPACE_NAME_BYTES_MAX;
+use dkc_types::load::Load;
+use dkc_types::namespace::Namespace;
+use dkc_types::update::Update;
+use dkc_types::user::Right;
+use dkc_wire::client::Reply;
+use dkc_wire::resp::Replies;
 
 /// The progress of a `DEL` or an `EXISTS`.
 #[derive(Debug)]

@@ -7,8 +7,8 @@ use super::facts::REDIS_VERSION;
 use super::login::NO_LOGIN;
 use super::prepare::Transaction;
 use super::reply::{Effect, Failure};
-use crate::types::limits::CLIENT_NAME_BYTES_MAX;
-use crate::wire::resp::{Replies, RespVersion};
+use dkc_types::limits::CLIENT_NAME_BYTES_MAX;
+use dkc_wire::resp::{Replies, RespVersion};
 
 const NO_DATABASES: &str =
     "ERR another database was selected, but only 0 exists; send SELECT 0, and use a prefix for your keys instead";

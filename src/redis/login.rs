@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use super::node::Node;
-use crate::types::user::{LoginError, NO_MAJORITY, Token};
+use dkc_types::user::{LoginError, NO_MAJORITY, Token};
 
 pub(super) const NO_LOGIN: &str = "NOAUTH Authentication required. Send AUTH with the token of a user";
 const WRONG: &str = "WRONGPASS invalid username-password pair or user is disabled.";

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::types::calendar::Calendar;
-use crate::types::ids::{FormatLevel, Micros, UnixSeconds};
-use crate::types::load::Load;
-use crate::types::metering::Metering;
-use crate::types::namespace::Namespace;
-use crate::types::user::{LoginError, Right, Token};
+use dkc_types::calendar::Calendar;
+use dkc_types::ids::{FormatLevel, Micros, UnixSeconds};
+use dkc_types::load::Load;
+use dkc_types::metering::Metering;
+use dkc_types::namespace::Namespace;
+use dkc_types::user::{LoginError, Right, Token};
 
 /// The node that a session runs on.
 pub trait Node {

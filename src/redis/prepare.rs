@@ -22,9 +22,9 @@ use super::sorted_set::transaction::Member;
 use super::unsupported;
 use super::words::{Refusal, checked_key, readable, wrong_arity};
 use super::work::{MemberCommands, Work};
-use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, REQUEST_BYTES_MAX};
-use crate::types::user::Right;
-use crate::wire::resp::WordsOf;
+use dkc_types::limits::{NAMESPACE_NAME_BYTES_MAX, REQUEST_BYTES_MAX};
+use dkc_types::user::Right;
+use dkc_wire::resp::WordsOf;
 
 /// Maximum number of commands in a transaction.
 pub(super) const TRANSACTION_COMMANDS_MAX: usize = 1_024;

@@ -1,17 +1,18 @@
 //! The results and errors of requests, and how they look in the Redis protocol.
 
+use core::fmt::NumBuffer;
 use std::borrow::Cow;
 
 use super::sorted_set::query::Found;
-use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
-use crate::types::ids::UnixMillis;
-use crate::types::load::{Load, RefusalReason};
-use crate::types::namespace::Limit;
-use crate::types::operation::KeyState;
-use crate::types::reservation::IdState;
-use crate::types::user::Right;
-use crate::wire::client::{GetReply, IncrementReply, Reply, Resolution, ResolveReply, TopKReply};
-use crate::wire::resp::{Replies, RespVersion};
+use dkc_types::error::{ErrorCode, NO_CLUSTER_TIME};
+use dkc_types::ids::UnixMillis;
+use dkc_types::load::{Load, RefusalReason};
+use dkc_types::namespace::Limit;
+use dkc_types::operation::KeyState;
+use dkc_types::reservation::IdState;
+use dkc_types::user::Right;
+use dkc_wire::client::{GetReply, IncrementReply, Reply, Resolution, ResolveReply, TopKReply};
+use dkc_wire::resp::{Replies, RespVersion};
 
 /// The first word of the error for a missing right.
 pub(super) const LACKS_RIGHT: &str = "NOPERM";
@@ -272,7 +273,7 @@ pub(super) fn gets(reply: &GetReply, replies: &mut Replies<'_>) {
     for (found, count) in reply.found.iter().zip(&reply.counts) {
         match found {
             0 => replies.nil(),
-            _ => replies.string(itoa::Buffer::new().format(*count).as_bytes()),
+            _ => replies.string(count.format_into(&mut NumBuffer::new()).as_bytes()),
         }
     }
 }
@@ -295,7 +296,7 @@ pub(super) fn read(kind: ReadKind, results: &[KeyResult], replies: &mut Replies<
     for KeyResult { code, value, .. } in results {
         match (code, kind) {
             (ErrorCode::Ok, ReadKind::Score | ReadKind::Scores) => replies.score(*value),
-            (ErrorCode::Ok, _) => replies.string(itoa::Buffer::new().format(*value).as_bytes()),
+            (ErrorCode::Ok, _) => replies.string(value.format_into(&mut NumBuffer::new()).as_bytes()),
             _ => replies.nil(),
         }
     }

@@ -5,24 +5,22 @@ use std::ops::Range;
 use super::scores::MEMBER_CASES;
 use super::sorted_set::query::Query;
 use super::words::{Refusal, is_valid_key};
-use crate::types::consistency::ReadConsistency::Linearizable;
-use crate::types::ids::{NamespaceId, Revision, Sequence, UnixSeconds};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{BATCH_KEYS_MAX, REQUEST_BYTES_MAX};
-use crate::types::namespace::Scope;
-use crate::types::operation::Operations;
-use crate::types::ranking::TieOrder;
-use crate::types::reservation::EventAction;
-use crate::types::session::Credentials;
-use crate::types::update::Update;
-use crate::wire::calls::rankings::ReadRankings;
-use crate::wire::calls::rows::{ReadRows, WantedRows};
-use crate::wire::client::{
-    Encoder, EventIds, Hello, IncrementRequest, NamespacesRequest, OperateOptions, SessionStamp,
-};
-use crate::wire::frame::Frame;
-use crate::wire::payload::PayloadError;
-use crate::wire::resp::WordsOf;
+use dkc_types::consistency::ReadConsistency::Linearizable;
+use dkc_types::ids::{NamespaceId, Revision, Sequence, UnixSeconds};
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{BATCH_KEYS_MAX, REQUEST_BYTES_MAX};
+use dkc_types::namespace::Scope;
+use dkc_types::operation::Operations;
+use dkc_types::ranking::TieOrder;
+use dkc_types::reservation::EventAction;
+use dkc_types::session::Credentials;
+use dkc_types::update::Update;
+use dkc_wire::calls::rankings::ReadRankings;
+use dkc_wire::calls::rows::{ReadRows, WantedRows};
+use dkc_wire::client::{Encoder, EventIds, Hello, IncrementRequest, NamespacesRequest, OperateOptions, SessionStamp};
+use dkc_wire::frame::Frame;
+use dkc_wire::payload::PayloadError;
+use dkc_wire::resp::WordsOf;
 
 /// How many numbered increments of a session can be under way. A repeated one that is older may get `UNKNOWN`.
 pub(super) const NUMBERED_MAX: usize = 64;

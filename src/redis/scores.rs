@@ -3,11 +3,11 @@
 //! The members are in different shards, so they are not set atomically.
 
 use super::reply::{Effect, Failure, KeyResult, refused_count};
-use crate::types::error::ErrorCode;
-use crate::types::namespace::Limit;
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Operations};
-use crate::types::update::Bounds;
-use crate::wire::resp::Replies;
+use dkc_types::error::ErrorCode;
+use dkc_types::namespace::Limit;
+use dkc_types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Operations};
+use dkc_types::update::Bounds;
+use dkc_wire::resp::Replies;
 
 /// The cases of a member, at most: for a missing member, and for one that exists.
 pub(super) const MEMBER_CASES: usize = 2;

@@ -8,9 +8,9 @@ use super::command::{Command, Local};
 use super::prepare::Transaction;
 use super::reply::Failure;
 use super::{NO_MEMORY, Read, Scratch, Session, Shed, Skipping, unsupported};
-use crate::types::error::ErrorCode;
-use crate::types::limits::BEFORE_LOGIN_BYTES_MAX;
-use crate::wire::resp::{Replies, Skip};
+use dkc_types::error::ErrorCode;
+use dkc_types::limits::BEFORE_LOGIN_BYTES_MAX;
+use dkc_wire::resp::{Replies, Skip};
 
 /// How many errors are written at a time.
 const REFUSALS_AT_ONCE: u64 = 128;

@@ -22,15 +22,15 @@ use super::throttle;
 use super::unsupported::is_tie_breaker;
 use super::words::session_word;
 use super::work::Work;
-use crate::types::error::ErrorCode;
-use crate::types::ids::NamespaceId;
-use crate::types::load::{Load, RefusalReason};
-use crate::types::metering::Metering;
-use crate::types::namespace::{Limit, Namespace};
-use crate::types::update::Update;
-use crate::types::user::Right;
-use crate::wire::client::Reply;
-use crate::wire::resp::Replies;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::NamespaceId;
+use dkc_types::load::{Load, RefusalReason};
+use dkc_types::metering::Metering;
+use dkc_types::namespace::{Limit, Namespace};
+use dkc_types::update::Update;
+use dkc_types::user::Right;
+use dkc_wire::client::Reply;
+use dkc_wire::resp::Replies;
 
 /// How often a command starts again because its set was dropped or created meanwhile.
 const RESTARTS_MAX: u8 = 3;

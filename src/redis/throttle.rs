@@ -4,8 +4,8 @@ use super::command::Command;
 use super::reply::{Effect, Failure, KeyResult};
 use super::words::{NOT_A_NUMBER, Refusal, key};
 use super::work::Work;
-use crate::types::throttle::Throttle;
-use crate::wire::resp::{Replies, WordsOf, number};
+use dkc_types::throttle::Throttle;
+use dkc_wire::resp::{Replies, WordsOf, number};
 
 /// Parses the words behind the name. It is not inlined, because that would slow down plain increments.
 #[inline(never)]

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use super::command_table;
 use super::words::{NAME_BYTES_MAX, Refusal, is, readable};
-use crate::wire::resp::WordsOf;
+use dkc_wire::resp::WordsOf;
 
 /// Stands for all unknown names in metrics. Otherwise clients could create labels without limit.
 pub const UNKNOWN_NAME: &str = "unknown";
@@ -161,7 +161,7 @@ pub(super) fn is_tie_breaker(key: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{FAMILIES, PROBES};
-    use crate::types::limits::NAMESPACES_MAX;
+    use dkc_types::limits::NAMESPACES_MAX;
 
     /// A sorted set for each page or user would soon use up the namespaces.
     #[test]

@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use crate::types::ids::{SessionEpoch, SessionId, SessionToken, UnixSeconds};
-use crate::types::limits::KEY_BYTES_MAX;
-use crate::types::session::Credentials;
-use crate::wire::resp::{WordsOf, number};
+use dkc_types::ids::{SessionEpoch, SessionId, SessionToken, UnixSeconds};
+use dkc_types::limits::KEY_BYTES_MAX;
+use dkc_types::session::Credentials;
+use dkc_wire::resp::{WordsOf, number};
 
 /// The longest name of a command or an option.
 pub(super) const NAME_BYTES_MAX: usize = 24;

@@ -12,16 +12,16 @@ use super::sorted_set::around::AroundMember;
 use super::sorted_set::by_score::{ScoreCount, ScoreRange};
 use super::sorted_set::trim::Trim;
 use super::sorted_set::{MemberRank, RankRange};
-use crate::mutant::mutant;
-use crate::types::error::ErrorCode;
-use crate::types::ids::UnixSeconds;
-use crate::types::metering::refusal_in_limits;
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
-use crate::types::reservation::EventAction;
-use crate::types::session::Credentials;
-use crate::types::throttle::Throttle;
-use crate::types::update::Update;
-use crate::types::user::Right;
+use dkc_mutant::mutant;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::UnixSeconds;
+use dkc_types::metering::refusal_in_limits;
+use dkc_types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
+use dkc_types::reservation::EventAction;
+use dkc_types::session::Credentials;
+use dkc_types::throttle::Throttle;
+use dkc_types::update::Update;
+use dkc_types::user::Right;
 
 /// The work of a command on its keys, or on their table.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use super::{CLUSTER_NAME, TlsError};
-use crate::types::ids::ClusterId;
+use dkc_types::ids::ClusterId;
 
 /// Separates the CA key from everything else that is derived from the secret.
 const KEY_LABEL: &[u8] = b"dkc certificate authority";

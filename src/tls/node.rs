@@ -13,7 +13,7 @@ use super::{
     Acceptor, Authority, CLUSTER_NAME, Connector, Fingerprint, TlsError, Validity, client_builder, parse_certificates,
     provider, roots,
 };
-use crate::types::ids::{ClusterId, UnixSeconds};
+use dkc_types::ids::{ClusterId, UnixSeconds};
 
 /// What a node needs for TLS. Its key exists only in memory.
 #[derive(Clone, Debug)]

@@ -2,9 +2,9 @@
 
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
-use crate::tls::*;
-use crate::types::ids::{ClusterId, UnixSeconds};
-use crate::types::prng::Prng;
+use crate::*;
+use dkc_types::ids::{ClusterId, UnixSeconds};
+use dkc_types::prng::Prng;
 
 const CLUSTER: ClusterId = ClusterId(7);
 const OLD: [u8; 16] = [1; 16];

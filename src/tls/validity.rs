@@ -9,7 +9,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, Error, RootCertStore};
 
 use super::TlsError;
-use crate::types::ids::UnixSeconds;
+use dkc_types::ids::UnixSeconds;
 
 /// The validity period of a certificate, or of a whole chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

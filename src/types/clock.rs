@@ -3,7 +3,7 @@
 //! No vote or commit depends on it. It says to which minute or period an increment belongs, and when periods and keys
 //! expire.
 
-use crate::types::ids::{Micros, UnixMillis, UnixSeconds};
+use crate::ids::{Micros, UnixMillis, UnixSeconds};
 
 /// A clock that shows the time since 1970, as its distance from the monotonic clock of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,7 +6,8 @@ use std::fmt;
 
 /// The text of [`ErrorCode::Unavailable`] for a request that needs the cluster's time. Clients recognize it, so it must
 /// not change. Like [`ErrorCode::cause`], it does not say whether anything was applied.
-pub(crate) const NO_CLUSTER_TIME: &str = "the cluster's time is not known, and TTLs, periods and windows need it: \
+#[doc(hidden)]
+pub const NO_CLUSTER_TIME: &str = "the cluster's time is not known, and TTLs, periods and windows need it: \
                                           most nodes must be reachable, and their clocks must agree \
                                           (see `dkc status`)";
 
@@ -220,7 +221,8 @@ impl ErrorCode {
     }
 
     /// [`ErrorCode::cause`], or the more exact cause that the server's text names.
-    pub(crate) fn cause_in(self, text: &str) -> &'static str {
+    #[doc(hidden)]
+    pub fn cause_in(self, text: &str) -> &'static str {
         if text.contains(NO_CLUSTER_TIME) { NO_CLUSTER_TIME } else { self.cause() }
     }
 

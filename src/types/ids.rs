@@ -378,7 +378,7 @@ impl HashRange {
 
 #[cfg(test)]
 mod tests {
-    use crate::types::ids::*;
+    use crate::ids::*;
 
     // The routing hash is part of the disk format: these values must never change.
     #[test]

@@ -2,7 +2,7 @@
 
 use std::ops::AddAssign;
 
-use crate::types::error::ErrorCode;
+use crate::error::ErrorCode;
 
 /// Why a key was refused. Duplicates and failed conditions are normal results, and failures such as a lost leader are
 /// not the user's doing. So neither has a reason here.
@@ -83,7 +83,8 @@ pub struct Load {
 
 impl Load {
     /// How many counts it has.
-    pub(crate) const COUNTS: usize = 2 + REASONS;
+    #[doc(hidden)]
+    pub const COUNTS: usize = 2 + REASONS;
 
     /// The keys that were refused for a reason.
     #[must_use]
@@ -92,29 +93,31 @@ impl Load {
     }
 
     /// Counts refused keys. A request without keys counts as one key.
-    #[cfg(feature = "engine")]
     #[inline]
-    pub(crate) fn refuse(&mut self, reason: RefusalReason, keys: usize) {
+    #[doc(hidden)]
+    pub fn refuse(&mut self, reason: RefusalReason, keys: usize) {
         self.refusals[reason as usize] += keys.max(1) as u64;
     }
 
     /// Counts keys with this outcome, if it is a refusal.
-    #[cfg(feature = "engine")]
     #[inline]
-    pub(crate) fn note(&mut self, code: ErrorCode, keys: usize) {
+    #[doc(hidden)]
+    pub fn note(&mut self, code: ErrorCode, keys: usize) {
         if let Some(reason) = RefusalReason::of(code) {
             self.refuse(reason, keys);
         }
     }
 
     /// Requests, keys, and the refusals for each reason.
-    pub(crate) fn counts(&self) -> [u64; Load::COUNTS] {
+    #[doc(hidden)]
+    pub fn counts(&self) -> [u64; Load::COUNTS] {
         let [bound, bucket, namespace, memory, right, overload, closed] = self.refusals;
         [self.requests, self.keys, bound, bucket, namespace, memory, right, overload, closed]
     }
 
     /// The opposite of [`Load::counts`].
-    pub(crate) fn of_counts([requests, keys, refusals @ ..]: [u64; Load::COUNTS]) -> Load {
+    #[doc(hidden)]
+    pub fn of_counts([requests, keys, refusals @ ..]: [u64; Load::COUNTS]) -> Load {
         Load { requests, keys, refusals }
     }
 }
@@ -135,6 +138,13 @@ pub struct UserLoad {
     pub user: String,
     /// Its counts.
     pub load: Load,
+}
+
+impl UserLoad {
+    #[doc(hidden)]
+    pub fn new(user: String, load: Load) -> UserLoad {
+        UserLoad { user, load }
+    }
 }
 
 #[cfg(test)]

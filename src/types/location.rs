@@ -1,6 +1,6 @@
 //! Locations of replicas, and addresses of stores.
 
-use crate::types::ids::{KeyHash, NodeId, ShardId, StoreId};
+use crate::ids::{KeyHash, NodeId, ShardId, StoreId};
 
 /// The location of a replica: a node, and a store on it. Node ids are never reused in a cluster: a node that has lost
 /// its disk gets a new one.

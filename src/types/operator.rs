@@ -121,7 +121,7 @@ pub struct ClusterPlan {
 
 #[cfg(test)]
 mod tests {
-    use crate::types::operator::*;
+    use crate::operator::*;
 
     #[test]
     fn an_operators_key_is_read_as_it_is_written() {

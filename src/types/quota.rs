@@ -87,6 +87,15 @@ pub enum QuotaSize {
 }
 
 impl QuotaSize {
+    /// The two fields of the schema, of which one is set: the bytes and the share.
+    #[doc(hidden)]
+    pub fn numbers(self) -> (Option<u64>, Option<u16>) {
+        match self {
+            QuotaSize::Bytes(bytes) => (Some(bytes), None),
+            QuotaSize::Share(share) => (None, Some(share)),
+        }
+    }
+
     /// Whether its number is in the range.
     #[must_use]
     pub fn is_valid(self) -> bool {
@@ -161,6 +170,13 @@ pub struct Quota {
     pub revision: Revision,
 }
 
+impl Quota {
+    #[doc(hidden)]
+    pub fn new(pattern: QuotaPattern, size: QuotaSize, revision: Revision) -> Quota {
+        Quota { pattern, size, revision }
+    }
+}
+
 /// The quotas of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -169,6 +185,13 @@ pub struct QuotaList {
     pub quotas: Vec<Quota>,
     /// The last change. It is 0 if there never was a quota.
     pub revision: Revision,
+}
+
+impl QuotaList {
+    #[doc(hidden)]
+    pub fn new(quotas: Vec<Quota>, revision: Revision) -> QuotaList {
+        QuotaList { quotas, revision }
+    }
 }
 
 /// Sets or removes the quota of one pattern.
@@ -226,6 +249,11 @@ pub struct QuotaUse {
 }
 
 impl QuotaUse {
+    #[doc(hidden)]
+    pub fn of_quota(quota: Quota, store: StoreId, used_bytes: u64, bytes_max: u64) -> QuotaUse {
+        QuotaUse { quota, store, used_bytes, bytes_max }
+    }
+
     /// The use of a quota in a store.
     #[must_use]
     pub fn new(pattern: QuotaPattern, size: QuotaSize, store: StoreId, used_bytes: u64, bytes_max: u64) -> QuotaUse {

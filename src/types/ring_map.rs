@@ -200,7 +200,7 @@ impl<K: Id, V> Index<&K> for RingMap<K, V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::prng::Prng;
+    use crate::prng::Prng;
 
     #[test]
     fn it_behaves_like_an_ordered_map() {

@@ -1,6 +1,6 @@
 //! Types about sessions that clients and servers share.
 
-use crate::types::ids::{NamespaceId, Sequence, SessionEpoch, SessionId, SessionToken};
+use crate::ids::{NamespaceId, Sequence, SessionEpoch, SessionId, SessionToken};
 
 /// A session name that ends with these words and a number belongs to the namespace with that number. Permissions depend
 /// on it.
@@ -147,7 +147,7 @@ impl NamedState {
 
 #[cfg(test)]
 mod tests {
-    use crate::types::session::*;
+    use crate::session::*;
 
     #[test]
     fn the_end_of_a_session_name_says_its_namespace() {

@@ -4,7 +4,7 @@
 use super::latency::LatencyHistogram;
 use super::location::StoreLocation;
 use super::warning::Warning;
-use crate::types::ids::{FormatLevel, Index, KeyHash, ReplicaId, SessionId, ShardId, StoreId, Term};
+use crate::ids::{FormatLevel, Index, KeyHash, ReplicaId, SessionId, ShardId, StoreId, Term};
 
 /// A replica that has not replied for this long is unreachable, and a log write that takes this long has stalled.
 const LATE_MICROS: u64 = 1_000_000;
@@ -167,7 +167,7 @@ pub struct ShardStatus {
     pub last_index: Index,
     /// Index of the last entry known to be committed.
     pub commit_index: Index,
-    /// Whether it has caught up: within the last [`CAUGHT_UP_MICROS_MAX`](crate::types::limits::CAUGHT_UP_MICROS_MAX)
+    /// Whether it has caught up: within the last [`CAUGHT_UP_MICROS_MAX`](crate::limits::CAUGHT_UP_MICROS_MAX)
     /// it had everything that was committed.
     #[cfg_attr(feature = "serde", serde(rename = "caught_up"))]
     pub in_step: bool,

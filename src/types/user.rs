@@ -71,7 +71,8 @@ impl Right {
     }
 
     /// The permission that a write needs, depending on whether it can only add to counts.
-    pub(crate) fn to_write(only_adds: bool) -> Right {
+    #[doc(hidden)]
+    pub fn to_write(only_adds: bool) -> Right {
         if only_adds { Right::Increment } else { Right::Count }
     }
 }
@@ -308,7 +309,7 @@ pub enum LoginError {
 
 #[cfg(test)]
 mod tests {
-    use crate::types::user::*;
+    use crate::user::*;
 
     #[test]
     fn a_token_is_read_as_it_is_written() {

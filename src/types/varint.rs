@@ -2,12 +2,14 @@
 
 /// Maps numbers near zero to small unsigned numbers, whatever their sign.
 #[inline]
-pub(crate) fn zigzag(value: i64) -> u64 {
+#[doc(hidden)]
+pub fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)) as u64
 }
 
 #[inline]
-pub(crate) fn push_varint(out: &mut Vec<u8>, mut value: u64) {
+#[doc(hidden)]
+pub fn push_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -15,6 +17,7 @@ pub(crate) fn push_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-pub(crate) fn push_signed(out: &mut Vec<u8>, value: i64) {
+#[doc(hidden)]
+pub fn push_signed(out: &mut Vec<u8>, value: i64) {
     push_varint(out, zigzag(value));
 }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::types::quota::QuotaPattern;
-use crate::types::user::{Right, Rights};
+use crate::quota::QuotaPattern;
+use crate::user::{Right, Rights};
 
 /// The reader of a status.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,13 +14,15 @@ const BYTES_PER_KEY: usize = 96;
 
 /// What a request counts against the fair share of its connection, in keys. Above its share it is bulk.
 #[inline]
-pub(crate) fn weight_of(keys: u32, payload_bytes: usize) -> u32 {
+#[doc(hidden)]
+pub fn weight_of(keys: u32, payload_bytes: usize) -> u32 {
     keys.max(1).max((payload_bytes / BYTES_PER_KEY) as u32)
 }
 
 /// Bytes in flight, and their limit.
 #[derive(Debug)]
-pub(crate) struct CongestionWindow {
+#[doc(hidden)]
+pub struct CongestionWindow {
     bytes_min: usize,
     target_micros: u64,
     limit_bytes: usize,
@@ -31,37 +33,43 @@ pub(crate) struct CongestionWindow {
 
 impl CongestionWindow {
     /// A window that begins at its smallest size.
-    pub(crate) fn new(bytes_min: usize, target_micros: u64) -> CongestionWindow {
+    #[doc(hidden)]
+    pub fn new(bytes_min: usize, target_micros: u64) -> CongestionWindow {
         CongestionWindow { bytes_min, target_micros, limit_bytes: bytes_min, used_bytes: 0, flight_bytes: 0 }
     }
 
     /// Whether another request may start, whatever its size.
     #[inline]
-    pub(crate) fn has_room(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_room(&self) -> bool {
         self.used_bytes < self.limit_bytes
     }
 
     /// Whether enough is in flight for delays to say something about the limit.
     #[inline]
-    pub(crate) fn is_busy(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_busy(&self) -> bool {
         self.used_bytes >= self.limit_bytes / 4
     }
 
     #[inline]
-    pub(crate) fn acquire(&mut self, bytes: usize) {
+    #[doc(hidden)]
+    pub fn acquire(&mut self, bytes: usize) {
         self.used_bytes += bytes;
         self.flight_bytes = self.used_bytes;
     }
 
     #[inline]
-    pub(crate) fn release(&mut self, bytes: usize) {
+    #[doc(hidden)]
+    pub fn release(&mut self, bytes: usize) {
         self.used_bytes -= bytes;
     }
 
     /// Adapts the limit to a request's latency, of which `transit_micros` are no queueing delay. Call it before the
     /// request's bytes are released.
     #[inline]
-    pub(crate) fn adapt(&mut self, bytes: usize, latency_micros: u64, transit_micros: u64) {
+    #[doc(hidden)]
+    pub fn adapt(&mut self, bytes: usize, latency_micros: u64, transit_micros: u64) {
         let delay = latency_micros.saturating_sub(transit_micros);
         let target = self.target_micros;
         let share = |part: u64, whole: u64| (bytes as u64 * part / whole) as usize;

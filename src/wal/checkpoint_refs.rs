@@ -1,9 +1,9 @@
 //! References to checkpoints: how the log's records and segment headers name those that recovery can start from.
 
-use crate::mutant::mutant;
-use crate::types::ids::EntryId;
-use crate::types::ids::{CheckpointNumber, Index, ShardId, Term};
-use crate::wal::record::u64_at;
+use crate::record::u64_at;
+use dkc_mutant::mutant;
+use dkc_types::ids::EntryId;
+use dkc_types::ids::{CheckpointNumber, Index, ShardId, Term};
 
 /// Bytes of a [`CheckpointRef`] on disk.
 const REFERENCE_BYTES: usize = 56;
@@ -156,7 +156,7 @@ impl CheckpointFile {
 
 #[cfg(test)]
 mod tests {
-    use crate::wal::checkpoint_refs::*;
+    use crate::checkpoint_refs::*;
 
     fn reference(number: u64, from: u64, to: u64) -> CheckpointRef {
         let entry_id = |index| EntryId { index: Index(index), term: Term(2) };

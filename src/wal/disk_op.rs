@@ -4,8 +4,8 @@
 
 use std::ops::Range;
 
-use crate::types::ids::SegmentEpoch;
-use crate::types::limits::WAL_BLOCK_BYTES;
+use dkc_types::ids::SegmentEpoch;
+use dkc_types::limits::WAL_BLOCK_BYTES;
 
 /// Identifies one disk operation of a store, so that its completion can be matched to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -14,7 +14,7 @@ pub struct DiskOpId(pub u64);
 /// A disk operation to start.
 #[derive(Debug)]
 pub struct DiskOp {
-    /// Repeated in [`DiskDone`](crate::wal::DiskDone).
+    /// Repeated in [`DiskDone`](crate::DiskDone).
     pub id: DiskOpId,
     /// What to do.
     pub action: DiskAction,
@@ -191,7 +191,7 @@ impl std::fmt::Display for DiskError {
 
 #[cfg(test)]
 mod tests {
-    use crate::wal::disk_op::*;
+    use crate::disk_op::*;
 
     #[test]
     fn buffers_stay_aligned_and_zeroed() {

@@ -19,8 +19,8 @@ use super::sector::{Sector, inspect};
 use super::segment::{SegmentEnd, SegmentHeader};
 use super::segment_dir::SegmentDir;
 use super::{AlignedBuffer, Record, WalConfig, WalIdentity};
-use crate::types::ids::{ClusterId, NodeId, SegmentEpoch, StoreId};
-use crate::types::limits::{STORES_MAX, WAL_BLOCK_BYTES, WAL_SECTOR_BYTES, WAL_SEGMENT_BYTES_MAX, WAL_WRITE_BYTES_MAX};
+use dkc_types::ids::{ClusterId, NodeId, SegmentEpoch, StoreId};
+use dkc_types::limits::{STORES_MAX, WAL_BLOCK_BYTES, WAL_SECTOR_BYTES, WAL_SEGMENT_BYTES_MAX, WAL_WRITE_BYTES_MAX};
 
 /// What a segment's first write contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub struct LogView {
 /// # Errors
 /// The directory cannot be read.
 pub fn read_headers(dir: &mut dyn SegmentDir) -> Result<LogView, RecoveryError> {
-    let unlisted = |error: crate::wal::DiskError| RecoveryError {
+    let unlisted = |error: crate::DiskError| RecoveryError {
         case: RecoveryCase::Io,
         file: "the log's directory".into(),
         offset: 0,
@@ -201,7 +201,7 @@ pub fn read_segment(
 /// The end of this segment that the next one names; none if no next segment names it. Segments between the two may have
 /// been merged.
 fn end_by_successor(dir: &mut dyn SegmentDir, segment: &SegmentView) -> Result<Option<SegmentEnd>, RecoveryError> {
-    let io = |error: crate::wal::DiskError| refusal(RecoveryCase::Io, segment.epoch, 0, error.to_string());
+    let io = |error: crate::DiskError| refusal(RecoveryCase::Io, segment.epoch, 0, error.to_string());
     let files = dir.list().map_err(io)?;
     let epochs = files.iter().filter_map(|file| Some((parse_segment_file_name(&file.name)?, file.bytes)));
     let Some((next, bytes)) = epochs.filter(|(epoch, _)| *epoch > segment.epoch).min() else { return Ok(None) };
@@ -213,18 +213,18 @@ fn end_by_successor(dir: &mut dyn SegmentDir, segment: &SegmentView) -> Result<O
 
 #[cfg(test)]
 mod tests {
-    use crate::types::ids::{Index, Lsn, Micros, ShardId, Term};
-    use crate::wal::inspection::*;
-    use crate::wal::memory_dir::{CONFIG, FILE_USES, IDENTITY, MemoryDir, Shard, SmallLog, small_log};
-    use crate::wal::record::{Chain, RecordHeader, RecordKind};
-    use crate::wal::sector::{disk_bytes, spread};
-    use crate::wal::{GroupState, LogSummary, segment_file_name};
+    use crate::fixtures::{CONFIG, FILE_USES, IDENTITY, MemoryLogDir, Shard, SmallLog, small_log};
+    use crate::inspection::*;
+    use crate::record::{Chain, RecordHeader, RecordKind};
+    use crate::sector::{disk_bytes, spread};
+    use crate::{GroupState, LogSummary, segment_file_name};
+    use dkc_types::ids::{Index, Lsn, Micros, ShardId, Term};
 
     const FIRST: SegmentEpoch = SegmentEpoch(1);
 
     /// A log of several segments, and the records in it.
-    fn long_log() -> (MemoryDir, Vec<Record>) {
-        let mut dir = MemoryDir::default();
+    fn long_log() -> (MemoryLogDir, Vec<Record>) {
+        let mut dir = MemoryLogDir::default();
         let (mut wal, _) = dir.open();
         let mut shard = Shard { shard: ShardId(1), last: 0 };
         let mut records = vec![shard.hard_state(1)];
@@ -237,7 +237,7 @@ mod tests {
         (dir, records)
     }
 
-    fn segment_of(dir: &mut MemoryDir, epoch: SegmentEpoch) -> SegmentView {
+    fn segment_of(dir: &mut MemoryLogDir, epoch: SegmentEpoch) -> SegmentView {
         let view = read_headers(dir).expect("it is listed");
         view.segments.into_iter().find(|segment| segment.epoch == epoch).expect("it is there")
     }
@@ -314,7 +314,7 @@ mod tests {
                 match read_segment(&mut damaged, &segment, &mut visit) {
                     Ok(recovered) => {
                         let is_stale = log.epoch > SegmentEpoch(1) && place as u64 >= recovered.end.offset;
-                        let is_unchecked = is_stale && place % WAL_SECTOR_BYTES >= crate::wal::sector::STAMP_BYTES;
+                        let is_unchecked = is_stale && place % WAL_SECTOR_BYTES >= crate::sector::STAMP_BYTES;
                         assert!(found == records && recovered.junk.is_empty() == is_unchecked, "byte {place}");
                     }
                     Err(_) => assert_eq!(found, records[..found.len()], "byte {place}"),
@@ -380,7 +380,7 @@ mod tests {
             ..SegmentHeader::default()
         };
         let read = |header: &SegmentHeader, start_payload: &[u8]| {
-            let mut dir = MemoryDir::default();
+            let mut dir = MemoryLogDir::default();
             dir.files.insert(segment_file_name(FIRST), crafted(header, start_payload));
             let segment = segment_of(&mut dir, FIRST);
             read_segment(&mut dir, &segment, &mut |_, _| Ok(()))

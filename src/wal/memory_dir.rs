@@ -1,138 +1,136 @@
-//! Small logs in memory, for the tests of this module.
+//! A log's directory in memory: every operation takes effect at once and durably. Tests damage its files by hand.
 
-use std::ops::Range;
+use std::collections::BTreeMap;
 
-use super::{Record, Recovered, RecoveryError, Wal, WalConfig, WalIdentity, recover, segment_file_name};
-use crate::sim::host::BusyLog;
-pub(super) use crate::sim::host::MemoryDir;
-use crate::types::ids::{FormatLevel, Index, Lsn, Micros, ReplicaId, SegmentEpoch, ShardId, Term};
+use dkc_types::ids::{Micros, SegmentEpoch};
 
-pub(super) const IDENTITY: WalIdentity = BusyLog::IDENTITY;
-pub(super) const CONFIG: WalConfig = BusyLog::CONFIG;
+use crate::{
+    AlignedBuffer, DiskAction, DiskDone, DiskError, FileInfo, SegmentDir, Wal, segment_file_name, unfinished_file_name,
+};
 
-impl MemoryDir {
-    pub(super) fn recover(&mut self, opened_before: bool) -> Result<(Recovered, Vec<Record>), RecoveryError> {
-        let mut records = Vec::new();
-        let recovered = recover(self, IDENTITY, CONFIG, opened_before, &mut |record| {
-            records.push(record);
-            Ok(())
-        })?;
-        Ok((recovered, records))
-    }
-
-    /// Opens the log as a restart would.
-    pub(super) fn open(&mut self) -> (Wal, Vec<Record>) {
-        let opened_before = self.files.keys().any(|name| name.ends_with(".wal"));
-        let (recovered, records) = self.recover(opened_before).expect("the log can be trusted");
-        (Wal::new(IDENTITY, CONFIG, &recovered), records)
-    }
+/// A write to the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogWrite {
+    /// The segment.
+    pub epoch: SegmentEpoch,
+    /// Where the write begins in its file.
+    pub offset: usize,
+    /// Its length.
+    pub bytes: usize,
 }
 
-/// Writes records of one shard, as its Raft group would.
-pub(super) struct Shard {
-    pub(super) shard: ShardId,
-    pub(super) last: u64,
+/// The directory of a log.
+#[derive(Clone, Debug, Default)]
+pub struct MemoryLogDir {
+    /// The files of the log.
+    pub files: BTreeMap<String, Vec<u8>>,
+    /// The disk is full: preparing a new segment fails.
+    pub full: bool,
+    /// No segment can be created or removed. Writes to open segments still succeed.
+    pub log_directory_fails: bool,
+    /// What recovery has made durable again: segments, and how much of each.
+    pub made_durable: Vec<(SegmentEpoch, u64)>,
+    /// Every write to the log so far. Recovery writes a merged segment in one.
+    pub writes: Vec<LogWrite>,
 }
 
-impl Shard {
-    pub(super) fn hard_state(&self, term: u64) -> Record {
-        Record::HardState { shard: self.shard, term: Term(term), vote: ReplicaId(1), commit: Index(0) }
+impl MemoryLogDir {
+    /// Performs an operation on the log.
+    pub fn perform(&mut self, action: DiskAction) -> (Result<(), DiskError>, Option<AlignedBuffer>) {
+        match action {
+            DiskAction::Write { epoch, offset, buffer } => {
+                let file = self.file(epoch);
+                file[offset as usize..][..buffer.len()].copy_from_slice(&buffer);
+                self.writes.push(LogWrite { epoch, offset: offset as usize, bytes: buffer.len() });
+                return (Ok(()), Some(buffer));
+            }
+            _ if self.log_directory_fails => return (Err(DiskError::Failed("ENOENT".into())), None),
+            DiskAction::Zero { epoch, recycle, bytes } => {
+                if self.full && recycle.is_none() {
+                    return (Err(DiskError::Full), None);
+                }
+                let mut file = vec![0; bytes as usize];
+                if let Some(old) = recycle {
+                    let content = self.files.remove(&segment_file_name(old.epoch)).expect("a freed segment exists");
+                    let keep = old.keep.start as usize..old.keep.end as usize;
+                    file[keep.clone()].copy_from_slice(&content[keep]);
+                }
+                self.files.insert(unfinished_file_name(epoch), file);
+            }
+            DiskAction::Publish { epoch } => {
+                let file = self.files.remove(&unfinished_file_name(epoch)).expect("an unfinished segment exists");
+                self.files.insert(segment_file_name(epoch), file);
+            }
+            DiskAction::Discard { epoch } => {
+                self.files.remove(&unfinished_file_name(epoch));
+            }
+            DiskAction::Remove { epoch } => {
+                self.files.remove(&segment_file_name(epoch)).expect("a freed segment exists");
+            }
+            DiskAction::SyncFile { .. } | DiskAction::SyncDir => {}
+        }
+        (Ok(()), None)
     }
 
-    pub(super) fn entry(&mut self, term: u64, bytes: usize) -> Record {
-        self.last += 1;
-        Record::Entry {
-            shard: self.shard,
-            term: Term(term),
-            index: Index(self.last),
-            commit: Index(self.last - 1),
-            payload: std::rc::Rc::new(vec![self.last as u8 | 1; bytes]),
+    /// The file of a published segment.
+    ///
+    /// # Panics
+    /// If there is none.
+    pub fn file(&mut self, epoch: SegmentEpoch) -> &mut Vec<u8> {
+        self.files.get_mut(&segment_file_name(epoch)).expect("a published segment exists")
+    }
+
+    /// Performs the operations that the log requests until it requests no more.
+    pub fn drive(&mut self, wal: &mut Wal, now: Micros) {
+        let mut ops = Vec::new();
+        loop {
+            wal.take_ops(now, &mut ops);
+            if ops.is_empty() {
+                return;
+            }
+            for op in ops.drain(..) {
+                let (result, buffer) = self.perform(op.action);
+                wal.done(now, DiskDone { id: op.id, result, buffer });
+            }
         }
     }
 }
 
-/// How often the file of a log's first segment has been used, this use included.
-pub(super) const FILE_USES: [u64; 2] = [1, 3];
-
-/// A log whose writes were all acknowledged.
-#[derive(Clone)]
-pub(super) struct SmallLog {
-    pub(super) dir: MemoryDir,
-    pub(super) records: Vec<Record>,
-    /// The LSN after each record.
-    pub(super) ends: Vec<Lsn>,
-    /// Its first segment.
-    pub(super) epoch: SegmentEpoch,
-    /// What that file held when it was prepared.
-    blank: Vec<u8>,
-}
-
-impl SmallLog {
-    /// Five writes of one record each, in one segment. The last write has two blocks.
-    pub(super) fn new(file_use: u64) -> SmallLog {
-        let mut shard = Shard { shard: ShardId(1), last: 0 };
-        let mut writes = vec![vec![shard.hard_state(1)]];
-        writes.extend([10, 600, 2_000, 5_000].map(|bytes| vec![shard.entry(1, bytes)]));
-        SmallLog::of_writes(file_use, &writes)
+impl SegmentDir for MemoryLogDir {
+    fn list(&mut self) -> Result<Vec<FileInfo>, DiskError> {
+        let info = |(name, file): (&String, &Vec<u8>)| FileInfo { name: name.clone(), bytes: file.len() as u64 };
+        Ok(self.files.iter().map(info).collect())
     }
 
-    pub(super) fn of_writes(file_use: u64, writes: &[Vec<Record>]) -> SmallLog {
-        let mut dir = MemoryDir::default();
-        let (mut wal, _) = dir.open();
-        wal.set_level(FormatLevel::NEWEST);
-        dir.drive(&mut wal, Micros(0));
+    fn read(&mut self, epoch: SegmentEpoch, offset: u64, into: &mut AlignedBuffer) -> Result<(), DiskError> {
+        let file = self.files.get(&segment_file_name(epoch));
+        let bytes = file.and_then(|file| file.get(offset as usize..)?.get(..into.len()));
+        into.copy_from_slice(bytes.ok_or_else(|| DiskError::Failed("no such bytes".into()))?);
+        Ok(())
+    }
 
-        // Three files take turns. Another shard fills the earlier segments, with 15 writes each, and releases them.
-        let epoch = SegmentEpoch(3 * file_use - 2);
-        let mut filler = Shard { shard: ShardId(9), last: 0 };
-        for _ in 0..15 * (epoch.0 - 1) {
-            wal.append(filler.hard_state(1));
-            wal.append(filler.entry(1, 3_000));
-            dir.drive(&mut wal, Micros(0));
-            wal.release(filler.shard, Index(filler.last));
+    fn make_durable(&mut self, epoch: SegmentEpoch, bytes: u64) -> Result<(), DiskError> {
+        self.made_durable.push((epoch, bytes));
+        Ok(())
+    }
+
+    fn write_segment(&mut self, epoch: SegmentEpoch, content: &AlignedBuffer, bytes: u64) -> Result<(), DiskError> {
+        if self.full {
+            return Err(DiskError::Full);
         }
-        let mut blank = dir.file(epoch).clone();
-        blank[..CONFIG.write_bytes_max].fill(0);
-        assert_eq!(super::sector::is_zero(&blank), file_use == 1);
-
-        let mut ends = Vec::new();
-        for records in writes {
-            ends.extend(records.iter().map(|record| wal.append(record.clone())));
-            dir.drive(&mut wal, Micros(0));
-        }
-        assert!(wal.is_all_durable());
-        dir.writes.retain(|write| write.epoch >= epoch);
-        SmallLog { dir, records: writes.concat(), ends, epoch, blank }
+        self.writes.push(LogWrite { epoch, offset: 0, bytes: content.len() });
+        let mut file = content.to_vec();
+        file.resize(bytes as usize, 0);
+        self.files.insert(segment_file_name(epoch), file);
+        Ok(())
     }
 
-    /// Without the other files, for tests that read it thousands of times.
-    pub(super) fn first_segment_only(mut self) -> SmallLog {
-        self.dir.files.retain(|name, _| *name == segment_file_name(self.epoch));
-        self
+    fn remove(&mut self, name: &str) -> Result<(), DiskError> {
+        self.files.remove(name);
+        Ok(())
     }
 
-    /// The offsets of all writes, beginning with the header.
-    pub(super) fn offsets(&self) -> Vec<usize> {
-        self.dir.writes.iter().map(|write| write.offset).collect()
+    fn sync_dir(&mut self) -> Result<(), DiskError> {
+        Ok(())
     }
-
-    /// A copy of the directory in which these bytes of the first segment never reached the disk.
-    pub(super) fn without(&self, ranges: impl IntoIterator<Item = Range<usize>>) -> MemoryDir {
-        let mut dir = self.dir.clone();
-        for range in ranges {
-            dir.file(self.epoch)[range.clone()].copy_from_slice(&self.blank[range]);
-        }
-        dir
-    }
-}
-
-/// The bytes of the sector that begins at this offset.
-pub(super) fn sector_at(offset: usize) -> Range<usize> {
-    offset..offset + crate::types::limits::WAL_SECTOR_BYTES
-}
-
-/// [`SmallLog::new`] in a new file: the directory, the records, and the LSN after each.
-pub(super) fn small_log() -> (MemoryDir, Vec<Record>, Vec<Lsn>) {
-    let SmallLog { dir, records, ends, .. } = SmallLog::new(1);
-    (dir, records, ends)
 }

@@ -1,18 +1,18 @@
 //! Tests of segment merging: how few files remain, what a crash between two steps leaves, and when the log stays as it
 //! is.
 
+use super::fixtures::{CONFIG, IDENTITY, MemoryLogDir, Shard};
 use super::inspection::{read_headers, read_segment};
-use super::memory_dir::{CONFIG, IDENTITY, MemoryDir, Shard};
 use super::recovery::RecoveryCase;
 use super::{Record, RecordPosition, Wal, parse_segment_file_name, segment_file_name, unfinished_file_name};
-use crate::types::ids::{Index, Micros, SegmentEpoch, ShardId};
-use crate::types::limits::WAL_SEGMENTS_AHEAD;
+use dkc_types::ids::{Index, Micros, SegmentEpoch, ShardId};
+use dkc_types::limits::WAL_SEGMENTS_AHEAD;
 
 const NOW: Micros = Micros(0);
 const SHARD: ShardId = ShardId(1);
 
 /// A start as a store does it. Entries up to `released` are not needed.
-fn start(dir: &mut MemoryDir, released: u64) -> (Wal, Vec<Record>) {
+fn start(dir: &mut MemoryLogDir, released: u64) -> (Wal, Vec<Record>) {
     let opened_before = dir.files.keys().any(|name| name.ends_with(".wal"));
     let (recovered, records) = dir.recover(opened_before).expect("the log can be trusted");
     let mut wal = Wal::new(IDENTITY, CONFIG, &recovered);
@@ -22,7 +22,7 @@ fn start(dir: &mut MemoryDir, released: u64) -> (Wal, Vec<Record>) {
 }
 
 /// One process for each count: it writes that many records, entries with `bytes` of payload, and is killed.
-fn lives(dir: &mut MemoryDir, shard: &mut Shard, counts: &[usize], bytes: usize) -> Vec<Record> {
+fn lives(dir: &mut MemoryLogDir, shard: &mut Shard, counts: &[usize], bytes: usize) -> Vec<Record> {
     let mut written = Vec::new();
     for &count in counts {
         let (mut wal, _) = start(dir, 0);
@@ -38,7 +38,7 @@ fn lives(dir: &mut MemoryDir, shard: &mut Shard, counts: &[usize], bytes: usize)
     written
 }
 
-fn epochs(dir: &MemoryDir) -> Vec<u64> {
+fn epochs(dir: &MemoryLogDir) -> Vec<u64> {
     dir.files.keys().filter_map(|name| Some(parse_segment_file_name(name)?.0)).collect()
 }
 
@@ -48,7 +48,7 @@ fn shard() -> Shard {
 
 #[test]
 fn a_crash_loop_leaves_few_segments() {
-    let (mut dir, mut shard) = (MemoryDir::default(), shard());
+    let (mut dir, mut shard) = (MemoryLogDir::default(), shard());
     let mut written = lives(&mut dir, &mut shard, &[2], 100);
     for life in 0..200 {
         written.extend(lives(&mut dir, &mut shard, &[1], 100));
@@ -65,7 +65,7 @@ fn a_crash_loop_leaves_few_segments() {
 /// The process may die before a removal, and a power failure may undo any removal.
 #[test]
 fn recovery_skips_and_removes_leftover_merged_segments() {
-    let (mut dir, mut shard) = (MemoryDir::default(), shard());
+    let (mut dir, mut shard) = (MemoryLogDir::default(), shard());
     // First a full segment, which stays; then small ones that were not merged.
     let mut written = lives(&mut dir, &mut shard, &[20], 2_000);
     for _ in 0..3 {
@@ -108,7 +108,7 @@ fn recovery_skips_and_removes_leftover_merged_segments() {
 /// A node may go back to the first release until its cluster's formats are finalized.
 #[test]
 fn released_segments_are_removed_at_startup_before_a_new_one_is_allocated() {
-    let (mut dir, mut shard) = (MemoryDir::default(), shard());
+    let (mut dir, mut shard) = (MemoryLogDir::default(), shard());
     let written = lives(&mut dir, &mut shard, &[25, 25, 25], 2_000);
     let before = epochs(&dir).len();
     let last = shard.last;
@@ -130,7 +130,7 @@ fn released_segments_are_removed_at_startup_before_a_new_one_is_allocated() {
 
 #[test]
 fn large_segments_are_not_copied() {
-    let (mut dir, mut shard) = (MemoryDir::default(), shard());
+    let (mut dir, mut shard) = (MemoryLogDir::default(), shard());
     lives(&mut dir, &mut shard, &[12, 12], 2_000);
     dir.recover(true).expect("it removes what was only prepared");
     let before = dir.files.clone();
@@ -140,7 +140,7 @@ fn large_segments_are_not_copied() {
 
 #[test]
 fn on_a_full_disk_the_log_stays_as_it_is() {
-    let (mut dir, mut shard) = (MemoryDir::default(), shard());
+    let (mut dir, mut shard) = (MemoryLogDir::default(), shard());
     let mut written = Vec::new();
     for life in 0..4 {
         let (mut wal, _) = dir.open();

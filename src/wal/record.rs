@@ -18,8 +18,8 @@
 
 use std::rc::Rc;
 
-use crate::types::ids::{EntryId, Index, Lsn, ReplicaId, SegmentEpoch, ShardId, StoreId, Term};
-use crate::wal::CheckpointPair;
+use crate::CheckpointPair;
+use dkc_types::ids::{EntryId, Index, Lsn, ReplicaId, SegmentEpoch, ShardId, StoreId, Term};
 
 /// Bytes before a record's payload.
 pub const RECORD_HEADER_BYTES: usize = 48;
@@ -281,18 +281,18 @@ impl Chain {
 }
 
 /// Reads a little-endian u32. `at + 4` must be within `bytes`.
-pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
+pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("a slice of four bytes"))
 }
 
 /// Reads a little-endian u64. `at + 8` must be within `bytes`.
-pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
+pub fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("a slice of eight bytes"))
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::wal::record::*;
+    use crate::record::*;
 
     const CHAIN: Chain = Chain { store: StoreId(3), epoch: SegmentEpoch(9), crc: 77 };
     const HEADER: RecordHeader = RecordHeader {

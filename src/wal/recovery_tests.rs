@@ -1,32 +1,32 @@
 //! A test for each row of recovery's table, then every flipped byte and every truncation of a small log. The
 //! tests of torn and damaged writes run in a new file, and in a file's third use.
 
-use super::memory_dir::{CONFIG, FILE_USES, IDENTITY, MemoryDir, Shard, SmallLog, sector_at, small_log};
+use super::fixtures::{CONFIG, FILE_USES, IDENTITY, MemoryLogDir, Shard, SmallLog, sector_at, small_log};
 use super::record::RECORD_HEADER_BYTES;
 use super::recovery::{FirstWrite, LogReader, Recovered, RecoveryCase, RecoveryError, SegmentWithHeader, Window};
 use super::sector::SECTOR_DATA_BYTES;
 use super::segment::SegmentHeader;
 use super::writer::WRITE_START_BYTES;
 use super::{Record, WalConfig, WalIdentity, recover, segment_file_name, unfinished_file_name};
-use crate::types::ids::{CheckpointNumber, ClusterId, EntryId, Index, Micros, ReplicaId, SegmentEpoch, ShardId, Term};
-use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
-use crate::wal::{CheckpointPair, CheckpointRef};
+use crate::{CheckpointPair, CheckpointRef};
+use dkc_types::ids::{CheckpointNumber, ClusterId, EntryId, Index, Micros, ReplicaId, SegmentEpoch, ShardId, Term};
+use dkc_types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
 
 const FIRST: SegmentEpoch = SegmentEpoch(1);
 
-fn refused(dir: &mut MemoryDir) -> RecoveryCase {
+fn refused(dir: &mut MemoryLogDir) -> RecoveryCase {
     dir.recover(true).expect_err("the log is refused").case
 }
 
 #[test]
 fn never_opened() {
-    let (recovered, records) = MemoryDir::default().recover(false).unwrap();
+    let (recovered, records) = MemoryLogDir::default().recover(false).unwrap();
     assert_eq!((recovered.case, records.len()), (RecoveryCase::NeverOpened, 0));
 }
 
 #[test]
 fn log_missing() {
-    assert_eq!(refused(&mut MemoryDir::default()), RecoveryCase::LogMissing);
+    assert_eq!(refused(&mut MemoryLogDir::default()), RecoveryCase::LogMissing);
     let (mut dir, ..) = small_log();
     dir.files.clear();
     assert_eq!(refused(&mut dir), RecoveryCase::LogMissing);
@@ -57,7 +57,7 @@ fn torn_header() {
         let (recovered, found) = torn.recover(true).unwrap();
         assert_eq!((recovered.case, &found), (RecoveryCase::CleanEnd, &records));
         assert!(!torn.files.contains_key(&segment_file_name(SegmentEpoch(2))));
-        assert!(recovered.removed.iter().any(|(_, why)| *why == crate::wal::Removal::TornHeader));
+        assert!(recovered.removed.iter().any(|(_, why)| *why == crate::Removal::TornHeader));
     }
 }
 
@@ -104,8 +104,8 @@ fn wrong_size() {
 }
 
 /// A log whose records span several segments.
-fn long_log() -> (MemoryDir, usize) {
-    let mut dir = MemoryDir::default();
+fn long_log() -> (MemoryLogDir, usize) {
+    let mut dir = MemoryLogDir::default();
     let (mut wal, _) = dir.open();
     let mut shard = Shard { shard: ShardId(1), last: 0 };
     wal.append(shard.hard_state(1));
@@ -156,7 +156,7 @@ fn a_log_of_another_cluster_or_segment_size_is_refused() {
 fn chain_broken_or_end_moved() {
     // Another log of the same store, with different records: its segments do not continue this one.
     let (dir, _) = long_log();
-    let mut other = MemoryDir::default();
+    let mut other = MemoryLogDir::default();
     let (mut wal, _) = other.open();
     let mut shard = Shard { shard: ShardId(1), last: 0 };
     wal.append(shard.hard_state(1));
@@ -366,7 +366,7 @@ fn a_replica_that_was_removed_is_remembered_and_a_later_one_begins_with_nothing(
     let group = recovered.groups[&shard];
     assert_eq!((group.replica, group.has_ended, group.last_index, group.term), (fifth, false, Index(1), Term(1)));
     let removed = Record::ReplicaRemoved { shard, replica: fifth };
-    let tombstone = |dir: &MemoryDir| {
+    let tombstone = |dir: &MemoryLogDir| {
         let mut dir = dir.clone();
         let (mut wal, _) = dir.open();
         wal.append(removed.clone());
@@ -395,27 +395,22 @@ fn a_replica_that_was_removed_is_remembered_and_a_later_one_begins_with_nothing(
 fn an_io_error_is_not_reported_as_damage() {
     struct Broken;
     impl super::SegmentDir for Broken {
-        fn list(&mut self) -> Result<Vec<super::FileInfo>, crate::wal::DiskError> {
-            Err(crate::wal::DiskError::Failed("gone".into()))
+        fn list(&mut self) -> Result<Vec<super::FileInfo>, crate::DiskError> {
+            Err(crate::DiskError::Failed("gone".into()))
         }
-        fn read(&mut self, _: SegmentEpoch, _: u64, _: &mut super::AlignedBuffer) -> Result<(), crate::wal::DiskError> {
+        fn read(&mut self, _: SegmentEpoch, _: u64, _: &mut super::AlignedBuffer) -> Result<(), crate::DiskError> {
             unreachable!("nothing is listed")
         }
-        fn make_durable(&mut self, _: SegmentEpoch, _: u64) -> Result<(), crate::wal::DiskError> {
+        fn make_durable(&mut self, _: SegmentEpoch, _: u64) -> Result<(), crate::DiskError> {
             unreachable!("nothing is listed")
         }
-        fn write_segment(
-            &mut self,
-            _: SegmentEpoch,
-            _: &super::AlignedBuffer,
-            _: u64,
-        ) -> Result<(), crate::wal::DiskError> {
+        fn write_segment(&mut self, _: SegmentEpoch, _: &super::AlignedBuffer, _: u64) -> Result<(), crate::DiskError> {
             unreachable!("nothing is listed")
         }
-        fn remove(&mut self, _: &str) -> Result<(), crate::wal::DiskError> {
+        fn remove(&mut self, _: &str) -> Result<(), crate::DiskError> {
             unreachable!("nothing is listed")
         }
-        fn sync_dir(&mut self) -> Result<(), crate::wal::DiskError> {
+        fn sync_dir(&mut self) -> Result<(), crate::DiskError> {
             unreachable!("nothing is listed")
         }
     }
@@ -470,7 +465,7 @@ fn a_sector_that_loses_its_only_bit_drops_no_write() {
         (vec![0; 3_900], RecoveryCase::CleanEnd),
         (vec![7; 3_900], RecoveryCase::TornTail),
     ] {
-        let (mut log, mut dir) = (crate::sim::host::BusyLog::starting_at(epoch.0), MemoryDir::default());
+        let (mut log, mut dir) = (crate::busy_log::BusyLog::starting_at(epoch.0), MemoryLogDir::default());
         log.append(payload);
         dir.drive(&mut log.wal, Micros(0));
         assert_eq!(dir.file(epoch)[sector.clone()][..4], [1, 0, 0, 0]);
@@ -514,7 +509,7 @@ fn every_tear_of_the_last_write_keeps_what_was_acknowledged() {
 
 /// Reads a segment to its end, through a window of this size.
 fn read_through(
-    dir: &mut MemoryDir,
+    dir: &mut MemoryLogDir,
     epoch: SegmentEpoch,
     window_bytes: u64,
 ) -> Result<(Recovered, Vec<Record>), RecoveryError> {

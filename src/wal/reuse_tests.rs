@@ -1,15 +1,15 @@
 //! Files that are reused without zero-filling: their stamps, their pool, and purges. The tests of torn and damaged
 //! writes run on such files too (`SmallLog`).
 
+use super::fixtures::{CONFIG, IDENTITY, MemoryLogDir, Shard};
 use super::inspection::{Beginning, beginning};
-use super::memory_dir::{CONFIG, IDENTITY, MemoryDir, Shard};
 use super::recovery::RecoveryCase;
 use super::sector::{spread, stamp_distance};
 use super::{DiskAction, DiskDone, DiskError, segment_file_name};
-use crate::mutant::assert_caught;
-use crate::sim::host::BusyLog;
-use crate::types::ids::{FormatLevel, Micros, SegmentEpoch, ShardId, StoreId};
-use crate::types::limits::{WAL_BLOCK_BYTES, WAL_POOL_SHRUNK_MICROS, WAL_SECTOR_BYTES, WAL_SEGMENTS_AHEAD};
+use crate::busy_log::BusyLog;
+use dkc_testkit::mutant::assert_caught;
+use dkc_types::ids::{FormatLevel, Micros, SegmentEpoch, ShardId, StoreId};
+use dkc_types::limits::{WAL_BLOCK_BYTES, WAL_POOL_SHRUNK_MICROS, WAL_SECTOR_BYTES, WAL_SEGMENTS_AHEAD};
 
 /// Payload sizes whose writes take one block and two.
 const ONE_BLOCK: usize = 3_900;
@@ -22,7 +22,7 @@ const DISTANCE: u64 = 3;
 /// A log and its directory.
 struct Rig {
     log: BusyLog,
-    dir: MemoryDir,
+    dir: MemoryLogDir,
     now: Micros,
     /// Whether a crash after each disk operation is checked.
     checks_each_step: bool,
@@ -32,7 +32,7 @@ struct Rig {
 
 impl Rig {
     fn starting_at(first: u64) -> Rig {
-        let (log, dir) = (BusyLog::starting_at(first), MemoryDir::default());
+        let (log, dir) = (BusyLog::starting_at(first), MemoryLogDir::default());
         Rig { log, dir, now: Micros(0), checks_each_step: false, files_created_or_removed: 0, zeroed_bytes: 0 }
     }
 
@@ -226,7 +226,7 @@ fn a_flipped_stale_stamp_does_not_complete_a_torn_write() {
 /// Inspection has to guess the store of a spare segment, and a stale stamp may equal one of the guessed store.
 #[test]
 fn inspection_accepts_a_spare_segment_with_a_stamp_of_another_store() {
-    let (mut dir, spare, bytes) = (MemoryDir::default(), SegmentEpoch(8), 4 << 20);
+    let (mut dir, spare, bytes) = (MemoryLogDir::default(), SegmentEpoch(8), 4 << 20);
     let mut file = vec![0; bytes];
     let offset = bytes - WAL_BLOCK_BYTES;
     spread(&[7], &mut file[offset..], StoreId(0), spare, offset as u64);

@@ -6,8 +6,8 @@
 use super::record::{Chain, RecordKind, u64_at};
 use super::sector::{SECTOR_DATA_BYTES, Sector, disk_bytes, inspect, is_zero, stream_capacity};
 use super::writer::WRITE_START_BYTES;
-use crate::types::ids::{Lsn, SegmentEpoch, StoreId};
-use crate::types::limits::{WAL_SECTOR_BYTES, WAL_WRITE_BYTES_MAX};
+use dkc_types::ids::{Lsn, SegmentEpoch, StoreId};
+use dkc_types::limits::{WAL_SECTOR_BYTES, WAL_WRITE_BYTES_MAX};
 
 /// Verifies the stamps, checksums and padding of one segment.
 #[derive(Debug)]
@@ -88,9 +88,9 @@ impl SegmentCheck {
 
 #[cfg(test)]
 mod tests {
-    use crate::wal::memory_dir::{IDENTITY, small_log};
-    use crate::wal::scrub::*;
-    use crate::wal::segment_file_name;
+    use crate::fixtures::{IDENTITY, small_log};
+    use crate::scrub::*;
+    use crate::segment_file_name;
 
     const EPOCH: SegmentEpoch = SegmentEpoch(1);
 

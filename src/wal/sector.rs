@@ -17,9 +17,9 @@
 //! sector was lost and not torn.
 
 use super::record::u32_at;
-use crate::types::ids::{SegmentEpoch, StoreId};
-use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
-use crate::types::prng::mix;
+use dkc_types::ids::{SegmentEpoch, StoreId};
+use dkc_types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
+use dkc_types::prng::mix;
 
 /// Bytes of a sector's stamp.
 pub const STAMP_BYTES: usize = 4;
@@ -130,7 +130,7 @@ pub fn is_zero(bytes: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::wal::sector::*;
+    use crate::sector::*;
 
     /// A log of a few terabytes would contain a sector for which two independent hashes are equal.
     #[test]

@@ -23,8 +23,8 @@
 //! or a checkpoint (rule W4).
 
 use super::record::{u32_at, u64_at};
-use crate::types::ids::{ClusterId, EntryId, Index, Lsn, NodeId, ReplicaId, SegmentEpoch, ShardId, Term};
-use crate::wal::CheckpointPair;
+use crate::CheckpointPair;
+use dkc_types::ids::{ClusterId, EntryId, Index, Lsn, NodeId, ReplicaId, SegmentEpoch, ShardId, Term};
 
 /// Version of the log's layout. Later versions must read it, or migrate it.
 pub const WAL_FORMAT: u32 = 4;
@@ -226,7 +226,7 @@ impl SegmentHeader {
 
 #[cfg(test)]
 mod tests {
-    use crate::wal::segment::*;
+    use crate::segment::*;
 
     #[test]
     fn headers_round_trip_and_refuse_other_lengths_and_versions() {

@@ -3,8 +3,8 @@
 use std::any::Any;
 
 use super::AlignedBuffer;
-use crate::types::ids::SegmentEpoch;
-use crate::wal::DiskError;
+use crate::DiskError;
+use dkc_types::ids::SegmentEpoch;
 
 /// A regular file of the directory.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -25,8 +25,8 @@ use super::sector::{Sector, disk_bytes, gather, is_zero};
 use super::segment::{GroupState, SegmentHeader};
 use super::writer::WRITE_START_BYTES;
 use super::{Record, SegmentDir, WalConfig, WalIdentity};
-use crate::types::ids::{Lsn, SegmentEpoch, ShardId};
-use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
+use dkc_types::ids::{Lsn, SegmentEpoch, ShardId};
+use dkc_types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
 
 #[cfg(test)]
 mod tests;

@@ -32,10 +32,10 @@ use super::recovery::Recovered;
 use super::sector::{disk_bytes, spread, stream_capacity};
 use super::segment::{GroupState, SegmentEnd, SegmentHeader};
 use super::{WalConfig, WalIdentity};
-use crate::mutant::mutant;
-use crate::types::ids::{EntryId, FormatLevel, Index, Lsn, Micros, ReplicaId, SegmentEpoch, ShardId, Term};
-use crate::types::limits::{WAL_BLOCK_BYTES, WAL_PREPARE_RETRY_MICROS, WAL_SEGMENTS_AHEAD};
-use crate::wal::{CheckpointPair, DiskDone, DiskError};
+use crate::{CheckpointPair, DiskDone, DiskError};
+use dkc_mutant::mutant;
+use dkc_types::ids::{EntryId, FormatLevel, Index, Lsn, Micros, ReplicaId, SegmentEpoch, ShardId, Term};
+use dkc_types::limits::{WAL_BLOCK_BYTES, WAL_PREPARE_RETRY_MICROS, WAL_SEGMENTS_AHEAD};
 use recycler::Recycler;
 
 /// Stream bytes of the `WriteStart` record that begins every write.

@@ -1,10 +1,10 @@
 //! Tests of the writer: what is durable when, rotation, recycling, and a disk that is full or fails.
 
-use super::memory_dir::{CONFIG, IDENTITY, MemoryDir, Shard};
+use super::fixtures::{CONFIG, IDENTITY, MemoryLogDir, Shard};
 use super::{DiskAction, DiskOp, Record, Wal, segment_file_name};
-use crate::types::ids::{CheckpointNumber, EntryId, Index, Lsn, Micros, SegmentEpoch, ShardId, Term};
-use crate::types::limits::{WAL_PREPARE_RETRY_MICROS, WAL_SEGMENTS_AHEAD};
-use crate::wal::{CheckpointPair, CheckpointRef, DiskDone, DiskError, WalConfig};
+use crate::{CheckpointPair, CheckpointRef, DiskDone, DiskError, WalConfig};
+use dkc_types::ids::{CheckpointNumber, EntryId, Index, Lsn, Micros, SegmentEpoch, ShardId, Term};
+use dkc_types::limits::{WAL_PREPARE_RETRY_MICROS, WAL_SEGMENTS_AHEAD};
 
 const NOW: Micros = Micros(0);
 
@@ -13,8 +13,8 @@ fn shard(number: u32) -> Shard {
 }
 
 /// A log with its first segment open and the next ones prepared.
-fn fresh() -> (MemoryDir, Wal) {
-    let mut dir = MemoryDir::default();
+fn fresh() -> (MemoryLogDir, Wal) {
+    let mut dir = MemoryLogDir::default();
     let (mut wal, _) = dir.open();
     dir.drive(&mut wal, NOW);
     (dir, wal)
@@ -28,8 +28,8 @@ fn take(wal: &mut Wal) -> Vec<DiskOp> {
 
 #[test]
 fn a_segment_is_zero_filled_synced_and_durably_renamed_before_use() {
-    let (mut wal, _) = MemoryDir::default().open();
-    let mut dir = MemoryDir::default();
+    let (mut wal, _) = MemoryLogDir::default().open();
+    let mut dir = MemoryLogDir::default();
     let mut seen = Vec::new();
     for _ in 0..5 {
         for op in take(&mut wal) {
@@ -103,8 +103,8 @@ fn released_segments_are_recycled_and_votes_survive_them() {
     wal.append(busy.hard_state(1));
     wal.append(Record::HardState {
         shard: idle.shard,
-        term: crate::types::ids::Term(9),
-        vote: crate::types::ids::ReplicaId(4),
+        term: dkc_types::ids::Term(9),
+        vote: dkc_types::ids::ReplicaId(4),
         commit: Index(0),
     });
     let mut files = 0;
@@ -126,7 +126,7 @@ fn released_segments_are_recycled_and_votes_survive_them() {
 
 #[test]
 fn a_recycled_file_of_a_dead_process_is_noticed() {
-    crate::mutant::assert_caught("dead-files-recycled", files_of_a_dead_process_are_removed_and_never_used_again);
+    dkc_testkit::mutant::assert_caught("dead-files-recycled", files_of_a_dead_process_are_removed_and_never_used_again);
 }
 
 /// A segment that was empty when its process died must not be recycled by the next process: a write that was in flight
@@ -262,7 +262,7 @@ fn a_full_disk_leaves_a_reserve_and_recovers() {
 /// With a single segment, no older file triggers the rotation that frees it.
 #[test]
 fn a_log_of_one_file_and_its_reserve_frees_itself_on_a_full_disk() {
-    let mut dir = MemoryDir::default();
+    let mut dir = MemoryLogDir::default();
     let (mut wal, _) = dir.open();
     while wal.segment_files() < 2 {
         for op in take(&mut wal) {
@@ -289,7 +289,7 @@ fn a_log_of_one_file_and_its_reserve_frees_itself_on_a_full_disk() {
 /// W6: without the reserve, a full disk stops the log.
 #[test]
 fn giving_away_the_reserve_of_a_full_disk_is_caught() {
-    crate::mutant::assert_caught("reserve-given-away", a_full_disk_leaves_a_reserve_and_recovers);
+    dkc_testkit::mutant::assert_caught("reserve-given-away", a_full_disk_leaves_a_reserve_and_recovers);
 }
 
 #[test]
@@ -328,8 +328,8 @@ fn a_failed_write_poisons_the_log_permanently() {
 fn a_failure_to_prepare_the_first_segment_poisons_the_log_unless_it_is_transient() {
     for step in 0..4 {
         for error in [DiskError::Full, DiskError::TooManyFiles, DiskError::Failed("EIO".into())] {
-            let (mut wal, _) = MemoryDir::default().open();
-            let mut dir = MemoryDir::default();
+            let (mut wal, _) = MemoryLogDir::default().open();
+            let mut dir = MemoryLogDir::default();
             let mut failed = false;
             for turn in 0..6 {
                 for op in take(&mut wal) {
@@ -357,7 +357,7 @@ fn the_directory_fails_for_a_while(removes: bool) {
     wal.abandon(wal.segment());
     for _ in 0..20 {
         for op in take(&mut wal) {
-            dir.log_directory_fails |= !removes || matches!(op.action, crate::wal::DiskAction::Remove { .. });
+            dir.log_directory_fails |= !removes || matches!(op.action, crate::DiskAction::Remove { .. });
             let (result, buffer) = dir.perform(op.action);
             wal.done(NOW, DiskDone { id: op.id, result, buffer });
         }
@@ -377,5 +377,5 @@ fn the_directory_fails_for_a_while(removes: bool) {
 #[test]
 fn nothing_becomes_durable_while_the_directory_fails() {
     [false, true].into_iter().for_each(the_directory_fails_for_a_while);
-    crate::mutant::assert_caught("read-only-logs-write", || the_directory_fails_for_a_while(false));
+    dkc_testkit::mutant::assert_caught("read-only-logs-write", || the_directory_fails_for_a_while(false));
 }

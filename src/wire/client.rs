@@ -8,7 +8,7 @@
 //! Nothing that the other side sends is used before it is verified, in two steps. The flatbuffer verifier proves that
 //! every offset stays inside the payload, with options as strict as the message allows. Then the code here checks the
 //! rest: columns have the same length, keys are neither empty nor too long and cover exactly their bytes, and counts
-//! are within [`crate::types::limits`]. So the decoded types are always valid, and their iterators need no further
+//! are within [`limits`](dkc_types::limits). So the decoded types are always valid, and their iterators need no further
 //! checks.
 //!
 //! Enum values of a newer version pass the verifier. Every place that reads one has a default.
@@ -17,16 +17,17 @@ pub(super) mod cluster;
 mod encode;
 mod events;
 mod lookups;
-pub(crate) mod namespaces;
+#[doc(hidden)]
+pub mod namespaces;
 mod operations;
 mod reply;
 mod status;
 #[cfg(test)]
 mod tests;
 
-pub use crate::types::location::{ShardRange, StoreAddress};
-pub use crate::types::session::{Credentials, InputProgress, NamedSession, NamedState, Opened};
-pub use crate::wire::payload::{Keys, PayloadError};
+pub use crate::payload::{Keys, PayloadError};
+pub use dkc_types::location::{ShardRange, StoreAddress};
+pub use dkc_types::session::{Credentials, InputProgress, NamedSession, NamedState, Opened};
 pub use encode::Encoder;
 pub use events::{EventColumn, EventIds};
 pub use lookups::LookupIds;
@@ -36,32 +37,33 @@ pub use reply::{
     Reply, Resolution, ResolveReply, ResolvedPart, ScanReply, SessionList, TopKReply, Welcome, decode_reply,
 };
 pub use status::Status;
-pub(crate) use status::StatusExtras;
+#[doc(hidden)]
+pub use status::StatusExtras;
 
-use crate::mutant::mutant;
-use crate::types::closing::ClosingChange;
-use crate::types::cluster::ClusterChange;
-use crate::types::consistency::ReadConsistency;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{
+use crate::calls::{AnyControl, Payload as _, PlanCluster};
+use crate::frame::FrameKind;
+use crate::generated::dkc::wire as fb;
+use crate::payload::{cluster_id, elements, number, root};
+use dkc_mutant::mutant;
+use dkc_types::closing::ClosingChange;
+use dkc_types::cluster::ClusterChange;
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{
     ClusterId, NameVersion, NamespaceId, NodeId, NodeNumber, OpeningId, Revision, Sequence, SessionEpoch, SessionId,
     SessionToken, ShardId, UnixSeconds,
 };
-use crate::types::limits::{
+use dkc_types::limits::{
     BATCH_KEYS_MAX, CLIENT_NAME_BYTES_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX, SESSION_NAME_BYTES_MAX, SESSION_SPAN_MAX,
     SESSIONS_LISTED_MAX, TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX,
 };
-use crate::types::namespace::{Namespace, NamespaceChange, Scope};
-use crate::types::operator::{OperatorKey, PlannedNode};
-use crate::types::prng::mix;
-use crate::types::ranking::TieOrder;
-use crate::types::reservation::EventAction;
-use crate::types::update::{Bounds, OwnBound, Update};
-use crate::types::user::{LoginError, Token};
-use crate::wire::calls::{AnyControl, Payload as _, PlanCluster};
-use crate::wire::frame::FrameKind;
-use crate::wire::generated::dkc::wire as fb;
-use crate::wire::payload::{cluster_id, elements, number, root};
+use dkc_types::namespace::{Namespace, NamespaceChange, Scope};
+use dkc_types::operator::{OperatorKey, PlannedNode};
+use dkc_types::prng::mix;
+use dkc_types::ranking::TieOrder;
+use dkc_types::reservation::EventAction;
+use dkc_types::update::{Bounds, OwnBound, Update, UpdateKind};
+use dkc_types::user::{LoginError, Token};
 use flatbuffers::Vector;
 use std::num::NonZero;
 
@@ -181,7 +183,7 @@ pub enum Request<'a> {
         change: ClusterChange,
     },
     /// Ask what would move if nodes left and others joined. Both lists have at most
-    /// [`PLANNED_NODES_MAX`](crate::types::limits::PLANNED_NODES_MAX) nodes.
+    /// [`PLANNED_NODES_MAX`](dkc_types::limits::PLANNED_NODES_MAX) nodes.
     PlanCluster {
         /// The nodes that would leave.
         leaving: Vec<NodeNumber>,
@@ -358,10 +360,10 @@ impl<'a> IncrementRequest<'a> {
     #[inline]
     #[must_use]
     pub fn only_adds(&self) -> bool {
-        let adds = match self.update {
-            Update::Add | Update::AddWithin(_) | Update::AddInheriting(_) => true,
-            Update::Saturate(_) | Update::SaturateInheriting(_) if mutant!("caps-taken-for-increments") => true,
-            Update::Saturate(_) | Update::SaturateInheriting(_) | Update::Delete | Update::Erase => false,
+        let adds = match self.update.kind() {
+            UpdateKind::Add | UpdateKind::AddWithin | UpdateKind::AddInheriting => true,
+            UpdateKind::Saturate | UpdateKind::SaturateInheriting if mutant!("caps-taken-for-increments") => true,
+            UpdateKind::Saturate | UpdateKind::SaturateInheriting | UpdateKind::Delete | UpdateKind::Erase => false,
         };
         let checked = if mutant!("only-the-first-delta-checked") { 1 } else { self.deltas.len() };
         // Collecting the sign bits takes no branch for each key.
@@ -662,13 +664,13 @@ fn increments<'a>(
 
 /// The number of an update on the wire.
 fn update_kind(update: Update) -> fb::UpdateKind {
-    match update {
-        Update::Add | Update::AddWithin(_) => fb::UpdateKind::AddWithin,
-        Update::Saturate(_) => fb::UpdateKind::Saturate,
-        Update::Delete => fb::UpdateKind::Delete,
-        Update::Erase => fb::UpdateKind::Erase,
-        Update::AddInheriting(_) => fb::UpdateKind::AddInheriting,
-        Update::SaturateInheriting(_) => fb::UpdateKind::SaturateInheriting,
+    match update.kind() {
+        UpdateKind::Add | UpdateKind::AddWithin => fb::UpdateKind::AddWithin,
+        UpdateKind::Saturate => fb::UpdateKind::Saturate,
+        UpdateKind::Delete => fb::UpdateKind::Delete,
+        UpdateKind::Erase => fb::UpdateKind::Erase,
+        UpdateKind::AddInheriting => fb::UpdateKind::AddInheriting,
+        UpdateKind::SaturateInheriting => fb::UpdateKind::SaturateInheriting,
     }
 }
 

@@ -17,8 +17,8 @@
 //! The first error ends the stream, because the next frame cannot be found behind a damaged one. The decoder stays in
 //! the failed state, and the connection has to be closed, after an error reply if [`FrameError::request_id`] is known.
 
-use crate::types::error::ErrorCode;
-use crate::types::limits::FRAME_HEADER_BYTES;
+use dkc_types::error::ErrorCode;
+use dkc_types::limits::FRAME_HEADER_BYTES;
 use std::sync::LazyLock;
 use thiserror::Error;
 
@@ -308,7 +308,7 @@ impl FrameError {
 /// Appends one frame.
 ///
 /// # Panics
-/// If the payload does not fit in a `u32` length; the limits of [`crate::types::limits`] are far below.
+/// If the payload does not fit in a `u32` length; the limits of [`limits`](dkc_types::limits) are far below.
 pub fn push_frame(out: &mut Vec<u8>, kind: FrameKind, request_id: u64, payload: &[u8]) {
     let length = u32::try_from(payload.len()).expect("a payload is at most REPLY_BYTES_MAX long");
     let mut header = [0; FRAME_HEADER_BYTES];
@@ -497,7 +497,7 @@ impl Decoder {
 
 #[cfg(test)]
 mod tests {
-    use crate::wire::frame::*;
+    use crate::frame::*;
     use proptest::prelude::*;
 
     fn feed(decoder: &mut Decoder, bytes: &[u8]) {

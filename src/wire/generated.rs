@@ -6706,7 +6706,7 @@ impl ::flatbuffers::Verifiable for Hello<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u16>("protocol_min", Self::VT_PROTOCOL_MIN, false)?
      .verify_field::<u16>("protocol_max", Self::VT_PROTOCOL_MAX, false)?
@@ -6863,7 +6863,7 @@ impl ::flatbuffers::Verifiable for StoreAddress<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("node", Self::VT_NODE, false)?
      .verify_field::<u16>("store", Self::VT_STORE, false)?
@@ -7046,7 +7046,7 @@ impl ::flatbuffers::Verifiable for Welcome<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u16>("protocol", Self::VT_PROTOCOL, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("server_version", Self::VT_SERVER_VERSION, false)?
@@ -7293,7 +7293,7 @@ impl ::flatbuffers::Verifiable for IncrementRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
@@ -7571,7 +7571,7 @@ impl ::flatbuffers::Verifiable for UpdateRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
@@ -7931,7 +7931,7 @@ impl ::flatbuffers::Verifiable for EventsRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
@@ -8218,7 +8218,7 @@ impl ::flatbuffers::Verifiable for LookupRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
@@ -8459,7 +8459,7 @@ impl ::flatbuffers::Verifiable for OperateRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
@@ -8758,7 +8758,7 @@ impl ::flatbuffers::Verifiable for IncrementReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Part>>>("parts", Self::VT_PARTS, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("order", Self::VT_ORDER, false)?
@@ -8996,7 +8996,7 @@ impl ::flatbuffers::Verifiable for GetRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
@@ -9272,7 +9272,7 @@ impl ::flatbuffers::Verifiable for GetReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Part>>>("parts", Self::VT_PARTS, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("order", Self::VT_ORDER, false)?
@@ -9548,7 +9548,7 @@ impl ::flatbuffers::Verifiable for TopKRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("k", Self::VT_K, false)?
      .verify_field::<bool>("local", Self::VT_LOCAL, false)?
@@ -9803,7 +9803,7 @@ impl ::flatbuffers::Verifiable for TopKReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Part>>>("parts", Self::VT_PARTS, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
@@ -10031,7 +10031,7 @@ impl ::flatbuffers::Verifiable for TopRecentRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("k", Self::VT_K, false)?
      .verify_field::<u32>("last_seconds", Self::VT_LAST_SECONDS, false)?
@@ -10187,7 +10187,7 @@ impl ::flatbuffers::Verifiable for OpenSessionRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("name", Self::VT_NAME, false)?
      .verify_field::<u64>("opening", Self::VT_OPENING, false)?
@@ -10391,7 +10391,7 @@ impl ::flatbuffers::Verifiable for OpenSessionReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("session", Self::VT_SESSION, false)?
      .verify_field::<u32>("epoch", Self::VT_EPOCH, false)?
@@ -10589,7 +10589,7 @@ impl ::flatbuffers::Verifiable for AttachSessionRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("session", Self::VT_SESSION, false)?
      .verify_field::<u32>("epoch", Self::VT_EPOCH, false)?
@@ -10755,7 +10755,7 @@ impl ::flatbuffers::Verifiable for AttachSessionReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Part>>>("parts", Self::VT_PARTS, true)?
      .verify_field::<u64>("floor", Self::VT_FLOOR, false)?
@@ -10943,7 +10943,7 @@ impl ::flatbuffers::Verifiable for CloseSessionRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("session", Self::VT_SESSION, false)?
      .verify_field::<u32>("epoch", Self::VT_EPOCH, false)?
@@ -11079,7 +11079,7 @@ impl ::flatbuffers::Verifiable for CloseSessionReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .finish();
     Ok(())
@@ -11180,7 +11180,7 @@ impl ::flatbuffers::Verifiable for ListSessionsRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("after", Self::VT_AFTER, false)?
      .verify_field::<u32>("limit", Self::VT_LIMIT, false)?
@@ -11354,7 +11354,7 @@ impl ::flatbuffers::Verifiable for ListSessionsReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("names", Self::VT_NAMES, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("name_ends", Self::VT_NAME_ENDS, true)?
@@ -11528,7 +11528,7 @@ impl ::flatbuffers::Verifiable for ForgetSessionRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("name", Self::VT_NAME, true)?
      .verify_field::<u64>("version", Self::VT_VERSION, false)?
@@ -11647,7 +11647,7 @@ impl ::flatbuffers::Verifiable for ForgetSessionReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<bool>("was_known", Self::VT_WAS_KNOWN, false)?
      .verify_field::<u64>("version", Self::VT_VERSION, false)?
@@ -11773,7 +11773,7 @@ impl ::flatbuffers::Verifiable for ResolveRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<SessionStamp>("stamp", Self::VT_STAMP, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, false)?
@@ -11888,7 +11888,7 @@ impl ::flatbuffers::Verifiable for ResolveReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ResolvedPart>>>("parts", Self::VT_PARTS, true)?
      .finish();
@@ -12049,7 +12049,7 @@ impl ::flatbuffers::Verifiable for ScanRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("shard", Self::VT_SHARD, false)?
      .verify_field::<u64>("scan", Self::VT_SCAN, false)?
@@ -12274,7 +12274,7 @@ impl ::flatbuffers::Verifiable for ScanReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("shard", Self::VT_SHARD, false)?
      .verify_field::<u64>("applied_index", Self::VT_APPLIED_INDEX, false)?
@@ -12579,7 +12579,7 @@ impl ::flatbuffers::Verifiable for NamespacesRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<NamespacesVerb>("verb", Self::VT_VERB, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
@@ -12882,7 +12882,7 @@ impl ::flatbuffers::Verifiable for Namespace<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
@@ -13061,7 +13061,7 @@ impl ::flatbuffers::Verifiable for NamespacesReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Namespace>>>>("namespaces", Self::VT_NAMESPACES, true)?
      .finish();
@@ -13150,7 +13150,7 @@ impl ::flatbuffers::Verifiable for StatusRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .finish();
     Ok(())
@@ -13433,7 +13433,7 @@ impl ::flatbuffers::Verifiable for ShardStatus<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("shard", Self::VT_SHARD, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("role", Self::VT_ROLE, false)?
@@ -13702,7 +13702,7 @@ impl ::flatbuffers::Verifiable for Warning<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("kind", Self::VT_KIND, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("text", Self::VT_TEXT, false)?
@@ -14098,7 +14098,7 @@ impl ::flatbuffers::Verifiable for StoreStatus<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u16>("store", Self::VT_STORE, false)?
      .verify_field::<u64>("segment", Self::VT_SEGMENT, false)?
@@ -14513,7 +14513,7 @@ impl ::flatbuffers::Verifiable for StatusReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("server_version", Self::VT_SERVER_VERSION, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("cluster_id", Self::VT_CLUSTER_ID, false)?
@@ -14679,7 +14679,7 @@ impl ::flatbuffers::Verifiable for FinalizeRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("without", Self::VT_WITHOUT, false)?
      .finish();
@@ -14797,7 +14797,7 @@ impl ::flatbuffers::Verifiable for FinalizeReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("level", Self::VT_LEVEL, false)?
      .verify_field::<bool>("is_raised", Self::VT_IS_RAISED, false)?
@@ -14902,7 +14902,7 @@ impl ::flatbuffers::Verifiable for ClusterStatusRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .finish();
     Ok(())
@@ -15131,7 +15131,7 @@ impl ::flatbuffers::Verifiable for ClusterNode<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("number", Self::VT_NUMBER, false)?
      .verify_field::<u64>("node", Self::VT_NODE, false)?
@@ -15361,7 +15361,7 @@ impl ::flatbuffers::Verifiable for ClusterSettings<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u8>("copies", Self::VT_COPIES, false)?
      .verify_field::<u64>("dead_after_micros", Self::VT_DEAD_AFTER_MICROS, false)?
@@ -15564,7 +15564,7 @@ impl ::flatbuffers::Verifiable for ClusterStatusReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("revision", Self::VT_REVISION, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<ClusterSettings>>("settings", Self::VT_SETTINGS, true)?
@@ -15819,7 +15819,7 @@ impl ::flatbuffers::Verifiable for ChangeClusterRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("key_low", Self::VT_KEY_LOW, false)?
      .verify_field::<u64>("key_high", Self::VT_KEY_HIGH, false)?
@@ -15990,7 +15990,7 @@ impl ::flatbuffers::Verifiable for ChangeClusterReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("node", Self::VT_NODE, false)?
      .finish();
@@ -16099,7 +16099,7 @@ impl ::flatbuffers::Verifiable for PlanClusterRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("leaving", Self::VT_LEAVING, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, PlannedNode>>>("joining", Self::VT_JOINING, false)?
@@ -16245,7 +16245,7 @@ impl ::flatbuffers::Verifiable for PlanClusterReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("replicas", Self::VT_REPLICAS, false)?
      .verify_field::<u64>("bytes", Self::VT_BYTES, false)?
@@ -16470,7 +16470,7 @@ impl ::flatbuffers::Verifiable for JoinClusterRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("invitation", Self::VT_INVITATION, false)?
      .verify_field::<u32>("replaces", Self::VT_REPLACES, false)?
@@ -16658,7 +16658,7 @@ impl ::flatbuffers::Verifiable for ErrorReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<ErrorCode>("code", Self::VT_CODE, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("text", Self::VT_TEXT, false)?
@@ -16776,7 +16776,7 @@ impl ::flatbuffers::Verifiable for CallRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u16>("kind", Self::VT_KIND, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("body", Self::VT_BODY, true)?
@@ -16943,7 +16943,7 @@ impl ::flatbuffers::Verifiable for User<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("hash", Self::VT_HASH, true)?
@@ -17103,7 +17103,7 @@ impl ::flatbuffers::Verifiable for ListUsers<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<bool>("with_hashes", Self::VT_WITH_HASHES, false)?
      .verify_field::<bool>("knows_homes", Self::VT_KNOWS_HOMES, false)?
@@ -17249,7 +17249,7 @@ impl ::flatbuffers::Verifiable for UserList<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<User>>>>("users", Self::VT_USERS, false)?
      .verify_field::<u64>("revision", Self::VT_REVISION, false)?
@@ -17389,7 +17389,7 @@ impl ::flatbuffers::Verifiable for CreateUser<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<User>>("user", Self::VT_USER, true)?
      .verify_field::<u64>("last_drop", Self::VT_LAST_DROP, false)?
@@ -17506,7 +17506,7 @@ impl ::flatbuffers::Verifiable for DropUser<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
      .verify_field::<u64>("revision", Self::VT_REVISION, false)?
@@ -17624,7 +17624,7 @@ impl ::flatbuffers::Verifiable for RestoreUsers<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<User>>>>("users", Self::VT_USERS, false)?
      .verify_field::<u64>("last_drop", Self::VT_LAST_DROP, false)?
@@ -17751,7 +17751,7 @@ impl ::flatbuffers::Verifiable for UsersChanged<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("revision", Self::VT_REVISION, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("names", Self::VT_NAMES, false)?
@@ -17866,7 +17866,7 @@ impl ::flatbuffers::Verifiable for ConfirmUsers<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("revision", Self::VT_REVISION, false)?
      .finish();
@@ -17977,7 +17977,7 @@ impl ::flatbuffers::Verifiable for SetUser<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<User>>("user", Self::VT_USER, true)?
      .verify_field::<u64>("revision", Self::VT_REVISION, false)?
@@ -18085,7 +18085,7 @@ impl ::flatbuffers::Verifiable for ShardLocations<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ReplicaLocation>>>("replicas", Self::VT_REPLICAS, false)?
      .finish();
@@ -18215,7 +18215,7 @@ impl ::flatbuffers::Verifiable for AdmitRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<JoinClusterRequest>>("join", Self::VT_JOIN, true)?
      .verify_field::<bool>("is_rebuild", Self::VT_IS_REBUILD, false)?
@@ -18368,7 +18368,7 @@ impl ::flatbuffers::Verifiable for AdmitReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("number", Self::VT_NUMBER, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("state", Self::VT_STATE, true)?
@@ -18513,7 +18513,7 @@ impl ::flatbuffers::Verifiable for TimeZone<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("times", Self::VT_TIMES, false)?
@@ -18655,7 +18655,7 @@ impl ::flatbuffers::Verifiable for Calendar<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .verify_field::<CalendarUnit>("unit", Self::VT_UNIT, false)?
@@ -18778,7 +18778,7 @@ impl ::flatbuffers::Verifiable for CalendarList<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Calendar>>>>("calendars", Self::VT_CALENDARS, true)?
      .finish();
@@ -18953,7 +18953,7 @@ impl ::flatbuffers::Verifiable for CreateCalendar<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
      .verify_field::<CalendarUnit>("unit", Self::VT_UNIT, false)?
@@ -19146,7 +19146,7 @@ impl ::flatbuffers::Verifiable for SetZone<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<TimeZone>>("zone", Self::VT_ZONE, true)?
@@ -19269,7 +19269,7 @@ impl ::flatbuffers::Verifiable for DescribeNamespace<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .finish();
@@ -19376,7 +19376,7 @@ impl ::flatbuffers::Verifiable for NamespaceInfo<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<Namespace>>("settings", Self::VT_SETTINGS, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<Calendar>>("calendar", Self::VT_CALENDAR, false)?
@@ -19561,7 +19561,7 @@ impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<UserList>>("users", Self::VT_USERS, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, FurtherInvitation>>>("further_invitations", Self::VT_FURTHER_INVITATIONS, false)?
@@ -19732,7 +19732,7 @@ impl ::flatbuffers::Verifiable for TableId<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .verify_field::<u64>("period", Self::VT_PERIOD, false)?
@@ -19847,7 +19847,7 @@ impl ::flatbuffers::Verifiable for RangePosition<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("hash", Self::VT_HASH, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("key", Self::VT_KEY, false)?
@@ -19984,7 +19984,7 @@ impl ::flatbuffers::Verifiable for ReadRange<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<TableId>>("table_id", Self::VT_TABLE_ID, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<RangePosition>>("from", Self::VT_FROM, true)?
@@ -20243,7 +20243,7 @@ impl ::flatbuffers::Verifiable for RangeReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("shard", Self::VT_SHARD, false)?
      .verify_field::<u64>("last_hash", Self::VT_LAST_HASH, false)?
@@ -20511,7 +20511,7 @@ impl ::flatbuffers::Verifiable for SavedName<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("name", Self::VT_NAME, true)?
      .verify_field::<u64>("session", Self::VT_SESSION, false)?
@@ -20681,7 +20681,7 @@ impl ::flatbuffers::Verifiable for ReadCatalog<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("after", Self::VT_AFTER, false)?
      .verify_field::<bool>("knows_closed_periods", Self::VT_KNOWS_CLOSED_PERIODS, false)?
@@ -20817,7 +20817,7 @@ impl ::flatbuffers::Verifiable for ClosingList<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("revision", Self::VT_REVISION, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("namespaces", Self::VT_NAMESPACES, true)?
@@ -20944,7 +20944,7 @@ impl ::flatbuffers::Verifiable for CountHolds<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .verify_field::<u64>("through", Self::VT_THROUGH, false)?
@@ -21069,7 +21069,7 @@ impl ::flatbuffers::Verifiable for RemainingHolds<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("revision", Self::VT_REVISION, false)?
      .verify_field::<u64>("holds", Self::VT_HOLDS, false)?
@@ -21276,7 +21276,7 @@ impl ::flatbuffers::Verifiable for CatalogReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("cluster_id", Self::VT_CLUSTER_ID, false)?
      .verify_field::<u64>("routing_seed", Self::VT_ROUTING_SEED, false)?
@@ -21469,7 +21469,7 @@ impl ::flatbuffers::Verifiable for RestoreNames<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("session", Self::VT_SESSION, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<SavedName>>>>("names", Self::VT_NAMES, true)?
@@ -21577,7 +21577,7 @@ impl ::flatbuffers::Verifiable for ResetWindows<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("namespaces", Self::VT_NAMESPACES, true)?
      .finish();
@@ -21872,7 +21872,7 @@ impl ::flatbuffers::Verifiable for RestoreRecord<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("id", Self::VT_ID, false)?
      .verify_field::<u64>("number", Self::VT_NUMBER, false)?
@@ -22158,7 +22158,7 @@ impl ::flatbuffers::Verifiable for EventBlock<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("restore", Self::VT_RESTORE, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("namespaces", Self::VT_NAMESPACES, false)?
@@ -22280,7 +22280,7 @@ impl ::flatbuffers::Verifiable for ListRestores<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("after", Self::VT_AFTER, false)?
      .finish();
@@ -22388,7 +22388,7 @@ impl ::flatbuffers::Verifiable for RestoreList<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<RestoreRecord>>>>("records", Self::VT_RECORDS, true)?
      .verify_field::<u64>("last", Self::VT_LAST, false)?
@@ -22505,7 +22505,7 @@ impl ::flatbuffers::Verifiable for BeginRestore<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<RestoreRecord>>("record", Self::VT_RECORD, true)?
      .verify_field::<u64>("replaces", Self::VT_REPLACES, false)?
@@ -22612,7 +22612,7 @@ impl ::flatbuffers::Verifiable for RestoreBegun<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<bool>("has_begun", Self::VT_HAS_BEGUN, false)?
      .finish();
@@ -22767,7 +22767,7 @@ impl ::flatbuffers::Verifiable for ChangeRestore<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("id", Self::VT_ID, false)?
      .verify_field::<RestoreChangeKind>("kind", Self::VT_KIND, false)?
@@ -22923,7 +22923,7 @@ impl ::flatbuffers::Verifiable for IdPosition<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("hash", Self::VT_HASH, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("digest", Self::VT_DIGEST, true)?
@@ -23041,7 +23041,7 @@ impl ::flatbuffers::Verifiable for HashedIds<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("hashes", Self::VT_HASHES, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("records", Self::VT_RECORDS, true)?
@@ -23178,7 +23178,7 @@ impl ::flatbuffers::Verifiable for ReadEventIds<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<TableId>>("table_id", Self::VT_TABLE_ID, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<IdPosition>>("from", Self::VT_FROM, true)?
@@ -23312,7 +23312,7 @@ impl ::flatbuffers::Verifiable for EventIdsReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<HashedIds>>("ids", Self::VT_IDS, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<IdPosition>>("next", Self::VT_NEXT, false)?
@@ -23439,7 +23439,7 @@ impl ::flatbuffers::Verifiable for RestoreEventIds<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<TableId>>("table_id", Self::VT_TABLE_ID, true)?
      .verify_field::<u64>("cleared", Self::VT_CLEARED, false)?
@@ -23555,7 +23555,7 @@ impl ::flatbuffers::Verifiable for IdsRestored<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("last_hash", Self::VT_LAST_HASH, false)?
      .finish();
@@ -23696,7 +23696,7 @@ impl ::flatbuffers::Verifiable for NamespaceHistory<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .verify_field::<u64>("cleared", Self::VT_CLEARED, false)?
@@ -23857,7 +23857,7 @@ impl ::flatbuffers::Verifiable for Quota<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("pattern", Self::VT_PATTERN, true)?
      .verify_field::<u64>("bytes", Self::VT_BYTES, false)?
@@ -23991,7 +23991,7 @@ impl ::flatbuffers::Verifiable for QuotaList<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Quota>>>>("quotas", Self::VT_QUOTAS, true)?
      .verify_field::<u64>("revision", Self::VT_REVISION, false)?
@@ -24110,7 +24110,7 @@ impl ::flatbuffers::Verifiable for SetQuotas<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Quota>>>>("changes", Self::VT_CHANGES, true)?
      .verify_field::<u64>("revision", Self::VT_REVISION, false)?
@@ -24244,7 +24244,7 @@ impl ::flatbuffers::Verifiable for QuotaUse<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<Quota>>("quota", Self::VT_QUOTA, true)?
      .verify_field::<u16>("store", Self::VT_STORE, false)?
@@ -24367,7 +24367,7 @@ impl ::flatbuffers::Verifiable for QuotaUseList<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QuotaUse>>>>("quotas", Self::VT_QUOTAS, true)?
      .finish();
@@ -24468,7 +24468,7 @@ impl ::flatbuffers::Verifiable for ReadLocalState<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("namespace", Self::VT_NAMESPACE, false)?
      .finish();
@@ -24579,7 +24579,7 @@ impl ::flatbuffers::Verifiable for LocalState<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("nodes", Self::VT_NODES, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<NamespaceInfo>>("namespace", Self::VT_NAMESPACE, false)?
@@ -24699,7 +24699,7 @@ impl ::flatbuffers::Verifiable for UserLoad<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("user", Self::VT_USER, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("counts", Self::VT_COUNTS, true)?
@@ -24830,7 +24830,7 @@ impl ::flatbuffers::Verifiable for UserLoadList<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("window_micros", Self::VT_WINDOW_MICROS, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<UserLoad>>>>("users", Self::VT_USERS, true)?
@@ -24947,7 +24947,7 @@ impl ::flatbuffers::Verifiable for SampleKeys<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("seconds", Self::VT_SECONDS, false)?
      .finish();
@@ -25074,7 +25074,7 @@ impl ::flatbuffers::Verifiable for HotKey<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("namespace", Self::VT_NAMESPACE, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("key", Self::VT_KEY, true)?
@@ -25209,7 +25209,7 @@ impl ::flatbuffers::Verifiable for HotKeyList<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u64>("window_micros", Self::VT_WINDOW_MICROS, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<HotKey>>>>("keys", Self::VT_KEYS, true)?
@@ -25375,7 +25375,7 @@ impl ::flatbuffers::Verifiable for ReadRows<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .verify_field::<u64>("at", Self::VT_AT, false)?
@@ -25588,7 +25588,7 @@ impl ::flatbuffers::Verifiable for RowList<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
@@ -25850,7 +25850,7 @@ impl ::flatbuffers::Verifiable for RankingQuery<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .verify_field::<u64>("at", Self::VT_AT, false)?
@@ -26048,7 +26048,7 @@ impl ::flatbuffers::Verifiable for ReadRankings<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<RankingQuery>>>>("queries", Self::VT_QUERIES, true)?
      .verify_field::<bool>("descending_ties", Self::VT_DESCENDING_TIES, false)?
@@ -26233,7 +26233,7 @@ impl ::flatbuffers::Verifiable for Ranking<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<ErrorCode>("code", Self::VT_CODE, false)?
      .verify_field::<u64>("total", Self::VT_TOTAL, false)?
@@ -26396,7 +26396,7 @@ impl ::flatbuffers::Verifiable for RankingList<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Ranking>>>>("rankings", Self::VT_RANKINGS, true)?
      .finish();
@@ -26543,7 +26543,7 @@ impl ::flatbuffers::Verifiable for ListHolds<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("key", Self::VT_KEY, true)?
      .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
@@ -26692,7 +26692,7 @@ impl ::flatbuffers::Verifiable for HoldList<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    use crate::wire::payload::VerifyField;
+    use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ListedHold>>>("holds", Self::VT_HOLDS, true)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("next", Self::VT_NEXT, false)?

@@ -1,9 +1,9 @@
 //! What the payloads of all protocols have in common: verification, columns, and the error for an invalid payload.
 
-use crate::types::error::ErrorCode;
-use crate::types::ids::{ClusterId, UnixMillis};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{ClusterId, UnixMillis};
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{
     CLUSTER_PROBLEMS_MAX, ERROR_TEXT_BYTES_MAX, FLATBUFFER_TABLE_OVERHEAD_BYTES, KEY_BYTES_MAX, NUMBER_MAX,
 };
 use flatbuffers::{
@@ -26,11 +26,13 @@ pub struct PayloadError {
 }
 
 impl PayloadError {
-    pub(crate) fn malformed(text: impl Into<String>) -> PayloadError {
+    #[doc(hidden)]
+    pub fn malformed(text: impl Into<String>) -> PayloadError {
         PayloadError { code: ErrorCode::Malformed, text: text.into() }
     }
 
-    pub(crate) fn too_large(what: &str, value: usize, value_max: usize) -> PayloadError {
+    #[doc(hidden)]
+    pub fn too_large(what: &str, value: usize, value_max: usize) -> PayloadError {
         let text = format!("{what}: {value}, the limit is {value_max}");
         PayloadError { code: ErrorCode::TooLarge, text }
     }
@@ -38,12 +40,14 @@ impl PayloadError {
 
 /// Writes a column of bytes. `create_vector` does the same byte by byte, which takes far longer. Behind the column is a
 /// zero that is no part of it.
-pub(crate) fn create_bytes<'a>(builder: &mut FlatBufferBuilder<'a>, bytes: &[u8]) -> WIPOffset<Vector<'a, u8>> {
+#[doc(hidden)]
+pub fn create_bytes<'a>(builder: &mut FlatBufferBuilder<'a>, bytes: &[u8]) -> WIPOffset<Vector<'a, u8>> {
     WIPOffset::new(builder.create_byte_string(bytes).value())
 }
 
 /// A text of at most [`ERROR_TEXT_BYTES_MAX`] bytes.
-pub(crate) fn truncate_text(text: &str) -> &str {
+#[doc(hidden)]
+pub fn truncate_text(text: &str) -> &str {
     let mut length = text.len().min(ERROR_TEXT_BYTES_MAX);
     while !text.is_char_boundary(length) {
         length -= 1;
@@ -78,7 +82,8 @@ pub(crate) fn problems(texts: Option<Texts<'_>>) -> Result<Vec<String>, PayloadE
 
 /// Checks that a number is below [`NUMBER_MAX`], so that adding to it cannot overflow. Clients and stores have the same
 /// limit: a store must accept what a gateway has accepted from a client.
-pub(crate) fn number(value: u64) -> Result<u64, PayloadError> {
+#[doc(hidden)]
+pub fn number(value: u64) -> Result<u64, PayloadError> {
     if value < NUMBER_MAX {
         Ok(value)
     } else {
@@ -96,7 +101,8 @@ pub struct Keys<'a> {
 }
 
 impl<'a> Keys<'a> {
-    pub(crate) fn new(bytes: &'a [u8], ends: &'a [[u8; 4]], count_max: usize) -> Result<Keys<'a>, PayloadError> {
+    #[doc(hidden)]
+    pub fn new(bytes: &'a [u8], ends: &'a [[u8; 4]], count_max: usize) -> Result<Keys<'a>, PayloadError> {
         if ends.len() > count_max {
             return Err(PayloadError::too_large("keys of a batch", ends.len(), count_max));
         }
@@ -151,7 +157,8 @@ impl<'a> Keys<'a> {
 
     /// All bytes from the start of the key at a position on, and the length of that key.
     #[inline]
-    pub(crate) fn key_onwards(&self, position: usize) -> (&'a [u8], usize) {
+    #[doc(hidden)]
+    pub fn key_onwards(&self, position: usize) -> (&'a [u8], usize) {
         let end = u32::from_le_bytes(self.ends[position]);
         let start = if position == 0 { 0 } else { u32::from_le_bytes(self.ends[position - 1]) };
         (&self.bytes[start as usize..], (end - start) as usize)
@@ -194,7 +201,8 @@ fn invalid_key(ends: &[[u8; 4]]) -> PayloadError {
 
 /// Verifies the fields of a table for the generated code. It is `TableVerifier::visit_field` without the trace of an
 /// error. [`root`] reports no trace, and preparing one for each field doubles the cost of verification.
-pub(crate) trait VerifyField: Sized {
+#[doc(hidden)]
+pub trait VerifyField: Sized {
     fn verify_field<T: Verifiable>(
         self,
         name: &'static str,
@@ -226,7 +234,8 @@ fn missing_required(name: &'static str) -> InvalidFlatbuffer {
 }
 
 /// Verifies a payload whose root is a `T`, with at most `tables_max` tables.
-pub(crate) fn root<'a, T: Follow<'a, Inner = T> + Verifiable + 'a>(
+#[doc(hidden)]
+pub fn root<'a, T: Follow<'a, Inner = T> + Verifiable + 'a>(
     payload: &'a [u8],
     tables_max: usize,
 ) -> Result<T, PayloadError> {
@@ -243,12 +252,14 @@ pub(crate) fn root<'a, T: Follow<'a, Inner = T> + Verifiable + 'a>(
 }
 
 /// A vector of scalars as it is in the payload: little-endian elements of `N` bytes, unaligned.
-pub(crate) fn elements<'a, T: 'a, const N: usize>(vector: Vector<'a, T>) -> &'a [[u8; N]] {
+#[doc(hidden)]
+pub fn elements<'a, T: 'a, const N: usize>(vector: Vector<'a, T>) -> &'a [[u8; N]] {
     vector.bytes().as_chunks().0
 }
 
 /// A cluster id. An absent one is read as 0, which is no cluster's id.
-pub(crate) fn cluster_id(vector: Option<Vector<'_, u8>>) -> Result<ClusterId, PayloadError> {
+#[doc(hidden)]
+pub fn cluster_id(vector: Option<Vector<'_, u8>>) -> Result<ClusterId, PayloadError> {
     match vector {
         None => Ok(ClusterId(0)),
         Some(vector) => {
@@ -261,29 +272,29 @@ pub(crate) fn cluster_id(vector: Option<Vector<'_, u8>>) -> Result<ClusterId, Pa
     }
 }
 
-pub(crate) fn owned_keys(
-    bytes: Vector<'_, u8>,
-    ends: Vector<'_, u32>,
-    count_max: usize,
-) -> Result<PackedKeys, PayloadError> {
+#[doc(hidden)]
+pub fn owned_keys(bytes: Vector<'_, u8>, ends: Vector<'_, u32>, count_max: usize) -> Result<PackedKeys, PayloadError> {
     let keys = Keys::new(bytes.bytes(), elements(ends), count_max)?;
     let ends = keys.ends.iter().map(|&end| u32::from_le_bytes(end)).collect();
     Ok(PackedKeys { bytes: keys.bytes.to_vec(), ends })
 }
 
-pub(crate) fn expect_length(column: &str, length: usize, expected: usize) -> Result<(), PayloadError> {
+#[doc(hidden)]
+pub fn expect_length(column: &str, length: usize, expected: usize) -> Result<(), PayloadError> {
     if length == expected {
         return Ok(());
     }
     Err(PayloadError::malformed(format!("the column `{column}` has {length} elements instead of {expected}")))
 }
 
-pub(crate) fn integers(vector: Vector<'_, i64>) -> Vec<i64> {
+#[doc(hidden)]
+pub fn integers(vector: Vector<'_, i64>) -> Vec<i64> {
     elements(vector).iter().map(|&integer| i64::from_le_bytes(integer)).collect()
 }
 
 /// Writes a column of deadlines, unless it is empty.
-pub(crate) fn create_deadlines<'a>(
+#[doc(hidden)]
+pub fn create_deadlines<'a>(
     builder: &mut FlatBufferBuilder<'a>,
     deadlines: &[Option<UnixMillis>],
 ) -> Option<WIPOffset<Vector<'a, u64>>> {
@@ -292,10 +303,8 @@ pub(crate) fn create_deadlines<'a>(
 }
 
 /// Reads the deadlines of `count` keys. Empty if the column is absent.
-pub(crate) fn deadlines(
-    column: Option<Vector<'_, u64>>,
-    count: usize,
-) -> Result<Vec<Option<UnixMillis>>, PayloadError> {
+#[doc(hidden)]
+pub fn deadlines(column: Option<Vector<'_, u64>>, count: usize) -> Result<Vec<Option<UnixMillis>>, PayloadError> {
     let Some(column) = column else { return Ok(Vec::new()) };
     expect_length("deadlines", column.len(), count)?;
     Ok(column.iter().map(|millis| (millis > 0).then_some(UnixMillis(millis))).collect())

@@ -3,9 +3,9 @@
 use super::client::{Encoder, Request, decode_request};
 use super::frame::Frame;
 use super::resp::{self, Parsed, Words};
-use crate::types::error::ErrorCode;
-use crate::types::limits::{BEFORE_LOGIN_BYTES_MAX, FRAME_HEADER_BYTES};
-use crate::types::user::Token;
+use dkc_types::error::ErrorCode;
+use dkc_types::limits::{BEFORE_LOGIN_BYTES_MAX, FRAME_HEADER_BYTES};
+use dkc_types::user::Token;
 
 const FRAME_REMEDY: &str = "this port needs TLS and a login: give the client a credentials file (dkc --credentials \
                             FILE). `dkc-server credentials` prints one on a node";

@@ -4,9 +4,11 @@
 //! A command is an array of strings, or a line of words (an *inline command*). The parser returns where the words are,
 //! and copies only lines with quotes. A command that is too large is skipped as it arrives, and never held in memory.
 
+use core::fmt::NumBuffer;
+
 use thiserror::Error;
 
-use crate::types::limits::REQUEST_BYTES_MAX;
+use dkc_types::limits::REQUEST_BYTES_MAX;
 
 /// Maximum size of a command, bytes.
 pub const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX;
@@ -385,7 +387,7 @@ impl Replies<'_> {
             10..100 => self.out.extend_from_slice(&[first, digit(number / 10), digit(number % 10), b'\r', b'\n']),
             _ => {
                 self.out.push(first);
-                self.out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+                self.out.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
                 self.out.extend_from_slice(b"\r\n");
             }
         }
@@ -423,7 +425,7 @@ impl Replies<'_> {
     /// An integer where Redis has a floating-point number.
     pub fn score(&mut self, number: i64) {
         match self.version {
-            RespVersion::Two => self.string(itoa::Buffer::new().format(number).as_bytes()),
+            RespVersion::Two => self.string(number.format_into(&mut NumBuffer::new()).as_bytes()),
             RespVersion::Three => self.number_line(b',', number),
         }
     }
@@ -456,7 +458,7 @@ impl Replies<'_> {
 mod tests {
     use proptest::prelude::*;
 
-    use crate::wire::resp::*;
+    use crate::resp::*;
 
     fn words(bytes: &[u8]) -> Result<(Parsed, Vec<Vec<u8>>), RespError> {
         let mut words = Words::default();

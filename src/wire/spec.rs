@@ -5,36 +5,36 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use crate::mutant::mutant;
-use crate::types::closing::ClosingChange;
-use crate::types::ids::{FormatLevel, KeyHash, NamespaceId, ShardId};
-use crate::types::limits::{
+use crate::calls::AnyControl;
+use crate::calls::admission::Admit;
+use crate::calls::backups::{CatalogReply, RangeReply};
+use crate::calls::calendars;
+use crate::calls::closings::ClosingList;
+use crate::calls::event_ids::EventIdsReply;
+use crate::calls::history::History;
+use crate::calls::holds::HoldList;
+use crate::calls::hot_keys::HotKeyList;
+use crate::calls::local_state::LocalState;
+use crate::calls::quotas;
+use crate::calls::rankings::ReadRankings;
+use crate::calls::restores::RestoreList;
+use crate::calls::user_load::UserLoadList;
+use crate::client::{IncrementRequest, NamespacesRequest, NodeReadiness, Request};
+use dkc_mutant::mutant;
+use dkc_types::closing::ClosingChange;
+use dkc_types::ids::{FormatLevel, KeyHash, NamespaceId, ShardId};
+use dkc_types::limits::{
     CLUSTER_PROBLEMS_MAX, CLUSTER_STATE_BYTES_MAX, CLUSTER_STORES_MAX, ERROR_TEXT_BYTES_MAX, EVENT_TTL_SECONDS_DEFAULT,
     EVENT_TTL_SECONDS_MAX, KEY_BYTES_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, SCAN_REPLY_BYTES_MAX,
     SESSION_NAME_BYTES_MAX, USERS_BYTES_MAX,
 };
-use crate::types::metering::Metering;
-use crate::types::namespace::{Namespace, Scope};
-use crate::types::operation::{Case, CountEffect, Operation, Operations};
-use crate::types::operator::OperatorKey;
-use crate::types::reservation::EventAction;
-use crate::types::user::Right::{self, Admin, Bill, Count, Increment, Manage, Monitor, Read};
-use crate::types::user::User;
-use crate::wire::calls::AnyControl;
-use crate::wire::calls::admission::Admit;
-use crate::wire::calls::backups::{CatalogReply, RangeReply};
-use crate::wire::calls::calendars;
-use crate::wire::calls::closings::ClosingList;
-use crate::wire::calls::event_ids::EventIdsReply;
-use crate::wire::calls::history::History;
-use crate::wire::calls::holds::HoldList;
-use crate::wire::calls::hot_keys::HotKeyList;
-use crate::wire::calls::local_state::LocalState;
-use crate::wire::calls::quotas;
-use crate::wire::calls::rankings::ReadRankings;
-use crate::wire::calls::restores::RestoreList;
-use crate::wire::calls::user_load::UserLoadList;
-use crate::wire::client::{IncrementRequest, NamespacesRequest, NodeReadiness, Request};
+use dkc_types::metering::Metering;
+use dkc_types::namespace::{Namespace, Scope};
+use dkc_types::operation::{Case, CountEffect, Operation, OperationKind, Operations};
+use dkc_types::operator::OperatorKey;
+use dkc_types::reservation::EventAction;
+use dkc_types::user::Right::{self, Admin, Bill, Count, Increment, Manage, Monitor, Read};
+use dkc_types::user::User;
 
 /// Bytes of a reply for each conditional operation: its outcome, its error code and its position.
 const OPERATION_REPLY_BYTES: usize = 40;
@@ -395,16 +395,16 @@ impl NamespacesRequest {
 
 /// The permission that conditional operations need.
 fn right_for(operations: &Operations) -> Right {
-    let only_reads = operations.all().all(|(_, operation)| match operation {
-        Operation::Throttle(_) if mutant!("throttles-need-only-the-right-to-read") => true,
-        Operation::Cases(_) | Operation::Throttle(_) => operation.is_read(),
+    let only_reads = operations.all().all(|(_, operation)| match operation.kind() {
+        OperationKind::Throttle(_) if mutant!("throttles-need-only-the-right-to-read") => true,
+        OperationKind::Cases(_) | OperationKind::Throttle(_) => operation.is_read(),
     });
-    let only_adds = |(_, operation)| match operation {
-        Operation::Cases(cases) if mutant!("deadlines-taken-for-increments") => {
+    let only_adds = |(_, operation): (_, Operation<'_>)| match operation.kind() {
+        OperationKind::Cases(cases) if mutant!("deadlines-taken-for-increments") => {
             cases.iter().all(|case| matches!(case.count, CountEffect::Keep | CountEffect::Add(0..)))
         }
-        Operation::Cases(cases) => cases.iter().all(Case::only_adds),
-        Operation::Throttle(_) => false,
+        OperationKind::Cases(cases) => cases.iter().all(Case::only_adds),
+        OperationKind::Throttle(_) => false,
     };
     if only_reads { Read } else { Right::to_write(operations.all().all(only_adds)) }
 }
@@ -430,7 +430,7 @@ fn top(spec: Spec<'_>, k: u32, number_bytes: usize) -> Spec<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::user::Rights;
+    use dkc_types::user::Rights;
 
     #[test]
     fn a_user_that_level_12_cannot_decode_needs_level_13() {

@@ -55,7 +55,7 @@ fn the_doctor_fails_without_the_ring_only_if_it_is_demanded() {
 #[test]
 fn each_back_end_opens_what_the_other_wrote_before_it_was_killed() {
     if let Err(error) = uring_back_ends(1) {
-        return dkc::skip::skip(error);
+        return dkc_testkit::skip(error);
     }
     let folder = tempfile::tempdir().unwrap();
     for (count, (io, name)) in (1..).zip([("auto", "io_uring"), ("threads", "threads"), ("uring", "io_uring")]) {
@@ -69,7 +69,7 @@ fn each_back_end_opens_what_the_other_wrote_before_it_was_killed() {
 #[test]
 fn a_server_starts_if_memory_suffices_only_for_the_rings_of_its_disks() {
     if let Err(error) = uring_back_ends(1) {
-        return dkc::skip::skip(error);
+        return dkc_testkit::skip(error);
     }
     let folder = tempfile::tempdir().unwrap();
     let start = |io| Server::await_ready_or_end(restricted("small-rings", &command(folder.path())).args(["--io", io]));
@@ -81,7 +81,7 @@ fn a_server_starts_if_memory_suffices_only_for_the_rings_of_its_disks() {
 #[test]
 fn no_thread_of_an_idle_server_waits_in_io_uring() {
     if let Err(error) = uring_back_ends(1) {
-        return dkc::skip::skip(error);
+        return dkc_testkit::skip(error);
     }
     // Before the scrubber's first pass, and between its passes.
     for (scrub_every, passes) in [("--scrub-every=24h", 0.0), ("--scrub-every=1s", 1.0)] {
@@ -95,7 +95,7 @@ fn no_thread_of_an_idle_server_waits_in_io_uring() {
         // The file begins with the number of the system call in which the thread sleeps, or with `running`.
         let threads = server.proc_directory().join("task");
         if let Err(error) = std::fs::read(server.proc_directory().join("syscall")) {
-            return dkc::skip::skip(format!("the system calls of another process cannot be read: {error}"));
+            return dkc_testkit::skip(format!("the system calls of another process cannot be read: {error}"));
         }
         let sleeps_elsewhere = |thread: std::fs::DirEntry| {
             let call = std::fs::read_to_string(thread.path().join("syscall")).unwrap_or_default();

@@ -97,7 +97,7 @@ fn integers_are_spelled_as_redis_requires() {
 fn a_single_server_that_ran_with_a_wrong_clock_still_has_its_counts() {
     let library = match faketime() {
         Ok(library) => library,
-        Err(advice) => return dkc::skip::skip(advice),
+        Err(advice) => return dkc_testkit::skip(advice),
     };
     let (folder, server) = start();
     stdout(&dkc(&server, "incr quota 7 --ttl 1h"));
@@ -191,7 +191,7 @@ fn the_data_directory_may_be_a_volume_in_a_directory_that_cannot_be_synced() {
         outer
     };
     if !mounted(&Command::new("true")).status().is_ok_and(|status| status.success()) {
-        return dkc::skip::skip("this needs root and unshare");
+        return dkc_testkit::skip("this needs root and unshare");
     }
     for count in ["1\n", "2\n"] {
         let server = Server::await_ready(mounted(&command(Path::new("/proc/driver"))).arg("--stores=1"));

@@ -95,7 +95,7 @@ fn a_restart_of_sixteen_stores_needs_at_most_150_mib() {
 #[ignore = "writes 3 GiB"]
 fn sixty_four_stores_with_8_mib_of_locked_memory_use_io_uring() {
     if let Err(error) = uring_back_ends(1) {
-        return dkc::skip::skip(error);
+        return dkc_testkit::skip(error);
     }
     let folder = tempfile::tempdir().unwrap();
     let server = Server::await_ready(restricted("user-limits", &command(folder.path())).arg("--stores=64"));
@@ -105,7 +105,7 @@ fn sixty_four_stores_with_8_mib_of_locked_memory_use_io_uring() {
 #[test]
 fn the_doctor_finds_the_usual_limits_enough_for_many_stores() {
     if let Err(error) = uring_back_ends(1) {
-        return dkc::skip::skip(error);
+        return dkc_testkit::skip(error);
     }
     let folder = tempfile::tempdir().unwrap();
     let mut doctor = restricted("user-limits", &bare_command());
@@ -140,7 +140,7 @@ fn the_doctor_suggests_fewer_stores_only_if_their_writes_queue() {
 fn only_the_threads_of_stores_are_pinned() {
     // With one store for each of two CPUs, the stores are pinned on any machine. Helpers may use both if they are on one NUMA node.
     let placements = Cores::allowed().of_stores(allowed_cpus().len());
-    let [first, second, ..] = placements[0].helper_cpus[..] else { return dkc::skip::skip("this needs two CPUs") };
+    let [first, second, ..] = placements[0].helper_cpus[..] else { return dkc_testkit::skip("this needs two CPUs") };
     let mut cpus = rustix::thread::CpuSet::new();
     [first, second].into_iter().for_each(|cpu| cpus.set(cpu));
     rustix::thread::sched_setaffinity(None, &cpus).unwrap();
@@ -176,13 +176,15 @@ fn with_isolated(list: &Path, cpus: [usize; 2], inner: &Command) -> Command {
 fn a_store_leaves_an_isolated_cpu_alone_while_an_ordinary_core_is_free() {
     // With a store for each core, each placement has the CPUs of one core.
     let cores = Cores::allowed();
-    let [first, .., last] = &cores.of_stores(cores.count())[..] else { return dkc::skip::skip("this needs two cores") };
+    let [first, .., last] = &cores.of_stores(cores.count())[..] else {
+        return dkc_testkit::skip("this needs two cores");
+    };
     let cpus = [first.cpus[0], last.cpus[0]];
     let folder = tempfile::tempdir().unwrap();
     let list = folder.path().join("isolated");
     fs::write(&list, format!("{}\n", cpus[1])).unwrap();
     if !with_isolated(&list, cpus, &Command::new("true")).status().is_ok_and(|status| status.success()) {
-        return dkc::skip::skip("this needs root, unshare and taskset");
+        return dkc_testkit::skip("this needs root, unshare and taskset");
     }
 
     let advice = format!("isolated CPUs that no store uses: {};", cpus[1]);
@@ -219,7 +221,7 @@ fn counters_ask_for_huge_pages_of_2_mib_but_not_of_512_mib() {
     for (mebibytes, is_used) in [(2, true), (512, false)] {
         fs::write(&file, format!("{}\n", mebibytes << 20)).unwrap();
         if !with_huge_page_size(&file, &Command::new("true")).status().is_ok_and(|status| status.success()) {
-            return dkc::skip::skip("this needs root, unshare and a kernel with transparent huge pages");
+            return dkc_testkit::skip("this needs root, unshare and a kernel with transparent huge pages");
         }
 
         // One store is enough, and saves the doctor's measurement of IOPS.

@@ -31,7 +31,7 @@ fn can_show_memory() -> bool {
     let folder = tempfile::tempdir().unwrap();
     let works = showing_memory(1, folder.path(), &Command::new("true")).status().is_ok_and(|status| status.success());
     if !works {
-        dkc::skip::skip("this needs root and unshare");
+        dkc_testkit::skip("this needs root and unshare");
     }
     works
 }

@@ -23,7 +23,7 @@ impl Service {
     fn new() -> Option<Service> {
         let service = Service { folder: tempfile::tempdir().unwrap(), stores: STORES };
         if chown(service.folder.path(), Some(OWNER), Some(OWNER)).is_err() {
-            dkc::skip::skip("running a server as another user needs root");
+            dkc_testkit::skip("running a server as another user needs root");
             return None;
         }
         let (built, program) = (bare_command(), service.path("dkc-server"));

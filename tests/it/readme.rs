@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Instant;
 
-use dkc::skip::skip;
+use dkc_testkit::skip;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::redis_client::RedisClient;

@@ -282,7 +282,7 @@ fn a_limit_of_threads_is_named_whichever_thread_it_refuses() {
     let user = 2_000_000_000 + std::process::id();
     let folder = tempfile::tempdir().unwrap();
     if std::os::unix::fs::chown(folder.path(), Some(user), None).is_err() {
-        return dkc::skip::skip("running a server as another user needs root");
+        return dkc_testkit::skip("running a server as another user needs root");
     }
     let server = command(&folder.path().join("data"));
     let program = folder.path().join("dkc-server");

@@ -194,7 +194,7 @@ fn a_node_that_is_killed_during_the_shutdown_fails_the_test_but_not_the_local_cl
 #[test]
 fn a_panic_of_a_simulated_server_fails_the_test() {
     // It expects that its clients speak the native protocol.
-    let server = dkc::sim::host::Server::start();
+    let server = dkc::host::Server::start();
     let mut stream = TcpStream::connect(server.endpoint()).unwrap();
     stream.write_all(&[b'x'; 64]).unwrap();
     _ = stream.read_to_end(&mut Vec::new());

@@ -3,8 +3,8 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use dkc::mutant::{self, Search};
-use dkc::sim::{Report, Sabotage, metered_seed, run, run_sabotaged, search};
+use dkc_sim::{Report, Sabotage, metered_seed, run, run_sabotaged, search};
+use dkc_testkit::mutant::{self, Search};
 
 #[test]
 fn smoke_seeds_pass_and_are_deterministic() {

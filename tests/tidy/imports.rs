@@ -1,75 +1,32 @@
-//! The dependency rules of the library: which module may import which others.
+//! The dependency rules within a crate: which module may import which others. Between crates, the compiler enforces them.
 
 use crate::source::{Source, closing_brace, words};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What each module of the library may import. An addition here changes the architecture.
-pub(crate) const ALLOWED: &[(&str, &[&str])] = &[
-    ("types", &[]),
-    ("mutant", &[]),
-    ("archive", &[]),
-    ("wire", &["mutant", "types"]),
-    ("tls", &["types"]),
-    ("output_file", &[]),
-    ("client", &["mutant", "output_file", "tls", "types", "wire"]),
-    ("counters", &["archive", "mutant", "types"]),
-    ("sessions", &["archive", "mutant", "types"]),
-    ("wal", &["mutant", "types"]),
-    ("raft", &["mutant", "types", "wal"]),
-    ("cluster", &["mutant", "raft", "types", "wire"]),
-    ("backup", &["cluster", "mutant", "sessions", "types", "wire"]),
-    ("store", &["archive", "backup", "cluster", "counters", "mutant", "raft", "sessions", "types", "wal", "wire"]),
-    ("gateway", &["cluster", "mutant", "sessions", "store", "types", "wire"]),
-    ("turn", &["gateway", "mutant", "store", "types", "wal"]),
-    ("redis", &["mutant", "types", "wire"]),
-    ("peer_wire", &["cluster", "raft", "sessions", "store", "types", "wire"]),
-    ("node_file", &["cluster", "sessions", "types"]),
-    (
-        "runtime",
-        &[
-            "backup",
-            "client",
-            "cluster",
-            "counters",
-            "gateway",
-            "mutant",
-            "node_file",
-            "output_file",
-            "peer_wire",
-            "raft",
-            "redis",
-            "sessions",
-            "store",
-            "tls",
-            "turn",
-            "types",
-            "wal",
-            "wire",
-        ],
-    ),
-    (
-        "sim",
-        &[
-            "backup",
-            "client",
-            "cluster",
-            "counters",
-            "gateway",
-            "mutant",
-            "peer_wire",
-            "raft",
-            "sessions",
-            "store",
-            "turn",
-            "types",
-            "wal",
-            "wire",
-        ],
-    ),
+/// What each module of the engine may import, besides `types` and `mutant`: other modules of it, and crates. An addition
+/// here changes the architecture.
+pub(crate) const ENGINE: &[(&str, &[&str])] = &[
+    ("sessions", &["counters"]),
+    ("backup", &["cluster", "sessions", "wire"]),
+    ("store", &["backup", "cluster", "counters", "raft", "sessions", "wal", "wire"]),
+    ("gateway", &["cluster", "sessions", "store", "wire"]),
+    ("turn", &["gateway", "store", "wal"]),
+    ("peer_wire", &["cluster", "raft", "sessions", "store", "wire"]),
+    ("host", &["cluster", "counters", "gateway", "peer_wire", "raft", "sessions", "store", "turn", "wal", "wire"]),
 ];
 
-/// Files that only tests compile, although their names do not say so.
-const TEST_FILES: &[&str] = &["src/wal/memory_dir.rs"];
+/// The modules of the root package. All other folders in `src` are crates.
+const ROOT_MODULES: &[&str] = &["node_file", "runtime"];
+
+/// What the modules of the engine import, in the terms of [`ENGINE`], each with a place in the source where it is.
+pub(crate) fn engine_imports(files: &[Source]) -> BTreeMap<(String, String), String> {
+    let layer = |(from, to): (String, String)| {
+        let from = from.strip_prefix("engine::")?;
+        let to = to.strip_prefix("engine::").or(to.split("::").next())?;
+        (!["mutant", "types"].contains(&to)).then(|| (from.to_owned(), to.to_owned()))
+    };
+    imports(files, 2).into_iter().filter_map(|(arrow, at)| Some((layer(arrow)?, at))).collect()
+}
 
 /// Imports between modules, each with a place in the source where it is. A module is named by its first `depth` parts:
 /// with 1 `raft` imports `wal`, with 2 `runtime::driver` imports `runtime::inbox`. Tests are left out.
@@ -116,11 +73,13 @@ pub(crate) fn file_imports(files: &[Source], folder: &str) -> BTreeMap<(String, 
     found
 }
 
-/// What a file names with `crate` or `super`: each path from the root of the crate, and its offset. Tests are left out.
+/// What a file names with `crate`, `super` or one of our crates: each path from `src`, and its offset. Tests are left out.
 fn absolute_paths(file: &Source, module: &[String]) -> Vec<(usize, Vec<String>)> {
     let mut found = Vec::new();
     let tests = test_modules(&file.code);
-    for (offset, word) in file.words().filter(|(_, word)| ["crate", "super"].contains(word)) {
+    let crate_root = &module[..usize::from(!ROOT_MODULES.contains(&module[0].as_str()))];
+    for (offset, word) in file.words().filter(|(_, word)| ["crate", "super"].contains(word) || word.starts_with("dkc_"))
+    {
         // The second part of `super::super` was handled with the first. A visibility is no import.
         if file.code[..offset].ends_with("::") || file.code[..offset].ends_with("pub(in ") {
             continue;
@@ -129,10 +88,11 @@ fn absolute_paths(file: &Source, module: &[String]) -> Vec<(usize, Vec<String>)>
             continue;
         }
         for path in paths_from(&file.code[offset + word.len()..]) {
-            let mut target = if word == "crate" { Vec::new() } else { module.to_vec() };
-            if word == "super" {
-                target.pop();
-            }
+            let mut target = match word {
+                "crate" => crate_root.to_vec(),
+                "super" => module[..module.len() - 1].to_vec(),
+                _ => vec![word["dkc_".len()..].to_owned()],
+            };
             for part in path {
                 if part == "super" {
                     target.pop();
@@ -166,14 +126,14 @@ pub(crate) fn circle(arrows: &BTreeSet<(String, String)>) -> Option<Vec<String>>
     }
 }
 
-/// The module that a file of the library defines. `None` for tests, generated code, and files elsewhere.
+/// The module that a file in `src` defines, beginning with its crate. `None` for tests, generated code, and files elsewhere.
 fn module_of(path: &str) -> Option<Vec<String>> {
     let inside = path.strip_prefix("src/")?.strip_suffix(".rs")?;
     let is_test = inside.split('/').any(|part| part == "tests" || part.ends_with("_tests"));
-    if is_test || TEST_FILES.contains(&path) || ["lib", "main"].contains(&inside) {
+    if is_test || ["lib", "main"].contains(&inside) {
         return None;
     }
-    Some(inside.trim_end_matches("/mod").split('/').map(str::to_owned).collect())
+    Some(inside.trim_end_matches("/mod").trim_end_matches("/lib").split('/').map(str::to_owned).collect())
 }
 
 /// The start and end of each inline test module.
@@ -216,23 +176,30 @@ mod tests {
     fn imports_are_found_however_they_are_written() {
         let file = |path: &str, text: &str| Source::new(path.to_owned(), text.to_owned());
         let files = [
-            file("src/a/mod.rs", "use crate::{b::{c, d}, e};\n#[cfg(test)]\nmod tests { use crate::f::g; }"),
-            file("src/a/inner.rs", "use super::other; fn f() { super::super::h::i() }"),
-            file("src/a/tests.rs", "use crate::k;"),
+            file("src/runtime/mod.rs", "use crate::{b::{c, d}, e};\n#[cfg(test)]\nmod tests { use crate::f::g; }"),
+            file("src/runtime/inner.rs", "use super::other; fn f() { super::super::h::i() }"),
+            file("src/runtime/tests.rs", "use crate::k;"),
         ];
         let arrows = |depth| imports(&files, depth).into_keys().map(|(a, b)| format!("{a} > {b}")).collect::<Vec<_>>();
-        assert_eq!(arrows(1), ["a > b", "a > e", "a > h"]);
-        assert_eq!(arrows(2), ["a::inner > a::other", "a::inner > h::i"]);
+        assert_eq!(arrows(1), ["runtime > b", "runtime > e", "runtime > h"]);
+        assert_eq!(arrows(2), ["runtime::inner > h::i", "runtime::inner > runtime::other"]);
+    }
+
+    #[test]
+    fn the_engine_imports_its_own_modules_and_other_crates() {
+        let text = "use crate::{a::x, b::y}; use dkc_raft::Entry; use dkc_types::ids; fn f() { super::super::c::z() }";
+        let found = engine_imports(&[Source::new("src/engine/a/inner.rs".to_owned(), text.to_owned())]);
+        assert_eq!(Vec::from_iter(found.keys().map(|(a, b)| format!("{a} > {b}"))), ["a > b", "a > c", "a > raft"]);
     }
 
     #[test]
     fn imports_between_a_module_and_its_submodules_are_found() {
         let file = |path: &str, text: &str| Source::new(path.to_owned(), text.to_owned());
         let files = [
-            file("src/a/mod.rs", "mod b; mod c; use b::D; fn f() { self::c::g(); crate::h::i() }"),
-            file("src/a/b.rs", "use super::E; use super::c::{F, G};"),
-            file("src/a/c.rs", "pub(in crate::a) struct F;\n#[cfg(test)]\nmod tests { use crate::a::b; }"),
-            file("src/h.rs", "use crate::a::c::F;"),
+            file("src/a/lib.rs", "mod b; mod c; use b::D; fn f() { self::c::g(); dkc_h::i() }"),
+            file("src/a/b.rs", "use super::E; use crate::c::{F, G};"),
+            file("src/a/c.rs", "pub(in crate::b) struct F;\n#[cfg(test)]\nmod tests { use crate::b; }"),
+            file("src/h/lib.rs", "use dkc_a::c::F;"),
         ];
         let arrows: Vec<_> = file_imports(&files, "src/a/").into_keys().map(|(a, b)| format!("{a} > {b}")).collect();
         assert_eq!(arrows, ["a > a::b", "a > a::c", "a::b > a", "a::b > a::c"]);

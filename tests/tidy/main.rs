@@ -1,7 +1,7 @@
 //! Style rules of the repository that a program can check.
 //!
 //! - [`source`] separates Rust text into code, comments and literals, and finds functions.
-//! - [`imports`] has the dependency rules between modules.
+//! - [`imports`] has the dependency rules within a crate.
 //! - [`manual`] has the rules for documents.
 //! - [`modules`] follows `mod` declarations, to find files that nothing compiles.
 //!
@@ -22,10 +22,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::sync::LazyLock;
 
 const FUNCTION_LINES_MAX: usize = 120;
 const FILE_LINES_MAX: usize = 1_200;
 const FOLDER_FILES_MAX: usize = 22;
+/// Without files of tests and generated code. An edit rebuilds its whole crate.
+const CRATE_LINES_MAX: usize = 50_000;
 
 /// Functions that may be longer: path, name, reason.
 const LONG_FUNCTIONS: &[(&str, &str, &str)] = &[];
@@ -77,7 +80,7 @@ const NAMES: &[NameRule] = &[
     NameRule {
         names: &["flatbuffers"],
         inside: &[""],
-        except: &["src/peer_wire/", "src/wire/"],
+        except: &["src/engine/peer_wire/", "src/wire/"],
         reason: "one place turns bytes of peers into values, and verifies them first",
     },
     NameRule {
@@ -96,28 +99,23 @@ const NAMES: &[NameRule] = &[
             "tokio",
         ],
         inside: &[
-            "src/archive.rs",
-            "src/backup/",
             "src/client/core/",
             "src/cluster/",
             "src/counters/",
-            "src/gateway/",
-            "src/peer_wire/",
+            "src/engine/",
             "src/raft/",
-            "src/sessions/",
-            "src/sim/",
-            "src/store/",
-            "src/turn.rs",
             "src/types/",
             "src/wal/",
             "src/wire/",
+            "tools/dkc-sim/src/",
         ],
-        // The last two put sockets in front of the engine, for tests of clients. The simulator does not use them.
+        // The two hosts put sockets in front of the engine, for tests of clients. The simulator does not use them.
         except: &[
-            "src/peer_wire/generated.rs",
+            "src/engine/peer_wire/generated.rs",
             "src/wire/generated.rs",
-            "src/sim/host/ports.rs",
-            "src/sim/host/server.rs",
+            "src/engine/host/ports.rs",
+            "src/engine/host/server.rs",
+            "tools/dkc-sim/src/bin/",
         ],
         reason: "deterministic: time and randomness are inputs, I/O is an output, nothing is iterated in hash order",
     },
@@ -180,7 +178,7 @@ const TOP_LEVEL: &[&str] = &[
 const BINARY: &[&str] = &["tools/fuzz/canaries", "tools/fuzz/corpus"];
 
 /// Generated code. No style rule applies to it; `cargo xtask codegen` makes it.
-const GENERATED: &[&str] = &["src/peer_wire/generated.rs", "src/wire/generated.rs"];
+const GENERATED: &[&str] = &["src/engine/peer_wire/generated.rs", "src/wire/generated.rs"];
 
 #[test]
 fn every_file_begins_by_saying_what_it_is() {
@@ -210,6 +208,18 @@ fn functions_and_files_are_short() {
         }
     }
     check(violations);
+}
+
+#[test]
+fn crates_are_small() {
+    let files = sources();
+    let is_test = |path: &str| path.split(['/', '.']).any(|part| part == "tests" || part.ends_with("_tests"));
+    check(modules::crates(files, &manifests()).into_iter().filter_map(|(root, paths)| {
+        let counted = files.iter().filter(|file| paths.contains(&file.path) && !is_test(&file.path));
+        let lines: usize = counted.map(|file| file.code_lines(0, file.text.len())).sum();
+        (lines > CRATE_LINES_MAX)
+            .then(|| format!("{root}: {lines} lines of code, at most {CRATE_LINES_MAX} are allowed"))
+    }));
 }
 
 #[test]
@@ -263,9 +273,9 @@ fn restricted_identifiers_appear_only_where_they_are_allowed() {
 }
 
 #[test]
-fn modules_import_only_what_the_rules_allow() {
-    let found = imports::imports(&sources(), 1);
-    let allowed: BTreeSet<(String, String)> = imports::ALLOWED
+fn modules_of_the_engine_import_only_what_the_rules_allow() {
+    let found = imports::engine_imports(sources());
+    let allowed: BTreeSet<(String, String)> = imports::ENGINE
         .iter()
         .flat_map(|(from, to)| to.iter().map(|to| ((*from).to_owned(), (*to).to_owned())))
         .collect();
@@ -284,24 +294,25 @@ fn modules_import_only_what_the_rules_allow() {
 
 #[test]
 fn no_files_of_the_runtime_import_each_other_in_a_circle() {
-    check_no_circle(&imports::file_imports(&sources(), "src/runtime/"));
+    check_no_circle(&imports::file_imports(sources(), "src/runtime/"));
 }
 
 #[test]
 fn no_files_of_the_redis_protocol_import_each_other_in_a_circle() {
-    check_no_circle(&imports::file_imports(&sources(), "src/redis/"));
+    check_no_circle(&imports::file_imports(sources(), "src/redis/"));
 }
 
 /// Its files add methods to `Gateway`, so they may import their parents.
 #[test]
 fn no_files_of_the_gateway_import_each_other_in_a_circle() {
-    let mut found = imports::file_imports(&sources(), "src/gateway/");
+    let mut found = imports::file_imports(sources(), "src/engine/gateway/");
     found.retain(|(from, to), _| !from.starts_with(&format!("{to}::")));
     check_no_circle(&found);
 }
 
 fn check_no_circle(found: &BTreeMap<(String, String), String>) {
     let arrows: BTreeSet<(String, String)> = found.keys().cloned().collect();
+    assert!(!arrows.is_empty(), "no imports were found; has the folder moved?");
     if let Some(circle) = imports::circle(&arrows) {
         let next = circle.iter().cycle().skip(1);
         let arrows = circle.iter().zip(next).map(|(from, to)| (from.clone(), to.clone()));
@@ -314,7 +325,7 @@ fn a_folder_of_the_runtime_imports_only_the_folders_above_it() {
     let page = read("src/runtime/mod.rs");
     let order: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("//! | `")?.split('`').next()).collect();
     let rank = |module: &str| order.iter().position(|name| Some(*name) == module.strip_prefix("runtime::"));
-    let found = imports::imports(&sources(), 2).into_iter();
+    let found = imports::imports(sources(), 2).into_iter();
     let within = found.filter(|((from, to), _)| from.starts_with("runtime::") && to.starts_with("runtime::"));
     let is_allowed = |from: &str, to: &str| rank(from).zip(rank(to)).is_some_and(|(from, to)| to < from);
     check(within.filter(|((from, to), _)| !is_allowed(from, to)).map(|((from, to), at)| {
@@ -323,21 +334,35 @@ fn a_folder_of_the_runtime_imports_only_the_folders_above_it() {
 }
 
 #[test]
-fn the_table_of_modules_shows_what_each_may_import() {
+fn the_tables_of_crates_and_modules_show_what_each_may_import() {
     let page = read("docs/internals/architecture.md");
-    // Nearly all modules import these two, so the table leaves them out.
-    let is_listed = |name: &&str| !["types", "mutant"].contains(name);
-    let names: BTreeSet<&str> = imports::ALLOWED.iter().map(|(name, _)| *name).filter(is_listed).collect();
-    for (module, allowed) in imports::ALLOWED.iter().filter(|(module, _)| *module != "mutant") {
-        let cells = |row: &str| row.split('|').map(|cell| cell.trim().to_owned()).collect::<Vec<_>>();
-        let mut rows = page.lines().map(cells).filter(|cells| cells.len() == 5 && cells[1] == format!("`{module}`"));
-        let cell = rows.next().unwrap_or_else(|| panic!("architecture.md has no row for `{module}`")).swap_remove(3);
-        let mut shown: BTreeSet<&str> = cell.split('`').skip(1).step_by(2).collect();
-        if cell.starts_with("all but") {
-            shown = names.difference(&shown).copied().filter(|name| name != module).collect();
-        }
-        let allowed: BTreeSet<&str> = allowed.iter().copied().filter(is_listed).collect();
-        assert_eq!(shown, allowed, "what `{module}` imports, according to architecture.md and to the rules");
+    let shown = |name: &str| -> BTreeSet<&str> {
+        let row = page.lines().find(|row| row.starts_with(&format!("| `{name}` |")));
+        let imports = row.and_then(|row| row.split('|').nth(3));
+        imports
+            .unwrap_or_else(|| panic!("architecture.md has no row for `{name}`"))
+            .split('`')
+            .skip(1)
+            .step_by(2)
+            .collect()
+    };
+    for (module, allowed) in imports::ENGINE {
+        assert_eq!(
+            shown(module),
+            allowed.iter().copied().collect(),
+            "architecture.md and the rules differ for `{module}`"
+        );
+    }
+    for (folder, manifest) in manifests().iter().filter(|(folder, _)| folder.starts_with("src/")) {
+        let section = manifest.split("\n\n").find(|section| section.starts_with("[dependencies]")).unwrap_or_default();
+        let ours = section.lines().filter_map(|line| line.strip_prefix("dkc-")?.split(['.', ' ']).next());
+        // Nearly all crates import these two, so the table leaves them out.
+        let listed = ours.filter(|name| !["types", "mutant"].contains(name)).collect();
+        assert_eq!(
+            shown(&folder["src/".len()..folder.len() - 1]),
+            listed,
+            "architecture.md and {folder}Cargo.toml differ"
+        );
     }
 }
 
@@ -365,7 +390,7 @@ fn modules_have_names_that_say_something() {
 #[test]
 fn every_file_is_compiled_by_something() {
     let files = all_sources();
-    let live = modules::live(&files, &manifests());
+    let live = modules::live(files, &manifests());
     check(
         files
             .iter()
@@ -378,7 +403,7 @@ fn every_file_is_compiled_by_something() {
 fn every_crate_with_tests_ignores_the_settings_in_the_environment() {
     let files = all_sources();
     let with_tests: Vec<_> = files.iter().filter(|file| file.code.contains("#[test]")).map(|file| &file.path).collect();
-    let mut crates = modules::crates(&files, &manifests());
+    let mut crates = modules::crates(files, &manifests());
     crates.retain(|_, paths| with_tests.iter().any(|path| paths.contains(*path)) && !paths.contains(ENVIRONMENT));
     check(crates.keys().map(|root| format!("{root}: it has tests, so it needs {ENVIRONMENT} as a module")));
 }
@@ -421,11 +446,11 @@ fn texts_use_words_that_people_search_for() {
 fn the_top_level_stays_small() {
     // Git lists only tracked files, so a user's own files at the top level are allowed.
     if !root().join(".git").exists() {
-        return dkc::skip::skip("the sources are not a git clone");
+        return dkc_testkit::skip("the sources are not a git clone");
     }
     let list = ["-c", "safe.directory=*", "ls-files", "-z"];
     let Ok(listing) = Command::new("git").args(list).current_dir(root()).output() else {
-        return dkc::skip::skip("git is not installed");
+        return dkc_testkit::skip("git is not installed");
     };
     assert!(listing.status.success(), "{listing:?}");
     let listing = String::from_utf8_lossy(&listing.stdout);
@@ -444,7 +469,7 @@ fn check(violations: impl IntoIterator<Item = String>) {
 }
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
 }
 
 fn read(path: &str) -> String {
@@ -485,12 +510,18 @@ fn manifests() -> Vec<(String, String)> {
     paths().into_iter().filter_map(|path| Some((path.strip_suffix("Cargo.toml")?.to_owned(), read(&path)))).collect()
 }
 
-fn all_sources() -> Vec<Source> {
-    let rust = paths().into_iter().filter(|path| path.ends_with(".rs"));
-    rust.map(|path| Source::new(path.clone(), read(&path))).collect()
+/// Each file is parsed once for all tests. The generated ones come last.
+fn all_sources() -> &'static [Source] {
+    static ALL: LazyLock<Vec<Source>> = LazyLock::new(|| {
+        let mut rust: Vec<String> = paths().into_iter().filter(|path| path.ends_with(".rs")).collect();
+        rust.sort_by_key(|path| GENERATED.contains(&path.as_str()));
+        rust.into_iter().map(|path| Source::new(path.clone(), read(&path))).collect()
+    });
+    &ALL
 }
 
 /// All Rust sources that are not generated.
-fn sources() -> Vec<Source> {
-    all_sources().into_iter().filter(|file| !GENERATED.contains(&file.path.as_str())).collect()
+fn sources() -> &'static [Source] {
+    let all = all_sources();
+    &all[..all.partition_point(|file| !GENERATED.contains(&file.path.as_str()))]
 }

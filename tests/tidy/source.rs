@@ -60,7 +60,7 @@ impl Source {
     }
 
     /// The modules of the standard library that the code names, alone (`std::fs`) or in a group (`std::{fs, io}`).
-    /// `core::net` is left out: unlike `std::net`, it has only addresses.
+    /// `core::net` and `core::time` are left out: unlike their namesakes in `std`, they have no sockets and no clocks.
     pub(crate) fn std_modules(&self) -> Vec<(usize, &str)> {
         let mut modules = Vec::new();
         for (offset, root) in self.words().filter(|(_, word)| ["std", "core"].contains(word)) {
@@ -71,7 +71,8 @@ impl Source {
             let mut depth = 0;
             for item in group.split_inclusive([',', '{', '}']) {
                 if depth == 0 {
-                    let module = words(item).next().filter(|(_, module)| (root, *module) != ("core", "net"));
+                    let module =
+                        words(item).next().filter(|(_, module)| !matches!((root, *module), ("core", "net" | "time")));
                     modules.extend(module.map(|(_, module)| (offset, module)));
                 }
                 depth += i32::from(item.ends_with('{')) - i32::from(item.ends_with('}'));
@@ -278,6 +279,6 @@ mod tests {
         let file = source("use std::fs; use std::{io::{self, fs2}, time::Instant, net}; core::fmt::Debug; my::std");
         let found: Vec<&str> = file.std_modules().into_iter().map(|(_, module)| module).collect();
         assert_eq!(found, ["fs", "io", "time", "net", "fmt"]);
-        assert_eq!(source("core::net::IpAddr").std_modules(), []);
+        assert_eq!(source("core::net::IpAddr core::time::Duration").std_modules(), []);
     }
 }

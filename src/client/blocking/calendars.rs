@@ -1,12 +1,12 @@
-//! The blocking client's methods for [calendar periods](crate::types::calendar) and
-//! [closed periods](crate::types::closing).
+//! The blocking client's methods for [calendar periods](dkc_types::calendar) and
+//! [closed periods](dkc_types::closing).
 
 use super::Client;
-use crate::client::report::{CalendarReport, ClosingReport, LocalNamespaceReport, NamespacesReport};
-use crate::client::{ClientError, CreateCalendar, DescribeNamespace, Namespace, NamespaceInfo, SetZone};
+use crate::report::{CalendarReport, ClosingReport, LocalNamespaceReport, NamespacesReport};
+use crate::{ClientError, CreateCalendar, DescribeNamespace, Namespace, NamespaceInfo, SetZone};
 #[cfg(doc)]
-use crate::types::error::ErrorCode;
-use crate::types::ids::UnixSeconds;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::UnixSeconds;
 
 impl Client {
     /// Creates a namespace whose periods are days, weeks or months in a time zone.

@@ -9,27 +9,25 @@
 
 use super::dial::dial;
 use super::fork_safe::ForkSafe;
-use crate::client::batch::Batch;
-use crate::client::core::advertised::Advertised;
-use crate::client::pipeline::{Expected, Pipeline};
-use crate::client::process::Process;
-use crate::client::{
-    ClientError, Options, TIMEOUT_MAX, TOO_LATE, Transport, batch_of, check_top_k, pack, unexpected_reply,
-};
-use crate::types::cluster::ClusterStatus;
-use crate::types::consistency::ReadConsistency;
-use crate::types::disk_io::DiskIo;
-use crate::types::error::ErrorCode;
-use crate::types::ids::NodeId;
-use crate::types::keys::PackedKeys;
-use crate::types::limits::CONNECTION_REQUESTS_MAX;
+use crate::batch::Batch;
+use crate::core::advertised::Advertised;
+use crate::pipeline::{Expected, Pipeline};
+use crate::process::Process;
+use crate::{ClientError, Options, TIMEOUT_MAX, TOO_LATE, Transport, batch_of, check_top_k, pack, unexpected_reply};
+use dkc_types::cluster::ClusterStatus;
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::disk_io::DiskIo;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::NodeId;
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::CONNECTION_REQUESTS_MAX;
 #[cfg(doc)]
-use crate::types::limits::TOP_KEYS_MAX;
-use crate::types::user::Right;
-use crate::wire::calls::admission::{Admit, Admitted};
-use crate::wire::calls::quotas::{QuotaUseList, ReadQuotaUse};
-use crate::wire::calls::{Control, Payload as _};
-use crate::wire::client::{FinalizeReply, IncrementReply, PROTOCOL_VERSION, Reply, Status, TopKReply, Welcome};
+use dkc_types::limits::TOP_KEYS_MAX;
+use dkc_types::user::Right;
+use dkc_wire::calls::admission::{Admit, Admitted};
+use dkc_wire::calls::quotas::{QuotaUseList, ReadQuotaUse};
+use dkc_wire::calls::{Control, Payload as _};
+use dkc_wire::client::{FinalizeReply, IncrementReply, PROTOCOL_VERSION, Reply, Status, TopKReply, Welcome};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;

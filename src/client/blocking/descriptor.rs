@@ -3,7 +3,7 @@
 //! The client never waits on the set. It polls the sockets themselves, and keeps the set up to date for its caller.
 
 use super::fork_safe::ForkSafe;
-use crate::client::core::LinkId;
+use crate::core::LinkId;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,

@@ -9,10 +9,10 @@ use std::time::Instant;
 
 use super::fork_safe::ForkSafe;
 use super::lookup::{Lookup, Resolver, is_unknown_name, resolve};
-use crate::client::{ClientError, TOO_LATE, first_address};
+use crate::{ClientError, TOO_LATE, first_address};
 
 /// Connects to `endpoint` (`host:port`). The socket is non-blocking, and has `TCP_NODELAY`. This is for programs that
-/// speak another protocol over a [`Transport`](crate::client::Transport).
+/// speak another protocol over a [`Transport`](crate::Transport).
 ///
 /// # Errors
 /// [`ClientError::Unreachable`]: no address of the host accepted before `deadline`.

@@ -1,8 +1,8 @@
 //! The calls of the blocking client for increments with ids.
 
 use super::Client;
-use crate::client::batch::Batch;
-use crate::client::{CallKeys, ClientError, EventBatch, EventOptions, EventOutcome};
+use crate::batch::Batch;
+use crate::{CallKeys, ClientError, EventBatch, EventOptions, EventOutcome};
 
 #[expect(clippy::needless_pass_by_value, reason = "keys are passed as in all other calls")]
 impl Client {
@@ -11,7 +11,7 @@ impl Client {
     ///
     /// ```
     /// use dkc::client::{BoundedCount, EventOptions, blocking::Client};
-    /// # let server = dkc::sim::host::Server::start();
+    /// # let server = dkc::host::Server::start();
     /// # let mut client = Client::connect(&[server.endpoint()], std::time::Duration::from_secs(10))?;
     /// let quota = EventOptions::default().maximum(700);
     /// assert!(client.increment_once("acme", 5, "evt-81", quota)?.is_new);
@@ -45,7 +45,7 @@ impl Client {
     }
 
     /// Adds any amount to a count, once per id, whatever its bounds and limits are, and even in a closed period. The
-    /// keys may be [`Linked`](crate::client::Linked). It needs the `bill` permission, and is audited.
+    /// keys may be [`Linked`](crate::Linked). It needs the `bill` permission, and is audited.
     ///
     /// # Errors
     /// As for [`Client::increment_once`].

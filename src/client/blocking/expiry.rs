@@ -3,22 +3,22 @@
 use std::time::Duration;
 
 use super::Client;
-use crate::client::core::Op;
-use crate::client::expiry::{self, ExpiringCount, TimeToLive};
-use crate::client::{CallBounds, ClientError, Decision, pack};
-use crate::types::consistency::ReadConsistency;
-use crate::types::operation::{Case, Outcome};
-use crate::types::throttle::Throttle;
+use crate::core::Op;
+use crate::expiry::{self, ExpiringCount, TimeToLive};
+use crate::{CallBounds, ClientError, Decision, pack};
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::operation::{Case, Outcome};
+use dkc_types::throttle::Throttle;
 
 impl Client {
     /// Adds to the count of a key, exactly once, if the new count is within the bounds. If the key has no deadline, it
-    /// then expires after `ttl`. With [`Bounds::NONE`](crate::types::update::Bounds::NONE), the bounds of the namespace
+    /// then expires after `ttl`. With [`Bounds::NONE`](dkc_types::update::Bounds::NONE), the bounds of the namespace
     /// apply.
     ///
     /// ```
     /// # use dkc::client::{BoundedCount, blocking::Client};
     /// # use std::time::Duration;
-    /// # let server = dkc::sim::host::Server::start();
+    /// # let server = dkc::host::Server::start();
     /// # let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(10))?;
     /// // Two logins an hour.
     /// let mut attempt = || client.increment_expiring("login:7", 1, ..=2, Duration::from_secs(3_600));
@@ -48,7 +48,7 @@ impl Client {
     /// ```
     /// # use dkc::client::{Throttle, blocking::Client};
     /// # use std::time::Duration;
-    /// # let server = dkc::sim::host::Server::start();
+    /// # let server = dkc::host::Server::start();
     /// # let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(10))?;
     /// // Ten tokens per day, in bursts of up to five. A new rate needs a new key, so the key names it.
     /// let throttle = Throttle::new(10, Duration::from_secs(86_400), 5)?;
@@ -63,7 +63,8 @@ impl Client {
     /// As for [`Client::increment`], but full memory or a full disk ends the call immediately. A key without a deadline
     /// is refused, and so is a namespace with periods.
     pub fn throttle(&mut self, key: impl AsRef<[u8]>, throttle: Throttle) -> Result<Decision, ClientError> {
-        throttle.result(&self.update(throttle.batch(key.as_ref())?)?)
+        let batch = crate::throttle::batch(key.as_ref(), throttle)?;
+        crate::throttle::decision(throttle, &self.update(batch)?)
     }
 
     /// Sets the count of a key, exactly once. The key expires after `ttl`, or never. Returns the count before.
@@ -97,12 +98,12 @@ impl Client {
     }
 
     /// Applies the first case whose guard holds, exactly once. For many operations in one request, see
-    /// [`Batch::push_operation`](crate::client::batch::Batch::push_operation).
+    /// [`Batch::push_operation`](crate::batch::Batch::push_operation).
     ///
     /// ```
     /// # use dkc::client::blocking::Client;
     /// use dkc::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Verdict};
-    /// # let server = dkc::sim::host::Server::start();
+    /// # let server = dkc::host::Server::start();
     /// # let mut client = Client::connect(&[server.endpoint()], std::time::Duration::from_secs(10))?;
     /// client.set("version", 7, None)?;
     /// // Compare and set.

@@ -4,7 +4,7 @@
 //! if it still names the same socket. Epoll sets and timers have no inode of their own to compare: they stay open until
 //! the child ends or runs another program.
 
-use crate::client::process::Process;
+use crate::process::Process;
 use rustix::fs::{FileType, Stat, fstat};
 use std::ops::{Deref, DerefMut};
 use std::os::fd::{AsFd, BorrowedFd};

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::survey::{NodeReport, QuotaReport, Survey};
-use crate::types::cluster::{ClusterStatus, NodeState};
-use crate::types::escape::escape;
-use crate::types::ids::{FormatLevel, Index, NodeId, NodeNumber, ShardId};
-use crate::types::limits::DEAD_AFTER_MICROS_MIN;
-use crate::types::status::{PortsStatus, ShardStatus, StoreStatus};
-use crate::types::warning::WarningKind;
-use crate::wire::client::Status;
+use dkc_types::cluster::{ClusterStatus, NodeState};
+use dkc_types::escape::escape;
+use dkc_types::ids::{FormatLevel, Index, NodeId, NodeNumber, ShardId};
+use dkc_types::limits::DEAD_AFTER_MICROS_MIN;
+use dkc_types::status::{PortsStatus, ShardStatus, StoreStatus};
+use dkc_types::warning::WarningKind;
+use dkc_wire::client::Status;
 
 /// How many nodes a finding names.
 const NODES_NAMED_MAX: usize = 5;
@@ -556,12 +556,12 @@ fn has(count: usize) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::ClientError;
-    use crate::types::cluster::{NodeDescription, NodeStatus};
-    use crate::types::ids::StoreId;
-    use crate::types::quota::{QuotaSize, QuotaUse};
-    use crate::types::status::PeerStatus;
-    use crate::types::warning::Warning;
+    use crate::ClientError;
+    use dkc_types::cluster::{NodeDescription, NodeStatus};
+    use dkc_types::ids::StoreId;
+    use dkc_types::quota::{QuotaSize, QuotaUse};
+    use dkc_types::status::PeerStatus;
+    use dkc_types::warning::Warning;
 
     /// Node 1 of three leads both shards, until `change` says otherwise.
     fn health(unreachable: &[u32], change: impl Fn(&mut StoreStatus)) -> Health {

@@ -1,10 +1,10 @@
 //! The calls of the blocking client for holds.
 
 use super::Client;
-use crate::client::batch::Batch;
-use crate::client::core::Op;
-use crate::client::report::HoldsReport;
-use crate::client::{
+use crate::batch::Batch;
+use crate::core::Op;
+use crate::report::HoldsReport;
+use crate::{
     CallKeys, ClientError, EventOptions, EventOutcome, Hold, HoldHandle, Linked, ListedHold, Lookup, LookupBatch,
     ReleaseBatch, ReserveBatch, ReserveOptions, Reserved,
 };
@@ -18,7 +18,7 @@ impl Client {
     /// ```
     /// use dkc::client::{EventOptions, IdState, ReserveOptions, blocking::Client};
     /// use std::time::Duration;
-    /// # let server = dkc::sim::host::Server::start();
+    /// # let server = dkc::host::Server::start();
     /// # let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(10))?;
     /// let quota = ReserveOptions::new(Duration::from_secs(300)).maximum(700);
     /// assert_eq!(client.reserve("acme", 600, "r1", quota)?.state, IdState::Held);

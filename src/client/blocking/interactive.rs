@@ -123,10 +123,10 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
-    use crate::client::ClientError;
-    use crate::client::blocking::interactive::*;
-    use crate::client::core::Config;
-    use crate::sim::host::{ClosedPort, Server, start_http_server};
+    use crate::ClientError;
+    use crate::blocking::interactive::*;
+    use crate::core::Config;
+    use dkc_engine::host::{ClosedPort, Server, start_http_server};
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::sync::{Arc, Mutex};
 

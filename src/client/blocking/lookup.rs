@@ -73,12 +73,12 @@ pub(super) fn is_unknown_name(error: &io::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::client::ClientError;
-    use crate::client::blocking::Client;
-    use crate::client::blocking::dial::Dialling;
-    use crate::client::blocking::lookup::*;
-    use crate::client::core::Config;
-    use crate::sim::host::Server;
+    use crate::ClientError;
+    use crate::blocking::Client;
+    use crate::blocking::dial::Dialling;
+    use crate::blocking::lookup::*;
+    use crate::core::Config;
+    use dkc_engine::host::Server;
     use std::time::{Duration, Instant};
 
     /// Never returns for the host `unanswered`. Every other host is the loopback address.

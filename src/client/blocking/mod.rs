@@ -10,7 +10,7 @@
 //! ```
 //! # use dkc::client::blocking::Client;
 //! # use std::time::Duration;
-//! # let server = dkc::sim::host::Server::start();
+//! # let server = dkc::host::Server::start();
 //! # let endpoints = [server.endpoint()];
 //! let mut client = Client::connect(&endpoints, Duration::from_secs(10))?;
 //! assert_eq!(client.increment("apples", 3)?, 3);
@@ -24,7 +24,7 @@
 //! ```
 //! # use dkc::client::{batch::Batch, blocking::Client, core::{Answer, Delivery, Op}};
 //! # use std::time::Duration;
-//! # let server = dkc::sim::host::Server::start();
+//! # let server = dkc::host::Server::start();
 //! # let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(10))?;
 //! for number in 0..10 {
 //!     let mut batch = Batch::new();
@@ -76,17 +76,17 @@ use super::{
     BoundedCount, CallBounds, ClientError, IncrementOptions, Incremented, Options, SaturatedCount, batch_of,
     deleted_counts, deletion_of, find_namespace, pack, plain_count, whole_seconds,
 };
-use crate::client::batch::Batch;
-use crate::types::cluster::{ClusterChange, ClusterStatus};
-use crate::types::consistency::ReadConsistency;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, NodeNumber, Sequence};
-use crate::types::namespace::{Namespace, NamespaceChange, Scope};
-use crate::types::operator::{ClusterPlan, OperatorKey, PlannedNode};
-use crate::wire::calls::Control;
-use crate::wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
+use crate::batch::Batch;
 use descriptor::Descriptor;
 use dial::Dialling;
+use dkc_types::cluster::{ClusterChange, ClusterStatus};
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{Micros, NodeNumber, Sequence};
+use dkc_types::namespace::{Namespace, NamespaceChange, Scope};
+use dkc_types::operator::{ClusterPlan, OperatorKey, PlannedNode};
+use dkc_wire::calls::Control;
+use dkc_wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
 use interactive::Interactive;
 use sockets::Socket;
 use std::collections::{BTreeMap, VecDeque};
@@ -276,7 +276,7 @@ impl Client {
         Ok(self.call(Op::Get { keys, reading: ReadConsistency::Linearizable })?.into_counts()?.to_vec())
     }
 
-    /// Reads the `k` highest counts, from 1 to [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX).
+    /// Reads the `k` highest counts, from 1 to [`TOP_KEYS_MAX`](dkc_types::limits::TOP_KEYS_MAX).
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -285,12 +285,12 @@ impl Client {
     }
 
     /// Reads the TopK of a time window: the `k` keys whose counts increased most in it, from 1 to
-    /// [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX). The reply has the increase of each key instead of its
+    /// [`TOP_KEYS_MAX`](dkc_types::limits::TOP_KEYS_MAX). The reply has the increase of each key instead of its
     /// count, and [`TopKReply::window`] has the error bounds. The window begins with a whole minute, hour or day,
     /// depending on its length, which is 30 days at most.
     ///
     /// A short or empty list does not mean that no other key increased: each may have, by up to
-    /// [`unlisted_max`](crate::types::totals::TopWindow::unlisted_max).
+    /// [`unlisted_max`](dkc_types::totals::TopWindow::unlisted_max).
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -331,7 +331,7 @@ impl Client {
     ///
     /// ```
     /// # use dkc::client::{Namespace, Periods, blocking::Client};
-    /// # let server = dkc::sim::host::Server::start();
+    /// # let server = dkc::host::Server::start();
     /// # let mut client = Client::connect(&[server.endpoint()], std::time::Duration::from_secs(10))?;
     /// // Resets each day at midnight UTC. Thirty past days can be read.
     /// let periods = Some(Periods { seconds: 86_400, kept: 30 });
@@ -741,9 +741,9 @@ impl Drop for Client {
 
 #[cfg(test)]
 mod tests {
-    use crate::client::batch::Batch;
-    use crate::client::blocking::*;
-    use crate::sim::host::Server;
+    use crate::batch::Batch;
+    use crate::blocking::*;
+    use dkc_engine::host::Server;
 
     fn submit_one(client: &mut Client) {
         let mut batch = Batch::new();

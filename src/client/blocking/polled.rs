@@ -2,9 +2,9 @@
 
 use super::descriptor::Descriptor;
 use super::{Client, Wakeup};
-use crate::client::core::{Answer, AnyOp, Client as Core, Op, OpId, Patience, Rejected, SubmitError, Taken};
-use crate::client::{ClientError, Options, Scope, TIMEOUT_MAX};
-use crate::types::ids::{KeyHash, Micros, ShardId};
+use crate::core::{Answer, AnyOp, Client as Core, Op, OpId, Patience, Rejected, SubmitError, Taken};
+use crate::{ClientError, Options, Scope, TIMEOUT_MAX};
+use dkc_types::ids::{KeyHash, Micros, ShardId};
 use rustix::event::epoll::EventFlags;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -221,7 +221,7 @@ impl Polled {
         while let Some(&link) = client.sockets.keys().chain(client.dialling.keys()).next() {
             client.close_link(link);
         }
-        client.core = crate::client::core::Client::with_options(client.options().clone(), super::process::seed());
+        client.core = crate::core::Client::with_options(client.options().clone(), super::process::seed());
         client.done.clear();
     }
 
@@ -260,9 +260,9 @@ impl Polled {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::batch_of;
-    use crate::client::core::Delivery;
-    use crate::sim::host::Server;
+    use crate::batch_of;
+    use crate::core::Delivery;
+    use dkc_engine::host::Server;
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
     const TIMEOUT: Duration = Duration::from_secs(60);

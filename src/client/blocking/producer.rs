@@ -1,12 +1,12 @@
 //! A producer: it sends many single increments in batches.
 
 use super::Client;
-use crate::client::ClientError;
-use crate::client::batch::Batch;
-use crate::client::batcher::{BATCH_KEYS_DEFAULT, Batcher};
-use crate::client::core::{Answer, Delivery, Op, OpId};
-use crate::client::process::Process;
-use crate::types::error::ErrorCode;
+use crate::ClientError;
+use crate::batch::Batch;
+use crate::batcher::{BATCH_KEYS_DEFAULT, Batcher};
+use crate::core::{Answer, Delivery, Op, OpId};
+use crate::process::Process;
+use dkc_types::error::ErrorCode;
 use std::collections::BTreeMap;
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
@@ -47,7 +47,7 @@ pub struct Failed<'a> {
 /// ```
 /// # use dkc::client::blocking::Client;
 /// # use std::time::Duration;
-/// # let server = dkc::sim::host::Server::start();
+/// # let server = dkc::host::Server::start();
 /// # let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(10))?;
 /// let mut producer = client.producer(|failed| eprintln!("{:?}: {}", failed.key, failed.error));
 /// for word in ["one", "two", "two"] {

@@ -1,13 +1,13 @@
-//! The [reports](crate::client::report) of the blocking client.
+//! The [reports](crate::report) of the blocking client.
 
 use super::Client;
-use crate::client::report::{
+use crate::report::{
     AroundReport, EraseReport, Listing, RangeReport, Rank, RankReport, RanksReport, Report, Rows, RowsAround, Series,
     SeriesReport, TopOfPeriods, TopReport, Usage, UsageFilter, UsageReport,
 };
-use crate::client::{ClientError, Scope};
+use crate::{ClientError, Scope};
 #[cfg(doc)]
-use crate::types::{error::ErrorCode, limits};
+use dkc_types::{error::ErrorCode, limits};
 
 impl Client {
     /// Reads a key's count in each of `periods` periods. The last of them is the [selected](Client::select) period.

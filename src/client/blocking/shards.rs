@@ -1,7 +1,7 @@
 //! What a client knows of the cluster's shards. It is only a hint, and changes when shards are split.
 
 use super::Client;
-use crate::types::ids::{KeyHash, ShardId};
+use dkc_types::ids::{KeyHash, ShardId};
 
 impl Client {
     /// The cluster's shards. Empty until the client has connected to a server.

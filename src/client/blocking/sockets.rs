@@ -3,8 +3,8 @@
 use super::Client;
 use super::dial::Dialling;
 use super::fork_safe::ForkSafe;
-use crate::client::core::{Event, LinkId};
-use crate::types::ids::Micros;
+use crate::core::{Event, LinkId};
+use dkc_types::ids::Micros;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;

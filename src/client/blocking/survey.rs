@@ -1,19 +1,19 @@
 //! Reads the status of every node of a cluster.
 
 use super::Connection;
-use crate::client::{ClientError, Options};
-use crate::types::cluster::ClusterStatus;
-use crate::types::disk_io::DiskIo;
-use crate::types::ids::{ClusterId, NodeId, NodeNumber, ShardId};
-use crate::types::quota::QuotaUse;
-use crate::types::user::Right;
-use crate::types::warning::WarningKind;
-use crate::wire::calls::Control;
-use crate::wire::calls::hot_keys::{HotKeyList, SampleKeys};
-use crate::wire::calls::local_state::{LocalState, ReadLocalState};
-use crate::wire::calls::quotas::{QuotaUseList, ReadQuotaUse};
-use crate::wire::calls::user_load::{ReadUserLoad, UserLoadList};
-use crate::wire::client::{STATUS_CLIENT_NAME, Status, Welcome};
+use crate::{ClientError, Options};
+use dkc_types::cluster::ClusterStatus;
+use dkc_types::disk_io::DiskIo;
+use dkc_types::ids::{ClusterId, NodeId, NodeNumber, ShardId};
+use dkc_types::quota::QuotaUse;
+use dkc_types::user::Right;
+use dkc_types::warning::WarningKind;
+use dkc_wire::calls::Control;
+use dkc_wire::calls::hot_keys::{HotKeyList, SampleKeys};
+use dkc_wire::calls::local_state::{LocalState, ReadLocalState};
+use dkc_wire::calls::quotas::{QuotaUseList, ReadQuotaUse};
+use dkc_wire::calls::user_load::{ReadUserLoad, UserLoadList};
+use dkc_wire::client::{STATUS_CLIENT_NAME, Status, Welcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread::Builder;
 use std::time::Duration;
@@ -314,8 +314,8 @@ fn after_splits(mut shards: Vec<ShardId>, splits: u64, replicas: impl Iterator<I
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::ids::StoreId;
-    use crate::types::quota::QuotaSize;
+    use dkc_types::ids::StoreId;
+    use dkc_types::quota::QuotaSize;
 
     #[test]
     fn each_quota_is_reported_with_its_fullest_store() {
@@ -327,7 +327,7 @@ mod tests {
             (2, vec![]),
             (3, vec![used("a", 60, 200), used("b", 20, 200)]),
         ];
-        let nodes = nodes.map(|(number, quotas)| (NodeNumber(number), QuotaUseList { quotas }));
+        let nodes = nodes.map(|(number, quotas)| (NodeNumber(number), QuotaUseList::new(quotas)));
         let expected = [(1, used("a", 50, 100)), (3, used("b", 20, 200))];
         assert_eq!(
             fullest_stores(&nodes.into()),

@@ -7,11 +7,11 @@
 //!
 //! The addresses of a cluster always count. Failover needs them, and its nodes refuse a copy of one of them.
 
-use crate::wire::client::Welcome;
+use dkc_wire::client::Welcome;
 
 /// Which advertised addresses a client may use.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::client) enum Advertised {
+pub(crate) enum Advertised {
     Trusted,
     /// The seed may be an alias. It is one if the advertised host leads to this IP address, too.
     OnlyAt(String),
@@ -20,7 +20,7 @@ pub(in crate::client) enum Advertised {
 
 impl Advertised {
     /// Judges the welcome of a seed, which was reached at `remote` (`ip:port`).
-    pub(in crate::client) fn judge(welcome: &Welcome, seeds: &[String], remote: Option<&str>) -> Advertised {
+    pub(crate) fn judge(welcome: &Welcome, seeds: &[String], remote: Option<&str>) -> Advertised {
         let Some(first) = welcome.stores.first() else { return Advertised::Ignored };
         let is_cluster = welcome.stores.iter().any(|store| store.node != welcome.node);
         if is_cluster || seeds.contains(&first.address) {
@@ -34,7 +34,7 @@ impl Advertised {
     }
 
     /// Whether anything may be sent on a connection to an advertised address, which has led to `remote`.
-    pub(in crate::client) fn allows(&self, remote: Option<&str>) -> bool {
+    pub(crate) fn allows(&self, remote: Option<&str>) -> bool {
         match self {
             Advertised::Trusted => true,
             Advertised::OnlyAt(ip) => remote.and_then(host_and_port).is_some_and(|(reached, _)| reached == ip),

@@ -10,13 +10,13 @@ use super::numbers::SequenceNumbers;
 use super::operation::{Attempt, Request, Stage};
 use super::verdict::Verdict;
 use super::{Answer, Client, ClusterAnswer, Delivery, LinkId, Named, OpId, SessionKey, SessionNumber};
-use crate::client::ClientError;
-use crate::client::resolved::Resolved;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, NameVersion, Sequence};
-use crate::types::limits::{CLIENT_HEDGE_MICROS_MIN, CLIENT_SESSION_MICROS_MAX, CLIENT_SESSION_MICROS_MIN};
-use crate::types::session::InputProgress;
-use crate::wire::client::{IncrementReply, Opened, Reply};
+use crate::ClientError;
+use crate::resolved::Resolved;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{Micros, NameVersion, Sequence};
+use dkc_types::limits::{CLIENT_HEDGE_MICROS_MIN, CLIENT_SESSION_MICROS_MAX, CLIENT_SESSION_MICROS_MIN};
+use dkc_types::session::InputProgress;
+use dkc_wire::client::{IncrementReply, Opened, Reply};
 
 /// Highest sequence number that is accepted from a server: more than a session can ever use, and far from overflow.
 const SEQUENCE_MAX: u64 = 1 << 62;

@@ -2,9 +2,9 @@
 
 use super::operation::{OPERATION_BYTES, Pending, Request};
 use super::{Answer, Client, NO_ROOM, Op, OpId, SubmitError};
-use crate::client::{ClientError, unexpected_reply};
-use crate::types::ids::Micros;
-use crate::wire::calls::{AnyControl, Control, Payload};
+use crate::{ClientError, unexpected_reply};
+use dkc_types::ids::Micros;
+use dkc_wire::calls::{AnyControl, Control, Payload};
 
 /// Anything that a client can submit.
 #[derive(Clone, Debug)]
@@ -99,7 +99,7 @@ impl Client {
     }
 
     /// The error of a valid operation that will not be sent.
-    pub(in crate::client) fn any_not_sent(&self, op: &AnyOp, reason: &str) -> ClientError {
+    pub(crate) fn any_not_sent(&self, op: &AnyOp, reason: &str) -> ClientError {
         match op {
             AnyOp::Op(op) => self.not_sent(op, None, reason.to_owned()),
             AnyOp::Control(_) => ClientError::Unreachable { reason: reason.to_owned() },

@@ -4,13 +4,13 @@
 //! may be that of an earlier attempt.
 
 use super::{Answer, SubmitError, refused};
-use crate::client::pipeline::{Expected, Pipeline};
-use crate::client::{ClientError, unexpected_reply};
-use crate::types::cluster::{ClusterChange, ClusterStatus};
-use crate::types::error::ErrorCode;
-use crate::types::ids::NodeNumber;
-use crate::types::limits::PLANNED_NODES_MAX;
-use crate::types::operator::{ClusterPlan, OperatorKey, PlannedNode};
+use crate::pipeline::{Expected, Pipeline};
+use crate::{ClientError, unexpected_reply};
+use dkc_types::cluster::{ClusterChange, ClusterStatus};
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::NodeNumber;
+use dkc_types::limits::PLANNED_NODES_MAX;
+use dkc_types::operator::{ClusterPlan, OperatorKey, PlannedNode};
 
 /// A cluster-wide operation.
 #[derive(Clone, Debug)]
@@ -86,21 +86,21 @@ impl ClusterOp {
 
 /// What the operation of a call is answered with. Any other answer is an error that never happens.
 impl Answer {
-    pub(in crate::client) fn into_cluster_status(self) -> Result<ClusterStatus, ClientError> {
+    pub(crate) fn into_cluster_status(self) -> Result<ClusterStatus, ClientError> {
         match self {
             Answer::Cluster(ClusterAnswer::Status(status)) => Ok(status),
             _ => Err(unexpected_reply()),
         }
     }
 
-    pub(in crate::client) fn into_changed(self) -> Result<NodeNumber, ClientError> {
+    pub(crate) fn into_changed(self) -> Result<NodeNumber, ClientError> {
         match self {
             Answer::Cluster(ClusterAnswer::Changed(node)) => Ok(node),
             _ => Err(unexpected_reply()),
         }
     }
 
-    pub(in crate::client) fn into_plan(self) -> Result<ClusterPlan, ClientError> {
+    pub(crate) fn into_plan(self) -> Result<ClusterPlan, ClientError> {
         match self {
             Answer::Cluster(ClusterAnswer::Planned(plan)) => Ok(plan),
             _ => Err(unexpected_reply()),

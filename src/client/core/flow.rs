@@ -4,12 +4,12 @@ use super::links::Link;
 use super::operation::{Attempt, CachedRoute, Pending, Request, Stage};
 use super::verdict::Verdict;
 use super::{Answer, Client, Delivery, LinkId, NO_ROOM, OpId, SessionNumber};
-use crate::client::{ClientError, TOO_LATE};
-use crate::mutant::mutant;
-use crate::types::error::ErrorCode;
-use crate::types::ids::Micros;
-use crate::types::limits::{CLIENT_BACK_OFF_MICROS_MAX, CLIENT_BACK_OFF_MICROS_MIN, CLIENT_RETRY_DOUBLINGS_MAX};
-use crate::wire::client::SessionStamp;
+use crate::{ClientError, TOO_LATE};
+use dkc_mutant::mutant;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::Micros;
+use dkc_types::limits::{CLIENT_BACK_OFF_MICROS_MAX, CLIENT_BACK_OFF_MICROS_MIN, CLIENT_RETRY_DOUBLINGS_MAX};
+use dkc_wire::client::SessionStamp;
 use std::collections::VecDeque;
 
 /// How many copies of one request may wait for an answer. When there are more, the connection of the oldest copy is

@@ -7,7 +7,7 @@
 //! If the whole cluster is slow, this must not double its load. So hedged requests have a budget: a client earns one by
 //! a certain number of answers. Long transfers have such a budget in bytes, too.
 
-use crate::types::limits::{CLIENT_ANSWERS_PER_HEDGE, CLIENT_HEDGE_MICROS_MIN, CLIENT_HEDGES_MAX};
+use dkc_types::limits::{CLIENT_ANSWERS_PER_HEDGE, CLIENT_HEDGE_MICROS_MIN, CLIENT_HEDGES_MAX};
 
 /// The first budget for hedged long transfers, bytes.
 const BUDGET_BYTES_FIRST: usize = 128 << 10;
@@ -67,7 +67,7 @@ impl HedgePolicy {
 
 #[cfg(test)]
 mod tests {
-    use crate::client::core::hedging::*;
+    use crate::core::hedging::*;
 
     #[test]
     fn answers_are_late_when_they_take_much_longer_than_usual() {

@@ -3,18 +3,18 @@
 #[cfg(doc)]
 use super::{Answer, Client, Named};
 use super::{ClusterOp, LinkId, SubmitError, refused};
-use crate::client::LookupBatch;
-use crate::client::batch::Batch;
-use crate::client::check_top_k;
-use crate::client::request_id::RequestId;
-use crate::types::consistency::ReadConsistency;
-use crate::types::error::ErrorCode;
-use crate::types::ids::Sequence;
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{SESSION_NAME_BYTES_MAX, SESSIONS_LISTED_MAX, TOP_RECENT_SECONDS_MAX};
-use crate::types::session::InputProgress;
-use crate::types::update::{Bounds, Update};
-use crate::wire::client::{NamespacesRequest, ScanRequest};
+use crate::LookupBatch;
+use crate::batch::Batch;
+use crate::check_top_k;
+use crate::request_id::RequestId;
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::Sequence;
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{SESSION_NAME_BYTES_MAX, SESSIONS_LISTED_MAX, TOP_RECENT_SECONDS_MAX};
+use dkc_types::session::InputProgress;
+use dkc_types::update::{Bounds, Update};
+use dkc_wire::client::{NamespacesRequest, ScanRequest};
 
 /// The delivery guarantee of increments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,14 +80,14 @@ pub enum Op {
     Lookup(LookupBatch),
     /// Read the highest counts. Returns [`Answer::Top`].
     TopK {
-        /// From 1 to [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX).
+        /// From 1 to [`TOP_KEYS_MAX`](dkc_types::limits::TOP_KEYS_MAX).
         k: u32,
         /// The read consistency.
         reading: ReadConsistency,
     },
     /// Read the TopK of a time window: the keys whose counts increased most. Returns [`Answer::Top`].
     TopRecent {
-        /// From 1 to [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX).
+        /// From 1 to [`TOP_KEYS_MAX`](dkc_types::limits::TOP_KEYS_MAX).
         k: u32,
         /// The length of the window, from 1 to [`TOP_RECENT_SECONDS_MAX`].
         last_seconds: u32,

@@ -31,21 +31,21 @@ mod shares;
 use super::LinkId;
 use super::advertised::Advertised;
 use super::operation::Attempt;
-use crate::client::options::Options;
-use crate::client::pipeline::Pipeline;
-use crate::client::{ClientError, TOO_LATE, Transport};
-use crate::mutant::mutant;
-use crate::types::ids::{ClusterId, KeyHash, Micros, NamespaceId, NodeId, ShardId, StoreId};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{
+use crate::options::Options;
+use crate::pipeline::Pipeline;
+use crate::{ClientError, TOO_LATE, Transport};
+use dkc_mutant::mutant;
+use dkc_types::ids::{ClusterId, KeyHash, Micros, NamespaceId, NodeId, ShardId, StoreId};
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{
     CLIENT_AVOID_DOUBLINGS_MAX, CLIENT_AVOID_MICROS_MIN, CLIENT_DIAL_BACK_OFF_MICROS_MAX,
     CLIENT_DIAL_BACK_OFF_MICROS_MIN, CLIENT_DIAL_MICROS_MAX, CLIENT_DIAL_STAGGER_MICROS, CLIENT_SEEDS_MAX,
     CLIENT_SILENCE_MICROS_MAX, CONNECTION_REQUESTS_MAX,
 };
-use crate::types::metering::Metering;
-use crate::types::prng::Prng;
-use crate::types::ring_map::RingMap;
-use crate::wire::client::{PROTOCOL_VERSION, ShardRange, Welcome};
+use dkc_types::metering::Metering;
+use dkc_types::prng::Prng;
+use dkc_types::ring_map::RingMap;
+use dkc_wire::client::{PROTOCOL_VERSION, ShardRange, Welcome};
 use first_link::FirstLink;
 use health::Health;
 pub(super) use health::ReplyKind;

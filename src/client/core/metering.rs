@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::operation::Request;
-use crate::client::{LocalState, Metering, Namespace, NamespaceInfo};
-use crate::types::ids::NamespaceId;
-use crate::wire::calls::{AnyControl, Payload};
-use crate::wire::client::Reply;
+use crate::{LocalState, Metering, Namespace, NamespaceInfo};
+use dkc_types::ids::NamespaceId;
+use dkc_wire::calls::{AnyControl, Payload};
+use dkc_wire::client::Reply;
 
 /// Notes the roles of the namespaces that a reply names.
 #[cold]

@@ -79,15 +79,15 @@ pub use super::options::Config;
 use super::options::Options;
 use super::request_id::RequestId;
 use super::{BELONGS_TO_PARENT, ClientError};
-use crate::mutant::mutant;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, OpeningId, Sequence, SessionId, ShardId};
-use crate::types::namespace::Scope;
-use crate::types::prng::Prng;
-use crate::types::ring_map::{Id, RingMap};
-use crate::types::session::Credentials;
 pub use any_op::{AnyOp, Operation, Rejected};
 pub use cluster::{ClusterAnswer, ClusterOp};
+use dkc_mutant::mutant;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{Micros, OpeningId, Sequence, SessionId, ShardId};
+use dkc_types::namespace::Scope;
+use dkc_types::prng::Prng;
+use dkc_types::ring_map::{Id, RingMap};
+use dkc_types::session::Credentials;
 use hedging::HedgePolicy;
 pub use inputs::{Delivery, Event, Op};
 use links::Links;
@@ -99,7 +99,8 @@ pub use patience::Patience;
 pub use places::{Places, Taken};
 use recycling::Recycler;
 use sessions::CurrentSessions;
-pub(crate) use sessions::SessionSizes;
+#[doc(hidden)]
+pub use sessions::SessionSizes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 use waiting::{LaneKind, Waiting};
@@ -181,7 +182,8 @@ pub struct Client {
     waiting: Waiting,
     /// Whether waiting operations have the extra places of [`Places`]. A single caller needs backpressure instead.
     pub(super) has_extra_places: bool,
-    pub(crate) session_sizes: SessionSizes,
+    #[doc(hidden)]
+    pub session_sizes: SessionSizes,
     /// Reads of the cluster's time, after a request was refused with `NoPeriod`.
     probes: periods::Probes,
     /// In boxes, because the map has vacant slots.
@@ -650,7 +652,7 @@ impl Client {
     /// The same in the order of their ranges, each with its first hash. A shard that was split is replaced by those
     /// that begin within its range.
     #[must_use]
-    pub fn shard_starts(&self) -> Vec<(ShardId, crate::types::ids::KeyHash)> {
+    pub fn shard_starts(&self) -> Vec<(ShardId, dkc_types::ids::KeyHash)> {
         self.links.shard_starts().collect()
     }
 

@@ -13,10 +13,10 @@
 //! No number is used for two requests.
 
 use super::OpId;
-use crate::mutant::mutant;
-use crate::types::ids::{Micros, Sequence};
-use crate::types::limits::{CLIENT_WINDOW_BYTES_MAX, SESSION_SPAN_MAX};
-use crate::types::session::Credentials;
+use dkc_mutant::mutant;
+use dkc_types::ids::{Micros, Sequence};
+use dkc_types::limits::{CLIENT_WINDOW_BYTES_MAX, SESSION_SPAN_MAX};
+use dkc_types::session::Credentials;
 use std::collections::VecDeque;
 
 /// The state of a sequence number.
@@ -203,8 +203,8 @@ impl SequenceNumbers {
 
 #[cfg(test)]
 mod tests {
-    use crate::client::core::numbers::*;
-    use crate::types::ids::{SessionEpoch, SessionId, SessionToken};
+    use crate::core::numbers::*;
+    use dkc_types::ids::{SessionEpoch, SessionId, SessionToken};
 
     fn numbers(settled: u64) -> SequenceNumbers {
         let credentials = Credentials { session: SessionId(1), epoch: SessionEpoch(1), token: SessionToken(0) };

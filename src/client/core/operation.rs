@@ -3,29 +3,29 @@
 use super::verdict::AttemptHistory;
 use super::waiting::{LaneId, LaneKind};
 use super::{Closing, ClusterOp, Delivery, LinkId, Op, Patience, SessionNumber};
-use crate::client::LookupBatch;
-use crate::client::batch::Batch;
-use crate::client::pipeline::{Expected, Pipeline};
-use crate::client::request_id::RequestId;
-use crate::mutant::mutant;
-use crate::types::consistency::ReadConsistency;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, NameVersion, OpeningId, Sequence};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{
+use crate::LookupBatch;
+use crate::batch::Batch;
+use crate::pipeline::{Expected, Pipeline};
+use crate::request_id::RequestId;
+use dkc_mutant::mutant;
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{Micros, NameVersion, OpeningId, Sequence};
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{
     BATCH_KEYS_MAX, CLIENT_RETRY_DOUBLINGS_MAX, CLIENT_RETRY_MICROS_MAX, CLIENT_RETRY_MICROS_MIN,
     OVERLOADED_REPLY_MICROS, REQUEST_WAIT_MICROS_MAX, SCAN_PIECE_BYTES, USERS_CONFIRM_MICROS_MAX,
 };
-use crate::types::namespace::Scope;
-use crate::types::operation::Operations;
-use crate::types::session::{Credentials, InputProgress, Opened};
-use crate::types::update::Update;
-use crate::wire::calls::AnyControl;
-use crate::wire::calls::calendars::SetZone;
-use crate::wire::calls::rankings::ReadRankings;
-use crate::wire::calls::rows::WantedRows;
-use crate::wire::client::{NamespacesRequest, ScanRequest, SessionStamp};
-use crate::wire::spec::Route;
+use dkc_types::namespace::Scope;
+use dkc_types::operation::Operations;
+use dkc_types::session::{Credentials, InputProgress, Opened};
+use dkc_types::update::Update;
+use dkc_wire::calls::AnyControl;
+use dkc_wire::calls::calendars::SetZone;
+use dkc_wire::calls::rankings::ReadRankings;
+use dkc_wire::calls::rows::WantedRows;
+use dkc_wire::client::{NamespacesRequest, ScanRequest, SessionStamp};
+use dkc_wire::spec::Route;
 
 /// Estimated bytes that a shard keeps for the outcome of a request, and for each new count that it returns.
 const OUTCOME_BYTES: usize = 192;

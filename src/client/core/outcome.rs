@@ -3,12 +3,12 @@
 use super::ClusterAnswer;
 #[cfg(doc)]
 use super::Op;
-use crate::client::resolved::Resolved;
-use crate::client::{ClientError, unexpected_reply};
-use crate::types::ids::{Sequence, SessionId};
-use crate::types::namespace::Namespace;
-use crate::types::session::InputProgress;
-use crate::wire::client::{GetReply, IncrementReply, ScanReply, SessionList, Status, TopKReply};
+use crate::resolved::Resolved;
+use crate::{ClientError, unexpected_reply};
+use dkc_types::ids::{Sequence, SessionId};
+use dkc_types::namespace::Namespace;
+use dkc_types::session::InputProgress;
+use dkc_wire::client::{GetReply, IncrementReply, ScanReply, SessionList, Status, TopKReply};
 
 /// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,49 +75,50 @@ pub struct Named {
 
 /// What the operation of a call is answered with. Any other answer is an error that never happens.
 impl Answer {
-    pub(in crate::client) fn into_increments(self) -> Result<IncrementReply, ClientError> {
+    pub(crate) fn into_increments(self) -> Result<IncrementReply, ClientError> {
         match self {
             Answer::Incremented(reply) => Ok(reply),
             _ => Err(unexpected_reply()),
         }
     }
 
-    pub(in crate::client) fn into_counts(self) -> Result<GetReply, ClientError> {
+    pub(crate) fn into_counts(self) -> Result<GetReply, ClientError> {
         match self {
             Answer::Counts(reply) => Ok(reply),
             _ => Err(unexpected_reply()),
         }
     }
 
-    pub(crate) fn into_top(self) -> Result<TopKReply, ClientError> {
+    #[doc(hidden)]
+    pub fn into_top(self) -> Result<TopKReply, ClientError> {
         match self {
             Answer::Top(reply) => Ok(reply),
             _ => Err(unexpected_reply()),
         }
     }
 
-    pub(in crate::client) fn into_status(self) -> Result<Status, ClientError> {
+    pub(crate) fn into_status(self) -> Result<Status, ClientError> {
         match self {
             Answer::Status(reply) => Ok(reply),
             _ => Err(unexpected_reply()),
         }
     }
 
-    pub(in crate::client) fn into_resolved(self) -> Result<Resolved, ClientError> {
+    pub(crate) fn into_resolved(self) -> Result<Resolved, ClientError> {
         match self {
             Answer::Resolved(reply) => Ok(reply),
             _ => Err(unexpected_reply()),
         }
     }
 
-    pub(in crate::client) fn into_namespaces(self) -> Result<Vec<Namespace>, ClientError> {
+    pub(crate) fn into_namespaces(self) -> Result<Vec<Namespace>, ClientError> {
         match self {
             Answer::Namespaces(namespaces) => Ok(namespaces),
             _ => Err(unexpected_reply()),
         }
     }
 
-    pub(in crate::client) fn into_named(self) -> Result<Named, ClientError> {
+    pub(crate) fn into_named(self) -> Result<Named, ClientError> {
         match self {
             Answer::Opened(reply) => Ok(reply),
             _ => Err(unexpected_reply()),

@@ -8,9 +8,9 @@ use std::mem;
 
 use super::operation::{self, OPERATION_BYTES, Pending, Request, Stage};
 use super::{AnyOp, Client, Delivery, Op, OpId};
-use crate::types::ids::Micros;
-use crate::types::limits::LIGHT_KEYS_MIN;
-use crate::types::window::{CongestionWindow, weight_of};
+use dkc_types::ids::Micros;
+use dkc_types::limits::LIGHT_KEYS_MIN;
+use dkc_types::window::{CongestionWindow, weight_of};
 
 /// The first and smallest window, bytes.
 pub(super) const WINDOW_BYTES_MIN: usize = 512 << 10;
@@ -71,7 +71,7 @@ impl Client {
     /// Whether a caller that can wait should do so before it submits this operation, and starts its timeout. It should
     /// if the window is full. But a cluster that applies no batch for a third of the timeout may be down rather than
     /// slow.
-    pub(in crate::client) fn should_wait(&mut self, now: Micros, op: &AnyOp, timeout_micros: u64) -> bool {
+    pub(crate) fn should_wait(&mut self, now: Micros, op: &AnyOp, timeout_micros: u64) -> bool {
         let AnyOp::Op(op @ Op::Increment { batch, .. }) = op else { return false };
         !self.pacer.window.has_room()
             && may_be_bulk(batch.len(), operation::bytes(op))

@@ -12,9 +12,9 @@
 use super::operation::{Pending, Request};
 use super::places::{Places, Taken};
 use super::{Client, Delivery, OpId};
-use crate::mutant::mutant;
-use crate::types::limits::CLIENT_PINNED_BYTES_MAX;
-use crate::types::operation::Operations;
+use dkc_mutant::mutant;
+use dkc_types::limits::CLIENT_PINNED_BYTES_MAX;
+use dkc_types::operation::Operations;
 
 /// How long a write is retried after it was refused for memory or disk space.
 ///

@@ -6,13 +6,13 @@
 
 use super::operation::{Attempt, Pending, Request, Stage};
 use super::{Client, Delivery, LinkId, OpId};
-use crate::types::calendar::show_utc;
-use crate::types::consistency::ReadConsistency;
-use crate::types::error::ErrorCode;
-use crate::types::ids::Micros;
-use crate::types::keys::PackedKeys;
-use crate::types::namespace::Scope;
-use crate::wire::client::Reply;
+use dkc_types::calendar::show_utc;
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::Micros;
+use dkc_types::keys::PackedKeys;
+use dkc_types::namespace::Scope;
+use dkc_wire::client::Reply;
 use std::collections::BTreeMap;
 
 const SECOND_MICROS: u64 = 1_000_000;

@@ -4,7 +4,7 @@
 //! one lets the others pass, and asks again after a pause. Shortly before its deadline it may take any place. So it is
 //! tried within its timeout, and holds up the others only for that short time.
 
-use crate::types::limits::{CLIENT_LAST_CHANCE_MICROS, CLIENT_REQUESTS_DEFAULT, CLIENT_WAITING_REQUESTS_DEFAULT};
+use dkc_types::limits::{CLIENT_LAST_CHANCE_MICROS, CLIENT_REQUESTS_DEFAULT, CLIENT_WAITING_REQUESTS_DEFAULT};
 
 /// The in-flight slots that some requests hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use super::operation::{Attempt, Pending, Request};
 use super::{Answer, Client, Op, OpId};
-use crate::client::ClientError;
-use crate::types::limits::CLIENT_REQUESTS_DEFAULT;
+use crate::ClientError;
+use dkc_types::limits::CLIENT_REQUESTS_DEFAULT;
 use std::collections::VecDeque;
 use std::mem;
 
@@ -59,19 +59,19 @@ impl Recycler {
 
 impl Client {
     /// Asks to get an [`Op::Increment`] or an [`Op::Get`] back when it has ended. Other operations ignore this.
-    pub(in crate::client) fn return_request(&mut self, id: OpId) {
+    pub(crate) fn return_request(&mut self, id: OpId) {
         if let Some(pending) = self.operations.get_mut(&id) {
             pending.is_returned = true;
         }
     }
 
     /// Takes such an operation. Call this for each result, in their order.
-    pub(in crate::client) fn take_request(&mut self, id: OpId) -> Option<Op> {
+    pub(crate) fn take_request(&mut self, id: OpId) -> Option<Op> {
         self.recycler.returned.pop_front_if(|(returned, _)| *returned == id).map(|(_, op)| op)
     }
 
     /// Takes back the list of results of an [`Output`](super::Output), once that is empty.
-    pub(in crate::client) fn recycle_results(&mut self, results: Vec<(OpId, Result<Answer, ClientError>)>) {
+    pub(crate) fn recycle_results(&mut self, results: Vec<(OpId, Result<Answer, ClientError>)>) {
         if results.is_empty() && results.capacity() <= SPARES_MAX && self.output.done.is_empty() {
             self.output.done = results;
         }

@@ -16,9 +16,9 @@
 //! one.
 
 use super::{Client, LinkId, OpId};
-use crate::client::ClientError;
-use crate::types::error::ErrorCode;
-use crate::types::ids::Micros;
+use crate::ClientError;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::Micros;
 
 /// How often a client that is in use checks its credentials file.
 pub(super) const RELOAD_MICROS: u64 = 1_000_000;

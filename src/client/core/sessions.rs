@@ -14,11 +14,11 @@
 use super::numbers::SequenceNumbers;
 use super::operation::{Pending, Request, Stage};
 use super::{Client, Closing, Delivery, OpId, SessionKey, SessionNumber};
-use crate::client::pipeline::Expected;
-use crate::mutant::mutant;
-use crate::types::ids::{Micros, Sequence};
-use crate::types::limits::{CLIENT_DIAL_MICROS_MAX, CLIENT_SESSION_WAIT_MICROS, CLIENT_SESSIONS_MAX, SESSION_SPAN_MAX};
-use crate::types::session::Credentials;
+use crate::pipeline::Expected;
+use dkc_mutant::mutant;
+use dkc_types::ids::{Micros, Sequence};
+use dkc_types::limits::{CLIENT_DIAL_MICROS_MAX, CLIENT_SESSION_WAIT_MICROS, CLIENT_SESSIONS_MAX, SESSION_SPAN_MAX};
+use dkc_types::session::Credentials;
 
 /// Timeout for opening a session. After it, another attempt begins if a session is still needed.
 const OPENING_MICROS_MAX: u64 = 8 * CLIENT_DIAL_MICROS_MAX;
@@ -71,11 +71,12 @@ impl CurrentSessions {
 
 /// The limits of a client's own sessions. The simulator lowers them, so that a few requests reach them.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SessionSizes {
+#[doc(hidden)]
+pub struct SessionSizes {
     /// Numbers in a window, at most.
-    pub(crate) span_max: u64,
+    pub span_max: u64,
     /// Sessions at once, at most.
-    pub(crate) sessions_max: usize,
+    pub sessions_max: usize,
 }
 
 impl Default for SessionSizes {
@@ -212,8 +213,8 @@ impl Client {
     }
 
     /// Whether the client has a side session. The simulator reports how often it gets that far.
-    #[cfg(feature = "sim")]
-    pub(crate) fn has_side_session(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_side_session(&self) -> bool {
         self.current.side.is_some()
     }
 

@@ -33,9 +33,9 @@
 //!
 //! Rows 6 and 8 to 11 rest on [`ErrorCode::is_definite`], rows 1 and 2 on [`ErrorCode::settles`].
 
-use crate::mutant::mutant;
-use crate::types::error::ErrorCode;
-use crate::wire::client::IncrementReply;
+use dkc_mutant::mutant;
+use dkc_types::error::ErrorCode;
+use dkc_wire::client::IncrementReply;
 
 /// What is known about all attempts of a request.
 #[derive(Debug, Default)]
@@ -210,8 +210,8 @@ fn covers(more: &IncrementReply, less: &IncrementReply) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::client::core::verdict::*;
-    use crate::wire::client::Part;
+    use crate::core::verdict::*;
+    use dkc_wire::client::Part;
 
     const OK: ErrorCode = ErrorCode::Ok;
 
@@ -268,7 +268,7 @@ mod tests {
     #[test]
     fn an_unknown_outcome_names_the_clock_if_the_last_refusal_did() {
         let mut history = sent(2);
-        history.refused(ErrorCode::Unavailable, crate::types::error::NO_CLUSTER_TIME.into());
+        history.refused(ErrorCode::Unavailable, dkc_types::error::NO_CLUSTER_TIME.into());
         assert!(
             matches!(history.end(), Verdict::Unknown(why, Some(ErrorCode::Unavailable)) if why.contains("clocks must agree"))
         );

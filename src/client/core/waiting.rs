@@ -21,14 +21,14 @@ use super::links::Links;
 use super::operation::{Pending, Request, Stage};
 use super::places::Taken;
 use super::{AnyOp, Client, Delivery, Op, OpId};
-use crate::mutant::mutant;
-use crate::types::consistency::ReadConsistency::Linearizable;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, NamespaceId, ShardId};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::CLIENT_BACK_OFF_MICROS_MAX;
-use crate::types::namespace::Scope;
-use crate::wire::client::NamespacesRequest;
+use dkc_mutant::mutant;
+use dkc_types::consistency::ReadConsistency::Linearizable;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{Micros, NamespaceId, ShardId};
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::CLIENT_BACK_OFF_MICROS_MAX;
+use dkc_types::namespace::Scope;
+use dkc_wire::client::NamespacesRequest;
 use std::collections::BTreeMap;
 
 /// No operation is late sooner. This is the longest supported pause of a server.

@@ -1,13 +1,13 @@
 //! Events through a socket, a gateway and several shards.
 
 use super::*;
-use crate::client::BoundedCount::{Applied, OutOfBounds};
-use crate::client::blocking::Client;
-use crate::client::core::{Delivery, Op};
-use crate::client::{Namespace, Periods};
-use crate::sim::host::Server;
-use crate::types::ids::UnixSeconds;
-use crate::types::limits::KEY_BYTES_MAX;
+use crate::BoundedCount::{Applied, OutOfBounds};
+use crate::blocking::Client;
+use crate::core::{Delivery, Op};
+use crate::{Namespace, Periods};
+use dkc_engine::host::Server;
+use dkc_types::ids::UnixSeconds;
+use dkc_types::limits::KEY_BYTES_MAX;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -115,7 +115,7 @@ fn invalid_events_count_nothing() {
 fn the_tokio_client_sends_events() {
     let (server, none) = (Server::start(), EventOptions::default());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let client = runtime.block_on(crate::client::tokio::Client::connect(&[server.endpoint()], HOUR));
+    let client = runtime.block_on(crate::tokio::Client::connect(&[server.endpoint()], HOUR));
     let (client, mut events) = (client.expect("connected"), EventBatch::new(none).expect("valid"));
     assert_eq!(brief(runtime.block_on(client.increment_once("a", 5, "x", none))), Ok((Applied(5), true)));
     events.push(b"a", 5, b"x").expect("it fits");

@@ -1,16 +1,16 @@
 //! Holds through a socket, a gateway and several shards.
 
 use super::*;
-use crate::client::BoundedCount::{Applied, OutOfBounds};
-use crate::client::blocking::Client;
-use crate::client::core::{Delivery, Op};
-use crate::client::{BoundedCount, IncrementOptions, Namespace, Periods};
-use crate::sim::host::Server;
-use crate::types::ids::UnixSeconds;
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard};
-use crate::types::throttle::Throttle;
-use crate::wire::frame::FrameKind;
+use crate::BoundedCount::{Applied, OutOfBounds};
+use crate::blocking::Client;
+use crate::core::{Delivery, Op};
+use crate::{BoundedCount, IncrementOptions, Namespace, Periods};
 use IdState::{Counted, Held, Refused, Unknown};
+use dkc_engine::host::Server;
+use dkc_types::ids::UnixSeconds;
+use dkc_types::operation::{Case, CountEffect, DeadlineEffect, Guard};
+use dkc_types::throttle::Throttle;
+use dkc_wire::frame::FrameKind;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -299,7 +299,7 @@ fn the_tokio_client_reserves_settles_and_releases() {
     let server = Server::start();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let result: Result<_, ClientError> = runtime.block_on(async {
-        let client = crate::client::tokio::Client::connect(&[server.endpoint()], HOUR).await?;
+        let client = crate::tokio::Client::connect(&[server.endpoint()], HOUR).await?;
         for id in ["settled", "released", "live"] {
             client.reserve("a", 200, id, quota()).await?;
         }

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use super::{Rank, Report, ShardStarts, into_ranking, read_rankings, refused};
-use crate::client::core::{Answer, AnyOp};
-use crate::client::{ClientError, Scope, pack, unexpected_reply};
-use crate::types::error::ErrorCode;
-use crate::types::ids::UnixSeconds;
-use crate::types::limits::AROUND_ROWS_MAX;
-use crate::types::ranking::{Around, Wanted};
-use crate::types::update::Bounds;
+use crate::core::{Answer, AnyOp};
+use crate::{ClientError, Scope, pack, unexpected_reply};
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::UnixSeconds;
+use dkc_types::limits::AROUND_ROWS_MAX;
+use dkc_types::ranking::{Around, Wanted};
+use dkc_types::update::Bounds;
 
 /// Consecutive rows around a key, in the order of a TopK.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,16 +5,16 @@
 
 use super::items::KeyWalk;
 use super::{Report, ShardStarts};
-use crate::client::batch::Batch;
-use crate::client::core::{Answer, AnyOp, Delivery, Op};
-use crate::client::{ClientError, LookupBatch, Metering, Scope};
-use crate::types::error::ErrorCode;
-use crate::types::ids::{NamespaceId, UnixSeconds};
-use crate::types::limits::KEY_BYTES_MAX;
-use crate::types::metering::GROUP_SEPARATOR;
-use crate::types::plural::counted;
-use crate::types::update::Update;
-use crate::wire::client::NamespacesRequest;
+use crate::batch::Batch;
+use crate::core::{Answer, AnyOp, Delivery, Op};
+use crate::{ClientError, LookupBatch, Metering, Scope};
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{NamespaceId, UnixSeconds};
+use dkc_types::limits::KEY_BYTES_MAX;
+use dkc_types::metering::GROUP_SEPARATOR;
+use dkc_types::plural::counted;
+use dkc_types::update::Update;
+use dkc_wire::client::NamespacesRequest;
 
 #[derive(Debug)]
 enum Stage {

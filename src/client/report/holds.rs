@@ -1,9 +1,9 @@
 //! Lists the holds of a key, page by page.
 
 use super::{Report, ShardStarts};
-use crate::client::core::{Answer, AnyOp};
-use crate::client::{ClientError, ListedHold, Scope, pack};
-use crate::wire::calls::holds::{HoldList, ListHolds};
+use crate::core::{Answer, AnyOp};
+use crate::{ClientError, ListedHold, Scope, pack};
+use dkc_wire::calls::holds::{HoldList, ListHolds};
 
 /// Reads all live holds of a key.
 #[derive(Debug)]

@@ -7,13 +7,13 @@
 //! has rows of the lost scan, the listing fails: it never returns a key twice.
 
 use super::{Report, Scan, ShardStarts, get, read_rows, refused};
-use crate::client::core::{Answer, AnyOp};
-use crate::client::{ClientError, Scope, pack, process};
-use crate::types::error::ErrorCode;
-use crate::types::ids::{NamespaceId, UnixSeconds};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{KEY_BYTES_MAX, LIST_PAGE_BYTES};
-use crate::wire::calls::rows::{ReadRows, RowList, WantedRows};
+use crate::core::{Answer, AnyOp};
+use crate::{ClientError, Scope, pack, process};
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{NamespaceId, UnixSeconds};
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{KEY_BYTES_MAX, LIST_PAGE_BYTES};
+use dkc_wire::calls::rows::{ReadRows, RowList, WantedRows};
 use std::fmt;
 use std::str::FromStr;
 
@@ -196,7 +196,7 @@ impl KeyWalk {
 
 /// Returns the rows of all pages, one by one.
 #[derive(Debug)]
-pub(in crate::client) struct Listing {
+pub(crate) struct Listing {
     scope: Scope,
     prefix: Vec<u8>,
     /// `None` before the first page.
@@ -206,12 +206,12 @@ pub(in crate::client) struct Listing {
 }
 
 impl Listing {
-    pub(in crate::client) fn new(scope: Scope, prefix: &[u8]) -> Listing {
+    pub(crate) fn new(scope: Scope, prefix: &[u8]) -> Listing {
         Listing { scope, prefix: prefix.to_vec(), page: None, returned: 0 }
     }
 
     /// The report that has to run before the next row, if any.
-    pub(in crate::client) fn report(&self) -> Option<Result<PageReport, ClientError>> {
+    pub(crate) fn report(&self) -> Option<Result<PageReport, ClientError>> {
         let cursor = match &self.page {
             Some(page) if self.returned < page.counts.len() => return None,
             Some(page) => Some(page.next.clone()?),
@@ -221,13 +221,13 @@ impl Listing {
     }
 
     /// Takes the result of that report. An error ends the listing.
-    pub(in crate::client) fn turn_page(&mut self, result: Result<Page, ClientError>) -> Result<(), ClientError> {
+    pub(crate) fn turn_page(&mut self, result: Result<Page, ClientError>) -> Result<(), ClientError> {
         self.page = Some(Page::default());
         self.returned = 0;
         result.map(|page| self.page = Some(page))
     }
 
-    pub(in crate::client) fn next_row(&mut self) -> Option<(Vec<u8>, i64)> {
+    pub(crate) fn next_row(&mut self) -> Option<(Vec<u8>, i64)> {
         let page = self.page.as_ref()?;
         let position = self.returned;
         let count = *page.counts.get(position)?;

@@ -34,7 +34,7 @@ mod sums;
 mod top;
 mod usage;
 
-#[cfg(all(test, feature = "sim"))]
+#[cfg(test)]
 mod tests;
 
 pub use around::RowsAround;
@@ -59,13 +59,13 @@ pub use {
 
 use super::core::{Answer, AnyOp, Op};
 use super::{ClientError, Scope, unexpected_reply};
-use crate::types::consistency::ReadConsistency;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{KeyHash, ShardId};
-use crate::types::keys::PackedKeys;
-use crate::types::ranking::{Ranking, TieOrder, Wanted};
-use crate::wire::calls::rankings::ReadRankings;
-use crate::wire::calls::rows::{ReadRows, WantedRows};
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{KeyHash, ShardId};
+use dkc_types::keys::PackedKeys;
+use dkc_types::ranking::{Ranking, TieOrder, Wanted};
+use dkc_wire::calls::rankings::ReadRankings;
+use dkc_wire::calls::rows::{ReadRows, WantedRows};
 
 /// The shards in the order of their ranges, each with its first hash.
 #[doc(hidden)]

@@ -1,12 +1,12 @@
 //! Namespaces with their calendars. The list of namespaces has no calendars, so each takes a request.
 
 use super::{Report, ShardStarts};
-use crate::client::core::{Answer, AnyOp, Op};
-use crate::client::{ClientError, Namespace, NamespaceInfo, Scope, missing_namespace};
-use crate::types::error::ErrorCode;
-use crate::wire::calls::calendars::DescribeNamespace;
-use crate::wire::calls::local_state::ReadLocalState;
-use crate::wire::client::NamespacesRequest;
+use crate::core::{Answer, AnyOp, Op};
+use crate::{ClientError, Namespace, NamespaceInfo, Scope, missing_namespace};
+use dkc_types::error::ErrorCode;
+use dkc_wire::calls::calendars::DescribeNamespace;
+use dkc_wire::calls::local_state::ReadLocalState;
+use dkc_wire::client::NamespacesRequest;
 
 /// Reads the calendars of namespaces. It leaves out a namespace that it finds dropped.
 #[derive(Debug)]
@@ -67,13 +67,13 @@ impl Report for NamespacesReport {
 
 /// Finds a namespace for local reads: in the copy of one node, and only if that lacks it in the meta shard.
 #[derive(Debug)]
-pub(in crate::client) struct LocalNamespaceReport {
+pub(crate) struct LocalNamespaceReport {
     name: String,
     lookup: Option<NamespacesReport>,
 }
 
 impl LocalNamespaceReport {
-    pub(in crate::client) fn new(name: &str) -> LocalNamespaceReport {
+    pub(crate) fn new(name: &str) -> LocalNamespaceReport {
         LocalNamespaceReport { name: name.to_owned(), lookup: None }
     }
 }

@@ -5,10 +5,10 @@
 //! meanwhile.
 
 use super::refused;
-use crate::client::{ClientError, Scope, unexpected_reply};
-use crate::types::error::ErrorCode;
-use crate::types::ids::UnixSeconds;
-use crate::types::limits::NAMESPACE_PERIODS_MAX;
+use crate::{ClientError, Scope, unexpected_reply};
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::UnixSeconds;
+use dkc_types::limits::NAMESPACE_PERIODS_MAX;
 
 /// Visits consecutive periods, from the selected period backwards.
 #[derive(Debug)]

@@ -1,11 +1,11 @@
 //! Consecutive rows of the ranking. Near the top they are cut from a TopK.
 
 use super::{Report, ShardStarts, read_rows};
-use crate::client::core::{Answer, AnyOp, Op};
-use crate::client::{ClientError, Scope, check_top_k};
-use crate::types::consistency::ReadConsistency;
-use crate::types::ids::UnixSeconds;
-use crate::wire::calls::rows::{ReadRows, WantedRows, top_for_range};
+use crate::core::{Answer, AnyOp, Op};
+use crate::{ClientError, Scope, check_top_k};
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::ids::UnixSeconds;
+use dkc_wire::calls::rows::{ReadRows, WantedRows, top_for_range};
 
 /// Consecutive rows, in the order of a TopK.
 #[derive(Clone, Debug, PartialEq, Eq)]

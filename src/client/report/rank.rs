@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Report, ShardStarts, into_ranking, read_rankings, read_rows, refused};
-use crate::client::core::{Answer, AnyOp};
-use crate::client::{ClientError, Scope, pack, unexpected_reply};
-use crate::types::error::ErrorCode;
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{POSITION_KEYS_MAX, RANKING_KEY_BYTES_MAX};
-use crate::types::ranking::{Place, Positions, TieOrder, Wanted};
-use crate::wire::calls::rows::{ReadRows, WantedRows};
+use crate::core::{Answer, AnyOp};
+use crate::{ClientError, Scope, pack, unexpected_reply};
+use dkc_types::error::ErrorCode;
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{POSITION_KEYS_MAX, RANKING_KEY_BYTES_MAX};
+use dkc_types::ranking::{Place, Positions, TieOrder, Wanted};
+use dkc_wire::calls::rows::{ReadRows, WantedRows};
 
 /// A key's place among all keys, in the order of a TopK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

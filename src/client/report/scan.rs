@@ -1,13 +1,13 @@
 //! Reads all shards, one after another and piece by piece. The pieces of a shard are a snapshot at one applied index.
 
 use super::ShardStarts;
-use crate::client::core::{Answer, Op};
-use crate::client::{ClientError, unexpected_reply};
-use crate::types::error::ErrorCode;
-use crate::types::ids::{KeyHash, ShardId};
-use crate::types::operation::KeyState;
-use crate::types::prng::Prng;
-use crate::wire::client::{ScanReply, ScanRequest};
+use crate::core::{Answer, Op};
+use crate::{ClientError, unexpected_reply};
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{KeyHash, ShardId};
+use dkc_types::operation::KeyState;
+use dkc_types::prng::Prng;
+use dkc_wire::client::{ScanReply, ScanRequest};
 use std::collections::VecDeque;
 
 /// How often a shard is scanned before that fails: several restarts of a rolling upgrade may hit the same shard.

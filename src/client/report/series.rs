@@ -4,10 +4,10 @@
 
 use super::periods::PeriodWalk;
 use super::{Report, ShardStarts};
-use crate::client::core::{Answer, AnyOp, Op};
-use crate::client::{ClientError, Scope, pack, unexpected_reply};
-use crate::types::ids::UnixSeconds;
-use crate::types::keys::PackedKeys;
+use crate::core::{Answer, AnyOp, Op};
+use crate::{ClientError, Scope, pack, unexpected_reply};
+use dkc_types::ids::UnixSeconds;
+use dkc_types::keys::PackedKeys;
 
 /// A key's counts in consecutive periods.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,13 +1,13 @@
 //! Changes of a namespace that take more than one request.
 
 use super::{NamespacesReport, Report, ShardStarts, refused};
-use crate::client::core::{Answer, AnyOp, Op};
-use crate::client::{ClientError, CreateCalendar, DescribeNamespace, Namespace, NamespaceInfo, Scope};
-use crate::types::closing::ClosingChange;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
-use crate::types::metering::Metering;
-use crate::wire::client::NamespacesRequest;
+use crate::core::{Answer, AnyOp, Op};
+use crate::{ClientError, CreateCalendar, DescribeNamespace, Namespace, NamespaceInfo, Scope};
+use dkc_types::closing::ClosingChange;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{NamespaceId, Revision, UnixSeconds};
+use dkc_types::metering::Metering;
+use dkc_wire::client::NamespacesRequest;
 
 /// Closes or reopens periods. It first reads the present closing, so that a late attempt cannot undo a later change.
 #[derive(Debug)]
@@ -85,7 +85,7 @@ impl CalendarReport {
         }
     }
 
-    fn accepts(&self, NamespaceInfo { namespace, calendar }: &NamespaceInfo) -> bool {
+    fn accepts(&self, NamespaceInfo { namespace, calendar, .. }: &NamespaceInfo) -> bool {
         let CreateCalendar { unit, zone, bounds, id_ttl_seconds, accepts_changes, is_metered, .. } = &self.call;
         calendar.as_ref().is_some_and(|calendar| {
             let is_same =

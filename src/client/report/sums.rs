@@ -1,8 +1,8 @@
 //! The sum of each key over several periods, in limited memory.
 
 use super::{PageReport, Report, ShardStarts};
-use crate::client::core::{Answer, AnyOp};
-use crate::client::{ClientError, Scope};
+use crate::core::{Answer, AnyOp};
+use crate::{ClientError, Scope};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 

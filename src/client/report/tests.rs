@@ -1,18 +1,18 @@
 //! Runs reports against a model with periods of unequal length, and against a server.
 
 use super::*;
-use crate::client::blocking::Client;
-use crate::client::{Namespace, Periods, pack};
-use crate::sim::host::Server;
-use crate::types::ids::UnixSeconds;
-use crate::types::limits::{KEY_BYTES_MAX, LIST_PAGE_BYTES};
-use crate::types::prng::Prng;
-use crate::types::ranking::model;
-use crate::types::totals::Totals;
-use crate::wire::calls::rankings::RankingList;
-use crate::wire::calls::{AnyControl, Payload};
-use crate::wire::client::{ExtraColumns, GetReply, ScanReply, TopKReply};
-use crate::wire::frame::FrameKind;
+use crate::blocking::Client;
+use crate::{Namespace, Periods, pack};
+use dkc_engine::host::Server;
+use dkc_types::ids::UnixSeconds;
+use dkc_types::limits::{KEY_BYTES_MAX, LIST_PAGE_BYTES};
+use dkc_types::prng::Prng;
+use dkc_types::ranking::model;
+use dkc_types::totals::Totals;
+use dkc_wire::calls::rankings::RankingList;
+use dkc_wire::calls::{AnyControl, Payload};
+use dkc_wire::client::{ExtraColumns, GetReply, ScanReply, TopKReply};
+use dkc_wire::frame::FrameKind;
 use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -347,7 +347,7 @@ fn the_tokio_client_has_the_same_reports() {
     let (server, mut blocking) = daily(&table(0..30));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let task = runtime.spawn(async move {
-        let client = crate::client::tokio::Client::connect(server.endpoints(), TIMEOUT).await.unwrap();
+        let client = crate::tokio::Client::connect(server.endpoints(), TIMEOUT).await.unwrap();
         let client = client.within(blocking.scope());
         assert_eq!(client.series("00007", 2).await.unwrap(), blocking.series("00007", 2).unwrap());
         assert_eq!(client.series("00007", 3).await.unwrap_err().code(), Some(ErrorCode::NoPeriod));

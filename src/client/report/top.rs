@@ -14,17 +14,17 @@
 use super::periods::PeriodWalk;
 use super::sums::{Row, SUM_BYTES, SUMS_BYTES_MAX, Sums, SumsReport};
 use super::{Report, SeriesReport, ShardStarts, into_rankings, read_rankings, refused};
-use crate::client::batch::check_key;
-use crate::client::core::{Answer, AnyOp, Op};
-use crate::client::{ClientError, Scope, check_top_k};
-use crate::types::consistency::ReadConsistency;
-use crate::types::error::ErrorCode;
-use crate::types::ids::UnixSeconds;
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{BATCH_KEYS_MAX, TOP_KEYS_MAX};
-use crate::types::ranking::{Ranking, Wanted};
-use crate::wire::calls::rankings::QueryCost;
-use crate::wire::client::{GetReply, TopKReply};
+use crate::batch::check_key;
+use crate::core::{Answer, AnyOp, Op};
+use crate::{ClientError, Scope, check_top_k};
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::UnixSeconds;
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{BATCH_KEYS_MAX, TOP_KEYS_MAX};
+use dkc_types::ranking::{Ranking, Wanted};
+use dkc_wire::calls::rankings::QueryCost;
+use dkc_wire::client::{GetReply, TopKReply};
 use std::cmp::Reverse;
 use std::iter;
 
@@ -235,7 +235,7 @@ impl TopReport {
     }
 
     /// The same report with another memory limit.
-    #[cfg(all(test, feature = "sim"))]
+    #[cfg(test)]
     pub(super) fn with_bytes_max(self, bytes_max: usize) -> TopReport {
         TopReport { bytes_max, ..self }
     }

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 
 use super::items::KeyWalk;
 use super::{Report, ShardStarts, get, refused};
-use crate::client::core::{Answer, AnyOp, Op};
-use crate::client::{ClientError, Lookup, LookupBatch, Metering, Scope, pack};
-use crate::types::error::ErrorCode;
-use crate::types::metering::is_group;
-use crate::wire::client::NamespacesRequest;
+use crate::core::{Answer, AnyOp, Op};
+use crate::{ClientError, Lookup, LookupBatch, Metering, Scope, pack};
+use dkc_types::error::ErrorCode;
+use dkc_types::metering::is_group;
+use dkc_wire::client::NamespacesRequest;
 
-/// Which keys [`usage`](crate::client::blocking::Client::usage) lists. By default, all.
+/// Which keys [`usage`](crate::blocking::Client::usage) lists. By default, all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UsageFilter {
     /// Only keys that begin with these bytes.

@@ -1,12 +1,12 @@
-//! The tokio client's methods for [calendar periods](crate::types::calendar) and
-//! [closed periods](crate::types::closing).
+//! The tokio client's methods for [calendar periods](dkc_types::calendar) and
+//! [closed periods](dkc_types::closing).
 
 use super::Client;
-use crate::client::report::{CalendarReport, ClosingReport, LocalNamespaceReport, NamespacesReport};
-use crate::client::{ClientError, CreateCalendar, DescribeNamespace, Namespace, NamespaceInfo, SetZone};
+use crate::report::{CalendarReport, ClosingReport, LocalNamespaceReport, NamespacesReport};
+use crate::{ClientError, CreateCalendar, DescribeNamespace, Namespace, NamespaceInfo, SetZone};
 #[cfg(doc)]
-use crate::types::error::ErrorCode;
-use crate::types::ids::UnixSeconds;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::UnixSeconds;
 
 impl Client {
     /// Creates a namespace whose periods are days, weeks or months in a time zone.
@@ -95,12 +95,12 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::{CalendarUnit, Options, blocking};
-    use crate::sim::host::Server;
-    use crate::types::error::ErrorCode;
-    use crate::types::ids::Revision;
-    use crate::types::user::{Right, Rights, Token, User};
-    use crate::wire::calls::users::CreateUser;
+    use crate::{CalendarUnit, Options, blocking};
+    use dkc_engine::host::Server;
+    use dkc_types::error::ErrorCode;
+    use dkc_types::ids::Revision;
+    use dkc_types::user::{Right, Rights, Token, User};
+    use dkc_wire::calls::users::CreateUser;
 
     #[test]
     fn both_clients_accept_an_existing_namespace_with_only_the_right_to_count() {
@@ -108,8 +108,11 @@ mod tests {
         server.set_time(UnixSeconds(1_800_000_000));
         let login = |token| Options::new(server.endpoints()).token(token);
         let plain = |name: &str| Namespace { name: name.into(), ..Namespace::default() };
-        let usage =
-            |unit, accepts_changes| CreateCalendar { accepts_changes, ..CreateCalendar::new("usage", unit, "UTC") };
+        let usage = |unit, accepts_changes| {
+            let mut call = CreateCalendar::new("usage", unit, "UTC");
+            call.accepts_changes = accepts_changes;
+            call
+        };
 
         let mut admin = blocking::Client::with_options(&login(server.operator_key().into()));
         admin.create_namespace(plain("views")).unwrap();

@@ -1,15 +1,15 @@
 //! The task of a tokio client: it owns the sockets, and drives the core.
 
 use super::{Command, Reply};
-use crate::client::core::{self, Event, LinkId, NO_ROOM, OpId, Patience, Rejected};
-use crate::client::process::{self, Process};
-use crate::client::{Options, first_address};
-use crate::types::ids::Micros;
-use crate::types::limits::CLIENT_LAST_CHANCE_MICROS;
-use crate::types::ring_map::RingMap;
+use crate::core::{self, Event, LinkId, NO_ROOM, OpId, Patience, Rejected};
+use crate::process::{self, Process};
+use crate::{Options, first_address};
 use ::tokio::net::{TcpStream, lookup_host};
 use ::tokio::sync::mpsc;
 use ::tokio::time::{Instant, Sleep, sleep_until};
+use dkc_types::ids::Micros;
+use dkc_types::limits::CLIENT_LAST_CHANCE_MICROS;
+use dkc_types::ring_map::RingMap;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io::{self, ErrorKind};

@@ -1,10 +1,10 @@
 //! The calls of the tokio client for increments with ids.
 
 use super::Client;
-use crate::client::batch::Batch;
+use crate::batch::Batch;
 #[cfg(doc)]
-use crate::client::blocking;
-use crate::client::{CallKeys, ClientError, EventBatch, EventOptions, EventOutcome};
+use crate::blocking;
+use crate::{CallKeys, ClientError, EventBatch, EventOptions, EventOutcome};
 
 impl Client {
     /// Adds to the count of a key, unless the key has had an event with this id. In a namespace with periods, give the
@@ -36,7 +36,7 @@ impl Client {
     }
 
     /// Adds any amount to a count, once per id, whatever its bounds and limits are, and even in a closed period. The
-    /// keys may be [`Linked`](crate::client::Linked). It needs the `bill` permission, and is audited.
+    /// keys may be [`Linked`](crate::Linked). It needs the `bill` permission, and is audited.
     ///
     /// # Errors
     /// As for [`Client::increment_once`].

@@ -1,12 +1,12 @@
 //! The calls of the tokio client for holds.
 
 use super::Client;
-use crate::client::batch::Batch;
+use crate::batch::Batch;
 #[cfg(doc)]
-use crate::client::blocking;
-use crate::client::core::Op;
-use crate::client::report::HoldsReport;
-use crate::client::{
+use crate::blocking;
+use crate::core::Op;
+use crate::report::HoldsReport;
+use crate::{
     CallKeys, ClientError, EventOptions, EventOutcome, Hold, HoldHandle, Linked, ListedHold, Lookup, LookupBatch,
     ReleaseBatch, ReserveBatch, ReserveOptions, Reserved,
 };

@@ -1,10 +1,10 @@
-//! The [reports](crate::client::report) of the tokio client.
+//! The [reports](crate::report) of the tokio client.
 
 use super::Client;
-use crate::client::ClientError;
+use crate::ClientError;
 #[cfg(doc)]
-use crate::client::blocking;
-use crate::client::report::{
+use crate::blocking;
+use crate::report::{
     AroundReport, EraseReport, Listing, RangeReport, Rank, RankReport, RanksReport, Report, Rows, RowsAround, Series,
     SeriesReport, TopOfPeriods, TopReport, Usage, UsageFilter, UsageReport,
 };

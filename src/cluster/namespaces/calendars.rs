@@ -1,14 +1,14 @@
 //! Creates calendar namespaces, and changes their time zones.
 
 use super::Namespaces;
-use crate::cluster::state::ChangeError;
-use crate::mutant::mutant;
-use crate::types::calendar::{Calendar, Calendars, NamespaceInfo, UTC, UtcOffsets};
-use crate::types::ids::NamespaceId;
-use crate::types::limits::{CALENDARS_MAX, TIME_ZONE_CHANGES_MAX};
-use crate::types::metering::Metering;
-use crate::types::namespace::{Namespace, NamespaceChange};
-use crate::wire::calls::calendars::{CreateCalendar, SetZone};
+use crate::state::ChangeError;
+use dkc_mutant::mutant;
+use dkc_types::calendar::{Calendar, Calendars, NamespaceInfo, UTC, UtcOffsets};
+use dkc_types::ids::NamespaceId;
+use dkc_types::limits::{CALENDARS_MAX, TIME_ZONE_CHANGES_MAX};
+use dkc_types::metering::Metering;
+use dkc_types::namespace::{Namespace, NamespaceChange};
+use dkc_wire::calls::calendars::{CreateCalendar, SetZone};
 
 impl Namespaces {
     /// The calendars of all namespaces.

@@ -3,13 +3,13 @@
 use std::ops::Range;
 
 use super::Namespaces;
-use crate::cluster::codec::{DecodeError, Encode, Reader, encode_structs};
-use crate::cluster::state::ChangeError;
-use crate::mutant::mutant;
-use crate::types::calendar::{NamespaceInfo, show_utc};
-use crate::types::closing::{Closing, ClosingChange, PendingClosing};
-use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
-use crate::types::namespace::{Namespace, Periods};
+use crate::codec::{DecodeError, Encode, Reader};
+use crate::state::ChangeError;
+use dkc_mutant::mutant;
+use dkc_types::calendar::{NamespaceInfo, show_utc};
+use dkc_types::closing::{Closing, ClosingChange, PendingClosing};
+use dkc_types::ids::{NamespaceId, Revision, UnixSeconds};
+use dkc_types::namespace::{Namespace, Periods};
 
 impl Namespaces {
     /// Returns whether that is a change.
@@ -40,12 +40,12 @@ impl Namespaces {
             ClosingChange::Close(_) | ClosingChange::ForceClose(_) => {
                 check_not_reopened(&info, after)?;
                 let is_forced = matches!(change, ClosingChange::ForceClose(_));
-                let pending = pending_with(&info, PendingClosing { through: period.start, is_forced })?;
+                let pending = pending_with(&info, PendingClosing::new(period.start, is_forced))?;
                 // A closing that adds no period still gets a new revision, which stops the reopenings under way.
                 Ok(if old.revision > after && pending == old.pending {
                     old
                 } else {
-                    Closing { pending, revision, ..old }
+                    Closing::new(old.through, old.reopened, revision, old.opened).with_pending(pending)
                 })
             }
 
@@ -65,7 +65,7 @@ impl Namespaces {
                         ));
                     }
                 };
-                Ok(Closing { reopened, pending: None, revision, opened: revision, ..old })
+                Ok(Closing::new(old.through, reopened, revision, revision))
             }
             ClosingChange::ReopenAll => Ok(all_reopened(old, revision)),
         }
@@ -88,12 +88,12 @@ impl Namespaces {
         }
 
         let reopened = old.reopened.filter(|at| *at > start);
-        let new = Closing { through: old.through.max(Some(start)), reopened, revision, ..old };
-        Ok(Closing { pending: old.pending.filter(|pending| !new.covers_through(pending.through)), ..new })
+        let new = Closing::new(old.through.max(Some(start)), reopened, revision, old.opened);
+        Ok(new.with_pending(old.pending.filter(|pending| !new.covers_through(pending.through))))
     }
 
     /// Refuses to clear a namespace that has closed or closing periods. A retry of an earlier clear passes.
-    pub(in crate::cluster) fn check_clear(&self, id: NamespaceId, after: Revision) -> Result<(), ChangeError> {
+    pub(crate) fn check_clear(&self, id: NamespaceId, after: Revision) -> Result<(), ChangeError> {
         match self.find(id).filter(|one| one.cleared == after && one.closing.refuses_any()) {
             Some(Namespace { name, .. }) => refused(format!(
                 "namespace {name:?} has closed periods, whose counts are final; to delete them too, first reopen them \
@@ -130,7 +130,7 @@ fn check_not_reopened(NamespaceInfo { namespace, .. }: &NamespaceInfo, after: Re
 }
 
 /// Why a closing of the namespace with this name has failed.
-pub(crate) fn reopened_meanwhile(name: &str) -> String {
+pub fn reopened_meanwhile(name: &str) -> String {
     format!("namespace {name:?} was reopened or cleared meanwhile; check it, and close it again")
 }
 
@@ -152,10 +152,18 @@ fn pending_with(info: &NamespaceInfo, wanted: PendingClosing) -> Result<Option<P
 
 /// A closing after the change with this revision has opened all periods.
 pub(super) fn all_reopened(old: Closing, revision: Revision) -> Closing {
-    if old.refuses_any() { Closing { revision, opened: revision, ..Closing::default() } } else { old }
+    if old.refuses_any() { Closing::new(None, None, revision, revision) } else { old }
 }
 
-encode_structs! { PendingClosing { through is_forced } }
+impl Encode for PendingClosing {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.through, self.is_forced).put(out);
+    }
+
+    fn take(rest: &mut Reader<'_>) -> Result<PendingClosing, DecodeError> {
+        Encode::take(rest).map(|(through, is_forced)| PendingClosing::new(through, is_forced))
+    }
+}
 
 /// Leaves out what is pending.
 impl Encode for Closing {
@@ -165,7 +173,7 @@ impl Encode for Closing {
 
     fn take(rest: &mut Reader<'_>) -> Result<Closing, DecodeError> {
         let ((through, reopened), (revision, opened)) = Encode::take(rest)?;
-        Ok(Closing { through, reopened, revision, opened, pending: None })
+        Ok(Closing::new(through, reopened, revision, opened))
     }
 }
 
@@ -193,7 +201,7 @@ impl Encode for ClosablePeriods {
             kind @ (2 | 3) => {
                 let (periods, closing) = Encode::take(rest)?;
                 let pending = if kind == 3 { Some(Encode::take(rest)?) } else { None };
-                Ok(ClosablePeriods(Some(periods), Closing { pending, ..closing }))
+                Ok(ClosablePeriods(Some(periods), Closing::with_pending(closing, pending)))
             }
             _ => Err(DecodeError("unknown kind of periods")),
         }

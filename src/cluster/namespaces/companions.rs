@@ -1,14 +1,14 @@
 //! The companions of metered namespaces. They are created and dropped with their parent, and follow its settings.
 
 use super::Namespaces;
-use crate::cluster::codec::{DecodeError, Encode, Reader};
-use crate::cluster::state::ChangeError;
-use crate::mutant::mutant;
-use crate::types::cluster::ClusterChange;
-use crate::types::ids::NamespaceId;
-use crate::types::limits::NAMESPACE_NAME_BYTES_MAX;
-use crate::types::metering::Metering;
-use crate::types::namespace::Namespace;
+use crate::codec::{DecodeError, Encode, Reader};
+use crate::state::ChangeError;
+use dkc_mutant::mutant;
+use dkc_types::cluster::ClusterChange;
+use dkc_types::ids::NamespaceId;
+use dkc_types::limits::NAMESPACE_NAME_BYTES_MAX;
+use dkc_types::metering::Metering;
+use dkc_types::namespace::Namespace;
 
 impl Namespaces {
     /// The companions to create with a new namespace. Its number is already assigned.
@@ -34,7 +34,7 @@ impl Namespaces {
     }
 
     /// The numbers of the companions of a namespace; none unless it is metered.
-    pub(crate) fn companions_of(&self, id: NamespaceId) -> impl Iterator<Item = NamespaceId> + use<> {
+    pub fn companions_of(&self, id: NamespaceId) -> impl Iterator<Item = NamespaceId> + use<> {
         let is_metered = self.find(id).is_some_and(|namespace| namespace.metering == Metering::Usage);
         Metering::COMPANIONS.into_iter().filter(move |_| is_metered).map(move |companion| companion.id(id))
     }

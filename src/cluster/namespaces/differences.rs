@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 use std::iter;
 
 use super::Namespaces;
-use crate::cluster::codec::Encode;
-use crate::types::namespace::Namespace;
+use crate::codec::Encode;
+use dkc_types::namespace::Namespace;
 
 impl Namespaces {
     /// Each namespace that was created, changed or removed since `earlier`, by number: as it was, and as it is.
@@ -35,9 +35,9 @@ impl Namespaces {
 
 #[cfg(test)]
 mod tests {
-    use crate::cluster::namespaces::differences::*;
-    use crate::types::cluster::ClusterChange::{ClearNamespace, CreateNamespace, DropNamespace, SettleNamespaces};
-    use crate::types::ids::{NamespaceId, Revision};
+    use crate::namespaces::differences::*;
+    use dkc_types::cluster::ClusterChange::{ClearNamespace, CreateNamespace, DropNamespace, SettleNamespaces};
+    use dkc_types::ids::{NamespaceId, Revision};
 
     #[test]
     fn any_two_versions_differ_in_exactly_the_namespaces_that_are_not_equal() {

@@ -1,14 +1,14 @@
 //! Tests of changes of namespaces in the meta shard.
 
-use crate::cluster::namespaces::*;
-use crate::mutant::assert_caught;
-use crate::types::calendar::{CalendarUnit, UtcOffsets};
-use crate::types::closing::Closing;
-use crate::types::cluster::ClusterChange::{
+use crate::namespaces::*;
+use dkc_testkit::mutant::assert_caught;
+use dkc_types::calendar::{CalendarUnit, UtcOffsets};
+use dkc_types::closing::Closing;
+use dkc_types::cluster::ClusterChange::{
     ClearNamespace, CreateNamespace, DropNamespace, DropPlainNamespace, SetNamespace, SettleNamespaces,
 };
-use crate::types::limits::{CALENDAR_BYTES_MAX, CALENDARS_MAX, TIME_ZONE_CHANGES_MAX, TIME_ZONE_NAME_BYTES_MAX};
-use crate::wire::calls::calendars::CreateCalendar;
+use dkc_types::limits::{CALENDAR_BYTES_MAX, CALENDARS_MAX, TIME_ZONE_CHANGES_MAX, TIME_ZONE_NAME_BYTES_MAX};
+use dkc_wire::calls::calendars::CreateCalendar;
 
 const FIRST: NamespaceId = NamespaceId(1);
 
@@ -172,9 +172,11 @@ fn a_calendar_counts_its_periods_and_not_its_slots() {
     assert_eq!(apply(&mut all, &CreateNamespace(named("b"))), Ok(true));
     assert!(apply(&mut all, &set_kept(NAMESPACE_PERIODS_MAX as u32 - 1, 2)).is_err());
     assert!(all.create_calendar(&months).is_err(), "the retention has changed");
-    let ensure = CreateCalendar { accepts_changes: true, ..months };
+    let mut ensure = months;
+    ensure.accepts_changes = true;
     assert_eq!(all.create_calendar(&ensure), Ok(false));
-    assert!(all.create_calendar(&CreateCalendar { unit: CalendarUnit::Day, ..ensure }).is_err());
+    ensure.unit = CalendarUnit::Day;
+    assert!(all.create_calendar(&ensure).is_err());
     assert_eq!(apply(&mut all, &DropNamespace(FIRST)), Ok(true));
     assert_eq!(apply(&mut all, &SettleNamespaces(Revision(9))), Ok(true));
     assert!(all.calendars().is_empty());

@@ -2,7 +2,7 @@
 
 use super::layout::Layout;
 use super::problems::Problem;
-use crate::mutant::mutant;
+use dkc_mutant::mutant;
 
 /// A replica moves only if two stores differ by more than this multiple of its size. With less they would only swap
 /// their roles.

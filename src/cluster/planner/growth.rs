@@ -6,9 +6,9 @@
 use super::layout::{Layout, NodeEntry};
 use super::problems::Problem;
 use super::{FORECAST_PLANS_MAX, Observed};
-use crate::cluster::FoundingMap;
-use crate::cluster::state::{AUTOMATIC_FACTOR, ClusterCommand, ClusterState};
-use crate::mutant::mutant;
+use crate::FoundingMap;
+use crate::state::{AUTOMATIC_FACTOR, ClusterCommand, ClusterState};
+use dkc_mutant::mutant;
 
 /// Whether the replication factor can rise.
 pub(super) enum Growth {

@@ -10,9 +10,9 @@
 use std::cmp::Reverse;
 
 use super::layout::{Health, Layout, ReplicaEntry};
-use crate::mutant::mutant;
-use crate::types::cluster::NodeState;
-use crate::types::ids::NodeNumber;
+use dkc_mutant::mutant;
+use dkc_types::cluster::NodeState;
+use dkc_types::ids::NodeNumber;
 
 impl Layout {
     /// Moves one replica of each shard off the host that has its majority.

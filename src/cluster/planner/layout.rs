@@ -10,12 +10,12 @@ use super::{
     RECEIVED_REPLICAS_MAX, REPLICA_BYTES_MIN, RETURN_MICROS_MAX, SHARD_BYTES_MAX, TARGET_UNREACHABLE_MICROS_MAX,
     meta_nodes, meta_replicas, slow_move_micros,
 };
-use crate::cluster::FoundingMap;
-use crate::cluster::state::ClusterState;
-use crate::mutant::mutant;
-use crate::types::cluster::{MemberLoad, NodeState, ShardLoad, address_of};
-use crate::types::ids::{NodeId, NodeNumber, Revision, ShardId};
-use crate::types::location::StoreLocation;
+use crate::FoundingMap;
+use crate::state::ClusterState;
+use dkc_mutant::mutant;
+use dkc_types::cluster::{MemberLoad, NodeState, ShardLoad, address_of};
+use dkc_types::ids::{NodeId, NodeNumber, Revision, ShardId};
+use dkc_types::location::StoreLocation;
 
 /// A node that was not removed.
 pub(super) struct NodeEntry {

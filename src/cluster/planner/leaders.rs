@@ -11,7 +11,7 @@ use std::cmp::{Ordering, Reverse};
 
 use super::PLACEMENTS_MAX;
 use super::layout::{Health, Layout, ReplicaEntry};
-use crate::mutant::mutant;
+use dkc_mutant::mutant;
 
 /// The weight of a counting shard's leader.
 const LEADER_WEIGHT: u64 = 2;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::types::ids::{NodeNumber, ShardId};
-use crate::types::warning::{Warning, WarningKind};
+use dkc_types::ids::{NodeNumber, ShardId};
+use dkc_types::warning::{Warning, WarningKind};
 
 /// Maximum number of problems of one kind that are listed.
 const PROBLEMS_PER_KIND_MAX: usize = 8;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use super::layout::{Blocked, Health, Layout, NodeEntry, ReplicaEntry, Stuck};
 use super::problems::{Obstacle, Problem};
-use crate::mutant::mutant;
-use crate::types::cluster::NodeState;
+use dkc_mutant::mutant;
+use dkc_types::cluster::NodeState;
 
 /// A replica, and the store that it could move to.
 #[derive(PartialEq, Eq)]

@@ -7,12 +7,12 @@
 use super::Observed;
 use super::layout::{Health, Layout, ReplicaEntry};
 use super::problems::Problem;
-use crate::cluster::FoundingMap;
-use crate::cluster::state::{ClusterCommand, ClusterState, NodeRecord};
-use crate::mutant::mutant;
-use crate::types::cluster::{NodeState, ShardLoad};
-use crate::types::ids::{EntryId, FormatLevel, ShardId};
-use crate::types::limits::SHARDS_MAX;
+use crate::FoundingMap;
+use crate::state::{ClusterCommand, ClusterState, NodeRecord};
+use dkc_mutant::mutant;
+use dkc_types::cluster::{NodeState, ShardLoad};
+use dkc_types::ids::{EntryId, FormatLevel, ShardId};
+use dkc_types::limits::SHARDS_MAX;
 
 /// Lowest number of shards for two stores. Doubling leaves 1.5 to 3 shards a store, which is enough to balance them.
 const SHARDS_PER_TWO_STORES_MIN: usize = 3;

@@ -5,8 +5,8 @@
 
 use super::layout::{Health, Layout, NodeEntry, ReplicaEntry};
 use super::{Observed, SUCCESSOR_MICROS_MAX};
-use crate::mutant::mutant;
-use crate::types::cluster::NodeState;
+use dkc_mutant::mutant;
+use dkc_types::cluster::NodeState;
 
 impl Layout {
     /// Notes the successor of each leaving node, and whether it is still awaited.

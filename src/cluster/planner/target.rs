@@ -2,9 +2,9 @@
 
 use super::layout::{Layout, NodeEntry};
 use super::problems::Obstacle;
-use crate::mutant::mutant;
-use crate::types::cluster::NodeState;
-use crate::types::ids::NodeNumber;
+use dkc_mutant::mutant;
+use dkc_types::cluster::NodeState;
+use dkc_types::ids::NodeNumber;
 
 /// One of the stores that could get a replica. The smallest is the best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

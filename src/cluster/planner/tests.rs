@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::cluster::next_membership_change;
-use crate::cluster::state::ClusterCommand;
-use crate::mutant::assert_caught;
-use crate::raft::configuration::{Change, Configuration};
-use crate::types::cluster::{ClusterChange, ClusterSettings, MemberLoad, NodeDescription, Placement};
-use crate::types::ids::{EntryId, FormatLevel, Revision};
-use crate::types::prng::Prng;
-use crate::types::warning::WarningKind;
+use crate::next_membership_change;
+use crate::state::ClusterCommand;
+use dkc_raft::configuration::{Change, Configuration};
+use dkc_testkit::mutant::assert_caught;
+use dkc_types::cluster::{ClusterChange, ClusterSettings, MemberLoad, NodeDescription, Placement};
+use dkc_types::ids::{EntryId, FormatLevel, Revision};
+use dkc_types::prng::Prng;
+use dkc_types::warning::WarningKind;
 
 /// Time between two plans.
 const STEP_MICROS: u64 = 20_000_000;

@@ -1,13 +1,13 @@
 //! How the cluster state and its changes are encoded in checkpoints and in the log.
 
 use super::{ClusterCommand, ClusterState, NodeRecord};
-use crate::cluster::codec::{DecodeError, Encode, Reader, encode_structs};
-use crate::cluster::namespaces::Namespaces;
-use crate::cluster::users::Users;
-use crate::types::cluster::Placement;
-use crate::types::ids::{FormatLevel, ShardId};
-use crate::wire::calls::Payload;
-use crate::wire::calls::extension::ClusterExtension;
+use crate::codec::{DecodeError, Encode, Reader, encode_structs};
+use crate::namespaces::Namespaces;
+use crate::users::Users;
+use dkc_types::cluster::Placement;
+use dkc_types::ids::{FormatLevel, ShardId};
+use dkc_wire::calls::Payload;
+use dkc_wire::calls::extension::ClusterExtension;
 use std::sync::Arc;
 
 encode_structs! {

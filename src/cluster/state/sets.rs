@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use super::{ChangeError, ClusterState};
-use crate::mutant::mutant;
-use crate::types::closing::ClosingChange;
-use crate::types::cluster::ClusterChange;
-use crate::types::ids::FormatLevel;
-use crate::types::namespace::Namespace;
+use dkc_mutant::mutant;
+use dkc_types::closing::ClosingChange;
+use dkc_types::cluster::ClusterChange;
+use dkc_types::ids::FormatLevel;
+use dkc_types::namespace::Namespace;
 
 impl ClusterState {
     /// Applies a change that is about namespaces. Returns whether anything has changed.

@@ -4,10 +4,10 @@
 //! factor is *automatic*: the planner raises it once, when three nodes have room. An operator's choice ends that.
 
 use super::{ChangeError, ClusterState};
-use crate::mutant::mutant;
-use crate::types::cluster::ClusterSettings;
-use crate::types::ids::FormatLevel;
-use crate::types::limits::{DEAD_AFTER_MICROS_MAX, DEAD_AFTER_MICROS_MIN, GROUP_VOTERS_MAX};
+use dkc_mutant::mutant;
+use dkc_types::cluster::ClusterSettings;
+use dkc_types::ids::FormatLevel;
+use dkc_types::limits::{DEAD_AFTER_MICROS_MAX, DEAD_AFTER_MICROS_MIN, GROUP_VOTERS_MAX};
 
 /// What an automatic replication factor rises to.
 pub const AUTOMATIC_FACTOR: u8 = 3;

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use super::{ChangeError, ClusterState};
-use crate::cluster::FoundingMap;
-use crate::mutant::mutant;
-use crate::types::ids::{EntryId, FormatLevel, ShardId};
-use crate::types::limits::SHARDS_MAX;
-use crate::types::location::StoreLocation;
+use crate::FoundingMap;
+use dkc_mutant::mutant;
+use dkc_types::ids::{EntryId, FormatLevel, ShardId};
+use dkc_types::limits::SHARDS_MAX;
+use dkc_types::location::StoreLocation;
 
 impl ClusterState {
     /// The shards that were split, each with the id of its split entry. The set only grows.

@@ -1,9 +1,9 @@
 //! The cluster state refuses impossible changes, and applies the others as written.
 
-use crate::cluster::codec::Encode;
-use crate::cluster::state::*;
-use crate::types::cluster::SettingsChange;
-use crate::types::ids::{Index, Term};
+use crate::codec::Encode;
+use crate::state::*;
+use dkc_types::cluster::SettingsChange;
+use dkc_types::ids::{Index, Term};
 
 fn description(node: u64) -> NodeDescription {
     NodeDescription {
@@ -223,7 +223,7 @@ fn the_state_remembers_redis_sets_until_their_drop_is_settled() {
 
 #[test]
 fn a_second_use_of_an_invitation_is_noticed() {
-    crate::mutant::assert_caught("invitations-used-again", an_invitation_admits_one_node_however_often_it_asks);
+    dkc_testkit::mutant::assert_caught("invitations-used-again", an_invitation_admits_one_node_however_often_it_asks);
 }
 
 #[test]
@@ -270,7 +270,7 @@ fn children_inherit_the_placement_and_all_nodes_learn_the_split() {
 
 #[test]
 fn a_lost_placement_of_children_is_noticed() {
-    crate::mutant::assert_caught(
+    dkc_testkit::mutant::assert_caught(
         "children-lose-the-placement",
         children_inherit_the_placement_and_all_nodes_learn_the_split,
     );

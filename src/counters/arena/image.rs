@@ -5,17 +5,17 @@
 //! the gaps out, and does not depend on the writer's block size.
 
 use super::{Arena, EntryLayout, Head, LENGTH_FOLLOWS, LENGTH_MASK, MEMBER, fits_inline};
+use crate::EntryState;
 use crate::archive::{ArchivedPageImage, PageImage};
-use crate::counters::EntryState;
-use crate::counters::compression::{KEY_BUFFER, Symbols};
-use crate::counters::pool::Pool;
-use crate::mutant::mutant;
-use crate::types::limits::BLOCK_BYTES;
-use crate::types::operation::KeyState;
+use crate::compression::{KEY_BUFFER, Symbols};
+use crate::pool::Pool;
+use dkc_mutant::mutant;
+use dkc_types::limits::BLOCK_BYTES;
+use dkc_types::operation::KeyState;
 
 /// The bytes of a checked table entry in an image.
 #[derive(Clone, Copy)]
-pub(in crate::counters) struct ImageEntry<'a> {
+pub(crate) struct ImageEntry<'a> {
     /// From the entry's header to the end of its block.
     rest: &'a [u8],
     bytes: usize,
@@ -24,7 +24,7 @@ pub(in crate::counters) struct ImageEntry<'a> {
 impl Arena {
     /// Copies the symbols and the blocks into an image. Returns false for an arena without symbols, or with keys out of
     /// line.
-    pub(in crate::counters) fn save_image(&self, image: &mut PageImage) -> bool {
+    pub(crate) fn save_image(&self, image: &mut PageImage) -> bool {
         let Some(symbols) = &self.symbols else { return false };
         if self.long_keys.is_some() {
             return false;
@@ -43,7 +43,7 @@ impl Arena {
     /// Appends a table entry of an image with the same symbols, and clears its member flag. Its plain key has
     /// `key_bytes`. `None` if the arena is full.
     #[inline(always)]
-    pub(in crate::counters) fn push_image_entry(
+    pub(crate) fn push_image_entry(
         &mut self,
         pool: &Pool,
         ImageEntry { rest, bytes }: ImageEntry<'_>,
@@ -73,7 +73,7 @@ impl ArchivedPageImage {
     /// Like [`ArchivedPageImage::for_each`], with the bytes of each table entry. `symbols` are the image's own. It
     /// calls `each` at most `self.keys` times.
     #[inline(always)]
-    pub(in crate::counters) fn read_entries(
+    pub(crate) fn read_entries(
         &self,
         symbols: &Symbols,
         mut each: impl FnMut(&[u8], EntryState, ImageEntry<'_>) -> Result<(), &'static str>,

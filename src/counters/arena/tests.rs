@@ -1,7 +1,7 @@
 //! Tests of the byte layout.
 
-use crate::counters::arena::*;
-use crate::types::prng::Prng;
+use crate::arena::*;
+use dkc_types::prng::Prng;
 
 const COUNTS: [i64; 14] = [
     0,

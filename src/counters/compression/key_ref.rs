@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::fmt;
 
 use super::symbols::{KEY_BUFFER, KeyBuffer, ShortKeyBuffer, Symbols};
-use crate::mutant::mutant;
+use dkc_mutant::mutant;
 
 /// A borrowed key that may be encoded. Comparisons are those of the plain keys.
 #[derive(Clone, Copy)]
@@ -18,18 +18,18 @@ pub struct KeyRef<'a> {
 impl<'a> KeyRef<'a> {
     /// `stored` is the key compressed with `symbols`, or the plain key if `symbols` is `None`.
     #[inline(always)]
-    pub(in crate::counters) fn new(stored: &'a [u8], symbols: Option<&'a Symbols>) -> KeyRef<'a> {
+    pub(crate) fn new(stored: &'a [u8], symbols: Option<&'a Symbols>) -> KeyRef<'a> {
         KeyRef { stored, symbols }
     }
 
     /// The key's codes, if it is encoded with this very table.
     #[inline]
-    pub(in crate::counters) fn codes_of(self, symbols: &Symbols) -> Option<&'a [u8]> {
+    pub(crate) fn codes_of(self, symbols: &Symbols) -> Option<&'a [u8]> {
         self.symbols.is_some_and(|own| std::ptr::eq(own, symbols)).then_some(self.stored)
     }
 
     /// How many bytes are stored for the key.
-    pub(in crate::counters) fn stored_len(self) -> usize {
+    pub(crate) fn stored_len(self) -> usize {
         self.stored.len()
     }
 

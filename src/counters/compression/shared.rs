@@ -12,7 +12,7 @@ use super::{Sizes, Symbols, Training};
 
 /// The symbol tables of a store. Clones share them.
 #[derive(Clone, Default)]
-pub(in crate::counters) struct SymbolStore(Rc<StoreState>);
+pub(crate) struct SymbolStore(Rc<StoreState>);
 
 #[derive(Default)]
 struct StoreState {
@@ -43,7 +43,7 @@ impl SymbolStore {
     }
 
     /// Size of all symbol tables, and of those in training.
-    pub(in crate::counters) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.0.tables.get() * size_of::<Symbols>() + self.0.training_bytes.get()
     }
 }

@@ -15,8 +15,8 @@
 
 use std::cmp::Ordering;
 
-use crate::mutant::mutant;
-use crate::types::limits::KEY_BYTES_MAX;
+use dkc_mutant::mutant;
+use dkc_types::limits::KEY_BYTES_MAX;
 
 /// The code after which all bytes stand for themselves. Lower codes are symbols.
 const LITERALS: u8 = 254;
@@ -134,7 +134,7 @@ impl Symbols {
     };
 
     /// Replaces `bytes` by the symbols in the order of their codes: for each a length byte, and its bytes.
-    pub(in crate::counters) fn save(&self, bytes: &mut Vec<u8>) {
+    pub(crate) fn save(&self, bytes: &mut Vec<u8>) {
         bytes.clear();
         for (word, &length) in self.words.iter().zip(&self.lengths).take(self.count) {
             bytes.push(length);
@@ -144,7 +144,7 @@ impl Symbols {
     }
 
     /// The opposite of [`Symbols::save`].
-    pub(in crate::counters) fn load(mut bytes: &[u8]) -> Result<Symbols, &'static str> {
+    pub(crate) fn load(mut bytes: &[u8]) -> Result<Symbols, &'static str> {
         let mut symbols = Symbols::EMPTY;
         while let Some((&length, rest)) = bytes.split_first() {
             let length = usize::from(length);

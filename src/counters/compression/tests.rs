@@ -1,10 +1,10 @@
 //! Tests of the encoding of single keys. Those of whole tables are in `counters::tests::compression`.
 
-use crate::counters::compression::symbols::Symbol;
-use crate::counters::compression::*;
-use crate::mutant;
-use crate::types::limits::KEY_BYTES_MAX;
-use crate::types::prng::Prng;
+use crate::compression::symbols::Symbol;
+use crate::compression::*;
+use dkc_testkit::mutant;
+use dkc_types::limits::KEY_BYTES_MAX;
+use dkc_types::prng::Prng;
 
 /// A key of any length from a few bytes, among them zero and the two codes that are no symbols.
 fn key(prng: &mut Prng, alphabet: usize) -> Vec<u8> {

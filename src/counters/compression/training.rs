@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use hashbrown::HashTable;
 
 use super::symbols::{Symbol, Symbols, WORD_BYTES, Words};
-use crate::types::prng::mix;
+use dkc_types::prng::mix;
 
 /// The rounds of a training.
 pub(super) const ROUNDS: usize = 6;

@@ -28,10 +28,10 @@ use std::ops::{Range, RangeInclusive};
 
 use super::work::VISITED_KEYS_PER_WORK;
 use super::{CountersConfig, Pool};
-use crate::mutant::mutant;
-use crate::types::event::{EventDigest, EventRecord};
-use crate::types::held_back::Jump;
-use crate::types::ids::{HashRange, KeyHash, UnixSeconds};
+use dkc_mutant::mutant;
+use dkc_types::event::{EventDigest, EventRecord};
+use dkc_types::held_back::Jump;
+use dkc_types::ids::{HashRange, KeyHash, UnixSeconds};
 use page::{IdPage, LEAF_IDS_MAX, LeafSearch, Slot};
 use stored::{SortKey, is_due, release_time, sort_key};
 
@@ -259,7 +259,7 @@ impl IdMap {
     }
 
     /// A lower bound of the deadlines in the pages that [`IdMap::find_due`] skips.
-    pub(crate) fn earliest_skipped(&self, from: IdKey, time: UnixSeconds) -> Option<UnixSeconds> {
+    pub fn earliest_skipped(&self, from: IdKey, time: UnixSeconds) -> Option<UnixSeconds> {
         let (skipped, _) = self.skip_pages(from, time);
         skipped.iter().map(|page| UnixSeconds(page.earliest.into())).min()
     }

@@ -1,9 +1,9 @@
 //! A page of the id map: a sorted list of leaves. Each leaf is one block of the pool.
 
 use super::stored::{IdBytes, SortKey, deadline, sort_key};
-use crate::counters::pool::{Block, Pool};
-use crate::counters::prefetch::{CACHE_LINE_BYTES, prefetch};
-use crate::types::limits::BLOCK_BYTES;
+use crate::pool::{Block, Pool};
+use crate::prefetch::{CACHE_LINE_BYTES, prefetch};
+use dkc_types::limits::BLOCK_BYTES;
 
 /// The capacity of a leaf.
 pub(super) const LEAF_IDS_MAX: usize = BLOCK_BYTES / size_of::<IdBytes>();

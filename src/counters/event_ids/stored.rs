@@ -6,9 +6,9 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::types::event::{EventDigest, EventRecord};
-use crate::types::held_back::Jump;
-use crate::types::ids::{Index, KeyHash, UnixMillis, UnixSeconds};
+use dkc_types::event::{EventDigest, EventRecord};
+use dkc_types::held_back::Jump;
+use dkc_types::ids::{Index, KeyHash, UnixMillis, UnixSeconds};
 
 /// An encoded [`StoredId`].
 pub type IdBytes = [u8; 32];
@@ -55,7 +55,7 @@ impl IdKey {
         IdKey { hash: KeyHash(u64::from_be_bytes(field(bytes, 0))), digest: EventDigest(field(bytes, RECORD_AT)) }
     }
 
-    pub(in crate::counters) fn sort_key(self) -> SortKey {
+    pub(crate) fn sort_key(self) -> SortKey {
         (self.hash.0, u64::from_be_bytes(field(&self.digest.0, 0)), u32::from_be_bytes(field(&self.digest.0, 8)))
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::types::event::{EventDigest, EventRecord, EventVerdict};
-use crate::types::ids::{HashRange, Index};
-use crate::types::prng::{Prng, mix};
+use dkc_types::event::{EventDigest, EventRecord, EventVerdict};
+use dkc_types::ids::{HashRange, Index};
+use dkc_types::prng::{Prng, mix};
 
 fn config() -> CountersConfig {
     CountersConfig { pool: Pool::borrowed(), ..CountersConfig::new(HashRange::ALL, 0, 1) }

@@ -14,11 +14,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Counters;
 use super::event_ids::IdKey;
 use crate::archive::{HeldKeysPiece, HoldsPiece};
-use crate::mutant::mutant;
-use crate::types::event::EventDigest;
-use crate::types::ids::{HashRange, KeyHash, UnixSeconds};
-use crate::types::limits::KEY_BYTES_MAX;
-use crate::types::reservation::HoldHandle;
+use dkc_mutant::mutant;
+use dkc_types::event::EventDigest;
+use dkc_types::ids::{HashRange, KeyHash, UnixSeconds};
+use dkc_types::limits::KEY_BYTES_MAX;
+use dkc_types::reservation::HoldHandle;
 use tree::{Item, Tree};
 
 /// Identifies a key among the holds of its table. It differs between replicas.
@@ -94,7 +94,7 @@ struct Sum {
     held: i64,
     /// The length of the key. 0 if it was loaded from a checkpoint below [`FormatLevel::HELD_KEYS`].
     ///
-    /// [`FormatLevel::HELD_KEYS`]: crate::types::ids::FormatLevel::HELD_KEYS
+    /// [`FormatLevel::HELD_KEYS`]: dkc_types::ids::FormatLevel::HELD_KEYS
     key_bytes: u16,
 }
 
@@ -379,7 +379,7 @@ impl HoldMap {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::prng::mix;
+    use dkc_types::prng::mix;
 
     fn hold(hash: u64, second: u64, id: u64, amount: i64) -> StoredHold {
         let digest = EventDigest(std::array::from_fn(|at| mix(id).to_le_bytes()[at % 8]));

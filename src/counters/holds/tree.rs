@@ -373,7 +373,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::types::prng::Prng;
+    use dkc_types::prng::Prng;
 
     type Pair = (u64, u32);
     type Small = Tree<Pair, 6>;

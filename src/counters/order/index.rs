@@ -22,13 +22,13 @@ use std::ops::Range;
 use super::ledger::IndexLedger;
 use super::tree::Tree;
 use super::{Change, IndexOrder};
-use crate::counters::compression::KEY_BUFFER;
-use crate::counters::table::{Cursor, Table};
-use crate::counters::work::{TREE_WORK, VISITED_KEYS_PER_WORK};
-use crate::mutant::mutant;
-use crate::types::keys::PackedKeys;
-use crate::types::limits::KEY_BYTES_MAX;
-use crate::types::ranking::{RankWindow, TieOrder};
+use crate::compression::KEY_BUFFER;
+use crate::table::{Cursor, Table};
+use crate::work::{TREE_WORK, VISITED_KEYS_PER_WORK};
+use dkc_mutant::mutant;
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::KEY_BYTES_MAX;
+use dkc_types::ranking::{RankWindow, TieOrder};
 
 /// The room that a list of rows first has for each key.
 const USUAL_KEY_BYTES: usize = 32;

@@ -10,9 +10,9 @@
 
 use std::ops::{ControlFlow, Range};
 
-use crate::counters::pool::{Piece, Pool, UNIT_BYTES};
-use crate::types::keys::shared_bytes;
-use crate::types::limits::KEY_BYTES_MAX;
+use crate::pool::{Piece, Pool, UNIT_BYTES};
+use dkc_types::keys::shared_bytes;
+use dkc_types::limits::KEY_BYTES_MAX;
 
 /// The longest string: a count and a key.
 pub(super) const STRING_BYTES_MAX: usize = size_of::<i64>() + KEY_BYTES_MAX;

@@ -34,8 +34,8 @@ use std::rc::Weak;
 use super::Counters;
 use super::table::{Cursor, Table};
 use super::work::{TREE_WORK, VISITED_KEYS_PER_WORK};
-use crate::types::ids::Micros;
-use crate::types::limits::INDEX_IDLE_MICROS_MAX;
+use dkc_types::ids::Micros;
+use dkc_types::limits::INDEX_IDLE_MICROS_MAX;
 use index::OrderedIndex;
 use pass::Pass;
 

@@ -7,11 +7,11 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use super::{Change, IndexLedger};
-use crate::counters::compression::KEY_BUFFER;
-use crate::counters::table::{Cursor, Table};
-use crate::counters::work::VISITED_KEYS_PER_WORK;
-use crate::mutant::mutant;
-use crate::types::ranking::{PrefixRows, TieOrder};
+use crate::compression::KEY_BUFFER;
+use crate::table::{Cursor, Table};
+use crate::work::VISITED_KEYS_PER_WORK;
+use dkc_mutant::mutant;
+use dkc_types::ranking::{PrefixRows, TieOrder};
 
 /// Reads join a tally up to this many places. Each answer sums its gaps.
 const SHARED_PLACES_MAX: usize = 1_024;

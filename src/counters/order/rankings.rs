@@ -4,11 +4,11 @@
 use super::pass::{Found, Row, Tally, Window};
 use super::reads::{MISSES_MAX, ROWS_PER_WORK, SPARE_ROWS_FIRST};
 use super::{IndexContext, IndexOrder, OrderedRead, OrderedStep};
-use crate::counters::work::TREE_WORK;
-use crate::counters::{Counters, Top};
-use crate::mutant::mutant;
-use crate::types::limits::TOP_KEYS_MAX;
-use crate::types::ranking::{Anchor, Around, Positions, RankQuery, Ranking, TieOrder, Wanted};
+use crate::work::TREE_WORK;
+use crate::{Counters, Top};
+use dkc_mutant::mutant;
+use dkc_types::limits::TOP_KEYS_MAX;
+use dkc_types::ranking::{Anchor, Around, Positions, RankQuery, Ranking, TieOrder, Wanted};
 
 impl Counters {
     /// One step of a query.

@@ -12,10 +12,10 @@ use std::rc::{Rc, Weak};
 
 use super::pass::{Found, Matches, Pass, Row, Tally, Window};
 use super::{IndexContext, IndexLedger, IndexOrder};
-use crate::counters::{Counters, Top};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{PREFIX_KEYS_MAX, RANK_ROWS_MAX, TOP_KEYS_MAX};
-use crate::types::ranking::{Anchor, PrefixRows, RankQuery, RankWindow, TieOrder};
+use crate::{Counters, Top};
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{PREFIX_KEYS_MAX, RANK_ROWS_MAX, TOP_KEYS_MAX};
+use dkc_types::ranking::{Anchor, PrefixRows, RankQuery, RankWindow, TieOrder};
 
 /// Passes of one table at a time. Other reads wait, which bounds the cost of a change.
 const PASSES_MAX: usize = 4;
@@ -360,7 +360,7 @@ impl Counters {
     }
 
     /// Notes a read that has found this many keys with a prefix.
-    pub(in crate::counters) fn note_listing(&mut self, keys: u64, is_indexed: bool, context: IndexContext<'_>) {
+    pub(crate) fn note_listing(&mut self, keys: u64, is_indexed: bool, context: IndexContext<'_>) {
         match (self.is_selective(keys), is_indexed) {
             (true, true) => self.note_indexed_read(IndexOrder::ByKey, context),
             (true, false) => self.note_scan(IndexOrder::ByKey, 0, context),
@@ -370,7 +370,7 @@ impl Counters {
 
     /// The next keys with a prefix after a key, ascending, and whether they are the last. `None` if there is no index, or
     /// if a scan would be faster.
-    pub(in crate::counters) fn list(&mut self, prefix: &[u8], after: Option<&[u8]>) -> Option<(PackedKeys, bool)> {
+    pub(crate) fn list(&mut self, prefix: &[u8], after: Option<&[u8]>) -> Option<(PackedKeys, bool)> {
         let keys_max = LISTED_KEYS_MAX.min(self.table.page_keys_max()) as u64;
         let index = self.index(IndexOrder::ByKey).filter(|index| index.is_whole())?;
         let Range { start, end } = index.matches(prefix);

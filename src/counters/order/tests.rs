@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use super::reads::{PASS_ROWS_MAX, first_margin};
-use crate::counters::tests::compression_of;
-use crate::counters::*;
-use crate::mutant::assert_caught;
-use crate::types::held_back::{Jump, Jumps};
-use crate::types::ids::{HashRange, Micros};
-use crate::types::limits::{INDEX_IDLE_MICROS_MAX, PREFIX_KEYS_MAX, SCANS_BEFORE_INDEX};
-use crate::types::prng::Prng;
-use crate::types::ranking::{
+use crate::tests::compression_of;
+use crate::*;
+use dkc_testkit::mutant::assert_caught;
+use dkc_types::held_back::{Jump, Jumps};
+use dkc_types::ids::{HashRange, Micros};
+use dkc_types::limits::{INDEX_IDLE_MICROS_MAX, PREFIX_KEYS_MAX, SCANS_BEFORE_INDEX};
+use dkc_types::prng::Prng;
+use dkc_types::ranking::{
     Anchor, Around, Place, Positions, PrefixRows, RankQuery, RankWindow, TieOrder, Wanted, model,
 };
-use crate::types::update::Bounds;
+use dkc_types::update::Bounds;
 
 type Rows = BTreeMap<Vec<u8>, KeyState>;
 

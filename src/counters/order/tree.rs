@@ -7,7 +7,7 @@
 use std::ops::ControlFlow;
 
 use super::leaf::{Full, Leaf};
-use crate::counters::pool::{Pool, UNIT_BYTES};
+use crate::pool::{Pool, UNIT_BYTES};
 
 /// Children of a branch, at most.
 const FANOUT: usize = 32;
@@ -263,8 +263,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::counters::order::leaf::STRING_BYTES_MAX;
-    use crate::types::prng::Prng;
+    use crate::order::leaf::STRING_BYTES_MAX;
+    use dkc_types::prng::Prng;
 
     /// Strings over a small alphabet, so that many are prefixes of others. Some share or differ in hundreds of bytes.
     fn string(prng: &mut Prng, long_percent: u64) -> Vec<u8> {

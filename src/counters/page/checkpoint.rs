@@ -4,15 +4,15 @@
 use std::rc::Rc;
 
 use super::{Page, PagePlace, TableContext};
+use crate::EntryState;
 use crate::archive::{ArchivedPageImage, PageImage};
-use crate::counters::EntryState;
-use crate::counters::compression::Symbols;
-use crate::types::ids::Index;
-use crate::types::limits::{DEADLINE_MILLIS_MAX, KEY_BYTES_MAX};
+use crate::compression::Symbols;
+use dkc_types::ids::Index;
+use dkc_types::limits::{DEADLINE_MILLIS_MAX, KEY_BYTES_MAX};
 
 impl Page {
     /// Copies the page into an image. Returns false if it has to be saved with plain keys.
-    pub(in crate::counters) fn save_image(&self, image: &mut PageImage) -> bool {
+    pub(crate) fn save_image(&self, image: &mut PageImage) -> bool {
         image.position = self.prefix;
         image.depth = self.depth;
         image.keys = self.len() as u32;
@@ -26,7 +26,7 @@ impl Page {
     ///
     /// # Errors
     /// The counters cannot belong to such a page.
-    pub(in crate::counters) fn of_counters<'a>(
+    pub(crate) fn of_counters<'a>(
         shared: &TableContext,
         place: PagePlace,
         changed: Index,
@@ -45,7 +45,7 @@ impl Page {
     ///
     /// # Errors
     /// The image is malformed, or its counters cannot belong to such a page.
-    pub(in crate::counters) fn of_image(
+    pub(crate) fn of_image(
         shared: &TableContext,
         place: PagePlace,
         image: &ArchivedPageImage,

@@ -1,7 +1,7 @@
 //! The pool as an allocator: no overlaps, reuse across sizes, and defragmentation.
 
-use crate::counters::pool::*;
-use crate::types::prng::Prng;
+use crate::pool::*;
+use dkc_types::prng::Prng;
 
 #[test]
 fn freed_blocks_serve_pieces_and_freed_pieces_serve_blocks() {

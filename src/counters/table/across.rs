@@ -1,8 +1,8 @@
 //! Looks one key up in many tables, as a series does. The lookups overlap like those of a batch.
 
 use super::{Lookups, Table};
-use crate::counters::Counters;
-use crate::types::ids::KeyHash;
+use crate::Counters;
+use dkc_types::ids::KeyHash;
 
 impl Counters {
     /// The count of a key in each of the tables. Faster than calling [`Counters::count`] for each.

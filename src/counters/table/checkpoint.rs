@@ -1,14 +1,14 @@
 //! Restores a table from the pages of a checkpoint, and describes which part of the table each page covers.
 
 use super::{Cursor, Directory, SUBTABLE, Subtable, Table, top_bits};
+use crate::EntryState;
 use crate::archive::ArchivedPageImage;
-use crate::counters::EntryState;
-use crate::counters::compression::Compression;
-use crate::counters::hashing::Hashing;
-use crate::counters::page::{Page, PagePlace, end};
-use crate::counters::pool::Pool;
-use crate::types::ids::{HashRange, Index, KeyHash};
-use crate::types::limits::DIRECTORY_DEPTH_SLACK;
+use crate::compression::Compression;
+use crate::hashing::Hashing;
+use crate::page::{Page, PagePlace, end};
+use crate::pool::Pool;
+use dkc_types::ids::{HashRange, Index, KeyHash};
+use dkc_types::limits::DIRECTORY_DEPTH_SLACK;
 
 /// By how many bits a table directory restored from a checkpoint may be deeper than that of a live table with as many
 /// pages. The table may have grown while its pages were saved.
@@ -36,7 +36,7 @@ impl Extent {
     }
 
     /// The position after the page, or after its whole subtable; `None` after the last.
-    pub(in crate::counters) fn next_position(self) -> Option<u64> {
+    pub(crate) fn next_position(self) -> Option<u64> {
         end(self.position, self.depth)
     }
 
@@ -71,7 +71,7 @@ pub struct DirectorySizeCheck {
 }
 
 impl DirectorySizeCheck {
-    pub(in crate::counters) fn after_splits(splits: u32) -> DirectorySizeCheck {
+    pub(crate) fn after_splits(splits: u32) -> DirectorySizeCheck {
         DirectorySizeCheck { splits, ..DirectorySizeCheck::default() }
     }
 
@@ -109,7 +109,7 @@ fn slots(depth: u32) -> u64 {
 
 impl Table {
     /// The part of the page order that a page covers.
-    pub(in crate::counters) fn extent(&self, page: &Page) -> Extent {
+    pub(crate) fn extent(&self, page: &Page) -> Extent {
         let (prefix, depth) = (page.prefix(), page.depth());
         match page.subtable().map(|subtable| &self.subtables[subtable as usize]) {
             None => Extent { position: prefix, depth, second: None },
@@ -120,7 +120,7 @@ impl Table {
     }
 
     /// The position of a key in the page order.
-    pub(in crate::counters) fn cursor_of(&self, hash: KeyHash, key: &[u8]) -> Cursor {
+    pub(crate) fn cursor_of(&self, hash: KeyHash, key: &[u8]) -> Cursor {
         let position = self.hashing().position(hash);
         match self.directory.slot(position) {
             slot if slot & SUBTABLE == 0 => Cursor { position, second: 0 },
@@ -132,12 +132,12 @@ impl Table {
     }
 
     /// The position of a key in the page order while its page belongs to no subtable.
-    pub(in crate::counters) fn cursor_in_page(&self, hash: KeyHash) -> Cursor {
+    pub(crate) fn cursor_in_page(&self, hash: KeyHash) -> Cursor {
         Cursor { position: self.hashing().position(hash), second: 0 }
     }
 
     /// Number of pages.
-    pub(in crate::counters) fn page_count(&self) -> usize {
+    pub(crate) fn page_count(&self) -> usize {
         self.pages.len()
     }
 }
@@ -151,7 +151,7 @@ struct SlotValue {
 }
 
 /// Builds a table from pages. They must come in page order, without a gap.
-pub(in crate::counters) struct TableRestore {
+pub(crate) struct TableRestore {
     /// The pages so far. The directories are built at the end, once their size has been checked.
     table: Table,
     /// Where the next page must begin; `None` after the last one.
@@ -164,12 +164,7 @@ pub(in crate::counters) struct TableRestore {
 }
 
 impl TableRestore {
-    pub(in crate::counters) fn new(
-        hashing: Hashing,
-        pool: Pool,
-        keys_max: usize,
-        compression: Option<Compression>,
-    ) -> TableRestore {
+    pub(crate) fn new(hashing: Hashing, pool: Pool, keys_max: usize, compression: Option<Compression>) -> TableRestore {
         let proportion = DirectorySizeCheck::after_splits(hashing.splits());
         let mut table = Table::new(hashing, pool, keys_max, compression);
         table.pages.clear();
@@ -186,7 +181,7 @@ impl TableRestore {
     ///
     /// # Errors
     /// It is not the next page, or its counters cannot belong to it.
-    pub(in crate::counters) fn push<'a>(
+    pub(crate) fn push<'a>(
         &mut self,
         extent: Extent,
         changed: Index,
@@ -210,7 +205,7 @@ impl TableRestore {
     }
 
     /// Like [`TableRestore::push`], for an image. Calls `each` with every plain key and its state.
-    pub(in crate::counters) fn push_image(
+    pub(crate) fn push_image(
         &mut self,
         image: &ArchivedPageImage,
         mut each: impl FnMut(&[u8], EntryState),
@@ -251,7 +246,7 @@ impl TableRestore {
     }
 
     /// The largest page that can come next and ends before the page `until`, or before the end of the table.
-    pub(in crate::counters) fn missing_before(&self, until: Option<Extent>) -> Option<Extent> {
+    pub(crate) fn missing_before(&self, until: Option<Extent>) -> Option<Extent> {
         let Cursor { position, second } = self.next?;
         let same_subtable = until.filter(|until| until.position == position);
         let subtable_depth = match second {
@@ -267,11 +262,7 @@ impl TableRestore {
     }
 
     /// The hashes of a range that can be in a page.
-    pub(in crate::counters) fn hashes_of(
-        &self,
-        extent: Extent,
-        HashRange { first, last }: HashRange,
-    ) -> Option<HashRange> {
+    pub(crate) fn hashes_of(&self, extent: Extent, HashRange { first, last }: HashRange) -> Option<HashRange> {
         // Positions keep the order of hashes.
         let first_from = |position: u64| {
             let (mut low, mut high) = (u128::from(first.0), u128::from(last.0) + 1);
@@ -352,7 +343,7 @@ impl TableRestore {
     ///
     /// # Errors
     /// Some pages are missing, or a directory would be too large for the number of pages.
-    pub(in crate::counters) fn finish(self) -> Result<Table, &'static str> {
+    pub(crate) fn finish(self) -> Result<Table, &'static str> {
         if self.next.is_some() {
             return Err("the last pages are missing");
         }

@@ -1,6 +1,6 @@
 //! Moves the pages of a table towards the front of their pool.
 
-use crate::counters::Counters;
+use crate::Counters;
 
 impl Counters {
     /// Moves the memory of a page to earlier free places in the pool, and returns its size. Only addresses change.

@@ -5,13 +5,13 @@ use std::{iter, mem};
 
 use super::checkpoint::{Extent, TableRestore};
 use super::{Cursor, Table};
-use crate::counters::CountersConfig;
-use crate::counters::page::Page;
+use crate::CountersConfig;
+use crate::page::Page;
 
 impl Table {
     /// The tables of the lower and the upper child. If the cut is in a subtable, both get all its pages, each with
     /// their own keys.
-    pub(in crate::counters) fn divide(mut self, children: &[CountersConfig; 2]) -> [Table; 2] {
+    pub(crate) fn divide(mut self, children: &[CountersConfig; 2]) -> [Table; 2] {
         let upper_first = children[1].hashes.first;
         let cut = self.extent(self.page_at(Cursor::at(self.hashing().position(upper_first))));
         let compression = self.shared.compressor.thresholds();

@@ -1,6 +1,6 @@
 //! Frees large tables page by page. Returning millions of blocks to the pool at once would stall the store.
 
-use crate::counters::Counters;
+use crate::Counters;
 
 /// Memory that one slice frees, give or take a page.
 const SLICE_BYTES: usize = 256 << 10;

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 
 use super::{MemberHashes, Table};
-use crate::counters::Counter;
-use crate::counters::arena::TableEntry;
-use crate::counters::work::TREE_WORK;
-use crate::types::ids::{HashRange, KeyHash};
+use crate::Counter;
+use crate::arena::TableEntry;
+use crate::work::TREE_WORK;
+use dkc_types::ids::{HashRange, KeyHash};
 
 /// The memory for each key: its two hashes, in a tree whose nodes are about two thirds full.
 const KEY_BYTES: usize = 28;
@@ -75,12 +75,12 @@ impl Table {
     }
 
     /// The hash of each key in a subtable, ascending within a range.
-    pub(in crate::counters) fn hashes_in_subtables(&self, hashes: HashRange) -> impl Iterator<Item = KeyHash> {
+    pub(crate) fn hashes_in_subtables(&self, hashes: HashRange) -> impl Iterator<Item = KeyHash> {
         self.hash_order.within(hashes).map(|key| key.hash)
     }
 
     /// The counters in subtables that have these hashes. A key that was damaged in memory is not found.
-    pub(in crate::counters) fn counters_in_subtables(&self, hashes: HashRange) -> impl Iterator<Item = Counter<'_>> {
+    pub(crate) fn counters_in_subtables(&self, hashes: HashRange) -> impl Iterator<Item = Counter<'_>> {
         let mut rest = self.hash_order.within(hashes).fuse();
         let next_keys =
             move || Some(Vec::from_iter(rest.by_ref().take(LOOKED_UP_KEYS_MAX))).filter(|keys| !keys.is_empty());

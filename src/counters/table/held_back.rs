@@ -1,4 +1,4 @@
-//! Keys that have expired, but are held back after a jump of the clock ([`crate::types::held_back`]).
+//! Keys that have expired, but are held back after a jump of the clock ([`dkc_types::held_back`]).
 //!
 //! A key is *hidden* if its deadline is not after [`Jumps::until`]. It stays in its page, in checkpoints and in replica
 //! checks, but top-k reads, totals and scans omit it. The bounds of deadlines count it at its release time, so searches
@@ -12,19 +12,19 @@
 //! background, and sweeps and top-k reads continue it.
 
 use super::{Cursor, EntryRef, Table};
-use crate::counters::arena::TableEntry;
-use crate::counters::work::VISITED_KEYS_PER_WORK;
-use crate::counters::{Counters, PageCursor};
-use crate::mutant::mutant;
-use crate::types::held_back::Jumps;
-use crate::types::ids::{KeyHash, UnixMillis};
-use crate::types::keys::PackedKeys;
-use crate::types::totals::Totals;
+use crate::arena::TableEntry;
+use crate::work::VISITED_KEYS_PER_WORK;
+use crate::{Counters, PageCursor};
+use dkc_mutant::mutant;
+use dkc_types::held_back::Jumps;
+use dkc_types::ids::{KeyHash, UnixMillis};
+use dkc_types::keys::PackedKeys;
+use dkc_types::totals::Totals;
 
 /// The clock jumps that a table knows, and its hidden keys.
-pub(in crate::counters) struct HeldBack {
+pub(crate) struct HeldBack {
     /// Empty during the survey that follows their end.
-    pub(in crate::counters) jumps: Jumps,
+    pub(crate) jumps: Jumps,
     /// The next page of the survey. `None` after the last.
     survey: Option<Cursor>,
     /// The hidden keys in the pages before that.
@@ -32,7 +32,7 @@ pub(in crate::counters) struct HeldBack {
 }
 
 impl HeldBack {
-    pub(in crate::counters) fn new(jumps: Jumps) -> Box<HeldBack> {
+    pub(crate) fn new(jumps: Jumps) -> Box<HeldBack> {
         Box::new(HeldBack { jumps, survey: Some(Cursor::START), hidden: Totals::default() })
     }
 }
@@ -40,30 +40,30 @@ impl HeldBack {
 impl Table {
     /// Keys with a deadline up to this time are hidden.
     #[inline]
-    pub(in crate::counters) fn hidden_until(&self) -> Option<UnixMillis> {
+    pub(crate) fn hidden_until(&self) -> Option<UnixMillis> {
         self.held_back.as_ref().filter(|held_back| !held_back.jumps.is_empty()).map(|held_back| held_back.jumps.until())
     }
 
     #[inline]
-    pub(in crate::counters) fn is_hidden(&self, deadline: Option<UnixMillis>) -> bool {
+    pub(crate) fn is_hidden(&self, deadline: Option<UnixMillis>) -> bool {
         deadline.zip(self.hidden_until()).is_some_and(|(deadline, until)| deadline <= until)
     }
 
     #[inline]
-    pub(in crate::counters) fn needs_survey(&self) -> bool {
+    pub(crate) fn needs_survey(&self) -> bool {
         self.held_back.as_ref().is_some_and(|held_back| held_back.survey.is_some())
     }
 
     /// The entries of the page at a cursor, without the hidden keys.
     #[inline]
-    pub(in crate::counters) fn visible_at(&self, cursor: Cursor) -> impl Iterator<Item = TableEntry<'_>> {
+    pub(crate) fn visible_at(&self, cursor: Cursor) -> impl Iterator<Item = TableEntry<'_>> {
         let (page, until) = (self.page_at(cursor), self.hidden_until());
         let is_visible = move |entry: &TableEntry<'_>| entry.deadline.is_none() || entry.deadline > until;
         page.offsets().map(move |offset| page.entry(offset)).filter(is_visible)
     }
 
     /// The totals without the hidden keys. They are exact once the survey has ended.
-    pub(in crate::counters) fn visible_totals(&self) -> Totals {
+    pub(crate) fn visible_totals(&self) -> Totals {
         let (all, hidden) =
             (self.totals(), self.held_back.as_ref().map(|held_back| held_back.hidden).unwrap_or_default());
         Totals { keys: all.keys - hidden.keys, sum: all.sum - hidden.sum }
@@ -71,7 +71,7 @@ impl Table {
 
     /// A key is about to be deleted, in a table with jumps.
     #[cold]
-    pub(in crate::counters) fn note_deleted_if_hidden(&mut self, entry_ref: EntryRef, hash: KeyHash, key: &[u8]) {
+    pub(crate) fn note_deleted_if_hidden(&mut self, entry_ref: EntryRef, hash: KeyHash, key: &[u8]) {
         let state = self.entry(entry_ref).state();
         let (is_hidden, at) = (self.is_hidden(state.deadline), self.cursor_of(hash, key));
         if let Some(held_back) =
@@ -130,7 +130,7 @@ impl Counters {
     }
 
     /// Visits the next page of the survey, and returns its number of keys. `None` if there is no survey.
-    pub(in crate::counters) fn continue_survey(&mut self) -> Option<usize> {
+    pub(crate) fn continue_survey(&mut self) -> Option<usize> {
         let cursor = self.table.held_back.as_ref()?.survey?;
         let visited = self.table.page_at(cursor).len();
         // A key that was hidden may have lost its deadline since.

@@ -1,9 +1,9 @@
 //! Tests of the table: page splits, subtables, repacking and batched lookups.
 
-use crate::counters::HashSecret;
-use crate::counters::table::*;
-use crate::types::ids::HashRange;
-use crate::types::prng::Prng;
+use crate::HashSecret;
+use crate::table::*;
+use dkc_types::ids::HashRange;
+use dkc_types::prng::Prng;
 
 /// A routing hash for tests: the first eight bytes of the key.
 fn first_bytes(_: u64, key: &[u8]) -> KeyHash {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Table;
-use crate::counters::page::Page;
+use crate::page::Page;
 
 /// Upkeep of one page. Splits come first, because they also give their pages the newest symbols.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,12 +31,12 @@ impl Upkeep {
 impl Table {
     /// Whether [`Table::run_upkeep_step`] has work.
     #[inline]
-    pub(in crate::counters) fn needs_upkeep(&self) -> bool {
+    pub(crate) fn needs_upkeep(&self) -> bool {
         self.upkeep.needs_review || !self.upkeep.tasks.is_empty()
     }
 
     /// Does a step of a review, or rewrites one page. This makes every earlier [`super::EntryRef`] invalid.
-    pub(in crate::counters) fn run_upkeep_step(&mut self) {
+    pub(crate) fn run_upkeep_step(&mut self) {
         // Another table of the namespace may have done the review meanwhile.
         if std::mem::take(&mut self.upkeep.needs_review) && self.count_new_keys(0, 0) {
             self.review();

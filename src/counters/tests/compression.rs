@@ -1,11 +1,11 @@
 //! Tables with compressed keys: their memory, and that nothing else differs from tables with plain keys.
 
 use super::images::restarted;
-use crate::counters::checkpoint::CountersRestore;
-use crate::counters::*;
-use crate::mutant;
-use crate::types::ids::HashRange;
-use crate::types::prng::Prng;
+use crate::checkpoint::CountersRestore;
+use crate::*;
+use dkc_testkit::mutant;
+use dkc_types::ids::HashRange;
+use dkc_types::prng::Prng;
 
 /// Generates a key from its number and the total number of keys.
 pub(super) type Keys = fn(u64, u64) -> Vec<u8>;
@@ -136,7 +136,7 @@ fn a_large_table_trains_in_short_steps_when_its_keys_change() {
     for number in 0..60_000 {
         update(&mut counters, Update::Add, &ARTICLES(number, 60_000), 1);
         let work = counters.take_work();
-        assert!(work <= 3 * crate::types::limits::TURN_WORK_MAX / 2, "one key takes {work} units of work");
+        assert!(work <= 3 * dkc_types::limits::TURN_WORK_MAX / 2, "one key takes {work} units of work");
         was_sample_counted |= !config.pool.symbol_bytes().is_multiple_of(size_of::<Symbols>());
     }
 

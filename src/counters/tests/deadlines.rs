@@ -1,14 +1,14 @@
 //! Keys with deadlines, compared with the reference implementation.
 
 use crate::archive::{self, DeadlinePagePiece, EnvelopeContent};
-use crate::counters::checkpoint::{AppliedUpTo, CountersRestore, Extent};
-use crate::counters::simple::SimpleStates;
-use crate::counters::*;
-use crate::mutant;
-use crate::types::held_back::Jumps;
-use crate::types::ids::HashRange;
-use crate::types::limits::DEADLINE_MILLIS_MAX;
-use crate::types::prng::Prng;
+use crate::checkpoint::{AppliedUpTo, CountersRestore, Extent};
+use crate::simple::SimpleStates;
+use crate::*;
+use dkc_testkit::mutant;
+use dkc_types::held_back::Jumps;
+use dkc_types::ids::HashRange;
+use dkc_types::limits::DEADLINE_MILLIS_MAX;
+use dkc_types::prng::Prng;
 
 /// A routing hash with few different values, so that keys collide and pages become subtables.
 fn colliding_hash(_: u64, key: &[u8]) -> KeyHash {

@@ -1,9 +1,9 @@
 //! Compares the counters with the reference implementation: same batches, same outcomes, same counts, same top-k.
 
-use crate::counters::simple::SimpleCounters;
-use crate::counters::*;
-use crate::types::ids::HashRange;
-use crate::types::prng::Prng;
+use crate::simple::SimpleCounters;
+use crate::*;
+use dkc_types::ids::HashRange;
+use dkc_types::prng::Prng;
 
 struct Pair {
     counters: Counters,

@@ -1,10 +1,10 @@
 //! The children of a shard, compared with the reference implementation.
 
 use super::deadlines::{Change, Pair, change, key, saved};
-use crate::counters::*;
-use crate::mutant;
-use crate::types::ids::HashRange;
-use crate::types::prng::Prng;
+use crate::*;
+use dkc_testkit::mutant;
+use dkc_types::ids::HashRange;
+use dkc_types::prng::Prng;
 
 fn middle(hashes: HashRange) -> KeyHash {
     KeyHash(hashes.first.0.midpoint(hashes.last.0) + 1)

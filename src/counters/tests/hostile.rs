@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::counters::checkpoint::CountersRestore;
-use crate::counters::compaction::Compaction;
-use crate::counters::*;
-use crate::types::ids::HashRange;
-use crate::types::prng::Prng;
+use crate::checkpoint::CountersRestore;
+use crate::compaction::Compaction;
+use crate::*;
+use dkc_types::ids::HashRange;
+use dkc_types::prng::Prng;
 
 /// 32-byte keys. All keys of a group have the same XXH3-64 hash, because their first word makes a factor of the first
 /// product zero.
@@ -88,14 +88,17 @@ impl Compared {
 /// T4: members whose routing hashes collide are not confused.
 #[test]
 fn members_that_share_a_hash_are_told_apart() {
-    crate::mutant::assert_caught("members-told-apart-by-one-hash", every_answer_is_what_a_sort_of_everything_gives);
+    dkc_testkit::mutant::assert_caught(
+        "members-told-apart-by-one-hash",
+        every_answer_is_what_a_sort_of_everything_gives,
+    );
 }
 
 #[test]
 fn every_answer_is_what_a_sort_of_everything_gives() {
     let mut answered = [0, 0];
     let mut compacting = [0u64, 0];
-    for seed in 0..150 {
+    for seed in 0..dkc_testkit::size(12, 150) {
         let mut prng = Prng::new(seed);
         let setup = CountersConfig {
             page_keys_max: 1 + prng.below(24) as usize,

@@ -2,10 +2,10 @@
 
 use super::compression::{NUMBERS, USERS, config, filled, layout, update};
 use crate::archive::{self, DeadlinePagePiece, EnvelopeContent, PageImage};
-use crate::counters::checkpoint::CountersRestore;
-use crate::counters::*;
-use crate::mutant;
-use crate::types::throttle::Rate;
+use crate::checkpoint::CountersRestore;
+use crate::*;
+use dkc_testkit::mutant;
+use dkc_types::throttle::Rate;
 
 fn compressed() -> CountersConfig {
     config(Some(Compression::DEFAULT))
@@ -141,7 +141,7 @@ fn buckets_are_saved() {
 #[test]
 fn buckets_keep_their_rates_when_they_move_and_in_a_checkpoint() {
     buckets_are_saved();
-    crate::mutant::assert_caught("rates-not-saved", buckets_are_saved);
+    dkc_testkit::mutant::assert_caught("rates-not-saved", buckets_are_saved);
 }
 
 fn image_with(keys: u32, blocks: &[u8]) -> PageImage {

@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
-use crate::counters::*;
-use crate::types::ids::HashRange;
-use crate::types::limits::{BLOCK_BYTES, PAGE_BLOCKS_MAX};
-use crate::types::prng::Prng;
+use crate::*;
+use dkc_types::ids::HashRange;
+use dkc_types::limits::{BLOCK_BYTES, PAGE_BLOCKS_MAX};
+use dkc_types::prng::Prng;
 
 type Key = Vec<u8>;
 
@@ -241,7 +241,7 @@ impl std::fmt::Debug for Subject {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 3_000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: dkc_testkit::size(200, 3_000), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn histories_agree_with_the_model(mut subject in subjects(), steps in prop::collection::vec(steps(), 1..80)) {

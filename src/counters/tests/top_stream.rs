@@ -1,9 +1,9 @@
 //! Streams of increments that are hard for the candidate set. Each top-k read is compared with a full sort.
 
-use crate::counters::simple::SimpleCounters;
-use crate::counters::*;
-use crate::types::ids::HashRange;
-use crate::types::prng::Prng;
+use crate::simple::SimpleCounters;
+use crate::*;
+use dkc_types::ids::HashRange;
+use dkc_types::prng::Prng;
 
 type Key = [u8; 8];
 
@@ -211,7 +211,7 @@ fn the_top_key_stays_correct_after_the_cached_head_overflows() {
 
 #[test]
 fn mutants_are_caught() {
-    let caught: fn(&str, fn()) = crate::mutant::assert_caught;
+    let caught: fn(&str, fn()) = dkc_testkit::mutant::assert_caught;
     caught("birth-below-zero-not-tested", keys_born_negative);
     caught("answers-kept-too-long", zipf_and_uniform);
     caught("flags-cleared-first", reads_in_the_middle_of_a_sliced_compaction);

@@ -3,15 +3,15 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::counters::simple::updated;
-use crate::counters::work::{COPIED_KEYS_PER_WORK, UPDATE_WORK};
-use crate::counters::{Counters, CountersConfig, HashSecret, Increment, ScanProgress};
-use crate::mutant;
-use crate::types::ids::{HashRange, KeyHash};
-use crate::types::keys::PackedKeys;
-use crate::types::prng::Prng;
-use crate::types::totals::Totals;
-use crate::types::update::{Bounds, Update};
+use crate::simple::updated;
+use crate::work::{COPIED_KEYS_PER_WORK, UPDATE_WORK};
+use crate::{Counters, CountersConfig, HashSecret, Increment, ScanProgress};
+use dkc_testkit::mutant;
+use dkc_types::ids::{HashRange, KeyHash};
+use dkc_types::keys::PackedKeys;
+use dkc_types::prng::Prng;
+use dkc_types::totals::Totals;
+use dkc_types::update::{Bounds, Update};
 
 /// A routing hash with few different values, so that keys collide and pages become subtables.
 fn colliding_hash(_: u64, key: &[u8]) -> KeyHash {

@@ -1,10 +1,10 @@
 //! How many keys top-k reads and the search for due keys visit.
 
-use crate::counters::checkpoint::CountersRestore;
-use crate::counters::*;
-use crate::mutant::assert_caught;
-use crate::types::ids::HashRange;
-use crate::types::limits::{TOP_KEYS_MAX, TOP_LARGER_INCREMENTS};
+use crate::checkpoint::CountersRestore;
+use crate::*;
+use dkc_testkit::mutant::assert_caught;
+use dkc_types::ids::HashRange;
+use dkc_types::limits::{TOP_KEYS_MAX, TOP_LARGER_INCREMENTS};
 
 /// Keys that sort by their numbers, and share more than 16 bytes.
 fn key(number: u64) -> Vec<u8> {

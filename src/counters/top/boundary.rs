@@ -2,12 +2,12 @@
 
 use std::cmp::Ordering;
 
-use crate::counters::compression::KeyRef;
-use crate::types::keys::first_bytes;
+use crate::compression::KeyRef;
+use dkc_types::keys::first_bytes;
 
 /// A pair that other pairs are compared with. Without a key it is minus infinity.
 #[derive(Clone)]
-pub(in crate::counters) struct Boundary {
+pub(crate) struct Boundary {
     /// `i64::MIN` for minus infinity, so that no count is below it.
     pub(super) count: i64,
     /// [`prefix`] of the key, or the maximum for minus infinity. Among equal counts, a key with a greater prefix is
@@ -19,12 +19,12 @@ pub(in crate::counters) struct Boundary {
 impl Boundary {
     pub(super) const MINUS_INFINITY: Boundary = Boundary { count: i64::MIN, prefix: u128::MAX, key: None };
 
-    pub(in crate::counters) fn new(count: i64, key: KeyRef<'_>) -> Boundary {
+    pub(crate) fn new(count: i64, key: KeyRef<'_>) -> Boundary {
         key.with(|key| Boundary { count, prefix: prefix(key), key: Some(key.into()) })
     }
 
     /// Whether the boundary is above the pair.
-    pub(in crate::counters) fn is_above(&self, count: i64, key: KeyRef<'_>) -> bool {
+    pub(crate) fn is_above(&self, count: i64, key: KeyRef<'_>) -> bool {
         match count.cmp(&self.count) {
             Ordering::Less => true,
             Ordering::Greater => false,
@@ -34,7 +34,7 @@ impl Boundary {
 
     /// Like [`Boundary::is_above`], for loops over plain keys whose counts may all be equal.
     #[inline(always)]
-    pub(in crate::counters) fn is_above_plain(&self, count: i64, key: &[u8]) -> bool {
+    pub(crate) fn is_above_plain(&self, count: i64, key: &[u8]) -> bool {
         count < self.count || count == self.count && self.key.as_deref().is_some_and(|own| sorts_after(key, own))
     }
 

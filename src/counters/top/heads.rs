@@ -16,12 +16,12 @@
 //! head is then twice as large. So a read ends: at the latest, its head has all members.
 
 use super::{Boundary, Pairs, Top};
-use crate::counters::arena::TableEntry;
-use crate::counters::compaction::with_same_hashes;
-use crate::counters::compression::KeyRef;
-use crate::counters::table::{MemberHashes, Table};
-use crate::counters::work::MEMBER_WORK;
-use crate::mutant::mutant;
+use crate::arena::TableEntry;
+use crate::compaction::with_same_hashes;
+use crate::compression::KeyRef;
+use crate::table::{MemberHashes, Table};
+use crate::work::MEMBER_WORK;
+use dkc_mutant::mutant;
 
 /// The largest k that each head serves. A last head serves all larger reads.
 const CLASS_KEYS_MAX: [usize; 5] = [16, 64, 256, 1_024, 4_096];

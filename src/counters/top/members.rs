@@ -4,14 +4,14 @@ use std::ops::Deref;
 
 use hashbrown::HashTable;
 
-use crate::counters::table::MemberHashes;
+use crate::table::MemberHashes;
 
 /// A list of up to this many members is searched without an index.
 const UNINDEXED_MAX: usize = 512;
 
 /// An unordered list of members, with removal in constant time.
 #[derive(Default)]
-pub(in crate::counters) struct Members {
+pub(crate) struct Members {
     list: Vec<MemberHashes>,
     /// The positions in `list`, by secret hash. The first removal from a long list builds it, so a table without
     /// deletes has none.
@@ -49,7 +49,7 @@ impl Members {
     }
 
     /// Removes the member at a position. The last member takes the position.
-    pub(in crate::counters) fn swap_remove(&mut self, position: usize) {
+    pub(crate) fn swap_remove(&mut self, position: usize) {
         let removed = self.list.swap_remove(position);
         let Some(index) = &mut self.index else { return };
         index.find_entry(removed.second(), |&at| at as usize == position).expect("every position is indexed").remove();
@@ -60,7 +60,7 @@ impl Members {
     }
 
     /// Frees the index and the unused capacity.
-    pub(in crate::counters) fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         self.list.shrink_to_fit();
         self.index = None;
     }
@@ -93,8 +93,8 @@ impl FromIterator<MemberHashes> for Members {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::ids::KeyHash;
-    use crate::types::prng::{Prng, mix};
+    use dkc_types::ids::KeyHash;
+    use dkc_types::prng::{Prng, mix};
 
     #[test]
     fn a_list_with_an_index_equals_a_plain_list_and_frees_its_memory() {

@@ -3,12 +3,12 @@
 
 use std::cmp::{Ordering, Reverse};
 
-use crate::types::keys::PackedKeys;
-use crate::types::keys::first_bytes;
+use dkc_types::keys::PackedKeys;
+use dkc_types::keys::first_bytes;
 
 /// Copies of (count, key) pairs. A pair is identified by its position.
 #[derive(Default)]
-pub(in crate::counters) struct Pairs {
+pub(crate) struct Pairs {
     counts: Vec<i64>,
     keys: PackedKeys,
 }
@@ -28,23 +28,23 @@ impl Pairs {
         Pairs { counts: Vec::with_capacity(pairs), keys: PackedKeys::with_capacity(pairs, pairs * USUAL_KEY_BYTES) }
     }
 
-    pub(in crate::counters) fn push(&mut self, count: i64, key: &[u8]) {
+    pub(crate) fn push(&mut self, count: i64, key: &[u8]) {
         self.counts.push(count);
         self.keys.push(key);
     }
 
-    pub(in crate::counters) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.counts.len()
     }
 
     /// Keeps the first `len` pairs.
-    pub(in crate::counters) fn truncate(&mut self, len: usize) {
+    pub(crate) fn truncate(&mut self, len: usize) {
         self.counts.truncate(len);
         self.keys.ends.truncate(len);
         self.keys.bytes.truncate(self.keys.ends.last().map_or(0, |&end| end as usize));
     }
 
-    pub(in crate::counters) fn pair(&self, position: usize) -> (i64, &[u8]) {
+    pub(crate) fn pair(&self, position: usize) -> (i64, &[u8]) {
         (self.counts[position], self.keys.key(position))
     }
 
@@ -52,13 +52,13 @@ impl Pairs {
         self.counts.iter().copied().zip(self.keys.iter())
     }
 
-    pub(in crate::counters) fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         let PackedKeys { bytes, ends } = &self.keys;
         self.counts.capacity() * size_of::<i64>() + bytes.capacity() + ends.capacity() * size_of::<u32>()
     }
 
     /// The `m`-th best pair, if there are that many.
-    pub(in crate::counters) fn select(&self, m: usize) -> Option<(i64, &[u8])> {
+    pub(crate) fn select(&self, m: usize) -> Option<(i64, &[u8])> {
         (m <= self.len()).then(|| self.pair(self.partitioned(m)[m - 1].position))
     }
 

@@ -15,7 +15,7 @@ const PASSES_MAX: usize = 32;
 const COMPARISONS_PER_PAIR: usize = 4;
 
 /// A running search for the `m`-th best pair.
-pub(in crate::counters) struct Quickselect {
+pub(crate) struct Quickselect {
     pairs: Pairs,
     m: usize,
     /// All positions of `pairs`. Those before `open` are better than those in it, and those after it are worse.
@@ -31,31 +31,31 @@ pub(in crate::counters) struct Quickselect {
 
 impl Quickselect {
     /// `m` is at least 1, and at most the number of pairs.
-    pub(in crate::counters) fn new(pairs: Pairs, m: usize) -> Quickselect {
+    pub(crate) fn new(pairs: Pairs, m: usize) -> Quickselect {
         let positions = (0..pairs.len() as u32).collect();
         let open = 0..pairs.len();
         Quickselect { pairs, m, positions, open, compared_end: 0, better_end: 0, passes_left: PASSES_MAX }
     }
 
-    pub(in crate::counters) fn m(&self) -> usize {
+    pub(crate) fn m(&self) -> usize {
         self.m
     }
 
-    pub(in crate::counters) fn into_pairs(self) -> Pairs {
+    pub(crate) fn into_pairs(self) -> Pairs {
         self.pairs
     }
 
-    pub(in crate::counters) fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.pairs.heap_bytes() + self.positions.capacity() * size_of::<u32>()
     }
 
     /// The `m`-th best pair, once it is found.
-    pub(in crate::counters) fn found(&self) -> Option<(i64, &[u8])> {
+    pub(crate) fn found(&self) -> Option<(i64, &[u8])> {
         self.open.is_empty().then(|| self.pairs.pair(self.positions[self.m - 1] as usize))
     }
 
     /// Does about `comparisons_max` comparisons, or fewer if that finds the pair. Returns their number.
-    pub(in crate::counters) fn run_slice(&mut self, comparisons_max: usize) -> usize {
+    pub(crate) fn run_slice(&mut self, comparisons_max: usize) -> usize {
         let mut comparisons = 0;
         while comparisons < comparisons_max && !self.open.is_empty() {
             if self.compared_end == self.open.start {
@@ -120,7 +120,7 @@ mod tests {
     use std::cmp::Reverse;
 
     use super::*;
-    use crate::types::prng::Prng;
+    use dkc_types::prng::Prng;
 
     const SLICE: usize = 100;
 

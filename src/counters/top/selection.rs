@@ -1,12 +1,12 @@
 //! Selects the best keys of a table while it is restored, so that the candidate set needs no scan.
 
 use super::{Boundary, CandidateSet, Pairs};
-use crate::counters::CountersConfig;
-use crate::counters::table::Table;
-use crate::mutant::mutant;
+use crate::CountersConfig;
+use crate::table::Table;
+use dkc_mutant::mutant;
 
 /// Copies of all offered pairs that are not below a boundary. At twice the target, the boundary rises.
-pub(in crate::counters) struct Selection {
+pub(crate) struct Selection {
     /// Enough for a large table, because the size of the table is not known yet.
     target: usize,
     boundary: Boundary,
@@ -14,14 +14,14 @@ pub(in crate::counters) struct Selection {
 }
 
 impl Selection {
-    pub(in crate::counters) fn new(config: &CountersConfig) -> Selection {
+    pub(crate) fn new(config: &CountersConfig) -> Selection {
         let target = config.candidates.max(config.candidates_if_large);
         Selection { target, boundary: Boundary::MINUS_INFINITY, pairs: Pairs::default() }
     }
 
     /// Considers a restored key. Every key of the table must be offered.
     #[inline(always)]
-    pub(in crate::counters) fn offer(&mut self, count: i64, key: &[u8]) {
+    pub(crate) fn offer(&mut self, count: i64, key: &[u8]) {
         if !self.boundary.is_above_plain(count, key) {
             self.keep(count, key);
         }
@@ -50,7 +50,7 @@ impl Selection {
     }
 
     /// The candidate set of the restored table, in which no key is flagged yet.
-    pub(in crate::counters) fn finish(mut self, config: &CountersConfig, table: &mut Table) -> CandidateSet {
+    pub(crate) fn finish(mut self, config: &CountersConfig, table: &mut Table) -> CandidateSet {
         let mut set = CandidateSet::for_shard(config);
         if table.len() >= set.grows_at_keys {
             set = set.into_large();

@@ -1,11 +1,11 @@
 //! Unit tests of the candidate set: what it admits, keeps and answers, and that its size is limited.
 
-use crate::counters::hashing::Hashing;
-use crate::counters::top::*;
-use crate::counters::{HashSecret, Pool};
-use crate::types::ids::{HashRange, KeyHash};
-use crate::types::limits::TOP_SLICE_MEMBERS;
-use crate::types::prng::Prng;
+use crate::hashing::Hashing;
+use crate::top::*;
+use crate::{HashSecret, Pool};
+use dkc_types::ids::{HashRange, KeyHash};
+use dkc_types::limits::TOP_SLICE_MEMBERS;
+use dkc_types::prng::Prng;
 
 fn table(keys_max: usize) -> Table {
     let hashing = Hashing::new(HashRange::ALL, 0, HashSecret::default(), KeyHash::of);

@@ -7,8 +7,8 @@ use hashbrown::HashTable;
 
 use super::{ClosedSlice, KeyList, NO_STEP, OpenSlice, SPANS, SliceMember, Trending};
 use crate::archive::SlicePiece;
-use crate::counters::table::{MemberHashes, Table};
-use crate::types::ids::{KeyHash, UnixSeconds};
+use crate::table::{MemberHashes, Table};
+use dkc_types::ids::{KeyHash, UnixSeconds};
 
 /// Part of the checkpoint format: released versions refuse a ring with more slices than this.
 const RING_SLICES_MAX: usize = 120;
@@ -64,7 +64,7 @@ impl Trending {
     /// The sketch as it is now, the open slice first. Nothing if there was no entry with a time yet.
     ///
     /// The call takes constant time, unless a merge is not finished. The iterator unpacks a slice at a time.
-    pub(in crate::counters) fn pieces(&self, table: &Table) -> impl Iterator<Item = SlicePiece> + use<> {
+    pub(crate) fn pieces(&self, table: &Table) -> impl Iterator<Item = SlicePiece> + use<> {
         let mut copy = self.clone();
         copy.finish_merges(table);
         iter::once(copy).flat_map(Trending::into_pieces)
@@ -102,7 +102,7 @@ impl Trending {
     ///
     /// # Errors
     /// They are not what that returns.
-    pub(in crate::counters) fn of_pieces(members_max: usize, pieces: &[SlicePiece]) -> Result<Trending, &'static str> {
+    pub(crate) fn of_pieces(members_max: usize, pieces: &[SlicePiece]) -> Result<Trending, &'static str> {
         let Some((head, closed)) = pieces.split_first() else { return Ok(Trending::new(members_max)) };
         if head.length != 0 || head.step_bits >= NO_STEP {
             return Err("the slices do not begin with the open one");

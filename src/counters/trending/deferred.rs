@@ -18,8 +18,8 @@ use hashbrown::HashTable;
 
 use super::packed::{Members, ReadPosition};
 use super::{CLOSED_DIVISOR, KeyList, Merge, Risen, Trending, best, keep_highest};
-use crate::counters::table::{MemberHashes, Table};
-use crate::mutant::mutant;
+use crate::table::{MemberHashes, Table};
+use dkc_mutant::mutant;
 
 /// A step of a merge reads at most this many members of each slice.
 const STEP_MEMBERS_MAX: usize = 16;
@@ -68,18 +68,18 @@ impl Source {
 
 impl Trending {
     /// Whether [`Trending::run_step`] has work.
-    pub(in crate::counters) fn has_deferred_work(&self) -> bool {
+    pub(crate) fn has_deferred_work(&self) -> bool {
         self.division.is_some() || self.is_merging() || self.has_unused_keys || self.ring_to_pack().is_some()
     }
 
     /// Whether a merge is not finished.
     #[inline]
-    pub(in crate::counters) fn is_merging(&self) -> bool {
+    pub(crate) fn is_merging(&self) -> bool {
         self.pending.is_some()
     }
 
     /// Does one step of the deferred work, if there is any.
-    pub(in crate::counters) fn run_step(&mut self, table: &Table) {
+    pub(crate) fn run_step(&mut self, table: &Table) {
         if self.division.is_some() {
             self.take_share();
         } else if self.is_merging() {
@@ -93,7 +93,7 @@ impl Trending {
     }
 
     /// The work since the last call. A unit takes about as long as an increment in a batch.
-    pub(in crate::counters) fn take_work(&mut self) -> usize {
+    pub(crate) fn take_work(&mut self) -> usize {
         std::mem::take(&mut self.work)
     }
 

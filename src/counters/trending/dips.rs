@@ -12,8 +12,8 @@
 use std::ops::RangeInclusive;
 
 use super::Ring;
-use crate::types::ids::UnixSeconds;
-use crate::types::limits::CLOCK_STEADY_MICROS;
+use dkc_types::ids::UnixSeconds;
+use dkc_types::limits::CLOCK_STEADY_MICROS;
 
 /// The longest dip. An earlier time that holds for longer is taken for the right one.
 const DIP_SECONDS_MAX: u64 = CLOCK_STEADY_MICROS / 1_000_000;

@@ -14,10 +14,10 @@ use hashbrown::HashTable;
 
 use super::deferred::SEQUENTIAL_PER_UNIT;
 use super::{CLOSED_DIVISOR, Trending};
-use crate::counters::CountersConfig;
-use crate::counters::table::Table;
-use crate::mutant::mutant;
-use crate::types::ids::HashRange;
+use crate::CountersConfig;
+use crate::table::Table;
+use dkc_mutant::mutant;
+use dkc_types::ids::HashRange;
 
 /// What a child owns of its parent's sketch.
 #[derive(Clone)]
@@ -41,13 +41,13 @@ impl Division {
 
 impl Trending {
     /// Finishes the deferred work that cannot wait until after a split: a merge needs the counts of both children.
-    pub(in crate::counters) fn prepare_division(&mut self, table: &Table) {
+    pub(crate) fn prepare_division(&mut self, table: &Table) {
         self.take_share();
         self.finish_merges(table);
     }
 
     /// The sketches of the lower and the upper child. `upper_sum` is the sum of the upper child's counts.
-    pub(in crate::counters) fn divide(&self, children: &[CountersConfig; 2], upper_sum: i128) -> [Trending; 2] {
+    pub(crate) fn divide(&self, children: &[CountersConfig; 2], upper_sum: i128) -> [Trending; 2] {
         assert!(self.division.is_none() && !self.is_merging(), "a division is prepared");
         let child = |config: &CountersConfig, is_upper| Trending {
             members_max: config.sketch_members_max.max(CLOSED_DIVISOR),

@@ -14,9 +14,9 @@ use std::rc::Rc;
 use hashbrown::HashTable;
 
 use super::SliceMember;
-use crate::counters::table::MemberHashes;
-use crate::types::ids::HashRange;
-use crate::types::varint::push_signed;
+use crate::table::MemberHashes;
+use dkc_types::ids::HashRange;
+use dkc_types::varint::push_signed;
 
 /// The keys of a table's closed slices, by number. A clone is cheap, and does not see later changes.
 #[derive(Clone, Default)]
@@ -192,19 +192,20 @@ fn read_packed(bytes: &[u8], position: &mut ReadPosition) -> Option<Numbered> {
     let low = take_varint(&mut rest)?;
     let high = low.wrapping_add(take_varint(&mut rest)?);
     *position = ReadPosition { offset: bytes.len() - rest.len(), number };
-    #[cfg(test)]
+    // Benchmarks have the feature too, and must not pay for this.
+    #[cfg(all(any(test, feature = "sim"), debug_assertions))]
     MEMBERS_READ.set(MEMBERS_READ.get() + 1);
     Some(Numbered { number: number as usize, low, high })
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "sim"))]
 std::thread_local! {
     static MEMBERS_READ: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
 /// How many packed members this thread has read since the last call.
-#[cfg(test)]
-pub(crate) fn take_members_read() -> usize {
+#[cfg(any(test, feature = "sim"))]
+pub fn take_members_read() -> usize {
     MEMBERS_READ.take()
 }
 
@@ -238,8 +239,8 @@ fn take_varint(rest: &mut &[u8]) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use crate::counters::trending::packed::*;
-    use crate::types::ids::{HashRange, KeyHash};
+    use crate::trending::packed::*;
+    use dkc_types::ids::{HashRange, KeyHash};
 
     #[test]
     fn any_counts_survive_packing_and_the_removal_of_other_keys() {

@@ -15,10 +15,10 @@ use hashbrown::hash_table::Entry;
 use super::deferred::{SEQUENTIAL_PER_UNIT, Source, next_range};
 use super::dips::WindowStart;
 use super::{ClosedSlice, KeyList, Members, Risen, SPANS, Trending, TrendingTop, minute_of};
-use crate::counters::table::{MemberHashes, Table};
-use crate::mutant::mutant;
-use crate::types::ids::UnixSeconds;
-use crate::types::keys::PackedKeys;
+use crate::table::{MemberHashes, Table};
+use dkc_mutant::mutant;
+use dkc_types::ids::UnixSeconds;
+use dkc_types::keys::PackedKeys;
 
 /// A range has at most as many members as this fraction of a page has keys.
 const RANGE_DIVISOR: usize = 2;
@@ -107,7 +107,7 @@ impl Trending {
     /// The keys whose counts rose most in a window that ends now. It begins with a minute; if the minutes do not go
     /// back so far, with an hour or a day. At most `k`, in the order of what is certain: a key that begins to rise late
     /// was rarely near the floor of the slices before.
-    pub(in crate::counters) fn top(&self, table: &Table, k: usize, window: RangeInclusive<UnixSeconds>) -> TrendingTop {
+    pub(crate) fn top(&self, table: &Table, k: usize, window: RangeInclusive<UnixSeconds>) -> TrendingTop {
         let Some(mut merge) = self.merge_of(table, k, &window) else {
             let mut copy = self.clone();
             copy.take_share();
@@ -122,7 +122,7 @@ impl Trending {
 
     /// Begins [`Trending::top`] in steps. `None` while another read is under way, or if this call has done a step of
     /// the deferred work that the read needs.
-    pub(in crate::counters) fn begin_read(
+    pub(crate) fn begin_read(
         &mut self,
         table: &Table,
         k: usize,
@@ -141,7 +141,7 @@ impl Trending {
     }
 
     /// Does one step of a read.
-    pub(in crate::counters) fn continue_read(&mut self, table: &Table, read: &TrendRead) -> TrendStep {
+    pub(crate) fn continue_read(&mut self, table: &Table, read: &TrendRead) -> TrendStep {
         if !self.reader.merge().is_some_and(|merge| Rc::ptr_eq(&merge, &read.0)) {
             return TrendStep::Lost;
         }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::archive::EnvelopeContent;
-use crate::counters::checkpoint::CountersRestore;
-use crate::counters::{Counters, CountersConfig, HashSecret, Increment, TrendStep, TrendingTop, take_members_read};
-use crate::mutant;
-use crate::types::ids::{HashRange, Index, KeyHash, UnixSeconds};
-use crate::types::prng::Prng;
-use crate::types::update::Update;
+use crate::checkpoint::CountersRestore;
+use crate::{Counters, CountersConfig, HashSecret, Increment, TrendStep, TrendingTop, take_members_read};
+use dkc_testkit::mutant;
+use dkc_types::ids::{HashRange, Index, KeyHash, UnixSeconds};
+use dkc_types::prng::Prng;
+use dkc_types::update::Update;
 
 /// A change of a count; a key that does not exist counts as 0.
 type Change = (Vec<u8>, i64, i64);
@@ -33,7 +33,7 @@ fn setup(candidates: usize) -> CountersConfig {
     CountersConfig {
         secret: HashSecret([5, 6]),
         page_keys_max: 8,
-        compression: crate::counters::tests::compression_of(candidates as u64),
+        compression: crate::tests::compression_of(candidates as u64),
         ..CountersConfig::new(HashRange::ALL, 0, candidates)
     }
 }
@@ -401,7 +401,6 @@ fn finish_steps(counters: &mut Counters) {
 
 /// Replicas of all versions must have the same slices. The digest is that of version 0.3.0, which defers nothing. It
 /// also covers reads, so the mutant makes them leave out the keys that this version left out.
-#[cfg(feature = "mutants")]
 #[test]
 fn the_slices_are_those_of_released_versions() {
     let old_reads = mutant::caught_here("trends-hide-keys-below-the-floor");

@@ -1,9 +1,9 @@
 //! Snapshot transfers over a link with bandwidth and delay.
 
 use super::*;
-use crate::mutant;
-use crate::raft::snapshot_transfer::Stored;
-use crate::types::limits::CHECKPOINT_CHUNK_BYTES_MAX;
+use crate::snapshot_transfer::Stored;
+use dkc_testkit::mutant;
+use dkc_types::limits::CHECKPOINT_CHUNK_BYTES_MAX;
 
 const CHUNKS: u64 = 40;
 const TOTAL: u64 = CHUNKS * CHECKPOINT_CHUNK_BYTES_MAX as u64;

@@ -11,22 +11,22 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Answer, Attachment, Batch, Entry, ListState, Request};
-use crate::mutant::mutant;
-use crate::redis::node::{Node, period_start};
-use crate::redis::reply::{Failure, Outcome};
-use crate::redis::request::{Call, RequestScratch};
-use crate::redis::sorted_set::list::QueryList;
-use crate::redis::sorted_set::timeline::{Moment, Timeline};
-use crate::redis::task::Listing;
-use crate::redis::work::Work;
-use crate::types::error::ErrorCode;
-use crate::types::ids::Micros;
-use crate::types::limits::RANKING_QUERIES_MAX;
-use crate::types::namespace::Scope;
-use crate::types::operation::Operations;
-use crate::wire::calls::Payload;
-use crate::wire::calls::rankings::RankingList;
-use crate::wire::client::Reply;
+use crate::node::{Node, period_start};
+use crate::reply::{Failure, Outcome};
+use crate::request::{Call, RequestScratch};
+use crate::sorted_set::list::QueryList;
+use crate::sorted_set::timeline::{Moment, Timeline};
+use crate::task::Listing;
+use crate::work::Work;
+use dkc_mutant::mutant;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::Micros;
+use dkc_types::limits::RANKING_QUERIES_MAX;
+use dkc_types::namespace::Scope;
+use dkc_types::operation::Operations;
+use dkc_wire::calls::Payload;
+use dkc_wire::calls::rankings::RankingList;
+use dkc_wire::client::Reply;
 
 impl Batch {
     /// `None` if the command is finished.

@@ -17,18 +17,18 @@ use super::operation::{Operation, Paths, Program};
 use super::plan::{KeyedPlan, Plan};
 use super::syntax::{self, Rejection};
 use super::templates::ReplyTemplates;
-use crate::mutant::mutant;
-use crate::redis::script::{self, NameUse, ScriptCall};
-use crate::redis::words::Refusal;
+use crate::script::{self, NameUse, ScriptCall};
+use crate::words::Refusal;
+use dkc_mutant::mutant;
 
 /// How many operations a store keeps.
-pub(in crate::redis) const OPERATIONS_MAX: usize = 1_024;
+pub(crate) const OPERATIONS_MAX: usize = 1_024;
 /// How much memory they may keep. A script counts for each of its operations.
-pub(in crate::redis) const MEMORY_BYTES_MAX: usize = 8 << 20;
+pub(crate) const MEMORY_BYTES_MAX: usize = 8 << 20;
 
 /// Makes plans, and reuses their operations. The work is added to `steps`.
 #[derive(Debug, Default)]
-pub(in crate::redis) struct OperationCache {
+pub(crate) struct OperationCache {
     /// By the hash of the call without its key. A collision is only a miss, because programs are compared.
     operations: BTreeMap<u64, Arc<Operation>>,
     memory_bytes: usize,
@@ -36,7 +36,7 @@ pub(in crate::redis) struct OperationCache {
 
 impl OperationCache {
     /// The plan of a command about counters. `words` follow its name.
-    pub(in crate::redis) fn command<'w>(
+    pub(crate) fn command<'w>(
         &mut self,
         name: &str,
         words: &[&'w [u8]],
@@ -57,7 +57,7 @@ impl OperationCache {
     }
 
     /// The plan of a script. Its operation is kept if all paths use `KEYS[1]` only to address the key.
-    pub(in crate::redis) fn script<'w>(
+    pub(crate) fn script<'w>(
         &mut self,
         call: &ScriptCall<'_, 'w>,
         steps: &mut usize,

@@ -1,16 +1,17 @@
 //! What a command does to a key, and what it returns.
 
+use core::fmt::NumBuffer;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use super::key::{Expiry, Integer, Key, Stop};
-use crate::redis::words::Refusal;
-use crate::types::update::Bounds;
-use crate::wire::resp::Replies;
+use crate::words::Refusal;
+use dkc_types::update::Bounds;
+use dkc_wire::resp::Replies;
 
 /// A command on one counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::redis) enum KeyCommand {
+pub(crate) enum KeyCommand {
     Get,
     /// `MGET` with one key.
     GetList,
@@ -45,7 +46,7 @@ pub(in crate::redis) enum KeyCommand {
 
 /// What a write does to the deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::redis) enum Renewal {
+pub(crate) enum Renewal {
     Keep,
     Clear,
     Set(Expiry),
@@ -54,7 +55,7 @@ pub(in crate::redis) enum Renewal {
 
 /// What a form of `SET` returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::redis) enum SetReply {
+pub(crate) enum SetReply {
     Status,
     /// Whether it has set the key.
     Flag,
@@ -64,7 +65,7 @@ pub(in crate::redis) enum SetReply {
 
 /// The options of `EXPIRE`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::redis) struct ExpireIf {
+pub(crate) struct ExpireIf {
     /// `NX`.
     pub(super) has_none: bool,
     /// `XX`.
@@ -77,7 +78,7 @@ pub(in crate::redis) struct ExpireIf {
 
 /// What a command or a script returns. Its numbers are known if the key was.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::redis) enum Returned {
+pub(crate) enum Returned {
     Nil,
     Status(Cow<'static, str>),
     /// An error that a correct application can get: an overflow, `NOSCRIPT`, or one that a script returns by design.
@@ -92,9 +93,9 @@ pub(in crate::redis) enum Returned {
 }
 
 impl Returned {
-    pub(in crate::redis) const OK: Returned = Returned::Status(Cow::Borrowed("OK"));
+    pub(crate) const OK: Returned = Returned::Status(Cow::Borrowed("OK"));
 
-    pub(in crate::redis) fn number(number: impl Into<i64>) -> Returned {
+    pub(crate) fn number(number: impl Into<i64>) -> Returned {
         Returned::Integer(Integer::Known(number.into()))
     }
 
@@ -103,7 +104,7 @@ impl Returned {
     }
 
     /// An upper bound for the size of the reply.
-    pub(in crate::redis) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         const NUMBER_BYTES_MAX: usize = 32;
         NUMBER_BYTES_MAX
             + match self {
@@ -114,14 +115,16 @@ impl Returned {
             }
     }
 
-    pub(in crate::redis) fn write(&self, replies: &mut Replies<'_>) {
+    pub(crate) fn write(&self, replies: &mut Replies<'_>) {
         match self {
             Returned::Nil => replies.nil(),
             Returned::Status(text) => replies.simple(text),
             Returned::Error(text) => replies.error(text),
             Returned::Refused(text) => replies.refusal(text),
             Returned::Integer(Integer::Known(number)) => replies.integer(*number),
-            Returned::Digits(Integer::Known(number)) => replies.string(itoa::Buffer::new().format(*number).as_bytes()),
+            Returned::Digits(Integer::Known(number)) => {
+                replies.string(number.format_into(&mut NumBuffer::new()).as_bytes());
+            }
             Returned::Integer(_) | Returned::Digits(_) => replies.error(NO_RESULT),
             Returned::Text(text) => replies.string(text),
             Returned::List(items) => {
@@ -144,7 +147,7 @@ impl KeyCommand {
 
     /// Applies the command to a key, and returns its reply. It stops if a decision needs a fact that is not known about
     /// the key; see [`Stop`].
-    pub(in crate::redis) fn run(&self, key: &mut Key) -> Result<Returned, Stop> {
+    pub(crate) fn run(&self, key: &mut Key) -> Result<Returned, Stop> {
         let count = key.count()?;
         Ok(match *self {
             // Reads and deletes.

@@ -2,11 +2,11 @@
 
 use std::cmp::Ordering;
 
-use crate::redis::words::Refusal;
-use crate::types::ids::UnixMillis;
-use crate::types::limits::DEADLINE_MILLIS_MAX;
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState};
-use crate::types::update::Bounds;
+use crate::words::Refusal;
+use dkc_types::ids::UnixMillis;
+use dkc_types::limits::DEADLINE_MILLIS_MAX;
+use dkc_types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState};
+use dkc_types::update::Bounds;
 
 /// Steps that finding the place of a split counts for. It is a binary search over 64 bits.
 const SPLIT_STEPS: usize = 64;
@@ -28,7 +28,7 @@ enum Variable {
 
 /// A whole number that never falls when its variable rises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::redis) struct Term {
+pub(crate) struct Term {
     variable: Variable,
     offset: i64,
     /// Whether the sum is in milliseconds, and is rounded to seconds.
@@ -48,7 +48,7 @@ fn rounded_seconds(millis: i64) -> i64 {
 
 /// A whole number that a command returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::redis) enum Integer {
+pub(crate) enum Integer {
     Known(i64),
     Of(Term),
     /// It is unknown, and no guard can describe it. A script may return it, but not decide by it.
@@ -72,14 +72,14 @@ impl Integer {
 
 /// When a key is to expire, in milliseconds. It may be in the past.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::redis) enum Expiry {
+pub(crate) enum Expiry {
     In(i64),
     At(i64),
 }
 
 /// A set of states that a key may have before an operation, and of times of its log entry.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::redis) struct Region {
+pub(crate) struct Region {
     exists: bool,
     counts: Bounds,
     deadlines: DeadlineGuard,
@@ -171,7 +171,7 @@ impl Variables {
 
 /// Why a run ends without a result.
 #[derive(Debug)]
-pub(in crate::redis) enum Stop {
+pub(crate) enum Stop {
     /// A decision differs between these two halves of the region. If the time was split, the earlier half is first.
     Split(Box<[Region; 2]>),
     /// No operation can do what the run does.
@@ -201,7 +201,7 @@ struct State {
 
 /// A key during one run. A method that needs a fact about the key stops the run if the region leaves that fact open.
 #[derive(Debug)]
-pub(in crate::redis) struct Key {
+pub(crate) struct Key {
     region: Region,
     /// `None` while it is missing.
     state: Option<State>,
@@ -214,7 +214,7 @@ pub(in crate::redis) struct Key {
     /// Whether the run has read a deadline that it has set from the time of the log entry.
     pub(super) has_read_time: bool,
     /// The work of the run so far.
-    pub(in crate::redis) steps: usize,
+    pub(crate) steps: usize,
 }
 
 impl Key {
@@ -240,11 +240,7 @@ impl Key {
 
     /// The class of a number. The numbers of each class must form one range. If the class differs within the region,
     /// the run stops with a split.
-    pub(in crate::redis) fn classify<T: PartialEq>(
-        &mut self,
-        number: Integer,
-        class_of: impl Fn(i64) -> T,
-    ) -> Result<T, Stop> {
+    pub(crate) fn classify<T: PartialEq>(&mut self, number: Integer, class_of: impl Fn(i64) -> T) -> Result<T, Stop> {
         let no_range = || Stop::Refused("a decision is not about a range of the count or of the time left".into());
         let term = match number {
             Integer::Known(number) => return Ok(class_of(number)),

@@ -3,13 +3,13 @@
 use super::command::{KeyCommand, NO_RESULT, Returned};
 use super::key::{Key, Region, Stop, Variables};
 use super::templates::ReplyTemplates;
-use crate::redis::script::{self, Invocation, NameUse, STEPS_MAX};
-use crate::redis::words::Refusal;
-use crate::types::bounds::Limits;
-use crate::types::ids::UnixMillis;
-use crate::types::limits::OPERATION_CASES_MAX;
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, KeyState, evaluate};
-use crate::types::update::Bounds;
+use crate::script::{self, Invocation, NameUse, STEPS_MAX};
+use crate::words::Refusal;
+use dkc_types::bounds::Limits;
+use dkc_types::ids::UnixMillis;
+use dkc_types::limits::OPERATION_CASES_MAX;
+use dkc_types::operation::{Case, CountEffect, DeadlineEffect, Guard, KeyState, evaluate};
+use dkc_types::update::Bounds;
 
 /// Steps that one run counts for, besides what it does.
 const RUN_STEPS: usize = 8;

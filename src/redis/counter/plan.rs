@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use super::command::{KeyCommand, Returned};
 use super::operation::{Operation, Paths, Program};
-use crate::redis::reply::{Effect, Failure, KeyResult, refused_count};
-use crate::redis::request::Size;
-use crate::redis::script::Invocation;
-use crate::types::bounds::{Change, Limits};
-use crate::types::error::ErrorCode;
-use crate::types::load::{Load, RefusalReason};
-use crate::types::namespace::Limit;
-use crate::types::operation::{Case, Operations};
-use crate::wire::resp::Replies;
+use crate::reply::{Effect, Failure, KeyResult, refused_count};
+use crate::request::Size;
+use crate::script::Invocation;
+use dkc_types::bounds::{Change, Limits};
+use dkc_types::error::ErrorCode;
+use dkc_types::load::{Load, RefusalReason};
+use dkc_types::namespace::Limit;
+use dkc_types::operation::{Case, Operations};
+use dkc_wire::resp::Replies;
 
 const NAMES_A_SET: &str = "UNSUPPORTED this key is a sorted set. Sets do not expire, and are not possible in a \
                            transaction; for a set with periods, use `dkc namespace create NAME --every 1d` with a new \
@@ -22,25 +22,25 @@ const NAMES_A_SET: &str = "UNSUPPORTED this key is a sorted set. Sets do not exp
 
 /// A plan and its key.
 #[derive(Debug)]
-pub(in crate::redis) struct KeyedPlan<'a> {
+pub(crate) struct KeyedPlan<'a> {
     /// `None` if it needs no request.
-    pub(in crate::redis) key: Option<Cow<'a, [u8]>>,
-    pub(in crate::redis) plan: Plan,
+    pub(crate) key: Option<Cow<'a, [u8]>>,
+    pub(crate) plan: Plan,
 }
 
 impl<'a> KeyedPlan<'a> {
     /// A transaction without commands.
-    pub(in crate::redis) fn transaction() -> KeyedPlan<'a> {
+    pub(crate) fn transaction() -> KeyedPlan<'a> {
         let body = Body::Transaction(Vec::new());
         KeyedPlan { key: None, plan: Plan { body, writes: false, cases: 0, held_bytes: 0, names_set: false } }
     }
 
-    pub(in crate::redis) fn constant(returned: Returned) -> KeyedPlan<'a> {
+    pub(crate) fn constant(returned: Returned) -> KeyedPlan<'a> {
         KeyedPlan { key: None, plan: Plan::single(Arc::new(Operation::constant(returned)), 0) }
     }
 
     /// Adds a command to a transaction. The caller has checked that the keys are the same.
-    pub(in crate::redis) fn append(&mut self, KeyedPlan { key, plan: next }: KeyedPlan<'_>) {
+    pub(crate) fn append(&mut self, KeyedPlan { key, plan: next }: KeyedPlan<'_>) {
         let (Body::Transaction(operations), Body::Single(operation)) = (&mut self.plan.body, next.body) else {
             unreachable!("only a transaction queues commands, and transactions are not nested");
         };
@@ -52,13 +52,13 @@ impl<'a> KeyedPlan<'a> {
     }
 
     /// A plan for each command of a transaction.
-    pub(in crate::redis) fn pieces(&self) -> impl ExactSizeIterator<Item = KeyedPlan<'a>> {
+    pub(crate) fn pieces(&self) -> impl ExactSizeIterator<Item = KeyedPlan<'a>> {
         let piece = |operation| KeyedPlan { key: self.key.clone(), plan: Plan::single(operation, 0) };
         self.plan.body.operations().iter().cloned().map(piece)
     }
 
     /// What it takes of a request.
-    pub(in crate::redis) fn size(&self) -> Size {
+    pub(crate) fn size(&self) -> Size {
         let keys = self.plan.operations().len();
         let key_bytes = self.key.as_deref().map_or(0, <[u8]>::len);
         Size { keys, bytes: Operations::bytes_of(keys * key_bytes, self.plan.cases) }
@@ -84,16 +84,16 @@ impl Body {
 
 /// The operations of a command, a script or a transaction. They are all about one key.
 #[derive(Debug)]
-pub(in crate::redis) struct Plan {
+pub(crate) struct Plan {
     body: Body,
     /// Whether any path writes. If none does, it is a read, and stays out of the log.
-    pub(in crate::redis) writes: bool,
+    pub(crate) writes: bool,
     /// Number of cases of all operations.
     cases: usize,
     /// About how much memory it keeps for arguments and replies.
-    pub(in crate::redis) held_bytes: usize,
+    pub(crate) held_bytes: usize,
     /// Whether the user knows a sorted set with the name of the key.
-    pub(in crate::redis) names_set: bool,
+    pub(crate) names_set: bool,
 }
 
 impl Plan {
@@ -106,30 +106,30 @@ impl Plan {
     }
 
     /// The cases of each operation.
-    pub(in crate::redis) fn operations(&self) -> impl ExactSizeIterator<Item = &[Case]> {
+    pub(crate) fn operations(&self) -> impl ExactSizeIterator<Item = &[Case]> {
         self.body.operations().iter().map(|operation| operation.paths.cases.as_slice())
     }
 
-    pub(in crate::redis) fn invocations(&self) -> impl Iterator<Item = &Invocation> {
+    pub(crate) fn invocations(&self) -> impl Iterator<Item = &Invocation> {
         self.body.operations().iter().filter_map(|operation| operation.invocation())
     }
 
     /// The work of finding its paths, also if they were cached. So no limit depends on the cache.
-    pub(in crate::redis) fn steps(&self) -> usize {
+    pub(crate) fn steps(&self) -> usize {
         self.body.operations().iter().map(|operation| operation.paths.steps).sum()
     }
 
     /// About how much memory it takes besides its scripts, if it shares no operation.
-    pub(in crate::redis) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.held_bytes + self.operations().len() * size_of::<Operation>() + self.cases * size_of::<Case>()
     }
 
     /// Whether its reply depends on [`Plan::names_set`].
-    pub(in crate::redis) fn applies_to_sets(&self) -> bool {
+    pub(crate) fn applies_to_sets(&self) -> bool {
         self.body.operations().iter().any(|operation| operation.applies_to_sets())
     }
 
-    pub(in crate::redis) fn effect(&self) -> Effect {
+    pub(crate) fn effect(&self) -> Effect {
         use KeyCommand::{Add, AddWithin};
         match self.body.operations() {
             _ if !self.writes => Effect::Reads,
@@ -139,7 +139,7 @@ impl Plan {
     }
 
     /// Counts each `INCREX` that its own bounds have refused or capped. A shard takes those bounds for conditions.
-    pub(in crate::redis) fn count_own_bounds(&self, results: &[KeyResult], load: &mut Load) {
+    pub(crate) fn count_own_bounds(&self, results: &[KeyResult], load: &mut Load) {
         for (operation, result) in self.body.operations().iter().zip(results) {
             if let Program::Command(KeyCommand::AddWithin { delta, bounds, .. }) = operation.program
                 && result.was_taken()
@@ -153,7 +153,7 @@ impl Plan {
 
     /// Writes the reply. A write has a result for each operation, and a read has one for all. `limit` is that of the
     /// namespace, if it has refused a count.
-    pub(in crate::redis) fn reply(&self, results: &[KeyResult], limit: Option<Limit>, replies: &mut Replies<'_>) {
+    pub(crate) fn reply(&self, results: &[KeyResult], limit: Option<Limit>, replies: &mut Replies<'_>) {
         // A shard takes or refuses all operations of a key together. Only the bounds of a namespace refuse single ones.
         let was_taken = |code| matches!(code, ErrorCode::Ok | ErrorCode::NoKey | ErrorCode::OutOfBounds);
         if let Some(failed) = results.iter().find(|result| !was_taken(result.code)) {

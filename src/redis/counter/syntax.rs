@@ -2,17 +2,17 @@
 
 use super::command::{ExpireIf, KeyCommand, Renewal, SetReply};
 use super::key::Expiry;
-use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, checked_key, is, readable, wrong_arity};
-use crate::types::limits::DEADLINE_MILLIS_MAX;
-use crate::types::update::Bounds;
-use crate::wire::resp::number;
+use crate::words::{NOT_A_NUMBER, Refusal, SYNTAX, checked_key, is, readable, wrong_arity};
+use dkc_types::limits::DEADLINE_MILLIS_MAX;
+use dkc_types::update::Bounds;
+use dkc_wire::resp::number;
 
 /// The longest time to live, about 4,400 years. Until then, the deadline that results from it can be stored.
 const TTL_MILLIS_MAX: i64 = DEADLINE_MILLIS_MAX as i64 / 2;
 
 /// Why words are no command.
 #[derive(Debug)]
-pub(in crate::redis) enum Rejection {
+pub(crate) enum Rejection {
     /// Redis has this error too, when the command runs. The rest of a transaction is applied.
     Invalid(Refusal),
     /// Redis would run the command. Nothing of a transaction or a script is applied.
@@ -30,7 +30,7 @@ fn unsupported(why: &str) -> Rejection {
 }
 
 /// The key and the meaning of a command about counters. `words` follow its name, and fit its arity.
-pub(in crate::redis) fn parse<'a>(name: &str, words: &[&'a [u8]]) -> Result<(&'a [u8], KeyCommand), Rejection> {
+pub(crate) fn parse<'a>(name: &str, words: &[&'a [u8]]) -> Result<(&'a [u8], KeyCommand), Rejection> {
     let Some((key, rest)) = words.split_first() else { return Err(invalid(SYNTAX)) };
     let set = |value, must_exist, renewal, returns| -> Result<KeyCommand, Rejection> {
         Ok(KeyCommand::Set { count: count(value)?, must_exist, renewal, returns })
@@ -87,7 +87,7 @@ pub(in crate::redis) fn parse<'a>(name: &str, words: &[&'a [u8]]) -> Result<(&'a
     Ok((checked_key(key).map_err(Rejection::Unsupported)?, command))
 }
 
-pub(in crate::redis) const ONE_KEY: &str = "a transaction or a script can use only one key";
+pub(crate) const ONE_KEY: &str = "a transaction or a script can use only one key";
 
 /// The value of `SET`. `GET` has to return the same bytes.
 fn count(word: &[u8]) -> Result<i64, Rejection> {

@@ -52,10 +52,10 @@ fn fill_in(template: &Returned, variables: &Variables) -> Option<Returned> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::redis::counter::command::KeyCommand;
-    use crate::redis::counter::operation::Paths;
-    use crate::types::ids::UnixMillis;
-    use crate::types::operation::KeyState;
+    use crate::counter::command::KeyCommand;
+    use crate::counter::operation::Paths;
+    use dkc_types::ids::UnixMillis;
+    use dkc_types::operation::KeyState;
 
     #[test]
     fn templates_answer_unless_a_number_may_be_rounded_or_the_key_is_due() {

@@ -9,10 +9,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::mutant::mutant;
-use crate::redis::request::Arguments;
-use crate::redis::task::{Form, Task};
-use crate::types::limits::{POSITION_KEYS_MAX, RANKING_KEY_BYTES_MAX};
+use crate::request::Arguments;
+use crate::task::{Form, Task};
+use dkc_mutant::mutant;
+use dkc_types::limits::{POSITION_KEYS_MAX, RANKING_KEY_BYTES_MAX};
 
 /// Tables and keys are named by the positions of their holders.
 #[derive(Default)]

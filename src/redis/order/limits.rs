@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::locks::{Mode, Resource};
-use crate::types::metering::{Metering, group_of};
+use dkc_types::metering::{Metering, group_of};
 
 /// The limits of one group in a namespace, or those of all its groups.
 type Limits<'a> = (&'a [u8], Option<&'a [u8]>);

@@ -1,6 +1,6 @@
 //! The locks of commands, and which of them conflict.
 
-use crate::mutant::mutant;
+use dkc_mutant::mutant;
 
 /// What a command locks. A table is named by its namespace; `None` is the default one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

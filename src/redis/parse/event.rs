@@ -12,15 +12,15 @@
 //!
 //! No parser is inlined, because that would slow down plain increments.
 
-use crate::redis::command::Command;
-use crate::redis::event::{Event, Lookup};
-use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, checked_key, is, key, unix_time};
-use crate::redis::work::Work;
-use crate::types::limits::{EVENT_ID_BYTES_MAX, HOLD_TTL_SECONDS_MAX};
-use crate::types::metering::check_linked;
-use crate::types::reservation::EventAction;
-use crate::types::update::{Bounds, Update};
-use crate::wire::resp::{WordsOf, number};
+use crate::command::Command;
+use crate::event::{Event, Lookup};
+use crate::words::{NOT_A_NUMBER, Refusal, SYNTAX, checked_key, is, key, unix_time};
+use crate::work::Work;
+use dkc_types::limits::{EVENT_ID_BYTES_MAX, HOLD_TTL_SECONDS_MAX};
+use dkc_types::metering::check_linked;
+use dkc_types::reservation::EventAction;
+use dkc_types::update::{Bounds, Update};
+use dkc_wire::resp::{WordsOf, number};
 
 type Value<'a> = Option<&'a [u8]>;
 /// All options of a command, if `ALSO` is among them.

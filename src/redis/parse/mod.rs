@@ -17,9 +17,9 @@ use super::words::{
 };
 use super::work::Work;
 use super::{throttle, unsupported};
-use crate::types::limits::{NUMBER_MAX, TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX};
-use crate::types::session::Credentials;
-use crate::wire::resp::{COMMAND_BYTES_MAX, INLINE_BYTES_MAX, RespVersion, Skip, WordsOf, number};
+use dkc_types::limits::{NUMBER_MAX, TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX};
+use dkc_types::session::Credentials;
+use dkc_wire::resp::{COMMAND_BYTES_MAX, INLINE_BYTES_MAX, RespVersion, Skip, WordsOf, number};
 
 pub(super) const UNBALANCED: &str = "ERR Protocol error: unbalanced quotes in request";
 const KEYS_WITH_TIME: &str = "ERR this command has no option AT; ZMSCORE and ZCARD read a past period";

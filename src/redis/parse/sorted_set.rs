@@ -1,19 +1,19 @@
 //! Parses the commands on sorted sets.
 
-use crate::redis::command::Command;
-use crate::redis::reply::ReadKind;
-use crate::redis::request::{Size, checked_keys};
-use crate::redis::scores::{NewScores, Replaces};
-use crate::redis::sorted_set::around::AroundMember;
-use crate::redis::sorted_set::by_score::{ScoreCount, ScoreRange};
-use crate::redis::sorted_set::trim::Trim;
-use crate::redis::sorted_set::{MemberRank, RankRange};
-use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, ends_with_time, is, is_valid_key, key, unix_time};
-use crate::redis::work::Work;
-use crate::types::ids::UnixSeconds;
-use crate::types::limits::{AROUND_ROWS_MAX, NAMESPACE_NAME_BYTES_MAX};
-use crate::types::update::Bounds;
-use crate::wire::resp::{WordsOf, number};
+use crate::command::Command;
+use crate::reply::ReadKind;
+use crate::request::{Size, checked_keys};
+use crate::scores::{NewScores, Replaces};
+use crate::sorted_set::around::AroundMember;
+use crate::sorted_set::by_score::{ScoreCount, ScoreRange};
+use crate::sorted_set::trim::Trim;
+use crate::sorted_set::{MemberRank, RankRange};
+use crate::words::{NOT_A_NUMBER, Refusal, SYNTAX, ends_with_time, is, is_valid_key, key, unix_time};
+use crate::work::Work;
+use dkc_types::ids::UnixSeconds;
+use dkc_types::limits::{AROUND_ROWS_MAX, NAMESPACE_NAME_BYTES_MAX};
+use dkc_types::update::Bounds;
+use dkc_wire::resp::{WordsOf, number};
 
 const WRITE_WITH_TIME: &str = "ERR AT is only for reads: ZADD, ZINCRBY and ZREM change the current period. For another \
                                period, use DKC.INCR or `dkc --at`";
@@ -23,7 +23,7 @@ const GT_WITH_LT: &str = "ERR GT, LT, and/or NX options at the same time are not
 const INCR_WITH_PAIRS: &str = "ERR INCR option supports a single increment-element pair";
 const NOT_A_FLOAT: &str = "ERR value is not a valid float";
 /// The errors in the arguments of a write that Redis has, too.
-pub(in crate::redis) const ERRORS_OF_REDIS: [&str; 5] = [SYNTAX, XX_WITH_NX, GT_WITH_LT, INCR_WITH_PAIRS, NOT_A_FLOAT];
+pub(crate) const ERRORS_OF_REDIS: [&str; 5] = [SYNTAX, XX_WITH_NX, GT_WITH_LT, INCR_WITH_PAIRS, NOT_A_FLOAT];
 
 /// The members of a command, and its work.
 type Parsed<'a> = Result<(Option<WordsOf<'a>>, Work), Refusal>;

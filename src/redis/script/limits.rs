@@ -1,7 +1,7 @@
 //! The limits of a script, and the errors that refuse a script.
 
-use crate::redis::command_table;
-use crate::redis::words::{Refusal, readable};
+use crate::command_table;
+use crate::words::{Refusal, readable};
 
 /// Maximum size of the source, with comments.
 pub(super) const SOURCE_BYTES_MAX: usize = 16 << 10;
@@ -15,7 +15,7 @@ pub(super) const VALUE_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of keys and arguments of a call, and of names in `SCRIPT EXISTS`.
 pub(super) const ARGUMENTS_MAX: usize = 256;
 /// How much work all paths of a call may take together. A step is about one evaluated expression.
-pub(in crate::redis) const STEPS_MAX: usize = 32_768;
+pub(crate) const STEPS_MAX: usize = 32_768;
 
 pub(super) type Line = u32;
 
@@ -26,11 +26,11 @@ pub(super) struct LoadError {
 }
 
 /// The error for a script that is not supported.
-pub(in crate::redis) fn refusal(why: &str) -> Refusal {
+pub(crate) fn refusal(why: &str) -> Refusal {
     format!("UNSUPPORTED the script was not run: {why}").into()
 }
 
-pub(in crate::redis) fn too_long() -> String {
+pub(crate) fn too_long() -> String {
     format!("its paths take more than {STEPS_MAX} steps together")
 }
 

@@ -8,13 +8,13 @@ use std::borrow::Cow;
 use super::limits::VALUE_BYTES_MAX;
 use super::parser::Function;
 use super::value::Value;
-use crate::types::limits::KEY_BYTES_MAX;
+use dkc_types::limits::KEY_BYTES_MAX;
 
 const _: () = assert!(2 * KEY_BYTES_MAX <= VALUE_BYTES_MAX, "no valid key is too long for a value");
 
 /// What the runs of one call have done with names of keys.
 #[derive(Debug, Default)]
-pub(in crate::redis) struct NameUse<'a> {
+pub(crate) struct NameUse<'a> {
     /// The key of its commands.
     key: Option<Cow<'a, [u8]>>,
     /// Whether a run has read `KEYS[1]`, or has given a command another value as its key.
@@ -23,12 +23,12 @@ pub(in crate::redis) struct NameUse<'a> {
 
 impl<'a> NameUse<'a> {
     /// Whether `KEYS[1]` is the key of all commands, and has no other effect. Then the paths hold for every valid key.
-    pub(in crate::redis) fn only_addresses(&self) -> bool {
+    pub(crate) fn only_addresses(&self) -> bool {
         self.key.is_some() && !self.depends_on_name
     }
 
     /// The key of the call. `None` if it has no command.
-    pub(in crate::redis) fn into_key(self) -> Option<Vec<u8>> {
+    pub(crate) fn into_key(self) -> Option<Vec<u8>> {
         self.key.map(Cow::into_owned)
     }
 

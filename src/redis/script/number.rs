@@ -7,7 +7,7 @@
 use std::cmp::Ordering;
 
 use super::parser::Arithmetic;
-use crate::redis::counter::key::{Integer, Key, Stop};
+use crate::counter::key::{Integer, Key, Stop};
 
 /// How many steps a function may have. After more, its value is opaque.
 const STEPS_MAX: usize = 16;

@@ -2,8 +2,8 @@
 
 use super::lexer::Token;
 use super::limits::{DEPTH_MAX, Line, LoadError, VARIABLES_MAX, no_command};
-use crate::redis::command_table::{self, CommandEntry};
-use crate::redis::words::readable;
+use crate::command_table::{self, CommandEntry};
+use crate::words::readable;
 
 /// Where the value of a variable is kept during a run.
 pub(super) type Slot = usize;

@@ -9,20 +9,19 @@ use super::name_use::NameUse;
 use super::number::{Number, Step};
 use super::parser::{Comparison, Expression, Function, Kind, Script, Statement};
 use super::value::{Value, refused};
-use crate::redis::command_table;
-use crate::redis::counter::command::Returned;
-use crate::redis::counter::key::{Key, Stop};
-use crate::redis::counter::syntax::{self, ONE_KEY, Rejection};
-use crate::types::keys::PackedKeys;
-use crate::wire::resp;
+use crate::command_table;
+use crate::counter::command::Returned;
+use crate::counter::key::{Key, Stop};
+use crate::counter::syntax::{self, ONE_KEY, Rejection};
+use dkc_types::keys::PackedKeys;
+use dkc_wire::resp;
 
 /// A value of this many bytes counts as one more step, because it may be copied or searched.
 const BYTES_PER_STEP: usize = 64;
 /// Steps that a command counts for.
 const COMMAND_STEPS: usize = 16;
 /// The error for a script that is not in the cache.
-pub(in crate::redis) const NO_SCRIPT: Returned =
-    Returned::Error(Cow::Borrowed("NOSCRIPT No matching script. Please use EVAL."));
+pub(crate) const NO_SCRIPT: Returned = Returned::Error(Cow::Borrowed("NOSCRIPT No matching script. Please use EVAL."));
 
 /// Why a script ends before its last statement.
 enum Exit {

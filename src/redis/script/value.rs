@@ -1,13 +1,14 @@
 //! The values of a script, and how they become arguments and replies.
 
+use core::fmt::NumBuffer;
 use std::borrow::Cow;
 use std::rc::Rc;
 
 use super::lexer;
 use super::limits::{DEPTH_MAX, VALUE_BYTES_MAX};
 use super::number::Number;
-use crate::redis::counter::command::Returned;
-use crate::redis::counter::key::{Integer, Stop};
+use crate::counter::command::Returned;
+use crate::counter::key::{Integer, Stop};
 
 /// The fewest bytes that a value takes in a reply, besides its text and its items: its type and a line break.
 const OVERHEAD_BYTES: usize = 3;
@@ -169,6 +170,6 @@ impl<'a> Value<'a> {
             Value::Digits(_) | Value::Number(_) => return Err(refused(if_unknown)),
             _ => return Ok(None),
         };
-        Ok(Some(itoa::Buffer::new().format(whole).as_bytes().to_vec().into()))
+        Ok(Some(whole.format_into(&mut NumBuffer::new()).as_bytes().to_vec().into()))
     }
 }

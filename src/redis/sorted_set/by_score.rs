@@ -4,13 +4,13 @@ use std::ops::ControlFlow;
 
 use super::query::Query;
 use super::{OPEN_RANGE_ROWS, Ranked};
-use crate::redis::reply;
-use crate::types::ids::UnixSeconds;
-use crate::types::limits::TOP_KEYS_MAX;
-use crate::types::ranking::Ranking;
-use crate::types::update::Bounds;
-use crate::wire::calls::rankings::QUERY_ROWS_MAX;
-use crate::wire::resp::Replies;
+use crate::reply;
+use dkc_types::ids::UnixSeconds;
+use dkc_types::limits::TOP_KEYS_MAX;
+use dkc_types::ranking::Ranking;
+use dkc_types::update::Bounds;
+use dkc_wire::calls::rankings::QUERY_ROWS_MAX;
+use dkc_wire::resp::Replies;
 
 /// If a range without a limit has more members than were fetched, the next request fetches this many times as many.
 const WIDENING_FACTOR: usize = 8;
@@ -19,16 +19,16 @@ const TOO_MANY_ROWS: &str = "ERR a range by score has at most 10,000 members, in
 
 /// `ZCOUNT`.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::redis) struct ScoreCount {
+pub(crate) struct ScoreCount {
     /// The minimum is above the maximum if no integer is within them.
-    pub(in crate::redis) scores: Bounds,
+    pub(crate) scores: Bounds,
     /// The option `AT`.
-    pub(in crate::redis) at: Option<UnixSeconds>,
+    pub(crate) at: Option<UnixSeconds>,
 }
 
 /// `ZRANGEBYSCORE` and its other forms.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::redis) struct ScoreRange {
+pub(crate) struct ScoreRange {
     scores: Bounds,
     is_ascending: bool,
     with_scores: bool,
@@ -38,12 +38,12 @@ pub(in crate::redis) struct ScoreRange {
     /// How many rows to fetch.
     rows: usize,
     /// The option `AT`.
-    pub(in crate::redis) at: Option<UnixSeconds>,
+    pub(crate) at: Option<UnixSeconds>,
 }
 
 impl ScoreRange {
     /// As in Redis, a negative offset selects nothing, and a negative count everything.
-    pub(in crate::redis) fn new(
+    pub(crate) fn new(
         scores: Bounds,
         (offset, count): (i64, i64),
         is_ascending: bool,
@@ -61,7 +61,7 @@ impl ScoreRange {
         ScoreRange { scores, is_ascending, with_scores, skipped, end, rows, at }
     }
 
-    pub(in crate::redis) fn query(self) -> Query {
+    pub(crate) fn query(self) -> Query {
         let rows = self.rows as u32;
         match self.scores.maximum {
             i64::MAX if !self.is_ascending => Query::Range { start: 0, rows },
@@ -91,7 +91,7 @@ impl ScoreRange {
     }
 
     /// Takes the answer to its query. Breaks if it has written its reply.
-    pub(in crate::redis) fn take_rows(&mut self, rows: &Ranking, replies: &mut Replies<'_>) -> ControlFlow<()> {
+    pub(crate) fn take_rows(&mut self, rows: &Ranking, replies: &mut Replies<'_>) -> ControlFlow<()> {
         match self.find_in(rows) {
             Ranked::Wider(rows) => {
                 self.widen(rows);

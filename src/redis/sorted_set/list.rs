@@ -9,19 +9,19 @@ use std::sync::Arc;
 
 use super::query::{Found, Query, Standing};
 use super::timeline::Moment;
-use crate::types::ids::{NamespaceId, UnixSeconds};
-use crate::types::limits::{POSITION_KEYS_MAX, TOP_KEYS_MAX};
-use crate::types::namespace::Scope;
-use crate::types::ranking::{Around, Place, Positions, Ranking, TieOrder, Wanted};
-use crate::types::update::Bounds;
-use crate::wire::calls::rankings::{QUERY_ROWS_MAX, QueryCost, ReadRankings};
+use dkc_types::ids::{NamespaceId, UnixSeconds};
+use dkc_types::limits::{POSITION_KEYS_MAX, TOP_KEYS_MAX};
+use dkc_types::namespace::Scope;
+use dkc_types::ranking::{Around, Place, Positions, Ranking, TieOrder, Wanted};
+use dkc_types::update::Bounds;
+use dkc_wire::calls::rankings::{QUERY_ROWS_MAX, QueryCost, ReadRankings};
 
 const TIES: TieOrder = TieOrder::Descending;
 
 /// The queries of a request, and the commands that they serve.
 #[derive(Debug)]
-pub(in crate::redis) struct QueryList {
-    pub(in crate::redis) call: ReadRankings,
+pub(crate) struct QueryList {
+    pub(crate) call: ReadRankings,
     /// One for each command.
     shares: Vec<Share>,
     /// The last query of each set.
@@ -43,13 +43,13 @@ struct Share {
 }
 
 impl QueryList {
-    pub(in crate::redis) fn new() -> QueryList {
+    pub(crate) fn new() -> QueryList {
         let call = ReadRankings { ties: TIES, queries: Vec::new() };
         QueryList { call, shares: Vec::new(), last: BTreeMap::new(), cost: QueryCost::default(), reply_rows: 0 }
     }
 
     /// Adds the read of the next command. Returns false if there is no room, which never happens to the first.
-    pub(in crate::redis) fn add(
+    pub(crate) fn add(
         &mut self,
         (namespace, at): (NamespaceId, Option<UnixSeconds>),
         query: Query,
@@ -157,13 +157,13 @@ impl QueryList {
     }
 
     /// The set of a command, by its place in the list, and the position of its query.
-    pub(in crate::redis) fn query_of(&self, command: usize) -> (NamespaceId, usize) {
+    pub(crate) fn query_of(&self, command: usize) -> (NamespaceId, usize) {
         let number = self.shares[command].number;
         (self.call.queries[number].0.namespace, number)
     }
 
     /// A command's share of the answer to its query. `None` if the answer does not fit the query.
-    pub(in crate::redis) fn share_of<'a>(&self, command: usize, answer: &'a Ranking) -> Option<Found<'a>> {
+    pub(crate) fn share_of<'a>(&self, command: usize, answer: &'a Ranking) -> Option<Found<'a>> {
         let Share { number, query, member, place, ref moment } = self.shares[command];
         let Wanted::Positions(positions) = &self.call.queries[number].1 else { return Some(Found::Rows(answer)) };
 

@@ -24,14 +24,14 @@ use std::ops::ControlFlow;
 
 use super::reply::{self, Effect, Failure, Outcome};
 use super::request::Call;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{NamespaceId, UnixSeconds};
-use crate::types::limits::TOP_KEYS_MAX;
-use crate::types::ranking::Ranking;
-use crate::wire::calls::Payload;
-use crate::wire::calls::rows::{RowList, WantedRows, top_for_range};
-use crate::wire::client::Reply;
-use crate::wire::resp::Replies;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{NamespaceId, UnixSeconds};
+use dkc_types::limits::TOP_KEYS_MAX;
+use dkc_types::ranking::Ranking;
+use dkc_wire::calls::Payload;
+use dkc_wire::calls::rows::{RowList, WantedRows, top_for_range};
+use dkc_wire::client::Reply;
+use dkc_wire::resp::Replies;
 use query::{Found, Query, Standing};
 
 /// Rows to fetch first if only the size of the set limits a range, as in `0 -1`. The gateway reserves memory for a key

@@ -1,11 +1,11 @@
 //! What a command asks of a ranking, and what it gets.
 
-use crate::types::ranking::Ranking;
-use crate::types::update::Bounds;
+use dkc_types::ranking::Ranking;
+use dkc_types::update::Bounds;
 
 /// What a command reads. A member is that of the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::redis) enum Query {
+pub(crate) enum Query {
     /// As in [`Wanted::Range`].
     Range {
         start: i64,
@@ -26,12 +26,12 @@ pub(in crate::redis) enum Query {
 
 impl Query {
     /// The number of all members.
-    pub(in crate::redis) const SIZE: Query = Query::Count(Bounds::NONE);
+    pub(crate) const SIZE: Query = Query::Count(Bounds::NONE);
 }
 
 /// A command's share of the answer to a query.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::redis) enum Found<'a> {
+pub(crate) enum Found<'a> {
     Rows(&'a Ranking),
     /// `None` if the member is missing.
     Standing(Option<Standing>),
@@ -40,10 +40,10 @@ pub(in crate::redis) enum Found<'a> {
 
 /// Where a member is in its set.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::redis) struct Standing {
+pub(crate) struct Standing {
     /// From the highest score on.
     pub(super) position: u64,
-    pub(in crate::redis) score: i64,
+    pub(crate) score: i64,
     /// The size of the set.
     pub(super) members: u64,
 }

@@ -15,37 +15,37 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::mutant::mutant;
-use crate::types::keys::PackedKeys;
-use crate::types::namespace::Scope;
-use crate::types::operation::Operations;
-use crate::wire::client::IncrementReply;
+use dkc_mutant::mutant;
+use dkc_types::keys::PackedKeys;
+use dkc_types::namespace::Scope;
+use dkc_types::operation::Operations;
+use dkc_wire::client::IncrementReply;
 
 /// The scores of the named members during a request of operations. A member whose shard has refused its operations is
 /// not named: it has not changed, so it counts like any other.
 #[derive(Debug, Default)]
-pub(in crate::redis) struct Timeline {
+pub(crate) struct Timeline {
     /// The set of the operations, and the start of their period.
-    pub(in crate::redis) scope: Scope,
+    pub(crate) scope: Scope,
     pub(super) members: PackedKeys,
     /// Their scores before the first operation.
     initial: Vec<Option<i64>>,
     /// For each operation that has run: its position, the index of its member, and the score after it.
     changes: Vec<(usize, usize, Option<i64>)>,
     /// Whether a shard has refused its operations.
-    pub(in crate::redis) has_refusals: bool,
+    pub(crate) has_refusals: bool,
 }
 
 /// The point of a command in a timeline.
 #[derive(Clone, Debug)]
-pub(in crate::redis) struct Moment {
-    pub(in crate::redis) timeline: Arc<Timeline>,
+pub(crate) struct Moment {
+    pub(crate) timeline: Arc<Timeline>,
     /// How many operations precede it.
-    pub(in crate::redis) operations: usize,
+    pub(crate) operations: usize,
 }
 
 impl Timeline {
-    pub(in crate::redis) fn new(operations: &Operations, reply: &IncrementReply, scope: Scope) -> Timeline {
+    pub(crate) fn new(operations: &Operations, reply: &IncrementReply, scope: Scope) -> Timeline {
         let mut timeline = Timeline { scope, ..Timeline::default() };
         let mut indexes = BTreeMap::new();
         for (position, (member, cases)) in operations.iter().enumerate() {

@@ -9,22 +9,22 @@ use std::ops::ControlFlow;
 use super::by_score::ScoreRange;
 use super::query::Found;
 use super::{RankRange, Ranked};
-use crate::mutant::mutant;
-use crate::redis::reply::{self, Effect, Failure, KeyResult, Outcome};
-use crate::redis::request::{Call, Size};
-use crate::types::error::ErrorCode;
-use crate::types::ids::{NamespaceId, UnixSeconds};
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Operations};
-use crate::types::ranking::Ranking;
-use crate::types::update::Bounds;
-use crate::wire::resp::Replies;
+use crate::reply::{self, Effect, Failure, KeyResult, Outcome};
+use crate::request::{Call, Size};
+use dkc_mutant::mutant;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{NamespaceId, UnixSeconds};
+use dkc_types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Operations};
+use dkc_types::ranking::Ranking;
+use dkc_types::update::Bounds;
+use dkc_wire::resp::Replies;
 
 const TOO_MANY_ROWS: &str = "ERR at most 10,000 members can be removed at once, and none was; remove them in steps, as \
                              with ZREMRANGEBYRANK key 0 9999. ZCARD and ZCOUNT say how many there are";
 
 /// The progress of a command that removes a range.
 #[derive(Debug)]
-pub(in crate::redis) struct Trim {
+pub(crate) struct Trim {
     range: Selected,
     /// The table that `members` are from. `None` until they are read.
     table: Option<(NamespaceId, Option<UnixSeconds>)>,
@@ -42,11 +42,11 @@ enum Selected {
 
 impl Trim {
     /// The positions count from the lowest score.
-    pub(in crate::redis) fn by_rank(start: i64, stop: i64) -> Trim {
+    pub(crate) fn by_rank(start: i64, stop: i64) -> Trim {
         Trim::new(Selected::ByRank(RankRange::new(start, stop, true, false)))
     }
 
-    pub(in crate::redis) fn by_score(scores: Bounds) -> Trim {
+    pub(crate) fn by_score(scores: Bounds) -> Trim {
         Trim::new(Selected::ByScore(ScoreRange::new(scores, (0, -1), false, false, None), scores))
     }
 
@@ -55,12 +55,12 @@ impl Trim {
     }
 
     /// About how much memory the members that it has read take.
-    pub(in crate::redis) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.members.keys.size_bytes() + size_of_val(self.members.counts.as_slice())
     }
 
     /// The next request. It reads again if the set was dropped, and another has its name.
-    pub(in crate::redis) fn call(&mut self, namespace: NamespaceId) -> Call {
+    pub(crate) fn call(&mut self, namespace: NamespaceId) -> Call {
         match (self.table, &self.range) {
             (Some((read, period)), _) if read == namespace => {
                 Call::Remove(namespace, period, self.next_members().count())
@@ -85,7 +85,7 @@ impl Trim {
     }
 
     /// Adds the operations of a [`Call::Remove`].
-    pub(in crate::redis) fn push_operations(&self, operations: &mut Operations) {
+    pub(crate) fn push_operations(&self, operations: &mut Operations) {
         for (member, scores) in self.next_members() {
             let guard = Guard::Exists(scores, DeadlineGuard::Any);
             operations.push(member, &[Case::new(guard, CountEffect::Delete, DeadlineEffect::Keep)]);
@@ -93,12 +93,7 @@ impl Trim {
     }
 
     /// Takes the outcome of its call. Breaks if it has written its reply.
-    pub(in crate::redis) fn take(
-        &mut self,
-        call: &Call,
-        outcome: Outcome<'_>,
-        replies: &mut Replies<'_>,
-    ) -> ControlFlow<()> {
+    pub(crate) fn take(&mut self, call: &Call, outcome: Outcome<'_>, replies: &mut Replies<'_>) -> ControlFlow<()> {
         let failure = match (call, outcome) {
             (&Call::Query(namespace, ..), Outcome::Found(Found::Rows(rows))) => {
                 return self.take_rows(namespace, rows, replies);

@@ -17,15 +17,15 @@
 //! shard refuses all operations of a key together, so no command has overtaken another by then.
 
 use super::{Form, Task};
-use crate::mutant::mutant;
-use crate::redis::node::Context;
-use crate::redis::reply::{KeyResult, Outcome};
-use crate::redis::request::{Arguments, Call};
-use crate::redis::work::{SharedWrite, Work};
+use crate::node::Context;
+use crate::reply::{KeyResult, Outcome};
+use crate::request::{Arguments, Call};
+use crate::work::{SharedWrite, Work};
+use dkc_mutant::mutant;
 
 impl Task {
     /// Lets an increment or a delete of one counter share a request with operations.
-    pub(in crate::redis) fn become_operation(&mut self, arguments: &Arguments<'_>) {
+    pub(crate) fn become_operation(&mut self, arguments: &Arguments<'_>) {
         match &mut self.work {
             _ if arguments.set.is_some() || arguments.keys.len() != 1 => {}
             Work::Add(_) => self.form = Form::Operation,
@@ -35,7 +35,7 @@ impl Task {
     }
 
     /// The same for the writes of a sorted set. Deletes of one counter also share a wave from now on.
-    pub(in crate::redis) fn merge_write(&mut self, arguments: &Arguments<'_>) {
+    pub(crate) fn merge_write(&mut self, arguments: &Arguments<'_>) {
         self.become_operation(arguments);
         let is_merged = match &self.work {
             Work::Add(_) | Work::Remove => arguments.set.is_some() && arguments.keys.len() == 1,
@@ -50,7 +50,7 @@ impl Task {
     }
 
     /// Whether it reads keys of the current period, so that operations can do that.
-    pub(in crate::redis) fn is_mergeable_read(&self) -> bool {
+    pub(crate) fn is_mergeable_read(&self) -> bool {
         match &self.work {
             Work::Read(_, at) => at.is_none(),
             Work::Plan(plan) => !plan.writes,
@@ -61,12 +61,12 @@ impl Task {
     }
 
     /// The kind of write that its first request is, if other commands can share that request.
-    pub(in crate::redis) fn shared_write(&self) -> Option<SharedWrite> {
+    pub(crate) fn shared_write(&self) -> Option<SharedWrite> {
         if self.is_operation() { Some(SharedWrite::Operation) } else { self.work.shared_write() }
     }
 
     /// Whether both can be in one wave, whatever their keys are.
-    pub(in crate::redis) fn never_conflicts_with(&self, other: &Task) -> bool {
+    pub(crate) fn never_conflicts_with(&self, other: &Task) -> bool {
         match (&self.work, &other.work) {
             (Work::Read(_, at), Work::Read(_, other_at)) => at == other_at,
             (Work::Lookup(one), Work::Lookup(other)) => one.at.is_some() == other.at.is_some(),
@@ -81,7 +81,7 @@ impl Task {
     }
 
     /// The call to send instead of its own.
-    pub(in crate::redis) fn merged_call(&self, own: Call) -> Call {
+    pub(crate) fn merged_call(&self, own: Call) -> Call {
         match own {
             Call::Write(namespace, _) | Call::Read(namespace, None) if self.is_operation() => Call::Operate(namespace),
             own => own,
@@ -89,7 +89,7 @@ impl Task {
     }
 
     /// Turns the results of its operations into those of its own call.
-    pub(in crate::redis) fn complete_results(&self, results: &mut [KeyResult]) {
+    pub(crate) fn complete_results(&self, results: &mut [KeyResult]) {
         if let (true, [result]) = (self.is_operation(), &mut *results) {
             *result = self.work.after_operation(*result);
         }
@@ -102,7 +102,7 @@ impl Task {
     }
 
     /// Notes if it is a read that was refused with the writes of its request. Returns whether it must be sent again.
-    pub(in crate::redis) fn note_refused_read(&mut self, call: &Call, outcome: Outcome<'_>) -> bool {
+    pub(crate) fn note_refused_read(&mut self, call: &Call, outcome: Outcome<'_>) -> bool {
         if self.form != Form::Merged || !matches!(call, Call::Operate(_)) || !self.is_mergeable_read() {
             return false;
         }
@@ -116,7 +116,7 @@ impl Task {
     }
 
     /// Whether its next call would not be the operation that its wave was chosen for.
-    pub(in crate::redis) fn must_separate(&self, arguments: &Arguments<'_>, context: &Context<'_>) -> bool {
+    pub(crate) fn must_separate(&self, arguments: &Arguments<'_>, context: &Context<'_>) -> bool {
         match self.form {
             Form::Own | Form::Operation => false,
             Form::Refused => true,
@@ -129,7 +129,7 @@ impl Task {
     }
 
     /// From now on it sends requests of its own kind.
-    pub(in crate::redis) fn separate(&mut self) {
+    pub(crate) fn separate(&mut self) {
         if self.form != Form::Operation {
             self.form = Form::Own;
         }

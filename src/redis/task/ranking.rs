@@ -1,17 +1,17 @@
 //! How a read of a ranking is sent: alone, in the list of its round, or first among the writes of its set.
 
 use super::{Form, Listing, Task};
-use crate::redis::reply::{Failure, Outcome, ReadKind};
-use crate::redis::request::{Arguments, Call};
-use crate::redis::sorted_set::MemberRank;
-use crate::redis::sorted_set::query::Query;
-use crate::redis::work::Work;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{NamespaceId, UnixSeconds};
+use crate::reply::{Failure, Outcome, ReadKind};
+use crate::request::{Arguments, Call};
+use crate::sorted_set::MemberRank;
+use crate::sorted_set::query::Query;
+use crate::work::Work;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{NamespaceId, UnixSeconds};
 
 impl Task {
     /// Lets it travel in a list, if it reads the ranking of a sorted set.
-    pub(in crate::redis) fn join_lists(&mut self, arguments: &Arguments<'_>) {
+    pub(crate) fn join_lists(&mut self, arguments: &Arguments<'_>) {
         self.listing = match &self.work {
             work if work.reads_rows() => Listing::Long,
             work if work.reads_positions() && arguments.set.is_some() => Listing::Short,
@@ -20,17 +20,17 @@ impl Task {
     }
 
     /// Whether it is a `ZSCORE` that a query for the member's rank can answer.
-    pub(in crate::redis) fn is_listable_score(&self, arguments: &Arguments<'_>) -> bool {
+    pub(crate) fn is_listable_score(&self, arguments: &Arguments<'_>) -> bool {
         matches!(self.work, Work::Read(ReadKind::Score, None)) && arguments.valid_keys().next().is_some()
     }
 
     /// Whether it searches the current period by score, without a timeline.
-    pub(in crate::redis) fn searches_present(&self) -> bool {
+    pub(crate) fn searches_present(&self) -> bool {
         matches!(self.work, Work::Rank(_) | Work::Count(_)) && self.work.read_time().is_none() && self.moment.is_none()
     }
 
     /// Whether it is sent only when the earlier commands have their replies, or are about to.
-    pub(in crate::redis) fn has_long_reply(&self) -> bool {
+    pub(crate) fn has_long_reply(&self) -> bool {
         match self.listing {
             Listing::Alone => self.work.has_long_reply(),
             listing => listing == Listing::Long,
@@ -38,13 +38,13 @@ impl Task {
     }
 
     /// Whether a timeline can answer it: it counts members in the current period.
-    pub(in crate::redis) fn is_mergeable_rank(&self, arguments: &Arguments<'_>) -> bool {
+    pub(crate) fn is_mergeable_rank(&self, arguments: &Arguments<'_>) -> bool {
         let has_valid_keys = || arguments.keys().all(|key| !key.is_empty());
         self.work.reads_positions() && arguments.set.is_some() && self.work.read_time().is_none() && has_valid_keys()
     }
 
     /// Whether it is a rank or a count that travels with the writes of its set.
-    pub(in crate::redis) fn is_merged_rank(&self) -> bool {
+    pub(crate) fn is_merged_rank(&self) -> bool {
         self.form == Form::Merged && self.listing != Listing::Alone
     }
 

@@ -2,10 +2,10 @@
 
 use super::scripts::{LIMITER, array};
 use super::{START, Subject, named};
-use crate::redis::BATCH_STEPS_MAX;
-use crate::redis::counter::cache::{MEMORY_BYTES_MAX, OPERATIONS_MAX, OperationCache};
-use crate::types::limits::KEY_BYTES_MAX;
-use crate::types::prng::Prng;
+use crate::BATCH_STEPS_MAX;
+use crate::counter::cache::{MEMORY_BYTES_MAX, OPERATIONS_MAX, OperationCache};
+use dkc_types::limits::KEY_BYTES_MAX;
+use dkc_types::prng::Prng;
 
 const COUNT: &str = "return redis.call('incr', KEYS[1])";
 
@@ -86,7 +86,7 @@ fn cached_and_uncached_scripts_agree() {
 
 #[test]
 fn a_cache_that_ignores_the_use_of_names_is_noticed() {
-    crate::mutant::assert_caught("scripts-cached-despite-key-names", cached_and_uncached_scripts_agree);
+    dkc_testkit::mutant::assert_caught("scripts-cached-despite-key-names", cached_and_uncached_scripts_agree);
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! What single commands do and reply.
 
 use super::{Subject, array, named, talk};
-use crate::redis::{command_table, unsupported};
-use crate::types::limits::{CLIENT_NAME_BYTES_MAX, KEY_BYTES_MAX};
-use crate::types::namespace::{Namespace, Periods};
-use crate::types::update::Bounds;
+use crate::{command_table, unsupported};
+use dkc_types::limits::{CLIENT_NAME_BYTES_MAX, KEY_BYTES_MAX};
+use dkc_types::namespace::{Namespace, Periods};
+use dkc_types::update::Bounds;
 
 #[test]
 fn counts_are_what_redis_would_answer() {

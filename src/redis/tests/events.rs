@@ -1,8 +1,8 @@
 //! The commands with an event id: their syntax, and which commands share a request.
 
 use super::*;
-use crate::types::limits::{EVENT_ID_BYTES_MAX, KEY_BYTES_MAX};
-use crate::types::namespace::Periods;
+use dkc_types::limits::{EVENT_ID_BYTES_MAX, KEY_BYTES_MAX};
+use dkc_types::namespace::Periods;
 
 /// The node knows the namespace `hourly`.
 fn subject() -> Subject {

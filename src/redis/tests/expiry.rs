@@ -1,10 +1,10 @@
 //! Expiry, `SET` and transactions. The replies are those of Redis 8.8.
 
 use super::{START, Subject, array, named, talk};
-use crate::redis::Session;
-use crate::redis::prepare::{LARGE_TRANSACTIONS_MAX, TRANSACTION_COMMANDS_MAX};
-use crate::types::error::ErrorCode;
-use crate::types::limits::KEY_BYTES_MAX;
+use crate::Session;
+use crate::prepare::{LARGE_TRANSACTIONS_MAX, TRANSACTION_COMMANDS_MAX};
+use dkc_types::error::ErrorCode;
+use dkc_types::limits::KEY_BYTES_MAX;
 
 /// Each line is a command and its reply. They run on one connection.
 fn check(dialog: &str) {
@@ -169,7 +169,7 @@ fn nobody_sees_a_part_of_a_transaction() {
 
 #[test]
 fn a_transaction_in_pieces_is_noticed() {
-    crate::mutant::assert_caught("transactions-sent-in-pieces", nobody_sees_a_part_of_a_transaction);
+    dkc_testkit::mutant::assert_caught("transactions-sent-in-pieces", nobody_sees_a_part_of_a_transaction);
 }
 
 #[test]

@@ -1,14 +1,14 @@
 //! Requests that fail or get no answer, and a node that is cut off.
 
 use super::{Subject, named};
-use crate::cluster::state::ChangeError;
-use crate::redis::reply::{Effect, Failure};
-use crate::redis::request::whole;
-use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
-use crate::types::ids::Micros;
-use crate::wire::client::Encoder;
-use crate::wire::frame::FrameKind;
-use crate::wire::resp::{Replies, RespVersion};
+use crate::reply::{Effect, Failure};
+use crate::request::whole;
+use dkc_cluster::state::ChangeError;
+use dkc_types::error::{ErrorCode, NO_CLUSTER_TIME};
+use dkc_types::ids::Micros;
+use dkc_wire::client::Encoder;
+use dkc_wire::frame::FrameKind;
+use dkc_wire::resp::{Replies, RespVersion};
 
 /// The time limit on a local network. Some libraries send a command again after 3 s.
 const ANSWER_MICROS_MAX: u64 = 2_600_000;

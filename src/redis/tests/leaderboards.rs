@@ -2,12 +2,12 @@
 
 use super::ranks::set_of;
 use super::{Subject, array, named, talk};
-use crate::mutant::assert_caught;
-use crate::redis::request::whole;
-use crate::types::error::ErrorCode;
-use crate::types::ids::FormatLevel;
-use crate::types::prng::Prng;
-use crate::wire::frame::FrameKind;
+use crate::request::whole;
+use dkc_testkit::mutant::assert_caught;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::FormatLevel;
+use dkc_types::prng::Prng;
+use dkc_wire::frame::FrameKind;
 
 impl Subject {
     /// The replies to a pipeline, and the number of its requests that write and that read.

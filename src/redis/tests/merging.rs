@@ -2,9 +2,9 @@
 
 use super::pipelines::{log_writes, repeated};
 use super::{Subject, named};
-use crate::mutant::assert_caught;
-use crate::types::error::ErrorCode;
-use crate::types::prng::Prng;
+use dkc_testkit::mutant::assert_caught;
+use dkc_types::error::ErrorCode;
+use dkc_types::prng::Prng;
 
 #[test]
 fn a_read_does_not_split_the_writes_of_its_key() {

@@ -16,29 +16,29 @@ mod throttle;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::counters::simple::updated;
-use crate::redis::facts::Statistics;
-use crate::redis::request::whole;
-use crate::redis::{Next, Node, Scratch, Session};
-use crate::types::bounds::Limits;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{
+use crate::facts::Statistics;
+use crate::request::whole;
+use crate::{Next, Node, Scratch, Session};
+use dkc_counters::simple::updated;
+use dkc_types::bounds::Limits;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{
     FormatLevel, Index, Micros, NamespaceId, Sequence, SessionEpoch, SessionId, SessionToken, UnixMillis, UnixSeconds,
 };
-use crate::types::keys::PackedKeys;
-use crate::types::namespace::Namespace;
-use crate::types::operation::{KeyState, Operations};
-use crate::types::ranking::TieOrder;
-use crate::types::session::{Credentials, Opened};
-use crate::types::totals::Totals;
-use crate::types::update::Update;
-use crate::types::user::{LoginError, Right, Token};
-use crate::wire::calls::{AnyControl, Payload as _};
-use crate::wire::client::{
+use dkc_types::keys::PackedKeys;
+use dkc_types::namespace::Namespace;
+use dkc_types::operation::{KeyState, Operations};
+use dkc_types::ranking::TieOrder;
+use dkc_types::session::{Credentials, Opened};
+use dkc_types::totals::Totals;
+use dkc_types::update::Update;
+use dkc_types::user::{LoginError, Right, Token};
+use dkc_wire::calls::{AnyControl, Payload as _};
+use dkc_wire::client::{
     Encoder, GetReply, IncrementReply, IncrementRequest, NamespacesRequest, Part, Request, ResolveReply, Status,
     TopKReply, decode_request,
 };
-use crate::wire::frame::Frame;
+use dkc_wire::frame::Frame;
 
 type Table = BTreeMap<Vec<u8>, i64>;
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::{Subject, array};
-use crate::redis::{REPLY_BYTES_AHEAD_MAX, command_table};
-use crate::types::error::ErrorCode;
-use crate::types::limits::BATCH_KEYS_MAX;
-use crate::types::metering::Metering;
-use crate::types::prng::Prng;
-use crate::wire::resp::{COMMAND_BYTES_MAX, INLINE_BYTES_MAX};
+use crate::{REPLY_BYTES_AHEAD_MAX, command_table};
+use dkc_types::error::ErrorCode;
+use dkc_types::limits::BATCH_KEYS_MAX;
+use dkc_types::metering::Metering;
+use dkc_types::prng::Prng;
+use dkc_wire::resp::{COMMAND_BYTES_MAX, INLINE_BYTES_MAX};
 
 const SESSION: &str = "a-1-5";
 
@@ -88,14 +88,17 @@ fn a_limit_orders_only_the_commands_of_its_group() {
 
 #[test]
 fn commands_that_pass_their_limits_are_noticed() {
-    crate::mutant::assert_caught("pipelined-commands-pass-their-limits", a_limit_orders_only_the_commands_of_its_group);
+    dkc_testkit::mutant::assert_caught(
+        "pipelined-commands-pass-their-limits",
+        a_limit_orders_only_the_commands_of_its_group,
+    );
 }
 
 #[test]
 fn commands_that_overtake_others_are_noticed() {
     for mutant in ["pipelined-writes-pass-table-reads", "pipelined-updates-of-a-key-race"] {
         let test = a_pipeline_gets_the_replies_of_single_commands_however_its_requests_are_reordered;
-        crate::mutant::assert_caught(mutant, test);
+        dkc_testkit::mutant::assert_caught(mutant, test);
     }
 }
 
@@ -152,8 +155,8 @@ fn a_set_that_was_seen_is_not_missing_in_a_later_read() {
 
 #[test]
 fn reads_that_overtake_others_are_noticed() {
-    crate::mutant::assert_caught("pipelined-reads-commute", a_later_read_never_shows_an_older_count);
-    crate::mutant::assert_caught("pipelined-reads-commute", a_set_that_was_seen_is_not_missing_in_a_later_read);
+    dkc_testkit::mutant::assert_caught("pipelined-reads-commute", a_later_read_never_shows_an_older_count);
+    dkc_testkit::mutant::assert_caught("pipelined-reads-commute", a_set_that_was_seen_is_not_missing_in_a_later_read);
 }
 
 #[test]

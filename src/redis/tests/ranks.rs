@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::{Subject, Table, named};
-use crate::types::error::ErrorCode;
-use crate::types::ids::NamespaceId;
-use crate::types::namespace::{Namespace, Scope};
-use crate::types::prng::Prng;
-use crate::types::ranking::{TieOrder, Wanted, model};
-use crate::wire::calls::rankings::{RankingList, ReadRankings};
-use crate::wire::calls::rows::{ReadRows, RowList, WantedRows};
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::NamespaceId;
+use dkc_types::namespace::{Namespace, Scope};
+use dkc_types::prng::Prng;
+use dkc_types::ranking::{TieOrder, Wanted, model};
+use dkc_wire::calls::rankings::{RankingList, ReadRankings};
+use dkc_wire::calls::rows::{ReadRows, RowList, WantedRows};
 
 /// The rows of a table, the highest count first.
 pub(super) fn sorted(table: &Table, ties: TieOrder) -> Vec<(&[u8], i64)> {

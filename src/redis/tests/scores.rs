@@ -1,7 +1,7 @@
 //! `ZADD`, and reads of sorted sets with `AT`.
 
 use super::*;
-use crate::types::namespace::Periods;
+use dkc_types::namespace::Periods;
 
 #[test]
 fn the_options_of_zadd_decide_which_scores_are_set_and_counted() {

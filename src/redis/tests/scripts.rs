@@ -1,8 +1,8 @@
 //! Scripts. In tests, each reply also checks that the operation has done what the script does.
 
 use super::{START, Subject};
-use crate::redis::BATCH_STEPS_MAX;
-use crate::redis::script::STEPS_MAX;
+use crate::BATCH_STEPS_MAX;
+use crate::script::STEPS_MAX;
 
 pub(super) fn array(words: &[&str]) -> String {
     words.iter().fold(format!("*{}\r\n", words.len()), |all, word| format!("{all}${}\r\n{word}\r\n", word.len()))

@@ -1,7 +1,7 @@
 //! Commands that are refused unread.
 
 use super::*;
-use crate::redis::Shed;
+use crate::Shed;
 
 /// Sheds these commands. Returns what is left of them.
 fn shed<'a>(subject: &mut Subject, commands: &'a str) -> &'a str {

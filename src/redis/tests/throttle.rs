@@ -1,8 +1,8 @@
 //! `CL.THROTTLE`.
 
 use super::*;
-use crate::mutant::assert_caught;
-use crate::types::prng::Prng;
+use dkc_testkit::mutant::assert_caught;
+use dkc_types::prng::Prng;
 
 /// A textbook token bucket. It counts in parts of a token: one part for each millisecond of the period.
 struct ExactBucket {

@@ -13,10 +13,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::http::{self, HttpRequest, REQUEST_BYTES_MAX, Response};
-use crate::mutant::mutant;
 use crate::runtime::os::tasks::{TaskGuard, sleep, spawn_guarded, timeout};
 use crate::tls::{Acceptor, Tunnel, is_tls};
 use crate::types::limits::{ACCEPT_RETRY_MICROS, ADMIN_CONNECTIONS_MAX};
+use dkc_mutant::mutant;
 
 /// The timeouts of a server.
 pub(super) const TIMEOUTS: Timeouts = Timeouts { request_micros: 2_000_000, connection_micros: 10_000_000 };

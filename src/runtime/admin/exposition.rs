@@ -623,7 +623,7 @@ mod tests {
             uses_uring: true,
             disk,
             process: Some(ProcessUsage::default()),
-            users: vec![UserLoad { user: "web".into(), load: Load::of_counts([1, 2, 3, 0, 0, 0, 0, 0, 0]) }],
+            users: vec![UserLoad::new("web".into(), Load::of_counts([1, 2, 3, 0, 0, 0, 0, 0, 0]))],
         };
         let text = write(&node, &reports);
         let (mut metric, mut metrics, mut samples) = (String::new(), BTreeSet::new(), BTreeSet::new());

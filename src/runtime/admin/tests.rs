@@ -16,7 +16,6 @@ use super::connections::{READ_BYTES, RECEIVED_BYTES_MAX, Timeouts};
 use super::http::{ADMIN_HEADERS_MAX, REQUEST_BYTES_MAX};
 use super::*;
 use crate::cluster::state::ClusterState;
-use crate::mutant::assert_caught;
 use crate::runtime::tests::remote::{
     BUFFER_BYTES, Ending, FOREIGN_GREETINGS, Remote, invalid_client_hello, listener_with_small_buffers,
 };
@@ -25,6 +24,7 @@ use crate::sessions::token::SessionSecret;
 use crate::store::peer::handshake::PortSecurity;
 use crate::tls::{Authority, Connector};
 use crate::types::limits::ADMIN_CONNECTIONS_MAX;
+use dkc_testkit::mutant::assert_caught;
 
 const SEEDS: Range<u64> = 0..100;
 /// It bounds every wait of a seed.

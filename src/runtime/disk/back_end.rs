@@ -24,10 +24,7 @@ impl BackEnd {
     /// # Errors
     /// If the kernel refuses that.
     pub fn new(disk_io: DiskIo, helper_cpus: &[usize]) -> io::Result<BackEnd> {
-        let ring = match disk_io {
-            DiskIo::Uring => Some(Box::new(Ring::new()?)),
-            DiskIo::Threads => None,
-        };
+        let ring = if disk_io == DiskIo::Uring { Some(Box::new(Ring::new()?)) } else { None };
         Ok(BackEnd { ring, threads: Threads::start(disk_io, helper_cpus)? })
     }
 
@@ -103,7 +100,7 @@ mod tests {
     const BYTES: i32 = 2 << 20;
 
     fn back_ends() -> impl Iterator<Item = BackEnd> {
-        let ring = BackEnd::new(DiskIo::Uring, &[]).map_err(|error| crate::skip::skip(format!("no io_uring: {error}")));
+        let ring = BackEnd::new(DiskIo::Uring, &[]).map_err(|error| dkc_testkit::skip(format!("no io_uring: {error}")));
         ring.into_iter().chain([BackEnd::new(DiskIo::Threads, &[]).expect("threads start")])
     }
 

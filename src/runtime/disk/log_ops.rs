@@ -32,11 +32,11 @@ use super::fill_pace::FillPace;
 use super::open_file::OpenFile;
 use super::sync_method::SyncMethod;
 use super::syscall::{Submission, Syscall};
-use crate::mutant::mutant;
 use crate::runtime::disk::segment_dir::disk_error;
 use crate::types::ids::SegmentEpoch;
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::wal::{AlignedBuffer, DiskError, Recycled, segment_file_name, unfinished_file_name};
+use dkc_mutant::mutant;
 
 /// Why an action cannot be started.
 pub(super) struct Refusal {

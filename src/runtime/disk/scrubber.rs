@@ -230,15 +230,15 @@ mod tests {
     use crate::runtime::disk::scrubber::*;
     use crate::runtime::disk::segment_dir::LogDirectory;
     use crate::runtime::os::file_reader::CHUNK_BYTES;
-    use crate::sim::host::MemoryDir;
     use crate::types::ids::{ClusterId, Index, Micros, NodeId, ReplicaId, ShardId, Term};
+    use crate::wal::memory_dir::MemoryLogDir;
     use crate::wal::{Record, Wal, WalConfig, WalIdentity, recover};
 
     /// A segment of several chunks, and the offset at which its last write begins.
     fn segment() -> (ScrubTarget, Vec<u8>, usize) {
         let identity = WalIdentity { cluster: ClusterId(1), node: NodeId(1), store: StoreId(0) };
         let config = WalConfig { segment_bytes: 2 * CHUNK_BYTES as u64, write_bytes_max: 8 << 10, keeps_all: false };
-        let mut dir = MemoryDir::default();
+        let mut dir = MemoryLogDir::default();
         let empty = recover(&mut dir, identity, config, false, &mut |_| Ok(())).expect("there is no log");
         let mut wal = Wal::new(identity, config, &empty);
         for term in 1..100 {

@@ -183,7 +183,7 @@ fn a_segment_is_made_written_and_read_back_in_memory() {
     let is_tmpfs = File::open("/dev/shm").is_ok_and(|folder| FileSystem::of(folder) == FileSystem::Memory);
     let data = is_tmpfs.then(|| tempfile::tempdir_in("/dev/shm").ok()).flatten();
     let Some(data) = data else {
-        return crate::skip::skip("/dev/shm is no tmpfs that we may write to");
+        return dkc_testkit::skip("/dev/shm is no tmpfs that we may write to");
     };
     segment_from_zeros_to_recovery(log_directory(data.path()));
 }

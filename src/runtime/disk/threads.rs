@@ -58,10 +58,7 @@ impl Threads {
             }
             io::Result::Ok(queue)
         };
-        let (log_threads, background_threads) = match disk_io {
-            DiskIo::Uring => (0, 0),
-            DiskIo::Threads => (1, BACKGROUND_THREADS),
-        };
+        let (log_threads, background_threads) = if disk_io == DiskIo::Uring { (0, 0) } else { (1, BACKGROUND_THREADS) };
         let files = start_pool("disk-files", 1)?;
         let appends = start_pool("disk-log", log_threads)?;
         let background = start_pool("disk-background", background_threads)?;

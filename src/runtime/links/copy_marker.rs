@@ -93,7 +93,7 @@ mod tests {
         let [data, backup, moved] = ["data", "backup", "moved"].map(|name| folder.path().join(name));
         [&data, &backup].into_iter().try_for_each(fs::create_dir).expect("created");
         if Identity::of(&File::open(&data).expect("it exists")).expect("it has an inode").inode == 0 {
-            return crate::skip::skip("the temporary directory has no stable inodes");
+            return dkc_testkit::skip("the temporary directory has no stable inodes");
         }
         let copy = |from: &Path, to: &Path| fs::copy(from.join(FILE), to.join(FILE)).expect("copied");
         assert!(!is_copy(&data), "there is no marker yet");
@@ -142,7 +142,7 @@ mod tests {
         if !succeeds(Command::new("mkfs.ext4").args(["-I", "128"]).arg(&image))
             || !succeeds(Command::new("mount").args(["-o", "loop"]).args([&image, &data]))
         {
-            return crate::skip::skip("it needs mkfs.ext4, and the permission to mount a loop device");
+            return dkc_testkit::skip("it needs mkfs.ext4, and the permission to mount a loop device");
         }
 
         let identity = || Identity::of(&File::open(data.join(FILE)).expect("it exists")).expect("it has an inode");

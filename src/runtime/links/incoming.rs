@@ -5,7 +5,6 @@ use std::io;
 use super::handshake::{Greeter, LinkError};
 use super::transport::{FrameReceiver, LinkEvent};
 use crate::cluster::control::ControlMessage;
-use crate::mutant::mutant;
 use crate::peer_wire::{Encoder, PeerFrame, PeerHello, decode};
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::store::peer::PeerMessage;
@@ -16,6 +15,7 @@ use crate::types::ids::{FormatLevel, Lsn, Micros};
 use crate::types::limits::{CONNECTION_RECEIVE_BYTES, CONNECTION_SEND_BYTES_MAX, LINK_HANDSHAKE_MICROS_MAX};
 use crate::types::location::StoreLocation;
 use crate::wire::frame::Frame;
+use dkc_mutant::mutant;
 
 /// Maximum queue of answers to another store's parts, bytes. When it is full, the connection is closed, and the other
 /// store asks again.

@@ -76,7 +76,6 @@ use std::sync::Arc;
 
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
-use crate::mutant::mutant;
 use crate::peer_wire::{Encoder, PeerHello};
 use crate::raft::Timing;
 use crate::runtime::net::{BufferedSocket, TurnBudget};
@@ -92,6 +91,7 @@ use crate::types::ids::{Lsn, Micros, NodeId, StoreId};
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 use crate::types::location::StoreLocation;
 use crate::wire::frame::Decoder;
+use dkc_mutant::mutant;
 use handshake::LinkError;
 use incoming::{Incoming, Visited};
 use leaders::{Leaders, Misdirected};

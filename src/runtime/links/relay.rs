@@ -17,7 +17,6 @@ use std::net::SocketAddr;
 
 use super::dialler::Dialler;
 use super::transport::set_options;
-use crate::mutant::mutant;
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::source::Source;
@@ -25,6 +24,7 @@ use crate::tls::Connector;
 use crate::types::ids::Micros;
 use crate::types::limits::{CONNECTION_SEND_BYTES_MAX, LINK_HANDSHAKE_MICROS_MAX};
 use crate::wire::frame::Decoder;
+use dkc_mutant::mutant;
 
 /// Maximum number of connections that a store relays. Further ones are closed, and try another relay. Unit tests
 /// reach the limit within the usual 1,024 file descriptors.

@@ -14,7 +14,6 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use crate::cluster::state::ClusterCommand;
-use crate::mutant;
 use crate::runtime::links::*;
 use crate::runtime::net::{Listener, Security};
 use crate::runtime::os::clock::Clock;
@@ -25,6 +24,7 @@ use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId, NodeNumber, ShardId, StoreId};
 use crate::types::limits::{LINK_BACK_OFF_MICROS_MAX, LINK_BACK_OFF_MICROS_MIN};
+use dkc_testkit::mutant;
 
 /// Every loop that waits for a peer runs its turns, so this bounds them all.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);

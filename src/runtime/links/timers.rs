@@ -7,10 +7,10 @@
 
 use super::relay::RelayedLink;
 use super::{Links, Timer};
-use crate::mutant::mutant;
 use crate::runtime::net::TurnBudget;
 use crate::runtime::reactor::source::{LinkId, Purpose, Route, Source};
 use crate::types::ids::Micros;
+use dkc_mutant::mutant;
 
 impl Links {
     /// When to call [`Links::tick`] at the latest.

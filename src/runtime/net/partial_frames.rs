@@ -4,9 +4,9 @@
 //! arrives. So a client that sends half a header holds a few bytes, and not a receive buffer. Otherwise the
 //! connection keeps the decoder: with repeated copies, a client that sends byte by byte would be expensive.
 
-use crate::mutant::mutant;
 use crate::types::limits::{CONNECTION_RECEIVE_BYTES, PARTIAL_FRAME_BYTES_COPIED, REQUEST_BYTES_MAX};
 use crate::wire::frame::{Decoder, request_id_of};
+use dkc_mutant::mutant;
 
 const _: () = assert!(PARTIAL_FRAME_BYTES_COPIED <= CONNECTION_RECEIVE_BYTES, "a small frame fits the shared decoder");
 

@@ -107,8 +107,8 @@ mod tests {
 
     #[test]
     fn the_workers_of_a_thread_get_its_choice_of_cpus_also_if_another_thread_made_the_ring() {
-        let Ok(mut ring) = IoUring::new(2) else { return crate::skip::skip("no io_uring") };
-        let [first, .., last] = allowed_cpus()[..] else { return crate::skip::skip("this needs two CPUs") };
+        let Ok(mut ring) = IoUring::new(2) else { return dkc_testkit::skip("no io_uring") };
+        let [first, .., last] = allowed_cpus()[..] else { return dkc_testkit::skip("this needs two CPUs") };
         let worker_cpus = move || {
             pin(&[first]).expect("it is allowed");
             pin_uring_workers(&mut ring, &[last]);
@@ -126,7 +126,7 @@ mod tests {
         };
         match std::thread::spawn(worker_cpus).join().expect("it ends") {
             Some(cpus) => assert_eq!(cpus, [last]),
-            None => crate::skip::skip("this kernel does not list the workers of io_uring"),
+            None => dkc_testkit::skip("this kernel does not list the workers of io_uring"),
         }
     }
 }

@@ -131,7 +131,7 @@ mod tests {
             let mut limits = [0; 2];
             match io_uring::IoUring::new(2).and_then(|ring| ring.submitter().register_iowq_max_workers(&mut limits)) {
                 Ok(()) => assert!(limits[0] as usize >= DISK_OPERATIONS_MAX, "{limits:?}"),
-                Err(error) => crate::skip::skip(format!("io_uring does not tell its limits: {error}")),
+                Err(error) => dkc_testkit::skip(format!("io_uring does not tell its limits: {error}")),
             }
             Ok(())
         };

@@ -165,7 +165,7 @@ mod tests {
         FileReader::spawn("reader", IoMode::Auto, Vec::new(), task).expect("it starts");
         match result.recv_timeout(PATIENCE).expect("the task was not woken") {
             Some(is_beating) => assert!(!is_beating, "wake-ups would pile up during a pause"),
-            None => crate::skip::skip("glommio needs io_uring and locked memory"),
+            None => dkc_testkit::skip("glommio needs io_uring and locked memory"),
         }
     }
 }

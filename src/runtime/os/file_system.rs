@@ -74,7 +74,7 @@ mod tests {
         let types: Vec<_> = types.collect();
         // The last mount hides earlier ones at the same path.
         let Some((_, kind)) = types.iter().rev().find(|(path, _)| *path == "/dev/shm") else {
-            return crate::skip::skip("nothing is mounted at /dev/shm");
+            return dkc_testkit::skip("nothing is mounted at /dev/shm");
         };
         let found = FileSystem::of(File::open("/dev/shm").expect("it can be opened"));
         assert_eq!(found == FileSystem::Memory, *kind == "tmpfs", "{kind}");

@@ -107,7 +107,7 @@ while (day := datetime.fromtimestamp(time, zone).date()).year < 2036:
         for zone in ["Europe/Berlin", "America/Santiago", "America/Havana", "Asia/Kathmandu", "Australia/Lord_Howe"] {
             let python = Command::new("python3").args(["-c", DAYS, zone]).output();
             let Some(python) = python.ok().filter(|output| output.status.success()) else {
-                return crate::skip::skip("it needs python3 and tzdata");
+                return dkc_testkit::skip("it needs python3 and tzdata");
             };
             let text = String::from_utf8(python.stdout).unwrap();
             let numbers: Vec<u64> = text.split_whitespace().map(|number| number.parse().unwrap()).collect();
@@ -129,7 +129,7 @@ while (day := datetime.fromtimestamp(time, zone).date()).year < 2036:
     #[test]
     fn every_zone_fits_the_limits() {
         let Ok(table) = std::fs::read_to_string(folder().join("zone.tab")) else {
-            return crate::skip::skip("it needs tzdata");
+            return dkc_testkit::skip("it needs tzdata");
         };
         for zone in table.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split('\t').nth(2)) {
             read_file(&folder().join(zone)).expect(zone);

@@ -13,11 +13,8 @@
 //! 13, a cap ignores the sign, and a set sees holds only below a maximum of its own. Below level 12, a cap also pulls a
 //! count back to an inherited bound.
 
-#[cfg(all(test, feature = "engine"))]
-mod tests;
-
-use crate::types::ids::FormatLevel;
-use crate::types::update::{Bounds, OwnBound, Update};
+use crate::ids::FormatLevel;
+use crate::update::{Bounds, OwnBound, Update};
 
 /// What is to happen to a count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

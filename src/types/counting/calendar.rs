@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-use crate::types::ids::{NamespaceId, UnixSeconds};
-use crate::types::limits::TIME_ZONE_CHANGES_MAX;
-use crate::types::namespace::{Namespace, Periods};
+use crate::ids::{NamespaceId, UnixSeconds};
+use crate::limits::TIME_ZONE_CHANGES_MAX;
+use crate::namespace::{Namespace, Periods};
 
 /// The length of a slot. Every UTC offset since 1980 is a multiple of it.
 pub const SLOT_SECONDS: u32 = 900;
@@ -108,7 +108,8 @@ impl CalendarUnit {
 }
 
 /// A time for messages, such as `2020-01-05T00:00:00Z`. The client libraries have no dependency for dates.
-pub(crate) fn show_utc(UnixSeconds(seconds): UnixSeconds) -> String {
+#[doc(hidden)]
+pub fn show_utc(UnixSeconds(seconds): UnixSeconds) -> String {
     let day = (seconds / 86_400) as i64;
     let months = CalendarUnit::Month.period_of(day);
     let day_of_month = day - CalendarUnit::Month.first_day(months) + 1;

@@ -10,7 +10,7 @@
 //!
 //! A shard without holds in a closing period cannot get one, so its counts are final from then on.
 
-use crate::types::ids::{Revision, UnixSeconds};
+use crate::ids::{Revision, UnixSeconds};
 
 /// Which periods of a namespace are closed. Each period is named by its start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,6 +38,13 @@ pub struct PendingClosing {
     pub is_forced: bool,
 }
 
+impl PendingClosing {
+    #[doc(hidden)]
+    pub fn new(through: UnixSeconds, is_forced: bool) -> PendingClosing {
+        PendingClosing { through, is_forced }
+    }
+}
+
 /// A change of the closed periods. A time stands for the period that contains it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClosingChange {
@@ -63,6 +70,23 @@ impl ClosingChange {
 }
 
 impl Closing {
+    /// Nothing is pending in it.
+    #[doc(hidden)]
+    pub fn new(
+        through: Option<UnixSeconds>,
+        reopened: Option<UnixSeconds>,
+        revision: Revision,
+        opened: Revision,
+    ) -> Closing {
+        Closing { through, reopened, revision, opened, pending: None }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_pending(self, pending: Option<PendingClosing>) -> Closing {
+        Closing { pending, ..self }
+    }
+
     /// Whether the period with this start is closed.
     #[inline]
     #[must_use]

@@ -5,8 +5,8 @@
 use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::types::error::ErrorCode;
-use crate::types::ids::UnixSeconds;
+use crate::error::ErrorCode;
+use crate::ids::UnixSeconds;
 
 /// The first 96 bits of the SHA-256 of a key and an event id. It is the same in every cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,7 +21,7 @@ impl EventDigest {
     pub fn of(key: &[u8], id: &[u8]) -> EventDigest {
         // Without SHA instructions, AWS-LC's vectorized assembly takes about 0.6 of the time of `sha2`. With them, `sha2`
         // uses them too, and needs no copy of the input.
-        #[cfg(all(feature = "server", target_arch = "x86_64"))]
+        #[cfg(all(feature = "aws-lc", target_arch = "x86_64"))]
         if !std::arch::is_x86_feature_detected!("sha") {
             return EventDigest::with_aws_lc(key, id);
         }
@@ -34,7 +34,7 @@ impl EventDigest {
         EventDigest(std::array::from_fn(|nth| hash[nth]))
     }
 
-    #[cfg(all(feature = "server", target_arch = "x86_64"))]
+    #[cfg(all(feature = "aws-lc", target_arch = "x86_64"))]
     #[inline(never)]
     fn with_aws_lc(key: &[u8], id: &[u8]) -> EventDigest {
         use aws_lc_rs::digest::{SHA256, digest};
@@ -89,7 +89,6 @@ impl EventVerdict {
 
 /// A shard's outcome for one increment with an id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EventOutcome {
     /// The count of the key afterwards; 0 if the key does not exist.
     pub count: i64,
@@ -221,9 +220,9 @@ mod tests {
     }
 
     #[test]
-    #[cfg(all(feature = "server", target_arch = "x86_64"))]
+    #[cfg(all(feature = "aws-lc", target_arch = "x86_64"))]
     fn both_implementations_give_the_same_digest() {
-        use crate::types::limits::{EVENT_ID_BYTES_MAX, KEY_BYTES_MAX};
+        use crate::limits::{EVENT_ID_BYTES_MAX, KEY_BYTES_MAX};
 
         let bytes: Vec<u8> = (0..=250).cycle().take(KEY_BYTES_MAX + EVENT_ID_BYTES_MAX).collect();
         for key_bytes in 0..=KEY_BYTES_MAX {

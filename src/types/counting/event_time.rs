@@ -8,10 +8,10 @@ mod refinement;
 
 use std::ops::Range;
 
-use crate::types::calendar::{Calendar, SLOT_SECONDS};
-use crate::types::ids::UnixSeconds;
-use crate::types::limits::EVENT_TTL_SECONDS_DEFAULT;
-use crate::types::namespace::Periods;
+use crate::calendar::{Calendar, SLOT_SECONDS};
+use crate::ids::UnixSeconds;
+use crate::limits::EVENT_TTL_SECONDS_DEFAULT;
+use crate::namespace::Periods;
 use refinement::Refinement;
 
 const DAY_SECONDS: u64 = 86_400;
@@ -29,6 +29,19 @@ pub enum TimePrecision {
     Day,
     /// The events occurred in the period of that time.
     Period,
+}
+
+impl TimePrecision {
+    /// Its number in the schema.
+    #[doc(hidden)]
+    pub fn number(self) -> u8 {
+        match self {
+            TimePrecision::Inferred => 0,
+            TimePrecision::Second => 1,
+            TimePrecision::Day => 2,
+            TimePrecision::Period => 3,
+        }
+    }
 }
 
 /// How a shard judges the age of the events in a part.
@@ -388,8 +401,8 @@ fn assumed_refinement(spans: &[Span]) -> Refinement {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::calendar::{CalendarUnit, UtcOffsets};
-    use crate::types::prng::Prng;
+    use crate::calendar::{CalendarUnit, UtcOffsets};
+    use crate::prng::Prng;
 
     /// 2027-01-01T00:00:00Z.
     const NEW_YEAR: u64 = 1_798_761_600;

@@ -10,8 +10,8 @@
 //!               └── deleted `delay` later ─────┴── deleted on time ──
 //! ```
 
-use crate::types::ids::UnixMillis;
-use crate::types::limits::CLOCK_SKEW_MICROS_MAX;
+use crate::ids::UnixMillis;
+use crate::limits::CLOCK_SKEW_MICROS_MAX;
 
 /// With more jumps, the two oldest become one that covers both.
 const JUMPS_MAX: usize = 8;

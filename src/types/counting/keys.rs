@@ -1,9 +1,9 @@
 //! A list of keys in one piece of memory, and helpers for comparing keys.
 
 /// The first eight bytes of a key as a number with the same order. Shorter keys are padded with zeros.
-#[cfg(feature = "engine")]
 #[inline]
-pub(crate) fn first_bytes(key: &[u8]) -> u64 {
+#[doc(hidden)]
+pub fn first_bytes(key: &[u8]) -> u64 {
     match key.first_chunk() {
         Some(first) => u64::from_be_bytes(*first),
         None => key.iter().rev().fold(0, |number, &byte| number >> 8 | u64::from(byte) << 56),
@@ -11,9 +11,9 @@ pub(crate) fn first_bytes(key: &[u8]) -> u64 {
 }
 
 /// The length of the prefix that two keys share.
-#[cfg(feature = "engine")]
 #[inline]
-pub(crate) fn shared_bytes(one: &[u8], other: &[u8]) -> usize {
+#[doc(hidden)]
+pub fn shared_bytes(one: &[u8], other: &[u8]) -> usize {
     one.iter().zip(other).take_while(|(one, other)| one == other).count()
 }
 

@@ -10,10 +10,10 @@ mod tests;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::types::event::EventDigest;
-use crate::types::ids::{HashRange, KeyHash, NamespaceId};
-use crate::types::limits::{LINKED_KEYS_MAX, SHARDS_MAX};
-use crate::types::operation::{Case, CountEffect, Operations};
+use crate::event::EventDigest;
+use crate::ids::{HashRange, KeyHash, NamespaceId};
+use crate::limits::{LINKED_KEYS_MAX, SHARDS_MAX};
+use crate::operation::{Case, CountEffect, Operations};
 
 /// Ends the name of a key's group.
 pub const GROUP_SEPARATOR: u8 = b'/';
@@ -117,7 +117,7 @@ pub fn is_group(key: &[u8]) -> bool {
 }
 
 /// The digest of a key's event in a metered namespace, from the digest of its group and its id. All keys of a call share
-/// the first half, which is the [`HoldHandle`](crate::types::reservation::HoldHandle).
+/// the first half, which is the [`HoldHandle`](crate::reservation::HoldHandle).
 #[inline]
 #[must_use]
 pub fn digest_in_group(EventDigest(mut bytes): EventDigest, key: &[u8]) -> EventDigest {

@@ -3,12 +3,12 @@
 //! A namespace can have *periods*: its counts reset each minute, hour, day or other span, and some finished periods
 //! are kept. The default namespace has the number 0 and no settings.
 
-use crate::types::calendar::SLOT_SECONDS;
-use crate::types::closing::Closing;
-use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
-use crate::types::limits::{EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX};
-use crate::types::metering::{KeyHasher, Metering};
-use crate::types::update::Bounds;
+use crate::calendar::SLOT_SECONDS;
+use crate::closing::Closing;
+use crate::ids::{NamespaceId, Revision, UnixSeconds};
+use crate::limits::{EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX};
+use crate::metering::{KeyHasher, Metering};
+use crate::update::Bounds;
 
 /// A namespace and its settings. Its bounds, retention and id TTL can change; the length of its periods cannot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub struct Namespace {
     pub id: NamespaceId,
     /// Its name.
     pub name: String,
-    /// If its counts reset. For a calendar namespace, see [`NamespaceInfo`](crate::types::calendar::NamespaceInfo).
+    /// If its counts reset. For a calendar namespace, see [`NamespaceInfo`](crate::calendar::NamespaceInfo).
     pub periods: Option<Periods>,
     /// The lowest and the highest count of each key, unless an increment has bounds of its own.
     pub bounds: Bounds,
@@ -64,7 +64,7 @@ impl Namespace {
         [self.id_ttl_seconds, EVENT_TTL_SECONDS_DEFAULT].contains(&wanted_seconds)
     }
 
-    /// Whether its periods can be the slots of a [calendar](crate::types::calendar).
+    /// Whether its periods can be the slots of a [calendar](crate::calendar).
     #[must_use]
     pub fn may_have_calendar(&self) -> bool {
         self.periods.is_some_and(|periods| periods.seconds == SLOT_SECONDS && periods.kept >= 86_400 / SLOT_SECONDS)

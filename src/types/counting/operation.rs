@@ -11,14 +11,15 @@
 //! A key is *due* once its deadline is reached, and then counts as missing. [`evaluate`] is the only definition of what
 //! an operation does: shards apply it, and gateways and clients derive their replies from it.
 
-pub(crate) mod forms;
+#[doc(hidden)]
+pub mod forms;
 
-use crate::types::bounds::{Change, Limits, Refusal};
-use crate::types::ids::UnixMillis;
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{DEADLINE_MILLIS_MAX, OPERATION_CASE_BYTES};
-use crate::types::throttle::Throttle;
-use crate::types::update::Bounds;
+use crate::bounds::{Change, Limits, Refusal};
+use crate::ids::UnixMillis;
+use crate::keys::PackedKeys;
+use crate::limits::{DEADLINE_MILLIS_MAX, OPERATION_CASE_BYTES};
+use crate::throttle::Throttle;
+use crate::update::Bounds;
 
 /// What is stored for a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -138,7 +139,8 @@ impl Case {
     }
 
     /// The maximum that it declares, and whether that is a cap.
-    pub(crate) fn declaration(&self) -> Option<(i64, bool)> {
+    #[doc(hidden)]
+    pub fn declaration(&self) -> Option<(i64, bool)> {
         let Guard::Maximum(maximum) = self.guard else { return None };
         Some((maximum, matches!(self.count, CountEffect::Set(_))))
     }
@@ -327,7 +329,23 @@ pub enum Operation<'a> {
     Throttle(Throttle),
 }
 
-impl Operation<'_> {
+/// An [`Operation`] that other crates can match without a wildcard, so codecs and permissions must cover a new kind.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub enum OperationKind<'a> {
+    Cases(&'a [Case]),
+    Throttle(Throttle),
+}
+
+impl<'a> Operation<'a> {
+    #[doc(hidden)]
+    pub fn kind(self) -> OperationKind<'a> {
+        match self {
+            Operation::Cases(cases) => OperationKind::Cases(cases),
+            Operation::Throttle(throttle) => OperationKind::Throttle(throttle),
+        }
+    }
+
     /// Whether it leaves every key as it is. A throttle never counts as a read.
     #[must_use]
     pub fn is_read(self) -> bool {
@@ -366,7 +384,8 @@ impl Operation<'_> {
     }
 
     /// How many cases it takes in a request.
-    pub(crate) fn encoded_cases(self) -> usize {
+    #[doc(hidden)]
+    pub fn encoded_cases(self) -> usize {
         match self {
             Operation::Cases(cases) => cases.len(),
             Operation::Throttle(_) => 1,
@@ -445,7 +464,8 @@ impl Operations {
     }
 
     /// How many cases they take in a request.
-    pub(crate) fn encoded_cases(&self) -> usize {
+    #[doc(hidden)]
+    pub fn encoded_cases(&self) -> usize {
         self.cases.len() + self.throttles.len()
     }
 
@@ -462,8 +482,8 @@ impl Operations {
     }
 
     /// The throttles with their positions, ascending.
-    #[cfg(feature = "engine")]
-    pub(crate) fn into_throttles(self) -> Vec<(u32, Throttle)> {
+    #[doc(hidden)]
+    pub fn into_throttles(self) -> Vec<(u32, Throttle)> {
         self.throttles
     }
 

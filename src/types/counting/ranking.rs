@@ -7,9 +7,9 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use crate::types::ids::{UnixMillis, UnixSeconds};
-use crate::types::keys::PackedKeys;
-use crate::types::update::Bounds;
+use crate::ids::{UnixMillis, UnixSeconds};
+use crate::keys::PackedKeys;
+use crate::update::Bounds;
 
 /// The order of keys with equal counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,7 +56,7 @@ pub struct RankQuery {
     pub anchor: Anchor,
     /// The order of equal counts.
     pub ties: TieOrder,
-    /// How many rows to return from the anchor on, up to [`RANK_ROWS_MAX`](crate::types::limits::RANK_ROWS_MAX).
+    /// How many rows to return from the anchor on, up to [`RANK_ROWS_MAX`](crate::limits::RANK_ROWS_MAX).
     pub after: u32,
 }
 
@@ -247,8 +247,9 @@ impl PrefixRows {
 }
 
 /// The answers to queries, from all rows in their order.
-#[cfg(test)]
-pub(crate) mod model {
+#[cfg(feature = "sim")]
+#[doc(hidden)]
+pub mod model {
     use super::{Around, Place, Ranking, TieOrder, Wanted};
 
     type Row<'a> = (i64, &'a [u8]);
@@ -264,7 +265,7 @@ pub(crate) mod model {
     }
 
     /// The answer of the cluster, or that of a shard.
-    pub(crate) fn answer(rows: &[Row<'_>], ties: TieOrder, wanted: &Wanted, is_shard: bool) -> Ranking {
+    pub fn answer(rows: &[Row<'_>], ties: TieOrder, wanted: &Wanted, is_shard: bool) -> Ranking {
         let preceding =
             |rows: &[Row<'_>], place: Row<'_>| rows.partition_point(|row| ties.compare(*row, place).is_lt());
         match wanted {

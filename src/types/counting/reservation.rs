@@ -4,8 +4,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::types::event::EventDigest;
-use crate::types::ids::UnixSeconds;
+use crate::event::EventDigest;
+use crate::ids::UnixSeconds;
 
 /// What a request does with its event ids.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,6 +94,13 @@ pub struct ListedHold {
     pub amount: i64,
     /// It lasts at least until the end of this second.
     pub deadline: UnixSeconds,
+}
+
+impl ListedHold {
+    #[doc(hidden)]
+    pub fn new(handle: HoldHandle, amount: i64, deadline: UnixSeconds) -> ListedHold {
+        ListedHold { handle, amount, deadline }
+    }
 }
 
 /// What has become of an event id. The numbers are those of `schema/client.fbs`.

@@ -16,13 +16,15 @@
 //! Count and deadline have a meaning only together with the rate. So a shard stores the [`Rate`] beside them, and
 //! converts the key before it applies a throttle with another one ([`Throttle::converted`]).
 
+pub mod durations;
+
 use std::num::NonZero;
 
 use thiserror::Error;
 
-use crate::types::ids::UnixMillis;
-use crate::types::limits::{BUCKET_REFILL_MILLIS_MAX, DEADLINE_MILLIS_MAX};
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, KeyState};
+use crate::ids::UnixMillis;
+use crate::limits::{BUCKET_REFILL_MILLIS_MAX, DEADLINE_MILLIS_MAX};
+use crate::operation::{Case, CountEffect, DeadlineEffect, Guard, KeyState};
 
 /// How fast a bucket fills.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,11 +81,16 @@ pub enum ThrottleError {
 
 /// A decision about a throttle, with times in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DecisionMillis {
-    pub(crate) allowed: bool,
-    pub(crate) remaining: u64,
-    pub(crate) retry_after: Option<u64>,
-    pub(crate) reset_after: u64,
+#[doc(hidden)]
+pub struct DecisionMillis {
+    #[doc(hidden)]
+    pub allowed: bool,
+    #[doc(hidden)]
+    pub remaining: u64,
+    #[doc(hidden)]
+    pub retry_after: Option<u64>,
+    #[doc(hidden)]
+    pub reset_after: u64,
 }
 
 impl Throttle {
@@ -197,11 +204,8 @@ impl Throttle {
     }
 
     /// The decision about a key that is not due at `time`.
-    pub(crate) fn decision_at(
-        self,
-        before: Option<KeyState>,
-        time: UnixMillis,
-    ) -> Result<DecisionMillis, ThrottleError> {
+    #[doc(hidden)]
+    pub fn decision_at(self, before: Option<KeyState>, time: UnixMillis) -> Result<DecisionMillis, ThrottleError> {
         let debt = self.debt(before, time)?;
         let shortfall = self.shortfall(debt);
         let allowed = shortfall == 0;
@@ -217,8 +221,8 @@ impl Throttle {
     }
 
     /// Whether the key, which is not due at `time`, is a bucket with too few tokens.
-    #[cfg(feature = "engine")]
-    pub(crate) fn lacks_tokens(self, before: Option<KeyState>, time: UnixMillis) -> bool {
+    #[doc(hidden)]
+    pub fn lacks_tokens(self, before: Option<KeyState>, time: UnixMillis) -> bool {
         self.debt(before, time).is_ok_and(|debt| self.shortfall(debt) > 0)
     }
 
@@ -260,8 +264,8 @@ impl Throttle {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::bounds::Limits;
-    use crate::types::operation::Operation;
+    use crate::bounds::Limits;
+    use crate::operation::Operation;
 
     const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
 

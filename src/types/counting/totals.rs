@@ -2,7 +2,7 @@
 
 use std::ops::Add;
 
-use crate::types::ids::UnixSeconds;
+use crate::ids::UnixSeconds;
 
 /// Number of keys, and the sum of their counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

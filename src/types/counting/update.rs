@@ -28,6 +28,20 @@ pub enum Update {
     Erase,
 }
 
+/// An [`Update`] without its bounds. Codecs and permissions match on it, so they do not compile until they cover a new
+/// kind; a match on `Update` needs a wildcard in other crates.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UpdateKind {
+    Add,
+    AddWithin,
+    Saturate,
+    Delete,
+    AddInheriting,
+    SaturateInheriting,
+    Erase,
+}
+
 /// The bound that a request names, if it inherits the rest from its namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -52,7 +66,8 @@ impl OwnBound {
     }
 
     /// The numbers in messages and files: the side (0 neither, 1 minimum, 2 maximum), and the bound.
-    pub(crate) fn numbers(self) -> (u8, i64) {
+    #[doc(hidden)]
+    pub fn numbers(self) -> (u8, i64) {
         match self {
             OwnBound::Neither => (0, 0),
             OwnBound::Minimum(minimum) => (1, minimum),
@@ -61,7 +76,8 @@ impl OwnBound {
     }
 
     /// The opposite of [`OwnBound::numbers`].
-    pub(crate) fn of_numbers(side: u8, bound: i64) -> Option<OwnBound> {
+    #[doc(hidden)]
+    pub fn of_numbers(side: u8, bound: i64) -> Option<OwnBound> {
         [OwnBound::Neither, OwnBound::Minimum(bound), OwnBound::Maximum(bound)].get(usize::from(side)).copied()
     }
 }
@@ -128,13 +144,39 @@ impl From<RangeFrom<i64>> for Bounds {
 }
 
 impl Update {
+    #[doc(hidden)]
+    pub fn kind(self) -> UpdateKind {
+        match self {
+            Update::Add => UpdateKind::Add,
+            Update::AddWithin(_) => UpdateKind::AddWithin,
+            Update::Saturate(_) => UpdateKind::Saturate,
+            Update::Delete => UpdateKind::Delete,
+            Update::AddInheriting(_) => UpdateKind::AddInheriting,
+            Update::SaturateInheriting(_) => UpdateKind::SaturateInheriting,
+            Update::Erase => UpdateKind::Erase,
+        }
+    }
+
     /// Adds within these bounds. A missing bound is the namespace's.
-    pub(crate) fn adding(minimum: Option<i64>, maximum: Option<i64>) -> Update {
+    #[doc(hidden)]
+    pub fn adding(minimum: Option<i64>, maximum: Option<i64>) -> Update {
         match (minimum, maximum) {
             (Some(minimum), Some(maximum)) => Update::AddWithin(Bounds { minimum, maximum }),
             (Some(minimum), None) => Update::AddInheriting(OwnBound::Minimum(minimum)),
             (None, Some(maximum)) => Update::AddInheriting(OwnBound::Maximum(maximum)),
             (None, None) => Update::Add,
+        }
+    }
+
+    /// The opposite of [`Update::adding`]: the minimum and the maximum. `None` if the update is not of that form.
+    #[doc(hidden)]
+    pub fn adds_within(self) -> Option<(Option<i64>, Option<i64>)> {
+        match self {
+            Update::Add | Update::AddInheriting(OwnBound::Neither) => Some((None, None)),
+            Update::AddInheriting(OwnBound::Minimum(minimum)) => Some((Some(minimum), None)),
+            Update::AddInheriting(OwnBound::Maximum(maximum)) => Some((None, Some(maximum))),
+            Update::AddWithin(bounds) => Some((Some(bounds.minimum), Some(bounds.maximum))),
+            Update::Saturate(_) | Update::SaturateInheriting(_) | Update::Delete | Update::Erase => None,
         }
     }
 

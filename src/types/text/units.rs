@@ -61,7 +61,7 @@ pub fn parse_bytes(text: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use crate::types::units::*;
+    use crate::units::*;
 
     #[test]
     fn only_seconds_have_fractions_and_need_no_unit() {

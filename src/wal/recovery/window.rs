@@ -2,17 +2,17 @@
 //! segment.
 
 use super::{LogReader, RecoveryError, UnusedSpace, io};
-use crate::types::ids::SegmentEpoch;
-use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
-use crate::wal::AlignedBuffer;
+use crate::AlignedBuffer;
+use dkc_types::ids::SegmentEpoch;
+use dkc_types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
 
 /// Size of a read.
 const WINDOW_BYTES: u64 = 1 << 20;
 
 /// A window on the beginning of a segment.
-pub(in crate::wal) struct Window {
+pub(crate) struct Window {
     /// The bytes of the segment from `start` on.
-    pub(in crate::wal) bytes: AlignedBuffer,
+    pub(crate) bytes: AlignedBuffer,
     start: u64,
     /// Nothing from this offset on is read.
     pub(super) limit: u64,
@@ -25,12 +25,12 @@ impl Window {
     }
 
     /// A window of at most `bytes_max`, a multiple of the block.
-    pub(in crate::wal) fn of_size(bytes_max: u64) -> Window {
+    pub(crate) fn of_size(bytes_max: u64) -> Window {
         Window { bytes: AlignedBuffer::zeroed(0), start: 0, limit: 0, bytes_max }
     }
 
     /// Widens the window to a whole segment. The caller fills the returned bytes.
-    pub(in crate::wal) fn widen(&mut self, segment_bytes: u64) -> &mut [u8] {
+    pub(crate) fn widen(&mut self, segment_bytes: u64) -> &mut [u8] {
         self.start = 0;
         self.limit = segment_bytes;
         self.bytes.resize_zeroed(segment_bytes as usize);
@@ -38,7 +38,7 @@ impl Window {
     }
 
     /// A sector inside the window.
-    pub(in crate::wal) fn sector(&self, number: u64) -> &[u8] {
+    pub(crate) fn sector(&self, number: u64) -> &[u8] {
         &self.bytes[(number * WAL_SECTOR_BYTES as u64 - self.start) as usize..][..WAL_SECTOR_BYTES]
     }
 }

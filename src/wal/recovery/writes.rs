@@ -17,18 +17,18 @@
 //! The write of a dead process may reach the disk between two reads. So one classification reads no sector twice.
 
 use super::{LogReader, RecoveryCase, RecoveryError, refusal};
-use crate::mutant::mutant;
-use crate::types::ids::SegmentEpoch;
-use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
-use crate::wal::record::{Chain, RecordKind, u32_at, u64_at};
-use crate::wal::sector::{SECTOR_DATA_BYTES, Sector, disk_bytes, inspect, is_zero, stamp_distance};
-use crate::wal::segment::SegmentHeader;
-use crate::wal::writer::WRITE_START_BYTES;
+use crate::record::{Chain, RecordKind, u32_at, u64_at};
+use crate::sector::{SECTOR_DATA_BYTES, Sector, disk_bytes, inspect, is_zero, stamp_distance};
+use crate::segment::SegmentHeader;
+use crate::writer::WRITE_START_BYTES;
+use dkc_mutant::mutant;
+use dkc_types::ids::SegmentEpoch;
+use dkc_types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
 
 const BLOCK_SECTORS: u64 = (WAL_BLOCK_BYTES / WAL_SECTOR_BYTES) as u64;
 
 /// What is found at an offset of a segment.
-pub(in crate::wal) enum FoundWrite {
+pub(crate) enum FoundWrite {
     /// Unused space to the end of the segment.
     End,
     /// A write that is not complete on disk, and nothing after it.
@@ -39,7 +39,7 @@ pub(in crate::wal) enum FoundWrite {
 
 /// What the sectors of a segment held before it was used.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::wal) enum UnusedSpace {
+pub(crate) enum UnusedSpace {
     /// No header has been read: zeros in the head, and possibly stale sectors of any epoch after it.
     Unknown,
     /// Only zeros.
@@ -50,7 +50,7 @@ pub(in crate::wal) enum UnusedSpace {
 
 impl UnusedSpace {
     /// What the header of the segment `epoch` says.
-    pub(in crate::wal) fn of(epoch: SegmentEpoch, header: &SegmentHeader) -> UnusedSpace {
+    pub(crate) fn of(epoch: SegmentEpoch, header: &SegmentHeader) -> UnusedSpace {
         header.previous_use(epoch).map_or(UnusedSpace::Zeros, UnusedSpace::Stale)
     }
 }
@@ -68,7 +68,7 @@ pub(super) struct SeenSector {
 impl LogReader<'_> {
     /// Determines what is at `offset` of the loaded segment. If it is a complete write, `stream` holds the bytes of its
     /// records and the chain is past its `WriteStart`.
-    pub(in crate::wal) fn classify_write(
+    pub(crate) fn classify_write(
         &mut self,
         epoch: SegmentEpoch,
         offset: u64,
@@ -236,7 +236,7 @@ impl LogReader<'_> {
     }
 
     /// Classifies a sector inside the window by the stamps of its own segment.
-    pub(in crate::wal) fn sector(&self, epoch: SegmentEpoch, number: u64) -> Sector {
+    pub(crate) fn sector(&self, epoch: SegmentEpoch, number: u64) -> Sector {
         inspect(self.window.sector(number), self.identity.store, epoch, number)
     }
 }

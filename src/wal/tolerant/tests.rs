@@ -1,10 +1,10 @@
 //! Each kind of damage, and what the tolerant reader makes of it.
 
 use super::{Found, LogDamage, TolerantLog};
-use crate::types::ids::{Micros, SegmentEpoch, ShardId};
-use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
-use crate::wal::memory_dir::{CONFIG, FILE_USES, IDENTITY, MemoryDir, Shard, SmallLog, sector_at, small_log};
-use crate::wal::{AlignedBuffer, DiskError, FileInfo, Record, SegmentDir, segment_file_name};
+use crate::fixtures::{CONFIG, FILE_USES, IDENTITY, MemoryLogDir, Shard, SmallLog, sector_at, small_log};
+use crate::{AlignedBuffer, DiskError, FileInfo, Record, SegmentDir, segment_file_name};
+use dkc_types::ids::{Micros, SegmentEpoch, ShardId};
+use dkc_types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
 
 const FIRST: SegmentEpoch = SegmentEpoch(1);
 
@@ -134,7 +134,7 @@ fn a_missing_segment_is_a_gap() {
             damaged.files.remove(&segment_file_name(SegmentEpoch(log.epoch.0 + epoch - 1)));
             assert_eq!(read(&mut damaged).0, without(&records, lost), "segment {epoch}");
         }
-        assert_eq!(read(&mut MemoryDir::default()).0, [None]);
+        assert_eq!(read(&mut MemoryLogDir::default()).0, [None]);
     }
 }
 
@@ -185,7 +185,7 @@ fn merged_segments_that_were_not_removed_are_read_once() {
 }
 
 /// A disk that cannot read one block of a segment.
-struct BadBlock(MemoryDir, SegmentEpoch, u64);
+struct BadBlock(MemoryLogDir, SegmentEpoch, u64);
 
 impl SegmentDir for BadBlock {
     fn list(&mut self) -> Result<Vec<FileInfo>, DiskError> {

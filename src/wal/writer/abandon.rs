@@ -12,9 +12,9 @@
 //! a full disk. Instead, a purge repeats step 1 until the log has passed through them.
 
 use super::{LastEntry, UsedSegment, Wal};
-use crate::mutant::mutant;
-use crate::types::ids::{Lsn, SegmentEpoch};
-use crate::types::limits::WAL_SEGMENTS_AHEAD;
+use dkc_mutant::mutant;
+use dkc_types::ids::{Lsn, SegmentEpoch};
+use dkc_types::limits::WAL_SEGMENTS_AHEAD;
 
 impl Wal {
     /// The segments that a start would read, each with the LSN up to which it is durable.
@@ -86,18 +86,18 @@ impl Wal {
 
 #[cfg(test)]
 mod tests {
-    use crate::types::ids::{EntryId, Index, Micros, ShardId, Term};
-    use crate::wal::memory_dir::{CONFIG, IDENTITY, MemoryDir, Shard};
-    use crate::wal::writer::abandon::*;
-    use crate::wal::{DiskDone, Record, WalConfig, segment_file_name};
+    use crate::fixtures::{CONFIG, IDENTITY, MemoryLogDir, Shard};
+    use crate::writer::abandon::*;
+    use crate::{DiskDone, Record, WalConfig, segment_file_name};
+    use dkc_types::ids::{EntryId, Index, Micros, ShardId, Term};
 
     const NOW: Micros = Micros(0);
     const FIRST: SegmentEpoch = SegmentEpoch(1);
     const SHARD: ShardId = ShardId(1);
 
     /// A log with three entries in its first segment, which is abandoned.
-    fn abandoned(config: WalConfig) -> (MemoryDir, Wal) {
-        let mut dir = MemoryDir::default();
+    fn abandoned(config: WalConfig) -> (MemoryLogDir, Wal) {
+        let mut dir = MemoryLogDir::default();
         let mut wal = Wal::new(IDENTITY, config, &dir.recover(false).expect("it is empty").0);
         let mut shard = Shard { shard: SHARD, last: 0 };
         for record in [shard.hard_state(1), shard.entry(1, 10), shard.entry(1, 10), shard.entry(1, 10)] {
@@ -131,8 +131,8 @@ mod tests {
         }
     }
 
-    /// Like [`MemoryDir::drive`], but the next segment is prepared while a header is written, as in a server.
-    fn drive_with_overlap(dir: &mut MemoryDir, wal: &mut Wal) {
+    /// Like [`MemoryLogDir::drive`], but the next segment is prepared while a header is written, as in a server.
+    fn drive_with_overlap(dir: &mut MemoryLogDir, wal: &mut Wal) {
         let mut ops = Vec::new();
         loop {
             (0..2).for_each(|_| wal.take_ops(NOW, &mut ops));
@@ -148,11 +148,11 @@ mod tests {
 
     #[test]
     fn a_purge_also_removes_the_files_that_wait_for_recycling() {
-        let mut dir = MemoryDir::default();
+        let mut dir = MemoryLogDir::default();
         let mut wal = Wal::new(IDENTITY, CONFIG, &dir.recover(false).expect("it is empty").0);
         let mut shard = Shard { shard: SHARD, last: 0 };
         wal.append(shard.hard_state(1));
-        let mut fill_until = |wal: &mut Wal, dir: &mut MemoryDir, epoch| {
+        let mut fill_until = |wal: &mut Wal, dir: &mut MemoryLogDir, epoch| {
             while wal.segment() < SegmentEpoch(epoch) {
                 wal.append(shard.entry(1, 4_000));
                 drive_with_overlap(dir, wal);

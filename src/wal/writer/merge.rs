@@ -16,15 +16,15 @@
 //! log or the new one, and at worst files that the next start removes. Nothing is ever written to a merged segment.
 
 use super::{UsedSegment, Wal};
-use crate::mutant::mutant;
-use crate::types::ids::{Micros, SegmentEpoch};
-use crate::wal::disk_op::{AlignedBuffer, DiskAction, segment_file_name};
-use crate::wal::recovery::{
+use crate::disk_op::{AlignedBuffer, DiskAction, segment_file_name};
+use crate::recovery::{
     FirstWrite, LogReader, Recovered, RecoveryCase, RecoveryError, SegmentWithHeader, refusal, remove,
 };
-use crate::wal::segment::{SegmentEnd, SegmentHeader};
-use crate::wal::segment_dir::SegmentDir;
-use crate::wal::{DiskDone, DiskError};
+use crate::segment::{SegmentEnd, SegmentHeader};
+use crate::segment_dir::SegmentDir;
+use crate::{DiskDone, DiskError};
+use dkc_mutant::mutant;
+use dkc_types::ids::{Micros, SegmentEpoch};
 
 /// Segments are merged if together they hold at most this fraction of one segment. It limits how much a start copies.
 /// It is also small enough that a log of merged segments has few files.

@@ -23,11 +23,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::mutant::mutant;
-use crate::types::ids::{Micros, SegmentEpoch, StoreId};
-use crate::types::limits::{WAL_POOL_SHRUNK_MICROS, WAL_SEGMENTS_AHEAD};
-use crate::wal::sector::stamps_are_distinct;
-use crate::wal::{Recycled, WalConfig};
+use crate::sector::stamps_are_distinct;
+use crate::{Recycled, WalConfig};
+use dkc_mutant::mutant;
+use dkc_types::ids::{Micros, SegmentEpoch, StoreId};
+use dkc_types::limits::{WAL_POOL_SHRUNK_MICROS, WAL_SEGMENTS_AHEAD};
 
 /// The files that have left the log, until they are reused or removed.
 #[derive(Debug)]

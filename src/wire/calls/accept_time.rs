@@ -1,7 +1,7 @@
 //! The call with which an operator confirms the cluster's time.
 
 use super::{Control, Payload};
-use crate::wire::payload::PayloadError;
+use crate::payload::PayloadError;
 
 /// Confirms that the cluster's clock is correct. The expired keys, periods and event ids that are held back since a
 /// jump of the clock or a long shutdown are then deleted.

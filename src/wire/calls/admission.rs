@@ -5,12 +5,12 @@ use std::fmt;
 use flatbuffers::FlatBufferBuilder;
 
 use super::{Control, Payload, fb, finish};
-use crate::types::cluster::NodeDescription;
-use crate::types::ids::{NodeNumber, UnixSeconds};
-use crate::types::limits::CLUSTER_STATE_BYTES_MAX;
-use crate::types::operator::{Invitation, InvitationPurpose, JoinProof};
-use crate::wire::client::cluster::{create_join, join_of};
-use crate::wire::payload::{PayloadError, create_bytes, root};
+use crate::client::cluster::{create_join, join_of};
+use crate::payload::{PayloadError, create_bytes, root};
+use dkc_types::cluster::NodeDescription;
+use dkc_types::ids::{NodeNumber, UnixSeconds};
+use dkc_types::limits::CLUSTER_STATE_BYTES_MAX;
+use dkc_types::operator::{Invitation, InvitationPurpose, JoinProof};
 
 /// Requests that the cluster admits a new node. Only for servers. It needs TLS, and no login.
 #[derive(Clone, Debug, PartialEq, Eq)]

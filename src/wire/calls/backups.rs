@@ -3,21 +3,21 @@
 use flatbuffers::{FlatBufferBuilder, ForwardsUOffset, Vector, WIPOffset};
 
 use super::{Control, Payload, fb, finish};
-use crate::types::cluster::ClusterSettings;
-use crate::types::ids::{
-    ClusterId, EntryId, Index, KeyHash, NamespaceId, Revision, Sequence, SessionId, ShardId, Term, UnixMillis,
-    UnixSeconds,
-};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{KEY_BYTES_MAX, NAMESPACES_MAX, SESSION_NAME_BYTES_MAX, SESSIONS_LISTED_MAX};
-use crate::types::metering::Metering;
-use crate::types::namespace::{Namespace, Periods};
-use crate::types::session::{ClosedSession, InputProgress, SavedName};
-use crate::wire::client::{cluster, namespaces};
-use crate::wire::payload::{
+use crate::client::{cluster, namespaces};
+use crate::payload::{
     PayloadError, cluster_id, create_bytes, create_deadlines, deadlines, expect_length, integers, number, owned_keys,
     root,
 };
+use dkc_types::cluster::ClusterSettings;
+use dkc_types::ids::{
+    ClusterId, EntryId, Index, KeyHash, NamespaceId, Revision, Sequence, SessionId, ShardId, Term, UnixMillis,
+    UnixSeconds,
+};
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{KEY_BYTES_MAX, NAMESPACES_MAX, SESSION_NAME_BYTES_MAX, SESSIONS_LISTED_MAX};
+use dkc_types::metering::Metering;
+use dkc_types::namespace::{Namespace, Periods};
+use dkc_types::session::{ClosedSession, InputProgress, SavedName};
 
 /// A position among the keys of a table, which are ordered by hash and then by key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,18 +3,18 @@
 use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
 use super::{Control, Payload, fb, finish};
-use crate::types::calendar::{Calendar, CalendarUnit, Calendars, NamespaceInfo, UtcOffsets};
-use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, NamespaceId, UnixSeconds};
-use crate::types::limits::{
+use crate::client::namespaces;
+use crate::payload::{PayloadError, expect_length, root};
+use dkc_types::calendar::{Calendar, CalendarUnit, Calendars, NamespaceInfo, UtcOffsets};
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{FormatLevel, NamespaceId, UnixSeconds};
+use dkc_types::limits::{
     CALENDAR_BYTES_MAX, CALENDARS_MAX, EVENT_TTL_SECONDS_DEFAULT, NAMESPACE_NAME_BYTES_MAX, TIME_ZONE_NAME_BYTES_MAX,
 };
-use crate::types::update::Bounds;
-use crate::wire::client::namespaces;
-use crate::wire::payload::{PayloadError, expect_length, root};
+use dkc_types::update::Bounds;
 
 /// Maximum size of an encoded reply.
-pub(in crate::wire) const REPLY_BYTES_MAX: usize = CALENDAR_BYTES_MAX + NAMESPACE_NAME_BYTES_MAX + 256;
+pub(crate) const REPLY_BYTES_MAX: usize = CALENDAR_BYTES_MAX + NAMESPACE_NAME_BYTES_MAX + 256;
 /// The tables of an encoded [`NamespaceInfo`]: itself, its settings, its calendar and its time zone.
 pub(super) const INFO_TABLES_MAX: usize = 4;
 
@@ -32,9 +32,9 @@ pub struct CreateCalendar {
     pub kept: u32,
     /// The lowest and the highest count of each key.
     pub bounds: Bounds,
-    /// As [`Namespace::id_ttl_seconds`](crate::types::namespace::Namespace::id_ttl_seconds).
+    /// As [`Namespace::id_ttl_seconds`](dkc_types::namespace::Namespace::id_ttl_seconds).
     pub id_ttl_seconds: u32,
-    /// Whether it is [metered](crate::types::metering).
+    /// Whether it is [metered](dkc_types::metering).
     pub is_metered: bool,
     /// Whether an existing namespace may have other bounds, retention, id TTL and zone. It keeps them.
     pub accepts_changes: bool,
@@ -67,7 +67,8 @@ impl CreateCalendar {
     }
 
     /// The call as it is sent: with a number of periods instead of [`CreateCalendar::DEFAULT_RETENTION`].
-    pub(crate) fn with_retention(self) -> CreateCalendar {
+    #[doc(hidden)]
+    pub fn with_retention(self) -> CreateCalendar {
         let kept = if self.kept == Self::DEFAULT_RETENTION { self.unit.default_retention() } else { self.kept };
         CreateCalendar { kept, ..self }
     }
@@ -83,7 +84,11 @@ impl CreateCalendar {
 
     /// A namespace with exactly this calendar.
     #[must_use]
-    pub fn restoring(name: &str, bounds: Bounds, Calendar { unit, kept, zone, offsets }: &Calendar) -> CreateCalendar {
+    pub fn restoring(
+        name: &str,
+        bounds: Bounds,
+        Calendar { unit, kept, zone, offsets, .. }: &Calendar,
+    ) -> CreateCalendar {
         CreateCalendar { kept: *kept, bounds, offsets: Some(offsets.clone()), ..CreateCalendar::new(name, *unit, zone) }
     }
 }
@@ -101,7 +106,8 @@ pub struct SetZone {
     /// A random number that all attempts share. The client library replaces 0 with one.
     pub nonce: u64,
     /// The cluster's time, or 0 if it is unknown. The gateway sets it.
-    pub(crate) time: UnixSeconds,
+    #[doc(hidden)]
+    pub time: UnixSeconds,
 }
 
 impl SetZone {
@@ -220,7 +226,7 @@ pub(super) fn create_info<'a>(
 
 pub(super) fn decode_info(table: fb::NamespaceInfo<'_>) -> Result<NamespaceInfo, PayloadError> {
     let calendar = table.calendar().map(decode_calendar).transpose()?;
-    Ok(NamespaceInfo { namespace: namespaces::decode_namespace(table.settings())?, calendar })
+    Ok(NamespaceInfo::new(namespaces::decode_namespace(table.settings())?, calendar))
 }
 
 /// For backups, and between nodes.
@@ -252,7 +258,7 @@ pub(super) fn decode_list(table: fb::CalendarList<'_>) -> Result<Calendars, Payl
 fn create_calendar<'a>(
     builder: &mut FlatBufferBuilder<'a>,
     id: NamespaceId,
-    Calendar { unit, kept, zone, offsets }: &Calendar,
+    Calendar { unit, kept, zone, offsets, .. }: &Calendar,
 ) -> WIPOffset<fb::Calendar<'a>> {
     let unit = fb::CalendarUnit(*unit as u8);
     let zone = Some(create_zone(builder, zone, Some(offsets)));
@@ -262,7 +268,7 @@ fn create_calendar<'a>(
 fn decode_calendar(table: fb::Calendar<'_>) -> Result<Calendar, PayloadError> {
     let (zone, offsets) = decode_zone(table.zone())?;
     let offsets = offsets.ok_or_else(|| PayloadError::malformed("a calendar has no offsets"))?;
-    Ok(Calendar { unit: decode_unit(table.unit())?, kept: table.kept(), zone, offsets })
+    Ok(Calendar::new(decode_unit(table.unit())?, table.kept(), &zone, offsets))
 }
 
 fn decode_unit(unit: fb::CalendarUnit) -> Result<CalendarUnit, PayloadError> {

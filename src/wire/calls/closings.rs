@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use flatbuffers::FlatBufferBuilder;
 
 use super::{Control, Payload, fb, finish};
-use crate::mutant::mutant;
-use crate::types::closing::Closing;
-use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
-use crate::types::limits::NAMESPACES_MAX;
-use crate::wire::client::namespaces::{decode_closing, encode_closing};
-use crate::wire::payload::{PayloadError, expect_length, root};
+use crate::client::namespaces::{decode_closing, encode_closing};
+use crate::payload::{PayloadError, expect_length, root};
+use dkc_mutant::mutant;
+use dkc_types::closing::Closing;
+use dkc_types::ids::{NamespaceId, Revision, UnixSeconds};
+use dkc_types::limits::NAMESPACES_MAX;
 
 /// Reads the closings that all shards have applied. The meta shard may know newer ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

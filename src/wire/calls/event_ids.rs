@@ -4,9 +4,9 @@ use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
 use super::backups::{create_table_id, table_id};
 use super::{Control, Payload, fb, finish};
-use crate::types::event::{EventDigest, EventRecord};
-use crate::types::ids::{Index, KeyHash, NamespaceId, Revision};
-use crate::wire::payload::{PayloadError, create_bytes, expect_length, root};
+use crate::payload::{PayloadError, create_bytes, expect_length, root};
+use dkc_types::event::{EventDigest, EventRecord};
+use dkc_types::ids::{Index, KeyHash, NamespaceId, Revision};
 
 /// Maximum number of ids in a request or a reply.
 pub const CALL_IDS_MAX: usize = 4_096;

@@ -8,11 +8,11 @@ use flatbuffers::FlatBufferBuilder;
 use super::restores::EventBlock;
 use super::users::UserList;
 use super::{Payload, calendars, fb, finish, quotas};
-use crate::types::calendar::Calendars;
-use crate::types::ids::{EntryId, Index, NamespaceId, NodeNumber, ShardId, Term};
-use crate::types::limits::{FLATBUFFER_TABLES_MAX, SHARDS_MAX};
-use crate::types::quota::QuotaList;
-use crate::wire::payload::{PayloadError, root};
+use crate::payload::{PayloadError, root};
+use dkc_types::calendar::Calendars;
+use dkc_types::ids::{EntryId, Index, NamespaceId, NodeNumber, ShardId, Term};
+use dkc_types::limits::{FLATBUFFER_TABLES_MAX, SHARDS_MAX};
+use dkc_types::quota::QuotaList;
 
 /// The part of the cluster state that is a flatbuffer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

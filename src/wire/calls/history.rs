@@ -3,9 +3,9 @@
 use flatbuffers::FlatBufferBuilder;
 
 use super::{Control, Payload, fb, finish};
-use crate::types::event_time::EventTimes;
-use crate::types::ids::{NamespaceId, Revision};
-use crate::wire::payload::{PayloadError, root};
+use crate::payload::{PayloadError, root};
+use dkc_types::event_time::EventTimes;
+use dkc_types::ids::{NamespaceId, Revision};
 
 /// What the shards have forgotten of a namespace with periods. Without it, a restored namespace would take deleted
 /// periods for empty, and old events for new.

@@ -3,12 +3,12 @@
 use flatbuffers::FlatBufferBuilder;
 
 use super::{Control, Payload, fb, finish};
-use crate::types::event::EventDigest;
-use crate::types::ids::{KeyHash, NamespaceId, UnixSeconds};
-use crate::types::limits::{HOLDS_LISTED_MAX, KEY_BYTES_MAX};
-use crate::types::namespace::Scope;
-use crate::types::reservation::{HoldHandle, ListedHold};
-use crate::wire::payload::{PayloadError, create_bytes, root};
+use crate::payload::{PayloadError, create_bytes, root};
+use dkc_types::event::EventDigest;
+use dkc_types::ids::{KeyHash, NamespaceId, UnixSeconds};
+use dkc_types::limits::{HOLDS_LISTED_MAX, KEY_BYTES_MAX};
+use dkc_types::namespace::Scope;
+use dkc_types::reservation::{HoldHandle, ListedHold};
 
 /// Lists a page of the live holds of a key. It is linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,9 +21,11 @@ pub struct ListHolds {
     /// The [`HoldList::next`] of the previous page.
     pub from: Option<EventDigest>,
     /// The number of the period. The gateway sets it.
-    pub(crate) period: u64,
+    #[doc(hidden)]
+    pub period: u64,
     /// The hash of the key. The gateway sets it.
-    pub(crate) hash: KeyHash,
+    #[doc(hidden)]
+    pub hash: KeyHash,
 }
 
 impl ListHolds {
@@ -96,10 +98,8 @@ impl Payload for HoldList {
 
     fn decode(bytes: &[u8]) -> Result<HoldList, PayloadError> {
         let table: fb::HoldList<'_> = root(bytes, 1)?;
-        let hold = |hold: &fb::ListedHold| ListedHold {
-            handle: HoldHandle(hold.handle().into()),
-            amount: hold.amount(),
-            deadline: UnixSeconds(hold.deadline().into()),
+        let hold = |hold: &fb::ListedHold| {
+            ListedHold::new(HoldHandle(hold.handle().into()), hold.amount(), UnixSeconds(hold.deadline().into()))
         };
         Ok(HoldList { holds: table.holds().iter().map(hold).collect(), next: digest(table.next())? })
     }

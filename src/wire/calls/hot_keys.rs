@@ -3,10 +3,10 @@
 use flatbuffers::FlatBufferBuilder;
 
 use super::{Control, Payload, fb, finish};
-use crate::types::ids::ShardId;
-use crate::types::limits::{HOT_KEYS_MAX, HOT_KEYS_SECONDS_MAX, KEY_BYTES_MAX, NAMESPACE_NAME_BYTES_MAX};
-use crate::wire::client::namespaces::checked_name;
-use crate::wire::payload::{PayloadError, create_bytes, root};
+use crate::client::namespaces::checked_name;
+use crate::payload::{PayloadError, create_bytes, root};
+use dkc_types::ids::ShardId;
+use dkc_types::limits::{HOT_KEYS_MAX, HOT_KEYS_SECONDS_MAX, KEY_BYTES_MAX, NAMESPACE_NAME_BYTES_MAX};
 
 /// Makes a node sample the keys that its clients send, or reads that sample. Needs the `admin` permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +42,13 @@ pub struct HotKey {
     pub requests: u64,
 }
 
+impl HotKey {
+    #[doc(hidden)]
+    pub fn new(namespace: Option<String>, key: Vec<u8>, shard: ShardId, requests: u64) -> HotKey {
+        HotKey { namespace, key, shard, requests }
+    }
+}
+
 /// The reply to [`SampleKeys`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -53,6 +60,11 @@ pub struct HotKeyList {
 }
 
 impl HotKeyList {
+    #[doc(hidden)]
+    pub fn new(window_micros: u64, keys: Vec<HotKey>) -> HotKeyList {
+        HotKeyList { window_micros, keys }
+    }
+
     /// Maximum size of a reply.
     pub(crate) const BYTES_MAX: usize = HOT_KEYS_MAX * (NAMESPACE_NAME_BYTES_MAX + KEY_BYTES_MAX + 80);
 }

@@ -3,11 +3,11 @@
 use flatbuffers::FlatBufferBuilder;
 
 use super::{Control, Payload, calendars, fb, finish};
-use crate::types::calendar::NamespaceInfo;
-use crate::types::ids::{NodeId, NodeNumber};
-use crate::types::limits::NODES_MAX;
-use crate::wire::client::namespaces::checked_name;
-use crate::wire::payload::{PayloadError, root};
+use crate::client::namespaces::checked_name;
+use crate::payload::{PayloadError, root};
+use dkc_types::calendar::NamespaceInfo;
+use dkc_types::ids::{NodeId, NodeNumber};
+use dkc_types::limits::NODES_MAX;
 
 /// Asks a node what it knows without the meta shard. That may be out of date, so use it only for local reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +30,11 @@ pub struct LocalState {
 }
 
 impl LocalState {
+    #[doc(hidden)]
+    pub fn new(nodes: Vec<NodeId>, namespace: Option<NamespaceInfo>) -> LocalState {
+        LocalState { nodes, namespace }
+    }
+
     /// Maximum size of a reply.
     pub(crate) const BYTES_MAX: usize = NODES_MAX * size_of::<NodeId>() + calendars::REPLY_BYTES_MAX;
 
@@ -44,13 +49,21 @@ impl Control for ReadLocalState {
     type Reply = LocalState;
 }
 
+impl ReadLocalState {
+    /// The namespace that it asks for, or `None` if it asks for the nodes.
+    #[doc(hidden)]
+    pub fn namespace(&self) -> Option<&str> {
+        match self {
+            ReadLocalState::Nodes => None,
+            ReadLocalState::Namespace(name) => Some(name),
+        }
+    }
+}
+
 impl Payload for ReadLocalState {
     fn encode(&self) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::new();
-        let namespace = match self {
-            ReadLocalState::Nodes => None,
-            ReadLocalState::Namespace(name) => Some(builder.create_string(name)),
-        };
+        let namespace = self.namespace().map(|name| builder.create_string(name));
         let table = fb::ReadLocalState::create(&mut builder, &fb::ReadLocalStateArgs { namespace });
         finish(builder, table)
     }

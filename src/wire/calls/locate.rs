@@ -3,10 +3,10 @@
 use flatbuffers::FlatBufferBuilder;
 
 use super::{Control, Payload, fb, finish};
-use crate::types::ids::{NodeId, ShardId, StoreId};
-use crate::types::limits::{GROUP_MEMBERS_MAX, SHARDS_MAX};
-use crate::types::location::StoreLocation;
-use crate::wire::payload::{PayloadError, root};
+use crate::payload::{PayloadError, root};
+use dkc_types::ids::{NodeId, ShardId, StoreId};
+use dkc_types::limits::{GROUP_MEMBERS_MAX, SHARDS_MAX};
+use dkc_types::location::StoreLocation;
 
 /// Asks the controller where the replicas of all shards are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

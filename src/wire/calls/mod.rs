@@ -36,16 +36,16 @@ pub use plan::PlanCluster;
 
 use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
-use crate::types::error::ErrorCode;
-use crate::types::ids::FormatLevel;
-use crate::wire::client::Encoder;
-use crate::wire::frame::{FrameKind, push_frame};
-use crate::wire::generated::dkc::wire as fb;
-use crate::wire::payload::{PayloadError, create_bytes, root};
+use crate::client::Encoder;
+use crate::frame::{FrameKind, push_frame};
+use crate::generated::dkc::wire as fb;
+use crate::payload::{PayloadError, create_bytes, root};
 use admission::Admit;
 use backups::{ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use closings::{CountHolds, ReadClosings};
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::FormatLevel;
 use event_ids::{ReadEventIds, RestoreEventIds, RestoreKeylessIds};
 use history::{ReadHistory, RestoreHistory};
 use holds::ListHolds;
@@ -102,6 +102,13 @@ macro_rules! calls {
             $(#[doc = concat!("See [`", stringify!($call), "`].")] $call($call),)*
         }
 
+        /// An [`AnyControl`] that other crates can match without a wildcard, so a call without a handler does not compile.
+        #[doc(hidden)]
+        #[derive(Clone, Copy, Debug)]
+        pub enum ControlRef<'a> {
+            $($call(&'a $call),)*
+        }
+
         $(impl From<$call> for AnyControl {
             fn from(call: $call) -> AnyControl {
                 AnyControl::$call(call)
@@ -111,6 +118,13 @@ macro_rules! calls {
         impl AnyControl {
             /// The number and the name of each kind.
             pub const KINDS: &[(u16, &str)] = &[$(($number, stringify!($call)),)*];
+
+            #[doc(hidden)]
+            pub fn exhaustive(&self) -> ControlRef<'_> {
+                match self {
+                    $(AnyControl::$call(call) => ControlRef::$call(call),)*
+                }
+            }
 
             /// The name of its kind.
             #[must_use]

@@ -3,10 +3,10 @@
 use flatbuffers::FlatBufferBuilder;
 
 use super::{Control, Payload, fb, finish};
-use crate::types::ids::NodeNumber;
-use crate::types::limits::{PLANNED_NODES_MAX, STORES_MAX};
-use crate::types::operator::{ClusterPlan, PlannedNode};
-use crate::wire::payload::{PayloadError, create_problems, problems, root};
+use crate::payload::{PayloadError, create_problems, problems, root};
+use dkc_types::ids::NodeNumber;
+use dkc_types::limits::{PLANNED_NODES_MAX, STORES_MAX};
+use dkc_types::operator::{ClusterPlan, PlannedNode};
 
 /// Computes what would move if some nodes left and others joined. It changes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

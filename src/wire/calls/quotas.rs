@@ -3,10 +3,10 @@
 use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
 use super::{Control, Payload, fb, finish};
-use crate::types::ids::{Revision, StoreId};
-use crate::types::limits::{QUOTA_BYTES_MAX, QUOTAS_MAX};
-use crate::types::quota::{Quota, QuotaChange, QuotaList, QuotaSize, QuotaUse};
-use crate::wire::payload::{PayloadError, number, root};
+use crate::payload::{PayloadError, number, root};
+use dkc_types::ids::{Revision, StoreId};
+use dkc_types::limits::{QUOTA_BYTES_MAX, QUOTAS_MAX};
+use dkc_types::quota::{Quota, QuotaChange, QuotaList, QuotaSize, QuotaUse};
 
 /// Maximum size of the reply to each of these calls.
 pub(crate) const REPLY_BYTES_MAX: usize = QUOTAS_MAX * QUOTA_BYTES_MAX;
@@ -44,6 +44,13 @@ pub struct ReadQuotaUse;
 pub struct QuotaUseList {
     /// The quotas, by pattern.
     pub quotas: Vec<QuotaUse>,
+}
+
+impl QuotaUseList {
+    #[doc(hidden)]
+    pub fn new(quotas: Vec<QuotaUse>) -> QuotaUseList {
+        QuotaUseList { quotas }
+    }
 }
 
 impl Control for ListQuotas {
@@ -128,7 +135,7 @@ impl Payload for QuotaList {
 impl Payload for QuotaUseList {
     fn encode(&self) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::new();
-        let create = |&QuotaUse { ref quota, store, used_bytes, bytes_max }: &QuotaUse| {
+        let create = |&QuotaUse { ref quota, store, used_bytes, bytes_max, .. }: &QuotaUse| {
             let quota = Some(create_quota(&mut builder, quota.pattern.as_str(), Some(quota.size), quota.revision.0));
             fb::QuotaUse::create(&mut builder, &fb::QuotaUseArgs { quota, store: store.0, used_bytes, bytes_max })
         };
@@ -141,12 +148,7 @@ impl Payload for QuotaUseList {
     fn decode(bytes: &[u8]) -> Result<QuotaUseList, PayloadError> {
         let table: fb::QuotaUseList<'_> = root(bytes, 2 * QUOTAS_MAX + 1)?;
         let quota_use = |table: fb::QuotaUse<'_>| {
-            Ok(QuotaUse {
-                quota: quota(table.quota())?,
-                store: StoreId(table.store()),
-                used_bytes: table.used_bytes(),
-                bytes_max: table.bytes_max(),
-            })
+            Ok(QuotaUse::of_quota(quota(table.quota())?, StoreId(table.store()), table.used_bytes(), table.bytes_max()))
         };
         Ok(QuotaUseList { quotas: table.quotas().iter().map(quota_use).collect::<Result<_, PayloadError>>()? })
     }
@@ -167,7 +169,7 @@ pub(super) fn decode_list(table: fb::QuotaList<'_>) -> Result<QuotaList, Payload
     if !quotas.is_sorted_by(|one, next| one.pattern < next.pattern) {
         return Err(PayloadError::malformed("quotas must be sorted by their patterns"));
     }
-    Ok(QuotaList { quotas, revision: Revision(number(table.revision())?) })
+    Ok(QuotaList::new(quotas, Revision(number(table.revision())?)))
 }
 
 fn create_quota<'a>(
@@ -176,12 +178,8 @@ fn create_quota<'a>(
     size: Option<QuotaSize>,
     revision: u64,
 ) -> WIPOffset<fb::Quota<'a>> {
-    let mut args = fb::QuotaArgs { pattern: Some(builder.create_string(pattern)), revision, ..Default::default() };
-    match size {
-        Some(QuotaSize::Bytes(bytes)) => args.bytes = Some(bytes),
-        Some(QuotaSize::Share(share)) => args.share = Some(share),
-        None => {}
-    }
+    let (bytes, share) = size.map(QuotaSize::numbers).unwrap_or_default();
+    let args = fb::QuotaArgs { pattern: Some(builder.create_string(pattern)), bytes, share, revision };
     fb::Quota::create(builder, &args)
 }
 
@@ -195,24 +193,24 @@ fn change(table: fb::Quota<'_>) -> Result<QuotaChange, PayloadError> {
     if size.is_some_and(|size| !size.is_valid()) {
         return Err(PayloadError::malformed("a quota has at least 1 byte, or a share from 0.01% to 100%"));
     }
-    Ok(QuotaChange { pattern: table.pattern().parse().map_err(|why: String| PayloadError::malformed(why))?, size })
+    Ok(QuotaChange::new(table.pattern().parse().map_err(|why: String| PayloadError::malformed(why))?, size))
 }
 
 fn quota(table: fb::Quota<'_>) -> Result<Quota, PayloadError> {
-    let QuotaChange { pattern, size } = change(table)?;
+    let QuotaChange { pattern, size, .. } = change(table)?;
     let size = size.ok_or_else(|| PayloadError::malformed("a quota lacks its size"))?;
-    Ok(Quota { pattern, size, revision: Revision(number(table.revision())?) })
+    Ok(Quota::new(pattern, size, Revision(number(table.revision())?)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::limits::NAMESPACE_NAME_BYTES_MAX;
+    use dkc_types::limits::NAMESPACE_NAME_BYTES_MAX;
 
     fn used(pattern: &str, revision: u64, used_bytes: u64, bytes_max: u64) -> QuotaUse {
         let size = QuotaSize::Bytes(u64::MAX);
-        let quota = Quota { pattern: pattern.parse().expect("a pattern"), size, revision: Revision(revision) };
-        QuotaUse { quota, store: StoreId(7), used_bytes, bytes_max }
+        let quota = Quota::new(pattern.parse().expect("a pattern"), size, Revision(revision));
+        QuotaUse::of_quota(quota, StoreId(7), used_bytes, bytes_max)
     }
 
     #[test]
@@ -222,7 +220,7 @@ mod tests {
         assert!(uses.encode().len() <= REPLY_BYTES_MAX);
         assert_eq!(QuotaUseList::decode(&uses.encode()).as_ref(), Ok(&uses));
 
-        let list = QuotaList { quotas: uses.quotas.into_iter().map(|one| one.quota).collect(), revision: Revision(9) };
+        let list = QuotaList::new(uses.quotas.into_iter().map(|one| one.quota).collect(), Revision(9));
         assert_eq!(QuotaList::decode(&list.encode()), Ok(list));
     }
 

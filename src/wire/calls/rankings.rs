@@ -6,16 +6,16 @@ use flatbuffers::{FlatBufferBuilder, Vector, WIPOffset};
 
 use super::rows::{range_reserved_rows, top_for_range};
 use super::{Control, Payload, fb, finish};
-use crate::types::error::ErrorCode;
-use crate::types::ids::{NamespaceId, UnixSeconds};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{
+use crate::payload::{PayloadError, create_bytes, expect_length, integers, number, owned_keys, root};
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{NamespaceId, UnixSeconds};
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{
     KEY_BYTES_MAX, POSITION_KEYS_MAX, RANK_ROWS_MAX, RANKING_KEY_BYTES_MAX, RANKING_QUERIES_MAX, TOP_KEYS_MAX,
 };
-use crate::types::namespace::Scope;
-use crate::types::ranking::{Around, Place, Positions, Ranking, TieOrder, Wanted};
-use crate::types::update::Bounds;
-use crate::wire::payload::{PayloadError, create_bytes, expect_length, integers, number, owned_keys, root};
+use dkc_types::namespace::Scope;
+use dkc_types::ranking::{Around, Place, Positions, Ranking, TieOrder, Wanted};
+use dkc_types::update::Bounds;
 
 /// The rows of one query, at most. The last one shows that a list of [`TOP_KEYS_MAX`] rows is incomplete.
 pub const QUERY_ROWS_MAX: usize = TOP_KEYS_MAX + 1;
@@ -42,7 +42,8 @@ pub struct RankingList(pub Vec<Result<Ranking, ErrorCode>>);
 
 /// How many rows from the top, or with a negative `start` from the bottom, a gateway merges for a range. `None` if the
 /// range is so far from that end that a search costs less.
-pub(crate) fn merge_depth(start: i64, rows: u32) -> Option<u32> {
+#[doc(hidden)]
+pub fn merge_depth(start: i64, rows: u32) -> Option<u32> {
     let distance = start.unsigned_abs();
     match distance.checked_sub(rows.into()) {
         _ if start >= 0 => top_for_range(distance, rows),

@@ -6,10 +6,10 @@ use flatbuffers::{FlatBufferBuilder, ForwardsUOffset, Vector, WIPOffset};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Control, Payload, fb, finish};
-use crate::types::ids::UnixSeconds;
-use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
-use crate::types::session::RESTORE_NAME_PREFIX;
-use crate::wire::payload::{PayloadError, root};
+use crate::payload::{PayloadError, root};
+use dkc_types::ids::UnixSeconds;
+use dkc_types::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
+use dkc_types::session::RESTORE_NAME_PREFIX;
 
 /// What a restore does with keys that exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

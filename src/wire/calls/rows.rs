@@ -3,16 +3,16 @@
 use flatbuffers::FlatBufferBuilder;
 
 use super::{Control, Payload, fb, finish};
-use crate::types::error::ErrorCode;
-use crate::types::ids::{NamespaceId, UnixMillis, UnixSeconds};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{KEY_BYTES_MAX, PREFIX_REPLY_BYTES, TOP_KEYS_MAX};
-use crate::types::namespace::Scope;
-use crate::types::operation::KeyState;
-use crate::types::ranking::TieOrder;
-use crate::wire::payload::{
+use crate::payload::{
     PayloadError, create_bytes, create_deadlines, deadlines, expect_length, integers, number, owned_keys, root,
 };
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{NamespaceId, UnixMillis, UnixSeconds};
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{KEY_BYTES_MAX, PREFIX_REPLY_BYTES, TOP_KEYS_MAX};
+use dkc_types::namespace::Scope;
+use dkc_types::operation::KeyState;
+use dkc_types::ranking::TieOrder;
 
 /// A range that skips at most this many rows, or as many as it has, is cut from a TopK.
 const TOP_SKIPPED_ROWS: u64 = 128;
@@ -84,7 +84,8 @@ pub(super) const fn range_reserved_rows(rows: usize) -> usize {
 
 /// The `k` of a TopK that has a range, if that is cheaper than [`ReadRows`]. A TopK needs no index in the shards, and
 /// concurrent requests share one.
-pub(crate) fn top_for_range(skipped: u64, rows: u32) -> Option<u32> {
+#[doc(hidden)]
+pub fn top_for_range(skipped: u64, rows: u32) -> Option<u32> {
     let k = skipped.saturating_add(rows.into());
     (skipped <= TOP_SKIPPED_ROWS.max(rows.into()) && k <= TOP_KEYS_MAX as u64).then_some(k as u32)
 }

@@ -7,17 +7,17 @@ use super::backups::{CatalogReply, RangePosition, RangeReply};
 use super::event_ids::{CALL_IDS_MAX, EventIdsReply, IdsRestored};
 use super::users::{UserList, UsersChanged};
 use super::*;
-use crate::types::calendar::{Calendar, CalendarUnit, Calendars, NamespaceInfo, UtcOffsets};
-use crate::types::closing::{Closing, PendingClosing};
-use crate::types::cluster::NodeDescription;
-use crate::types::event::{EventDigest, EventRecord, EventVerdict};
-use crate::types::ids::{Index, KeyHash, NamespaceId, NodeNumber, Revision, Sequence, SessionId, UnixSeconds};
-use crate::types::keys::PackedKeys;
-use crate::types::load::{Load, UserLoad};
-use crate::types::namespace::Namespace;
-use crate::types::operator::{Invitation, InvitationPurpose, JoinProof, PlannedNode};
-use crate::types::session::{ClosedSession, InputProgress, SavedName};
-use crate::types::user::{NamespaceFilter, Right, Rights, TokenHash, User};
+use dkc_types::calendar::{Calendar, CalendarUnit, Calendars, NamespaceInfo, UtcOffsets};
+use dkc_types::closing::{Closing, PendingClosing};
+use dkc_types::cluster::NodeDescription;
+use dkc_types::event::{EventDigest, EventRecord, EventVerdict};
+use dkc_types::ids::{Index, KeyHash, NamespaceId, NodeNumber, Revision, Sequence, SessionId, UnixSeconds};
+use dkc_types::keys::PackedKeys;
+use dkc_types::load::{Load, UserLoad};
+use dkc_types::namespace::Namespace;
+use dkc_types::operator::{Invitation, InvitationPurpose, JoinProof, PlannedNode};
+use dkc_types::session::{ClosedSession, InputProgress, SavedName};
+use dkc_types::user::{NamespaceFilter, Right, Rights, TokenHash, User};
 
 fn user() -> User {
     let namespaces = Some(NamespaceFilter { patterns: vec!["views".into(), "t:*".into()], has_default: true });
@@ -54,7 +54,7 @@ fn calls_round_trip_and_survive_damage() {
     check(&AnyControl::from(ConfirmUsers(Revision(4))));
     check(&AnyControl::from(LocateShards));
     check(&AnyControl::from(ReadUserLoad));
-    let users = vec![UserLoad { user: "web".into(), load: Load::of_counts([1, 2, 3, 4, 5, 6, 7, 8, 9]) }];
+    let users = vec![UserLoad::new("web".into(), Load::of_counts([1, 2, 3, 4, 5, 6, 7, 8, 9]))];
     check(&user_load::UserLoadList { window_micros: 9, users, omitted: 1 });
     check(&AnyControl::from(SampleKeys::begin(5)));
     let hot =
@@ -66,7 +66,7 @@ fn calls_round_trip_and_survive_damage() {
         nodes: vec![Default::default(); 2],
         namespace: Some(Namespace::default().into()),
     });
-    check(&ShardLocations { replicas: vec![Default::default(), (crate::types::ids::ShardId(7), Default::default())] });
+    check(&ShardLocations { replicas: vec![Default::default(), (dkc_types::ids::ShardId(7), Default::default())] });
     let [revision, last_drop, operator_revision] = [5, 4, 2].map(Revision);
     check(&UserList { users: vec![user()], revision, last_drop, operator_revision, accepts_homes: true });
     check(&UsersChanged { revision, names: vec!["web".into()], unconfirmed: vec![NodeNumber(3)] });
@@ -74,8 +74,8 @@ fn calls_round_trip_and_survive_damage() {
 
 #[test]
 fn reads_of_rows_round_trip_and_survive_damage() {
-    use crate::types::ids::{UnixMillis, UnixSeconds};
-    use crate::types::{namespace::Scope, ranking::TieOrder};
+    use dkc_types::ids::{UnixMillis, UnixSeconds};
+    use dkc_types::{namespace::Scope, ranking::TieOrder};
     use rows::{RowList, WantedRows};
 
     let scope = Scope { namespace: NamespaceId(3), at: Some(UnixSeconds(60)) };
@@ -105,24 +105,18 @@ fn the_calls_of_backups_round_trip_and_survive_damage() {
         counts: vec![-1, 7],
         next: Some(from),
         next_table: Some(table),
-        metering: crate::types::metering::Metering::TopUps,
+        metering: dkc_types::metering::Metering::TopUps,
         ..RangeReply::default()
     });
     let input = Some(InputProgress { digest: 8, is_complete: true });
     let saved = |closed| SavedName { name: b"job".to_vec(), session: SessionId(3), closed };
     let names = vec![saved(None), saved(Some(ClosedSession { progress: Sequence(4), input }))];
     check(&AnyControl::from(ReadFullCatalog { after: b"a".to_vec(), is_outdated: true, lacks_metering: true }));
-    let closing = Closing {
-        through: Some(UnixSeconds(0)),
-        reopened: None,
-        revision: Revision(3),
-        opened: Revision(2),
-        pending: None,
-    };
+    let closing = Closing::new(Some(UnixSeconds(0)), None, Revision(3), Revision(2));
     check(&closings::ClosingList { revision: Revision(4), closings: [(NamespaceId(1), closing)].into() });
     check(&AnyControl::from(closings::CountHolds { namespace: NamespaceId(1), through: UnixSeconds(60) }));
     check(&closings::RemainingHolds { revision: Revision(4), holds: 5, until: UnixSeconds(6) });
-    let closing = Closing { pending: Some(PendingClosing { through: UnixSeconds(60), is_forced: true }), ..closing };
+    let closing = closing.with_pending(Some(PendingClosing::new(UnixSeconds(60), true)));
     check(&NamespaceInfo::from(Namespace { closing, ..Namespace::default() }));
     check(&CatalogReply { namespaces: vec![Namespace::default()], names: names.clone(), ..CatalogReply::default() });
     check(&AnyControl::from(RestoreNames { session: SessionId(1), names }));
@@ -227,10 +221,10 @@ fn an_impossible_user_is_malformed() {
 
 #[test]
 fn reads_of_rankings_round_trip_and_survive_damage() {
-    use crate::types::ids::UnixSeconds;
-    use crate::types::keys::PackedKeys;
-    use crate::types::ranking::{Around, Place, Positions, Ranking, TieOrder, Wanted};
-    use crate::types::{namespace::Scope, update::Bounds};
+    use dkc_types::ids::UnixSeconds;
+    use dkc_types::keys::PackedKeys;
+    use dkc_types::ranking::{Around, Place, Positions, Ranking, TieOrder, Wanted};
+    use dkc_types::{namespace::Scope, update::Bounds};
     use rankings::RankingList;
 
     let scope = Scope { namespace: NamespaceId(3), at: Some(UnixSeconds(60)) };

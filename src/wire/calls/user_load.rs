@@ -3,9 +3,9 @@
 use flatbuffers::FlatBufferBuilder;
 
 use super::{Control, Payload, fb, finish};
-use crate::types::limits::{BUSIEST_USERS_MAX, USER_NAME_BYTES_MAX};
-use crate::types::load::{Load, UserLoad};
-use crate::wire::payload::{PayloadError, root};
+use crate::payload::{PayloadError, root};
+use dkc_types::limits::{BUSIEST_USERS_MAX, USER_NAME_BYTES_MAX};
+use dkc_types::load::{Load, UserLoad};
 
 /// Asks a node what its busiest users have sent in a recent time window. Needs the `monitor` permission.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,6 +25,11 @@ pub struct UserLoadList {
 }
 
 impl UserLoadList {
+    #[doc(hidden)]
+    pub fn new(window_micros: u64, users: Vec<UserLoad>, omitted: u32) -> UserLoadList {
+        UserLoadList { window_micros, users, omitted }
+    }
+
     /// Maximum size of a reply.
     pub(crate) const BYTES_MAX: usize = BUSIEST_USERS_MAX * (USER_NAME_BYTES_MAX + size_of::<Load>() + 64);
 }
@@ -46,7 +51,7 @@ impl Payload for ReadUserLoad {
 impl Payload for UserLoadList {
     fn encode(&self) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::new();
-        let create = |UserLoad { user, load }: &UserLoad| {
+        let create = |UserLoad { user, load, .. }: &UserLoad| {
             let user = Some(builder.create_string(user));
             let counts = Some(builder.create_vector(&load.counts()));
             fb::UserLoad::create(&mut builder, &fb::UserLoadArgs { user, counts })
@@ -67,7 +72,7 @@ impl Payload for UserLoadList {
             // Another version may have other reasons for refusals, at the end.
             let mut counts = table.counts().iter();
             let load = Load::of_counts(std::array::from_fn(|_| counts.next().unwrap_or(0)));
-            Ok(UserLoad { user: table.user().to_owned(), load })
+            Ok(UserLoad::new(table.user().to_owned(), load))
         };
         let users = table.users().iter().map(user_load).collect::<Result<_, _>>()?;
         Ok(UserLoadList { window_micros: table.window_micros(), users, omitted: table.omitted() })
@@ -80,8 +85,7 @@ mod tests {
 
     #[test]
     fn the_most_users_fit_into_a_reply_and_no_more_are_accepted() {
-        let longest =
-            UserLoad { user: "u".repeat(USER_NAME_BYTES_MAX), load: Load::of_counts([u64::MAX; Load::COUNTS]) };
+        let longest = UserLoad::new("u".repeat(USER_NAME_BYTES_MAX), Load::of_counts([u64::MAX; Load::COUNTS]));
         let mut list = UserLoadList { window_micros: 1, users: vec![longest.clone(); BUSIEST_USERS_MAX], omitted: 2 };
         assert!(list.encode().len() <= UserLoadList::BYTES_MAX);
         assert_eq!(UserLoadList::decode(&list.encode()).as_ref(), Ok(&list));

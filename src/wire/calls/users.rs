@@ -6,10 +6,10 @@
 use flatbuffers::{FlatBufferBuilder, ForwardsUOffset, Vector, WIPOffset};
 
 use super::{Control, Payload, fb, finish};
-use crate::types::ids::{NodeNumber, Revision};
-use crate::types::limits::{NODES_MAX, USERS_MAX};
-use crate::types::user::{NamespaceFilter, OPERATOR, Right, Rights, TokenHash, User, check_user_name};
-use crate::wire::payload::{PayloadError, number, root};
+use crate::payload::{PayloadError, number, root};
+use dkc_types::ids::{NodeNumber, Revision};
+use dkc_types::limits::{NODES_MAX, USERS_MAX};
+use dkc_types::user::{NamespaceFilter, OPERATOR, Right, Rights, TokenHash, User, check_user_name};
 
 /// Lists the users, without the built-in one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

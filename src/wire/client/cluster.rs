@@ -2,16 +2,16 @@
 
 use super::encode::{Encoder, words};
 use super::{PayloadError, Request, fb};
-use crate::types::cluster::{
+use crate::calls::{Payload as _, PlanCluster};
+use crate::frame::{FrameKind, push_frame};
+use crate::payload::{create_problems, problems};
+use dkc_types::cluster::{
     ClusterChange, ClusterSettings, ClusterStatus, NodeDescription, NodeState, NodeStatus, SettingsChange,
 };
-use crate::types::error::ErrorCode;
-use crate::types::ids::{NodeId, NodeNumber, Revision};
-use crate::types::limits::{ADDRESS_BYTES_MAX, NODES_MAX, ZONE_BYTES_MAX};
-use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
-use crate::wire::calls::{Payload as _, PlanCluster};
-use crate::wire::frame::{FrameKind, push_frame};
-use crate::wire::payload::{create_problems, problems};
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{NodeId, NodeNumber, Revision};
+use dkc_types::limits::{ADDRESS_BYTES_MAX, NODES_MAX, ZONE_BYTES_MAX};
+use dkc_types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
 use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
 impl Encoder {
@@ -168,7 +168,7 @@ pub(super) fn decode_finalize(table: fb::FinalizeRequest<'_>) -> Result<Request<
     Ok(Request::Finalize { without: without.iter().map(NodeId).collect() })
 }
 
-pub(in crate::wire) fn create_join<'a>(
+pub(crate) fn create_join<'a>(
     builder: &mut FlatBufferBuilder<'a>,
     invitation: &Invitation,
     description: &NodeDescription,
@@ -190,9 +190,7 @@ pub(in crate::wire) fn create_join<'a>(
     fb::JoinClusterRequest::create(builder, &args)
 }
 
-pub(in crate::wire) fn join_of(
-    table: fb::JoinClusterRequest<'_>,
-) -> Result<(Invitation, NodeDescription), PayloadError> {
+pub(crate) fn join_of(table: fb::JoinClusterRequest<'_>) -> Result<(Invitation, NodeDescription), PayloadError> {
     let text = |what: &str, text: Option<&str>, bytes_max: usize| {
         let text = text.unwrap_or_default();
         match text.len() <= bytes_max {
@@ -276,15 +274,15 @@ fn decode_node(table: fb::ClusterNode<'_>) -> NodeStatus {
 
 #[cfg(test)]
 mod tests {
-    use crate::types::limits::{
+    use crate::calls::AnyControl;
+    use crate::calls::admission::Admit;
+    use crate::client::cluster::*;
+    use crate::client::{Reply, decode_reply, decode_request};
+    use crate::frame::Frame;
+    use dkc_types::limits::{
         CLUSTER_PROBLEMS_MAX, ERROR_TEXT_BYTES_MAX, PLANNED_NODES_MAX, REPLY_BYTES_MAX, STORES_MAX,
     };
-    use crate::types::operator::{InvitationPurpose, JoinProof};
-    use crate::wire::calls::AnyControl;
-    use crate::wire::calls::admission::Admit;
-    use crate::wire::client::cluster::*;
-    use crate::wire::client::{Reply, decode_reply, decode_request};
-    use crate::wire::frame::Frame;
+    use dkc_types::operator::{InvitationPurpose, JoinProof};
 
     const KEY: OperatorKey = OperatorKey(5 << 64 | 6);
 

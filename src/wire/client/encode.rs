@@ -6,19 +6,19 @@ use super::{
     Part, ResolveReply, ScanReply, ScanRequest, SessionList, SessionStamp, Status, StatusExtras, TopKReply, Welcome,
     fb, update_kind,
 };
-use crate::types::consistency::ReadConsistency;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{ClusterId, NameVersion, NodeId, OpeningId, Sequence};
-use crate::types::keys::PackedKeys;
-use crate::types::location::StoreLocation;
-use crate::types::namespace::Scope;
-use crate::types::status::{PeerStatus, PortsStatus, ShardStatus, StoreStatus};
-use crate::types::totals::Totals;
-use crate::types::update::{Bounds, Update};
-use crate::types::user::{Right, Token};
-use crate::types::warning::Warning;
-use crate::wire::frame::{FrameKind, push_frame};
-use crate::wire::payload::{create_bytes, create_deadlines, truncate_text};
+use crate::frame::{FrameKind, push_frame};
+use crate::payload::{create_bytes, create_deadlines, truncate_text};
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{ClusterId, NameVersion, NodeId, OpeningId, Sequence};
+use dkc_types::keys::PackedKeys;
+use dkc_types::location::StoreLocation;
+use dkc_types::namespace::Scope;
+use dkc_types::status::{PeerStatus, PortsStatus, ShardStatus, StoreStatus};
+use dkc_types::totals::Totals;
+use dkc_types::update::{Bounds, Update};
+use dkc_types::user::{Right, Token};
+use dkc_types::warning::Warning;
 use flatbuffers::{FlatBufferBuilder, Push, Vector, WIPOffset};
 use std::fmt;
 
@@ -129,7 +129,8 @@ impl Encoder {
     }
 
     /// Like [`Encoder::tracked_increment`], and asks for the new counts.
-    pub(crate) fn tracked_increment_with_values(
+    #[doc(hidden)]
+    pub fn tracked_increment_with_values(
         &mut self,
         out: &mut Vec<u8>,
         request_id: u64,
@@ -507,13 +508,8 @@ impl Encoder {
     }
 
     /// Encodes the reply to a status request, with the fields that [`Status`] does not have.
-    pub(crate) fn status_reply_with(
-        &mut self,
-        out: &mut Vec<u8>,
-        request_id: u64,
-        status: &Status,
-        extras: StatusExtras,
-    ) {
+    #[doc(hidden)]
+    pub fn status_reply_with(&mut self, out: &mut Vec<u8>, request_id: u64, status: &Status, extras: StatusExtras) {
         let stores: Vec<_> = status.stores.iter().map(|store| self.store_status(store)).collect();
         let args = fb::StatusReplyArgs {
             disk_io: extras.disk_io.map_or(0, |disk_io| disk_io as u8),

@@ -6,16 +6,16 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::encode::session_stamp;
 use super::{Encoder, IncrementRequest, PayloadError, Request, SessionStamp, fb, increments, request_keys, scope};
-use crate::types::error::ErrorCode;
-use crate::types::event_time::TimePrecision;
-use crate::types::ids::UnixSeconds;
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{BATCH_KEYS_MAX, EVENT_ID_BYTES_MAX, EVENT_TTL_SECONDS_DEFAULT, HOLD_TTL_SECONDS_MAX};
-use crate::types::metering::{calls, check_linked};
-use crate::types::reservation::{EventAction, HoldHandle};
-use crate::types::update::{OwnBound, Update};
-use crate::wire::frame::FrameKind;
-use crate::wire::payload::{Keys, create_bytes, elements, expect_length};
+use crate::frame::FrameKind;
+use crate::payload::{Keys, create_bytes, elements, expect_length};
+use dkc_types::error::ErrorCode;
+use dkc_types::event_time::TimePrecision;
+use dkc_types::ids::UnixSeconds;
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{BATCH_KEYS_MAX, EVENT_ID_BYTES_MAX, EVENT_TTL_SECONDS_DEFAULT, HOLD_TTL_SECONDS_MAX};
+use dkc_types::metering::{calls, check_linked};
+use dkc_types::reservation::{EventAction, HoldHandle};
+use dkc_types::update::Update;
 
 /// The ids of a request's increments.
 #[derive(Clone, Copy, Debug)]
@@ -111,15 +111,7 @@ impl Encoder {
         stamp: Option<&SessionStamp>,
     ) {
         // A bound that is left out is that of the namespace.
-        let (minimum, maximum) = match update {
-            Update::Add | Update::AddInheriting(OwnBound::Neither) => (None, None),
-            Update::AddInheriting(OwnBound::Minimum(minimum)) => (Some(minimum), None),
-            Update::AddInheriting(OwnBound::Maximum(maximum)) => (None, Some(maximum)),
-            Update::AddWithin(bounds) => (Some(bounds.minimum), Some(bounds.maximum)),
-            Update::Saturate(_) | Update::SaturateInheriting(_) | Update::Delete | Update::Erase => {
-                panic!("an event only adds")
-            }
-        };
+        let (minimum, maximum) = update.adds_within().expect("an event only adds");
 
         let EventIds { ids, ttl_seconds, precision, times, action, links } = ids.into();
         let (kind, action, hold_ttl_seconds) = match action {
@@ -130,12 +122,7 @@ impl Encoder {
             EventAction::Correct => (FrameKind::LinkedEvents, fb::EventAction::Correct, 0),
         };
         let kind = if links.is_empty() { kind } else { FrameKind::LinkedEvents };
-        let precision = match precision {
-            TimePrecision::Inferred => fb::TimePrecision::Inferred,
-            TimePrecision::Second => fb::TimePrecision::Second,
-            TimePrecision::Day => fb::TimePrecision::Day,
-            TimePrecision::Period => fb::TimePrecision::Period,
-        };
+        let precision = fb::TimePrecision(precision.number());
 
         let stamp = stamp.map(session_stamp);
         let args = fb::EventsRequestArgs {
@@ -298,7 +285,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::types::limits::FRAME_HEADER_BYTES;
+    use dkc_types::limits::FRAME_HEADER_BYTES;
 
     /// Encodes and decodes two events. Returns the update and the digest.
     fn decoded(ids: &[u8], ends: &[u32], ttl_seconds: u32, update: Update) -> Result<(Update, u64), ErrorCode> {
@@ -372,7 +359,7 @@ mod tests {
             let mut frame = Vec::new();
             let ids = EventIds { action, ..(&keys, 60).into() };
             Encoder::new().events(&mut frame, 1, (&keys, &[delta]), ids, update, None);
-            let frame = crate::wire::frame::Frame::parse(&frame, 1 << 10).unwrap().unwrap();
+            let frame = crate::frame::Frame::parse(&frame, 1 << 10).unwrap().unwrap();
             let request = super::super::decode_request(frame.kind, frame.payload).map_err(|error| error.code)?;
             let Request::Increment(request) = request else { panic!("another request") };
             assert_eq!(request.events.map(|events| events.action), Some(action));

@@ -1,11 +1,11 @@
 //! The request that reads counts together with their holds, and the states of event ids.
 
 use super::{Encoder, GetRequest, PayloadError, Request, fb, request_keys, scope};
-use crate::types::consistency::ReadConsistency;
-use crate::types::keys::PackedKeys;
-use crate::types::limits::EVENT_ID_BYTES_MAX;
-use crate::wire::frame::FrameKind;
-use crate::wire::payload::{create_bytes, elements, expect_length};
+use crate::frame::FrameKind;
+use crate::payload::{create_bytes, elements, expect_length};
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::EVENT_ID_BYTES_MAX;
 
 /// The ids of a lookup: one for each key, or none.
 #[derive(Clone, Copy, Debug)]
@@ -69,8 +69,8 @@ pub(super) fn decode_request(table: fb::LookupRequest<'_>) -> Result<Request<'_>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::error::ErrorCode;
-    use crate::types::limits::FRAME_HEADER_BYTES;
+    use dkc_types::error::ErrorCode;
+    use dkc_types::limits::FRAME_HEADER_BYTES;
 
     fn decoded(bytes: usize, ends: &[u32]) -> Result<Vec<usize>, ErrorCode> {
         let keys = PackedKeys { bytes: b"ab".to_vec(), ends: vec![1, 2] };

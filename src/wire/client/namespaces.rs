@@ -4,14 +4,14 @@ use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
 use super::encode::Encoder;
 use super::{NamespacesRequest, PayloadError, Request, fb};
-use crate::types::closing::{Closing, ClosingChange, PendingClosing};
-use crate::types::error::ErrorCode;
-use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
-use crate::types::limits::{EVENT_TTL_SECONDS_DEFAULT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
-use crate::types::metering::Metering;
-use crate::types::namespace::{Namespace, NamespaceChange, Periods};
-use crate::types::update::Bounds;
-use crate::wire::frame::FrameKind;
+use crate::frame::FrameKind;
+use dkc_types::closing::{Closing, ClosingChange, PendingClosing};
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{NamespaceId, Revision, UnixSeconds};
+use dkc_types::limits::{EVENT_TTL_SECONDS_DEFAULT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
+use dkc_types::metering::Metering;
+use dkc_types::namespace::{Namespace, NamespaceChange, Periods};
+use dkc_types::update::Bounds;
 
 impl Encoder {
     /// Lists or changes the namespaces.
@@ -196,19 +196,21 @@ pub(crate) fn decode_namespace(one: fb::Namespace<'_>) -> Result<Namespace, Payl
         id_ttl_seconds: one.id_ttl_seconds(),
         cleared: Revision(one.cleared()),
         metering: decode_metering(one.metering().0)?,
-        closing: Closing {
-            pending: one.pending_closing().map(decode_pending),
-            ..one.closing().map(decode_closing).unwrap_or_default()
-        },
+        closing: one
+            .closing()
+            .map(decode_closing)
+            .unwrap_or_default()
+            .with_pending(one.pending_closing().map(decode_pending)),
     })
 }
 
-pub(crate) fn decode_metering(number: u8) -> Result<Metering, PayloadError> {
+#[doc(hidden)]
+pub fn decode_metering(number: u8) -> Result<Metering, PayloadError> {
     Metering::of_number(number).ok_or_else(|| PayloadError::malformed("the role of a namespace in metering is unknown"))
 }
 
 fn decode_pending(pending: &fb::PendingClosing) -> PendingClosing {
-    PendingClosing { through: UnixSeconds(pending.through()), is_forced: pending.is_forced() }
+    PendingClosing::new(UnixSeconds(pending.through()), pending.is_forced())
 }
 
 /// Leaves out what is pending.
@@ -218,13 +220,9 @@ pub(crate) fn encode_closing(Closing { through, reopened, revision, opened, .. }
 }
 
 pub(crate) fn decode_closing(closing: &fb::Closing) -> Closing {
-    Closing {
-        through: closing.has_through().then(|| UnixSeconds(closing.through())),
-        reopened: closing.has_reopened().then(|| UnixSeconds(closing.reopened())),
-        revision: Revision(closing.revision()),
-        opened: Revision(closing.opened()),
-        pending: None,
-    }
+    let through = closing.has_through().then(|| UnixSeconds(closing.through()));
+    let reopened = closing.has_reopened().then(|| UnixSeconds(closing.reopened()));
+    Closing::new(through, reopened, Revision(closing.revision()), Revision(closing.opened()))
 }
 
 pub(crate) fn checked_name(name: Option<&str>) -> Result<String, PayloadError> {

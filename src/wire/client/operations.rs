@@ -7,20 +7,21 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::encode::session_stamp;
 use super::{Encoder, PayloadError, Request, SessionStamp, fb, request_keys, scope, stamp};
-use crate::mutant::mutant;
-use crate::types::error::ErrorCode;
-use crate::types::ids::UnixMillis;
-use crate::types::limits::{OPERATION_CASE_BYTES, OPERATION_CASES_MAX};
-use crate::types::namespace::Scope;
-use crate::types::operation::forms::{decode_maximum, encode_maximum};
-use crate::types::operation::{
-    Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState, Operation, Operations, Outcome, Verdict,
+use crate::frame::FrameKind;
+use crate::payload::{Keys, create_bytes, elements, expect_length};
+use dkc_mutant::mutant;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::UnixMillis;
+use dkc_types::limits::{OPERATION_CASE_BYTES, OPERATION_CASES_MAX};
+use dkc_types::namespace::Scope;
+use dkc_types::operation::forms::{decode_maximum, encode_maximum};
+use dkc_types::operation::{
+    Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState, Operation, OperationKind, Operations, Outcome,
+    Verdict,
 };
-use crate::types::prng::mix;
-use crate::types::throttle::Throttle;
-use crate::types::update::{Bounds, OwnBound};
-use crate::wire::frame::FrameKind;
-use crate::wire::payload::{Keys, create_bytes, elements, expect_length};
+use dkc_types::prng::mix;
+use dkc_types::throttle::Throttle;
+use dkc_types::update::{Bounds, OwnBound};
 
 const _: () = assert!(size_of::<fb::Case>() == OPERATION_CASE_BYTES);
 
@@ -81,10 +82,10 @@ impl Encoder {
         let mut case_ends = Vec::with_capacity(operations.len());
         let mut previous = Operation::Cases(&[]);
         for (_, operation) in operations.all() {
-            match operation {
+            match operation.kind() {
                 _ if operation == previous => cases.extend_from_within(cases.len() - operation.encoded_cases()..),
-                Operation::Cases(own) => cases.extend(own.iter().map(encode_case)),
-                Operation::Throttle(throttle) => cases.push(encode_throttle(throttle)),
+                OperationKind::Cases(own) => cases.extend(own.iter().map(encode_case)),
+                OperationKind::Throttle(throttle) => cases.push(encode_throttle(throttle)),
             }
             previous = operation;
             case_ends.push(cases.len() as u32);
@@ -310,10 +311,10 @@ pub(super) fn decode_outcomes(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::ids::{Sequence, SessionId};
-    use crate::types::limits::{OPERATIONS_BYTES_MAX, REQUEST_BYTES_MAX};
-    use crate::types::session::Credentials;
-    use crate::wire::frame::Frame;
+    use crate::frame::Frame;
+    use dkc_types::ids::{Sequence, SessionId};
+    use dkc_types::limits::{OPERATIONS_BYTES_MAX, REQUEST_BYTES_MAX};
+    use dkc_types::session::Credentials;
 
     /// Decodes a request with two keys and these columns.
     fn decode(cases: &[fb::Case], case_ends: &[u32]) -> Result<Operations, ErrorCode> {

@@ -7,27 +7,27 @@ use super::status::{Status, decode_status};
 use super::{
     Credentials, InputProgress, NamedSession, NamedState, Opened, PayloadError, cluster, credentials, fb, namespaces,
 };
-use crate::types::cluster::ClusterStatus;
-use crate::types::error::ErrorCode;
-use crate::types::ids::{
+use crate::calls::Payload as _;
+use crate::frame::FrameKind;
+use crate::payload::{cluster_id, deadlines, elements, expect_length, integers, owned_keys, root};
+use dkc_types::cluster::ClusterStatus;
+use dkc_types::error::ErrorCode;
+use dkc_types::ids::{
     ClusterId, FormatLevel, Index, KeyHash, NameVersion, NodeId, NodeNumber, Sequence, ShardId, StoreId, UnixMillis,
     UnixSeconds,
 };
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{
     BATCH_KEYS_MAX, CLUSTER_STORES_MAX, ERROR_TEXT_BYTES_MAX, FLATBUFFER_TABLES_MAX, NAMESPACES_MAX, NODES_MAX,
     REPLY_BYTES_MAX, SCAN_PIECE_KEYS_MAX, SESSIONS_LISTED_MAX, SHARDS_MAX, TOP_KEYS_MAX,
 };
-use crate::types::location::{ShardRange, StoreAddress};
-use crate::types::namespace::{Limit, Namespace};
-use crate::types::operation::Outcome;
-use crate::types::operator::ClusterPlan;
-use crate::types::reservation::IdState;
-use crate::types::totals::{TopWindow, Totals};
-use crate::types::update::Bounds;
-use crate::wire::calls::Payload as _;
-use crate::wire::frame::FrameKind;
-use crate::wire::payload::{cluster_id, deadlines, elements, expect_length, integers, owned_keys, root};
+use dkc_types::location::{ShardRange, StoreAddress};
+use dkc_types::namespace::{Limit, Namespace};
+use dkc_types::operation::Outcome;
+use dkc_types::operator::ClusterPlan;
+use dkc_types::reservation::IdState;
+use dkc_types::totals::{TopWindow, Totals};
+use dkc_types::update::Bounds;
 use flatbuffers::Vector;
 
 /// A reply of any kind.
@@ -53,7 +53,7 @@ pub enum Reply {
     ChangeCluster(NodeNumber),
     /// The reply to `PlanCluster`.
     PlanCluster(ClusterPlan),
-    /// The reply to a call, with its encoded [`Control::Reply`](crate::wire::calls::Control::Reply).
+    /// The reply to a call, with its encoded [`Control::Reply`](crate::calls::Control::Reply).
     Call(Vec<u8>),
     /// The reply to `OpenSession`.
     OpenSession(Opened),

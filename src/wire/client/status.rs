@@ -2,27 +2,30 @@
 
 use super::reply::printable;
 use super::{PayloadError, fb};
-use crate::types::disk_io::DiskIo;
-use crate::types::ids::{ClusterId, FormatLevel, Index, KeyHash, NodeId, ReplicaId, SessionId, ShardId, StoreId, Term};
-use crate::types::latency::LatencyHistogram;
-use crate::types::limits::FLATBUFFER_TABLES_MAX;
-use crate::types::location::StoreLocation;
-use crate::types::status::{CheckpointStatus, PeerStatus, PortsStatus, ShardStatus, StoreStatus};
-use crate::types::user::Right;
-use crate::types::warning::{Warning, WarningKind};
-use crate::wire::payload::{cluster_id, root};
+use crate::payload::{cluster_id, root};
+use dkc_types::disk_io::DiskIo;
+use dkc_types::ids::{ClusterId, FormatLevel, Index, KeyHash, NodeId, ReplicaId, SessionId, ShardId, StoreId, Term};
+use dkc_types::latency::LatencyHistogram;
+use dkc_types::limits::FLATBUFFER_TABLES_MAX;
+use dkc_types::location::StoreLocation;
+use dkc_types::status::{CheckpointStatus, PeerStatus, PortsStatus, ShardStatus, StoreStatus};
+use dkc_types::user::Right;
+use dkc_types::warning::{Warning, WarningKind};
 
 /// The later fields of a status reply. Applications construct [`Status`], so it cannot gain any.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct StatusExtras {
+pub struct StatusExtras {
     /// The disk back end, if the server names one.
-    pub(crate) disk_io: Option<DiskIo>,
+    #[doc(hidden)]
+    pub disk_io: Option<DiskIo>,
     /// For each of [`Right::ALL`], whether the connection's user is known to lack it.
-    pub(crate) missing_rights: [bool; Right::ALL.len()],
+    #[doc(hidden)]
+    pub missing_rights: [bool; Right::ALL.len()],
 }
 
 impl StatusExtras {
-    pub(crate) fn decode(payload: &[u8]) -> StatusExtras {
+    #[doc(hidden)]
+    pub fn decode(payload: &[u8]) -> StatusExtras {
         let Ok(table) = root::<fb::StatusReply<'_>>(payload, FLATBUFFER_TABLES_MAX) else { return Self::default() };
         StatusExtras {
             disk_io: [DiskIo::Uring, DiskIo::Threads].into_iter().find(|disk_io| *disk_io as u8 == table.disk_io()),
@@ -30,7 +33,8 @@ impl StatusExtras {
         }
     }
 
-    pub(crate) fn lacks(self, right: Right) -> bool {
+    #[doc(hidden)]
+    pub fn lacks(self, right: Right) -> bool {
         Right::ALL.into_iter().zip(self.missing_rights).any(|entry| entry == (right, true))
     }
 }

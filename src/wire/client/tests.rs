@@ -1,22 +1,22 @@
 //! Tests of the client protocol's codec: round trips, flipped bits, hostile bytes.
 
-use crate::types::consistency::ReadConsistency;
-use crate::types::ids::{
+use crate::client::*;
+use crate::frame::Frame;
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::ids::{
     FormatLevel, Index, KeyHash, NameVersion, NodeId, OpeningId, ReplicaId, ShardId, StoreId, Term, UnixSeconds,
 };
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{
     CLUSTER_STORES_MAX, ERROR_TEXT_BYTES_MAX, FRAME_HEADER_BYTES, KEY_BYTES_MAX, NAMESPACE_NAME_BYTES_MAX, NUMBER_MAX,
     REPLY_BYTES_MAX, SCAN_PIECE_KEYS_MAX, SESSIONS_LISTED_MAX, SHARDS_MAX, STORES_MAX,
 };
-use crate::types::location::StoreLocation;
-use crate::types::namespace::Periods;
-use crate::types::status::{CheckpointStatus, PeerStatus, ShardStatus, StoreStatus};
-use crate::types::totals::{TopWindow, Totals};
-use crate::types::update::{Bounds, OwnBound, Update};
-use crate::types::warning::{Warning, WarningKind};
-use crate::wire::client::*;
-use crate::wire::frame::Frame;
+use dkc_types::location::StoreLocation;
+use dkc_types::namespace::Periods;
+use dkc_types::status::{CheckpointStatus, PeerStatus, ShardStatus, StoreStatus};
+use dkc_types::totals::{TopWindow, Totals};
+use dkc_types::update::{Bounds, OwnBound, Update};
+use dkc_types::warning::{Warning, WarningKind};
 use proptest::prelude::*;
 
 /// Decodes the one frame that `write` appends.
@@ -153,7 +153,7 @@ fn requests_about_namespaces_round_trip() {
         NamespacesRequest::Closing { id: NamespaceId(4), change: ClosingChange::ReopenAll, after: Revision(8) },
         NamespacesRequest::Set {
             id: NamespaceId(4),
-            change: crate::types::namespace::NamespaceChange {
+            change: dkc_types::namespace::NamespaceChange {
                 minimum: None,
                 maximum: Some(i64::MAX),
                 kept: Some(0),
@@ -285,7 +285,7 @@ fn every_field_of_a_status_round_trips() {
         disk_full: true,
         direct_io: true,
         log_in_memory: true,
-        ports: crate::types::status::PortsStatus::Insecure,
+        ports: dkc_types::status::PortsStatus::Insecure,
         has_users: true,
         secret_fingerprints: vec!["0123".into(), "4567".into()],
         warnings: WarningKind::known().map(|kind| Warning { kind, text: "add a node".into() }).collect(),
@@ -303,8 +303,8 @@ fn every_field_of_a_status_round_trips() {
         shards: vec![shard],
         keys_incremented: 40,
         keys_read: 41,
-        increment_latency: crate::types::latency::LatencyHistogram::from_counts([42, 0, 43]),
-        log_write_latency: crate::types::latency::LatencyHistogram::from_counts([44]),
+        increment_latency: dkc_types::latency::LatencyHistogram::from_counts([42, 0, 43]),
+        log_write_latency: dkc_types::latency::LatencyHistogram::from_counts([44]),
         disk_free_bytes: 45,
         disk_total_bytes: 46,
     };
@@ -515,7 +515,7 @@ fn replies_with_inconsistent_columns_are_refused() {
         order: vec![0, 2, 1],
         outcomes: vec![0, 4, 200],
         values: vec![1, 0, 3],
-        limit: Some(crate::types::namespace::Limit::of_numbers([0, 5, 60])),
+        limit: Some(dkc_types::namespace::Limit::of_numbers([0, 5, 60])),
         operations: Vec::new(),
         capped_counts: vec![0; 3],
         held: Vec::new(),
@@ -737,7 +737,7 @@ fn other_bounds_are_another_request() {
 #[test]
 fn a_retry_has_the_same_bounds() {
     other_bounds_are_another_request();
-    crate::mutant::assert_caught("bounds-not-in-the-digest", other_bounds_are_another_request);
+    dkc_testkit::mutant::assert_caught("bounds-not-in-the-digest", other_bounds_are_another_request);
 }
 
 #[test]

@@ -29,7 +29,7 @@ const ATTEMPTS_IN_A_ROW: u64 = 150;
 
 /// The number of attempts and of keys.
 fn size() -> (u64, u64) {
-    let attempts = variable("DKC_ATTEMPTS", 16_000);
+    let attempts = variable("DKC_ATTEMPTS", dkc_testkit::size(4_000, 16_000));
     (attempts, attempts.div_ceil(ATTEMPTS_PER_KEY))
 }
 

@@ -15,6 +15,7 @@ use crate::admin::get;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, run_dkc, stdout};
+use crate::harness::set_on_drop;
 
 const SHARDS: u32 = 3;
 const KEYS: u64 = 16;
@@ -55,15 +56,6 @@ fn add(client: &mut Client, key: &str, id: Option<&str>) -> bool {
     }
 }
 
-/// Stops the other threads, also if this one fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
-    }
-}
-
 /// Writers count in the oldest open minute until they are refused, while an operator closes one minute after another.
 #[test]
 fn the_counts_right_after_a_closing_are_final_despite_writers_failovers_and_a_split() {
@@ -74,7 +66,7 @@ fn the_counts_right_after_a_closing_are_final_despite_writers_failovers_and_a_sp
     let (usage, is_over, writes, closings) = (&usage, &is_over, &writes, &closings);
 
     let write = |writer: u64, mut client: Client| {
-        let _stop = StopOnDrop(is_over);
+        let _stop = set_on_drop(is_over);
         let (mut minute, mut ledger) = (0, BTreeMap::<(u64, u64), i64>::new());
         for number in (0..).take_while(|_| !is_over.load(Relaxed)) {
             let (key, id) = (number % KEYS, writer.is_multiple_of(2).then(|| format!("{writer}-{number}")));
@@ -89,7 +81,7 @@ fn the_counts_right_after_a_closing_are_final_despite_writers_failovers_and_a_sp
         ledger
     };
     let close = move || {
-        let _stop = StopOnDrop(is_over);
+        let _stop = set_on_drop(is_over);
         let mut invoices = Vec::new();
         for time in (0..MINUTES - 1).map(|minute| first + minute * 60).take_while(|_| !is_over.load(Relaxed)) {
             let enough = writes.load(Relaxed) + KEYS;
@@ -102,7 +94,7 @@ fn the_counts_right_after_a_closing_are_final_despite_writers_failovers_and_a_sp
     };
 
     let (invoices, ledgers) = std::thread::scope(|threads| {
-        let stop = StopOnDrop(is_over);
+        let stop = set_on_drop(is_over);
         let clients = (0..WRITERS).map(|writer| (writer, cluster.client(TEST_TIMEOUT)));
         let writers = Vec::from_iter(clients.map(|(writer, client)| threads.spawn(move || write(writer, client))));
         let closer = threads.spawn(close);

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::server::{TEST_TIMEOUT, await_that};
+use crate::harness::set_on_drop;
 
 const KEY: &str = "acme";
 const WORKERS: u64 = 200;
@@ -47,15 +48,6 @@ struct Job {
     refusals: AtomicU64,
     deaths: AtomicU64,
     is_over: AtomicBool,
-}
-
-/// Stops the workers, even if the test fails.
-pub(super) struct Stopper<'a>(pub(super) &'a AtomicBool);
-
-impl Drop for Stopper<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, SeqCst);
-    }
 }
 
 impl Job {
@@ -131,7 +123,7 @@ fn two_hundred_workers_never_overrun_their_quota() {
     let options = cluster.options(&cluster.endpoints(), TEST_TIMEOUT);
 
     thread::scope(|scope| {
-        let _stopper = Stopper(&job.is_over);
+        let _stopper = set_on_drop(&job.is_over);
         scope.spawn(|| job.run(&options));
         let mut await_work = || {
             let (before, refusals) = (job.look(&mut observer).count, job.refusals.load(SeqCst));

@@ -20,7 +20,7 @@ fn key(number: u64) -> String {
 
 #[test]
 fn every_namespace_counts_exactly_once_while_leaders_are_killed() {
-    let increments = variable("DKC_INCREMENTS", 4_000);
+    let increments = variable("DKC_INCREMENTS", dkc_testkit::size(2_400, 4_000));
     let mut cluster = Cluster::start(Setup { checkpoints: true, ..Setup::default() });
     let mut client = cluster.client(TEST_TIMEOUT);
     let mut create = |name: &str, periods, maximum| {

@@ -17,6 +17,7 @@ use dkc::types::prng::mix;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::hosts::script_after;
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, dkc, run_dkc, stdout, variable};
+use crate::harness::set_on_drop;
 
 /// Periods so long that no test sees one end.
 const YEARLY: &str = "namespace create yearly --every 366d --keep 2";
@@ -140,15 +141,6 @@ fn counts_of(backup: impl Read) -> BTreeMap<Vec<u8>, i64> {
     }
 }
 
-/// Ends a background load when the test ends or fails.
-pub(super) struct StopOnDrop<'a>(pub(super) &'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
-    }
-}
-
 fn a_backup_to_a_pipe_survives_load_a_kill_and_a_pause(keys: u64, pause: Duration) {
     let mut cluster = Cluster::start(Setup::default());
     // These keys do not compress, so the backup does not fit into the pipe.
@@ -157,7 +149,7 @@ fn a_backup_to_a_pipe_survives_load_a_kill_and_a_pause(keys: u64, pause: Duratio
     let (rounds, is_stopped, mut client) = (AtomicI64::new(0), AtomicBool::new(false), cluster.client(TEST_TIMEOUT));
     let await_round = |round| await_that("a round of increments is done", || rounds.load(Ordering::SeqCst) >= round);
     std::thread::scope(|scope| {
-        let _stop = StopOnDrop(&is_stopped);
+        let _stop = set_on_drop(&is_stopped);
         scope.spawn(|| {
             while !is_stopped.load(Ordering::SeqCst) {
                 add(&mut client, (0..keys).map(|number| (key(number), 1)));

@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use dkc::client::blocking::Client;
 use dkc::client::{EventBatch, EventOptions, Scope};
 
-use super::backups::{StopOnDrop, connect, last_two_periods, run, start};
+use super::backups::{connect, last_two_periods, run, start};
 use super::salvage::salvaged;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::server::{Server, await_that, run_dkc, variable};
+use crate::harness::set_on_drop;
 
 const BATCH_EVENTS: u64 = 200;
 /// The events take turns between the default namespace and two periods.
@@ -81,7 +82,7 @@ fn back_up_under_load(server: &Server, file: &Path, batches_before: u64) -> u64 
         (Consumer::of(server), AtomicU64::new(batches_before), AtomicBool::new(false));
     consumer.deliver(0..batches_before);
     std::thread::scope(|scope| {
-        let _stop = StopOnDrop(&is_stopped);
+        let _stop = set_on_drop(&is_stopped);
         scope.spawn(|| {
             while !is_stopped.load(Ordering::SeqCst) {
                 let number = batches.fetch_add(1, Ordering::SeqCst);

@@ -9,7 +9,6 @@ use dkc::backup::{
 };
 use dkc::counters::checkpoint::CountersRestore;
 use dkc::counters::{Counters, CountersConfig, DroppedCounters, Increment};
-use dkc::mutant;
 use dkc::types::event::{EventDigest, EventRecord, EventVerdict};
 use dkc::types::ids::{HashRange, Index, KeyHash, NamespaceId, UnixSeconds};
 use dkc::types::metering::{KeyHasher, Metering, group_of};
@@ -17,6 +16,7 @@ use dkc::types::namespace::{Namespace, PartScope, Periods};
 use dkc::types::update::Update;
 use dkc::wire::calls::backups::{RangeReply, ReadRange};
 use dkc::wire::calls::event_ids::EventIdsReply;
+use dkc_testkit::mutant;
 
 const HASHER: KeyHasher = KeyHasher { seed: 7, is_grouped: true };
 /// The limits of a reply in keys and bytes. Each has room for 200 keys of these tests.

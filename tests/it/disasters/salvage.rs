@@ -10,10 +10,10 @@ use std::time::SystemTime;
 use dkc::backup::Summary;
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Credentials, Options};
-use dkc::mutant;
-use dkc::sim::search;
 use dkc::types::ids::KeyHash;
 use dkc::types::prng::Prng;
+use dkc_sim::search;
+use dkc_testkit::mutant;
 use tempfile::TempDir;
 
 use crate::harness::cluster::{Cluster, Setup};

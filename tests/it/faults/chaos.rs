@@ -29,12 +29,12 @@ use std::time::{Duration, Instant};
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Delivery};
 use dkc::client::{ClientError, Namespace};
-use dkc::sim::audit::{Audit, ClientRequest, Workload};
 use dkc::types::cluster::{ClusterChange, ClusterSettings, ClusterStatus, NodeState};
 use dkc::types::ids::{FormatLevel, Micros, NodeNumber, ShardId};
 use dkc::types::operator::OperatorKey;
 use dkc::types::prng::Prng;
 use dkc::types::update::Update;
+use dkc_sim::audit::{Audit, ClientRequest, Workload};
 use rustix::process::Signal;
 
 use crate::faults::chaos::splits::Splitter;

@@ -13,7 +13,7 @@ const LASTING_KEYS: i64 = 500;
 fn without_the_clusters_time_only_keys_with_a_ttl_are_refused() {
     let library = match faketime() {
         Ok(library) => library,
-        Err(advice) => return dkc::skip::skip(advice),
+        Err(advice) => return dkc_testkit::skip(advice),
     };
     let mut cluster = Cluster::start(Setup::default());
     let mut redis = RedisClient::connect(&cluster.endpoints()[0]);
@@ -123,7 +123,7 @@ fn a_server_whose_files_are_deleted_stays_up_for_backups() {
 fn a_single_server_that_starts_with_a_wrong_clock_deletes_nothing_until_its_time_is_accepted() {
     let library = match faketime() {
         Ok(library) => library,
-        Err(advice) => return dkc::skip::skip(advice),
+        Err(advice) => return dkc_testkit::skip(advice),
     };
     let folder = tempfile::tempdir().unwrap();
     let start = |days_ahead: f64| {

@@ -46,7 +46,7 @@ fn disk_in_memory(options: &str) -> Option<SmallDisk> {
     let options = std::ffi::CString::new(options).expect("no zero");
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
     if let Err(error) = mount("none", folder.path(), "tmpfs", flags, Some(options.as_c_str())) {
-        dkc::skip::skip(format!("cannot mount a small disk ({error}); this needs root"));
+        dkc_testkit::skip(format!("cannot mount a small disk ({error}); this needs root"));
         return None;
     }
     Some(SmallDisk::hide(folder.path()).expect("it was mounted"))

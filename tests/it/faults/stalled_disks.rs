@@ -80,11 +80,11 @@ fn a_store_that_serves_makes_no_system_call_on_a_file() {
 
     let mut command = Command::new("strace");
     command.args(["-y", "-s", "0", "-o"]).arg(&trace).arg("-p").arg(store).stderr(Stdio::piped());
-    let Ok(mut strace) = command.spawn() else { return dkc::skip::skip("strace is missing") };
+    let Ok(mut strace) = command.spawn() else { return dkc_testkit::skip("strace is missing") };
     let mut said = BufReader::new(strace.stderr.take().expect("it is piped")).lines().map_while(Result::ok);
     if !said.any(|line| line.ends_with(" attached")) {
         strace.wait().unwrap();
-        return dkc::skip::skip("strace may not attach to a process; this needs root");
+        return dkc_testkit::skip("strace may not attach to a process; this needs root");
     }
 
     // By the third checkpoint, segments were made and recycled, and a checkpoint has become the reserve.

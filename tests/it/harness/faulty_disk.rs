@@ -63,7 +63,7 @@ impl FaultyDisk {
         match serve(path, shared, visit) {
             Ok(disk) => Some(disk),
             Err(error) => {
-                dkc::skip::skip(format!("cannot mount disks with faults ({error}); this needs root and /dev/fuse"));
+                dkc_testkit::skip(format!("cannot mount disks with faults ({error}); this needs root and /dev/fuse"));
                 None
             }
         }

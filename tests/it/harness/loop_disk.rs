@@ -38,7 +38,7 @@ impl LoopDisk {
             let below = hide(&below_path);
             Ok(LoopDisk { root: root?, below })
         });
-        let skip = |error| dkc::skip::skip(format!("cannot mount ext4 ({error}); this needs root and loop devices"));
+        let skip = |error| dkc_testkit::skip(format!("cannot mount ext4 ({error}); this needs root and loop devices"));
         mounted.map_err(skip).ok()
     }
 

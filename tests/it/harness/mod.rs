@@ -19,3 +19,11 @@ pub(crate) mod time_zones;
 pub(crate) mod timer;
 pub(crate) mod tls;
 pub(crate) mod writers;
+
+use std::mem::DropGuard;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Sets the flag that stops a test's threads when the guard is dropped, so that they also end if the test fails.
+pub(crate) fn set_on_drop(flag: &AtomicBool) -> DropGuard<&AtomicBool, fn(&AtomicBool)> {
+    DropGuard::new(flag, |flag| flag.store(true, Ordering::SeqCst))
+}

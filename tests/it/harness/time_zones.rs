@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use dkc::skip::skip;
 use dkc::types::calendar::UTC;
+use dkc_testkit::skip;
 
 /// The file from which a server reads a time zone. If it is missing, what needs it is reported as skipped.
 pub(crate) fn zone_file(zone: &str) -> Option<PathBuf> {

@@ -95,7 +95,7 @@ fn have_checkpoints(cluster: &Cluster, shards: u32) -> bool {
 fn busy_namespaces_pass_a_full_hour_checkpoints_and_a_split_without_an_election_at_full_size() {
     let library = match faketime() {
         Ok(library) => library,
-        Err(advice) => return dkc::skip::skip(advice),
+        Err(advice) => return dkc_testkit::skip(advice),
     };
     let mut cluster = Cluster::start(Setup { shards: SHARDS, checkpoints: true, ..Setup::default() });
     let clock = cluster.path("clock");

@@ -40,7 +40,7 @@ fn an_invitation_gives_the_secret_to_one_node() {
     fs::create_dir(&data_dir).unwrap();
     let has_other_owner = chown(&data_dir, Some(OWNER), Some(OWNER)).is_ok();
     if !has_other_owner {
-        dkc::skip::skip("cannot give the data directory to another user; this part needs root");
+        dkc_testkit::skip("cannot give the data directory to another user; this part needs root");
     }
     stdout(&join(&mut cluster, 1, &first, &["--format-only"]).output().unwrap());
     assert_eq!((secrets(&cluster, 1), nodes(&cluster)), (None, 1));
@@ -78,7 +78,7 @@ fn an_invitation_gives_the_secret_to_one_node() {
 fn the_error_for_an_expired_or_a_long_invitation_names_the_clocks() {
     let library = match faketime() {
         Ok(library) => library,
-        Err(advice) => return dkc::skip::skip(advice),
+        Err(advice) => return dkc_testkit::skip(advice),
     };
     let days_ahead = |days: i32, mut command: Command| {
         shift_clock(&mut command, library, f64::from(days * 86_400));

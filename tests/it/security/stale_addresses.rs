@@ -13,7 +13,7 @@ fn a_decommission_and_the_status_name_the_present_endpoints() {
     let addresses = cluster.endpoints();
     let note = |file: &str, flags: &[&str]| {
         let output = cluster.dkc_as(file, &[&["status", "-o", "json"], flags].concat());
-        serde_json::from_slice::<serde_json::Value>(&output.stdout).expect("only JSON");
+        serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap_or_else(|_| panic!("not JSON: {output:?}"));
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     assert_eq!(note("admin.pem", &[]), "");

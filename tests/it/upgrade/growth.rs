@@ -20,6 +20,7 @@ use super::{KEY_PREFIX, Load, finalize};
 use crate::harness::cluster::Cluster;
 use crate::harness::raw::RawConnection;
 use crate::harness::server::{STORES, TEST_TIMEOUT, await_that, dkc, older_dkc, stdout, variable};
+use crate::harness::set_on_drop;
 use crate::resizing::grow::is_settled;
 
 const NODES: usize = 12;
@@ -136,15 +137,6 @@ fn upgrade_and_grow(cluster: &mut Cluster, prng: &mut Prng) -> ClusterStatus {
     status
 }
 
-/// Sets the flag when it is dropped, so that threads also end after a panic.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
-    }
-}
-
 #[test]
 #[ignore = "it needs the programs of an older version: cargo xtask long upgrade::growth::"]
 fn a_released_single_server_grows_to_twelve_nodes_and_64_shards() {
@@ -166,7 +158,7 @@ fn a_released_single_server_grows_to_twelve_nodes_and_64_shards() {
     let (status, count) = std::thread::scope(|scope| {
         let (stored, stop) = (&stored, &stop);
         let user = scope.spawn(move || older.use_until("tool", stored, id, stop));
-        let stopper = StopOnDrop(stop);
+        let stopper = set_on_drop(stop);
         let status = upgrade_and_grow(&mut cluster, &mut Prng::new(variable("DKC_GROW_SEED", 1)));
         drop(stopper);
         (status, user.join().expect("every reply was right"))

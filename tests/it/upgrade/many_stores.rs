@@ -7,6 +7,7 @@ use dkc::client::blocking::Client;
 use super::finalize;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::server::{TEST_TIMEOUT, stdout};
+use crate::harness::set_on_drop;
 
 /// Counts keys of all shards, and checks their counts and the TopK after each batch. Returns the number of batches.
 fn count_everywhere(mut client: Client, stop: &AtomicBool) -> i64 {
@@ -20,15 +21,6 @@ fn count_everywhere(mut client: Client, stop: &AtomicBool) -> i64 {
     count
 }
 
-/// Stops the load also if the upgrade fails, so that the test ends.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
-    }
-}
-
 #[test]
 #[ignore = "it needs the programs of an older version: cargo xtask upgrade"]
 fn nodes_of_six_stores_are_upgraded_under_load() {
@@ -38,7 +30,7 @@ fn nodes_of_six_stores_are_upgraded_under_load() {
     let (client, stop) = (cluster.client(TEST_TIMEOUT), AtomicBool::new(false));
     let batches = std::thread::scope(|scope| {
         let load = scope.spawn(|| count_everywhere(client, &stop));
-        let stop = StopOnDrop(&stop);
+        let stop = set_on_drop(&stop);
         for node in 0..cluster.len() {
             cluster.await_progress();
             cluster.change_program(node, false);

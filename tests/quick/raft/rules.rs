@@ -6,7 +6,6 @@ use std::fs;
 use std::path::Path;
 use std::rc::Rc;
 
-use dkc::mutant;
 use dkc::raft::configuration::Change;
 use dkc::raft::snapshot_transfer::{CheckpointId, CheckpointWork};
 use dkc::raft::{
@@ -17,6 +16,7 @@ use dkc::types::ids::{
 };
 use dkc::types::limits::GROUP_UNCOMMITTED_BYTES_MAX;
 use dkc::types::location::StoreLocation;
+use dkc_testkit::mutant;
 
 use super::cluster::configuration;
 
@@ -431,7 +431,7 @@ fn check_table(path: &str, letters: &[(char, u32)]) -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let essay = fs::read_to_string(root.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
     let mut tests = String::new();
-    for folder in ["src", "tests"] {
+    for folder in ["src", "tests", "tools/dkc-sim"] {
         gather(&root.join(folder), &mut tests);
     }
     let mut rules = Vec::new();
@@ -474,10 +474,10 @@ fn every_proof_that_the_core_names_exists() {
     }
 }
 
-/// The same for the table in `src/store/proof.rs`.
+/// The same for the table in `src/engine/store/proof.rs`.
 #[test]
 fn every_proof_that_the_store_names_exists() {
-    check_table("src/store/proof.rs", &[('C', 7), ('W', 6), ('S', 5), ('N', 4), ('T', 4), ('M', 4), ('V', 5)]);
+    check_table("src/engine/store/proof.rs", &[('C', 7), ('W', 6), ('S', 5), ('N', 4), ('T', 4), ('M', 4), ('V', 5)]);
 }
 
 /// Rule B9: an answer may take longer than a heartbeat interval.

@@ -97,7 +97,7 @@ fn probe(client: &mut Client, scope: Scope) -> anyhow::Result<(UnixSeconds, Unix
 mod tests {
     use super::*;
     use dkc::client::{CalendarUnit, CreateCalendar, Periods, UtcOffsets};
-    use dkc::sim::host::Server;
+    use dkc::host::Server;
 
     /// A midnight in UTC.
     const MIDNIGHT: u64 = 30_000 * 86_400;

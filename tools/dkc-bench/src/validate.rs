@@ -183,7 +183,7 @@ mod tests {
     use super::*;
     use crate::namespace::Clock;
     use dkc::client::{Namespace, Periods};
-    use dkc::sim::host::Server;
+    use dkc::host::Server;
     use dkc::types::error::ErrorCode;
     use dkc::types::ids::UnixSeconds;
 

@@ -24,6 +24,7 @@ use crate::input::sink::{ClusterSink, Difference, EndReason, InputPosition, Outc
 use crate::input::source::shown;
 use crate::interrupt::Interrupt;
 use crate::output::write_line;
+use crate::reader::{Error, Event, Options};
 use crate::requests::periods::{advise_absolute_time, describe_selected, in_scope};
 use crate::{EXIT_UNKNOWN, EXIT_UNREACHABLE, warn};
 use anyhow::{Context, ensure};
@@ -33,7 +34,6 @@ use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Named, Op};
 use dkc::types::error::ErrorCode;
 use dkc::types::plural::counted;
-use dkc_cli::reader::{Error, Event, Options};
 use indicatif::HumanCount;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;

@@ -17,6 +17,7 @@ pub(crate) mod terminal;
 pub(crate) mod time_left;
 
 use crate::args::Format;
+pub(crate) use crate::keys;
 pub(crate) use crate::output::spreadsheet::csv_field;
 use data_encoding::BASE64;
 use dkc::client::report::{Rank, RowsAround};
@@ -25,7 +26,6 @@ use dkc::client::resolved::{Fate, Resolved};
 use dkc::types::escape::escape_for_display;
 use dkc::types::operation::KeyState;
 use dkc::wire::client::{Resolution, ResolvedPart};
-pub(crate) use dkc_cli::keys;
 use keys::escape;
 use serde_json::{Value, json};
 use spreadsheet::csv_key;

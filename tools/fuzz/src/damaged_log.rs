@@ -8,7 +8,7 @@
 //! 3. The records of a write whose bytes are unchanged are found, whatever else is damaged.
 //! 4. If recovery accepts the log, the reader finds the same records and no gap.
 
-use dkc::sim::host::LogWrite;
+use dkc::wal::memory_dir::LogWrite;
 use dkc::wal::tolerant::{Found, TolerantLog};
 use dkc::wal::{Record, segment_file_name};
 

@@ -18,8 +18,8 @@ use dkc::cluster::FoundingMap;
 use dkc::cluster::state::{ClusterCommand, ClusterState};
 use dkc::counters::Pool;
 use dkc::gateway::{ConnectionId, Gateway, GatewayConfig};
+use dkc::host::{MemoryDir, StoreHost, Turn, gateway_config, location, store_config};
 use dkc::peer_wire::{self, PeerFrame};
-use dkc::sim::host::{MemoryDir, StoreHost, Turn, gateway_config, location, store_config};
 use dkc::store::StoreConfig;
 use dkc::store::input::Input;
 use dkc::store::part::{PartBody, PartReply, PartRequest, PartResult};
@@ -39,7 +39,7 @@ use crate::{Fault, INPUT_BYTES_MAX};
 const SHARDS: u32 = 3;
 const CONNECTIONS: usize = 3;
 /// The session tokens in the seeds were made with this secret.
-pub(crate) const SECRET: [u8; 16] = dkc::sim::host::SECRET.0;
+pub(crate) const SECRET: [u8; 16] = dkc::host::SECRET.0;
 /// Sessions expire after a few steps of time.
 const SESSION_AGE_MICROS: u64 = 2 * STEP_MICROS;
 const STEP_MICROS: u64 = REQUEST_WAIT_MICROS_MAX / 3;

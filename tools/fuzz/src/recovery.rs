@@ -35,10 +35,10 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use dkc::sim::host::{LogWrite, MemoryDir};
 use dkc::types::ids::{ClusterId, FormatLevel, Index, Micros, NodeId, ReplicaId, SegmentEpoch, ShardId, StoreId, Term};
 use dkc::types::limits::WAL_SECTOR_BYTES;
 use dkc::wal::inspection::{Beginning, beginning};
+use dkc::wal::memory_dir::{LogWrite, MemoryLogDir};
 use dkc::wal::recovery::RecoveryCase;
 use dkc::wal::sector::{Sector, inspect};
 use dkc::wal::{
@@ -97,7 +97,7 @@ pub(crate) struct Log {
 
 /// A log that is being written.
 struct LogWriter {
-    dir: MemoryDir,
+    dir: MemoryLogDir,
     wal: Wal,
     log: Log,
     last: [u64; 2],
@@ -106,7 +106,7 @@ struct LogWriter {
 impl LogWriter {
     fn begin(store: u16) -> LogWriter {
         let identity = WalIdentity { cluster: ClusterId(77), node: NodeId(5), store: StoreId(store) };
-        let mut dir = MemoryDir::default();
+        let mut dir = MemoryLogDir::default();
         let recovered = recover(&mut dir, identity, CONFIG, false, &mut |_| Ok(())).expect("an empty log is recovered");
         let log = Log { identity, files: Files::new(), history: Vec::new(), records: Vec::new(), needed: 0 };
         let mut writer = LogWriter { wal: Wal::new(identity, CONFIG, &recovered), dir, log, last: [0; 2] };
@@ -250,7 +250,7 @@ impl Log {
         self.records.partition_point(|(_, written)| written.epoch < epoch)
     }
 
-    pub(crate) fn read(&self, dir: &mut MemoryDir, fault: Fault) -> Result<(Recovered, Vec<Record>), RecoveryError> {
+    pub(crate) fn read(&self, dir: &mut MemoryLogDir, fault: Fault) -> Result<(Recovered, Vec<Record>), RecoveryError> {
         let mut found = Vec::new();
         if fault.is_planted() {
             hide_damage(&mut dir.files, self.identity.store);
@@ -309,7 +309,7 @@ impl Log {
     }
 
     /// What was accepted must be found again, and new records must follow it.
-    fn check_going_on(&self, mut dir: MemoryDir, recovered: &Recovered, mut found: Vec<Record>, fault: Fault) {
+    fn check_going_on(&self, mut dir: MemoryLogDir, recovered: &Recovered, mut found: Vec<Record>, fault: Fault) {
         let again = self.read(&mut dir, fault);
         let same = matches!(&again, Ok((again, records)) if again.end == recovered.end && *records == found);
         assert!(same, "reading again finds {again:?}");
@@ -349,8 +349,8 @@ impl Log {
     }
 }
 
-pub(crate) fn dir_of(files: &Files) -> MemoryDir {
-    MemoryDir { files: files.clone(), ..MemoryDir::default() }
+pub(crate) fn dir_of(files: &Files) -> MemoryLogDir {
+    MemoryLogDir { files: files.clone(), ..MemoryLogDir::default() }
 }
 
 /// The planted fault: damaged sectors become zeros, as if they had never been written.

@@ -52,7 +52,7 @@ fn every_planted_fault_is_noticed() {
     for target in Target::ALL {
         let input = fs::read(folder("canaries").join(target.name)).expect("each target has a canary");
         (target.run)(&input, Fault::None);
-        let is_noticed = dkc::mutant::fails_a_check(|| (target.run)(&input, Fault::Planted));
+        let is_noticed = dkc_testkit::mutant::fails_a_check(|| (target.run)(&input, Fault::Planted));
         assert!(is_noticed, "{} does not notice the fault that is planted in it", target.name);
     }
 }

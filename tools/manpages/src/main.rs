@@ -32,7 +32,7 @@ fn programs() -> Vec<Command> {
         #[cfg(feature = "tools")]
         dkc_bench::command(),
         #[cfg(feature = "simulator")]
-        dkc_sim::command(),
+        dkc_sim::args::command(),
     ])
 }
 

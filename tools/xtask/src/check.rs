@@ -103,8 +103,11 @@ fn clippy() -> Result<Outcome> {
 fn features() -> Result<Outcome> {
     let package = ["clippy", "--package", "distributed-key-counter", "--lib"];
     // The server, the smallest client, and everything but the server.
-    let selections =
-        [&["--bins"][..], &["--no-default-features"], &["--no-default-features", "--features", "sim,tls,tokio"]];
+    let selections = [
+        &["--bins"][..],
+        &["--no-default-features"],
+        &["--no-default-features", "--features", "node-file,redis,sim,tls,tokio"],
+    ];
     for features in selections {
         cargo(&[&package, features, &["--", "-D", "warnings"]].concat())?;
     }
@@ -113,7 +116,7 @@ fn features() -> Result<Outcome> {
 
 /// The test that guards the structure of the code.
 fn tidy() -> Result<Outcome> {
-    cargo(&["test", "--workspace", "--test", "tidy"])?;
+    cargo(&["test", "--package", "dkc-tidy"])?;
     Ok(Outcome::Passed)
 }
 
@@ -147,7 +150,7 @@ fn deny() -> Result<Outcome> {
     let found = Command::new("cargo").args(["deny", "--version"]).output().map(|output| output.status);
     ensure!(
         found.as_ref().is_ok_and(ExitStatus::success),
-        "cargo-deny not found; cargo install --locked cargo-deny --version 0.20.2"
+        "cargo-deny not found; cargo install --locked cargo-deny --version 0.22.3"
     );
     cargo(&["deny", "check", "--hide-inclusion-graph", "licenses", "bans", "sources"])?;
     Ok(Outcome::Passed)

@@ -16,16 +16,19 @@ pub(crate) struct Flags {}
 /// The latest flatc that has a package. Other versions format the code differently. `.ci/run` installs this one.
 const FLATC_VERSION: &str = "25.12.19";
 
-/// Each schema, and the file with the code generated from it and from everything it includes.
-const SCHEMAS: &[(&str, &str)] =
-    &[("schema/client.fbs", "src/wire/generated.rs"), ("schema/peer.fbs", "src/peer_wire/generated.rs")];
+/// Each schema, the file with the code generated from it and from everything it includes, and that file's name for the
+/// crate `dkc_wire`.
+const SCHEMAS: &[(&str, &str, &str)] = &[
+    ("schema/client.fbs", "src/wire/generated.rs", "crate"),
+    ("schema/peer.fbs", "src/engine/peer_wire/generated.rs", "dkc_wire"),
+];
 
 pub(crate) fn run(_flags: &Flags) -> Result<()> {
     if let Some(missing) = missing_flatc() {
         bail!(missing);
     }
-    for (schema, code) in SCHEMAS {
-        fs::write(code, generate(schema)?).with_context(|| format!("cannot write {code}"))?;
+    for (schema, code, wire) in SCHEMAS {
+        fs::write(code, generate(schema, wire)?).with_context(|| format!("cannot write {code}"))?;
         println!("{code} written");
     }
     Ok(())
@@ -37,15 +40,15 @@ pub(crate) fn check() -> Result<Outcome> {
         ensure!(std::env::var_os("DKC_NO_SKIPS").is_none(), missing);
         return Ok(Outcome::Skipped(missing));
     }
-    for (schema, code) in SCHEMAS {
+    for (schema, code, wire) in SCHEMAS {
         let committed = fs::read_to_string(code).with_context(|| format!("cannot read {code}"))?;
-        ensure!(generate(schema)? == committed, "{code} is not what {schema} gives; run `cargo xtask codegen`");
+        ensure!(generate(schema, wire)? == committed, "{code} is not what {schema} gives; run `cargo xtask codegen`");
     }
     Ok(Outcome::Passed)
 }
 
 /// The code that flatc generates from a schema.
-fn generate(schema: &str) -> Result<String> {
+fn generate(schema: &str, wire: &str) -> Result<String> {
     let folder = "target/xtask/codegen";
     fs::create_dir_all(folder).with_context(|| format!("cannot make {folder}"))?;
     run_program("flatc", &["--rust", "--gen-all", "-o", folder, schema], &[])?;
@@ -55,7 +58,7 @@ fn generate(schema: &str) -> Result<String> {
 
     // `VerifyField` makes the same checks as the library's `visit_field`, with fewer instructions.
     let table = "    v.visit_table(pos)?\n";
-    let code = code.replace(table, &format!("    use crate::wire::payload::VerifyField;\n{table}"));
+    let code = code.replace(table, &format!("    use {wire}::payload::VerifyField;\n{table}"));
     Ok(code.replace(".visit_field::<", ".verify_field::<"))
 }
 

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 const SERVER_ONLY: &[&str] = &["glommio", "glommio-ng", "io-uring", "rcgen", "tokio"];
 
 /// Crates that applications get only with a feature: those of the engine, and TLS.
-const OPTIONAL: &[&str] = &["lz4_flex", "rkyv", "rustls", "siphasher"];
+const OPTIONAL: &[&str] = &["dkc-cluster", "dkc-counters", "dkc-engine", "dkc-raft", "dkc-redis", "dkc-wal", "rustls"];
 
 /// Packages that must build without the server, as arguments of `cargo tree`.
 const WITHOUT_SERVER: &[&[&str]] = &[
@@ -59,13 +59,25 @@ pub(crate) fn trees() -> Result<Outcome> {
     }
     ensure!(found.is_empty(), "{}; see `cargo tree --invert`", found.join(", "));
     check_client_features()?;
+    check_no_mutants()?;
     Ok(Outcome::Passed)
 }
 
+/// Cargo merges the features of all packages that it builds together, so one dependency could put the bugs into the server.
+fn check_no_mutants() -> Result<()> {
+    let tree = output("cargo", &["tree", "--workspace", "--edges=normal", "--prefix=none", "--format={lib} {f}"])?;
+    ensure!(tree.lines().any(|line| line.starts_with("dkc_mutant ")), "cargo tree does not list dkc-mutant");
+    ensure!(
+        !tree.contains("dkc_mutant enabled"),
+        "`cargo build --workspace` compiles the mutants in; only [dev-dependencies] may take dkc-testkit from the workspace"
+    );
+    Ok(())
+}
+
 fn check_client_features() -> Result<()> {
-    let direct = ["tree", "--edges=normal", "--depth=1", "--prefix=none", "--format={p} {f}", "--features=tls,tokio"];
-    let tree = output("cargo", &[&direct, CLIENT].concat())?;
-    ensure!(tree.contains("\nrustix "), "cargo tree does not list the dependencies of the client");
+    let args = ["tree", "--edges=normal", "--no-dedupe", "--prefix=depth", "--format= {p} {f}", "--features=tls,tokio"];
+    let tree = output("cargo", &[&args, CLIENT].concat())?;
+    ensure!(tree.contains(" rustix "), "cargo tree does not list the dependencies of the client");
     let found = unlisted_features(&tree).join(", ");
     ensure!(
         found.is_empty(),
@@ -75,11 +87,18 @@ fn check_client_features() -> Result<()> {
     Ok(())
 }
 
-/// Each line of the tree has a crate, its version and its features. The first line is the client.
+/// Checks the direct dependencies of our crates. Each line of the tree has a depth, a crate, its version and its features.
 fn unlisted_features(tree: &str) -> Vec<String> {
     let mut found = Vec::new();
-    for line in tree.lines().skip(1) {
-        let [name, .., features] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
+    // Whether each crate on the path to the current line is ours.
+    let mut path: Vec<bool> = Vec::new();
+    for line in tree.lines() {
+        let [depth, name, .., features] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
+        path.truncate(depth.parse().unwrap_or(0));
+        path.push(path.is_empty() || name.starts_with("dkc-"));
+        if !path.ends_with(&[true, false]) {
+            continue;
+        }
         let listed = CLIENT_FEATURES.iter().find(|(known, _)| *known == name).map_or(&[][..], |(_, listed)| listed);
         let is_unlisted = |feature: &&str| !listed.contains(feature) && !COMMON_FEATURES.contains(feature);
         found.extend(features.split_terminator(',').filter(is_unlisted).map(|feature| format!("{name}/{feature}")));
@@ -93,7 +112,14 @@ mod tests {
 
     #[test]
     fn only_features_that_are_not_listed_are_found() {
-        let tree = "client v1 (/src) tls\nitoa v1 \nrustix v1 fs,linux_5_11,std\nserde_json v1 preserve_order\n";
-        assert_eq!(unlisted_features(tree), ["rustix/linux_5_11", "serde_json/preserve_order"]);
+        let tree = [
+            "0 client v1 (/src) tls",
+            "1 dkc-wire v1 (/src/wire) serde",
+            "2 sha2 v1 ",
+            "3 digest v1 block-api",
+            "2 rustix v1 fs,linux_5_11,std",
+            "1 serde_json v1 preserve_order",
+        ];
+        assert_eq!(unlisted_features(&tree.join("\n")), ["rustix/linux_5_11", "serde_json/preserve_order"]);
     }
 }

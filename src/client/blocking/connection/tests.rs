@@ -1,10 +1,10 @@
 //! A connection against small servers on loopback, each in its own thread.
 
-use crate::client::blocking::connection::*;
-use crate::sim::host::ClosedPort;
-use crate::types::limits::{BATCH_KEYS_MAX, REQUEST_BYTES_MAX};
-use crate::wire::client::{Encoder, GetReply, Part, Request, decode_request};
-use crate::wire::frame::{Decoder, Frame};
+use crate::blocking::connection::*;
+use dkc_engine::host::ClosedPort;
+use dkc_types::limits::{BATCH_KEYS_MAX, REQUEST_BYTES_MAX};
+use dkc_wire::client::{Encoder, GetReply, Part, Request, decode_request};
+use dkc_wire::frame::{Decoder, Frame};
 use std::net::TcpListener;
 use std::thread::JoinHandle;
 

@@ -3,13 +3,13 @@
 //! A server may be silent, so the next dial does not wait for a failure, as in Happy Eyeballs (RFC 8305).
 
 use super::{Endpoint, Health, Link, LinkId, Links, Phase, REDIAL_MICROS_MIN};
-use crate::client::Transport;
-use crate::client::pipeline::Pipeline;
-use crate::types::ids::{Micros, NodeId};
-use crate::types::limits::{
+use crate::Transport;
+use crate::pipeline::Pipeline;
+use dkc_types::ids::{Micros, NodeId};
+use dkc_types::limits::{
     CLIENT_AVOIDED_NODES_MAX, CLIENT_DIAL_MICROS_MAX, CLIENT_DIAL_STAGGER_MICROS, CLIENT_LINKS_MAX,
 };
-use crate::types::ring_map::RingMap;
+use dkc_types::ring_map::RingMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ const STAGGER_MICROS_MIN: u64 = 10_000;
 
 impl Links {
     /// The host name of a link has this many addresses.
-    pub(in crate::client::core) fn note_addresses(&mut self, id: LinkId, addresses: usize) {
+    pub(in crate::core) fn note_addresses(&mut self, id: LinkId, addresses: usize) {
         if let Some(endpoint) = self.links.get(&id).and_then(|link| self.endpoints.get_mut(&link.endpoint)) {
             endpoint.has_other_addresses = addresses > 1;
         }
@@ -35,14 +35,14 @@ impl Links {
     }
 
     /// When requests will have waited long enough for a link, or a stalled link is to be replaced.
-    pub(in crate::client::core) fn failover_deadline(&self, now: Micros) -> Option<Micros> {
+    pub(in crate::core) fn failover_deadline(&self, now: Micros) -> Option<Micros> {
         let coming = self.links.values().filter_map(Link::worth_waiting_until).filter(|until| *until > now);
         coming.chain(self.replacement_deadline(now)).min()
     }
 
     /// Dials the next endpoint if no link is up, or all of them are avoided. Returns when another one is to be dialled,
     /// unless something else happens first.
-    pub(in crate::client::core) fn dial_next(&mut self, now: Micros) -> Option<Micros> {
+    pub(in crate::core) fn dial_next(&mut self, now: Micros) -> Option<Micros> {
         let up = || self.links.values().filter(|link| link.phase == Phase::Up);
         if up().any(|link| !link.is_avoided(now)) || self.links.len() >= CLIENT_LINKS_MAX {
             return None;

@@ -5,9 +5,9 @@
 //! the user has named it: it may be the nearest node, or the one whose status is wanted.
 
 use super::{Link, LinkId, Links};
-use crate::mutant::mutant;
-use crate::types::ids::{Micros, NodeId};
-use crate::types::limits::CLIENT_DIAL_AFTER;
+use dkc_mutant::mutant;
+use dkc_types::ids::{Micros, NodeId};
+use dkc_types::limits::CLIENT_DIAL_AFTER;
 use std::sync::Arc;
 
 /// A client moves after this many requests. For fewer, another connection is not worth its handshake.
@@ -44,7 +44,7 @@ impl FirstLink {
 
 impl Links {
     /// Counts a request for the shard at a position of the map, or for all shards. Begins the move when it is due.
-    pub(in crate::client::core) fn count_for_move(&mut self, now: Micros, shard_position: Option<usize>) {
+    pub(in crate::core) fn count_for_move(&mut self, now: Micros, shard_position: Option<usize>) {
         let Some(FirstLink { endpoint, node, stage: Stage::Counting { requests, owned } }) = &mut self.first else {
             return;
         };
@@ -81,7 +81,7 @@ impl Links {
     }
 
     /// Closes the first link, if the client is leaving it and no reply is awaited.
-    pub(in crate::client::core) fn close_first_link(&mut self, now: Micros) {
+    pub(in crate::core) fn close_first_link(&mut self, now: Micros) {
         let Some(id) = self.leaving_link(now) else { return };
         if self.links.get(&id).is_some_and(|link| self.may_close(link)) {
             self.close_unneeded(id);

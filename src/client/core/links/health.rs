@@ -3,10 +3,10 @@
 //! A link *serves* a request if the reply does not say that the server is cut off. An overloaded server serves, too. A
 //! link is *stalled* if it was asked and has served nothing for much longer than usual.
 
-use crate::client::core::operation::Pending;
-use crate::mutant::mutant;
-use crate::types::ids::Micros;
-use crate::types::ring_map::RingMap;
+use crate::core::operation::Pending;
+use dkc_mutant::mutant;
+use dkc_types::ids::Micros;
+use dkc_types::ring_map::RingMap;
 
 /// No link is stalled sooner. This is twice the longest supported pause of a server.
 const STALL_MICROS_MIN: u64 = 500_000;
@@ -18,7 +18,7 @@ const SLOW_MICROS_MAX: u64 = 30_000_000;
 
 /// What a reply says about its server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::client::core) enum ReplyKind {
+pub(in crate::core) enum ReplyKind {
     Result,
     Refusal,
     CutOff,
@@ -38,7 +38,7 @@ struct LongTransfer {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::client::core) struct Health {
+pub(in crate::core) struct Health {
     /// The requests without a reply, by id.
     awaited: RingMap<u64, Awaited>,
     /// The last long transfer, while it is awaited.
@@ -55,7 +55,7 @@ pub(in crate::client::core) struct Health {
 }
 
 impl Health {
-    pub(in crate::client::core) fn note_request(&mut self, now: Micros, request_id: u64, pending: &Pending) {
+    pub(in crate::core) fn note_request(&mut self, now: Micros, request_id: u64, pending: &Pending) {
         self.awaited.insert(request_id, Awaited { sent: now, is_local: pending.is_local() });
         self.unserved_since.get_or_insert(now);
         if pending.is_long_transfer() {
@@ -65,7 +65,7 @@ impl Health {
     }
 
     /// A part of a request or of a reply was transferred. A long transfer on a slow link shows nothing else for long.
-    pub(in crate::client::core) fn note_transfer(&mut self, now: Micros) {
+    pub(in crate::core) fn note_transfer(&mut self, now: Micros) {
         if self.long_transfer.is_some() && !self.is_cut_off {
             self.unserved_since = Some(now);
         }

@@ -8,9 +8,9 @@
 //! redials back off, and a node that answers at its own address gets none.
 
 use super::{Endpoint, Link, LinkId, Links, Phase, REDIAL_MICROS_MIN, ReplyKind};
-use crate::mutant::mutant;
-use crate::types::ids::Micros;
-use crate::types::limits::{CLIENT_DIAL_STAGGER_MICROS, CLIENT_LINKS_MAX, LEADER_WAIT_MICROS_MAX};
+use dkc_mutant::mutant;
+use dkc_types::ids::Micros;
+use dkc_types::limits::{CLIENT_DIAL_STAGGER_MICROS, CLIENT_LINKS_MAX, LEADER_WAIT_MICROS_MAX};
 use std::sync::Arc;
 
 /// How long a stalled link is kept after its replacement has served. After a stall of the server, both serve at once.
@@ -43,12 +43,12 @@ impl Link {
 }
 
 impl Links {
-    pub(in crate::client::core) fn is_stalled(&self, id: LinkId) -> bool {
+    pub(in crate::core) fn is_stalled(&self, id: LinkId) -> bool {
         self.links.get(&id).is_some_and(|link| link.health.is_stalled)
     }
 
     /// Records a reply, whether or not an operation still waits for it.
-    pub(in crate::client::core) fn note_reply(&mut self, now: Micros, id: LinkId, request_id: u64, kind: ReplyKind) {
+    pub(in crate::core) fn note_reply(&mut self, now: Micros, id: LinkId, request_id: u64, kind: ReplyKind) {
         let Some(link) = self.links.get_mut(&id) else { return };
         let has_served = link.health.note_reply(now, request_id, kind);
         if kind == ReplyKind::CutOff && link.health.is_cut_off {
@@ -104,7 +104,7 @@ impl Links {
     }
 
     /// Marks the links that have served nothing for too long.
-    pub(in crate::client::core) fn find_stalls(&mut self, now: Micros) {
+    pub(in crate::core) fn find_stalls(&mut self, now: Micros) {
         let is_due = |link: &Link| link.health.stalls_at().is_some_and(|at| at <= now);
         while let Some((&id, _)) = self.links.iter().find(|(_, link)| is_due(link)) {
             self.extend_avoidance(now, id);
@@ -147,7 +147,7 @@ impl Links {
     }
 
     /// Dials a replacement if one is due. If there is no room for it, returns the link to close first.
-    pub(in crate::client::core) fn redial(&mut self, now: Micros) -> Option<LinkId> {
+    pub(in crate::core) fn redial(&mut self, now: Micros) -> Option<LinkId> {
         let address = Arc::clone(self.next_redial(now).filter(|(at, _)| *at <= now)?.1);
         if self.links.len() >= CLIENT_LINKS_MAX {
             let rank = |link: &Link| (link.operations.len(), link.phase == Phase::Up, link.last_progress);
@@ -191,7 +191,7 @@ impl Links {
 
     /// The links that others have replaced. `can_move` says whether the operations of a link are cheap and safe to
     /// repeat.
-    pub(in crate::client::core) fn replaced(&self, now: Micros, can_move: impl Fn(&Link) -> bool) -> Vec<LinkId> {
+    pub(in crate::core) fn replaced(&self, now: Micros, can_move: impl Fn(&Link) -> bool) -> Vec<LinkId> {
         let mut replaced = Vec::new();
         for (&id, link) in self.links.iter().filter(|(_, link)| link.is_spare && link.phase == Phase::Up) {
             let is_dead = link.health.is_stalled && self.replaced_at(link).is_some_and(|at| at <= now);

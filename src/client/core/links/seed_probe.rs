@@ -8,12 +8,12 @@
 //! last copy prefers a link that has received something since the first copy was sent.
 
 use super::{Link, LinkId, Links, Phase};
-use crate::client::TOO_LATE;
-use crate::client::core::flow::CLIENT_ATTEMPTS_MAX;
-use crate::client::core::operation::Attempt;
-use crate::mutant::mutant;
-use crate::types::ids::Micros;
-use crate::types::limits::CLIENT_LINKS_MAX;
+use crate::TOO_LATE;
+use crate::core::flow::CLIENT_ATTEMPTS_MAX;
+use crate::core::operation::Attempt;
+use dkc_mutant::mutant;
+use dkc_types::ids::Micros;
+use dkc_types::limits::CLIENT_LINKS_MAX;
 use std::sync::Arc;
 
 /// The seeds are probed when this many copies are late. Then their replies can arrive before the last copy is due.
@@ -29,7 +29,7 @@ impl Link {
 
 impl Links {
     /// Probes the seeds, if enough attempts of a request are late.
-    pub(in crate::client::core) fn probe_seeds(&mut self, now: Micros, attempts: &[Attempt]) {
+    pub(in crate::core) fn probe_seeds(&mut self, now: Micros, attempts: &[Attempt]) {
         if attempts.len() < PROBE_AFTER_ATTEMPTS || mutant!("seeds-not-probed") {
             return;
         }

@@ -5,9 +5,9 @@
 
 use super::first_link::MOVE_AFTER_REQUESTS;
 use super::{Link, Links, Map};
-use crate::mutant::mutant;
-use crate::types::ids::{Micros, NodeId};
-use crate::types::limits::{CLIENT_DIAL_AFTER, CLIENT_LINKS_MAX};
+use dkc_mutant::mutant;
+use dkc_types::ids::{Micros, NodeId};
+use dkc_types::limits::{CLIENT_DIAL_AFTER, CLIENT_LINKS_MAX};
 use std::sync::Arc;
 
 impl Map {

@@ -1,7 +1,7 @@
 //! Large batches on a slow network: how many are in flight, and when they are sent again.
 
 use super::*;
-use crate::client::core::pacing::WINDOW_BYTES_MIN;
+use crate::core::pacing::WINDOW_BYTES_MIN;
 
 const SECOND: u64 = 1_000_000;
 const TIMEOUT: u64 = 15 * SECOND;

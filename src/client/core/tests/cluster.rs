@@ -1,10 +1,10 @@
 //! Tests of operations about the cluster as a whole.
 
 use super::*;
-use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
-use crate::types::ids::NodeNumber;
-use crate::types::limits::PLANNED_NODES_MAX;
-use crate::types::operator::{ClusterPlan, OperatorKey, PlannedNode};
+use dkc_types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
+use dkc_types::ids::NodeNumber;
+use dkc_types::limits::PLANNED_NODES_MAX;
+use dkc_types::operator::{ClusterPlan, OperatorKey, PlannedNode};
 
 const NODE: NodeNumber = NodeNumber(3);
 
@@ -104,12 +104,12 @@ fn refused_after(op: Op, first: Option<ErrorCode>) -> ClientError {
 
 #[test]
 fn a_refused_retry_does_not_hide_an_attempt_that_may_have_been_applied() {
-    use crate::wire::client::NamespacesRequest;
+    use dkc_wire::client::NamespacesRequest;
     let cancel = || {
         let change = ClusterChange::Recommission(NODE);
         Op::Cluster(Box::new(ClusterOp::Change { key: OperatorKey(7), change }))
     };
-    let drop = || Op::Namespaces(NamespacesRequest::Drop(crate::types::ids::NamespaceId(1)));
+    let drop = || Op::Namespaces(NamespacesRequest::Drop(dkc_types::ids::NamespaceId(1)));
     for first in [None, Some(ErrorCode::Unknown)] {
         assert!(refused_after(cancel(), first).may_be_done());
         assert!(refused_after(drop(), first).may_be_done());

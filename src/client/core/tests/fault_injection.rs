@@ -9,17 +9,17 @@
 //! - Checked at the end, when late attempts have arrived, too: what was acknowledged counts once, what was refused does
 //!   not count, what is unknown counts at most once, and what was resolved is as it was reported.
 
-use crate::client::batch::Batch;
-use crate::client::core::*;
-use crate::sessions::window::{Applied, Decision, DedupTable, IncrementResults};
-use crate::types::ids::{ClusterId, Index, KeyHash, NodeId, SessionEpoch, SessionToken, ShardId, StoreId};
-use crate::types::limits::{CLIENT_LINKS_MAX, REQUEST_BYTES_MAX};
-use crate::types::session::{Credentials, Opened, RequestSeq};
-use crate::wire::client::{
+use crate::batch::Batch;
+use crate::core::*;
+use dkc_engine::sessions::window::{Applied, Decision, DedupTable, IncrementResults};
+use dkc_types::ids::{ClusterId, Index, KeyHash, NodeId, SessionEpoch, SessionToken, ShardId, StoreId};
+use dkc_types::limits::{CLIENT_LINKS_MAX, REQUEST_BYTES_MAX};
+use dkc_types::session::{Credentials, Opened, RequestSeq};
+use dkc_wire::client::{
     Encoder, IncrementReply, Part, Request as WireRequest, Resolution, ResolveReply, ResolvedPart, ShardRange,
     StoreAddress, Welcome, decode_request,
 };
-use crate::wire::frame::Decoder;
+use dkc_wire::frame::Decoder;
 
 const SHARDS: usize = 4;
 const SECOND: u64 = 1_000_000;
@@ -115,7 +115,7 @@ struct World {
     numbers: BTreeMap<(SessionId, Sequence), (u64, OpId)>,
     by_key: BTreeMap<Vec<u8>, OpId>,
     resolving: BTreeMap<OpId, OpId>,
-    fates: BTreeMap<OpId, crate::client::resolved::Fate>,
+    fates: BTreeMap<OpId, crate::resolved::Fate>,
     deadline: Option<Micros>,
 }
 
@@ -468,7 +468,7 @@ impl World {
         }
     }
 
-    fn resolve(&mut self, link: LinkId, id: u64, stamp: &crate::wire::client::SessionStamp) {
+    fn resolve(&mut self, link: LinkId, id: u64, stamp: &dkc_wire::client::SessionStamp) {
         let (session, epoch) = (stamp.credentials.session, stamp.credentials.epoch);
         let stamp = RequestSeq { session, epoch, sequence: stamp.sequence, acked_up_to: stamp.acked_up_to };
         let mut parts = Vec::new();
@@ -478,7 +478,7 @@ impl World {
             if let Err(code) = shard.windows.resolve(&stamp, Index(shard.index)) {
                 return self.reply(link, |encoder, out| encoder.error(out, id, code, "gone"));
             }
-            use crate::sessions::window::RequestOutcome as Fate;
+            use dkc_engine::sessions::window::RequestOutcome as Fate;
             let part = ResolvedPart { shard: ShardId(number as u32 + 1), ..ResolvedPart::default() };
             parts.push(match shard.windows.fate(session, stamp.sequence) {
                 Fate::Applied { increments, refused, .. } => {
@@ -612,7 +612,7 @@ impl World {
                     Err(_) => assert!(times <= 1, "{what}: unknown"),
                 }
             }
-            use crate::client::resolved::Fate;
+            use crate::resolved::Fate;
             let applied = keys.iter().filter(|key| times(key) == 1).count();
             match self.fates.get(id) {
                 Some(Fate::Applied { .. }) => assert_eq!(applied, keys.len(), "{what}: resolved as applied"),
@@ -640,7 +640,7 @@ fn welcome() -> Welcome {
         })
         .collect();
     Welcome {
-        protocol: crate::wire::client::PROTOCOL_VERSION,
+        protocol: dkc_wire::client::PROTOCOL_VERSION,
         cluster_id: ClusterId(5),
         routing_seed: 7,
         map_epoch: 1,

@@ -1,7 +1,7 @@
 //! Tests of logins and rights.
 
 use super::*;
-use crate::types::operator::OperatorKey;
+use dkc_types::operator::OperatorKey;
 
 /// A client with a token.
 fn with_token(endpoints: &[&str]) -> Script {

@@ -12,27 +12,26 @@ mod periods;
 mod recycling;
 mod replacement;
 mod spread;
-#[cfg(feature = "server")]
 mod tls;
 
-use crate::client::batch::Batch;
-use crate::client::core::*;
-use crate::mutant;
-use crate::types::consistency::ReadConsistency;
-use crate::types::ids::{ClusterId, KeyHash, NameVersion, NodeId, SessionEpoch, SessionToken, ShardId, StoreId};
-use crate::types::keys::PackedKeys;
-use crate::types::limits::{
+use crate::batch::Batch;
+use crate::core::*;
+use dkc_testkit::mutant;
+use dkc_types::consistency::ReadConsistency;
+use dkc_types::ids::{ClusterId, KeyHash, NameVersion, NodeId, SessionEpoch, SessionToken, ShardId, StoreId};
+use dkc_types::keys::PackedKeys;
+use dkc_types::limits::{
     CLIENT_ANSWERS_PER_HEDGE, CLIENT_AVOID_MICROS_MIN, CLIENT_BACK_OFF_MICROS_MAX, CLIENT_DIAL_AFTER,
     CLIENT_DIAL_BACK_OFF_MICROS_MIN, CLIENT_DIAL_MICROS_MAX, CLIENT_DIAL_STAGGER_MICROS, CLIENT_HEDGE_MICROS_MIN,
     CLIENT_HEDGES_MAX, CLIENT_RETRY_MICROS_MAX, CLIENT_SESSION_MICROS_MAX, CLIENT_SESSION_WAIT_MICROS,
     CLIENT_SILENCE_MICROS_MAX, REQUEST_BYTES_MAX, SESSION_SPAN_MAX,
 };
-use crate::types::session::{InputProgress, Opened};
-use crate::wire::client::{
+use dkc_types::session::{InputProgress, Opened};
+use dkc_wire::client::{
     AttachReply, Encoder, IncrementReply, Part, Request as WireRequest, SessionStamp, ShardRange, StoreAddress,
     Welcome, decode_request,
 };
-use crate::wire::frame::Decoder;
+use dkc_wire::frame::Decoder;
 
 const AGE: u64 = 1_000_000_000;
 const LONG: u64 = 100 * AGE;
@@ -198,7 +197,7 @@ fn welcome(shards: u16) -> Welcome {
         store: StoreId(shard),
     };
     Welcome {
-        protocol: crate::wire::client::PROTOCOL_VERSION,
+        protocol: dkc_wire::client::PROTOCOL_VERSION,
         cluster_id: ClusterId(5),
         node,
         map_epoch: 1,
@@ -580,7 +579,7 @@ fn closing_a_session_before_resending_the_previous_holders_requests_is_caught() 
     let (mut script, _) = taken_over();
     let closes = || script.client.submit(script.now, Op::Close, script.now.plus(LONG)).is_ok();
     let closed = mutant::with(mutant::caught_here("closed-short-of-former-holder"), closes);
-    assert_eq!(closed, cfg!(feature = "mutants"));
+    assert!(closed);
 }
 
 /// Otherwise the requests that the earlier holder had sent would count again in the next session.

@@ -1,7 +1,7 @@
 //! Many clients while two of three nodes are down for a minute.
 
 use super::*;
-use crate::types::limits::LEADER_WAIT_MICROS_MAX;
+use dkc_types::limits::LEADER_WAIT_MICROS_MAX;
 
 const SECOND: u64 = 1_000_000;
 const STEP: u64 = SECOND / 20;

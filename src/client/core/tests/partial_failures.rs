@@ -1,10 +1,10 @@
 //! A busy client while some shards or keys have a fault.
 
 use super::*;
-use crate::sessions::window::{Decision, DedupTable};
-use crate::types::ids::Index;
-use crate::types::limits::{CLIENT_REQUESTS_DEFAULT, LEADER_WAIT_MICROS_MAX};
-use crate::types::session::RequestSeq;
+use dkc_engine::sessions::window::{Decision, DedupTable};
+use dkc_types::ids::Index;
+use dkc_types::limits::{CLIENT_REQUESTS_DEFAULT, LEADER_WAIT_MICROS_MAX};
+use dkc_types::session::RequestSeq;
 
 const SECOND: u64 = 1_000_000;
 const STEP: u64 = SECOND / 50;
@@ -408,7 +408,7 @@ fn only_writes_of_the_same_namespace_and_shard_would_wait() {
     service.run(1, 100);
     let would_wait = |service: &Service, namespace, shard, is_write| {
         let client = &service.script.client;
-        let scope = Scope { namespace: crate::types::ids::NamespaceId(namespace), ..Scope::default() };
+        let scope = Scope { namespace: dkc_types::ids::NamespaceId(namespace), ..Scope::default() };
         let key = (0..=u8::MAX).find(|key| client.shard_in(scope, &[*key]) == shard).expect("each shard has keys");
         let mut batch = Batch::new();
         batch.push(&[key], 1).expect("fits");

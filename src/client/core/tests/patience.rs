@@ -1,7 +1,7 @@
 //! Which writes keep waiting at a quota, and which end early.
 
 use super::*;
-use crate::types::limits::{CLIENT_PINNED_BYTES_MAX, CLIENT_WINDOW_BYTES_MAX};
+use dkc_types::limits::{CLIENT_PINNED_BYTES_MAX, CLIENT_WINDOW_BYTES_MAX};
 
 const SECOND: u64 = 1_000_000;
 /// Every refused write is retried within this time.

@@ -1,8 +1,8 @@
 //! Requests for a period that the server refuses.
 
 use super::*;
-use crate::types::ids::{NamespaceId, UnixSeconds};
-use crate::wire::client::GetReply;
+use dkc_types::ids::{NamespaceId, UnixSeconds};
+use dkc_wire::client::GetReply;
 
 const NOW: u64 = 1_000_000;
 

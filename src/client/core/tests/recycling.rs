@@ -1,7 +1,7 @@
 //! What is left of operations that have ended.
 
 use super::*;
-use crate::client::core::recycling::SPARES_MAX;
+use crate::core::recycling::SPARES_MAX;
 
 #[test]
 fn a_request_is_handed_back_only_on_demand_and_its_reused_memory_keeps_no_state() {

@@ -1,9 +1,9 @@
 //! Connections that are lost, cut off or only slow, as a client sees them that runs only during its calls.
 
 use super::*;
-use crate::client::core::flow::CLIENT_ATTEMPTS_MAX;
-use crate::types::ids::NamespaceId;
-use crate::types::limits::{CLIENT_LINKS_MAX, LEADER_WAIT_MICROS_MAX};
+use crate::core::flow::CLIENT_ATTEMPTS_MAX;
+use dkc_types::ids::NamespaceId;
+use dkc_types::limits::{CLIENT_LINKS_MAX, LEADER_WAIT_MICROS_MAX};
 
 const MILLI: u64 = 1_000;
 const SECOND: u64 = 1_000_000;

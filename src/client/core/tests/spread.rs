@@ -1,8 +1,8 @@
 //! Clients spread their requests and their connections over the stores.
 
 use super::*;
-use crate::types::limits::CLIENT_LINKS_MAX;
-use crate::wire::client::{GetReply, TopKReply};
+use dkc_types::limits::CLIENT_LINKS_MAX;
+use dkc_wire::client::{GetReply, TopKReply};
 
 /// A client, and servers that answer at once. Stores are numbered through all nodes, and each leads two shards.
 struct Served {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::client::Credentials;
-use crate::client::core::rejection::RELOAD_MICROS;
-use crate::tls::{Authority, NodeTls, Tunnel};
-use crate::types::operator::OperatorKey;
+use crate::Credentials;
+use crate::core::rejection::RELOAD_MICROS;
+use dkc_tls::{Authority, NodeTls, Tunnel};
+use dkc_types::operator::OperatorKey;
 
 const REQUESTS: usize = 5;
 

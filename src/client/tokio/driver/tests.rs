@@ -1,12 +1,12 @@
 //! When the client's task yields to callers, when it does I/O, and how long it lets a refused write wait.
 
 use super::*;
-use crate::client::core::{Config, Op};
-use crate::client::tokio::Client;
-use crate::client::{ClientError, Scope};
-use crate::sim::host::Server;
-use crate::types::error::ErrorCode;
+use crate::core::{Config, Op};
+use crate::tokio::Client;
+use crate::{ClientError, Scope};
 use ::tokio::sync::oneshot;
+use dkc_engine::host::Server;
+use dkc_types::error::ErrorCode;
 use std::net::TcpListener;
 use std::task::Waker;
 

@@ -1,12 +1,12 @@
 //! Tests of closing and reopening periods in the cluster state.
 
 use super::*;
-use crate::mutant::assert_caught;
-use crate::types::calendar::{CalendarUnit, UtcOffsets};
-use crate::types::cluster::ClusterChange;
-use crate::types::namespace::{Namespace, NamespaceList};
-use crate::wire::calls::calendars::CreateCalendar;
 use ClosingChange::{Close, ForceClose, Reopen, ReopenAll};
+use dkc_testkit::mutant::assert_caught;
+use dkc_types::calendar::{CalendarUnit, UtcOffsets};
+use dkc_types::cluster::ClusterChange;
+use dkc_types::namespace::{Namespace, NamespaceList};
+use dkc_wire::calls::calendars::CreateCalendar;
 
 const ID: NamespaceId = NamespaceId(1);
 const NOW: UnixSeconds = UnixSeconds(600);
@@ -197,7 +197,8 @@ fn a_month_ends_in_its_time_zone() {
     let mut all = Minutes(Namespaces::default());
     all.0.allow_changes();
     let offsets = UtcOffsets::new([(0, -32)]);
-    let call = CreateCalendar { offsets, ..CreateCalendar::new("a", CalendarUnit::Month, "West").with_retention() };
+    let mut call = CreateCalendar::new("a", CalendarUnit::Month, "West").with_retention();
+    call.offsets = offsets;
     all.0.create_calendar(&call).unwrap();
 
     let [february, march] = [31, 59].map(|days| UnixSeconds(days * 86_400 + 8 * 3_600));

@@ -111,7 +111,7 @@ fn a_replica_that_lags_gets_no_leadership() {
     world.settle(false);
     assert!(world.change(drain(0)));
 
-    let lagging = StoreLocation { node: NodeId(2), store: crate::types::ids::StoreId(3) };
+    let lagging = StoreLocation { node: NodeId(2), store: dkc_types::ids::StoreId(3) };
     let mut observed = world.observe();
     let members = observed.shards.values_mut().flat_map(|(_, load)| &mut load.members);
     members.for_each(|member| member.is_caught_up = member.location != lagging);

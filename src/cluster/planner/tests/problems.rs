@@ -1,7 +1,7 @@
 //! Tests of what the planner does about obstacles, and what it reports.
 
 use super::*;
-use crate::types::ids::StoreId;
+use dkc_types::ids::StoreId;
 
 fn has(problems: &[String], text: &str) -> bool {
     problems.iter().any(|problem| problem.contains(text))

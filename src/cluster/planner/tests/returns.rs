@@ -1,7 +1,7 @@
 //! Tests of a node that comes back after `dead-after`.
 
 use super::*;
-use crate::types::ids::StoreId;
+use dkc_types::ids::StoreId;
 
 const SECOND: u64 = 1_000_000;
 const LATE: NodeId = NodeId(3);

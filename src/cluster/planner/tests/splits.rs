@@ -1,7 +1,7 @@
 //! Tests of when the planner splits shards.
 
 use super::*;
-use crate::cluster::planner::splits::SLOW_SPLIT_MICROS;
+use crate::planner::splits::SLOW_SPLIT_MICROS;
 
 const ONE_STORE: Shape = Shape { stores: 1, ..PLAIN };
 

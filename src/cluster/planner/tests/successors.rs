@@ -1,7 +1,7 @@
 //! Tests of a node that is replaced at its own address, by a successor that may have another number of stores.
 
 use super::*;
-use crate::types::ids::StoreId;
+use dkc_types::ids::StoreId;
 
 /// The memory of each node, which its stores share.
 const MEMORY_BYTES: u64 = 64 << 30;

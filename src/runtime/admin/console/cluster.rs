@@ -60,7 +60,7 @@ struct QuotaView {
 }
 
 impl QuotaView {
-    fn of(QuotaReport { node, usage }: &QuotaReport) -> QuotaView {
+    fn of(QuotaReport { node, usage, .. }: &QuotaReport) -> QuotaView {
         let state = match usage {
             _ if usage.is_reached() => "reached",
             _ if usage.is_almost_reached() => "almost reached",

@@ -55,7 +55,7 @@ impl Schedule<'_> {
         let format = match (self.calendar.map(|calendar| calendar.unit), self.periods.seconds) {
             (Some(CalendarUnit::Month), _) => "%Y-%m",
             (Some(CalendarUnit::Week), _) => "week of %F",
-            (Some(CalendarUnit::Day), _) => "%F",
+            (Some(_), _) => "%F",
             (None, seconds) if seconds.is_multiple_of(DAY_SECONDS) => "%F",
             (None, seconds) if seconds.is_multiple_of(60) => "%F %H:%M",
             (None, _) => "%F %T",
@@ -73,6 +73,7 @@ mod tests {
     use crate::runtime::admin::console::periods::*;
     use crate::types::calendar::UtcOffsets;
     use crate::types::closing::PendingClosing;
+    use crate::types::ids::Revision;
 
     /// 2027-01-05T12:00:07Z, a Tuesday.
     const NOW: UnixSeconds = UnixSeconds(1_799_150_407);
@@ -92,13 +93,13 @@ mod tests {
         let tokyo = |unit, kept| Calendar::new(unit, kept, "Asia/Tokyo", UtcOffsets::new([(0, 36)]).expect("valid"));
         let months = tokyo(CalendarUnit::Month, 3);
         let (through, reopened) = (Some(months.start(NOW, -1)), Some(months.start(NOW, -2)));
-        let closing = Closing { through, reopened, ..Closing::default() };
+        let closing = Closing::new(through, reopened, Revision(0), Revision(0));
         assert_eq!(
             names(months.slots(), Some(&months), closing),
             ["2027-01", "2026-12 closed", "2026-11", "2026-10 closed"]
         );
-        let pending = through.map(|through| PendingClosing { through, is_forced: false });
-        let listed = names(months.slots(), Some(&months), Closing { pending, ..closing });
+        let pending = through.map(|through| PendingClosing::new(through, false));
+        let listed = names(months.slots(), Some(&months), closing.with_pending(pending));
         assert_eq!(listed, ["2027-01", "2026-12 closed", "2026-11 closing", "2026-10 closed"]);
 
         let weeks = tokyo(CalendarUnit::Week, 1);

@@ -59,7 +59,7 @@ pub(super) fn all_samples() -> String {
         uses_uring: true,
         disk,
         process,
-        users: vec![UserLoad { user: "web".into(), load: Load::default() }],
+        users: vec![UserLoad::new("web".into(), Load::default())],
     };
     write(&node, &[report])
 }

@@ -5,9 +5,8 @@ use std::hint::black_box;
 use super::finding::Finding;
 
 pub(super) fn of_this_program() -> Finding {
-    // `cargo xtask package` sets the variable. Because it is read here, cargo compiles the library again when it
-    // changes. A profile only fits the code that made it, so the compiler must not remove a branch for the value.
-    describe(black_box(option_env!("DKC_BUILD_PGO")), cfg!(debug_assertions))
+    // A profile only fits the code that made it, so the compiler must not remove a branch for the value.
+    describe(black_box(crate::types::PGO_STEP), cfg!(debug_assertions))
 }
 
 fn describe(pgo_step: Option<&str>, is_debug: bool) -> Finding {

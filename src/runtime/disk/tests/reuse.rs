@@ -11,11 +11,12 @@ use crate::runtime::disk::Operation;
 use crate::runtime::disk::back_end::BackEnd;
 use crate::runtime::disk::log_ops::LogStep;
 use crate::runtime::disk::sync_method::SyncMethod;
-use crate::sim::host::{BusyLog, MemoryDir};
 use crate::types::disk_io::DiskIo;
 use crate::types::ids::{Micros, SegmentEpoch};
 use crate::types::limits::WAL_SECTOR_BYTES;
 use crate::types::prng::Prng;
+use crate::wal::busy_log::BusyLog;
+use crate::wal::memory_dir::MemoryLogDir;
 use crate::wal::recovery::RecoveryCase;
 use crate::wal::{Recycled, segment_file_name};
 
@@ -42,7 +43,7 @@ fn a_recycled_file_keeps_its_old_content_only_if_it_has_the_expected_size() {
 
 #[test]
 fn a_new_file_with_a_hole_is_noticed() {
-    crate::mutant::assert_caught(
+    dkc_testkit::mutant::assert_caught(
         "new-file-keeps",
         a_recycled_file_keeps_its_old_content_only_if_it_has_the_expected_size,
     );
@@ -78,7 +79,7 @@ impl CrashImages {
     }
 
     /// The files with these names. Each sector that was not synced survives with a chance of `halves` in two.
-    fn image(&self, names: &BTreeMap<String, u64>, halves: u64, prng: &mut Prng) -> MemoryDir {
+    fn image(&self, names: &BTreeMap<String, u64>, halves: u64, prng: &mut Prng) -> MemoryLogDir {
         let file = |(name, inode): (&String, &u64)| {
             // Blocks that were never synced may hold anything.
             let mut content = self.durable.get(inode).cloned().unwrap_or_default();
@@ -87,7 +88,7 @@ impl CrashImages {
             sectors.filter(|_| prng.chance(halves, 2)).for_each(|(sector, live)| sector.copy_from_slice(live));
             (name.clone(), content)
         };
-        MemoryDir { files: names.iter().map(file).collect(), ..MemoryDir::default() }
+        MemoryLogDir { files: names.iter().map(file).collect(), ..MemoryLogDir::default() }
     }
 }
 
@@ -142,7 +143,7 @@ fn crash_after_each_system_call(back_end: BackEnd) {
 fn with_io_uring_no_crash_during_a_reuse_loses_a_write_or_raises_an_alarm() {
     match BackEnd::new(DiskIo::Uring, &[]) {
         Ok(back_end) => crash_after_each_system_call(back_end),
-        Err(_) => crate::skip::skip("io_uring is not available"),
+        Err(_) => dkc_testkit::skip("io_uring is not available"),
     }
 }
 

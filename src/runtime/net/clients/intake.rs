@@ -3,7 +3,6 @@
 use std::ops::ControlFlow;
 
 use crate::gateway::{Admission, ConnectionId, Gateway};
-use crate::mutant::mutant;
 use crate::redis;
 use crate::runtime::net::account::StoreAccount;
 use crate::runtime::net::connection::{Connection, ConnectionPhase, Protocol};
@@ -14,6 +13,7 @@ use crate::store::peer::handshake::PortSecurity;
 use crate::tls::is_tls;
 use crate::types::ids::Micros;
 use crate::wire::frame::{Decoder, FrameError};
+use dkc_mutant::mutant;
 
 /// Fairness: how often one connection is read before the others get their turn. TLS records may be mostly padding, so
 /// the size of requests does not limit this.

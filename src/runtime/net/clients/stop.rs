@@ -15,11 +15,11 @@ use std::mem;
 
 use super::{Clients, Stop, connection_mut, mark_dirty};
 use crate::gateway::{ConnectionId, Gateway};
-use crate::mutant::mutant;
 use crate::runtime::net::cause::Cause;
 use crate::runtime::net::connection::{ConnectionPhase, Protocol};
 use crate::types::ids::Micros;
 use crate::types::limits::{LEADER_WAIT_MICROS_MAX, REDIS_REPLY_MICROS_MAX, SHUTDOWN_MICROS_MAX};
+use dkc_mutant::mutant;
 
 /// How long a Redis client may take to send the rest of its pipeline. A shared connection may never pause.
 pub(in crate::runtime) const STOP_INPUT_MICROS: u64 = 1_000_000;

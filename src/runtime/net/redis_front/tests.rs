@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::gateway::{GatewayConfig, Unencoded};
-use crate::sim::host::{ClusterHost, SECRET};
+use crate::host::{ClusterHost, SECRET};
 use crate::store::part::PartBody;
 use crate::types::clock::WallClock;
 use crate::types::cluster::ClusterChange;

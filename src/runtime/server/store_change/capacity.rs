@@ -68,7 +68,7 @@ impl Shards {
         let mut meta_members = meta.flat_map(|one| one.peers.iter().map(|peer| peer.place).chain(one.leader));
         let has_meta = meta_members.any(|member| member.node == old);
 
-        let sample = |QuotaReport { node, usage }: &QuotaReport| {
+        let sample = |QuotaReport { node, usage, .. }: &QuotaReport| {
             let status = replies.nodes.iter().find(|report| report.number == *node)?.status.as_ref().ok()?;
             let hash_share = hash_share(map, status.stores.iter().find(|store| store.store == usage.store)?);
             (hash_share > 0.0).then(|| QuotaSample { usage: usage.clone(), hash_share })

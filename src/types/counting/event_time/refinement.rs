@@ -1,7 +1,7 @@
 //! What [`EventTimes`](super::EventTimes) knows besides its spans, from format level 13 on.
 
 use super::Span;
-use crate::types::limits::EVENT_TTL_SECONDS_DEFAULT;
+use crate::limits::EVENT_TTL_SECONDS_DEFAULT;
 
 /// Maximum number of TTLs that are told apart.
 const TTLS_MAX: usize = 8;
@@ -83,7 +83,7 @@ impl Refinement {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::prng::Prng;
+    use crate::prng::Prng;
 
     #[test]
     fn the_shortest_ttl_is_exact_for_a_few_ttls_and_never_too_long_for_many() {

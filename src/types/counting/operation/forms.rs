@@ -2,20 +2,21 @@
 //! Decoders turn both into a [`Guard::Maximum`], which is all that the rule for bounds sees.
 
 use super::Guard;
-#[cfg(feature = "engine")]
 use super::{Case, CountEffect, DeadlineEffect, DeadlineGuard};
-use crate::types::update::Bounds;
+use crate::update::Bounds;
 
 /// The usual form of the highest maximum would match the highest count.
 const NO_MAXIMUM: Bounds = Bounds { minimum: i64::MAX - 1, maximum: i64::MIN };
 
 /// The counts of the guard `Exists` that stands for a maximum. No key has such a count.
-pub(crate) fn encode_maximum(maximum: i64) -> Bounds {
+#[doc(hidden)]
+pub fn encode_maximum(maximum: i64) -> Bounds {
     if maximum == i64::MAX { NO_MAXIMUM } else { Bounds { minimum: i64::MAX, maximum } }
 }
 
 /// The maximum that a guard stands for, or else the guard.
-pub(crate) fn decode_maximum(guard: Guard) -> Guard {
+#[doc(hidden)]
+pub fn decode_maximum(guard: Guard) -> Guard {
     match guard {
         Guard::Exists(NO_MAXIMUM, _) => Guard::Maximum(i64::MAX),
         Guard::Exists(Bounds { minimum: i64::MAX, maximum }, _) if maximum < i64::MAX => Guard::Maximum(maximum),
@@ -25,17 +26,19 @@ pub(crate) fn decode_maximum(guard: Guard) -> Guard {
 
 /// An increment with its own bounds and a TTL, as `client/expiry.rs` makes it. It adds to keys with and without a
 /// deadline, so only the count can fail its guards.
-#[cfg(feature = "engine")]
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ExpiringForm {
-    pub(crate) maximum: Option<i64>,
+#[doc(hidden)]
+pub struct ExpiringForm {
+    #[doc(hidden)]
+    pub maximum: Option<i64>,
     /// The deadline that it gives to a key without one.
-    pub(crate) window: Option<DeadlineEffect>,
+    #[doc(hidden)]
+    pub window: Option<DeadlineEffect>,
 }
 
-#[cfg(feature = "engine")]
 impl ExpiringForm {
-    pub(crate) fn of(cases: &[Case]) -> Option<ExpiringForm> {
+    #[doc(hidden)]
+    pub fn of(cases: &[Case]) -> Option<ExpiringForm> {
         let [
             ..,
             without_ttl,

@@ -12,9 +12,10 @@ use dkc::types::prng::Prng;
 use tokio::task::JoinSet;
 
 use super::{CREATE, now, words};
-use crate::clients::holds::{FAULTS, Stopper};
+use crate::clients::holds::FAULTS;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::server::{TEST_TIMEOUT, await_that, run_dkc, stdout};
+use crate::harness::set_on_drop;
 
 const WORKERS: u64 = 200;
 const CUSTOMERS: usize = 20;
@@ -139,7 +140,7 @@ fn each_customer_has_the_sum_of_its_teams_and_of_the_ledger() {
     job.raise_plans(&mut limits);
 
     thread::scope(|threads| {
-        let _stopper = Stopper(&job.is_over);
+        let _stopper = set_on_drop(&job.is_over);
         let scope = tokens.scope();
         let workers = threads.spawn(move || job.run(&options, scope));
         for fault in FAULTS.into_iter().chain([(|_| ()) as fn(&mut Cluster)]) {
@@ -178,7 +179,7 @@ fn a_user_at_its_own_limit_never_blocks_its_teammates() {
         client.hold(keys, 100, format!("{user}{id}"), ReserveOptions::new(TTL)).unwrap()
     };
     thread::scope(|threads| {
-        let _stopper = Stopper(is_over);
+        let _stopper = set_on_drop(is_over);
         for _ in 0..4 {
             let mut ann = cluster.client(TEST_TIMEOUT);
             ann.select(tokens.scope());

@@ -10,10 +10,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Delivery};
 use dkc::client::{ClientError, Namespace};
-use dkc::sim::audit::ClientRequest;
 use dkc::types::ids::UnixMillis;
 use dkc::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Outcome, Verdict};
 use dkc::types::update::Bounds;
+use dkc_sim::audit::ClientRequest;
 
 use super::periods::CLOCK_ERROR_MAX;
 use super::{Load, TimedAudit};

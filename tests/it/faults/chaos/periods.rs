@@ -9,9 +9,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Delivery};
 use dkc::client::{ClientError, Namespace, Periods};
-use dkc::sim::audit::ClientRequest;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::update::Update;
+use dkc_sim::audit::ClientRequest;
 
 use super::{Load, TimedAudit};
 

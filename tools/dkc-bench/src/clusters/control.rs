@@ -255,7 +255,7 @@ fn has_any_of(cpus: &CpuSet, list: &str) -> bool {
 pub(super) mod tests {
     use super::*;
     use dkc::client::blocking::Client;
-    use dkc::sim::host::Server;
+    use dkc::host::Server;
 
     /// A control whose turns have these rates, in the order in which they run.
     pub(in crate::clusters) fn control(rates: &[f64], was_generator_the_limit: bool) -> Control {

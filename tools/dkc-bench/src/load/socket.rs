@@ -127,7 +127,7 @@ pub(crate) fn timespec(duration: Duration) -> Timespec {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dkc::sim::host::ClosedPort;
+    use dkc::host::ClosedPort;
     use std::net::TcpListener;
 
     #[test]

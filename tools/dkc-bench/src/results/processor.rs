@@ -100,7 +100,7 @@ mod tests {
     fn the_process_that_listens_is_found_and_its_time_rises() {
         for ip in ["127.0.0.1:0", "[::1]:0", "0.0.0.0:0"] {
             let Ok(listener) = TcpListener::bind(ip) else {
-                dkc::skip::skip(format!("cannot listen on {ip}"));
+                dkc_testkit::skip(format!("cannot listen on {ip}"));
                 continue;
             };
             let port = listener.local_addr().expect("it has one").port();

@@ -8,7 +8,7 @@ use crate::protocol::{Answer, Request};
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer as ClientAnswer, Op};
 use dkc::client::{ClientError, Namespace};
-use dkc::sim::host::{ClosedPort, Server};
+use dkc::host::{ClosedPort, Server};
 use dkc::types::ids::NodeNumber;
 use dkc::wire::frame::Decoder;
 use std::io::{Read, Write};

@@ -6,7 +6,7 @@
 mod environment;
 mod operations;
 
-use dkc::sim::host::{ClosedPort, Server};
+use dkc::host::{ClosedPort, Server};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::process::{Command, Output};

@@ -4,7 +4,7 @@ use crate::bench;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Op};
 use dkc::client::{Namespace, Periods};
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::update::Bounds;
 use serde_json::{Value, json};
 use std::process::Output;

@@ -7,6 +7,7 @@ use crate::count::call;
 use crate::input::sink::REQUEST_KEYS;
 use crate::interrupt::Interrupt;
 use crate::output::keys::excerpt;
+use crate::reader::{Error, Event};
 use crate::requests::split;
 use anyhow::Context;
 use dkc::client::ClientError;
@@ -15,7 +16,6 @@ use dkc::client::core::Op;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::Sequence;
 use dkc::types::session::InputProgress;
-use dkc_cli::reader::{Error, Event};
 
 const ADVICE: &str =
     "to add to existing counts, use --add; to replace them, delete the keys or clear the namespace first";

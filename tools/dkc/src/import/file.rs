@@ -7,11 +7,11 @@
 use super::claims::KeySample;
 use crate::input::source::{Observed, Source, Stoppable, shown};
 use crate::interrupt::Interrupt;
+use crate::reader::decode::Decompressed;
+use crate::reader::{self, Error, Event, Options, Receiver};
 use crate::warn;
 use anyhow::{Context, ensure};
 use dkc::types::totals::Totals;
-use dkc_cli::reader::decode::Decompressed;
-use dkc_cli::reader::{self, Error, Event, Options, Receiver};
 use rustix::event::{PollFd, PollFlags, poll};
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, IsTerminal, Read, Seek, Write};

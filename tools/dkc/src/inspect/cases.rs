@@ -1,18 +1,17 @@
 //! Describes the cases of a conditional operation in a log entry.
 
-use dkc::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Operation};
+use dkc::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Operation, OperationKind};
 use dkc::types::update::Bounds;
 
 /// All cases in one line. Times are milliseconds; absolute ones count from 1970.
 pub(super) fn describe(operation: Operation<'_>) -> String {
-    match operation {
-        Operation::Cases([]) => "read, and delete if expired".to_owned(),
-        Operation::Cases(cases) => cases.iter().map(describe_case).collect::<Vec<_>>().join("; "),
-        Operation::Throttle(throttle) => {
+    match operation.kind() {
+        OperationKind::Cases([]) => "read, and delete if expired".to_owned(),
+        OperationKind::Cases(cases) => cases.iter().map(describe_case).collect::<Vec<_>>().join("; "),
+        OperationKind::Throttle(throttle) => {
             let [rate, period_millis, burst, cost] = throttle.numbers();
             format!("throttle: cost {cost}, rate {rate} in {period_millis} ms, burst {burst}")
         }
-        other => format!("{other:?}"),
     }
 }
 

@@ -8,8 +8,8 @@
 //! it with every separator.
 
 use crate::output::keys::{FORMULA_STARTS, escape, is_escaped};
+use crate::reader::exports::{looks_like_rows, needs_quotes};
 use dkc::types::escape::{is_control, push_hex};
-use dkc_cli::reader::exports::{looks_like_rows, needs_quotes};
 use std::borrow::Cow;
 
 /// The positions at which a formula could begin in a field.

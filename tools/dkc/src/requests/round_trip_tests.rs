@@ -4,7 +4,7 @@ use crate::args::{Args, Format};
 use clap::Parser;
 use dkc::client::blocking::Client;
 use dkc::client::{EventBatch, EventOptions, Namespace, Periods};
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::ids::UnixSeconds;
 use std::time::Duration;
 
@@ -67,7 +67,8 @@ impl Cluster {
 fn many_periods_in_many_shards_take_few_round_trips() {
     let folder = tempfile::tempdir().unwrap();
     let [backup, export] = ["backup", "export"].map(|name| folder.path().join(name).display().to_string());
-    let (mut from, mut to) = (Cluster::start(48, 240), Cluster::start(48, 240));
+    let periods = dkc_testkit::size(48, 240);
+    let (mut from, mut to) = (Cluster::start(48, periods), Cluster::start(48, periods));
     from.in_each_period(|client, keys| {
         client.increment_many(&keys.iter().map(|key| (key, 1)).collect::<Vec<_>>()).unwrap();
     });
@@ -77,10 +78,10 @@ fn many_periods_in_many_shards_take_few_round_trips() {
     to.assert_counts(Some(1));
 
     // These handle one period after another, with a few round trips for each.
-    to.assert_round_trips(&["export", "--all", &export], 6 * 240);
+    to.assert_round_trips(&["export", "--all", &export], 6 * u64::from(periods));
     let hourly = to.client.namespace("hourly").unwrap();
     to.client.select(hourly.scope());
-    to.assert_round_trips(&["delete", "--prefix", "page:", "--all-periods"], 4 * 240);
+    to.assert_round_trips(&["delete", "--prefix", "page:", "--all-periods"], 4 * u64::from(periods));
     to.assert_counts(None);
 }
 

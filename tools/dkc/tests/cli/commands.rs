@@ -1,6 +1,6 @@
 //! Tests the command line against a server in the same process: output and exit codes.
 
-use dkc::sim::host::{ClosedPort, Server, start_http_server};
+use dkc::host::{ClosedPort, Server, start_http_server};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{Sequence, ShardId, UnixSeconds};
 use dkc::wire::frame::FrameKind;

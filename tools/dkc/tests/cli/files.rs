@@ -1,6 +1,6 @@
 //! Tests `dkc import` and `dkc count` with options that select columns and fields, and their messages.
 
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use std::fs;
 use std::io::Write;
 use std::process::{Command, Stdio};

@@ -207,7 +207,7 @@ fn exports_with_doubtful_keys_come_back_without_an_option() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 64, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: dkc_testkit::size(16, 64), ..ProptestConfig::default() })]
 
     #[test]
     fn what_is_exported_is_read_back(

@@ -2,7 +2,7 @@
 //! next run can resume.
 
 use dkc::client::blocking::Client;
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::FileExt;
@@ -477,7 +477,7 @@ fn an_import_counts_the_content_that_it_has_checked() {
 #[test]
 fn the_first_process_of_a_container_ends_at_a_signal() {
     if !Command::new("unshare").args(["-rpf", "true"]).output().is_ok_and(|output| output.status.success()) {
-        return dkc::skip::skip("this needs unshare, and user namespaces");
+        return dkc_testkit::skip("this needs unshare, and user namespaces");
     }
     let server = Server::start();
     for signal in [Signal::TERM, Signal::INT] {

@@ -3,7 +3,7 @@
 
 use crate::backups::Site;
 use crate::files;
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::ids::UnixSeconds;
 use std::fs;
 use std::io::Write;

@@ -1,7 +1,7 @@
 //! Tests that `dkc count` merges equal keys, and that users see no difference.
 
 use dkc::client::blocking::Client;
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use serde_json::Value;
 use std::io::Write;
 use std::process::{Command, Stdio};

@@ -1,6 +1,6 @@
 //! Metered namespaces: stored limits, top-ups, linked calls, handles, corrections and erasures.
 
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::TOP_KEYS_MAX;
 use dkc::wire::frame::FrameKind;

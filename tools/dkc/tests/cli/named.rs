@@ -3,7 +3,7 @@
 use dkc::client::blocking::Client;
 use dkc::client::core::{Delivery, Op};
 use dkc::client::request_id::RequestId;
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::wire::frame::FrameKind;
 use std::fs;
 use std::process::{Command, Output, Stdio};

@@ -5,7 +5,7 @@ mod calendars;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::ids::UnixSeconds;
 
 /// 2026-01-01T00:00:00Z.

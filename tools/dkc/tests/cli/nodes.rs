@@ -1,6 +1,6 @@
 //! Tests the commands that show and change a cluster, against a cluster of four nodes in the same process.
 
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::wire::frame::FrameKind;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};

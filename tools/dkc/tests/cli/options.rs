@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use dkc::client::blocking::Client;
 use dkc::client::request_id::RequestId;
 use dkc::client::{Namespace, Periods, Scope};
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::ids::{Sequence, SessionId, UnixSeconds};
 use serde_json::Value;
 use tempfile::TempDir;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::limits::QUOTAS_MAX;
 use serde_json::{Value, json};
 

@@ -99,7 +99,8 @@ fn run_case(case: &Case, variables: &[(&str, String)], limit: Duration, log: &Pa
     command.arg(&case.program).args(&case.args).current_dir(&case.folder).process_group(0);
 
     // A test that cannot run here must not stand in the table as passed.
-    command.env("DKC_NO_SKIPS", "1").envs(variables.iter().cloned());
+    command.env("DKC_NO_SKIPS", "1");
+    command.env("DKC_FULL_SIZE", "1").envs(variables.iter().cloned());
     for (name, size) in case.sizes.iter().filter(|(name, _)| std::env::var_os(name).is_none()) {
         command.env(name, size.to_string());
     }

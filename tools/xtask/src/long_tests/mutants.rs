@@ -1,6 +1,6 @@
 //! `cargo xtask mutants`: injects known bugs, one after another, and fails if the simulator does not find one of them.
 //!
-//! `src/mutant.rs` lists the bugs and the simulator that must find each. The default tests do the same with fewer runs.
+//! `tests/kit/mutant/mod.rs` lists the bugs and the simulator that must find each. The default tests do the same with fewer runs.
 
 use crate::process::cargo;
 use anyhow::Result;

@@ -55,7 +55,8 @@ impl Pgo {
         let profile = text(&folder.join("dkc-server.profdata"));
         let link_map = text(&folder.join("dkc-server.map"));
 
-        // The library reads DKC_BUILD_PGO. So cargo compiles it in both steps, and never keeps one with an older profile.
+        // `dkc-types` reads DKC_BUILD_PGO. So cargo compiles it and its dependents in both steps, and never keeps one with
+        // an older profile.
         let cargo = |step: &str, targets: &[&str]| {
             let environment = [
                 ("RUSTC_WORKSPACE_WRAPPER", &wrapper[..]),
@@ -121,6 +122,33 @@ mod tests {
         let lld = "10 10 4 16 a.o:(.text.hot._ZN1aE)\n20 20 4 16 a.o:(.text.unlikely._ZN1bE)\n30 30 4 16 a.o:(.text._ZN1cE)\n";
         let gnu = " *(.text.hot .text.hot.*)\n .text.hot._ZN1aE\n  0x10 0x4 a.o\n .text.hot._ZN1bE 0x20 0x4 a.o\n";
         assert_eq!([lld, gnu, " *(.text.hot .text.hot.*)\n"].map(hot_functions), [1, 2, 0]);
+    }
+
+    #[test]
+    fn the_wrapper_optimizes_exactly_the_libraries_that_cargo_compiles_in_both_steps() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let manifest = text(&root.join("Cargo.toml"));
+        let libraries = |more: &[&str]| -> BTreeSet<String> {
+            let server = ["--manifest-path", &manifest, "--package=distributed-key-counter", "--edges=normal"];
+            let tree = output("cargo", &[&["tree", "--prefix=none", "--format={lib}"], &server[..], more].concat());
+            let tree = tree.expect("a tree");
+            tree.split_whitespace().filter(|name| name.starts_with("dkc")).map(str::to_owned).collect()
+        };
+        let added_flags = |step: &str, name: &str| {
+            let mut wrapper = Command::new(root.join(WRAPPER));
+            wrapper.envs([("DKC_BUILD_PGO", step), ("CARGO_CRATE_NAME", name)]);
+            wrapper.envs([("DKC_BUILD_PROFILE", "profile"), ("DKC_BUILD_LINK_MAP", "map")]);
+            String::from_utf8(wrapper.arg("echo").output().expect("it runs").stdout).expect("text").trim().to_owned()
+        };
+        let flags = |name: &str| ["generate", "use", ""].map(|step| added_flags(step, name));
+
+        let (all, rebuilt) = (libraries(&[]), libraries(&["--invert=dkc-types"]));
+        assert_eq!(Vec::from_iter(all.difference(&rebuilt)), ["dkc_mutant"], "others must depend on dkc-types");
+        for name in &rebuilt {
+            assert_eq!(flags(name), ["-C profile-generate", "-C profile-use=profile", ""], "{name}");
+        }
+        assert_eq!(flags("dkc_server"), ["-C profile-generate -C opt-level=0", "-C link-arg=-Wl,-Map=map", ""]);
+        assert_eq!([flags("dkc_mutant"), flags("dkc_manpages")], [[""; 3]; 2]);
     }
 
     #[test]

@@ -152,8 +152,8 @@ fn user_load(
     users: impl IntoIterator<Item = (String, [u64; Load::COUNTS])>,
     omitted: u32,
 ) -> UserLoadList {
-    let users = users.into_iter().map(|(user, counts)| UserLoad { user, load: Load::of_counts(counts) }).collect();
-    UserLoadList { window_micros: seconds * 1_000_000, users, omitted }
+    let users = users.into_iter().map(|(user, counts)| UserLoad::new(user, Load::of_counts(counts))).collect();
+    UserLoadList::new(seconds * 1_000_000, users, omitted)
 }
 
 #[test]

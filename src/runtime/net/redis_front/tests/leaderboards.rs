@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::mutant::assert_caught;
 use crate::types::ids::NodeId;
 use crate::types::namespace::Periods;
 use crate::types::prng::Prng;
+use dkc_testkit::mutant::assert_caught;
 
 /// The wall clock at the start. A minute begins then.
 const START_MICROS: u64 = 1_800_000_000_000_000;

@@ -1,10 +1,10 @@
 //! `DEL` drops only the namespaces that Redis clients have created.
 
 use super::*;
-use crate::mutant::assert_caught;
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::NodeId;
 use crate::types::namespace::NamespaceChange;
+use dkc_testkit::mutant::assert_caught;
 
 fn create(name: &str) -> ClusterChange {
     ClusterChange::CreateNamespace(Namespace { name: name.into(), ..Namespace::default() })

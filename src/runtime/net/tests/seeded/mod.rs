@@ -21,9 +21,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::PATIENCE;
-use crate::mutant;
 use crate::runtime::tests::seeds::{Run, SEEDS_MAX, run_new_seeds, run_seeds};
 use coverage::paths;
+use dkc_testkit::mutant;
 use world::{Stalled, World};
 
 const SEEDS: Range<u64> = 0..150;
@@ -53,7 +53,7 @@ fn the_seeds_find_the_bugs_that_released_versions_had() {
             (0, None)
         });
         println!("{}: {search:?}", mutant.name);
-        assert!(search.found.is_some() || !cfg!(feature = "mutants"), "{mutant:?}");
+        assert!(search.found.is_some(), "{mutant:?}");
     }
 }
 

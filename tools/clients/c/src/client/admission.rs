@@ -77,7 +77,7 @@ mod tests {
     use crate::request::{GatheringLimit, Parameters};
     use dkc::client::Options;
     use dkc::client::core::Config;
-    use dkc::sim::host::Server;
+    use dkc::host::Server;
     use dkc::types::limits::{CLIENT_LAST_CHANCE_MICROS, CLIENT_REQUESTS_DEFAULT};
     use std::time::Duration;
 

@@ -118,7 +118,7 @@ mod tests {
     use crate::request::{Parameters, Request};
     use dkc::client::Options;
     use dkc::client::core::Patience;
-    use dkc::sim::host::Server;
+    use dkc::host::Server;
     use dkc::types::ids::Micros;
     use std::time::Duration;
 

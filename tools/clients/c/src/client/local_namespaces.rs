@@ -67,7 +67,7 @@ mod tests {
     use crate::abi::{LOCAL, Status};
     use crate::request::{Columns, Parameters, Request};
     use dkc::client::Options;
-    use dkc::sim::host::Server;
+    use dkc::host::Server;
     use std::time::Duration;
 
     const KEY: Columns<'_> = Columns { keys: b"a", ends: &[1], deltas: None };

@@ -498,7 +498,7 @@ pub(crate) fn describe_panic(panic: &(dyn std::any::Any + Send)) -> String {
 mod tests {
     use super::*;
     use crate::request::{At, Columns, Events, Parameters};
-    use dkc::sim::host::Server;
+    use dkc::host::Server;
     use dkc::types::ids::UnixSeconds;
     use dkc::wire::frame::FrameKind;
 

@@ -1,7 +1,7 @@
 //! `dkc namespace close` and `reopen`, and closed periods in backups. It is June 2020.
 
 use dkc::client::Scope;
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::ids::UnixSeconds;
 use dkc::wire::frame::FrameKind;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dkc::client::blocking::Client;
 use dkc::client::{EventBatch, EventOptions};
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::UnixSeconds;
 use dkc::wire::calls::event_ids::CALL_IDS_MAX;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use dkc::sim::host::ClosedPort;
+use dkc::host::ClosedPort;
 use dkc::types::ids::UnixSeconds;
 
 use super::{DAY, START, Site};

@@ -5,7 +5,7 @@ use std::fs;
 
 use dkc::backup::{Catalog, Header, Summary, Writer};
 use dkc::client::{CalendarUnit, CreateCalendar, EventOptions, Linked};
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::update::Bounds;
 use dkc::types::user::{Right, Rights, User};

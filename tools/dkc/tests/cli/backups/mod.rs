@@ -19,7 +19,7 @@ mod sums;
 
 use std::process::Command;
 
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::ids::UnixSeconds;
 use tempfile::TempDir;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dkc::client::blocking::Client;
 use dkc::client::{CalendarUnit, CreateCalendar};
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::calendar::UtcOffsets;
 
 use super::Site;

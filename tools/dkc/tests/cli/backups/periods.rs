@@ -1,6 +1,6 @@
 //! Commands that cover a date or all periods miss no count.
 
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::ids::UnixSeconds;
 
 use super::{START, Site};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dkc::client::blocking::Client;
 use dkc::client::{EventBatch, EventOptions};
-use dkc::sim::host::Server;
+use dkc::host::Server;
 
 use super::Site;
 use crate::quotas::SET;

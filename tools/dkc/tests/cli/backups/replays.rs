@@ -1,7 +1,7 @@
 //! A replay of events after or during a restore counts each of them once.
 
 use dkc::client::{EventBatch, EventOptions};
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::UnixSeconds;
 

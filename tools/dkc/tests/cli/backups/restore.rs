@@ -9,7 +9,7 @@ use std::time::Duration;
 use dkc::backup::{Freshness, Header, Range, Table, Writer};
 use dkc::client::Options;
 use dkc::client::blocking::Client;
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::ids::{ClusterId, EntryId, Index, KeyHash, NodeId, Revision, SessionId, Term, UnixSeconds};
 use dkc::types::operation::KeyState;
 use dkc::types::prng::Prng;

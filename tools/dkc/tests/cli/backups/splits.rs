@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::wire::frame::FrameKind;
 
 use super::Site;

@@ -5,7 +5,7 @@ use std::process::{Child, Stdio};
 
 use dkc::client::blocking::Client;
 use dkc::client::{EventBatch, EventOptions};
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::error::ErrorCode;
 use dkc::wire::frame::FrameKind;
 

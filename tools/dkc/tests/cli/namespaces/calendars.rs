@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dkc::client::blocking::Client;
 use dkc::client::{Calendar, CalendarUnit, CreateCalendar, Namespace, Periods, UtcOffsets};
-use dkc::sim::host::Server;
+use dkc::host::Server;
 use dkc::types::ids::UnixSeconds;
 
 use super::Cluster;

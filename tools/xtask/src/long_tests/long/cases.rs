@@ -54,6 +54,7 @@ pub(super) fn all() -> Result<Vec<Case>> {
     let xtask = std::env::current_exe()?;
     let mut cases = Vec::new();
     for executable in executables::tests()? {
+        cases.push(at_full_size(&executable));
         let ignored = list(&executable, "--ignored")?;
         for name in list(&executable, "--include-ignored")? {
             let sizes = SIZES.iter().find(|(prefix, _)| name.starts_with(prefix)).map(|(_, sizes)| *sizes);
@@ -86,10 +87,29 @@ fn list(executable: &Executable, selection: &str) -> Result<Vec<String>> {
     Ok(listed.lines().filter_map(|line| line.strip_suffix(": test")).map(String::from).collect())
 }
 
+/// The default tests of a program, with the full sizes of those that call `dkc_testkit::size`.
+fn at_full_size(executable: &Executable) -> Case {
+    let package = executable.package.file_name().unwrap_or_default().to_string_lossy();
+    // Several packages have a program `cli`.
+    let name = if executable.name == "cli" { format!("{package}::cli") } else { executable.name.clone() };
+    Case {
+        name: format!("full_size::{name}"),
+        program: executable.path.clone(),
+        args: Vec::new(),
+        folder: executable.package.clone(),
+        sizes: &[],
+        needs: if starts_servers(executable) { vec![Need::Packages, Need::Programs] } else { Vec::new() },
+    }
+}
+
+fn starts_servers(executable: &Executable) -> bool {
+    ["it", "quick"].contains(&executable.name.as_str())
+}
+
 /// An upgrade test runs once for each release, any other test once.
 fn of_test(executable: &Executable, test: &str, sizes: Sizes) -> Vec<Case> {
-    let starts_servers = ["it", "quick"].contains(&executable.name.as_str()) && !test.starts_with("sim::");
-    let common: &[Need] = if starts_servers { &[Need::Packages, Need::Programs] } else { &[] };
+    let needs_servers = starts_servers(executable) && !test.starts_with("sim::");
+    let common: &[Need] = if needs_servers { &[Need::Packages, Need::Programs] } else { &[] };
     let case = |name: &str, needs: &[Need]| Case {
         name: name.into(),
         program: executable.path.clone(),
