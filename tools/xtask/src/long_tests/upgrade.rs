@@ -11,6 +11,10 @@ use std::path::{Path, PathBuf};
 /// The released commits from which a rolling upgrade is supported, oldest first.
 pub(super) const RELEASES: [&str; 1] = ["c6f80d72954165b329ccfaa9b4353bc336780f23"];
 
+/// Where the binaries of releases are kept by default.
+const CACHE: &str = "target/upgrade/programs";
+const PROGRAMS: [&str; 2] = ["dkc-server", "dkc"];
+
 /// It takes minutes, so only `cargo xtask long` runs it.
 pub(super) const GROWTH_TEST: &str = "upgrade::growth::";
 
@@ -24,6 +28,9 @@ pub(crate) struct Flags {
     /// Test only the upgrade from the `dkc-server` and `dkc` in this directory, instead of building earlier releases.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
+    /// Keep the binaries of earlier releases in this directory, and build only those that it lacks.
+    #[arg(long, value_name = "DIR", default_value = CACHE, conflicts_with = "programs")]
+    cache: PathBuf,
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
@@ -35,7 +42,7 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
         return test(programs);
     }
     let first = if flags.latest { RELEASES.len() - 1 } else { 0 };
-    RELEASES[first..].iter().try_for_each(|commit| test(&build(commit)?))
+    RELEASES[first..].iter().try_for_each(|commit| test(&cached(commit, &flags.cache)?))
 }
 
 /// The absolute path of the folder with the server of the latest release. It is built unless a folder is given.
@@ -54,16 +61,33 @@ pub(crate) fn absolute(folder: &Path) -> Result<String> {
     Ok(folder.to_string_lossy().into_owned())
 }
 
-/// Builds the server and `dkc` of a commit in a folder of their own, unless they were built before. Returns that folder.
-///
-/// Intermediate files go to this workspace's build directory, so dependencies that are compiled already are reused. The
-/// server itself is not optimized. That is faster to build, and keeps its files apart from those of this version.
+/// The folder with the server and `dkc` of a commit. They are built unless they were built before.
 pub(super) fn build(commit: &str) -> Result<PathBuf> {
-    let folder = Path::new("target/upgrade").join(&commit[..12]);
-    let programs = folder.join("target/debug");
-    if ["dkc-server", "dkc"].iter().all(|program| programs.join(program).is_file()) {
-        return Ok(programs);
+    cached(commit, Path::new(CACHE))
+}
+
+fn cached(commit: &str, cache: &Path) -> Result<PathBuf> {
+    let kept = cache.join(short(commit));
+    if !PROGRAMS.iter().all(|program| kept.join(program).is_file()) {
+        let built = compile(commit)?;
+        fs::create_dir_all(&kept).with_context(|| format!("cannot make {}", kept.display()))?;
+        for program in PROGRAMS {
+            // A copy that is interrupted must not pass for the program in a later run.
+            let partial = kept.join(format!("{program}.{}", std::process::id()));
+            fs::copy(built.join(program), &partial)
+                .and_then(|_| fs::rename(&partial, kept.join(program)))
+                .with_context(|| format!("cannot copy {program} to {}", kept.display()))?;
+        }
     }
+    Ok(kept)
+}
+
+/// Builds the server and `dkc` of a commit in a folder of their own. Returns that folder.
+///
+/// Intermediate files go to this workspace's build directory, so dependencies that are compiled already are reused.
+/// Cargo names the files of a workspace's own crates after their wrapper, so `env` keeps them apart from this version's.
+fn compile(commit: &str) -> Result<PathBuf> {
+    let folder = Path::new("target/upgrade").join(&commit[..12]);
     let is_known = output("git", &["cat-file", "-t", commit]).is_ok_and(|kind| kind.trim() == "commit");
     ensure!(is_known, "commit {commit} is not in this clone; fetch the whole history: git fetch --unshallow");
     let source = folder.join("source");
@@ -80,17 +104,25 @@ pub(super) fn build(commit: &str) -> Result<PathBuf> {
         &manifest,
         with_dev_profile(&fs::read_to_string(&manifest)?, &ours).context("a manifest has no dev profile")?,
     )?;
-    let unoptimized = "profile.dev.package.distributed-key-counter.opt-level=0";
+    // Optimizing them would take longer than the tests.
+    let [server, dkc] =
+        ["distributed-key-counter", "dkc"].map(|name| format!("profile.dev.package.{name}.opt-level=0"));
     // With all of the workspace and a test, the dependencies have the features with which `cargo test` has compiled them.
     let targets = ["--workspace", "--bin=dkc-server", "--bin=dkc", "--test", "tidy"];
-    let build = [&["build", "--locked", "--manifest-path", &manifest, "--config", unoptimized][..], &targets].concat();
+    let build =
+        [&["build", "--locked", "--manifest-path", &manifest, "--config", &server, "--config", &dkc][..], &targets]
+            .concat();
     let shared = std::env::var("CARGO_TARGET_DIR").unwrap_or_else(|_| "target".to_owned());
     run_program(
         "cargo",
         &build,
-        &[("CARGO_TARGET_DIR", &target.to_string_lossy()), ("CARGO_BUILD_BUILD_DIR", &shared)],
+        &[
+            ("CARGO_TARGET_DIR", &target.to_string_lossy()),
+            ("CARGO_BUILD_BUILD_DIR", &shared),
+            ("RUSTC_WORKSPACE_WRAPPER", "env"),
+        ],
     )?;
-    Ok(programs)
+    Ok(target.join("debug"))
 }
 
 /// A manifest with the dev profile of another one. That profile is the end of both.
