@@ -3,7 +3,7 @@
 //! `mutant!("name")` is the condition under which the code misbehaves. Without the feature `enabled` it is always
 //! false, and the compiler removes it. The macro reads [`ENABLED`], so one feature decides for all crates.
 //!
-//! Nearly every crate depends on this one, so it may not have dependencies or list any bug. The list is in `tests/kit/mutant`.
+//! Nearly every crate depends on `dkc-mutant`, so it may not have dependencies or list any bug. The list is in `tests/kit/mutant`.
 
 use std::cell::Cell;
 use std::mem::DropGuard;

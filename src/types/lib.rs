@@ -40,6 +40,6 @@ pub use counting::{
 pub use text::{escape, plural, units};
 
 /// The step of profile-guided optimization in which `cargo xtask package` has compiled this crate. Because the variable
-/// is read here, cargo compiles all crates that depend on this one again when it changes.
+/// is read here, cargo rebuilds `dkc-types` and its dependents when it changes.
 #[doc(hidden)]
 pub const PGO_STEP: Option<&str> = option_env!("DKC_BUILD_PGO");

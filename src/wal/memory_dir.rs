@@ -75,7 +75,7 @@ impl MemoryLogDir {
     /// The file of a published segment.
     ///
     /// # Panics
-    /// If there is none.
+    /// If the segment does not exist.
     pub fn file(&mut self, epoch: SegmentEpoch) -> &mut Vec<u8> {
         self.files.get_mut(&segment_file_name(epoch)).expect("a published segment exists")
     }

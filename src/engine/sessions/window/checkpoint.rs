@@ -183,7 +183,7 @@ fn restore_windows(piece: &DedupPiece, table: &mut DedupTable) -> Result<(), &'s
         }
 
         let bytes_before = match table.windows.last_key_value() {
-            // The window was too large for one piece and continues in this one.
+            // The window was too large for the previous piece, and continues here.
             Some((&last, window)) if (last, window.epoch, window.acked_up_to) == (session, epoch, acked_up_to) => {
                 window.bytes()
             }
