@@ -184,7 +184,7 @@ impl IncrementOptions {
         let limit = self.limit(reply.limit);
         let held = reply.held(0);
         if self.saturates {
-            let capped = saturated_count(reply, delta, limit.bounds)?;
+            let capped = saturated_count(reply, delta)?;
             let count = BoundedCount::Applied(capped.count);
             let limit = (capped.added != delta).then_some(limit);
             return Ok(Incremented { count, added: capped.added, time_left: None, limit, held });

@@ -105,7 +105,7 @@ use batch::Batch;
 use dkc_types::error::ErrorCode;
 use dkc_types::keys::PackedKeys;
 use dkc_types::limits::TOP_KEYS_MAX;
-use dkc_types::update::{Bounds, Update};
+use dkc_types::update::Update;
 use dkc_wire::client::IncrementReply;
 use std::time::Duration;
 use thiserror::Error;
@@ -320,11 +320,10 @@ pub struct SaturatedCount {
 }
 
 /// The result of a request with one increment that is capped at bounds.
-fn saturated_count(reply: &IncrementReply, delta: i64, bounds: Bounds) -> Result<SaturatedCount, ClientError> {
+fn saturated_count(reply: &IncrementReply, delta: i64) -> Result<SaturatedCount, ClientError> {
     match (reply.outcome(0), reply.values.first()) {
         (ErrorCode::OutOfBounds, Some(&added)) => {
-            let count = reply.capped_counts.first().copied().unwrap_or_else(|| bounds.reached(delta, added));
-            Ok(SaturatedCount { count, added })
+            Ok(SaturatedCount { count: reply.capped_counts.first().copied().unwrap_or(0), added })
         }
         _ => single_count(reply).map(|count| SaturatedCount { count, added: delta }),
     }

@@ -36,7 +36,7 @@ pub enum ControlMessage {
     ClockRequest(ClockProbe),
     /// The reply to `ClockRequest`. The jumps travel with the time, so no store deletes by a new time before it knows
     /// them. A store that has had no time since its start sends what its node has saved. There is no record below
-    /// `FormatLevel::CLUSTER_JUMPS`.
+    /// format level 13.
     ClockReply(ClockReading, Option<ClockRecord>),
     /// A store tells the controller that it has no disk space for replicas.
     DiskFull,

@@ -35,7 +35,7 @@ use super::unsupported::CommandName;
 use super::words::is_valid_key;
 use super::work::{MemberCommands, Work};
 use dkc_types::error::ErrorCode;
-use dkc_types::ids::{FormatLevel, Micros, UnixMillis};
+use dkc_types::ids::{Micros, UnixMillis};
 use dkc_types::keys::PackedKeys;
 use dkc_types::limits::{NAMESPACE_NAME_BYTES_MAX, REDIS_REPLY_MICROS_MAX, REQUEST_BYTES_MAX};
 use dkc_types::load::Load;
@@ -337,7 +337,7 @@ impl Batch {
         }
 
         if self.ranking_reads > 1 {
-            self.use_lists(node);
+            self.use_lists();
         }
 
         // The usual pipelines repeat one command, and need no locks.
@@ -355,7 +355,7 @@ impl Batch {
             if self.assign_waves(|_| true, 0, if may_merge { 1 } else { usize::MAX }).is_none() {
                 self.is_merged = true;
                 if self.ranking_reads == 1 {
-                    self.use_lists(node);
+                    self.use_lists();
                 }
                 self.change_tasks(Task::merge_write);
                 self.assign_waves(|_| true, 0, usize::MAX);
@@ -364,11 +364,9 @@ impl Batch {
         self.list_planned();
     }
 
-    fn use_lists(&mut self, node: &impl Node) {
-        self.has_lists = node.level() >= FormatLevel::RANKINGS;
-        if self.has_lists {
-            self.change_tasks(Task::join_lists);
-        }
+    fn use_lists(&mut self) {
+        self.has_lists = true;
+        self.change_tasks(Task::join_lists);
     }
 
     fn change_tasks(&mut self, change: impl Fn(&mut Task, &Arguments<'_>)) {

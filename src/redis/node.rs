@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dkc_types::calendar::Calendar;
-use dkc_types::ids::{FormatLevel, Micros, UnixSeconds};
+use dkc_types::ids::{Micros, UnixSeconds};
 use dkc_types::load::Load;
 use dkc_types::metering::Metering;
 use dkc_types::namespace::Namespace;
@@ -25,8 +25,6 @@ pub trait Node {
     fn time(&self, _now: Micros) -> Option<UnixSeconds> {
         None
     }
-    /// The cluster's format level.
-    fn level(&self) -> FormatLevel;
     /// Whether the node has reached no leader for some seconds.
     fn is_cut_off(&self) -> bool;
     /// The statistics of all its stores.

@@ -177,38 +177,30 @@ impl FormatLevel {
     pub const DROP_ENDS_NAMES: FormatLevel = FormatLevel(8);
     /// The log reuses segment files without zero-filling them.
     pub const LOG_REUSE: FormatLevel = FormatLevel(11);
-    /// The lowest level at which a cluster serves. Older data is migrated to it when it is opened, so only decoders and
-    /// the replay of old entries need the levels below.
-    pub const OLDEST: FormatLevel = FormatLevel(12);
     /// The cluster state records which namespaces Redis clients have created.
     pub const REDIS_SETS: FormatLevel = FormatLevel(12);
     /// Settings can change one by one, and a replication factor that nobody has chosen grows with the cluster.
     pub const CHOSEN_SETTINGS: FormatLevel = FormatLevel(12);
     /// A shard applies inherited bounds to each key by itself, in capped increments and in operations.
     pub const BOUNDS_PER_KEY: FormatLevel = FormatLevel(12);
+    /// Past periods of a namespace can be closed.
+    pub const CLOSED_PERIODS: FormatLevel = FormatLevel(12);
+    /// The lowest level at which a cluster serves. Older data is migrated to it when it is opened, so only decoders and
+    /// the replay of old entries need the levels below.
+    pub const OLDEST: FormatLevel = FormatLevel(13);
     /// A cap never moves a count against its delta, a set sees holds, and a refused increment with a TTL starts its
     /// window.
     pub const BOUNDS_RULE: FormatLevel = FormatLevel(13);
-    /// The meta shard keeps a record of each restore, and a restore can block events.
-    pub const RESTORE_RECORDS: FormatLevel = FormatLevel(13);
-    /// Past periods of a namespace can be closed.
-    pub const CLOSED_PERIODS: FormatLevel = FormatLevel(12);
     /// Namespaces have an id TTL, and a key that loses an event id gets a marker.
     pub const ID_TTLS: FormatLevel = FormatLevel(13);
-    /// Replicas that differ without a majority are logged as suspects.
-    pub const DISPUTES: FormatLevel = FormatLevel(13);
     /// A closing waits for the holds of its periods, and a namespace with closed periods cannot be cleared.
     pub const CLOSING_WAITS: FormatLevel = FormatLevel(13);
-    /// Checkpoints have the lengths of the keys that have holds.
-    pub const HELD_KEYS: FormatLevel = FormatLevel(13);
-    /// A cluster holds data back after a jump of its clock, and sweeps shorten holds that a wrong clock has prolonged.
-    pub const CLUSTER_JUMPS: FormatLevel = FormatLevel(13);
-    /// One request reads many ranks and ranges, and rows by their counts.
-    pub const RANKINGS: FormatLevel = FormatLevel(13);
     /// Metered namespaces, linked calls, corrections, erasures, handles of holds, and the `bill` permission.
     pub const METERING: FormatLevel = FormatLevel(13);
+    /// The rules for writes of version 0.13.0, metered namespaces without periods, and default limits.
+    pub const WRITE_RULES: FormatLevel = FormatLevel(14);
     /// The highest level that this version knows.
-    pub const NEWEST: FormatLevel = FormatLevel(13);
+    pub const NEWEST: FormatLevel = FormatLevel(14);
 }
 
 impl NamespaceId {

@@ -204,10 +204,10 @@ impl ShardStatus {
         !self.peers.iter().all(PeerStatus::is_present)
     }
 
-    /// Whether its table of sessions is at least seven eighths full. Nodes of the first release do not report the size.
+    /// Whether its table of sessions is at least seven eighths full.
     #[must_use]
     pub fn lacks_sessions_soon(&self) -> bool {
-        self.sessions_max > 0 && self.sessions >= self.sessions_max / 8 * 7
+        self.sessions >= self.sessions_max / 8 * 7
     }
 }
 

@@ -295,7 +295,7 @@ impl UpdateKind {
   /// count, so a count that is beyond them is not pulled back. The new counts are in the reply's `capped_counts`.
   pub const SaturateInheriting: Self = Self(4);
   /// Like Delete, but also ends the key's holds, and works in closed periods. In a metered namespace, erasing a key
-  /// without a `/` also ends the holds that are linked with its own. Requires format level 13 and Bill.
+  /// without a `/` also ends the holds that are linked with its own. Requires Bill.
   pub const Erase: Self = Self(5);
 
   pub const ENUM_MIN: u8 = 0;
@@ -1398,12 +1398,12 @@ impl NamespacesVerb {
   pub const Reopen: Self = Self(9);
   /// Reopen all periods.
   pub const ReopenAll: Self = Self(10);
-  /// Like Create and Set, and also set `id_ttl_seconds`. They need format level 13.
+  /// Like Create and Set, and also set `id_ttl_seconds`.
   pub const CreateWithIdTtl: Self = Self(105);
   pub const SetWithIdTtl: Self = Self(106);
-  /// Like Close, but ends the holds of these periods. Requires format level 13.
+  /// Like Close, but ends the holds of these periods.
   pub const ForceClose: Self = Self(115);
-  /// Like CreateWithIdTtl, but the namespace is metered. It needs periods. Requires format level 13.
+  /// Like CreateWithIdTtl, but the namespace is metered. It needs periods.
   pub const CreateMetered: Self = Self(116);
 
   pub const ENUM_MIN: u8 = 0;
@@ -2010,7 +2010,7 @@ impl Right {
   pub const Admin: Self = Self(4);
   /// Allows sessions, and writes that cannot lower, set, expire or delete a count.
   pub const Increment: Self = Self(5);
-  /// Adds closing, correcting, erasing and writing companions to Count. Requires format level 13.
+  /// Adds closing, correcting, erasing and writing companions to Count.
   pub const Bill: Self = Self(6);
 
   pub const ENUM_MIN: u8 = 0;
@@ -6629,7 +6629,6 @@ impl<'a> Hello<'a> {
   pub const VT_CLUSTER_ID: ::flatbuffers::VOffsetT = 8;
   pub const VT_CLIENT_NAME: ::flatbuffers::VOffsetT = 10;
   pub const VT_TOKEN: ::flatbuffers::VOffsetT = 12;
-  pub const VT_KNOWS_CLOSED_PERIODS: ::flatbuffers::VOffsetT = 14;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -6646,7 +6645,6 @@ impl<'a> Hello<'a> {
     if let Some(x) = args.cluster_id { builder.add_cluster_id(x); }
     builder.add_protocol_max(args.protocol_max);
     builder.add_protocol_min(args.protocol_min);
-    builder.add_knows_closed_periods(args.knows_closed_periods);
     builder.finish()
   }
 
@@ -6691,14 +6689,6 @@ impl<'a> Hello<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Hello::VT_TOKEN, None)}
   }
-  /// Clients set it, because servers of 0.11.0 otherwise reply Refused for PeriodClosed. Later servers ignore it.
-  #[inline]
-  pub fn knows_closed_periods(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(Hello::VT_KNOWS_CLOSED_PERIODS, Some(false)).unwrap()}
-  }
 }
 
 impl ::flatbuffers::Verifiable for Hello<'_> {
@@ -6713,7 +6703,6 @@ impl ::flatbuffers::Verifiable for Hello<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("cluster_id", Self::VT_CLUSTER_ID, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("client_name", Self::VT_CLIENT_NAME, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("token", Self::VT_TOKEN, false)?
-     .verify_field::<bool>("knows_closed_periods", Self::VT_KNOWS_CLOSED_PERIODS, false)?
      .finish();
     Ok(())
   }
@@ -6724,7 +6713,6 @@ pub struct HelloArgs<'a> {
     pub cluster_id: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub client_name: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub token: Option<::flatbuffers::WIPOffset<&'a str>>,
-    pub knows_closed_periods: bool,
 }
 impl<'a> Default for HelloArgs<'a> {
   #[inline]
@@ -6735,7 +6723,6 @@ impl<'a> Default for HelloArgs<'a> {
       cluster_id: None,
       client_name: None,
       token: None,
-      knows_closed_periods: false,
     }
   }
 }
@@ -6766,10 +6753,6 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HelloBuilder<'a, 'b, A> {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Hello::VT_TOKEN, token);
   }
   #[inline]
-  pub fn add_knows_closed_periods(&mut self, knows_closed_periods: bool) {
-    self.fbb_.push_slot::<bool>(Hello::VT_KNOWS_CLOSED_PERIODS, knows_closed_periods, false);
-  }
-  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HelloBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     HelloBuilder {
@@ -6792,7 +6775,6 @@ impl ::core::fmt::Debug for Hello<'_> {
       ds.field("cluster_id", &self.cluster_id());
       ds.field("client_name", &self.client_name());
       ds.field("token", &self.token());
-      ds.field("knows_closed_periods", &self.knows_closed_periods());
       ds.finish()
   }
 }
@@ -7717,7 +7699,7 @@ pub enum EventsRequestOffset {}
 ///   a hold now, OutOfBounds if the delta does not fit, OtherDelta if the id holds another amount, and Duplicate or
 ///   RefusedBefore if the id belongs to an event.
 /// - Kind 26 releases holds. Its deltas are 0, and it has no bounds. The outcome is NoKey if there was no such hold.
-/// - Kind 28 has an `action`, and can have `links`. Requires format level 13.
+/// - Kind 28 has an `action`, and can have `links`.
 ///
 /// In a metered namespace, an event with both bounds at their extremes is a settle, which no limit refuses.
 pub struct EventsRequest<'a> {
@@ -7746,7 +7728,6 @@ impl<'a> EventsRequest<'a> {
   pub const VT_AT: ::flatbuffers::VOffsetT = 24;
   pub const VT_PRECISION: ::flatbuffers::VOffsetT = 26;
   pub const VT_TIMES: ::flatbuffers::VOffsetT = 28;
-  pub const VT_KNOWS_TOO_OLD: ::flatbuffers::VOffsetT = 30;
   pub const VT_HOLD_TTL_SECONDS: ::flatbuffers::VOffsetT = 32;
   pub const VT_INHERITS_ID_TTL: ::flatbuffers::VOffsetT = 34;
   pub const VT_ACTION: ::flatbuffers::VOffsetT = 36;
@@ -7778,7 +7759,6 @@ impl<'a> EventsRequest<'a> {
     if let Some(x) = args.keys { builder.add_keys(x); }
     builder.add_action(args.action);
     builder.add_inherits_id_ttl(args.inherits_id_ttl);
-    builder.add_knows_too_old(args.knows_too_old);
     builder.add_precision(args.precision);
     builder.finish()
   }
@@ -7882,14 +7862,6 @@ impl<'a> EventsRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(EventsRequest::VT_TIMES, None)}
   }
-  /// Clients set it, because servers of 0.11.0 otherwise reply Refused for TooOld. Later servers ignore it.
-  #[inline]
-  pub fn knows_too_old(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(EventsRequest::VT_KNOWS_TOO_OLD, Some(false)).unwrap()}
-  }
   /// Only in a reservation: the minimum time for which the holds last, from 1 second to 24 hours.
   #[inline]
   pub fn hold_ttl_seconds(&self) -> u32 {
@@ -7898,7 +7870,7 @@ impl<'a> EventsRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(EventsRequest::VT_HOLD_TTL_SECONDS, Some(0)).unwrap()}
   }
-  /// Whether the namespace's id TTL applies. Leave `id_ttl_seconds` at its default, which applies below format level 13.
+  /// Whether the namespace's id TTL applies. Leave `id_ttl_seconds` at its default.
   #[inline]
   pub fn inherits_id_ttl(&self) -> bool {
     // Safety:
@@ -7946,7 +7918,6 @@ impl ::flatbuffers::Verifiable for EventsRequest<'_> {
      .verify_field::<u64>("at", Self::VT_AT, false)?
      .verify_field::<TimePrecision>("precision", Self::VT_PRECISION, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("times", Self::VT_TIMES, false)?
-     .verify_field::<bool>("knows_too_old", Self::VT_KNOWS_TOO_OLD, false)?
      .verify_field::<u32>("hold_ttl_seconds", Self::VT_HOLD_TTL_SECONDS, false)?
      .verify_field::<bool>("inherits_id_ttl", Self::VT_INHERITS_ID_TTL, false)?
      .verify_field::<EventAction>("action", Self::VT_ACTION, false)?
@@ -7969,7 +7940,6 @@ pub struct EventsRequestArgs<'a> {
     pub at: u64,
     pub precision: TimePrecision,
     pub times: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
-    pub knows_too_old: bool,
     pub hold_ttl_seconds: u32,
     pub inherits_id_ttl: bool,
     pub action: EventAction,
@@ -7992,7 +7962,6 @@ impl<'a> Default for EventsRequestArgs<'a> {
       at: 0,
       precision: TimePrecision::Inferred,
       times: None,
-      knows_too_old: false,
       hold_ttl_seconds: 0,
       inherits_id_ttl: false,
       action: EventAction::Count,
@@ -8059,10 +8028,6 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> EventsRequestBuilder<'a, 'b, 
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(EventsRequest::VT_TIMES, times);
   }
   #[inline]
-  pub fn add_knows_too_old(&mut self, knows_too_old: bool) {
-    self.fbb_.push_slot::<bool>(EventsRequest::VT_KNOWS_TOO_OLD, knows_too_old, false);
-  }
-  #[inline]
   pub fn add_hold_ttl_seconds(&mut self, hold_ttl_seconds: u32) {
     self.fbb_.push_slot::<u32>(EventsRequest::VT_HOLD_TTL_SECONDS, hold_ttl_seconds, 0);
   }
@@ -8114,7 +8079,6 @@ impl ::core::fmt::Debug for EventsRequest<'_> {
       ds.field("at", &self.at());
       ds.field("precision", &self.precision());
       ds.field("times", &self.times());
-      ds.field("knows_too_old", &self.knows_too_old());
       ds.field("hold_ttl_seconds", &self.hold_ttl_seconds());
       ds.field("inherits_id_ttl", &self.inherits_id_ttl());
       ds.field("action", &self.action());
@@ -8716,8 +8680,7 @@ impl<'a> IncrementReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, OperationOutcome>>>(IncrementReply::VT_OPERATIONS, None)}
   }
-  /// If an increment was capped: for each key in request order, the new count if it was capped, and otherwise 0. Servers
-  /// of 0.11.0 may omit it. The new count is then the maximum if less than the delta was added, and else the minimum.
+  /// If an increment was capped: for each key in request order, the new count if it was capped, and otherwise 0.
   #[inline]
   pub fn capped_counts(&self) -> Option<::flatbuffers::Vector<'a, i64>> {
     // Safety:
@@ -17062,7 +17025,6 @@ impl<'a> ::flatbuffers::Follow<'a> for ListUsers<'a> {
 
 impl<'a> ListUsers<'a> {
   pub const VT_WITH_HASHES: ::flatbuffers::VOffsetT = 4;
-  pub const VT_KNOWS_HOMES: ::flatbuffers::VOffsetT = 6;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -17074,7 +17036,6 @@ impl<'a> ListUsers<'a> {
     args: &'args ListUsersArgs
   ) -> ::flatbuffers::WIPOffset<ListUsers<'bldr>> {
     let mut builder = ListUsersBuilder::new(_fbb);
-    builder.add_knows_homes(args.knows_homes);
     builder.add_with_hashes(args.with_hashes);
     builder.finish()
   }
@@ -17088,14 +17049,6 @@ impl<'a> ListUsers<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(ListUsers::VT_WITH_HASHES, Some(false)).unwrap()}
   }
-  /// Clients set it, because servers of 0.11.0 otherwise may refuse the call. Later servers ignore it.
-  #[inline]
-  pub fn knows_homes(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(ListUsers::VT_KNOWS_HOMES, Some(false)).unwrap()}
-  }
 }
 
 impl ::flatbuffers::Verifiable for ListUsers<'_> {
@@ -17106,21 +17059,18 @@ impl ::flatbuffers::Verifiable for ListUsers<'_> {
     use crate::payload::VerifyField;
     v.visit_table(pos)?
      .verify_field::<bool>("with_hashes", Self::VT_WITH_HASHES, false)?
-     .verify_field::<bool>("knows_homes", Self::VT_KNOWS_HOMES, false)?
      .finish();
     Ok(())
   }
 }
 pub struct ListUsersArgs {
     pub with_hashes: bool,
-    pub knows_homes: bool,
 }
 impl<'a> Default for ListUsersArgs {
   #[inline]
   fn default() -> Self {
     ListUsersArgs {
       with_hashes: false,
-      knows_homes: false,
     }
   }
 }
@@ -17133,10 +17083,6 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ListUsersBuilder<'a, 'b, A> {
   #[inline]
   pub fn add_with_hashes(&mut self, with_hashes: bool) {
     self.fbb_.push_slot::<bool>(ListUsers::VT_WITH_HASHES, with_hashes, false);
-  }
-  #[inline]
-  pub fn add_knows_homes(&mut self, knows_homes: bool) {
-    self.fbb_.push_slot::<bool>(ListUsers::VT_KNOWS_HOMES, knows_homes, false);
   }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ListUsersBuilder<'a, 'b, A> {
@@ -17157,7 +17103,6 @@ impl ::core::fmt::Debug for ListUsers<'_> {
   fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
     let mut ds = f.debug_struct("ListUsers");
       ds.field("with_hashes", &self.with_hashes());
-      ds.field("knows_homes", &self.knows_homes());
       ds.finish()
   }
 }
@@ -17181,7 +17126,6 @@ impl<'a> UserList<'a> {
   pub const VT_REVISION: ::flatbuffers::VOffsetT = 6;
   pub const VT_LAST_DROP: ::flatbuffers::VOffsetT = 8;
   pub const VT_OPERATOR_REVISION: ::flatbuffers::VOffsetT = 10;
-  pub const VT_ACCEPTS_HOMES: ::flatbuffers::VOffsetT = 12;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -17197,7 +17141,6 @@ impl<'a> UserList<'a> {
     builder.add_last_drop(args.last_drop);
     builder.add_revision(args.revision);
     if let Some(x) = args.users { builder.add_users(x); }
-    builder.add_accepts_homes(args.accepts_homes);
     builder.finish()
   }
 
@@ -17234,14 +17177,6 @@ impl<'a> UserList<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(UserList::VT_OPERATOR_REVISION, Some(0)).unwrap()}
   }
-  /// True in the reply to ListUsers, because clients of 0.11.0 require that.
-  #[inline]
-  pub fn accepts_homes(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(UserList::VT_ACCEPTS_HOMES, Some(false)).unwrap()}
-  }
 }
 
 impl ::flatbuffers::Verifiable for UserList<'_> {
@@ -17255,7 +17190,6 @@ impl ::flatbuffers::Verifiable for UserList<'_> {
      .verify_field::<u64>("revision", Self::VT_REVISION, false)?
      .verify_field::<u64>("last_drop", Self::VT_LAST_DROP, false)?
      .verify_field::<u64>("operator_revision", Self::VT_OPERATOR_REVISION, false)?
-     .verify_field::<bool>("accepts_homes", Self::VT_ACCEPTS_HOMES, false)?
      .finish();
     Ok(())
   }
@@ -17265,7 +17199,6 @@ pub struct UserListArgs<'a> {
     pub revision: u64,
     pub last_drop: u64,
     pub operator_revision: u64,
-    pub accepts_homes: bool,
 }
 impl<'a> Default for UserListArgs<'a> {
   #[inline]
@@ -17275,7 +17208,6 @@ impl<'a> Default for UserListArgs<'a> {
       revision: 0,
       last_drop: 0,
       operator_revision: 0,
-      accepts_homes: false,
     }
   }
 }
@@ -17302,10 +17234,6 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> UserListBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u64>(UserList::VT_OPERATOR_REVISION, operator_revision, 0);
   }
   #[inline]
-  pub fn add_accepts_homes(&mut self, accepts_homes: bool) {
-    self.fbb_.push_slot::<bool>(UserList::VT_ACCEPTS_HOMES, accepts_homes, false);
-  }
-  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> UserListBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     UserListBuilder {
@@ -17327,7 +17255,6 @@ impl ::core::fmt::Debug for UserList<'_> {
       ds.field("revision", &self.revision());
       ds.field("last_drop", &self.last_drop());
       ds.field("operator_revision", &self.operator_revision());
-      ds.field("accepts_homes", &self.accepts_homes());
       ds.finish()
   }
 }
@@ -18930,7 +18857,7 @@ impl<'a> CreateCalendar<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(CreateCalendar::VT_ACCEPTS_CHANGES, Some(false)).unwrap()}
   }
-  /// The TTL of event ids. With any other value than the default, send it as call 105, which needs format level 13.
+  /// The TTL of event ids. With any other value than the default, send it as call 105.
   #[inline]
   pub fn id_ttl_seconds(&self) -> u32 {
     // Safety:
@@ -19546,7 +19473,7 @@ impl<'a> ClusterExtension<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(ClusterExtension::VT_FACTOR_IS_AUTOMATIC, Some(false)).unwrap()}
   }
-  /// Absent unless a restore blocks events, which needs format level 13.
+  /// Absent unless a restore blocks events.
   #[inline]
   pub fn event_blocks(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<EventBlock<'a>>>> {
     // Safety:
@@ -20632,6 +20559,7 @@ impl<'a> ReadCatalog<'a> {
   pub const VT_AFTER: ::flatbuffers::VOffsetT = 4;
   pub const VT_KNOWS_CLOSED_PERIODS: ::flatbuffers::VOffsetT = 6;
   pub const VT_KNOWS_METERING: ::flatbuffers::VOffsetT = 8;
+  pub const VT_LEVEL: ::flatbuffers::VOffsetT = 10;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -20643,6 +20571,7 @@ impl<'a> ReadCatalog<'a> {
     args: &'args ReadCatalogArgs<'args>
   ) -> ::flatbuffers::WIPOffset<ReadCatalog<'bldr>> {
     let mut builder = ReadCatalogBuilder::new(_fbb);
+    builder.add_level(args.level);
     if let Some(x) = args.after { builder.add_after(x); }
     builder.add_knows_metering(args.knows_metering);
     builder.add_knows_closed_periods(args.knows_closed_periods);
@@ -20658,7 +20587,7 @@ impl<'a> ReadCatalog<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(ReadCatalog::VT_AFTER, None)}
   }
-  /// Whether the client backs up closed periods. Otherwise the call is refused.
+  /// Set both, because servers of 0.12.0 read them instead of `level`.
   #[inline]
   pub fn knows_closed_periods(&self) -> bool {
     // Safety:
@@ -20666,13 +20595,21 @@ impl<'a> ReadCatalog<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(ReadCatalog::VT_KNOWS_CLOSED_PERIODS, Some(false)).unwrap()}
   }
-  /// Whether the client backs up and restores metered namespaces. Otherwise the call is refused if there is one.
   #[inline]
   pub fn knows_metering(&self) -> bool {
     // Safety:
     // Created from valid Table for this object
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(ReadCatalog::VT_KNOWS_METERING, Some(false)).unwrap()}
+  }
+  /// The highest format level whose data the client can back up and restore. A cluster with a higher level refuses the
+  /// call. If it is 0, `knows_metering` stands for 13.
+  #[inline]
+  pub fn level(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(ReadCatalog::VT_LEVEL, Some(0)).unwrap()}
   }
 }
 
@@ -20686,6 +20623,7 @@ impl ::flatbuffers::Verifiable for ReadCatalog<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("after", Self::VT_AFTER, false)?
      .verify_field::<bool>("knows_closed_periods", Self::VT_KNOWS_CLOSED_PERIODS, false)?
      .verify_field::<bool>("knows_metering", Self::VT_KNOWS_METERING, false)?
+     .verify_field::<u32>("level", Self::VT_LEVEL, false)?
      .finish();
     Ok(())
   }
@@ -20694,6 +20632,7 @@ pub struct ReadCatalogArgs<'a> {
     pub after: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub knows_closed_periods: bool,
     pub knows_metering: bool,
+    pub level: u32,
 }
 impl<'a> Default for ReadCatalogArgs<'a> {
   #[inline]
@@ -20702,6 +20641,7 @@ impl<'a> Default for ReadCatalogArgs<'a> {
       after: None,
       knows_closed_periods: false,
       knows_metering: false,
+      level: 0,
     }
   }
 }
@@ -20724,6 +20664,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ReadCatalogBuilder<'a, 'b, A>
     self.fbb_.push_slot::<bool>(ReadCatalog::VT_KNOWS_METERING, knows_metering, false);
   }
   #[inline]
+  pub fn add_level(&mut self, level: u32) {
+    self.fbb_.push_slot::<u32>(ReadCatalog::VT_LEVEL, level, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ReadCatalogBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     ReadCatalogBuilder {
@@ -20744,6 +20688,7 @@ impl ::core::fmt::Debug for ReadCatalog<'_> {
       ds.field("after", &self.after());
       ds.field("knows_closed_periods", &self.knows_closed_periods());
       ds.field("knows_metering", &self.knows_metering());
+      ds.field("level", &self.level());
       ds.finish()
   }
 }
@@ -20888,7 +20833,7 @@ impl ::core::fmt::Debug for ClosingList<'_> {
 pub enum CountHoldsOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 115. Counts the holds that a pending closing waits for, in all shards. Requires format level 13. The reply is a
+/// Call 115. Counts the holds that a pending closing waits for, in all shards. The reply is a
 /// RemainingHolds.
 pub struct CountHolds<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
@@ -22235,7 +22180,7 @@ impl ::core::fmt::Debug for EventBlock<'_> {
 pub enum ListRestoresOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 140. Reads the next records after a number. Calls 140 to 142 require format level 13.
+/// Call 140. Reads the next records after a number.
 pub struct ListRestores<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -25992,7 +25937,7 @@ pub enum ReadRankingsOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
 /// Call 155. Reads the rankings of any tables, in the order of ReadRows. No query shows an older state of its table than
-/// an earlier query. Requires format level 13.
+/// an earlier query.
 pub struct ReadRankings<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }
@@ -26450,7 +26395,7 @@ impl ::core::fmt::Debug for RankingList<'_> {
 pub enum ListHoldsOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 160: lists the live holds of a key. The reply is a HoldList. Requires format level 13.
+/// Call 160: lists the live holds of a key. The reply is a HoldList.
 pub struct ListHolds<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }

@@ -24,17 +24,14 @@ use dkc_mutant::mutant;
 use dkc_types::closing::ClosingChange;
 use dkc_types::ids::{FormatLevel, KeyHash, NamespaceId, ShardId};
 use dkc_types::limits::{
-    CLUSTER_PROBLEMS_MAX, CLUSTER_STATE_BYTES_MAX, CLUSTER_STORES_MAX, ERROR_TEXT_BYTES_MAX, EVENT_TTL_SECONDS_DEFAULT,
-    EVENT_TTL_SECONDS_MAX, KEY_BYTES_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, SCAN_REPLY_BYTES_MAX,
-    SESSION_NAME_BYTES_MAX, USERS_BYTES_MAX,
+    CLUSTER_PROBLEMS_MAX, CLUSTER_STATE_BYTES_MAX, CLUSTER_STORES_MAX, ERROR_TEXT_BYTES_MAX, KEY_BYTES_MAX,
+    NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, SCAN_REPLY_BYTES_MAX, SESSION_NAME_BYTES_MAX, USERS_BYTES_MAX,
 };
-use dkc_types::metering::Metering;
 use dkc_types::namespace::{Namespace, Scope};
 use dkc_types::operation::{Case, CountEffect, Operation, OperationKind, Operations};
 use dkc_types::operator::OperatorKey;
 use dkc_types::reservation::EventAction;
 use dkc_types::user::Right::{self, Admin, Bill, Count, Increment, Manage, Monitor, Read};
-use dkc_types::user::User;
 
 /// Bytes of a reply for each conditional operation: its outcome, its error code and its position.
 const OPERATION_REPLY_BYTES: usize = 40;
@@ -135,10 +132,6 @@ impl<'a> Spec<'a> {
         Spec { level: self.level.max(level), ..self }
     }
 
-    fn needs_id_ttls_if(self, uses_them: bool) -> Spec<'a> {
-        if uses_them { self.needs(FormatLevel::ID_TTLS) } else { self }
-    }
-
     /// The node can answer it before its cluster has been migrated.
     fn during_migration(self) -> Spec<'a> {
         Spec { level: FormatLevel::FIRST, ..self }
@@ -169,14 +162,15 @@ impl AnyControl {
 
             // Users.
             AnyControl::ListUsers(_) => Spec::read(Access::Operator, Route::Meta).reply_bytes(USERS_BYTES_MAX),
-            AnyControl::CreateUser(call) => change_users(std::slice::from_ref(&call.user)),
-            AnyControl::SetUser(call) => change_users(std::slice::from_ref(&call.user)),
-            AnyControl::RestoreUsers(call) => change_users(&call.users),
-            AnyControl::DropUser(_) => change_users(&[]),
+            AnyControl::CreateUser(_)
+            | AnyControl::SetUser(_)
+            | AnyControl::RestoreUsers(_)
+            | AnyControl::DropUser(_) => {
+                Spec::write(Access::Operator, Route::MetaThenAllStores).reply_bytes(USERS_BYTES_MAX)
+            }
 
             AnyControl::ListHolds(call) => {
                 Spec::read(Access::Namespace(Read, call.scope.namespace), Route::Owner(call.hash))
-                    .needs(FormatLevel::METERING)
                     .long()
                     .reply_bytes(HoldList::BYTES_MAX)
             }
@@ -186,7 +180,6 @@ impl AnyControl {
                 .reply_bytes(call.reply_bytes())
                 .shard_bytes(TOP_PART_BYTES),
             AnyControl::ReadRankings(call) => Spec::read(Access::Queries(call), Route::AllShards)
-                .needs(FormatLevel::RANKINGS)
                 .long()
                 .reply_bytes(call.reply_bytes())
                 .shard_bytes(TOP_PART_BYTES + call.shard_bytes()),
@@ -198,24 +191,19 @@ impl AnyControl {
             AnyControl::ReadHistory(_) => {
                 Spec::read(Access::AllNamespaces(Read), Route::AllShards).reply_bytes(History::BYTES_MAX)
             }
-            AnyControl::CountHolds(call) => {
-                Spec::read(Access::Namespace(Read, call.namespace), Route::AllShards).needs(FormatLevel::CLOSING_WAITS)
-            }
+            AnyControl::CountHolds(call) => Spec::read(Access::Namespace(Read, call.namespace), Route::AllShards),
             AnyControl::ReadClosings(_) => {
                 Spec::read(Access::AllNamespaces(Read), Route::AllShards).reply_bytes(ClosingList::BYTES_MAX)
-            }
-            AnyControl::RestoreHistory(call) if call.0.event_times.is_refined() => {
-                Spec::write(Access::Cluster(Admin), Route::AllShards).needs(FormatLevel::ID_TTLS)
             }
             AnyControl::RestoreKeylessIds(_) | AnyControl::RestoreHistory(_) => {
                 Spec::write(Access::Cluster(Admin), Route::AllShards)
             }
             AnyControl::RestoreNames(_) => Spec::write(Access::Cluster(Admin), Route::Meta),
-            AnyControl::ListRestores(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta)
-                .needs(FormatLevel::RESTORE_RECORDS)
-                .reply_bytes(RestoreList::PAGE_BYTES_MAX),
+            AnyControl::ListRestores(_) => {
+                Spec::read(Access::AllNamespaces(Read), Route::Meta).reply_bytes(RestoreList::PAGE_BYTES_MAX)
+            }
             AnyControl::BeginRestore(_) | AnyControl::ChangeRestore(_) => {
-                Spec::write(Access::Cluster(Admin), Route::Meta).needs(FormatLevel::RESTORE_RECORDS)
+                Spec::write(Access::Cluster(Admin), Route::Meta)
             }
             AnyControl::ResetWindows(_) => Spec::write(Access::Cluster(Admin), Route::AllShards),
 
@@ -226,7 +214,6 @@ impl AnyControl {
 
             // Namespaces with calendars.
             AnyControl::CreateCalendar(call) => Spec::write(Access::NamespaceNamed(Manage, &call.name), Route::Meta)
-                .needs(call.level())
                 .reply_bytes(calendars::REPLY_BYTES_MAX),
             AnyControl::SetZone(call) => {
                 Spec::write(Access::Namespace(Manage, call.id), Route::Meta).reply_bytes(calendars::REPLY_BYTES_MAX)
@@ -344,16 +331,11 @@ impl IncrementRequest<'_> {
         let right = Right::to_write(self.only_adds() && !self.ignores_limits);
         match &self.events {
             _ if self.amends() && mutant!("amendments-need-only-count") => spec(Count, columns + 1),
-            _ if self.amends() => spec(Bill, columns + 1).needs(FormatLevel::METERING),
+            _ if self.amends() => spec(Bill, columns + 1),
             None => spec(right, columns),
             // It ends the hold of another caller.
-            Some(events) if events.action == EventAction::ReleaseHandle => {
-                spec(Count, columns + 1).needs(FormatLevel::METERING)
-            }
-            Some(events) if !events.links.is_empty() => spec(right, columns + 2).needs(FormatLevel::METERING),
-            Some(events) if events.ttl_seconds > EVENT_TTL_SECONDS_MAX => {
-                spec(right, columns + 1).needs(FormatLevel::ID_TTLS)
-            }
+            Some(events) if events.action == EventAction::ReleaseHandle => spec(Count, columns + 1),
+            Some(events) if !events.links.is_empty() => spec(right, columns + 2),
             Some(events) => spec(right, columns + usize::from(events.action != EventAction::Count)),
         }
     }
@@ -372,19 +354,12 @@ impl NamespacesRequest {
         match self {
             // The reply lists only the namespaces that the user may read.
             NamespacesRequest::List => Spec::read(Access::AnyUser, Route::Meta),
-            NamespacesRequest::Create(Namespace { name, metering: Metering::Usage, .. }) => {
-                create(name).needs(FormatLevel::METERING)
-            }
-            NamespacesRequest::Create(Namespace { name, id_ttl_seconds, .. }) => {
-                create(name).needs_id_ttls_if(*id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT)
-            }
-            NamespacesRequest::CreateSet(name) => create(name),
-            NamespacesRequest::Set { id, change, .. } => manage(id).needs_id_ttls_if(change.id_ttl_seconds.is_some()),
-            NamespacesRequest::Closing { id, change: ClosingChange::ForceClose(_), .. } => {
-                close(id).needs(FormatLevel::CLOSING_WAITS)
-            }
-            NamespacesRequest::Closing { id, change: ClosingChange::Close(_), .. } => close(id),
-            NamespacesRequest::Clear { id, .. }
+            NamespacesRequest::Create(Namespace { name, .. }) | NamespacesRequest::CreateSet(name) => create(name),
+            NamespacesRequest::Closing {
+                id, change: ClosingChange::Close(_) | ClosingChange::ForceClose(_), ..
+            } => close(id),
+            NamespacesRequest::Set { id, .. }
+            | NamespacesRequest::Clear { id, .. }
             | NamespacesRequest::Drop(id)
             | NamespacesRequest::DropPlain(id)
             | NamespacesRequest::DeleteSet { id, .. }
@@ -409,14 +384,6 @@ fn right_for(operations: &Operations) -> Right {
     if only_reads { Read } else { Right::to_write(operations.all().all(only_adds)) }
 }
 
-/// The row of a call that changes users, and stores these.
-fn change_users(stored: &[User]) -> Spec<'static> {
-    let spec = Spec::write(Access::Operator, Route::MetaThenAllStores).reply_bytes(USERS_BYTES_MAX);
-    // Servers without `bill` also cannot decode a list that has more entries than they have permissions.
-    let is_newer = |user: &User| user.rights.may.contains(&Bill) || user.rights.may.len() >= Right::ALL.len();
-    if stored.iter().any(is_newer) { spec.needs(FormatLevel::METERING) } else { spec }
-}
-
 /// The row of a backup's read that begins at this hash.
 fn backup(from: KeyHash, reply_bytes: usize) -> Spec<'static> {
     Spec::read(Access::AllNamespaces(Read), Route::Owner(from)).long().reply_bytes(reply_bytes)
@@ -425,16 +392,4 @@ fn backup(from: KeyHash, reply_bytes: usize) -> Spec<'static> {
 /// The row of a TopK whose reply has `number_bytes` beside each key.
 fn top(spec: Spec<'_>, k: u32, number_bytes: usize) -> Spec<'_> {
     spec.long().reply_bytes(k as usize * (KEY_BYTES_MAX + number_bytes)).shard_bytes(TOP_PART_BYTES)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dkc_types::user::Rights;
-
-    #[test]
-    fn a_user_that_level_12_cannot_decode_needs_level_13() {
-        let level = |may| change_users(&[User { rights: Rights { may, namespaces: None }, ..User::default() }]).level;
-        assert_eq!([vec![Bill], vec![Read; 7], vec![Read; 6]].map(|may| level(may).0), [13, 13, 12]);
-    }
 }

@@ -91,13 +91,13 @@ fn a_single_server_that_is_killed_once_it_has_saved_the_level_completes_the_migr
     assert_eq!(exported(&Server::start(folder.path(), &[])), expected);
 }
 
-/// Answers one connection like a node of 0.11.0 whose cluster has this level.
+/// Answers one connection like a node of 0.12.0 whose cluster has this level.
 fn older_node(listener: &TcpListener, node: &Node, level: FormatLevel) {
     let (mut stream, _) = listener.accept().expect("the node asks");
     let (mut decoder, mut encoder) = (Decoder::new(REQUEST_BYTES_MAX), Encoder::new());
     let meta = ShardStatus { shard: ShardId::META, level, applied_index: Index(9), ..ShardStatus::default() };
     let status = Status {
-        server_version: "0.11.0".into(),
+        server_version: "0.12.0".into(),
         level_newest: FormatLevel::OLDEST,
         stores: vec![StoreStatus { shards: vec![meta], ..StoreStatus::default() }],
         ..Status::default()
@@ -140,8 +140,8 @@ fn a_node_that_is_upgraded_alone_refuses_and_changes_nothing() {
         })
     };
 
-    let Err(log) = start_beside(FormatLevel(11)) else { panic!("the node has started") };
-    for part in ["127.43.6.21:26110 still runs version 0.11.0", "dkc cluster finalize", "stop all nodes"] {
+    let Err(log) = start_beside(FormatLevel(12)) else { panic!("the node has started") };
+    for part in ["127.43.6.21:26110 still runs version 0.12.0", "dkc cluster finalize", "stop all nodes"] {
         assert!(log.contains(part), "{log}");
     }
     assert!(files(&data_dir) == before, "the data directory has changed");

@@ -40,7 +40,7 @@ impl Client {
     /// Finds the [`Client::rank`] of each key, in their order. Up to 256 keys take one request.
     ///
     /// # Errors
-    /// The keys break the limits of a batch. [`ErrorCode::Unsupported`]: the cluster is below format level 13.
+    /// The keys break the limits of a batch.
     pub fn ranks<K: AsRef<[u8]>>(&mut self, keys: &[K]) -> Result<Vec<Option<Rank>>, ClientError> {
         if keys.is_empty() { Ok(Vec::new()) } else { self.report(RanksReport::new(self.scope(), keys)?) }
     }
@@ -49,7 +49,7 @@ impl Client {
     /// key is among the rows exactly once, even while counts change.
     ///
     /// # Errors
-    /// `rows` exceeds [`limits::AROUND_ROWS_MAX`]. [`ErrorCode::Unsupported`]: the cluster is below format level 13.
+    /// `rows` exceeds [`limits::AROUND_ROWS_MAX`].
     pub fn around(&mut self, key: impl AsRef<[u8]>, rows: u32) -> Result<Option<RowsAround>, ClientError> {
         self.report(AroundReport::new(self.scope(), key.as_ref(), rows)?)
     }

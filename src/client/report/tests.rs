@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const DAY: u64 = 86_400;
 
 thread_local! {
-    /// How many earlier periods the model returns with a series. An older cluster returns none.
+    /// How many earlier periods the model returns with a series.
     static EARLIER_MAX: Cell<u32> = const { Cell::new(u32::MAX) };
     static REQUESTS: Cell<u32> = const { Cell::new(0) };
 }
@@ -58,7 +58,7 @@ fn run_counting_scans<R: Report>(
         REQUESTS.set(REQUESTS.get() + 1);
         let (scope, op) = match report.request() {
             (scope, AnyOp::Op(op)) => (scope, op),
-            (_, AnyOp::Control(call)) => match report.step(lists(tables, call), &[(ShardId(1), KeyHash(0))]) {
+            (_, AnyOp::Control(call)) => match report.step(Ok(lists(tables, call)), &[(ShardId(1), KeyHash(0))]) {
                 Ok(None) => continue,
                 result => return result.map(Option::unwrap).map_err(code),
             },
@@ -115,18 +115,16 @@ fn run_counting_scans<R: Report>(
     }
 }
 
-/// The reply to the lists of many periods. Only a cluster that returns whole series knows the call.
-fn lists(tables: &[Table], call: AnyControl) -> Result<Answer, ClientError> {
-    let (AnyControl::ReadRankings(call), u32::MAX) = (call, EARLIER_MAX.get()) else {
-        return Err(refused(ErrorCode::Unsupported, "level"));
-    };
+/// The reply to the lists of many periods.
+fn lists(tables: &[Table], call: AnyControl) -> Answer {
+    let AnyControl::ReadRankings(call) = call else { panic!("{call:?}") };
     let list = |(scope, wanted): &(Scope, Wanted)| {
         let rows = highest(&tables[scope.at.unwrap().0.isqrt() as usize - 1], u32::MAX);
         let rows: Vec<_> = rows.iter().map(|(key, count)| (*count, &key[..])).collect();
         Ok(Ranking { period: scope.at, ..model::answer(&rows, call.ties, wanted, false) })
     };
     assert!(ReadRankings::decode(&call.encode()).is_ok(), "the queries fit into a request");
-    Ok(Answer::Called(RankingList(call.queries.iter().map(list).collect()).encode()))
+    Answer::Called(RankingList(call.queries.iter().map(list).collect()).encode())
 }
 
 fn top(tables: &[Table], k: u32) -> Result<Vec<(Vec<u8>, i64)>, ErrorCode> {
@@ -165,11 +163,8 @@ fn a_series_has_each_period_once_while_new_periods_begin() {
 #[test]
 fn the_starts_the_lists_and_the_candidates_of_all_periods_take_one_request_each() {
     let tables = [table(0..100), table([7]), table(0..100), table(0..100)];
-    for (earlier_max, requests) in [(u32::MAX, 3), (0, 4 + 1 + 4 + 3)] {
-        EARLIER_MAX.set(earlier_max);
-        REQUESTS.set(0);
-        assert_eq!((top(&tables, 2), REQUESTS.get()), (Ok(highest(&sums(&tables), 2)), requests));
-    }
+    REQUESTS.set(0);
+    assert_eq!((top(&tables, 2), REQUESTS.get()), (Ok(highest(&sums(&tables), 2)), 3));
 }
 
 #[test]

@@ -58,7 +58,7 @@ pub struct TopReport {
     walk: PeriodWalk,
     /// Runs first, and finds `starts`.
     series: Option<SeriesReport>,
-    /// The starts of all periods, newest first. Empty if each period has its own request, as below format level 13.
+    /// The starts of all periods, newest first. Empty if each period has its own request.
     starts: Vec<UnixSeconds>,
     round: Round,
     /// While it runs, `round` is empty.
@@ -187,10 +187,6 @@ impl Round {
             }
         }
 
-        // An older cluster reads one period at a time.
-        if reply.extra().earlier_periods.len() < earlier as usize {
-            self.earlier_max = 0;
-        }
         self.batch = (self.batch + 1) % self.batches.len();
         if self.batch == 0 {
             self.unread.retain(|(start, _)| read.binary_search_by(|other| start.cmp(other)).is_err());
@@ -255,10 +251,6 @@ impl TopReport {
     /// Takes the list of one period, or those of [`TopReport::next_lists`].
     fn take_lists(&mut self, result: Result<Answer, ClientError>) -> Result<(), ClientError> {
         let lists = match result {
-            Err(error) if error.code() == Some(ErrorCode::Unsupported) && !self.starts.is_empty() => {
-                self.starts.clear();
-                return Ok(());
-            }
             Err(error) => vec![Err(error)],
             Ok(answer) if self.starts.is_empty() => {
                 let TopKReply { keys, counts, totals, period, .. } = answer.into_top()?;

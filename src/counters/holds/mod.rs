@@ -92,9 +92,7 @@ type SortKey = (u64, u64, u32);
 struct Sum {
     owner: HeldKey,
     held: i64,
-    /// The length of the key. 0 if it was loaded from a checkpoint below [`FormatLevel::HELD_KEYS`].
-    ///
-    /// [`FormatLevel::HELD_KEYS`]: dkc_types::ids::FormatLevel::HELD_KEYS
+    /// The length of the key. 0 if it was loaded from a checkpoint below format level 13.
     key_bytes: u16,
 }
 

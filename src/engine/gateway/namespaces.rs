@@ -128,15 +128,6 @@ impl KnownNamespaces {
             return Err((ErrorCode::Unsupported, text));
         }
 
-        // An older `export --all` scans each slot, and would write a month thousands of times.
-        if let Request::Scan { scope: Scope { at: Some(at), .. }, .. } = request
-            && Some(*at) != scope.period_start()
-            && self.calendar(scope.namespace).is_some()
-        {
-            let text = "a scan of a calendar period must name the period's start; upgrade the client";
-            return Err((ErrorCode::Unsupported, text));
-        }
-
         if let Request::Increment(IncrementRequest { events: Some(events), .. }) = request
             && events.ttl_seconds > EVENT_TTL_SECONDS_MAX
             && self.all.find(scope.namespace).is_none_or(|one| events.ttl_seconds > one.id_ttl_seconds_max())

@@ -18,7 +18,7 @@ use crate::store::replica::{Replica, position_of};
 use crate::store::{OpenError, Store};
 use dkc_mutant::mutant;
 use dkc_raft::snapshot_transfer::CheckpointId;
-use dkc_types::ids::{CheckpointNumber, EntryId, FormatLevel, Index, Micros, ShardId};
+use dkc_types::ids::{CheckpointNumber, EntryId, Index, Micros, ShardId};
 use dkc_wal::{CheckpointPair, CheckpointRef, Record, Wal};
 
 /// The store's own checkpoints, and snapshot transfers.
@@ -140,7 +140,7 @@ impl Checkpoints {
     }
 
     /// Begins a checkpoint of the shard that needs one most, if one is due.
-    fn begin(&mut self, wal: &Wal, now: Micros, replicas: &[Replica], level: FormatLevel) {
+    fn begin(&mut self, wal: &Wal, now: Micros, replicas: &[Replica]) {
         let is_time = wal.total_disk_bytes() >= self.next_checkpoint_at_bytes || wal.is_disk_full();
         if !(is_time || self.scheduler.has_requests()) || !self.scheduler.can_begin() {
             return;
@@ -171,9 +171,7 @@ impl Checkpoints {
         let configuration = replica.group.configuration_at(at.index);
         let builder =
             self.scheduler.begin(replica.shard, &replica.machine, replica.range(), configuration, at, total_disk_bytes);
-        if level >= FormatLevel::HELD_KEYS {
-            builder.add_held_keys(&replica.machine);
-        }
+        builder.add_held_keys(&replica.machine);
 
         // Spreads the other shards' checkpoints over the log growth until this shard is due again.
         let bytes = |replica: &Replica| self.scheduler.estimated_bytes(replica.shard, replica.machine.plain_bytes());
@@ -293,7 +291,7 @@ impl Store {
         checkpoints.request_reserve(plain_bytes, &self.replicas);
         checkpoints.purge_if_due(self.now, plain_bytes, &mut self.wal, &mut self.replicas);
         checkpoints.continue_purge(&self.wal, &self.replicas);
-        checkpoints.begin(&self.wal, self.now, &self.replicas, self.cluster.level());
+        checkpoints.begin(&self.wal, self.now, &self.replicas);
         checkpoints.scheduler.refill(self.now, self.wal.total_disk_bytes(), self.wal.is_disk_full());
     }
 

@@ -358,11 +358,11 @@ impl PartBody {
             PartBody::Get { .. }
             | PartBody::Lookup { .. }
             | PartBody::Rank(_)
+            | PartBody::Rankings(_)
             | PartBody::Prefix { .. }
             | PartBody::TopK { .. }
             | PartBody::TopRecent { .. }
             | PartBody::Scan(..) => read(Counting),
-            PartBody::Rankings(_) => PartSpec { level: FormatLevel::RANKINGS, ..read(Counting) },
             PartBody::Scoped(_, body) => body.spec(),
             PartBody::OpenSession { .. } | PartBody::CloseSession { .. } | PartBody::ForgetSession { .. } => {
                 write(Meta, oldest)

@@ -5,7 +5,6 @@ use super::{Subject, array, named, talk};
 use crate::request::whole;
 use dkc_testkit::mutant::assert_caught;
 use dkc_types::error::ErrorCode;
-use dkc_types::ids::FormatLevel;
 use dkc_types::prng::Prng;
 use dkc_wire::frame::FrameKind;
 
@@ -49,7 +48,6 @@ fn random_command(prng: &mut Prng, kinds: u64) -> String {
         15 => format!("ZRANGE {set} {one} {other}"),
         16 => format!("ZREM {set} {member} m2"),
         17 => ["DEL t", "EXISTS s", "INCR s", "ZRANK s ''"][prng.below(4) as usize].to_owned(),
-        // These need format level 13.
         18 | 19 => format!("ZCOUNT {set} ({one} {other}"),
         20 => format!("DKC.AROUND {set} {member} 2"),
         21 => format!("ZRANGEBYSCORE {set} {one} +inf LIMIT 1 3"),
@@ -58,7 +56,6 @@ fn random_command(prng: &mut Prng, kinds: u64) -> String {
     }
 }
 
-/// Where they can, the single commands run at level 12, and use none of the arithmetic of lists and timelines.
 #[test]
 fn a_pipeline_on_sets_gets_the_replies_of_single_commands() {
     for seed in 0..240 {
@@ -71,10 +68,6 @@ fn a_pipeline_on_sets_gets_the_replies_of_single_commands() {
             subject.ask(["ZADD s 1 m0 1 m5 2 x\nZADD t 3 m1\n", "PING\n"][usize::from(seed % 7 == 0)]);
             subject
         });
-        if kinds <= 18 {
-            single.view.level = FormatLevel::OLDEST;
-            pipelined.view.level = if seed % 5 == 4 { FormatLevel::OLDEST } else { FormatLevel::NEWEST };
-        }
         let expected: String = commands.iter().map(|command| single.ask(command)).collect();
         pipelined.send(commands.concat());
         while !pipelined.requests.is_empty() {
@@ -260,16 +253,6 @@ fn a_transaction_that_could_not_be_atomic_applies_nothing() {
         assert!(said[2].starts_with('-') && said[3].starts_with("-EXECABORT") && said[4] == ":0 ", "{said:?}");
     }
     assert!(talk(&["MULTI", "INCR a", "ZINCRBY s 1 a", "EXEC"])[3].starts_with("-EXECABORT"));
-}
-
-#[test]
-fn below_level_13_the_new_reads_say_what_to_do() {
-    let mut subject = five_members();
-    subject.view.level = FormatLevel::OLDEST;
-    for command in ["ZCOUNT s 0 1", "ZRANGEBYSCORE s 0 1", "DKC.AROUND s a 1", "ZREMRANGEBYRANK s 0 1"] {
-        let replies = subject.say(format!("{command}\nZCARD s\n"));
-        assert!(replies.contains("`dkc cluster finalize`") && replies.ends_with(" :5 "), "{replies}");
-    }
 }
 
 /// The `DEL` needs many rounds. Meanwhile the replies of the ranges behind it must not pile up.

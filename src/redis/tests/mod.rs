@@ -23,7 +23,7 @@ use dkc_counters::simple::updated;
 use dkc_types::bounds::Limits;
 use dkc_types::error::ErrorCode;
 use dkc_types::ids::{
-    FormatLevel, Index, Micros, NamespaceId, Sequence, SessionEpoch, SessionId, SessionToken, UnixMillis, UnixSeconds,
+    Index, Micros, NamespaceId, Sequence, SessionEpoch, SessionId, SessionToken, UnixMillis, UnixSeconds,
 };
 use dkc_types::keys::PackedKeys;
 use dkc_types::namespace::Namespace;
@@ -48,7 +48,6 @@ const START: UnixMillis = UnixMillis(1_800_000_000_000);
 /// What the node knows.
 struct View {
     namespaces: Vec<Namespace>,
-    level: FormatLevel,
     is_cut_off: bool,
     has_rights: bool,
     login_namespace: Option<&'static str>,
@@ -57,10 +56,6 @@ struct View {
 impl Node for View {
     fn namespace(&self, name: &str) -> Option<&Namespace> {
         self.namespaces.iter().find(|namespace| namespace.name == name)
-    }
-
-    fn level(&self) -> FormatLevel {
-        self.level
     }
 
     fn is_cut_off(&self) -> bool {
@@ -132,13 +127,7 @@ impl Subject {
             session: Session::new(7),
             scratch: Scratch::default(),
             written: Vec::new(),
-            view: View {
-                namespaces: Vec::new(),
-                level: FormatLevel::NEWEST,
-                is_cut_off: false,
-                has_rights: true,
-                login_namespace: None,
-            },
+            view: View { namespaces: Vec::new(), is_cut_off: false, has_rights: true, login_namespace: None },
             counts: Table::new(),
             deadlines: BTreeMap::new(),
             time: START,
@@ -264,9 +253,6 @@ impl Subject {
             }
             (Request::Call(AnyControl::ReadRows(call)), Some(table)) => {
                 encoder.call_reply(&mut out, id, &ranks::read_rows(table, &call).encode());
-            }
-            (Request::Call(AnyControl::ReadRankings(_)), _) if self.view.level < FormatLevel::RANKINGS => {
-                encoder.error(&mut out, id, ErrorCode::Unsupported, "");
             }
             (Request::Call(AnyControl::ReadRankings(call)), _) => {
                 encoder.call_reply(&mut out, id, &ranks::read_rankings(&self.sets, &call).encode());

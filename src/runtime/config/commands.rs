@@ -85,7 +85,7 @@ pub struct NewCluster {
 
     /// Replicas per shard, each on a different node [default: three, or one per node if there are fewer nodes]
     #[arg(
-        long = "replication-factor", visible_alias = "copies", value_name = "N",
+        long = "replication-factor", value_name = "N",
         value_parser = clap::value_parser!(u8).range(1..=GROUP_VOTERS_MAX as i64)
     )]
     pub copies: Option<u8>,

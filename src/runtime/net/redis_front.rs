@@ -9,7 +9,7 @@ use crate::gateway::{ConnectionId, Gateway};
 use crate::redis::facts::Statistics;
 use crate::redis::{self, Next, Scratch, Scripts, Session, Shed, unsupported};
 use crate::types::calendar::Calendar;
-use crate::types::ids::{FormatLevel, Micros, StoreId, UnixSeconds};
+use crate::types::ids::{Micros, StoreId, UnixSeconds};
 use crate::types::load::Load;
 use crate::types::namespace::Namespace;
 use crate::types::user::{LoginError, Right, Token};
@@ -171,10 +171,6 @@ impl redis::Node for NodeView<'_> {
 
     fn time(&self, now: Micros) -> Option<UnixSeconds> {
         self.gateway.cluster_time(now)
-    }
-
-    fn level(&self) -> FormatLevel {
-        self.gateway.level()
     }
 
     fn is_cut_off(&self) -> bool {

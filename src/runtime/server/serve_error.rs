@@ -24,7 +24,7 @@ pub enum ServeError {
     /// A node of a cluster that has to be migrated was upgraded alone.
     #[error(
         "the cluster has format level {level}, and {address} still runs version {version}; this version needs level \
-         {oldest} for a rolling upgrade, and has changed nothing. Either run 0.11.0 on every node and `dkc cluster \
+         {oldest} for a rolling upgrade, and has changed nothing. Either run 0.12.0 on every node and `dkc cluster \
          finalize` first, or stop all nodes and start them together with this version; see docs/operating/upgrade.md",
         oldest = FormatLevel::OLDEST
     )]

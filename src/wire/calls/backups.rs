@@ -10,8 +10,8 @@ use crate::payload::{
 };
 use dkc_types::cluster::ClusterSettings;
 use dkc_types::ids::{
-    ClusterId, EntryId, Index, KeyHash, NamespaceId, Revision, Sequence, SessionId, ShardId, Term, UnixMillis,
-    UnixSeconds,
+    ClusterId, EntryId, FormatLevel, Index, KeyHash, NamespaceId, Revision, Sequence, SessionId, ShardId, Term,
+    UnixMillis, UnixSeconds,
 };
 use dkc_types::keys::PackedKeys;
 use dkc_types::limits::{KEY_BYTES_MAX, NAMESPACES_MAX, SESSION_NAME_BYTES_MAX, SESSIONS_LISTED_MAX};
@@ -99,21 +99,25 @@ impl RangeReply {
 }
 
 /// Reads what a backup needs from the meta shard, with some of the session names.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadFullCatalog {
     /// Only names after this name.
     pub after: Vec<u8>,
-    /// Whether the client is too old to save all that a cluster has. It is refused.
-    pub is_outdated: bool,
-    /// Whether the client knows no metered namespaces. It is refused if the cluster has one.
-    pub lacks_metering: bool,
+    /// The highest format level that the client knows. A cluster with a higher one refuses the call.
+    pub level: FormatLevel,
+}
+
+impl Default for ReadFullCatalog {
+    fn default() -> ReadFullCatalog {
+        ReadFullCatalog::after(Vec::new())
+    }
 }
 
 impl ReadFullCatalog {
     /// Reads the session names after this one.
     #[must_use]
     pub fn after(name: Vec<u8>) -> ReadFullCatalog {
-        ReadFullCatalog { after: name, ..ReadFullCatalog::default() }
+        ReadFullCatalog { after: name, level: FormatLevel::NEWEST }
     }
 }
 
@@ -255,11 +259,8 @@ impl Payload for ReadFullCatalog {
     fn encode(&self) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::new();
         let after = Some(create_bytes(&mut builder, &self.after));
-        let args = fb::ReadCatalogArgs {
-            after,
-            knows_closed_periods: !self.is_outdated,
-            knows_metering: !self.lacks_metering,
-        };
+        let knows_metering = self.level >= FormatLevel::METERING;
+        let args = fb::ReadCatalogArgs { after, knows_closed_periods: true, knows_metering, level: self.level.0 };
         let table = fb::ReadCatalog::create(&mut builder, &args);
         finish(builder, table)
     }
@@ -267,11 +268,11 @@ impl Payload for ReadFullCatalog {
     fn decode(bytes: &[u8]) -> Result<ReadFullCatalog, PayloadError> {
         let table: fb::ReadCatalog<'_> = root(bytes, 1)?;
         let after = limited(table.after(), "bytes of a session name", SESSION_NAME_BYTES_MAX)?;
-        Ok(ReadFullCatalog {
-            after,
-            is_outdated: !table.knows_closed_periods(),
-            lacks_metering: !table.knows_metering(),
-        })
+        let level = match table.level() {
+            0 if table.knows_metering() => FormatLevel::METERING,
+            level => FormatLevel(level),
+        };
+        Ok(ReadFullCatalog { after, level })
     }
 }
 

@@ -7,7 +7,7 @@ use crate::client::namespaces;
 use crate::payload::{PayloadError, expect_length, root};
 use dkc_types::calendar::{Calendar, CalendarUnit, Calendars, NamespaceInfo, UtcOffsets};
 use dkc_types::error::ErrorCode;
-use dkc_types::ids::{FormatLevel, NamespaceId, UnixSeconds};
+use dkc_types::ids::{NamespaceId, UnixSeconds};
 use dkc_types::limits::{
     CALENDAR_BYTES_MAX, CALENDARS_MAX, EVENT_TTL_SECONDS_DEFAULT, NAMESPACE_NAME_BYTES_MAX, TIME_ZONE_NAME_BYTES_MAX,
 };
@@ -73,13 +73,9 @@ impl CreateCalendar {
         CreateCalendar { kept, ..self }
     }
 
-    /// The format level that it needs.
-    pub(crate) fn level(&self) -> FormatLevel {
-        match self.id_ttl_seconds {
-            _ if self.is_metered => FormatLevel::METERING,
-            EVENT_TTL_SECONDS_DEFAULT => FormatLevel::OLDEST,
-            _ => FormatLevel::ID_TTLS,
-        }
+    /// Whether it has a setting that servers before 0.12.0 would ignore. It is then sent with another number.
+    pub(crate) fn has_newer_settings(&self) -> bool {
+        self.is_metered || self.id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT
     }
 
     /// A namespace with exactly this calendar.

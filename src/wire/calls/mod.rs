@@ -45,7 +45,6 @@ use backups::{ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use closings::{CountHolds, ReadClosings};
 use dkc_types::error::ErrorCode;
-use dkc_types::ids::FormatLevel;
 use event_ids::{ReadEventIds, RestoreEventIds, RestoreKeylessIds};
 use history::{ReadHistory, RestoreHistory};
 use holds::ListHolds;
@@ -148,7 +147,7 @@ macro_rules! calls {
 
             fn kind_and_body(&self) -> (u16, Vec<u8>) {
                 match self {
-                    AnyControl::CreateCalendar(call) if call.level() > FormatLevel::OLDEST => {
+                    AnyControl::CreateCalendar(call) if call.has_newer_settings() => {
                         (CREATE_CALENDAR_OF_LEVEL_13, call.encode())
                     }
                     $(AnyControl::$call(call) => ($number, call.encode()),)*

@@ -11,7 +11,9 @@ use dkc_types::calendar::{Calendar, CalendarUnit, Calendars, NamespaceInfo, UtcO
 use dkc_types::closing::{Closing, PendingClosing};
 use dkc_types::cluster::NodeDescription;
 use dkc_types::event::{EventDigest, EventRecord, EventVerdict};
-use dkc_types::ids::{Index, KeyHash, NamespaceId, NodeNumber, Revision, Sequence, SessionId, UnixSeconds};
+use dkc_types::ids::{
+    FormatLevel, Index, KeyHash, NamespaceId, NodeNumber, Revision, Sequence, SessionId, UnixSeconds,
+};
 use dkc_types::keys::PackedKeys;
 use dkc_types::load::{Load, UserLoad};
 use dkc_types::namespace::Namespace;
@@ -68,7 +70,7 @@ fn calls_round_trip_and_survive_damage() {
     });
     check(&ShardLocations { replicas: vec![Default::default(), (dkc_types::ids::ShardId(7), Default::default())] });
     let [revision, last_drop, operator_revision] = [5, 4, 2].map(Revision);
-    check(&UserList { users: vec![user()], revision, last_drop, operator_revision, accepts_homes: true });
+    check(&UserList { users: vec![user()], revision, last_drop, operator_revision });
     check(&UsersChanged { revision, names: vec!["web".into()], unconfirmed: vec![NodeNumber(3)] });
 }
 
@@ -111,7 +113,7 @@ fn the_calls_of_backups_round_trip_and_survive_damage() {
     let input = Some(InputProgress { digest: 8, is_complete: true });
     let saved = |closed| SavedName { name: b"job".to_vec(), session: SessionId(3), closed };
     let names = vec![saved(None), saved(Some(ClosedSession { progress: Sequence(4), input }))];
-    check(&AnyControl::from(ReadFullCatalog { after: b"a".to_vec(), is_outdated: true, lacks_metering: true }));
+    check(&AnyControl::from(ReadFullCatalog { after: b"a".to_vec(), level: FormatLevel(7) }));
     let closing = Closing::new(Some(UnixSeconds(0)), None, Revision(3), Revision(2));
     check(&closings::ClosingList { revision: Revision(4), closings: [(NamespaceId(1), closing)].into() });
     check(&AnyControl::from(closings::CountHolds { namespace: NamespaceId(1), through: UnixSeconds(60) }));
@@ -258,4 +260,16 @@ fn reads_of_rankings_round_trip_and_survive_damage() {
     let (key_counts, period) = (vec![None, Some(0)], Some(UnixSeconds(0)));
     let ranking = Ranking { total: 9, keys, counts: vec![-1], positions: vec![7, 0], key_counts, period };
     check(&RankingList(vec![Ok(ranking), Err(ErrorCode::NoPeriod), Ok(Ranking::default())]));
+}
+
+#[test]
+fn a_catalog_request_without_a_level_has_that_of_its_flag() {
+    let level = |knows_metering| {
+        let mut builder = flatbuffers::FlatBufferBuilder::new();
+        let args = fb::ReadCatalogArgs { knows_metering, ..Default::default() };
+        let table = fb::ReadCatalog::create(&mut builder, &args);
+        builder.finish(table, None);
+        ReadFullCatalog::decode(builder.finished_data()).expect("valid").level
+    };
+    assert_eq!([true, false].map(level), [FormatLevel(13), FormatLevel::FIRST]);
 }

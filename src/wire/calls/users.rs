@@ -70,8 +70,6 @@ pub struct UserList {
     pub last_drop: Revision,
     /// The last change that replaced the token of the built-in user.
     pub operator_revision: Revision,
-    /// True in the reply to [`ListUsers`], because clients of 0.11.0 require that.
-    pub accepts_homes: bool,
 }
 
 /// The reply to a change of the users.
@@ -112,7 +110,7 @@ impl Control for ConfirmUsers {
 impl Payload for ListUsers {
     fn encode(&self) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::new();
-        let args = fb::ListUsersArgs { with_hashes: self.with_hashes, knows_homes: true };
+        let args = fb::ListUsersArgs { with_hashes: self.with_hashes };
         let table = fb::ListUsers::create(&mut builder, &args);
         finish(builder, table)
     }
@@ -218,7 +216,6 @@ impl UserList {
             revision: self.revision.0,
             last_drop: self.last_drop.0,
             operator_revision: self.operator_revision.0,
-            accepts_homes: self.accepts_homes,
         };
         fb::UserList::create(builder, &args)
     }
@@ -229,7 +226,6 @@ impl UserList {
             revision: Revision(number(table.revision())?),
             last_drop: Revision(table.last_drop()),
             operator_revision: Revision(table.operator_revision()),
-            accepts_homes: table.accepts_homes(),
         })
     }
 }

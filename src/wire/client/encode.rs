@@ -89,7 +89,6 @@ impl Encoder {
             protocol_max: hello.protocol_max,
             cluster_id: hello.cluster_id.and_then(|id| self.cluster_id(id)),
             client_name: Some(self.builder.create_string(hello.client_name)),
-            knows_closed_periods: true,
         };
         let root = fb::Hello::create(&mut self.builder, &args);
         self.finish(out, FrameKind::Hello, request_id, root);

@@ -140,7 +140,6 @@ impl Encoder {
             namespace: self.scope.namespace.0,
             at: self.scope_at(),
             precision,
-            knows_too_old: true,
             hold_ttl_seconds,
             action: if kind == FrameKind::LinkedEvents { action } else { fb::EventAction::default() },
             links: (!links.is_empty()).then(|| create_bytes(&mut self.builder, links)),

@@ -114,7 +114,6 @@ pub struct IncrementReply {
     /// For conditional operations, instead of `values`: the outcome of each one; `None` where its part was refused.
     pub operations: Vec<Option<Outcome>>,
     /// If an increment was capped: the new count of each capped key, in the order of the request. Otherwise empty.
-    /// Servers of 0.11.0 omit it if the bounds show the counts.
     pub capped_counts: Vec<i64>,
     /// The sum of each key's holds afterwards, in the order of the request. Empty if all are 0.
     pub held: Vec<i64>,

@@ -164,7 +164,7 @@ impl Cluster {
         let file = if let Some(program) = &older {
             let (clients, peers): (Vec<String>, Vec<String>) = addresses.into_iter().unzip();
             let lists = ["--nodes", &clients.join(","), "--peers", &peers.join(",")];
-            let shape = ["--shards", &shards.to_string(), "--copies", &copies.to_string()];
+            let shape = ["--shards", &shards.to_string(), "--replication-factor", &copies.to_string()];
             let stores = ["--stores", &setup.stores.to_string()];
             run(bare_command_of(program).arg("new-cluster").args(lists).args(shape).args(stores));
             ClusterFile::read(&path).expect("this version reads it")

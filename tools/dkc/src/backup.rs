@@ -113,10 +113,7 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
         warn("the backup has no users: that needs the login of an admin");
     }
     let quotas = quotas::list(client)?;
-    let restores = match restores::list(client) {
-        Err(error) if error.code() == Some(ErrorCode::Unsupported) => Vec::new(),
-        list => list?.records.iter().map(SavedRestore::from).collect(),
-    };
+    let restores = restores::list(client)?.records.iter().map(SavedRestore::from).collect();
     let catalog = Catalog {
         restores,
         freshness,

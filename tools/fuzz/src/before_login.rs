@@ -99,10 +99,6 @@ impl Node for NoUsers {
         None
     }
 
-    fn level(&self) -> FormatLevel {
-        FormatLevel::NEWEST
-    }
-
     fn is_cut_off(&self) -> bool {
         false
     }

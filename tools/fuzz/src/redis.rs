@@ -4,7 +4,7 @@
 use dkc::redis::facts::Statistics;
 use dkc::redis::{Next, Node, Scratch, Session};
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::{FormatLevel, Micros, NamespaceId};
+use dkc::types::ids::{Micros, NamespaceId};
 use dkc::types::namespace::Namespace;
 use dkc::types::user::{LoginError, Right, Token};
 use dkc::wire::client::{Encoder, decode_request};
@@ -46,10 +46,6 @@ impl OneSet {
 impl Node for OneSet {
     fn namespace(&self, name: &str) -> Option<&Namespace> {
         Some(&self.0).filter(|set| set.name == name)
-    }
-
-    fn level(&self) -> FormatLevel {
-        FormatLevel::NEWEST
     }
 
     fn is_cut_off(&self) -> bool {

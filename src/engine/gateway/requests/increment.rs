@@ -17,7 +17,7 @@ use dkc_mutant::mutant;
 use dkc_types::error::ErrorCode;
 use dkc_types::event::{EventDigest, EventOutcome};
 use dkc_types::event_time::{AgeRule, EventTime, period_of};
-use dkc_types::ids::{FormatLevel, Index, NamespaceId, ShardId, UnixSeconds};
+use dkc_types::ids::{Index, NamespaceId, ShardId, UnixSeconds};
 use dkc_types::limits::EVENT_TTL_SECONDS_MAX;
 use dkc_types::load::{Load, RefusalReason};
 use dkc_types::metering::{Metering, digest_in_group, group_of};
@@ -116,14 +116,9 @@ impl PendingIncrement {
     }
 
     /// Operations travel like increments, with their cases in front (`store/command/operations.rs`).
-    pub(crate) fn start_operations(
-        sender: &mut PartSender<'_>,
-        view: &GatewayView,
-        request: OperateRequest<'_>,
-        scope: PartScope,
-    ) -> Self {
+    pub(crate) fn start_operations(sender: &mut PartSender<'_>, request: OperateRequest<'_>, scope: PartScope) -> Self {
         let OperateRequest { operations, keys, options, .. } = &request;
-        let (update, bounds_from) = bounds_of_operations(view, &request, scope);
+        let (update, bounds_from) = bounds_of_operations(&request, scope);
 
         // Group the keys by shard, and stamp them, as for increments.
         let parts = sender.split_keys(scope, keys);
@@ -363,11 +358,8 @@ fn bounds_from(view: &GatewayView, request: &IncrementRequest<'_>, scope: PartSc
                 false => BoundsFrom::Merged,
             }
         }
-        update if update.saturates() && view.level() >= FormatLevel::BOUNDS_RULE => BoundsFrom::Merged,
-        Update::SaturateInheriting(_) => BoundsFrom::NamespacePerKey,
+        update if update.saturates() => BoundsFrom::Merged,
         Update::AddInheriting(_) => BoundsFrom::Namespace,
-        // A cap reports an overflow only with a limit, even in the default namespace.
-        Update::Saturate(_) => BoundsFrom::Request,
         _ if namespace == NamespaceId::DEFAULT => BoundsFrom::Gateway,
         Update::Add if mutant!("bounds-by-the-gateway") && seems_unbounded() => BoundsFrom::Request,
         Update::Add if !request.unbounded => BoundsFrom::Namespace,
@@ -376,19 +368,18 @@ fn bounds_from(view: &GatewayView, request: &IncrementRequest<'_>, scope: PartSc
 }
 
 /// The same for operations, with the update that says which bounds of the namespace they override.
-fn bounds_of_operations(view: &GatewayView, request: &OperateRequest<'_>, scope: PartScope) -> (Update, BoundsFrom) {
+fn bounds_of_operations(request: &OperateRequest<'_>, scope: PartScope) -> (Update, BoundsFrom) {
     if request.ignores_limits {
         return (Update::Add, BoundsFrom::Request);
     }
     let options = &request.options;
-    let merges = view.level() >= FormatLevel::BOUNDS_RULE;
-    let (update, earlier) = match (options.unbounded, options.own_bound) {
-        _ if scope.is_default() => (Update::Add, BoundsFrom::Gateway),
-        (true, Some(own)) => (Update::AddInheriting(own), BoundsFrom::NamespacePerKey),
-        (true, None) => (if merges { Update::AddWithin(Bounds::NONE) } else { Update::Add }, BoundsFrom::Request),
-        (false, _) => (Update::Add, BoundsFrom::Namespace),
+    let update = match (options.unbounded, options.own_bound) {
+        _ if scope.is_default() => Update::Add,
+        (true, Some(own)) => Update::AddInheriting(own),
+        (true, None) => Update::AddWithin(Bounds::NONE),
+        (false, _) => Update::Add,
     };
-    (update, if merges { BoundsFrom::Merged } else { earlier })
+    (update, BoundsFrom::Merged)
 }
 
 /// Encodes the increments at these positions of a request, or all.
@@ -434,9 +425,7 @@ fn times_of(view: &GatewayView, events: &EventColumn<'_>, at: Option<UnixSeconds
 /// shards note which TTL each time has had.
 #[inline]
 fn ttl_of(view: &GatewayView, events: &EventColumn<'_>, namespace: NamespaceId) -> (u32, AgeRule) {
-    if view.level() < FormatLevel::ID_TTLS {
-        (events.ttl_seconds, AgeRule::Level12)
-    } else if events.inherits_ttl
+    if events.inherits_ttl
         && let Some(namespace) = view.namespaces.all().find(namespace)
     {
         (namespace.id_ttl_seconds, AgeRule::NamespaceTtl)

@@ -104,9 +104,7 @@ impl RequestState {
         match request {
             // Requests about counts. A TopK sends nothing yet: it joins a round that several requests share.
             Request::Increment(request) => Self::Increment(PendingIncrement::start(sender, view, &request, scope)),
-            Request::Operate(request) => {
-                Self::Increment(PendingIncrement::start_operations(sender, view, *request, scope))
-            }
+            Request::Operate(request) => Self::Increment(PendingIncrement::start_operations(sender, *request, scope)),
             Request::Get(request) => Self::Get(PendingGet::start(sender, view, &request, scope)),
             Request::TopK { k, reading, keys_only, ties, wants_parts, .. } => {
                 let kind = RoundKind::new(scope, None, reading, k).with_ties(ties);

@@ -55,7 +55,7 @@ pub struct HoldSweep {
     /// At most this many holds end.
     pub limit: u32,
     /// Then the first `limit` holds with a later deadline are cut to it, because a wrong clock set theirs. Needs
-    /// `FormatLevel::CLUSTER_JUMPS`.
+    /// format level 13.
     pub latest: Option<UnixSeconds>,
 }
 

@@ -22,7 +22,7 @@ use dkc_counters::PageCursor;
 use dkc_counters::event_ids::IdKey;
 use dkc_mutant::mutant;
 use dkc_types::held_back::{HeldBackKind, Jump, Jumps};
-use dkc_types::ids::{FormatLevel, Index, Micros, NamespaceId, ShardId, Term, UnixMillis, UnixSeconds};
+use dkc_types::ids::{Index, Micros, NamespaceId, ShardId, Term, UnixMillis, UnixSeconds};
 use dkc_types::keys::PackedKeys;
 use dkc_types::limits::MAINTENANCE_MICROS;
 use dkc_types::namespace::TableKey;
@@ -121,13 +121,13 @@ impl Progress {
     }
 
     /// The same for event ids.
-    fn free_ids(&mut self, shard: &CountingShard, time: UnixSeconds, level: FormatLevel) -> Option<Vec<u8>> {
+    fn free_ids(&mut self, shard: &CountingShard, time: UnixSeconds) -> Option<Vec<u8>> {
         let (table, time, jump) = (self.table, shard.tables.end_of_held_back_ids(time), Jump::default());
         let stored = shard.tables.get(table)?;
         let (found, next) = stored.ids.find_due(self.next_ids, time, jump);
         self.next_ids = next.unwrap_or(IdKey::FIRST);
         let range = found.filter(|found| found.due > 0)?.range;
-        Some(IdSweep { time, table, range, jump, leaves_markers: stored.sweeps_leave_markers(level) }.entry())
+        Some(IdSweep { time, table, range, jump, leaves_markers: stored.sweeps_leave_markers() }.entry())
     }
 }
 
@@ -281,7 +281,7 @@ impl Store {
         let seconds = UnixSeconds(millis.0 / 1_000);
         let entry = match kind {
             HeldBackKind::Keys => progress.free_keys(shard, millis, self.wal.record_bytes_max()),
-            HeldBackKind::Ids => progress.free_ids(shard, seconds, self.cluster.level()),
+            HeldBackKind::Ids => progress.free_ids(shard, seconds),
             HeldBackKind::Periods => Some(free_periods(shard, seconds, items.iter().map(|(_, item)| item.table))),
         };
         if let Some(entry) = entry {

@@ -6,22 +6,19 @@ use crate::store::meta::MetaShard;
 use dkc_mutant::mutant;
 use dkc_types::error::ErrorCode;
 use dkc_types::limits::{SESSION_NAMES_MAX, SESSIONS_LISTED_MAX};
-use dkc_types::metering::Metering;
 use dkc_types::warning::{Warning, WarningKind};
 use dkc_wire::calls::backups::{CatalogReply, ReadFullCatalog, RestoreNames};
 
 pub(crate) fn read_catalog(store: &mut Store, position: usize, call: &ReadFullCatalog) -> Handled<ReadFullCatalog> {
-    if call.is_outdated {
-        let text = "this version of dkc would leave closed periods and other data out of a backup; upgrade dkc";
-        return Err(CallError::Refused(ErrorCode::Refused, text.to_owned()));
-    }
-
     let replica = &store.replicas[position];
     let MetaShard { registry, cluster, .. } = replica.machine.meta().ok_or(ErrorCode::WrongShard)?;
-    if call.lacks_metering && cluster.namespaces().staying().any(|one| one.metering != Metering::Off) {
-        let text = "the cluster has a metered namespace, which this version of dkc can neither back up nor restore; \
-                    upgrade dkc";
-        return Err(CallError::Refused(ErrorCode::Refused, text.to_owned()));
+    if call.level < registry.level() {
+        let text = format!(
+            "the cluster has format level {}, which this version of dkc does not know, so its backups and \
+             restores could lose data; upgrade dkc",
+            registry.level()
+        );
+        return Err(CallError::Refused(ErrorCode::Refused, text));
     }
 
     let mut rest = registry.saved_names(&call.after);

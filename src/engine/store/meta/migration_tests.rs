@@ -73,7 +73,7 @@ fn migrate(level: FormatLevel, nodes: usize) {
 #[test]
 fn the_next_start_completes_an_interrupted_migration() {
     (0..FormatLevel::OLDEST.0).for_each(|level| migrate(FormatLevel(level), 1));
-    [FormatLevel::FIRST, FormatLevel::TIMES, FormatLevel(11)].into_iter().for_each(|level| migrate(level, 3));
+    [FormatLevel::FIRST, FormatLevel::TIMES, FormatLevel(12)].into_iter().for_each(|level| migrate(level, 3));
     for mutant in ["old-data-not-migrated", "migrated-to-the-newest-level"] {
         assert_caught(mutant, || migrate(FormatLevel::FIRST, 1));
     }

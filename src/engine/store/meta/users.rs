@@ -12,7 +12,6 @@ use dkc_wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, Rest
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "the signature of a handler")]
 pub(crate) fn list(meta: &MetaShard, call: &ListUsers) -> Handled<ListUsers> {
     let mut list = meta.cluster.users().list().clone();
-    list.accepts_homes = true;
     if !call.with_hashes {
         list.users.iter_mut().for_each(|user| user.hash = TokenHash::default());
     }

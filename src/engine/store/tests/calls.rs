@@ -113,17 +113,17 @@ fn users_outlive_a_restart_and_hashes_are_listed_only_on_request() {
 }
 
 #[test]
-fn a_client_whose_backup_would_be_incomplete_gets_no_catalog() {
+fn a_client_that_does_not_know_the_format_level_gets_no_catalog() {
     let mut host = start(MemoryDir::default());
-    let mut read = |is_outdated| call(&mut host, ReadFullCatalog { is_outdated, ..ReadFullCatalog::default() }).err();
-    assert_eq!([read(true), read(false)], [Some(ErrorCode::Refused), None]);
+    let read = |level| call(&mut host, ReadFullCatalog { level, ..ReadFullCatalog::default() }).err();
+    let levels = [FormatLevel::FIRST, FormatLevel::OLDEST, FormatLevel::NEWEST, FormatLevel(u32::MAX)];
+    assert_eq!(levels.map(read), [Some(ErrorCode::Refused), Some(ErrorCode::Refused), None, None]);
 }
 
 #[test]
 fn homes_outlive_a_restart() {
     let mut host = start(MemoryDir::default());
     call(&mut host, web()).expect("created");
-    assert_eq!(call(&mut host, ListUsers::default()).map(|list| list.accepts_homes), Ok(true));
 
     let user = User { name: "app".into(), hash: TokenHash([2; 32]), chosen_home: Some("views".into()), ..web().user };
     let create = CreateUser { user, ..web() };

@@ -67,10 +67,6 @@ impl Node for CutOffNode {
         None
     }
 
-    fn level(&self) -> FormatLevel {
-        FormatLevel::NEWEST
-    }
-
     fn is_cut_off(&self) -> bool {
         true
     }

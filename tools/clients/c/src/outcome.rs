@@ -435,9 +435,8 @@ impl Outcome {
         let limit = match kind {
             Kind::Plain { options } => options.limit(limit),
             Kind::Saturating { options, deltas } => {
-                let limit = options.limit(limit);
-                outcome.read_saturated(limit.bounds, deltas, &capped_counts);
-                limit
+                outcome.read_saturated(deltas, &capped_counts);
+                options.limit(limit)
             }
             Kind::Expiring { options, deltas } => {
                 outcome.ttls_ms = vec![0; count];
@@ -525,15 +524,14 @@ impl Outcome {
     }
 
     /// For a capped increment, servers return `OutOfBounds` and what was added instead of the new count.
-    fn read_saturated(&mut self, bounds: Bounds, deltas: &[i64], capped_counts: &[i64]) {
+    fn read_saturated(&mut self, deltas: &[i64], capped_counts: &[i64]) {
         self.added = deltas.to_vec();
         let rows = self.codes.iter_mut().zip(&mut self.counts).zip(&mut self.added);
         for (position, ((code, count), added)) in rows.enumerate() {
             if *code == ErrorCode::OutOfBounds as u8 {
-                let delta = *added;
                 *code = OK;
                 *added = *count;
-                *count = capped_counts.get(position).copied().unwrap_or_else(|| bounds.reached(delta, *added));
+                *count = capped_counts.get(position).copied().unwrap_or(0);
             } else if *code != OK {
                 *added = 0;
             }

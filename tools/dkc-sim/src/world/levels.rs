@@ -20,7 +20,6 @@ use dkc_engine::gateway::ConnectionId;
 use dkc_engine::store::command::{self, Command, CommandError, CommandPart, MetaPart};
 use dkc_engine::store::peer::PeerMessage;
 use dkc_raft::{Entry, Message};
-use dkc_types::event_time::AgeRule;
 use dkc_types::ids::FormatLevel;
 use dkc_types::prng::Prng;
 use dkc_wire::calls::{self, AnyControl};
@@ -180,11 +179,6 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
     let mut level = FormatLevel::OLDEST;
     let of_call = |call| calls::Payload::decode(call).map_or(FormatLevel::OLDEST, |call: AnyControl| call.spec().level);
     match command::decode(payload)? {
-        Command::Check(command::CheckEntry::Disputed(_) | command::CheckEntry::Settled) => {
-            level = FormatLevel::DISPUTES;
-        }
-        Command::HoldSweep(sweep) if sweep.latest.is_some() => level = FormatLevel::CLUSTER_JUMPS,
-        Command::IdSweep(sweep) if sweep.leaves_markers => level = FormatLevel::ID_TTLS,
         Command::NoOp
         | Command::Map(_)
         | Command::Expire(_)
@@ -198,12 +192,6 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
         Command::Batch(mut batch) => {
             while let Some(part) = batch.next_part()? {
                 level = level.max(match part {
-                    CommandPart::Increments { bounds_from: command::BoundsFrom::Merged, .. } => {
-                        FormatLevel::BOUNDS_RULE
-                    }
-                    CommandPart::Increments { events: Some(events), .. } if events.rule != AgeRule::Level12 => {
-                        FormatLevel::ID_TTLS
-                    }
                     CommandPart::Call(call) => of_call(call),
                     CommandPart::Increments { .. }
                     | CommandPart::Namespaces(_)
@@ -224,9 +212,6 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                         if let Ok(ClusterCommand::Change(change)) = ClusterCommand::decode(bytes) =>
                     {
                         change.level()
-                    }
-                    MetaPart::Cluster(bytes) if ClusterCommand::decode(bytes) == Ok(ClusterCommand::RaiseFactor) => {
-                        FormatLevel::CHOSEN_SETTINGS
                     }
                     MetaPart::Open { .. }
                     | MetaPart::Close { .. }

@@ -83,7 +83,7 @@ pub struct SettingArgs {
     /// Number of replicas per shard, each on a different node; an odd number. Unless this is set, a cluster that
     /// grows to three nodes gets three replicas
     #[arg(
-        long, visible_alias = "copies", value_name = "N",
+        long, value_name = "N",
         value_parser = clap::value_parser!(u8).range(1..=GROUP_VOTERS_MAX as i64)
     )]
     pub replication_factor: Option<u8>,
@@ -221,11 +221,16 @@ mod tests {
     #[test]
     fn at_least_one_setting_is_given() {
         let parse = |settings: &[&str]| Args::try_parse_from([&["dkc", "cluster", "set"], settings].concat());
-        assert!(parse(&["--copies", "5", "--dead-after", "10m", "--balance", "off"]).is_ok());
+        assert!(parse(&["--replication-factor", "5", "--dead-after", "10m", "--balance", "off"]).is_ok());
         assert!(parse(&["--replication-factor", "5"]).is_ok());
         assert!(parse(&["--balance", "on", "--operator-key", "key"]).is_ok());
-        for bad in [&[][..], &["--operator-key", "key"], &["--copies", "0"], &["--copies", "9"], &["--balance", "yes"]]
-        {
+        for bad in [
+            &[][..],
+            &["--operator-key", "key"],
+            &["--replication-factor", "0"],
+            &["--replication-factor", "9"],
+            &["--balance", "yes"],
+        ] {
             assert!(parse(bad).is_err(), "{bad:?}");
         }
     }

@@ -159,8 +159,8 @@ fn write(
 /// The first release that supports a format level, if this program knows it.
 fn first_release_with(level: FormatLevel) -> Option<&'static str> {
     Some(match level.0 {
-        12 => "0.11.0",
         13 => "0.12.0",
+        14 => "0.13.0",
         _ => return None,
     })
 }
@@ -209,7 +209,7 @@ mod tests {
 
     #[test]
     fn finalize_names_the_versions_that_its_level_excludes() {
-        for (level, excluded) in [(12, "before 0.11.0"), (99, "that do not support this level")] {
+        for (level, excluded) in [(13, "before 0.12.0"), (99, "that do not support this level")] {
             let reply = FinalizeReply { level: FormatLevel(level), is_raised: true, nodes: Vec::new() };
             let mut out = Vec::new();
             write(&mut out, Format::Text, &reply, &BTreeMap::new()).expect("memory");

@@ -3,7 +3,6 @@
 use anyhow::ensure;
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
-use dkc::types::error::ErrorCode;
 use dkc::types::limits::SESSION_NAME_BYTES_MAX;
 use dkc::wire::calls::backups::{CatalogReply, ReadFullCatalog};
 use dkc::wire::calls::restores::{ListRestores, RestoreList};
@@ -15,27 +14,18 @@ const TIME_PAUSE: Duration = Duration::from_millis(50);
 /// All records.
 ///
 /// # Errors
-/// Those of the cluster. [`ErrorCode::Unsupported`] if its format level has no records.
+/// Those of the cluster.
 pub(crate) fn list(client: &mut Client) -> Result<RestoreList, ClientError> {
     let mut list = RestoreList::default();
     loop {
         let after = list.records.last().map_or(0, |last| last.number);
-        let page = client.control(ListRestores { after }).map_err(explain_level)?;
+        let page = client.control(ListRestores { after })?;
         let is_last = page.records.last().is_none_or(|last| last.number == page.last);
         list.add_page(page).map_err(|reason| ClientError::Protocol { reason: reason.to_owned() })?;
         if is_last {
             return Ok(list);
         }
     }
-}
-
-fn explain_level(error: ClientError) -> ClientError {
-    if error.code() != Some(ErrorCode::Unsupported) {
-        return error;
-    }
-    let text = "the cluster cannot keep records of restores yet; upgrade all nodes and run `dkc cluster finalize`, or \
-                restore with dkc 0.11.0";
-    ClientError::Refused { code: ErrorCode::Unsupported, text: text.to_owned() }
 }
 
 /// The catalog with its namespaces, but without session names. With `needs_time`, it waits until that is known.

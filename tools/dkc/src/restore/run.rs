@@ -15,7 +15,7 @@ use anyhow::{Context, Result};
 use dkc::client::blocking::Client;
 use dkc::types::limits::SESSIONS_LISTED_MAX;
 use dkc::wire::calls::backups::{ResetWindows, RestoreNames};
-use dkc::wire::calls::restores::{BeginRestore, RestoreChange, RestoreMode, RestoreRecord, RestoreState};
+use dkc::wire::calls::restores::{BeginRestore, RestoreMode, RestoreRecord, RestoreState};
 use indicatif::HumanDuration;
 use std::time::Instant;
 
@@ -64,13 +64,6 @@ impl Restore<'_> {
             return Ok(None);
         }
 
-        // An older dkc takes no number. It looks for other restores after its own beginning too, so one sees the other.
-        let is_older = |one: &&Earlier| one.is_legacy() && one.overlaps(&survey.wanted);
-        let (now, _) = earlier::read(client, &survey.wanted, self.sources.summaries)?;
-        if !now.iter().filter(is_older).eq(survey.earlier.iter().filter(is_older)) {
-            journal.change(client, RestoreChange::Forget)?;
-            return Ok(None);
-        }
         self.report_companions();
         if survey.contents.has_ids {
             warn(&format!(

@@ -125,7 +125,7 @@ fn settings_that_are_not_given_stay() {
     assert_fails(&output, 0, "drops all redundancy");
     let text = String::from_utf8_lossy(&output.stdout);
     assert_eq!(text, "replication-factor  1\ndead-after          60 min\nbalance             off\n");
-    assert_fails(&operator(&server, &["cluster", "set", "--copies", "5"]), 4, "4 replicas are possible");
+    assert_fails(&operator(&server, &["cluster", "set", "--replication-factor", "5"]), 4, "4 replicas are possible");
 }
 
 #[test]

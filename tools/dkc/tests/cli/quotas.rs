@@ -152,7 +152,11 @@ fn a_refused_quota_changes_no_setting() {
     site.assert_says(2, "cluster set --memory-quota n1=2MiB", "changes need an admin");
     assert_eq!(site.printed(&format!("{SET} --min-shards 0")), before);
 
-    site.assert_says(4, &format!("{SET} --copies 2 --memory-quota n1=none"), "only the memory quotas were set");
+    site.assert_says(
+        4,
+        &format!("{SET} --replication-factor 2 --memory-quota n1=none"),
+        "only the memory quotas were set",
+    );
     assert_eq!(site.quotas().len(), QUOTAS_MAX - 1);
 }
 

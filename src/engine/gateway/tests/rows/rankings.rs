@@ -106,16 +106,6 @@ fn a_query_without_a_table_fails_by_itself() {
 }
 
 #[test]
-fn no_part_is_sent_below_level_13() {
-    let mut subject = Subject::greeted(2);
-    subject.gateway.view.config.level = FormatLevel::OLDEST;
-    let queries = vec![(Scope::default(), Wanted::Range { start: 0, rows: 1 })];
-    subject.send(|encoder, out| encoder.control(out, 1, &ReadRankings { ties: TieOrder::Ascending, queries }.into()));
-    let (replies, parts) = subject.output();
-    assert!(parts.is_empty() && matches!(replies[..], [(1, Reply::Error { code: ErrorCode::Unsupported, .. })]));
-}
-
-#[test]
 fn early_answers_are_noticed() {
     mutant::assert_caught("merges-trust-the-first-share", each_query_gets_the_answer_of_the_sorted_table);
     mutant::assert_caught("queries-overtake-a-miss", no_query_shows_an_older_state_than_an_earlier_one);

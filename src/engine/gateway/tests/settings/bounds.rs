@@ -1,4 +1,4 @@
-//! Caps, sets and increments with a TTL at their limits, before and after format level 13.
+//! Caps, sets and increments with a TTL at their limits, at the format levels at which a cluster serves.
 
 use super::*;
 use dkc_client::expiry::{ExpiringIncrement, set_case};
@@ -8,7 +8,7 @@ use dkc_types::reservation::EventAction;
 use dkc_types::update::OwnBound;
 use dkc_wire::client::{EventIds, OperateOptions};
 
-const LEVELS: [FormatLevel; 2] = [FormatLevel(12), FormatLevel::BOUNDS_RULE];
+const LEVELS: [FormatLevel; 2] = [FormatLevel::OLDEST, FormatLevel::NEWEST];
 
 impl Server {
     fn at_level(level: FormatLevel, bounds: impl Into<Bounds>) -> Server {
@@ -75,17 +75,17 @@ fn a_cap_never_moves_a_count_against_its_delta() {
     let test = || {
         let (maximum, minimum) = (OwnBound::Maximum(100), OwnBound::Minimum(700));
         let both = |bounds: std::ops::RangeInclusive<i64>| Update::Saturate(bounds.into());
-        // The count is 600. The new counts are those of the two levels.
-        for (cap, delta, counts) in [
-            (Update::SaturateInheriting(maximum), 5, [100, 600]),
-            (both(0..=100), 5, [100, 600]),
-            (Update::SaturateInheriting(minimum), -5, [700, 600]),
-            (both(700..=800), -5, [700, 600]),
-            (both(0..=100), 0, [100, 100]),
-            (both(700..=800), 0, [700, 700]),
-            (both(0..=100), -5, [100, 100]),
+        // The count is 600.
+        for (cap, delta, count) in [
+            (Update::SaturateInheriting(maximum), 5, 600),
+            (both(0..=100), 5, 600),
+            (Update::SaturateInheriting(minimum), -5, 600),
+            (both(700..=800), -5, 600),
+            (both(0..=100), 0, 100),
+            (both(700..=800), 0, 700),
+            (both(0..=100), -5, 100),
         ] {
-            for (level, count) in LEVELS.into_iter().zip(counts) {
+            for level in LEVELS {
                 let mut server = Server::at_level(level, Bounds::NONE);
                 server.add(OPERATOR, 600, None);
                 let first = server.update(cap, delta, Some(numbered(1)));
@@ -105,20 +105,20 @@ fn a_cap_never_moves_a_count_against_its_delta() {
 #[test]
 fn a_set_that_raises_a_count_sees_holds() {
     let test = || {
-        for (level, refused) in LEVELS.into_iter().zip([false, true]) {
+        for level in LEVELS {
             let mut server = Server::at_level(level, ..=700);
             server.hold(600);
             let mut is_refused = |count, unbounded| {
                 let options = OperateOptions { unbounded, ..OperateOptions::default() };
                 server.operate_on_first(&[set_case(count, None)], options).is_refused()
             };
-            assert_eq!([101, 0, 100, 500].map(|count| is_refused(count, false)), [refused, false, false, refused]);
+            assert_eq!([101, 0, 100, 500].map(|count| is_refused(count, false)), [true, false, false, true]);
 
             // A restore ignores the maximum. From there, the count may stay or fall.
             assert!(!is_refused(650, true));
-            assert_eq!([650, 640, 641].map(|count| is_refused(count, false)), [false, false, refused]);
+            assert_eq!([650, 640, 641].map(|count| is_refused(count, false)), [false, false, true]);
             server.reboot(u64::MAX, START);
-            assert_eq!(server.count(OPERATOR), Ok(if refused { 640 } else { 641 }));
+            assert_eq!(server.count(OPERATOR), Ok(640));
         }
     };
     test();
@@ -135,13 +135,13 @@ fn a_refused_increment_with_a_ttl_starts_the_window_of_a_key_that_has_none() {
             (Bounds::NONE, limit, 100, Verdict::OutOfBounds),
             (limit, Bounds::NONE, 99, Verdict::OutOfBounds),
         ] {
-            for (level, starts) in LEVELS.into_iter().zip([false, true]) {
+            for level in LEVELS {
                 let mut server = Server::at_level(level, inherited);
                 server.add(OPERATOR, count, None);
                 server.hold(1);
                 let increment = ExpiringIncrement::with_deadline(1, own, DeadlineEffect::In(4_000));
                 let first = server.operate_on_first(increment.cases(), OperateOptions::default());
-                let deadline = starts.then_some(UnixMillis(first.time.0 + 4_000));
+                let deadline = Some(UnixMillis(first.time.0 + 4_000));
                 assert_eq!((first.verdict, first.before.and_then(|key| key.deadline)), (verdict, deadline));
 
                 // Later refusals do not extend the window.
@@ -150,7 +150,7 @@ fn a_refused_increment_with_a_ttl_starts_the_window_of_a_key_that_has_none() {
                 assert_eq!((second.verdict, second.before), (verdict, first.before));
                 server.pass(3);
                 let third = server.operate_on_first(increment.cases(), OperateOptions::default());
-                assert_eq!(third.verdict, if starts { Verdict::Applied(0) } else { verdict }, "{level:?}");
+                assert_eq!(third.verdict, Verdict::Applied(0), "{level:?}");
             }
         }
     };

@@ -101,12 +101,12 @@ fn a_new_zone_applies_after_the_next_period() {
 }
 
 #[test]
-fn a_scan_must_name_the_start_of_a_calendar_period() {
+fn a_scan_may_name_any_time_of_a_calendar_period() {
     let mut server = Server::with_months();
-    let scan = ScanRequest { shard: ShardId(1), scan: 1, piece: 0, cursor: 0 };
-    for (at, code) in [(NOVEMBER + 900, ErrorCode::Unsupported), (NOVEMBER, ErrorCode::Ok)] {
+    for (scan, at) in [(1, NOVEMBER + 900), (2, NOVEMBER)] {
+        let scan = ScanRequest { shard: ShardId(1), scan, piece: 0, cursor: 0 };
         server.at = Some(at);
-        assert_eq!(code_of(&server.ask(OPERATOR, |encoder, out| encoder.scan(out, 1, &scan, &[]))), code);
+        assert_eq!(code_of(&server.ask(OPERATOR, |encoder, out| encoder.scan(out, 1, &scan, &[]))), ErrorCode::Ok);
     }
 }
 

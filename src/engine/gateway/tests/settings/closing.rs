@@ -22,8 +22,9 @@ impl Server {
         server
     }
 
+    /// Its meta shard applies changes as it does when it replays a log of format level 12.
     fn at_level_12() -> Server {
-        let mut server = Server::start_at(FormatLevel::OLDEST);
+        let mut server = Server::start_at(FormatLevel(12));
         let periods = Some(Periods { seconds: DAY as u32, kept: 3 });
         server.gateways[OPERATOR].gateway.view.config.level = FormatLevel::OLDEST;
         server.change(&NamespacesRequest::Create(Namespace { name: "a".into(), periods, ..Namespace::default() }));
@@ -296,17 +297,9 @@ fn a_clear_is_refused_until_all_periods_are_reopened() {
 }
 
 #[test]
-fn format_level_12_closes_and_clears_as_its_older_nodes_do() {
+fn entries_of_format_level_12_close_without_waiting_and_clear_closed_periods() {
     let mut server = Server::at_level_12();
     assert_eq!(server.reserve("job", 600), ErrorCode::Ok);
-    assert_eq!(server.change_closing(ClosingChange::ForceClose(YESTERDAY)), ErrorCode::Unsupported);
     assert_eq!([server.change_closing(CLOSE), server.settle("job")], [ErrorCode::Ok, PeriodClosed]);
     assert_eq!((server.clear(), server.is_closed()), (ErrorCode::Ok, [false; 2]));
-}
-
-#[test]
-fn at_format_level_12_a_closing_that_a_clear_overtakes_takes_no_step_of_level_13() {
-    let mut server = Server::at_level_12();
-    let replies = server.close_before(&NamespacesRequest::Clear { id: ID, after: Revision(0) });
-    assert_eq!((replies, server.is_closed()), (vec![ErrorCode::Refused, ErrorCode::Ok], [false; 2]));
 }

@@ -1,4 +1,4 @@
-//! The id TTL of a namespace, and the format level that it needs.
+//! The id TTL of a namespace.
 
 use super::*;
 use dkc_types::calendar::CalendarUnit;
@@ -32,21 +32,18 @@ impl Server {
 }
 
 #[test]
-fn settings_and_long_ttls_need_their_level_but_an_event_without_a_ttl_does_not() {
-    for (level, code) in [(FormatLevel(12), ErrorCode::Unsupported), (FormatLevel::ID_TTLS, ErrorCode::Ok)] {
-        let mut server = Server::with_days_at(level);
-        assert_eq!(server.count_event(OPERATOR, Some(36 * DAY as u32)), code);
-        assert_eq!(server.set_id_ttl(60), code);
-        let namespace = Namespace { name: "b".into(), id_ttl_seconds: 60, ..Namespace::default() };
-        assert_eq!(code_of(&server.change(&NamespacesRequest::Create(namespace))), code);
-        let mut call = CreateCalendar::new("c", CalendarUnit::Day, "UTC");
-        call.id_ttl_seconds = 60;
-        let call = call.with_retention().into();
-        assert_eq!(code_of(&server.ask(OPERATOR, |encoder, out| encoder.control(out, 1, &call))), code);
+fn namespaces_take_an_id_ttl_and_events_a_long_one() {
+    let mut server = Server::with_days_at(FormatLevel::OLDEST);
+    assert_eq!([server.count_event(OPERATOR, Some(36 * DAY as u32)), server.set_id_ttl(60)], [ErrorCode::Ok; 2]);
+    let namespace = Namespace { name: "b".into(), id_ttl_seconds: 60, ..Namespace::default() };
+    assert_eq!(code_of(&server.change(&NamespacesRequest::Create(namespace))), ErrorCode::Ok);
+    let mut call = CreateCalendar::new("c", CalendarUnit::Day, "UTC");
+    call.id_ttl_seconds = 60;
+    let call = call.with_retention().into();
+    assert_eq!(code_of(&server.ask(OPERATOR, |encoder, out| encoder.control(out, 1, &call))), ErrorCode::Ok);
 
-        server.at = Some(START - DAY - 1);
-        assert_eq!([(); 2].map(|()| server.count_event(OPERATOR, None)), [ErrorCode::Ok, ErrorCode::Duplicate]);
-    }
+    server.at = Some(START - DAY - 1);
+    assert_eq!([(); 2].map(|()| server.count_event(OPERATOR, None)), [ErrorCode::Ok, ErrorCode::Duplicate]);
 }
 
 #[test]

@@ -38,7 +38,7 @@ use crate::store::replica::Replica;
 use comparison::{Comparison, Finding};
 use dkc_mutant::mutant;
 use dkc_raft::{Effects, Entry, Group};
-use dkc_types::ids::{FormatLevel, Index, Micros, ReplicaId, Term};
+use dkc_types::ids::{Index, Micros, ReplicaId, Term};
 use dkc_types::location::StoreLocation;
 use dkc_types::warning::{Warning, WarningKind};
 use state::RangeSum;
@@ -262,11 +262,11 @@ impl Replica {
         effects: &mut Effects,
         events: &mut Vec<ReplicaEvent>,
     ) {
-        self.compare(sum, cluster.level(), effects, events);
+        self.compare(sum, effects, events);
         self.review_suspicion(cluster);
     }
 
-    fn compare(&mut self, sum: Checksum, level: FormatLevel, effects: &mut Effects, events: &mut Vec<ReplicaEvent>) {
+    fn compare(&mut self, sum: Checksum, effects: &mut Effects, events: &mut Vec<ReplicaEvent>) {
         let configuration = self.group.current_configuration();
         let locate = |replica| configuration.member(replica).map(|member| member.location);
         if self.has_diverged(sum.replica) || !self.checks.leads(&self.group) || locate(sum.replica) != Some(sum.from) {
@@ -296,10 +296,7 @@ impl Replica {
         if after != before {
             events.extend(before.is_none().then_some(ReplicaEvent::Disputed { shard }));
             self.checks.leader.decided = Some(after);
-            // Below this level only the leader knows of the dispute.
-            if level >= FormatLevel::DISPUTES {
-                self.checks.leader.unlogged.push(after.map_or(CheckEntry::Settled, CheckEntry::Disputed));
-            }
+            self.checks.leader.unlogged.push(after.map_or(CheckEntry::Settled, CheckEntry::Disputed));
         }
         self.checks.propose_verdicts(&mut self.group, effects);
     }
@@ -322,7 +319,7 @@ mod tests {
         let index = group.last();
         for (node, id, checksum) in results {
             let sum = Checksum { from: node_at(node), replica: ReplicaId(id), index, checksum };
-            leader.compare(sum, FormatLevel::NEWEST, effects, &mut events);
+            leader.compare(sum, effects, &mut events);
         }
         all.replicate();
         (all, events)

@@ -59,7 +59,8 @@ impl EventWriter<'_> {
         time: Option<EventTime>,
         ttl_seconds: u32,
     ) -> (EventOutcome, i64) {
-        let judged = self.judge(increment, digest, time, Limits::of(self.update, self.bounds, 0, FormatLevel::OLDEST));
+        let judged =
+            self.judge(increment, digest, time, Limits::of(self.update, self.bounds, 0, FormatLevel::BOUNDS_PER_KEY));
         (judged.outcome, self.grant_if(judged.fits(), &judged, (increment, digest), ttl_seconds))
     }
 

@@ -13,7 +13,7 @@ use dkc_counters::event_ids::{DueIds, IdKey, IdMap};
 use dkc_mutant::mutant;
 use dkc_raft::{Effects, Group};
 use dkc_types::held_back::Jump;
-use dkc_types::ids::{FormatLevel, Index, Micros, NamespaceId, UnixSeconds};
+use dkc_types::ids::{Index, Micros, NamespaceId, UnixSeconds};
 use dkc_types::namespace::TableKey;
 use dkc_wal::record::RECORD_HEADER_BYTES;
 
@@ -117,7 +117,7 @@ impl IdSweeper {
             let is_dense = due * DUE_DIVISOR >= len;
             let has_waited = earliest.0 + ids.page_count() as u64 / SPARSE_ENTRIES_PER_SECOND < time.0;
             if due > 0 && (is_dense || has_waited || conditions.is_memory_full || conditions.are_ids_over_quota) {
-                let leaves_markers = stored.sweeps_leave_markers(conditions.time.cluster.level());
+                let leaves_markers = stored.sweeps_leave_markers();
                 let entry = IdSweep { time, table, range, jump, leaves_markers }.entry();
                 let has_room = (conditions.log_accepts)(entry.len() + RECORD_HEADER_BYTES);
                 let Some(Ok(index)) = has_room.then(|| group.propose(entry, effects)) else { return };
@@ -152,8 +152,8 @@ impl IdSweeper {
 
 impl Table {
     /// Whether its keys get markers when they lose ids. Only the events of periods have times, and can be too old.
-    pub(in crate::store) fn sweeps_leave_markers(&self, level: FormatLevel) -> bool {
-        self.periods.is_some() && level >= FormatLevel::ID_TTLS
+    pub(in crate::store) fn sweeps_leave_markers(&self) -> bool {
+        self.periods.is_some()
     }
 }
 

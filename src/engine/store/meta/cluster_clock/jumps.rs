@@ -13,7 +13,7 @@ use crate::store::meta::cluster_view::ClusterView;
 use dkc_mutant::mutant;
 use dkc_types::clock::WallClock;
 use dkc_types::held_back::{ClockRecord, DOWNTIME_MILLIS_MAX, Jumps};
-use dkc_types::ids::{FormatLevel, Micros};
+use dkc_types::ids::Micros;
 use dkc_types::limits::{CLOCK_SKEW_MICROS_MAX, CLOCK_STEADY_MICROS, HOLD_TTL_SECONDS_MAX};
 
 /// How often the time is saved.
@@ -87,10 +87,6 @@ impl JumpTracker {
             let note = if was_down { Jumps::note_downtime } else { Jumps::note_jump };
             note(&mut self.jumps, clock.millis(now), micros / 1_000);
         }
-        // Only a controller is sure of the format level. The other stores follow it.
-        if !cluster.is_single_server() && cluster.level() < FormatLevel::CLUSTER_JUMPS {
-            self.jumps = Jumps::default();
-        }
         self.advance(now, clock, cluster);
     }
 
@@ -140,12 +136,6 @@ mod tests {
         WallClock::showing(Micros(0), 20_000 * DAY + micros_ahead)
     }
 
-    fn view(nodes: u64) -> ClusterView {
-        let mut view = view_of(nodes);
-        view.founding_level = FormatLevel::CLUSTER_JUMPS;
-        view
-    }
-
     /// The longest delay, and how much of it no downtime explains, in minutes.
     fn minutes(tracker: &JumpTracker) -> (u64, u64) {
         (tracker.jumps.widest().delay_millis * 1_000 / MINUTE, tracker.jumps.unexplained_millis() * 1_000 / MINUTE)
@@ -154,7 +144,7 @@ mod tests {
     /// Stops at one time, and starts at another.
     fn restart(tracker: &mut JumpTracker, nodes: u64, from: u64, to: u64) -> (u64, u64) {
         *tracker = JumpTracker { restored: tracker.take_record(Micros(0), clock(from)), ..JumpTracker::default() };
-        tracker.note_time(Micros(0), clock(to), &view(nodes));
+        tracker.note_time(Micros(0), clock(to), &view_of(nodes));
         minutes(tracker)
     }
 
@@ -182,31 +172,13 @@ mod tests {
     fn a_sleep_is_a_downtime_and_a_step_of_the_same_length_is_not() {
         for (nodes, slept, expected) in [(1, DAY, (1_440, 0)), (3, DAY, (0, 0)), (3, MINUTE, (1_440, 1_440))] {
             let mut tracker = JumpTracker::default();
-            tracker.note_time(Micros(0), clock(0), &view(nodes));
+            tracker.note_time(Micros(0), clock(0), &view_of(nodes));
             tracker.note_sleep(slept);
-            tracker.note_time(Micros(0), clock(DAY), &view(nodes));
+            tracker.note_time(Micros(0), clock(DAY), &view_of(nodes));
             assert_eq!(minutes(&tracker), expected);
-            tracker.note_time(Micros(0), clock(2 * DAY), &view(nodes));
+            tracker.note_time(Micros(0), clock(2 * DAY), &view_of(nodes));
             assert_eq!(minutes(&tracker), (expected.0 + 1_440, expected.1 + 1_440));
         }
-    }
-
-    #[test]
-    fn a_cluster_holds_nothing_back_before_its_upgrade_is_finalized() {
-        let (mut tracker, mut view) = (JumpTracker::default(), view(3));
-        view.founding_level = FormatLevel(12);
-        [0, DAY].into_iter().for_each(|ahead| tracker.note_time(Micros(0), clock(ahead), &view));
-        assert_eq!(minutes(&tracker), (0, 0));
-    }
-
-    #[test]
-    fn a_store_keeps_the_jumps_that_it_is_told_before_it_learns_the_format_level() {
-        let (mut controller, mut tracker, mut stale) = (JumpTracker::default(), JumpTracker::default(), view(3));
-        stale.founding_level = FormatLevel(12);
-        [0, DAY].into_iter().for_each(|ahead| controller.note_time(Micros(0), clock(ahead), &view(3)));
-        tracker.adopt(Micros(0), clock(DAY), &controller.jumps);
-        tracker.advance(Micros(0), clock(DAY), &stale);
-        assert_eq!(minutes(&tracker), (1_440, 1_440));
     }
 
     #[test]
@@ -214,7 +186,7 @@ mod tests {
         let mut tracker = JumpTracker::default();
         let readings = [(0, DAY), (1, DAY), (2, 2 * DAY), (6, 2 * DAY), (7, 2 * DAY), (8, DAY), (9, 0)];
         let is_saved = readings.map(|(minute, ahead)| {
-            tracker.note_time(Micros(minute * MINUTE), clock(ahead), &view(1));
+            tracker.note_time(Micros(minute * MINUTE), clock(ahead), &view_of(1));
             tracker.take_record(Micros(minute * MINUTE), clock(ahead)).is_some()
         });
         assert_eq!(is_saved, [true, false, true, false, true, true, true]);

@@ -46,7 +46,7 @@ use dkc_mutant::mutant;
 use dkc_types::clock::{ClockBounds, WallClock};
 use dkc_types::cluster::since;
 use dkc_types::held_back::{ClockRecord, Jumps};
-use dkc_types::ids::{FormatLevel, Micros, NodeId, ShardId, Term};
+use dkc_types::ids::{Micros, NodeId, ShardId, Term};
 use dkc_types::limits::{CLOCK_SKEW_MICROS_MAX, CLOCK_STEADY_MICROS};
 use dkc_types::location::StoreLocation;
 use dkc_types::prng::mix;
@@ -380,9 +380,8 @@ impl ClusterClock {
             !is_in_doubt || cluster.controller.is_some_and(|(_, at)| at == from)
         };
 
-        // After a start, a store may learn of jumps before it learns the format level.
-        let (jumps, may_send_record) = (&self.tracker.jumps, cluster.level() >= FormatLevel::CLUSTER_JUMPS);
-        let shared = self.synchronized().filter(|_| shares_time && (may_send_record || jumps.is_empty()));
+        let jumps = &self.tracker.jumps;
+        let shared = self.synchronized().filter(|_| shares_time);
         let reading = ClockReading {
             probe,
             own: own.unix_micros(now),
@@ -392,7 +391,7 @@ impl ClusterClock {
         };
         let record = match shared {
             Some(clock) => (!jumps.is_empty()).then(|| ClockRecord { time: clock.millis(now), jumps: jumps.clone() }),
-            None => self.tracker.restored.clone().filter(|_| may_send_record),
+            None => self.tracker.restored.clone(),
         };
         messages.push((from, ControlMessage::ClockReply(reading, record)));
         messages

@@ -8,7 +8,7 @@ use dkc_mutant::mutant;
 use dkc_types::clock::WallClock;
 use dkc_types::cluster::since;
 use dkc_types::held_back::{Jump, Jumps};
-use dkc_types::ids::{FormatLevel, Micros, StoreId, UnixMillis, UnixSeconds};
+use dkc_types::ids::{Micros, StoreId, UnixMillis, UnixSeconds};
 use dkc_types::limits::{CLOCK_SKEW_MICROS_MAX, HOLD_TTL_SECONDS_MAX};
 use dkc_types::namespace::Periods;
 
@@ -75,9 +75,7 @@ impl<'a> ClusterTime<'a> {
 
     /// The latest deadline that a hold can have by a clock that is steady. A later one is from a wrong clock.
     pub(crate) fn latest_hold_deadline(self) -> Option<UnixSeconds> {
-        let may_shorten =
-            self.cluster.level() >= FormatLevel::CLUSTER_JUMPS && self.clock.tracker.spares_holds_until <= self.now;
-        let time = self.trusted_time(u64::MAX).filter(|_| may_shorten)?;
+        let time = self.trusted_time(u64::MAX).filter(|_| self.clock.tracker.spares_holds_until <= self.now)?;
         Some(UnixSeconds(time.0 + u64::from(HOLD_TTL_SECONDS_MAX) + HOLD_SKEW_SECONDS))
     }
 

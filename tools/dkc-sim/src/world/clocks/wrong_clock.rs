@@ -82,9 +82,7 @@ impl World {
 
     fn can_hold_back(&self) -> bool {
         if self.is_cluster() {
-            self.levels.present >= FormatLevel::CLUSTER_JUMPS
-                && !self.is_slow()
-                && mix(self.seed ^ 0x400d).is_multiple_of(4)
+            self.levels.present >= FormatLevel::OLDEST && !self.is_slow() && mix(self.seed ^ 0x400d).is_multiple_of(4)
         } else {
             self.clocks.pace == 1
         }

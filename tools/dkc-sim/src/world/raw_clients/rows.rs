@@ -49,9 +49,9 @@ fn choose_query(prng: &mut Prng, keys: &[Vec<u8>]) -> Wanted {
     }
 }
 
-fn choose_request(prng: &mut Prng, keys: &[Vec<u8>], level: FormatLevel) -> ClientRequest {
+fn choose_request(prng: &mut Prng, keys: &[Vec<u8>]) -> ClientRequest {
     let ties = TieOrder::of(prng.chance(1, 2));
-    let wanted = match prng.below(if level < FormatLevel::RANKINGS { 12 } else { 14 }) {
+    let wanted = match prng.below(14) {
         0..=3 => {
             let update = if prng.chance(1, 6) { Update::Delete } else { Update::Add };
             let deltas = if update == Update::Delete { 1 } else { 2 };
@@ -75,7 +75,7 @@ impl World {
         // The model must know the period.
         let is_known = counters.period.is_some() || counters == CountersAsked::default();
         if is_known && self.raw_clients[client].waiting.len() < WAITING_MAX {
-            let ask = choose_request(prng, self.workload.keys(), self.levels.present);
+            let ask = choose_request(prng, self.workload.keys());
             self.ask(client, counters, ask);
         }
     }

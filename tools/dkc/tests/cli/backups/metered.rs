@@ -207,13 +207,10 @@ fn limits_are_restored_before_counts_and_an_interrupted_restore_goes_on_with_the
 }
 
 #[test]
-fn clients_that_know_no_metering_get_no_catalog_while_a_namespace_is_metered() {
-    let site = Site::metered();
-    let read = || site.client().control(ReadFullCatalog { lacks_metering: true, ..ReadFullCatalog::default() });
-    let error = read().unwrap_err().to_string();
-    assert!(error.contains("has a metered namespace") && error.contains("upgrade dkc"), "{error}");
-    site.printed("namespace drop tokens");
-    read().unwrap();
+fn a_client_that_does_not_know_the_format_level_is_told_to_upgrade() {
+    let call = ReadFullCatalog { level: dkc::types::ids::FormatLevel::OLDEST, ..ReadFullCatalog::default() };
+    let error = Site::metered().client().control(call).unwrap_err().to_string();
+    assert!(error.contains("does not know") && error.contains("upgrade dkc"), "{error}");
 }
 
 /// The kinds of the envelopes of a file that 0.11.0 does not know. It refuses such a file.
