@@ -82,7 +82,7 @@ pub struct ClusterState {
     quotas: Arc<QuotaList>,
     /// The namespaces that only Redis clients have created. Empty below [`FormatLevel::REDIS_SETS`].
     redis_sets: BTreeSet<NamespaceId>,
-    /// Empty below [`FormatLevel::RESTORE_RECORDS`].
+    /// Empty below format level 13.
     event_blocks: Vec<EventBlock>,
 }
 

@@ -204,10 +204,10 @@ impl ShardStatus {
         !self.peers.iter().all(PeerStatus::is_present)
     }
 
-    /// Whether its table of sessions is at least seven eighths full.
+    /// Whether its table of sessions is at least seven eighths full. A status without its size is not.
     #[must_use]
     pub fn lacks_sessions_soon(&self) -> bool {
-        self.sessions >= self.sessions_max / 8 * 7
+        self.sessions_max > 0 && self.sessions >= self.sessions_max / 8 * 7
     }
 }
 

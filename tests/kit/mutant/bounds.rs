@@ -4,7 +4,6 @@ use super::Mutant;
 
 /// Unit tests must find each.
 pub const BOUNDS: &[Mutant] = &[
-    Mutant { name: "capped-counts-omitted", what: "a capped key reports its count only if its shard has sent it" },
     Mutant { name: "caps-move-against-their-delta", what: "a cap at the request's own bound erases usage" },
     Mutant { name: "sets-ignore-holds", what: "a set raises a count into what is held" },
     Mutant { name: "refusals-start-no-window", what: "a key without a TTL stays at its rate limit forever" },

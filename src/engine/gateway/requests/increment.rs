@@ -228,9 +228,6 @@ impl PendingIncrement {
                         values[offset] = 0;
                     } else {
                         refuse(offset, ErrorCode::OutOfBounds);
-                        if count.is_none() && mutant!("capped-counts-omitted") {
-                            continue;
-                        }
                         order.set(&mut reply.capped_counts, offset, count.unwrap_or(bounds.reached(delta, added)));
                     }
                 }

@@ -55,19 +55,15 @@ impl Server {
 
 #[test]
 fn every_capped_key_reports_its_count_although_only_one_shard_has_holds() {
-    let test = || {
-        for level in LEVELS {
-            let mut server = Server::at_level(level, Bounds::NONE);
-            let cap = Update::Saturate((0..=100).into());
-            server.update_each(cap, &[100; 20]);
-            server.hold(1);
-            let reply = server.update_each(cap, &[5; 20]);
-            assert!(reply.parts.len() > 1);
-            assert_eq!((reply.values, reply.capped_counts), (vec![0; 20], vec![100; 20]), "{level:?}");
-        }
-    };
-    test();
-    mutant::assert_caught("capped-counts-omitted", test);
+    for level in LEVELS {
+        let mut server = Server::at_level(level, Bounds::NONE);
+        let cap = Update::Saturate((0..=100).into());
+        server.update_each(cap, &[100; 20]);
+        server.hold(1);
+        let reply = server.update_each(cap, &[5; 20]);
+        assert!(reply.parts.len() > 1);
+        assert_eq!((reply.values, reply.capped_counts), (vec![0; 20], vec![100; 20]), "{level:?}");
+    }
 }
 
 #[test]
