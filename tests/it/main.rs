@@ -21,6 +21,7 @@ mod network;
 mod permissions;
 mod readme;
 mod released;
+mod released_metering;
 mod resizing;
 mod security;
 mod start;

@@ -1,57 +1,52 @@
-//! Metered namespaces and the previous release: its servers refuse them, and its clients obey their limits.
+//! Metered namespaces and the previous release: its data and its clients keep working, until its `dkc` could lose data
+//! in a backup.
 
-use super::{finalize, operate, operate_with};
+use super::{finalize, operate_with};
 use crate::harness::cluster::{Cluster, Setup};
-use crate::harness::server::{assert_refused, older_dkc, stdout};
-
-const CREATE: &str = "namespace create tokens --metered --every 366d --max 100";
-const BILL: [&str; 5] = ["user", "create", "biller", "--may", "bill"];
+use crate::harness::server::{assert_refused, dkc, older_dkc, stdout};
 
 #[test]
 #[ignore = "it needs the programs of an older version: cargo xtask upgrade"]
-fn older_servers_refuse_metering_and_older_clients_obey_limits() {
+fn both_clients_meter_and_back_up_during_an_upgrade_and_only_the_new_one_backs_up_after_it() {
     let mut cluster = Cluster::start(Setup { older: true, ..Setup::default() });
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).display().to_string();
-    let older = |cluster: &Cluster, line: &str| operate_with(&older_dkc(), cluster, 0, line);
-    cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
-    for line in ["incr plain", "incr plain --id e"] {
-        stdout(&operate(&cluster, 0, line));
+    let (older, newer) = (older_dkc(), dkc().to_owned());
+    for line in [
+        "namespace create tokens --metered --every 366d --max 100",
+        "-n tokens:limits set acme 700",
+        "-n tokens:limits set acme/red 300",
+    ] {
+        stdout(&operate_with(&older, &cluster, 0, line));
     }
-    stdout(&older(&cluster, &format!("backup {}", path("before"))));
 
-    // First on the older servers, and then on this version before `finalize`.
-    for is_upgraded in [false, true] {
-        (0..cluster.len()).filter(|_| is_upgraded).for_each(|node| cluster.change_program(node, false));
-        let reason = if is_upgraded { "finalize" } else { "know" };
-        assert_refused(&cluster.dkc(&BILL), reason);
-        for line in [CREATE, "incr a --also a/b --id e"] {
-            assert_refused(&operate(&cluster, 0, line), reason);
+    // On the older servers, on this version before `finalize`, and after it.
+    let (now, mut count) = (jiff::Timestamp::now().strftime("%FT%TZ").to_string(), 0);
+    for stage in 0..3 {
+        match stage {
+            1 => (0..cluster.len()).for_each(|node| cluster.change_program(node, false)),
+            2 => _ = stdout(&finalize(&cluster, "120")),
+            _ => {}
         }
-        assert_eq!(stdout(&operate(&cluster, 0, "list")), "plain\t2\n");
-        assert!(!stdout(&operate(&cluster, 0, "namespace list")).contains("tokens"));
-        assert!(!stdout(&cluster.dkc(&["user", "list"])).contains("biller"));
-    }
-    stdout(&finalize(&cluster, "120"));
-    for line in [CREATE, "-n tokens:limits set acme 700", "-n tokens:limits set acme/red 50"] {
-        stdout(&operate(&cluster, 0, line));
-    }
+        for program in [&older, &newer] {
+            let run = |line: &str| operate_with(program, &cluster, 0, line);
+            let call = |line: &str| run(&format!("-n tokens --at {now} {line} --also acme/red"));
+            assert_refused(&call(&format!("reserve acme 301 --ttl 1h --id large-{count}")), "acme/red");
+            stdout(&call(&format!("reserve acme 90 --ttl 1h --id {count}")));
+            assert_eq!(stdout(&call(&format!("settle acme 10 --id {count}"))), format!("{}\n", count + 10));
+            count += 10;
 
-    // The older client hashes the whole key, so most of these go to another shard's leader first.
-    for team in 0..20 {
-        assert_eq!(stdout(&older(&cluster, &format!("-n tokens incr acme/{team} 1000"))), "1000\n");
+            let backup = run(&format!("backup {}", path(&count.to_string())));
+            if stage == 2 && *program == older {
+                assert_refused(&backup, "upgrade dkc");
+                assert_refused(&run(&format!("restore {} --missing", path("10"))), "upgrade dkc");
+            } else {
+                stdout(&backup);
+            }
+        }
     }
-    assert_eq!(stdout(&older(&cluster, "-n tokens incr acme 650")), "650\n");
-    for increment in ["acme 51", "acme 51 --max 9999", "acme/red 51", "globex 101"] {
-        let output = older(&cluster, &format!("-n tokens incr {increment}"));
-        assert_eq!(output.status.code(), Some(4), "{increment}: {output:?}");
-    }
-    std::fs::write(path("rows.csv"), "acme/red,51\n").unwrap();
-    assert!(!older(&cluster, &format!("-n tokens import {}", path("rows.csv"))).status.success());
-    let usage = stdout(&operate(&cluster, 0, "-n tokens usage"));
-    assert!(usage.starts_with("acme\t650\t0\t700\nacme/red\t0\t0\t50\nacme/0\t1000\t"), "{usage}");
-
-    assert_refused(&older(&cluster, &format!("backup {}", path("after"))), "metered");
-    assert_refused(&older(&cluster, &format!("restore {} --missing", path("before"))), "metered");
-    stdout(&cluster.dkc(&BILL));
+    assert_eq!(
+        stdout(&operate_with(&older, &cluster, 0, "-n tokens usage")),
+        "acme/red\t60\t0\t300\nacme\t60\t0\t700\n"
+    );
 }

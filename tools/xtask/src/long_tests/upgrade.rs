@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The released commits from which a rolling upgrade is supported, oldest first.
-pub(super) const RELEASES: [&str; 1] = ["c6f80d72954165b329ccfaa9b4353bc336780f23"];
+pub(super) const RELEASES: [&str; 1] = ["828cf0a78691df2fdb118f0c85c20a598fabe749"];
 
 /// Where the binaries of releases are kept by default.
 const CACHE: &str = "target/upgrade/programs";
