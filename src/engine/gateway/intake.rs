@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::access::audit::{AuditEvent, is_audited};
+use super::access::billing::needs_bill;
 use super::access::rights::Denial;
 use super::connections::ReplyContext;
 use super::in_flight::parked::{Parked, Queue, Unparked};
@@ -262,7 +263,7 @@ impl Gateway {
         if let Err(Denial { code, text }) = caller.authorize(request, spec.access) {
             if !code.is_transient() {
                 let event = self.access.audit_event(&self.view, connection, request);
-                self.access.audit_outcome(self.now, *event, Some(code));
+                self.access.audit_outcome(self.now, &event, Some(code));
             }
             self.reply_to(context).closing(code == ErrorCode::Unauthenticated).error(code, &text);
             return false;
@@ -292,6 +293,17 @@ impl Gateway {
         false
     }
 
+    /// Refuses an admitted request whose counters do not exist, or do not allow it.
+    #[cold]
+    fn refuse_at_start(&mut self, context: &ReplyContext, request: &Request<'_>, code: ErrorCode, text: &str) {
+        let namespace = self.view.namespaces.all().find(request.scope().namespace);
+        if !code.is_transient() && needs_bill(request, namespace.map(|one| one.metering).unwrap_or_default()) {
+            let event = self.access.audit_event(&self.view, context.connection, request);
+            self.access.audit_outcome(self.now, &event, Some(code));
+        }
+        self.reply_to(context).error(code, text);
+    }
+
     /// Gives an admitted request a slot and `bytes` of the budget, and sends its parts. Returns false if it is refused
     /// instead.
     fn start(
@@ -306,7 +318,7 @@ impl Gateway {
         let scope = match self.view.namespaces.counters_of(&request, || self.view.unix_time(self.now)) {
             Ok(counters) => counters,
             Err((code, text)) => {
-                self.reply_to(context).error(code, text);
+                self.refuse_at_start(context, &request, code, text);
                 return false;
             }
         };
@@ -318,11 +330,10 @@ impl Gateway {
             return false;
         }
 
-        if let Request::Increment(write) = &request
-            && write.amends()
-        {
-            self.access.audit_amendment(self.now, &self.view, context.connection, write, scope);
-        }
+        let audit = match needs_bill(&request, scope.metering) {
+            true => self.access.announce(self.now, &self.view, context.connection, &request, scope),
+            false => audit,
+        };
 
         // Each part carries the ticket, by which its answer finds the request.
         let ticket = self.in_flight.open(now);

@@ -1,5 +1,6 @@
 //! The second half of a request's life: answers are merged, further steps begin, and it ends with a reply or a timeout.
 
+use super::access::billing::describe_outcomes;
 use super::in_flight::Pending;
 use super::neighbours::GatewayMessage;
 use super::requests::finalize::LOST_AFTER_MICROS;
@@ -228,7 +229,7 @@ impl Gateway {
 
     /// Frees the slot of a request, and sends its reply.
     fn finish(&mut self, ticket: Ticket) {
-        let Some(Pending { context, state, audit, .. }) = self.close(ticket) else { return };
+        let Some(Pending { context, state, mut audit, .. }) = self.close(ticket) else { return };
         let to = &mut self.connections.responder(self.now, self.router.routes.changes, &context);
         let has_clock = self.view.clock.is_some();
 
@@ -238,7 +239,13 @@ impl Gateway {
         } else {
             let caller = || self.access.caller(self.now, &self.view, context.connection);
             match state {
-                RequestState::Increment(increment) => increment.reply(to, &self.view),
+                RequestState::Increment(increment) => {
+                    // Each key has its own outcome.
+                    if let Some(event) = audit.take() {
+                        self.access.audit_result(self.now, &event, &describe_outcomes(increment.outcomes()));
+                    }
+                    increment.reply(to, &self.view);
+                }
                 RequestState::Get(get) => get.reply(to),
                 RequestState::TopK(round) => {
                     let close = |member| Some(self.in_flight.close(self.now, self.timing, member)?.context);
@@ -274,7 +281,7 @@ impl Gateway {
         // The audit log records the outcome that the client sees, so it comes after the reply.
         if let Some(event) = audit {
             let code = self.connections.frames().last().and_then(|frame| frame.refused);
-            self.access.audit_outcome(self.now, *event, code);
+            self.access.audit_outcome(self.now, &event, code);
         }
     }
 
@@ -310,7 +317,7 @@ impl Gateway {
         context.info.wait = Wait::Timeout;
         self.reply_to(&context).error(code, text);
         if let Some(event) = audit {
-            self.access.audit_outcome(self.now, *event, Some(code));
+            self.access.audit_outcome(self.now, &event, Some(code));
         }
     }
 

@@ -4,7 +4,7 @@ use crate::gateway::audit::{AuditEvent, AuditKind};
 
 /// Logs an event.
 pub fn log(event: &AuditEvent) {
-    let AuditEvent { kind, user, address, detail, suppressed } = event;
+    let AuditEvent { kind, user, address, detail, suppressed, .. } = event;
     let user = user.as_deref().unwrap_or("-");
     let address = address.as_str();
     let detail = detail.as_str();

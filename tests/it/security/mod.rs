@@ -1,6 +1,7 @@
 //! TLS and logins, with real processes.
 
 mod admin_port;
+mod billing;
 mod certificates;
 mod cluster;
 mod hot_keys;

@@ -20,7 +20,7 @@ pub const METERING: &[Mutant] = &[
     Mutant { name: "restored-top-up-ids-expire", what: "a top-up counts again after a restore" },
     Mutant { name: "top-ups-stay-open", what: "a closed period still takes top-ups" },
     Mutant { name: "calls-settle-without-a-hold", what: "a closing period counts a call that has no hold" },
-    Mutant { name: "amendments-not-audited", what: "corrections and erasures leave no line in the audit log" },
+    Mutant { name: "amendments-not-audited", what: "requests that need `bill` leave no line in the audit log" },
     Mutant { name: "companions-need-only-count", what: "a user without `bill` writes limits and top-ups" },
     Mutant { name: "amendments-need-only-count", what: "a user without `bill` corrects and erases" },
     Mutant { name: "billers-manage-namespaces", what: "a user with `bill` clears, drops and reopens" },

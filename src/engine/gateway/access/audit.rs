@@ -1,9 +1,9 @@
-//! The audit log: logins, failed logins, refused requests, changes of users, nodes and namespaces, corrections and
-//! erasures.
+//! The audit log: logins, failed logins, refused requests, changes of users, nodes and namespaces, and whatever
+//! needs the `bill` permission (`billing`).
 //!
 //! Every change is reported. Any client can cause failures without end, so of each kind of failure at most one in a
 //! second is reported, with the number of those that were left out. The same limit applies to restored event ids, which
-//! take thousands of requests. No event has a token or a hash, and only a correction has keys.
+//! take thousands of requests. No event has a token or a hash, and only those of `billing` have keys.
 //!
 //! Of the logins of one user from one host, the first in an hour is reported. If there are too many such pairs, the
 //! logins of further ones are limited like failures.
@@ -16,12 +16,12 @@ use dkc_types::calendar::period_name;
 use dkc_types::closing::ClosingChange;
 use dkc_types::cluster::{ClusterChange, ClusterSettings, SettingsChange, host_of};
 use dkc_types::ids::{Micros, NamespaceId, Revision};
-use dkc_types::namespace::{NamespaceChange, PartScope};
+use dkc_types::namespace::NamespaceChange;
 use dkc_types::user::{Right, Rights, User};
 use dkc_wire::calls::AnyControl;
 use dkc_wire::calls::restores::{ChangeRestore, RestoreChange};
-use dkc_wire::client::{IncrementRequest, NamespacesRequest, Request};
-use dkc_wire::spec::{Access, Route, Spec};
+use dkc_wire::client::{NamespacesRequest, Request};
+use dkc_wire::spec::{Access, Spec};
 
 /// Shortest time between two reports of one kind, except changes.
 const REPORT_INTERVAL_MICROS: u64 = 1_000_000;
@@ -70,13 +70,27 @@ pub struct AuditEvent {
     pub detail: String,
     /// How many events of this kind were left out since the last one.
     pub suppressed: u64,
+    /// Whether the request had a line before it was forwarded. Its outcome is then never left out.
+    pub(super) was_announced: bool,
 }
 
 impl AuditEvent {
     /// An event that has not passed an [`AuditTrail`] yet.
     #[must_use]
     pub fn new(kind: AuditKind, user: Option<&str>, address: &str, detail: String) -> AuditEvent {
-        AuditEvent { kind, user: user.map(str::to_owned), address: address.to_owned(), detail, suppressed: 0 }
+        AuditEvent {
+            kind,
+            user: user.map(str::to_owned),
+            address: address.to_owned(),
+            detail,
+            suppressed: 0,
+            was_announced: false,
+        }
+    }
+
+    /// The same event, with the state of its request.
+    pub(super) fn with(&self, state: &str) -> AuditEvent {
+        AuditEvent { detail: format!("{}: {state}", self.detail), ..self.clone() }
     }
 }
 
@@ -132,6 +146,11 @@ impl AuditTrail {
         Some(event).filter(|event| last.as_ref() != Some(event))
     }
 
+    /// Whether the last change was this closing, which waits for holds.
+    pub(super) fn is_waiting(&self, event: &AuditEvent) -> bool {
+        self.waiting_closing.as_ref() == Some(event)
+    }
+
     /// Returns the event, if it is to be logged.
     pub fn admit(&mut self, now: Micros, event: AuditEvent) -> Option<AuditEvent> {
         let limit = match event.kind {
@@ -155,14 +174,14 @@ impl AuditTrail {
 }
 
 /// Whether a request with this row in `wire::spec` changes users, nodes, settings or namespaces, or restores event ids.
-/// Corrections and erasures are reported before they are forwarded instead: see [`describe_amendment`].
+/// What needs only `bill` is reported by `billing` instead.
 #[inline]
 pub(crate) fn is_audited(spec: &Spec<'_>) -> bool {
     let is_privileged = match spec.access {
         Access::Cluster(right)
         | Access::Namespace(right, _)
         | Access::NamespaceNamed(right, _)
-        | Access::AllNamespaces(right) => right.includes(Right::Bill) && spec.route != Route::Keys,
+        | Access::AllNamespaces(right) => right.includes(Right::Manage),
         Access::AnyUser | Access::SessionName(..) | Access::Queries(_) => false,
         Access::Anyone | Access::Operator | Access::OperatorKey(_) | Access::Join(_) => true,
     };
@@ -250,22 +269,7 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
     }
 }
 
-/// Describes a correction or an erasure of these counters. An erasure leaves no key in the log.
-pub(super) fn describe_amendment(namespaces: &Namespaces, request: &IncrementRequest<'_>, scope: PartScope) -> String {
-    let period = scope.period_start().zip(namespaces.describe(scope.namespace));
-    let period = period.map(|(start, info)| format!(", period {}", info.period_name(start))).unwrap_or_default();
-    let counters = format!("{}{period}", describe_namespace(namespaces, scope.namespace));
-    let quoted = |bytes: &[u8]| format!("\"{}\"", bytes.escape_ascii());
-    match &request.events {
-        Some(events) => {
-            let keys = list(request.keys.iter().map(quoted), "no keys");
-            format!("correct {counters}: id {}, amount {}, keys {keys}", quoted(events.ids.key(0)), request.delta(0))
-        }
-        None => format!("erase in {counters}: {} of its keys", request.keys.len()),
-    }
-}
-
-fn describe_namespace(namespaces: &Namespaces, id: NamespaceId) -> String {
+pub(super) fn describe_namespace(namespaces: &Namespaces, id: NamespaceId) -> String {
     match namespaces.find(id) {
         Some(namespace) => format!("namespace {:?}", namespace.name),
         None if id == NamespaceId::DEFAULT => "the default namespace".to_owned(),
@@ -346,7 +350,7 @@ fn describe_change(namespaces: &Namespaces, change: &ClusterChange) -> String {
     }
 }
 
-fn list(items: impl Iterator<Item = String>, if_empty: &str) -> String {
+pub(super) fn list(items: impl Iterator<Item = String>, if_empty: &str) -> String {
     items.reduce(|all, next| all + ", " + &next).unwrap_or_else(|| if_empty.into())
 }
 

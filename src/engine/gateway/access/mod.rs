@@ -6,11 +6,13 @@
 //! | `login` | whose token it is |
 //! | `join` | whether a new node may join |
 //! | `audit` | what goes into the audit log |
+//! | `billing` | the audit of the requests that need `bill` |
 //!
 //! A node decides by its own copy of the cluster state, so it needs no quorum for that. A request that was admitted
 //! before its user was changed or dropped runs to its end.
 
 pub mod audit;
+pub(super) mod billing;
 pub(crate) mod join;
 pub mod login;
 pub(crate) mod rights;
@@ -28,7 +30,7 @@ use dkc_types::error::ErrorCode;
 use dkc_types::ids::Micros;
 use dkc_types::namespace::PartScope;
 use dkc_types::user::LoginError;
-use dkc_wire::client::{IncrementRequest, Request};
+use dkc_wire::client::Request;
 use login::{ClientOrigin, Identity, Login};
 use rights::Caller;
 
@@ -43,6 +45,9 @@ pub(crate) struct ReviewedLogins {
     /// Their users have another home namespace.
     pub(crate) moved: Vec<ConnectionId>,
 }
+
+/// The state of a closing that has begun. Its client repeats it until it is complete.
+const WAITS_FOR_HOLDS: &str = "begun, waits for holds";
 
 /// The logins and origins of connections, and the audit trail.
 #[derive(Default)]
@@ -160,36 +165,45 @@ impl AccessControl {
         Box::new(AuditEvent::new(AuditKind::of(request), user, self.address_of(connection), detail))
     }
 
-    /// Reports a correction or an erasure that is about to be forwarded. A line after its reply would be lost if this
-    /// node died while a shard applied it.
+    /// Reports a request that needs `bill`, and is about to be forwarded. Returns the event for its outcome.
     #[cold]
-    pub(crate) fn audit_amendment(
+    pub(crate) fn announce(
         &mut self,
         now: Micros,
         view: &GatewayView,
         connection: ConnectionId,
-        request: &IncrementRequest<'_>,
+        request: &Request<'_>,
         scope: PartScope,
-    ) {
+    ) -> Option<Box<AuditEvent>> {
         if mutant!("amendments-not-audited") {
-            return;
+            return None;
         }
-        let detail = audit::describe_amendment(view.namespaces.all(), request, scope);
+        let detail = billing::describe(view.namespaces.all(), request, scope);
         let event = AuditEvent::new(AuditKind::Change, self.user_of(connection), self.address_of(connection), detail);
-        self.audit(now, event);
+        let event = AuditEvent { was_announced: true, ..event };
+        if !self.trail.is_waiting(&event.with(WAITS_FOR_HOLDS)) {
+            self.audit(now, event.with("requested"));
+        }
+        Some(Box::new(event))
     }
 
     /// Reports an event, with the error code of its reply.
-    pub(crate) fn audit_outcome(&mut self, now: Micros, event: AuditEvent, code: Option<ErrorCode>) {
-        let (kind, outcome) = match code {
-            None => (event.kind, "ok".to_owned()),
+    pub(crate) fn audit_outcome(&mut self, now: Micros, event: &AuditEvent, code: Option<ErrorCode>) {
+        match code {
+            None => self.audit_result(now, event, "ok"),
             Some(ErrorCode::HoldsRemain) => {
-                let detail = format!("{}: begun, waits for holds", event.detail);
-                return self.events.extend(self.trail.admit_waiting_closing(AuditEvent { detail, ..event }));
+                self.events.extend(self.trail.admit_waiting_closing(event.with(WAITS_FOR_HOLDS)));
             }
-            Some(code) => (if code.is_definite() { AuditKind::Refusal } else { event.kind }, format!("{code:?}")),
-        };
-        self.audit(now, AuditEvent { kind, detail: format!("{}: {outcome}", event.detail), ..event });
+            Some(code) => {
+                let kind = if code.is_definite() && !event.was_announced { AuditKind::Refusal } else { event.kind };
+                self.audit(now, AuditEvent { kind, ..event.with(&format!("{code:?}")) });
+            }
+        }
+    }
+
+    /// Reports an event whose request was not refused as a whole.
+    pub(crate) fn audit_result(&mut self, now: Micros, event: &AuditEvent, result: &str) {
+        self.audit(now, event.with(result));
     }
 
     fn audit(&mut self, now: Micros, event: AuditEvent) {

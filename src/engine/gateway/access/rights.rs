@@ -35,6 +35,11 @@ impl Denial {
         let only_increments = user.rights.has(Right::Increment) && !user.rights.has(Right::Count);
         let why = match right {
             Right::Count if only_increments => ", which is needed to lower, cap, set, expire or delete",
+            // A session is opened before the first write, whose namespace it does not know.
+            Right::Increment if place.is_empty() => {
+                ", which every write needs; setting or deleting counts needs `count`, and changing limits and top-ups \
+                 needs `bill`"
+            }
             Right::Bill => ", which is needed to close, correct or erase, and to change limits and top-ups",
             _ => "",
         };
@@ -229,14 +234,15 @@ impl Caller<'_> {
     /// It depends on the role of the namespace, which this node has not learned yet.
     #[inline]
     fn needed_in(&self, rights: &Rights, right: Right, id: NamespaceId) -> Result<Right, Denial> {
-        if id == NamespaceId::DEFAULT || right.in_companion() == right || !rights.has(right) || rights.has(Right::Bill)
-        {
+        if id == NamespaceId::DEFAULT || right.in_companion() == right || rights.has(Right::Bill) {
             return Ok(right);
         }
         if mutant!("companions-need-only-count") {
             return Ok(right);
         }
-        Ok(if self.find(id)?.is_some_and(|one| one.metering.is_companion()) { right.in_companion() } else { right })
+        // A user who is refused in any namespace need not wait until this node knows the role.
+        let namespace = if rights.has(right) { self.find(id)? } else { self.view.namespaces.all().find(id) };
+        Ok(if namespace.is_some_and(|one| one.metering.is_companion()) { right.in_companion() } else { right })
     }
 
     /// A namespace, or `None` if it was dropped.

@@ -325,6 +325,11 @@ impl PendingIncrement {
         }
     }
 
+    /// The outcomes so far.
+    pub(crate) fn outcomes(&self) -> &IncrementReply {
+        &self.reply
+    }
+
     pub(crate) fn key_parts(&mut self) -> KeyParts<'_> {
         KeyParts { parts: &mut self.reply.parts, order: &mut self.reply.order, ends: &mut self.ends }
     }

@@ -4,12 +4,12 @@ mod home;
 mod set;
 
 use crate::args::{Format, UsageError, UserCommand};
-use crate::output::csv_field;
 use crate::output::keys::escape;
+use crate::output::{csv_field, shell};
 use crate::{EXIT_OTHER, EXIT_UNKNOWN, warn};
 use anyhow::Context;
-use dkc::client::Credentials;
 use dkc::client::blocking::Client;
+use dkc::client::{Credentials, Metering, Namespace};
 use dkc::output_file::print_secret;
 use dkc::types::ids::{NodeNumber, Revision};
 use dkc::types::user::{NamespaceFilter, OPERATOR, Right, Rights, Token, User};
@@ -83,7 +83,7 @@ fn create(
         home::refuse_if_ambiguous(client, &user, &existing.users)?;
     }
     let last_drop = existing.last_drop;
-    let unmatched = unmatched_patterns(client, &user.rights);
+    let unmatched = unmatched_patterns(client, &user.rights)?;
     let redo = || format!("run `dkc user drop --if-exists {name}`, and create the user again");
     let changed = client.call(CreateUser { user, last_drop }).map_err(|error| match error.may_be_done() {
         true => anyhow::Error::from(error)
@@ -117,20 +117,37 @@ fn warn_of_home(name: &str, namespace: &str) {
 
 fn warn_of_unmatched(patterns: &[String]) {
     for pattern in patterns {
-        warn(&format!("no namespace matches {pattern} yet; the permissions apply to those that are created later"));
+        let exception = match Metering::parent_name(pattern.as_bytes()) {
+            Some(_) => ", but limits and top-ups have the permissions of their metered namespace",
+            None => "",
+        };
+        warn(&format!(
+            "no namespace matches {pattern} yet; the permissions apply to those that are created later{exception}"
+        ));
     }
 }
 
 /// The patterns that match no namespace, escaped. A typo would otherwise look like success.
-fn unmatched_patterns(client: &mut Client, rights: &Rights) -> Vec<String> {
-    let Some(filter) = &rights.namespaces else { return Vec::new() };
+///
+/// # Errors
+/// A pattern names a companion without its metered namespace, and so could never grant anything.
+fn unmatched_patterns(client: &mut Client, rights: &Rights) -> Result<Vec<String>, UsageError> {
+    let Some(filter) = &rights.namespaces else { return Ok(Vec::new()) };
     // A warning must not fail its command.
-    let Ok(namespaces) = client.namespaces() else { return Vec::new() };
+    let Ok(namespaces) = client.namespaces() else { return Ok(Vec::new()) };
+    let is_covered = |one: &Namespace| filter.matches(Some(one.owner_name()));
+    if let Some(companion) = namespaces.iter().find(|one| filter.patterns.contains(&one.name) && !is_covered(one)) {
+        return Err(UsageError(format!(
+            "{} has the permissions of its metered namespace; to let a user change limits and top-ups, use `--may bill {}`",
+            escape(companion.name.as_bytes()),
+            shell::namespace_option(companion.owner_name())
+        )));
+    }
     let is_unmatched = |pattern: &&String| {
         let only = NamespaceFilter { patterns: vec![(*pattern).clone()], has_default: false };
-        !namespaces.iter().any(|namespace| only.matches(Some(&namespace.name)))
+        !namespaces.iter().any(|one| only.matches(Some(&one.name)) && is_covered(one))
     };
-    filter.patterns.iter().filter(is_unmatched).map(|pattern| escape(pattern.as_bytes())).collect()
+    Ok(filter.patterns.iter().filter(is_unmatched).map(|pattern| escape(pattern.as_bytes())).collect())
 }
 
 fn write_credentials(out: &mut impl Write, format: Format, credentials: &Credentials) -> io::Result<()> {

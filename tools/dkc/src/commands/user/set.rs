@@ -19,12 +19,14 @@ pub(super) fn run(client: &mut Client, args: &SetUserArgs) -> anyhow::Result<u8>
     let name = &args.name;
     let mut list = client.call(ListUsers::default())?;
     let mut restarts = 0;
-    let (user, has_moved, changed) = loop {
+    let (user, has_moved, unmatched, changed) = loop {
         let Some(old) = list.named(name) else {
             warn(&format!("there is no user {name}; `dkc user list` shows all users"));
             return Ok(EXIT_OTHER);
         };
-        let user = home::changed_user(old, rights(args, old)?, args.home.as_deref())?;
+        let rights = rights(args, old)?;
+        let unmatched = if names_namespaces(args) { unmatched_patterns(client, &rights)? } else { Vec::new() };
+        let user = home::changed_user(old, rights, args.home.as_deref())?;
         let (has_moved, revision) = (user.home() != old.home(), list.revision);
         match client.call(SetUser { user: user.clone(), revision }) {
             Err(error @ ClientError::Refused { code: ErrorCode::Refused, .. }) if restarts < RESTARTS_MAX => {
@@ -34,13 +36,11 @@ pub(super) fn run(client: &mut Client, args: &SetUserArgs) -> anyhow::Result<u8>
                 }
                 restarts += 1;
             }
-            changed => break (user, has_moved, changed?),
+            changed => break (user, has_moved, unmatched, changed?),
         }
     };
 
-    if names_namespaces(args) {
-        warn_of_unmatched(&unmatched_patterns(client, &user.rights));
-    }
+    warn_of_unmatched(&unmatched);
     match user.home() {
         Some(home) if has_moved => warn_of_home(name, &format!("the namespace {}", escape(home.as_bytes()))),
         None if has_moved && user.rights.has_in(Right::Read, None) => warn_of_home(name, "the default namespace"),
