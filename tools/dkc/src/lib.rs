@@ -367,6 +367,8 @@ fn client_exit_code(error: &ClientError) -> u8 {
     match error {
         error if error.may_be_done() => EXIT_UNKNOWN,
         ClientError::Unreachable { .. } | ClientError::Unavailable { .. } | ClientError::Tls { .. } => EXIT_UNREACHABLE,
+        // The closing has begun.
+        ClientError::Refused { code: ErrorCode::HoldsRemain, .. } => EXIT_UNKNOWN,
         ClientError::Refused { .. } => EXIT_REFUSED,
         _ => EXIT_OTHER,
     }

@@ -94,7 +94,7 @@ fn a_month_with_running_work_is_closing_until_that_has_settled_or_is_forced_to_e
             site.printed(&format!("-n usage --at 2020-05 reserve acme 600 --id {job} --ttl 5h"));
         }
         match site.try_run(&format!("--timeout {timeout} namespace close usage --through 2020-05")) {
-            (Some(4), _, said) if said.contains("2 holds in the periods through 2020-05, until 2020-06-15T") => {
+            (Some(5), _, said) if said.contains("2 holds in the periods through 2020-05, until 2020-06-15T") => {
                 Ok(site)
             }
             (_, _, said) => Err(said),
