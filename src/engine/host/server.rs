@@ -109,6 +109,19 @@ impl Server {
         });
     }
 
+    /// Whether it is holding a reply back.
+    ///
+    /// # Panics
+    /// If the server has stopped.
+    #[must_use]
+    pub fn has_held_answers(&self) -> bool {
+        let (sender, receiver) = channel();
+        self.run(move |server| {
+            sender.send(server.connections.values().any(|one| !one.held.is_empty())).expect("the test waits");
+        });
+        receiver.recv().expect("the server runs")
+    }
+
     /// Serves `requests` more requests of this kind, and splits all shards before the next one.
     pub fn split_after(&self, kind: FrameKind, requests: u64) {
         self.run(move |server| server.faults.split_after = Some((kind, requests)));

@@ -82,7 +82,7 @@ pub struct RestoreRecord {
     pub omits_copies: bool,
     /// Whether it has found events that were counted twice.
     pub has_doubled: bool,
-    /// Whether it has skipped limits or top-ups that clients wrote first.
+    /// Whether it has skipped limits or top-ups that clients wrote first. Only version 0.12.0 sets it.
     pub was_preceded: bool,
 }
 

@@ -734,6 +734,9 @@ pub struct ImportArgs {
     /// Add to existing counts. Without this option or --session, a new import is refused if one of its keys exists
     #[arg(long)]
     pub add: bool,
+    /// Overwrite the stored limits of a metered namespace that have other values. Without this option, such a file is refused
+    #[arg(long)]
+    pub replace: bool,
     /// With --all: load an export although it has omitted event ids. Events that are sent again will count twice
     #[arg(long, requires = "all")]
     pub without_event_ids: bool,

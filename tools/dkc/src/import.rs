@@ -1,11 +1,12 @@
 //! `dkc import`: loads the counts of a file that `dkc export` or another program wrote.
 //!
-//! It always uses a named session, so that an interrupted import can resume and counts nothing twice. By default, the
+//! It uses a named session, so that an interrupted import can resume and counts nothing twice. By default, the
 //! name is made from the file's decompressed content and the selected columns. Such a name does not recognize a file
-//! that was saved again, so without `--add` or `--session`, the keys must be new. An import never changes a limit or a
-//! top-up that exists.
+//! that was saved again, so without `--add` or `--session`, the keys must be new. Limits and top-ups are not
+//! added up, and have rules of their own (`companions`).
 
 mod claims;
+mod companions;
 mod existing;
 mod file;
 mod target;
@@ -14,12 +15,11 @@ mod undo;
 pub(crate) use claims::KeySample;
 pub(crate) use file::{CheckedFile, Content};
 
-use crate::args::{Format, ImportArgs};
+use crate::args::{Format, ImportArgs, UsageError};
 use crate::commands::namespace::selected_metering;
 use crate::count::named::{PeriodTarget, Tracked, count_nothing};
 use crate::count::report::Report;
 use crate::count::{Input, call, progress};
-use crate::input::destination::Destination;
 use crate::input::sink::{ClusterSink, Difference, EndReason, InputPosition, Outcome};
 use crate::input::source::shown;
 use crate::interrupt::Interrupt;
@@ -29,9 +29,9 @@ use crate::requests::periods::{advise_absolute_time, describe_selected, in_scope
 use crate::{EXIT_UNKNOWN, EXIT_UNREACHABLE, warn};
 use anyhow::{Context, ensure};
 use claims::Claims;
-use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Named, Op};
+use dkc::client::{ClientError, Metering};
 use dkc::types::error::ErrorCode;
 use dkc::types::plural::counted;
 use indicatif::HumanCount;
@@ -39,6 +39,8 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::time::Instant;
 use target::{Naming, PeriodChoice};
+
+const REPLACES_ONLY_LIMITS: &str = "--replace applies only to the limits of a metered namespace, in NAME:limits";
 
 /// Loads the counts of a file. Returns the exit code.
 ///
@@ -79,9 +81,13 @@ fn load(
     interrupt: &Interrupt,
     started: Instant,
 ) -> anyhow::Result<u8> {
+    if selected_metering(client).is_companion() {
+        return companions::Import::new(client, file, args, interrupt).run(client);
+    }
+    ensure!(args.all || !args.replace, UsageError(REPLACES_ONLY_LIMITS.to_owned()));
     let target = if args.session.is_some() { PeriodTarget::select(client, false)? } else { PeriodTarget::default() };
     let session = prepare(client, file, args, choice)?;
-    let needs_new_keys = needs_new_keys(client, args);
+    let needs_new_keys = needs_new_keys(args);
     let claims = if needs_new_keys { Claims::take(client, &file.keys, &session)? } else { Claims::default() };
     let check_and_send = || {
         if needs_new_keys {
@@ -102,8 +108,8 @@ fn load(
     result
 }
 
-fn needs_new_keys(client: &Client, args: &ImportArgs) -> bool {
-    !args.add && (args.session.is_none() || selected_metering(client).is_companion())
+fn needs_new_keys(args: &ImportArgs) -> bool {
+    !args.add && args.session.is_none()
 }
 
 /// Checks that a file of `dkc export --all` can be loaded into the selected namespace and period.
@@ -116,8 +122,11 @@ pub(crate) fn check_exported(
     args: &ImportArgs,
     interrupt: &Interrupt,
 ) -> anyhow::Result<()> {
+    if selected_metering(client).is_companion() {
+        return companions::Import::new(client, file, args, interrupt).check(client);
+    }
     let session = prepare(client, file, args, PeriodChoice::Absolute)?;
-    if needs_new_keys(client, args) { existing::check(client, file, &session, None, interrupt) } else { Ok(()) }
+    if needs_new_keys(args) { existing::check(client, file, &session, None, interrupt) } else { Ok(()) }
 }
 
 /// Loads a file that has passed [`check_exported`], unless another import has come first. Returns the exit code.
@@ -151,13 +160,6 @@ pub(crate) fn refusal(text: String) -> anyhow::Error {
 
 /// Selects the period, checks that the file may be loaded there, and returns the name of its session.
 fn prepare(client: &mut Client, file: &CheckedFile, args: &ImportArgs, choice: PeriodChoice) -> anyhow::Result<String> {
-    let is_companion = selected_metering(client).is_companion();
-    if is_companion && args.add && !args.all {
-        return Err(refusal(existing::COMPANION_ADVICE.to_owned()));
-    }
-    if is_companion && file.has_deadlines {
-        return Err(refusal("limits and top-ups cannot have a TTL; remove the deadlines from the file".to_owned()));
-    }
     let name = target::select(client, args.session.as_deref().map_or(Naming::Content(file), Naming::Given), choice)?;
     // The server would refuse the first deadline, and leave a session that can never finish.
     if client.scope().at.is_some() && file.has_deadlines {
@@ -201,11 +203,8 @@ fn send(
     };
     let Some(known) = named.input else { return count_nothing(client, name, &named, &report) };
     let mut input = Input::new(progress(Some(file.content.bytes)), interrupt);
-    let destination = Destination { metering: selected_metering(client), may_have_keys: args.add };
-    if destination.metering.is_companion() && args.add {
-        warn("limits and top-ups that exist keep their values; only the others are loaded");
-    }
-    let sink = Tracked::new(client, name, &named, known, job.target).restoring(destination);
+    let is_metered = selected_metering(client) == Metering::Usage;
+    let sink = Tracked::new(client, name, &named, known, job.target).restoring(is_metered);
     let mut outcome = add_rows(file, &args.file, &mut input, sink);
     input.finish();
 

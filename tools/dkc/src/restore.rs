@@ -14,7 +14,7 @@
 //! |---|---|
 //! | `part` | says what the options select |
 //! | `sources` | chooses among the files, and reads them |
-//! | `companions` | decides whether limits and top-ups are restored with their metered namespace |
+//! | `companions` | finds the saved payments that skipped top-ups lack |
 //! | `survey` | reads what the plan needs to know of the cluster |
 //! | `plan` | decides whether the restore is refused, has finished, resumes or begins |
 //! | `earlier`, `legacy` | read the records of restores, also those that older versions keep in session names |

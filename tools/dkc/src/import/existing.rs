@@ -2,7 +2,6 @@
 
 use super::file::CheckedFile;
 use super::{open_session, refusal};
-use crate::commands::namespace::selected_metering;
 use crate::count::call;
 use crate::input::sink::REQUEST_KEYS;
 use crate::interrupt::Interrupt;
@@ -19,8 +18,6 @@ use dkc::types::session::InputProgress;
 
 const ADVICE: &str =
     "to add to existing counts, use --add; to replace them, delete the keys or clear the namespace first";
-pub(super) const COMPANION_ADVICE: &str = "an import never changes a limit or a top-up that exists; use `dkc set` or \
-                                           `incr`, or delete the keys first; `import --all --add` skips them";
 
 /// Checks that no key of the file exists, unless its import under the session `name` has already begun. Another
 /// import that is about to create the keys is a `conflict`.
@@ -34,13 +31,12 @@ pub(super) fn check(
     conflict: Option<String>,
     interrupt: &Interrupt,
 ) -> anyhow::Result<()> {
-    let advice = if selected_metering(client).is_companion() { COMPANION_ADVICE } else { ADVICE };
     let reason = match find(client, file, interrupt) {
         Ok(None) if let Some(conflict) = conflict => conflict,
         Ok(None) => return Ok(()),
-        Ok(Some((key, count))) => format!("the key {} already exists, with the count {count}; {advice}", excerpt(&key)),
+        Ok(Some((key, count))) => format!("the key {} already exists, with the count {count}; {ADVICE}", excerpt(&key)),
         Err(error) if error.downcast_ref().and_then(ClientError::code) == Some(ErrorCode::Forbidden) => {
-            format!("the user may not read, so the keys may already exist; {advice}")
+            format!("the user may not read, so the keys may already exist; {ADVICE}")
         }
         Err(error) => return Err(error),
     };

@@ -23,7 +23,7 @@ use dkc::wire::calls::restores::{KeyFate, RestoreRecord};
 use std::collections::BTreeSet;
 
 /// How many keys a message lists.
-const KEYS_SHOWN_MAX: u64 = 10;
+pub(super) const KEYS_SHOWN_MAX: u64 = 10;
 
 /// A list of keys for a message, and the commands that forget the restores which have dealt with them.
 pub(super) type Listed = (String, String);
@@ -41,7 +41,11 @@ impl Restore<'_> {
         if all.is_empty() {
             return Ok(None);
         }
-        self.compare(client, &|key| last_if(KeyFate::Covered, &all, key), &mut |_, _, now| Ok(now.is_some()))
+        // Nothing is added to limits and top-ups.
+        let companions = self.target.namespaces.values().filter(|one| one.metering.is_companion());
+        let companions = BTreeSet::from_iter(companions.map(|one| one.name.as_str()));
+        let by = |key: FullKey<'_>| last_if(KeyFate::Covered, &all, key).filter(|_| !companions.contains(key.0));
+        self.compare(client, &by, &mut |_, _, now| Ok(now.is_some()))
     }
 
     /// Fails if keys of a finished restore do not exist any more.

@@ -22,6 +22,7 @@ use dkc::types::ids::Index;
 use dkc::types::limits::ROUND_REQUESTS_MAX;
 use dkc::types::namespace::TableKey;
 use dkc::wire::calls::event_ids::{IdPosition, RestoreEventIds};
+use dkc::wire::calls::restores::RestoreMode;
 use std::collections::BTreeMap;
 
 pub(super) struct IdSender {
@@ -38,8 +39,8 @@ struct Suspect {
     deadline: u32,
     /// The log entry that restored its count.
     index: Index,
-    /// Whether its key existed before --add.
-    has_existed: bool,
+    /// Whether its saved count was added to the key. A client may have created that even after it was found missing.
+    was_added: bool,
     /// Whether its namespace is the one that was backed up. Then its ids have outlived its delete, and are not replays.
     is_original: bool,
 }
@@ -51,7 +52,13 @@ impl IdSender {
 
     /// Restores the ids of the keys that answered requests have restored. Returns whether the cluster has counted any
     /// of their events by itself too.
-    pub(super) fn send(&mut self, client: &mut Client, target: &Target, answered: &[Request]) -> Result<bool> {
+    pub(super) fn send(
+        &mut self,
+        client: &mut Client,
+        target: &Target,
+        mode: RestoreMode,
+        answered: &[Request],
+    ) -> Result<bool> {
         let (answered, mut suspects) = (answered.iter().filter(|request| !request.ids.is_empty()), BTreeMap::new());
         for request @ Request { block, .. } in answered.clone() {
             // Expired ids are sent, too. The clock of a new cluster may be wrong, and its sweeps wait until they can
@@ -73,14 +80,15 @@ impl IdSender {
             let written = BTreeMap::from_iter(written.map(|(((key, _), _), index)| (key, *index)));
             let rows = request.restored_ids().filter(|(key, _)| written.contains_key(key));
             for (key, id, deadline) in counted_events(target, block, rows) {
-                let (has_existed, is_original) = (existing.contains(key), target.is_origin_of(block.table));
-                suspects.insert(id, Suspect { deadline, index: written[key], has_existed, is_original });
+                let is_original = target.is_origin_of(block.table);
+                let was_added = mode == RestoreMode::Add && !block.table.scope.metering.is_companion();
+                suspects.insert(id, Suspect { deadline, index: written[key], was_added, is_original });
             }
         }
 
         let all = event_ids::find(client, suspects.keys().copied().collect(), |_| ALL_ENTRIES)?;
         let is_foreign = |id: &(TableKey, IdPosition)| all[id] != suspects[id].deadline;
-        let open = all.keys().copied().filter(|id| is_foreign(id) || suspects[id].has_existed);
+        let open = all.keys().copied().filter(|id| is_foreign(id) || suspects[id].was_added);
         let before = event_ids::find(client, open.collect(), |id| Index(suspects[&id].index.0.saturating_sub(1)))?;
 
         let replayed = all.keys().filter(|id| is_foreign(id) && !before.contains_key(id)).count() as u64;
@@ -88,7 +96,7 @@ impl IdSender {
             let events = amount(replayed, "event");
             warn(&format!("clients have replayed {events} whose counts were restored but whose ids were not yet"));
         }
-        let mut summed = before.keys().map(|id| &suspects[id]).filter(|event| event.has_existed);
+        let mut summed = before.keys().map(|id| &suspects[id]).filter(|event| event.was_added);
         self.known += summed.clone().count() as u64;
         Ok(replayed > 0 || summed.any(|event| !event.is_original))
     }

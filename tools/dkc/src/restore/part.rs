@@ -38,13 +38,7 @@ impl Part {
         let keys: BTreeSet<_> = args.keys.iter().map(parse).collect::<Result<_, _>>()?;
         let (name, at) = (args.scope.namespace.as_ref(), args.scope.at);
         let is_selected = |own: &str| name.map_or(prefix.is_none() && keys.is_empty(), |name| own == name);
-        // Limits have no periods, so --at leaves them out.
-        let is_whole = prefix.is_none() && keys.is_empty() && !args.missing && !args.add_skipped;
-        let follows_parent = |one: &Namespace| is_whole && (at.is_none() || one.periods.is_some());
-        let is_selected = |one: &&Namespace| match one.metering.is_companion() {
-            true => name == Some(&one.name) || (follows_parent(one) && is_selected(one.owner_name())),
-            false => is_selected(&one.name),
-        };
+        let is_selected = |one: &&Namespace| name == Some(&one.name) || is_selected(one.owner_name());
         let namespaces: Vec<_> = selection.namespaces.values().filter(is_selected).cloned().collect();
         if let Some(name) = name.map(|name| escape(name.as_bytes())) {
             ensure!(!namespaces.is_empty(), "the backup has no namespace {name}; `dkc inspect backup` lists all");

@@ -21,13 +21,6 @@ use std::time::Instant;
 
 const DOUBLED: &str = "events were counted twice; stop the clients, clear the namespace or use a new cluster, restore \
                        again, and then replay";
-const PRECEDED: &str = "clients wrote some limits or top-ups first, which keep their values; to compare them with the \
-                        saved ones, restore NAME:limits and NAME:topups with --missing --skipped FILE";
-
-/// Prints what any run of a restore has found. Returns the exit code.
-fn report_findings(record: &RestoreRecord) -> u8 {
-    refuse_if(record.has_doubled, DOUBLED).max(refuse_if(record.was_preceded, PRECEDED))
-}
 
 impl Restore<'_> {
     /// Continues the record of an unfinished run.
@@ -64,7 +57,6 @@ impl Restore<'_> {
             return Ok(None);
         }
 
-        self.report_companions();
         if survey.contents.has_ids {
             warn(&format!(
                 "the cluster has event ids, and a deleted key keeps its ids: {HIDDEN_EVENTS}; to count them, restore \
@@ -87,12 +79,17 @@ impl Restore<'_> {
         }
         self.check_none_gone(client, own)?;
         let code = self.report_skipped(client, all, &mut tally)?;
-        let code = code.max(self.report_open_periods()).max(report_findings(&own.record));
+        let code = code.max(self.report_open_periods()).max(self.report_findings(client, &own.record)?);
         if code == 0 {
             let forget = &own.forget;
             warn(&format!("this restore has finished before, so nothing was added; to repeat it, first run {forget}"));
         }
         Ok(code)
+    }
+
+    /// Prints what any run of a restore has found. Returns the exit code.
+    fn report_findings(&self, client: &mut Client, record: &RestoreRecord) -> Result<u8> {
+        Ok(refuse_if(record.has_doubled, DOUBLED).max(self.report_missing_payments(client)?))
     }
 
     /// Runs a restore that has its record, and prints its errors. Returns the exit code.
@@ -107,12 +104,19 @@ impl Restore<'_> {
     }
 
     /// Changes the cluster. Each step can be repeated. Returns the exit code.
-    fn apply(mut self, client: &mut Client, mut journal: Journal, tally: Tally, interrupt: &Interrupt) -> Result<u8> {
+    fn apply(
+        mut self,
+        client: &mut Client,
+        mut journal: Journal,
+        mut tally: Tally,
+        interrupt: &Interrupt,
+    ) -> Result<u8> {
         // Events are blocked before their namespaces exist.
         let (started, full_catalog) = (Instant::now(), self.full_catalog());
         self.sources.filled_at = journal.record.fills.then_some(journal.record.began);
         journal.note_progress(client)?;
         self.create_target(client, &journal)?;
+        tally.names_limits = full_catalog.is_none();
         let names = names::translate(&self.sources, &self.target);
         let mut sender = Sender::open(client, &mut journal, &mut self.target, tally)?;
         if let Some(catalog) = full_catalog {
@@ -155,7 +159,8 @@ impl Restore<'_> {
         }
         let lacking =
             "an interrupted run could not be resumed; the last keys that it has restored may lack their event ids";
-        let code = code.max(tally.report()).max(report_findings(&record)).max(refuse_if(may_lack_ids, lacking));
+        let code = code.max(tally.report()).max(refuse_if(may_lack_ids, lacking));
+        let code = code.max(self.report_findings(client, &record)?);
         let earlier = if record.skipped.is_empty() {
             Vec::new()
         } else {

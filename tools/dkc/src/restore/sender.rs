@@ -211,7 +211,8 @@ impl<'a> Sender<'a> {
     /// reached.
     fn find_existing(&mut self, client: &mut Client, group: &mut [Request]) -> Result<()> {
         let is_new = |request: &&mut Request| {
-            request.number > self.named.reached && !self.target.is_left_out(request.block.table.scope)
+            let table = request.block.table.scope;
+            request.number > self.named.reached && !self.target.is_left_out(table) && !table.metering.is_companion()
         };
         let new: Vec<_> = group.iter_mut().filter(is_new).collect();
         let counts = read_counts(client, new.iter().map(|request| (request.scope, &request.block)))?;
@@ -262,7 +263,7 @@ impl<'a> Sender<'a> {
 
     /// Restores the event ids of answered requests. More ids of the last block may follow.
     fn send_ids(&mut self, client: &mut Client, mut answered: Vec<Request>) -> Result<()> {
-        if self.ids.send(client, self.target, &answered)? {
+        if self.ids.send(client, self.target, self.tally.mode, &answered)? {
             self.journal.record.has_doubled = true;
             self.journal.change(client, RestoreChange::Doubled)?;
         }
@@ -301,10 +302,6 @@ impl<'a> Sender<'a> {
             Ok(Some(reply)) => {
                 let keys = self.tally.note(&request.block, &reply, self.target.distinguish(table).as_deref())?;
                 self.journal.note_keys(client, (self.target.name(table), table.period), &keys)?;
-                if self.tally.preceded > 0 && !self.journal.record.was_preceded {
-                    self.journal.change(client, RestoreChange::Preceded)?;
-                    self.journal.record.was_preceded = true;
-                }
                 request.indexes = if self.journal.record.has_ids { reply.applied_indexes() } else { Vec::new() };
                 [request.restored, _] = keys;
             }

@@ -62,7 +62,7 @@ impl Restore<'_> {
         wanted.job = self.sources.part.fingerprint(self.sources.hasher(), skipping);
         let (is_everything, is_partial) = (self.sources.part.is_everything(), self.args.partial);
         let mut survey = Survey { wanted, is_everything, is_partial, earlier, contents: Contents::default() };
-        self.choose_companions(client, &mut survey)?;
+        self.follow_unfinished_run(&mut survey);
         if self.args.add_skipped {
             self.sources.part.skipped = Some(self.find_skipped(&survey)?);
             survey.wanted.only = self.sources.part.key_hashes(&survey.wanted.namespaces);

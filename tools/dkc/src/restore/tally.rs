@@ -18,6 +18,9 @@ use dkc::wire::client::IncrementReply;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
+/// How many recreated limits are printed.
+const LIMITS_SHOWN_MAX: u64 = 100;
+
 /// The request that restores a block: it either creates the keys that do not exist, or adds to all. It never adds to a
 /// limit or a top-up.
 pub(super) fn batch(block: &Block, creates: bool) -> Result<Batch, BatchError> {
@@ -46,8 +49,12 @@ pub(super) struct Tally {
     pub(super) existed: u64,
     /// Skipped keys with a lower count than in the backup.
     lower: u64,
-    /// Limits and top-ups that clients have written first.
-    pub(super) preceded: u64,
+    /// Limits and top-ups that exist with another value than the saved one.
+    differing: u64,
+    /// Limits that this run has created.
+    limits: u64,
+    /// Whether these are printed. Any of them may have been deleted on purpose, unless the cluster was empty.
+    pub(super) names_limits: bool,
     expired: u64,
     overflows: u64,
     /// The file of --skipped.
@@ -61,7 +68,18 @@ impl Tally {
             OutputFile::create(path, Existing::Refuse).with_context(|| format!("cannot create {}", path.display()))
         };
         let skipped = skipped.map(create).transpose()?.map(BufWriter::new);
-        Ok(Tally { mode, restored: 0, existed: 0, lower: 0, preceded: 0, expired: 0, overflows: 0, skipped })
+        Ok(Tally {
+            mode,
+            restored: 0,
+            existed: 0,
+            lower: 0,
+            differing: 0,
+            limits: 0,
+            names_limits: true,
+            expired: 0,
+            overflows: 0,
+            skipped,
+        })
     }
 
     /// Notes the reply to a block. Its only refusals are overflows. `table` describes a table that the options do not
@@ -75,9 +93,12 @@ impl Tally {
         let (mut restored, mut skipped) = (PackedKeys::default(), PackedKeys::default());
         let is_companion = block.table.scope.metering.is_companion();
         for (position, (key, saved)) in block.rows().enumerate() {
-            match reply.operation(position).filter(|outcome| outcome.verdict == Verdict::NoCase) {
+            let unchanged = reply.operation(position).filter(|outcome| outcome.verdict == Verdict::NoCase);
+            let present = unchanged.and_then(|outcome| outcome.before);
+            self.differing += u64::from(is_companion && present.is_some_and(|present| present.count != saved.count));
+            match unchanged {
                 // They are not recorded as skipped, because --add-skipped must not add to them.
-                Some(_) if is_companion && self.mode != RestoreMode::Missing => self.preceded += 1,
+                Some(_) if is_companion && self.mode != RestoreMode::Missing => {}
                 Some(Outcome { before: Some(present), time, .. }) if !saved.is_due(time) => {
                     skipped.push(key);
                     // A plain restore lists its keys at the end, with those of its earlier runs.
@@ -88,12 +109,26 @@ impl Tally {
                     }
                 }
                 Some(_) => self.expired += 1,
-                None if reply.outcome(position) == ErrorCode::Ok => restored.push(key),
+                None if reply.outcome(position) == ErrorCode::Ok => {
+                    restored.push(key);
+                    if block.table.scope.metering == Metering::Limits {
+                        self.note_limit((key, table), saved.count);
+                    }
+                }
                 None => self.overflows += 1,
             }
         }
         self.restored += restored.len() as u64;
         Ok([restored, skipped])
+    }
+
+    /// Prints a recreated limit immediately, because a run that resumes would not find it missing.
+    fn note_limit(&mut self, (key, table): (&[u8], Option<&str>), limit: i64) {
+        self.limits += 1;
+        if self.names_limits && self.limits <= LIMITS_SHOWN_MAX {
+            let place = table.map(|table| format!(" ({table})")).unwrap_or_default();
+            warn(&format!("recreated the limit of {}{place}: {limit}", escape(key)));
+        }
     }
 
     /// Adds a line to the file of --skipped.
@@ -121,6 +156,16 @@ impl Tally {
             warn(&format!(
                 "the backup has a higher count for {lower}, which --skipped FILE shows; if a key was deleted and has \
                  counted again since, use --add --key KEY"
+            ));
+        }
+        if self.limits > 0 && self.names_limits {
+            warn(&format!("{} recreated; delete those that were removed on purpose", amount(self.limits, "limit")));
+        }
+        if self.differing > 0 {
+            warn(&format!(
+                "limits and top-ups that exist keep their values, and the backup has other values for {}; to list them, \
+                 restore NAME:limits and NAME:topups with --missing --skipped FILE",
+                amount(self.differing, "key")
             ));
         }
         if self.expired > 0 {

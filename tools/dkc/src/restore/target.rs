@@ -17,7 +17,7 @@ use dkc::client::{Calendar, ClientError, Closing, Namespace, Periods, Scope};
 use dkc::types::calendar::Calendars;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{NamespaceId, UnixSeconds};
-use dkc::types::metering::KeyHasher;
+use dkc::types::metering::{KeyHasher, Metering};
 use dkc::types::namespace::{PartScope, TableKey};
 use dkc::wire::calls::restores::RestoreMode;
 use std::collections::{BTreeMap, BTreeSet};
@@ -215,9 +215,10 @@ impl Target {
         (is_everything || self.absent.is_empty()).then_some(start..=end)
     }
 
-    /// Whether a table of the backup is in the part that is restored.
+    /// Whether a table of the backup is in the part that is restored. Limits apply to every period.
     pub(super) fn selects(&self, table: PartScope) -> bool {
-        self.namespaces.contains_key(&table.namespace) && self.period.is_none_or(|period| period == table.period)
+        self.namespaces.contains_key(&table.namespace)
+            && (table.metering == Metering::Limits || self.period.is_none_or(|period| period == table.period))
     }
 
     /// Where the keys of a table of the backup go. `None` if it is not selected, or its namespace does not exist.
@@ -261,9 +262,12 @@ impl Target {
         }
     }
 
-    /// Describes a table, unless the restore has no other.
+    /// Describes a table, unless the options name it.
     pub(super) fn distinguish(&self, table: PartScope) -> Option<String> {
-        let has_others = self.namespaces.len() > 1 || (table.periods.is_some() && self.period.is_none());
+        let is_named = |one: &&Namespace| !one.metering.is_companion();
+        let has_others = self.namespaces.values().filter(is_named).count() > 1
+            || (table.metering.is_companion() && self.namespaces.len() > 1)
+            || (table.periods.is_some() && self.period.is_none());
         (has_others && !table.is_default()).then(|| self.describe(table))
     }
 

@@ -4,7 +4,6 @@
 use super::Requests;
 use super::blocks::{self, BlockAction, Blocks, Digest, EarlierRuns};
 use super::period::PeriodTarget;
-use crate::input::destination::Destination;
 use crate::input::sink::{
     ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS, Sink, Stopped, WINDOW, push_row,
 };
@@ -27,7 +26,7 @@ pub(crate) struct Tracked<'a> {
     name: &'a str,
     blocks: Blocks,
     target: PeriodTarget,
-    destination: Destination,
+    ignores_limits: bool,
     batch: Batch,
     /// The lines that the increments of the batch come from.
     lines: Vec<BatchLine>,
@@ -78,7 +77,7 @@ impl<'a> Tracked<'a> {
             name,
             blocks,
             target,
-            destination: Destination::default(),
+            ignores_limits: false,
             batch: Batch::new(),
             lines: Vec::new(),
             line: InputPosition::default(),
@@ -102,9 +101,10 @@ impl<'a> Tracked<'a> {
         run
     }
 
-    /// Counts may leave the bounds of the namespace: they did so when they were exported.
-    pub(crate) fn restoring(mut self, destination: Destination) -> Tracked<'a> {
-        self.destination = destination;
+    /// Counts may leave the bounds of the namespace: they did so when they were exported. In a metered namespace they
+    /// ignore its limits too, which needs the `count` permission.
+    pub(crate) fn restoring(mut self, is_metered: bool) -> Tracked<'a> {
+        self.ignores_limits = is_metered;
         if self.requests.client.scope() != Scope::default() {
             self.batch = Batch::of(Update::AddWithin(Bounds::NONE));
         }
@@ -142,7 +142,7 @@ impl<'a> Tracked<'a> {
         for block in blocks {
             self.renew_if_due()?;
             let delivery = Delivery::Tracked { number: block.number, input_digest: block.digest.0 };
-            self.requests.send(self.destination.request(block.batch), delivery)?;
+            self.requests.send(block.batch.ignoring_limits(self.ignores_limits), delivery)?;
             self.sent = block.number;
             if block.number > self.last {
                 self.last = block.number;
@@ -281,7 +281,7 @@ impl Sink for Tracked<'_> {
             self.lines.push(BatchLine { position: self.line, first, is_continued });
         }
         self.is_line_begun = true;
-        if self.batch.len() < REQUEST_KEYS && !self.destination.is_full(&self.batch) { Ok(()) } else { self.take() }
+        if self.batch.len() < REQUEST_KEYS { Ok(()) } else { self.take() }
     }
 
     fn select_columns(&mut self, identity: &str) {

@@ -125,7 +125,7 @@ fn a_restore_needs_a_target_with_the_same_setting() {
 }
 
 #[test]
-fn restoring_a_namespace_fills_its_empty_companions_and_reports_the_others() {
+fn restoring_a_namespace_gives_its_companions_their_missing_keys() {
     let site = Site::with_customers();
     site.run_all(&["namespace drop tokens", "-n tokens restore b"]);
     assert_eq!(site.family(), [COUNTS, LIMITS, TOP_UPS]);
@@ -136,8 +136,8 @@ fn restoring_a_namespace_fills_its_empty_companions_and_reports_the_others() {
         let to = Site::metered();
         to.printed("-n tokens:limits set acme 2000");
         let (_, said) = to.run(0, &format!("-n tokens restore {}{options}", site.path("b")));
-        assert!(said.contains("tokens:limits is left as it is") && !said.contains("tokens:topups is"), "{said}");
-        assert_eq!(to.family(), [COUNTS, "acme\t2000\n", TOP_UPS]);
+        assert!(said.contains("2 limits recreated") && said.contains("other values for 1 key"), "{said}");
+        assert_eq!(to.family(), [COUNTS, &LIMITS.replace("700", "2000"), TOP_UPS]);
     }
 }
 
@@ -167,25 +167,62 @@ fn a_limit_that_a_client_sets_during_a_restore_stays() {
     to.server.hold_answers(false);
     let output = restore.wait_with_output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(4) && said.contains("which keep their values"), "{said}");
+    assert!(output.status.code() == Some(0) && said.contains("keep their values"), "{said}");
     assert_eq!(to.family(), [COUNTS, &LIMITS.replace("700", "2000"), TOP_UPS]);
-    to.assert_says(4, &line, "which keep their values");
+    to.assert_says(0, &line, "has finished before");
 }
 
 #[test]
-fn selections_of_keys_touch_a_companion_only_if_it_is_named() {
-    let site = Site::with_customers();
-    site.printed("namespace reopen tokens --all");
-    site.run_all(&["-n tokens:limits delete acme acme/team:red blocked", "-n tokens:topups delete acme"]);
-    for options in ["--missing", "-n tokens --missing", "-n tokens --key beta --missing", "-n tokens --prefix b"] {
-        site.printed("-n tokens delete beta");
-        site.assert_says(0, &format!("restore b {options}"), "`-n tokens:limits --missing` to restore");
-        assert_eq!(site.family(), [COUNTS, "", ""], "{options}");
+fn a_customer_comes_back_with_its_limits_and_top_ups_and_no_other_customer_does() {
+    let limits_of_acme = "acme\t700\nacme/team:red\t650\n";
+    for (options, limits) in [
+        ("--missing", LIMITS),
+        ("-n tokens --missing", LIMITS),
+        ("-n tokens --at 2020-06 --missing", LIMITS),
+        ("-n tokens --prefix acme --missing", limits_of_acme),
+        ("-n tokens --prefix acme --add", limits_of_acme),
+        ("-n tokens --key acme --key acme/team:red --add", limits_of_acme),
+    ] {
+        let site = Site::with_customers();
+        site.run_all(&["namespace reopen tokens --all", "-n tokens erase acme", "-n tokens:limits delete blocked"]);
+        let (_, said) = site.run(0, &format!("restore b {options}"));
+        assert!(said.contains("recreated the limit of acme (namespace tokens:limits): 700"), "{options}: {said}");
+        assert_eq!(site.family(), [COUNTS, limits, TOP_UPS], "{options}");
+        assert_eq!(site.printed("-n tokens:topups --at 2020-05 list").is_empty(), options.contains("--at"));
     }
+}
+
+#[test]
+fn a_companion_that_is_named_is_restored_alone() {
+    let site = Site::with_customers();
+    site.run_all(&["-n tokens:limits delete acme blocked", "-n tokens delete beta"]);
     site.printed("-n tokens:limits restore b --key blocked --missing");
-    assert_eq!(site.family(), [COUNTS, "blocked\t0\n", ""]);
-    site.run_all(&["-n tokens:limits restore b --missing", "-n tokens:topups restore b --missing"]);
-    assert_eq!(site.family(), [COUNTS, LIMITS, TOP_UPS]);
+    assert_eq!(site.family(), [&COUNTS.replace("beta\t150\n", ""), &LIMITS.replace("acme\t700\n", ""), TOP_UPS]);
+}
+
+#[test]
+fn a_limit_of_an_earlier_restore_does_not_keep_counts_from_being_added() {
+    let (from, to) = (Site::with_customers(), Site::metered());
+    let restore = format!("-n tokens restore {} --key acme", from.path("b"));
+    to.run_all(&[&format!("{restore} --missing"), "-n tokens delete acme", "-n tokens --at 2020-05 delete acme"]);
+    to.printed(&format!("{restore} --add"));
+    assert_eq!(to.family(), ["acme\t900\n", "acme\t700\n", TOP_UPS]);
+}
+
+#[test]
+fn a_skipped_top_up_that_lacks_a_saved_payment_fails_the_restore_until_that_is_delivered() {
+    let from = Site::with_customers();
+    let pay = |amount, id| format!("-n tokens:topups --at 2020-06-15T12:00:00Z incr acme {amount} --id {id}");
+    for options in ["", " --missing", " --add"] {
+        let (to, restore) = (Site::metered(), format!("-n tokens restore {}{options}", from.path("b")));
+        to.printed(&pay(1, "pay-8"));
+        for _ in 0..2 {
+            let (_, said) = to.run(4, &restore);
+            assert!(said.contains("lacks 1 payment") && said.contains("saved 500, now 1\n"), "{options}: {said}");
+        }
+        to.run_all(&[&pay(500, "pay-7"), &restore]);
+        assert_eq!(to.family(), [COUNTS, LIMITS, "acme\t501\n"]);
+    }
 }
 
 #[test]
@@ -257,9 +294,12 @@ fn an_export_of_all_namespaces_keeps_the_setting_limits_and_top_ups() {
 
     let other = Site::metered();
     other.run_all(&["-n tokens:limits set acme 2000", "-n tokens:topups incr acme 1"]);
-    other.assert_says(4, &import, "never changes a limit or a top-up that exists");
+    other.assert_says(4, &import, "overwrite them with --replace, or keep the cluster's values with --add");
+    assert_eq!(other.family(), ["", "acme\t2000\n", "acme\t1\n"]);
     other.assert_says(0, &format!("{import} --add"), "keep their values");
     assert_eq!(other.family(), [COUNTS, &LIMITS.replace("700", "2000"), "acme\t1\n"]);
+    other.assert_says(4, &format!("{import} --replace"), "another value for 1 top-up");
+    assert_eq!(other.family(), [COUNTS, LIMITS, "acme\t1\n"]);
 
     let plain = Site::start();
     plain.printed("namespace create tokens --every month --max 100");
@@ -294,22 +334,86 @@ fn an_import_ignores_limits_and_a_count_obeys_them() {
 }
 
 #[test]
-fn an_import_creates_limits_and_top_ups_but_changes_none() {
+fn an_import_of_limits_creates_the_missing_passes_the_equal_and_replaces_only_on_request() {
     let site = Site::metered();
-    fs::write(site.path("plans.csv"), "acme,100\nblocked,0\nacme,700\n").unwrap();
-    fs::write(site.path("later.csv"), "new,5\nacme,900\n").unwrap();
-    for companion in ["tokens:limits", "tokens:topups"] {
-        site.run_all(&[&format!("-n {companion} import plans.csv")[..]; 2]);
-        for options in ["", " --add", " --session second"] {
-            site.assert_says(4, &format!("-n {companion} import later.csv{options}"), "use `dkc set`");
-        }
-    }
-    // The last row of a key is its limit, and its payments add up.
-    assert_eq!(site.family(), ["", "acme\t700\nblocked\t0\n", "acme\t800\nblocked\t0\n"]);
+    fs::write(site.path("plans.csv"), "acme,700\nbeta,5\nacme,700\n").unwrap();
+    let (import, plans) = ("-n tokens:limits import plans.csv", "acme\t700\nbeta\t5\n");
+    site.assert_says(0, import, "2 limits created");
+    site.assert_says(0, &format!("{import} --session job"), "0 limits created, 3 already had the same value");
+    site.run_all(&["-n tokens:limits delete acme beta", import]);
+    assert_eq!(site.family(), ["", plans, ""]);
+    assert_eq!(site.printed("session list"), "");
 
-    // Limits take more room in a request than counts.
-    let long = String::from_iter((0..4_500).map(|nth| format!("{}{nth},1\n", "x".repeat(230))));
+    // A customer was blocked after an earlier run had loaded only a part.
+    site.run_all(&["-n tokens:limits set acme 0", "-n tokens:limits delete beta"]);
+    site.assert_says(4, import, "\"acme\" has 0, but line 1 says 700; overwrite them with --replace");
+    site.assert_says(4, &format!("{import} --add"), "never adds");
+    assert_eq!(site.family(), ["", "acme\t0\n", ""]);
+    site.assert_says(0, &format!("{import} --replace"), "1 limit created, 1 replaced");
+    assert_eq!(site.family(), ["", plans, ""]);
+
+    for namespace in ["tokens", "tokens:topups"] {
+        site.assert_says(2, &format!("-n {namespace} import plans.csv --replace"), "applies only to the limits");
+    }
+}
+
+#[test]
+fn an_import_does_not_overwrite_a_limit_that_is_set_after_it_has_read() {
+    let site = Site::metered();
+    fs::write(site.path("plans.csv"), "acme,700\n").unwrap();
+    let mut client = site.client();
+    let limits = client.namespace("tokens:limits").unwrap();
+    client.select(limits.scope());
+
+    // The import finds the period, checks the limits, and then reads them again to load them.
+    site.server.hold_answers_after(FrameKind::Get, 2);
+    let import = site.restore_until("-n tokens:limits import plans.csv", || site.server.has_held_answers());
+    client.set("acme", 0, None).unwrap();
+    site.server.hold_answers(false);
+    let output = import.wait_with_output().unwrap();
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(4) && said.contains("such keys keep their values"), "{said}");
+    assert_eq!(site.family(), ["", "acme\t0\n", ""]);
+}
+
+#[test]
+fn a_file_with_two_values_of_a_key_or_a_negative_limit_loads_nothing() {
+    let site = Site::metered();
+    for (companion, rows, why) in [
+        ("limits", "acme,100\nbeta,0\nacme,700\n", "line 3: the key \"acme\" has the limit 700, but 100"),
+        ("limits", "acme,100\nbeta,-1\n", "line 2: the key \"beta\" has a negative limit"),
+        ("topups", "acme,100\nacme,100\n", "add up its top-ups in one row"),
+    ] {
+        fs::write(site.path("rows.csv"), rows).unwrap();
+        site.assert_says(4, &format!("-n tokens:{companion} import rows.csv"), why);
+    }
+    assert_eq!(site.family(), ["", "", ""]);
+}
+
+#[test]
+fn top_ups_are_imported_only_into_missing_keys() {
+    let site = Site::metered();
+    fs::write(site.path("credit.csv"), "acme,100\nbeta,-5\n").unwrap();
+    site.printed("-n tokens:topups incr acme 1");
+    site.assert_says(4, "-n tokens:topups import credit.csv", "\"acme\" has 1, but line 1 says 100");
+    assert_eq!(site.family(), ["", "", "acme\t1\nbeta\t-5\n"]);
+
+    let in_may = "-n tokens:topups --at 2020-05 import credit.csv";
+    site.run_all(&[in_may, "namespace close tokens --through 2020-05", in_may]);
+    assert_eq!(site.printed("-n tokens:topups --at 2020-05 list --sorted"), "acme\t100\nbeta\t-5\n");
+    site.assert_says(4, "-n tokens:topups --at 2020-04 import credit.csv", "closed");
+}
+
+#[test]
+fn an_interrupted_import_of_many_long_limits_is_completed_by_the_next_run() {
+    let site = Site::metered();
+    let long = String::from_iter((0..2_000).map(|nth| format!("{}{nth},1\n", "x".repeat(1_020))));
     fs::write(site.path("long.csv"), long).unwrap();
+    site.server.hold_answers_after(FrameKind::Operate, 0);
+    let mut import = site.restore_until("-n tokens:limits import long.csv", || site.server.has_held_answers());
+    import.kill().and_then(|()| import.wait()).unwrap();
+    site.server.hold_answers(false);
+    assert!((1..2_000).contains(&site.printed("-n tokens:limits list").lines().count()));
     site.printed("-n tokens:limits import long.csv");
-    assert_eq!(site.printed("-n tokens:limits list").lines().count(), 4_502);
+    assert_eq!(site.printed("-n tokens:limits list").lines().count(), 2_000);
 }

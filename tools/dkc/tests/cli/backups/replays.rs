@@ -4,6 +4,7 @@ use dkc::client::{EventBatch, EventOptions};
 use dkc::host::Server;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::UnixSeconds;
+use dkc::wire::frame::FrameKind;
 
 use super::{DAY, START, Site};
 use crate::quotas::SET;
@@ -75,6 +76,23 @@ fn a_dated_event_that_is_replayed_while_its_restore_has_stopped_is_reported() {
                 to.run(code, &restore);
             }
         }
+    }
+}
+
+#[test]
+fn a_settle_that_is_replayed_after_its_key_was_found_missing_and_before_its_count_is_added_is_reported() {
+    for (id, code) in [("1", 4), ("new", 0)] {
+        let site = Site::start();
+        site.run_all(&["namespace create jobs", "-n jobs settle a 5 --id 1", "backup f", "namespace clear jobs"]);
+        site.server.hold_answers_after(FrameKind::Get, 0);
+        let restore = site.restore_until("-n jobs restore f --add", || site.server.has_held_answers());
+        assert_eq!(site.printed(&format!("-n jobs settle a 5 --id {id}")), "5\n");
+        site.server.hold_answers(false);
+        let output = restore.wait_with_output().unwrap();
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(said.contains("0 keys existed"), "{said}");
+        assert_eq!((output.status.code(), said.contains("counted twice")), (Some(code), code != 0), "{said}");
+        assert_eq!(site.printed("-n jobs list"), "a\t10\n");
     }
 }
 
