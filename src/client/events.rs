@@ -12,7 +12,7 @@ use dkc_types::event_time::TimePrecision;
 use dkc_types::limits::EVENT_ID_BYTES_MAX;
 use dkc_types::metering::LinkError;
 use dkc_types::reservation::EventAction;
-use dkc_wire::client::IncrementReply;
+use dkc_wire::client::{CallVerdict, IncrementReply};
 use std::ops::Range;
 use std::time::Duration;
 use thiserror::Error;
@@ -32,7 +32,7 @@ pub struct EventOptions {
 pub struct EventOutcome {
     /// Whether the event was counted or refused when it first arrived, and the current count.
     pub count: BoundedCount,
-    /// False for a duplicate, which has changed nothing.
+    /// False for a duplicate. In a linked call, this is about the key that names the group.
     pub is_new: bool,
     /// What has refused a new event.
     pub limit: Option<Limit>,
@@ -124,7 +124,8 @@ impl EventOptions {
     /// # Errors
     /// [`ErrorCode::OtherContent`]: the id was already used with a different delta. [`ErrorCode::TooOld`]: the event is
     /// older than its TTL, and may have been counted. [`ErrorCode::PeriodClosed`]: the event is new, and its period is
-    /// closed. Otherwise the count would overflow, or the shard has refused its part of the batch.
+    /// closed. [`ErrorCode::OmitsGroup`] and [`ErrorCode::OmitsHeldKey`]: a key is missing from its call. Otherwise the
+    /// count would overflow, or the shard has refused its part of the batch.
     pub fn outcome(self, reply: &IncrementReply, position: usize) -> Result<EventOutcome, ClientError> {
         self.call_outcome(reply, position..position + 1)
     }
@@ -135,15 +136,13 @@ impl EventOptions {
     /// As for [`EventOptions::outcome`].
     #[inline]
     pub fn call_outcome(self, reply: &IncrementReply, call: Range<usize>) -> Result<EventOutcome, ClientError> {
-        let (code, position) = reply.decisive_key(&call);
+        let CallVerdict { code, position, limit } = reply.verdict(&call, self.bounds.update());
         let count = *reply.values.get(position).ok_or_else(unexpected_reply)?;
-        let (count, is_new, limit) = match code {
-            ErrorCode::Ok => (BoundedCount::Applied(count), true, None),
-            ErrorCode::Duplicate => (BoundedCount::Applied(count), false, None),
-            ErrorCode::OutOfBounds => {
-                (BoundedCount::OutOfBounds(count), true, Some(self.bounds.limit(reply.limit_at(position))))
-            }
-            ErrorCode::RefusedBefore => (BoundedCount::OutOfBounds(count), false, None),
+        let (count, is_new) = match code {
+            ErrorCode::Ok => (BoundedCount::Applied(count), true),
+            ErrorCode::Duplicate => (BoundedCount::Applied(count), false),
+            ErrorCode::OutOfBounds => (BoundedCount::OutOfBounds(count), true),
+            ErrorCode::RefusedBefore => (BoundedCount::OutOfBounds(count), false),
             code @ ErrorCode::OtherDelta => {
                 return Err(ClientError::Refused { code: ErrorCode::OtherContent, text: code.advice().to_owned() });
             }

@@ -17,7 +17,7 @@ use dkc_types::keys::PackedKeys;
 use dkc_types::limits::HOLD_TTL_SECONDS_MAX;
 use dkc_types::reservation::{EventAction, HoldHandle, IdState};
 use dkc_types::update::Update;
-use dkc_wire::client::{GetReply, IncrementReply};
+use dkc_wire::client::{CallVerdict, GetReply, IncrementReply};
 
 /// The options of reservations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,7 +139,7 @@ impl ReserveOptions {
     /// # Errors
     /// As for [`ReserveOptions::outcome`].
     pub fn call_outcome(self, reply: &IncrementReply, call: Range<usize>) -> Result<Reserved, ClientError> {
-        let (code, position) = reply.decisive_key(&call);
+        let CallVerdict { code, position, .. } = reply.verdict(&call, Update::Add);
         if code == ErrorCode::OtherDelta {
             let text = "the id already holds a different amount; release it first, or use another id".to_owned();
             return Err(ClientError::Refused { code: ErrorCode::OtherContent, text });

@@ -70,7 +70,8 @@ pub struct Incremented {
     pub count: BoundedCount,
     /// What was added.
     pub added: i64,
-    /// After an increment with a TTL, even a refused one: the time until the key expires. `None` if there is no key.
+    /// After an increment with a TTL, even a refused one: the time until the key expires. `None` if there is no key,
+    /// or it has no TTL.
     pub time_left: Option<Duration>,
     /// What has refused or capped it.
     pub limit: Option<Limit>,
@@ -109,7 +110,7 @@ impl IncrementOptions {
         IncrementOptions { saturates, ..self }
     }
 
-    /// Gives the key a TTL if it has none, even if the increment is refused.
+    /// Gives the key a TTL if it has none. A refused increment changes nothing.
     #[must_use]
     pub fn ttl(self, ttl: impl Into<Option<Duration>>) -> IncrementOptions {
         IncrementOptions { ttl: ttl.into(), ..self }
@@ -158,10 +159,7 @@ impl IncrementOptions {
     /// The limit that has applied, given the one in the reply.
     #[must_use]
     pub fn limit(self, reported: Option<Limit>) -> Limit {
-        let Limit { bounds, resets_at } = reported.unwrap_or(Limit { bounds: Bounds::NONE, resets_at: None });
-        // The reported maximum is the lower one only if it is a key's limit, which a request cannot raise.
-        let own = self.update().bounds_in(bounds);
-        Limit { bounds: Bounds { maximum: own.maximum.min(bounds.maximum), ..own }, resets_at }
+        Limit::of(self.update(), reported)
     }
 
     /// The conditional operation for a step of `delta`, if there is a TTL.

@@ -460,6 +460,13 @@ impl Namespaces {
     fn clear(&mut self, revision: Revision, id: NamespaceId, after: Revision) -> Result<bool, ChangeError> {
         let namespace = self.existing.iter_mut().find(|namespace| namespace.id == id);
         let namespace = namespace.ok_or(ChangeError::NoSuchNamespace)?;
+        if namespace.is_prepaid() && !mutant!("prepaid-namespaces-are-cleared") {
+            return Err(ChangeError::BadSetting(format!(
+                "namespace {:?} is metered and has no periods, so clearing it would return all credit that was ever \
+                 spent; erase single customers, or drop the namespace",
+                namespace.name
+            )));
+        }
         let is_first = namespace.cleared == after;
         if is_first {
             namespace.cleared = revision;

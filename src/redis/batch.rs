@@ -705,7 +705,8 @@ impl Batch {
                         results.extend(arguments.keys().flat_map(|key| iter::repeat_n(key, per_key)).map(of_key));
                         task.complete_results(&mut results);
                         let keys = first..key_positions.start;
-                        if let (2.., Work::Event(event), Answer::Written(reply)) = (keys.len(), &mut task.work, answer)
+                        if let (Work::Event(event), Answer::Written(reply)) = (&mut task.work, answer)
+                            && (keys.len() > 1 || reply.outcome(first) == ErrorCode::OutOfBounds)
                         {
                             event.keep_decisive_result(reply, &keys, &arguments, &mut results);
                         }

@@ -22,7 +22,7 @@ use dkc_types::metering::{LINKS_NEED_METERING, Metering};
 use dkc_types::namespace::{Limit, Namespace};
 use dkc_types::reservation::{EventAction, IdState};
 use dkc_types::update::{Bounds, Update};
-use dkc_wire::client::IncrementReply;
+use dkc_wire::client::{CallVerdict, IncrementReply};
 use dkc_wire::resp::Replies;
 
 /// The error for `IN` with an unknown name. To create the namespace would hide a typo, and count without the quota.
@@ -50,8 +50,8 @@ pub(super) struct Event {
     pub(super) at: Option<UnixSeconds>,
     /// The start of its period, after `NoPeriod`.
     pub(super) refused_period: Option<UnixSeconds>,
-    /// The key that has no room, if it has several.
-    pub(super) key_without_room: Option<Box<[u8]>>,
+    /// The error, once a key has had no room.
+    pub(super) out_of_bounds: Option<String>,
 }
 
 /// A `DKC.LOOKUP`, without its key and its namespace.
@@ -114,7 +114,7 @@ impl Lookup {
 
 impl Event {
     pub(super) fn effect(&self) -> Effect {
-        if self.action == EventAction::Count { Effect::Counts } else { Effect::Writes }
+        if self.action.counts() { Effect::Counts } else { Effect::Writes }
     }
 
     /// Its call. `namespace` is `None` for the default namespace.
@@ -140,7 +140,7 @@ impl Event {
         Ok(Call::Events { namespace, at, action: self.action, update: self.update, ttl_seconds: self.ttl_seconds })
     }
 
-    /// Reduces the results of linked keys, which are at these positions of the reply, to the one that reports the call.
+    /// Reduces the results of its keys, which are at these positions of the reply, to the one that reports the call.
     #[inline(never)]
     pub(super) fn keep_decisive_result(
         &mut self,
@@ -149,23 +149,33 @@ impl Event {
         arguments: &Arguments<'_>,
         results: &mut Vec<KeyResult>,
     ) {
-        let (code, position) = reply.decisive_key(keys);
+        let CallVerdict { code, position, limit } = reply.verdict(keys, self.update);
         let nth = position - keys.start;
-        self.key_without_room = (code == ErrorCode::OutOfBounds).then(|| arguments.key(nth).into());
+        self.out_of_bounds = limit.map(|limit| self.explain(arguments.key(nth), keys.len() > 1, results[nth], limit));
         results[0] = KeyResult { code, ..results[nth] };
         results.truncate(1);
     }
 
+    /// The error for a key without room. Programs read the fields at its end; the key is last, because it may have spaces.
+    fn explain(&self, key: &[u8], is_linked: bool, KeyResult { value, held, .. }: KeyResult, limit: Limit) -> String {
+        let (cause, key) = (ErrorCode::OutOfBounds.cause(), key.escape_ascii());
+        let subject = if is_linked { format!("key '{key}': ") } else { String::new() };
+        let Bounds { minimum, maximum } = limit.bounds;
+        let bound = if value.saturating_add(self.delta) < minimum { minimum } else { maximum };
+        let explanation = limit.explain_held(value, held, self.delta);
+        format!("ERR {cause}: {subject}{explanation}; count={value} held={held} limit={bound} key={key}")
+    }
+
     /// Takes the outcome of its call. Breaks if it has written its reply.
     pub(super) fn take(&mut self, call: &Call, outcome: Outcome<'_>, replies: &mut Replies<'_>) -> ControlFlow<()> {
-        let (result, limit) = match outcome {
-            Outcome::Keys(&[result, ..], limit) => (result, limit),
-            Outcome::Failed(Failure::Code(ErrorCode::NoPeriod)) => (KeyResult::of(ErrorCode::NoPeriod, 0), None),
+        let result = match outcome {
+            Outcome::Keys(&[result, ..], _) => result,
+            Outcome::Failed(Failure::Code(ErrorCode::NoPeriod)) => KeyResult::of(ErrorCode::NoPeriod, 0),
             Outcome::Failed(failure) => {
                 failure.write(self.effect(), replies);
                 return ControlFlow::Break(());
             }
-            _ => (KeyResult::of(ErrorCode::Unknown, 0), None),
+            _ => KeyResult::of(ErrorCode::Unknown, 0),
         };
 
         match (call, result.code) {
@@ -184,7 +194,7 @@ impl Event {
             }
             // Without the time, the refusal is not known to be final.
             (Call::Read(..), _) => Failure::Code(ErrorCode::Unavailable).write(self.effect(), replies),
-            _ => self.reply(result, limit, replies),
+            _ => self.reply(result, replies),
         }
         ControlFlow::Break(())
     }
@@ -197,8 +207,8 @@ impl Event {
     }
 
     /// Writes what the shard has decided.
-    fn reply(&self, result: KeyResult, limit: Option<Limit>, replies: &mut Replies<'_>) {
-        let KeyResult { code, value, held, .. } = result;
+    fn reply(&self, result: KeyResult, replies: &mut Replies<'_>) {
+        let KeyResult { code, value, .. } = result;
         let out_of_bounds = ErrorCode::OutOfBounds.cause();
         let reserves = matches!(self.action, EventAction::Reserve { .. });
         match code {
@@ -214,13 +224,7 @@ impl Event {
                 replies.integer(value);
                 replies.integer((code == ErrorCode::Ok).into());
             }
-            ErrorCode::OutOfBounds => {
-                let reported = limit.unwrap_or(Limit { bounds: Bounds::NONE, resets_at: None });
-                let limit = Limit { bounds: self.update.bounds_in(reported.bounds), ..reported };
-                let key = self.key_without_room.as_ref().map(|key| format!("key '{}': ", key.escape_ascii()));
-                let explanation = limit.explain_held(value, held, self.delta);
-                replies.error(&format!("ERR {out_of_bounds}: {}{explanation}", key.unwrap_or_default()));
-            }
+            ErrorCode::OutOfBounds if let Some(error) = &self.out_of_bounds => replies.error(error),
             ErrorCode::RefusedBefore => replies.error(&format!("ERR {out_of_bounds}: {}", code.advice())),
             ErrorCode::OtherDelta | ErrorCode::TooOld => replies.error(&format!("ERR {}", code.advice())),
             code => Failure::Code(code).write(self.effect(), replies),

@@ -221,6 +221,11 @@ fn lasting_refusal(code: ErrorCode) -> Cow<'static, str> {
         }
         ErrorCode::Unauthenticated => "NOAUTH the user of this connection was dropped",
         ErrorCode::TooLarge => "ERR the request is too large; split it into smaller ones",
+        ErrorCode::OmitsGroup => {
+            "ERR a write that raises GROUP/... in a metered namespace must name GROUP too; link both keys, as in DKC.INCR \
+             acme 5 ALSO acme/red ID id; if the / is part of a customer's name, escape it, for example as %2F"
+        }
+        ErrorCode::OmitsHeldKey => return format!("ERR {}", code.advice()).into(),
         code => return format!("ERR {}", code.cause()).into(),
     };
     text.into()

@@ -181,8 +181,8 @@ impl Task {
             replies.refusal(refusal);
             return None;
         }
-        if set.is_some_and(|set| set.metering == Metering::Limits)
-            && let Some(refusal) = self.work.refusal_in_limits()
+        if let Some(set) = set.filter(|set| set.metering != Metering::Off)
+            && let Some(refusal) = self.work.refusal_by_role(set.metering, arguments.keys())
         {
             replies.refusal(&format!("ERR {refusal}"));
             return None;

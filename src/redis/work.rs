@@ -15,7 +15,7 @@ use super::sorted_set::{MemberRank, RankRange};
 use dkc_mutant::mutant;
 use dkc_types::error::ErrorCode;
 use dkc_types::ids::UnixSeconds;
-use dkc_types::metering::refusal_in_limits;
+use dkc_types::metering::{CREDIT_LASTS, Metering, refusal_in_limits};
 use dkc_types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
 use dkc_types::reservation::EventAction;
 use dkc_types::session::Credentials;
@@ -173,13 +173,24 @@ impl Work {
         }
     }
 
-    /// Why it cannot run in a namespace of stored limits, if it cannot. The gateway would refuse all commands of its
-    /// request.
+    /// Why it cannot run on these keys in a namespace with a role in metering, if it cannot. The gateway would refuse
+    /// all commands of its request.
     #[cold]
-    pub(super) fn refusal_in_limits(&self) -> Option<&'static str> {
-        let mut operations = Operations::default();
-        self.push_operations([&b"any"[..]].into_iter(), &mut operations);
-        refusal_in_limits(&operations, false)
+    pub(super) fn refusal_by_role<'a>(
+        &self,
+        role: Metering,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) -> Option<&'static str> {
+        if role == Metering::Limits {
+            let mut operations = Operations::default();
+            self.push_operations(keys, &mut operations);
+            return refusal_in_limits(&operations, false);
+        }
+        let expires = match self {
+            Work::Plan(plan) => plan.operations().flatten().any(Case::sets_deadline),
+            work => matches!(work, Work::Throttle(_)),
+        };
+        expires.then_some(CREDIT_LASTS)
     }
 
     /// The kind of write that its first request is, if other commands can share that request.

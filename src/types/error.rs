@@ -85,11 +85,15 @@ pub enum ErrorCode {
     PeriodClosed = 31,
     /// A closing has begun, but holds in its periods can still settle. A retry completes it once they have ended.
     HoldsRemain = 32,
+    /// A write would raise a sub-key of a metered namespace without its group's key. It is the outcome of one key.
+    OmitsGroup = 33,
+    /// A linked call leaves out a key on which its id has a hold. It is the outcome of one call.
+    OmitsHeldKey = 34,
 }
 
 impl ErrorCode {
     /// How many codes there are. Their numbers begin at 0, and have no gaps.
-    pub const COUNT: usize = 33;
+    pub const COUNT: usize = 35;
 
     const ALL: [ErrorCode; ErrorCode::COUNT] = [
         ErrorCode::Ok,
@@ -125,6 +129,8 @@ impl ErrorCode {
         ErrorCode::TooOld,
         ErrorCode::PeriodClosed,
         ErrorCode::HoldsRemain,
+        ErrorCode::OmitsGroup,
+        ErrorCode::OmitsHeldKey,
     ];
 
     /// The code with this number, if this version knows it.
@@ -153,6 +159,8 @@ impl ErrorCode {
                 | ErrorCode::RefusedBefore
                 | ErrorCode::OtherDelta
                 | ErrorCode::TooOld
+                | ErrorCode::OmitsGroup
+                | ErrorCode::OmitsHeldKey
         )
     }
 
@@ -217,6 +225,8 @@ impl ErrorCode {
             ErrorCode::TooOld => "the event is older than the TTL of its id",
             ErrorCode::PeriodClosed => "the period is closed",
             ErrorCode::HoldsRemain => "the periods still have live holds",
+            ErrorCode::OmitsGroup => "the write raises a key with a `/`, but not the key of its group",
+            ErrorCode::OmitsHeldKey => "the call omits a key on which its id has a hold",
         }
     }
 
@@ -307,6 +317,15 @@ impl ErrorCode {
             ErrorCode::HoldsRemain => {
                 "the closing has begun, and only live holds can still settle; close again when they have ended, or end \
                  them with `dkc namespace close --force`"
+            }
+            ErrorCode::OmitsGroup => {
+                "in a metered namespace, a write that raises `GROUP/...` must name `GROUP` too, or it would escape that \
+                 key's limit and invoice; nothing was changed; link both keys in a call with an id, such as `dkc incr \
+                 acme 5 --also acme/red --id ID`; if the `/` is part of a customer's name, escape it, for example as `%2F`"
+            }
+            ErrorCode::OmitsHeldKey => {
+                "the call omits a key on which its id has a hold; nothing was changed; repeat all keys of the reserve, or \
+                 release the whole call first to count on other keys"
             }
         }
     }

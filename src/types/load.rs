@@ -60,7 +60,11 @@ impl RefusalReason {
     pub fn of(code: ErrorCode) -> Option<RefusalReason> {
         match code {
             ErrorCode::OutOfBounds | ErrorCode::Overflow => Some(RefusalReason::Bound),
-            ErrorCode::NoNamespace | ErrorCode::NoPeriod | ErrorCode::TooOld => Some(RefusalReason::Namespace),
+            ErrorCode::NoNamespace
+            | ErrorCode::NoPeriod
+            | ErrorCode::TooOld
+            | ErrorCode::OmitsGroup
+            | ErrorCode::OmitsHeldKey => Some(RefusalReason::Namespace),
             ErrorCode::MemoryFull => Some(RefusalReason::Memory),
             ErrorCode::Forbidden | ErrorCode::Unauthenticated => Some(RefusalReason::Right),
             ErrorCode::Overloaded => Some(RefusalReason::Overload),

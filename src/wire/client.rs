@@ -33,8 +33,8 @@ pub use events::{EventColumn, EventIds};
 pub use lookups::LookupIds;
 pub use operations::{OperateOptions, OperateRequest};
 pub use reply::{
-    AttachReply, ExtraColumns, FinalizeReply, GetReply, IncrementReply, KeyLimits, NodeReadiness, Part, Readiness,
-    Reply, Resolution, ResolveReply, ResolvedPart, ScanReply, SessionList, TopKReply, Welcome, decode_reply,
+    AttachReply, CallVerdict, ExtraColumns, FinalizeReply, GetReply, IncrementReply, KeyLimits, NodeReadiness, Part,
+    Readiness, Reply, Resolution, ResolveReply, ResolvedPart, ScanReply, SessionList, TopKReply, Welcome, decode_reply,
 };
 pub use status::Status;
 #[doc(hidden)]

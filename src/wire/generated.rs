@@ -13,10 +13,10 @@ pub mod wire {
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ERROR_CODE: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_ERROR_CODE: u8 = 32;
+pub const ENUM_MAX_ERROR_CODE: u8 = 34;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 32] = [
+pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 34] = [
   ErrorCode::Ok,
   ErrorCode::Malformed,
   ErrorCode::TooLarge,
@@ -49,6 +49,8 @@ pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 32] = [
   ErrorCode::TooOld,
   ErrorCode::PeriodClosed,
   ErrorCode::HoldsRemain,
+  ErrorCode::OmitsGroup,
+  ErrorCode::OmitsHeldKey,
 ];
 
 /// Why a request, or one of its increments, was refused. Code numbers are never reused.
@@ -134,9 +136,13 @@ impl ErrorCode {
   pub const PeriodClosed: Self = Self(31);
   /// A closing has begun, but holds in its periods can still settle. A retry completes it once they have ended.
   pub const HoldsRemain: Self = Self(32);
+  /// A write would raise a sub-key of a metered namespace without the key of its group. Only in `causes`.
+  pub const OmitsGroup: Self = Self(33);
+  /// A linked call leaves out a key on which its id has a hold. Only in `causes`.
+  pub const OmitsHeldKey: Self = Self(34);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 32;
+  pub const ENUM_MAX: u8 = 34;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Ok,
     Self::Malformed,
@@ -170,6 +176,8 @@ impl ErrorCode {
     Self::TooOld,
     Self::PeriodClosed,
     Self::HoldsRemain,
+    Self::OmitsGroup,
+    Self::OmitsHeldKey,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -206,6 +214,8 @@ impl ErrorCode {
       Self::TooOld => Some("TooOld"),
       Self::PeriodClosed => Some("PeriodClosed"),
       Self::HoldsRemain => Some("HoldsRemain"),
+      Self::OmitsGroup => Some("OmitsGroup"),
+      Self::OmitsHeldKey => Some("OmitsHeldKey"),
       _ => None,
     }
   }
@@ -8586,6 +8596,7 @@ impl<'a> IncrementReply<'a> {
   pub const VT_HELD: ::flatbuffers::VOffsetT = 22;
   pub const VT_MAXIMA: ::flatbuffers::VOffsetT = 24;
   pub const VT_LACKS_ROOM: ::flatbuffers::VOffsetT = 26;
+  pub const VT_CAUSES: ::flatbuffers::VOffsetT = 28;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -8600,6 +8611,7 @@ impl<'a> IncrementReply<'a> {
     builder.add_resets_at(args.resets_at);
     builder.add_maximum(args.maximum);
     builder.add_minimum(args.minimum);
+    if let Some(x) = args.causes { builder.add_causes(x); }
     if let Some(x) = args.lacks_room { builder.add_lacks_room(x); }
     if let Some(x) = args.maxima { builder.add_maxima(x); }
     if let Some(x) = args.held { builder.add_held(x); }
@@ -8714,6 +8726,15 @@ impl<'a> IncrementReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(IncrementReply::VT_LACKS_ROOM, None)}
   }
+  /// If an outcome is Refused: all outcomes again, with the exact ErrorCode in place of Refused. A client keeps Refused for
+  /// a code that it does not know, so a new reason for a refusal never leaves it in doubt.
+  #[inline]
+  pub fn causes(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(IncrementReply::VT_CAUSES, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for IncrementReply<'_> {
@@ -8735,6 +8756,7 @@ impl ::flatbuffers::Verifiable for IncrementReply<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("held", Self::VT_HELD, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("maxima", Self::VT_MAXIMA, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("lacks_room", Self::VT_LACKS_ROOM, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("causes", Self::VT_CAUSES, false)?
      .finish();
     Ok(())
   }
@@ -8752,6 +8774,7 @@ pub struct IncrementReplyArgs<'a> {
     pub held: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
     pub maxima: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
     pub lacks_room: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub causes: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
 }
 impl<'a> Default for IncrementReplyArgs<'a> {
   #[inline]
@@ -8769,6 +8792,7 @@ impl<'a> Default for IncrementReplyArgs<'a> {
       held: None,
       maxima: None,
       lacks_room: None,
+      causes: None,
     }
   }
 }
@@ -8827,6 +8851,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> IncrementReplyBuilder<'a, 'b,
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(IncrementReply::VT_LACKS_ROOM, lacks_room);
   }
   #[inline]
+  pub fn add_causes(&mut self, causes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(IncrementReply::VT_CAUSES, causes);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> IncrementReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     IncrementReplyBuilder {
@@ -8857,6 +8885,7 @@ impl ::core::fmt::Debug for IncrementReply<'_> {
       ds.field("held", &self.held());
       ds.field("maxima", &self.maxima());
       ds.field("lacks_room", &self.lacks_room());
+      ds.field("causes", &self.causes());
       ds.finish()
   }
 }

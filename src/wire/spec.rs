@@ -336,7 +336,7 @@ impl IncrementRequest<'_> {
             // It ends the hold of another caller.
             Some(events) if events.action == EventAction::ReleaseHandle => spec(Count, columns + 1),
             Some(events) if !events.links.is_empty() => spec(right, columns + 2),
-            Some(events) => spec(right, columns + usize::from(events.action != EventAction::Count)),
+            Some(events) => spec(right, columns + usize::from(!events.action.counts())),
         }
     }
 }
@@ -354,6 +354,9 @@ impl NamespacesRequest {
         match self {
             // The reply lists only the namespaces that the user may read.
             NamespacesRequest::List => Spec::read(Access::AnyUser, Route::Meta),
+            NamespacesRequest::Create(wanted) if wanted.is_prepaid() => {
+                create(&wanted.name).needs(FormatLevel::WRITE_RULES)
+            }
             NamespacesRequest::Create(Namespace { name, .. }) | NamespacesRequest::CreateSet(name) => create(name),
             NamespacesRequest::Closing {
                 id, change: ClosingChange::Close(_) | ClosingChange::ForceClose(_), ..

@@ -28,8 +28,10 @@ impl Namespaces {
         };
         match parent.metering {
             Metering::Off => Ok(Vec::new()),
-            Metering::Usage if parent.periods.is_some() => Metering::COMPANIONS.into_iter().map(companion).collect(),
-            _ => Err(ChangeError::BadSetting("a metered namespace needs periods, such as `--every month`".into())),
+            Metering::Usage => Metering::COMPANIONS.into_iter().map(companion).collect(),
+            Metering::Limits | Metering::TopUps => {
+                Err(ChangeError::BadSetting("limits and top-ups are created with their metered namespace".into()))
+            }
         }
     }
 

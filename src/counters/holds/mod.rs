@@ -6,6 +6,9 @@
 //!
 //! A settle is never refused for memory, and may create its key. So the length of each key counts as used memory for as
 //! long as the key has holds.
+//!
+//! A third tree counts the holds of each linked call, so that a settle notices an omitted key without searching its group.
+//! It follows from the holds, so checkpoints do not have it.
 
 mod tree;
 
@@ -108,6 +111,32 @@ impl Item for Sum {
     }
 }
 
+/// How many keys of a linked call have a hold. It is at least 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(Rust, packed(2))]
+struct CallHolds {
+    /// The first hash of the group.
+    group: KeyHash,
+    handle: HoldHandle,
+    holds: u32,
+}
+
+impl CallHolds {
+    /// The call of an id, without any holds.
+    fn of(id: IdKey) -> CallHolds {
+        CallHolds { group: id.hash.group_range().first, handle: HoldHandle::of(id.digest), holds: 0 }
+    }
+}
+
+impl Item for CallHolds {
+    type Key = (KeyHash, u64);
+
+    fn key(&self) -> (KeyHash, u64) {
+        let [a, b, c, d, e, f] = self.handle.0;
+        (self.group, u64::from_le_bytes([a, b, c, d, e, f, 0, 0]))
+    }
+}
+
 fn seconds(time: UnixSeconds) -> u32 {
     u32::try_from(time.0).unwrap_or(u32::MAX)
 }
@@ -119,6 +148,7 @@ pub struct HoldMap {
     sums: Tree<Sum>,
     /// Copies of the holds that began when their ids may have been forgotten. There are rarely any.
     doubted: Tree<StoredHold>,
+    calls: Tree<CallHolds>,
 }
 
 impl HoldMap {
@@ -140,7 +170,8 @@ impl HoldMap {
     #[inline]
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        (self.holds.memory_bytes() + self.sums.memory_bytes() + self.doubted.memory_bytes()) as u64
+        let HoldMap { holds, sums, doubted, calls } = self;
+        (holds.memory_bytes() + sums.memory_bytes() + doubted.memory_bytes() + calls.memory_bytes()) as u64
     }
 
     /// The sum of a key's holds.
@@ -153,6 +184,24 @@ impl HoldMap {
     #[must_use]
     pub fn get(&self, id: IdKey) -> Option<StoredHold> {
         self.holds.get(id.sort_key())
+    }
+
+    /// In a metered namespace: how many keys of an id's group have a hold with that id.
+    #[must_use]
+    pub fn in_call(&self, id: IdKey) -> usize {
+        self.calls.get(CallHolds::of(id).key()).map_or(0, |call| call.holds as usize)
+    }
+
+    /// Adds to the number of holds in the call of an id.
+    #[inline]
+    fn count_in_call(&mut self, id: IdKey, change: i32) {
+        if id.hash.looks_grouped() {
+            let empty = CallHolds::of(id);
+            self.calls.edit(empty.key(), |call| {
+                let holds = call.unwrap_or(empty).holds.saturating_add_signed(change);
+                (holds > 0).then_some(CallHolds { holds, ..empty })
+            });
+        }
     }
 
     /// The holds from a position on, ascending.
@@ -176,7 +225,7 @@ impl HoldMap {
     pub fn put(&mut self, hold: StoredHold, key_bytes: usize) -> Option<i64> {
         let sums = &mut self.sums;
         let mut held = None;
-        self.holds.edit(hold.key(), |before| {
+        let before = self.holds.edit(hold.key(), |before| {
             let added = if before.is_some() && !mutant!("renewals-held-twice") { 0 } else { hold.amount };
             sums.edit(hold.owner, |sum| {
                 held = sum.map_or(0, |sum| sum.held).checked_add(added);
@@ -185,6 +234,9 @@ impl HoldMap {
             let renewed = before.map(|before| StoredHold { deadline: before.deadline.max(hold.deadline), ..before });
             renewed.or(held.map(|_| hold))
         });
+        if before.is_none() && held.is_some() {
+            self.count_in_call(hold.id(), 1);
+        }
         held
     }
 
@@ -210,6 +262,7 @@ impl HoldMap {
     /// Ends a hold. Returns its key's sum afterwards, or `None` if there was no such hold.
     pub fn end(&mut self, id: IdKey) -> Option<i64> {
         let StoredHold { owner, amount, .. } = self.holds.edit(id.sort_key(), |_| None)?;
+        self.count_in_call(id, -1);
         if self.is_doubted(id) {
             self.doubted.edit(id.sort_key(), |_| None);
         }
@@ -254,9 +307,10 @@ impl HoldMap {
         let [lower_holds, upper_holds] = self.holds.divide(IdKey::first_of(upper_first).sort_key());
         let [lower_sums, upper_sums] = self.sums.divide(HeldKey { hash: upper_first, second: 0 });
         let [lower_doubted, upper_doubted] = self.doubted.divide(IdKey::first_of(upper_first).sort_key());
+        let [lower_calls, upper_calls] = self.calls.divide((upper_first, 0));
         [
-            HoldMap { holds: lower_holds, sums: lower_sums, doubted: lower_doubted },
-            HoldMap { holds: upper_holds, sums: upper_sums, doubted: upper_doubted },
+            HoldMap { holds: lower_holds, sums: lower_sums, doubted: lower_doubted, calls: lower_calls },
+            HoldMap { holds: upper_holds, sums: upper_sums, doubted: upper_doubted, calls: upper_calls },
         ]
     }
 
@@ -282,6 +336,7 @@ impl HoldMap {
         let had_any = self.memory_bytes() > 0;
         self.sums.take_slice();
         self.doubted.take_slice();
+        self.calls.take_slice();
         self.holds.take_slice().iter_from(IdKey::FIRST.sort_key()).for_each(&mut each);
         had_any
     }
@@ -362,7 +417,7 @@ impl HoldMap {
         Ok(())
     }
 
-    /// Checks the sums against the holds.
+    /// Checks the sums and the calls against the holds.
     ///
     /// # Panics
     /// If they disagree.
@@ -371,6 +426,12 @@ impl HoldMap {
         self.iter_from(IdKey::FIRST).for_each(|hold| *sums.entry(hold.owner).or_default() += hold.amount);
         let stored = self.sums.iter_from(HeldKey::FIRST);
         assert!(stored.map(|sum| (sum.owner, sum.held)).eq(sums), "a key's held amount is the sum of its holds");
+
+        let mut calls = std::collections::BTreeMap::<_, u32>::new();
+        let grouped = self.iter_from(IdKey::FIRST).map(|hold| hold.id()).filter(|id| id.hash.looks_grouped());
+        grouped.for_each(|id| *calls.entry(CallHolds::of(id).key()).or_default() += 1);
+        let stored = self.calls.iter_from((KeyHash(0), 0));
+        assert!(stored.map(|call| (call.key(), call.holds)).eq(calls), "a call knows the number of its holds");
     }
 }
 
@@ -431,6 +492,26 @@ mod tests {
                 assert_eq!(map.memory_bytes(), 0);
             }
         }
+    }
+
+    #[test]
+    fn a_call_knows_how_many_holds_it_has_after_renewals_expiries_checkpoints_and_splits() {
+        let linked = |key: &str, id| hold(KeyHash::grouped(1, key.as_bytes()).0, 1, id, 1);
+        let mut map = HoldMap::default();
+        for (key, id) in [("acme", 1), ("acme/red", 1), ("acme/red", 1), ("acme/blue", 1), ("acme", 2), ("bolt", 1)] {
+            map.put(linked(key, id), 0);
+        }
+        map.end(linked("acme/blue", 1).id());
+        let calls = [("acme/new", 1), ("acme", 2), ("acme", 3), ("bolt", 1)].map(|(key, id)| linked(key, id).id());
+        let mut loaded = HoldMap::default();
+        map.clone().into_pieces().for_each(|piece| loaded.load(HashRange::ALL, &piece).unwrap());
+        assert_eq!(calls.map(|id| loaded.in_call(id)), [2, 1, 0, 1]);
+
+        let [lower, upper] = loaded.divide(calls[0].hash.max(calls[3].hash).group_range().first);
+        assert_eq!(calls.map(|id| lower.in_call(id) + upper.in_call(id)), [2, 1, 0, 1]);
+        [lower, upper].iter().for_each(HoldMap::invariants);
+        map.expire(UnixSeconds(2), 9);
+        assert_eq!(calls.map(|id| map.in_call(id)), [0, 1, 0, 0]);
     }
 
     #[test]

@@ -89,7 +89,7 @@ pub(super) fn take_table(rest: &mut &[u8], has_role: bool) -> Result<Table, &'st
     let table = Table { scope, cleared };
     let fits_role = match metering {
         Metering::Off => !has_role,
-        _ => periods.is_none() == (metering == Metering::Limits) && metering.parent(namespace) != NamespaceId::DEFAULT,
+        _ => (periods.is_none() || metering != Metering::Limits) && metering.parent(namespace) != NamespaceId::DEFAULT,
     };
     if (scope.is_default() && table != Table::default()) || (periods.is_none() && period != 0) || !fits_role {
         return Err("a block names a table that cannot exist");

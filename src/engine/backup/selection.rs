@@ -390,7 +390,7 @@ fn join_companions(namespaces: &mut BTreeMap<NamespaceId, Namespace>) {
     let members = |parent: &Namespace| Metering::COMPANIONS.map(|role| (role.id(parent.id), role));
     let is_whole = |parent: &&Namespace| {
         let fits = |(id, role): (NamespaceId, Metering)| namespaces.get(&id).is_none_or(|one| one.metering == role);
-        parent.metering == Metering::Usage && parent.periods.is_some() && members(parent).into_iter().all(fits)
+        parent.metering == Metering::Usage && members(parent).into_iter().all(fits)
     };
     let parents: Vec<Namespace> = namespaces.values().filter(is_whole).cloned().collect();
     namespaces.values_mut().for_each(|one| one.metering = Metering::Off);

@@ -1,7 +1,11 @@
-//! Which requests a namespace refuses because of its role in metering, and the metrics of metering.
+//! Which requests a namespace refuses because of its role in metering, why a sub-key was refused, and the metrics of
+//! metering.
 
+use dkc_mutant::mutant;
 use dkc_types::error::ErrorCode;
-use dkc_types::metering::{LIMITS_ARE_SET, LINKS_NEED_METERING, Metering, refusal_in_limits};
+use dkc_types::metering::{CREDIT_LASTS, LIMITS_ARE_SET, LINKS_NEED_METERING, Metering, is_group, refusal_in_limits};
+use dkc_types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
+use dkc_types::update::Update;
 use dkc_wire::client::{IncrementReply, IncrementRequest, Request};
 
 /// What a gateway has answered since its start.
@@ -18,8 +22,44 @@ impl MeteringCounts {
     pub(super) fn note(&mut self, reply: &IncrementReply, is_correction: bool) {
         let keys = 0..reply.len();
         let is_refused = |key: &usize| reply.lacks_room(*key) && reply.outcome(*key) == ErrorCode::OutOfBounds;
-        self.corrections += u64::from(is_correction && reply.decisive_key(&keys).0 == ErrorCode::Ok);
+        self.corrections += u64::from(is_correction && reply.verdict(&keys, Update::Add).code == ErrorCode::Ok);
         self.limit_refusals += keys.filter(is_refused).count() as u64;
+    }
+}
+
+/// The writes of a request that may raise a sub-key without an id, each with its position. Shards refuse these like any
+/// write that does not fit, because the rows of their results have no column for a reason.
+pub(crate) struct LoneSubKeys(Vec<(usize, Vec<Case>)>);
+
+impl LoneSubKeys {
+    #[cold]
+    pub(super) fn of_increments(request: &IncrementRequest<'_>) -> Box<LoneSubKeys> {
+        let raises = |position: &usize| request.delta(*position) > 0 && !is_group(request.keys.key(*position));
+        let add = Case::new(Guard::Always, CountEffect::Add(1), DeadlineEffect::Keep);
+        Box::new(LoneSubKeys((0..request.keys.len()).filter(raises).map(|position| (position, vec![add])).collect()))
+    }
+
+    #[cold]
+    pub(super) fn of_operations(operations: &Operations) -> Box<LoneSubKeys> {
+        let sub_keys = operations.iter().enumerate().filter(|(_, (key, _))| !is_group(key));
+        Box::new(LoneSubKeys(sub_keys.map(|(position, (_, cases))| (position, cases.to_vec())).collect()))
+    }
+
+    /// Gives the exact code to those that were refused for raising their keys.
+    #[cold]
+    pub(super) fn explain(&self, reply: &mut IncrementReply) {
+        for &(position, ref cases) in &self.0 {
+            let seen = reply.operation(position).map(|outcome| (outcome.before, outcome.time));
+            let (before, time) = seen.unwrap_or_default();
+            // Without a limit, the refusal of a plain increment passes for an overflow.
+            let is_refused = matches!(reply.outcome(position), ErrorCode::OutOfBounds | ErrorCode::Overflow);
+            // The first attempt may have been capped before format level 14. Then its value is what it has added.
+            let has_added = reply.values.get(position).is_some_and(|value| *value != 0);
+            if is_refused && !has_added && Operation::Cases(cases).raises(before, time) {
+                reply.outcomes[position] = ErrorCode::OmitsGroup as u8;
+                reply.operations.get_mut(position).into_iter().for_each(|outcome| *outcome = None);
+            }
+        }
     }
 }
 
@@ -32,14 +72,18 @@ pub(super) fn refusal(request: &Request<'_>, metering: Metering) -> Option<&'sta
         {
             Some(LINKS_NEED_METERING)
         }
-        _ if metering.is_companion() => refusal_in_companion(request, metering),
-        _ => None,
+        _ if metering == Metering::Off => None,
+        _ => refusal_by_role(request, metering),
     }
 }
 
-#[cold]
-fn refusal_in_companion(request: &Request<'_>, metering: Metering) -> Option<&'static str> {
+fn refusal_by_role(request: &Request<'_>, metering: Metering) -> Option<&'static str> {
     match request {
+        Request::Operate(write) if metering != Metering::Limits => {
+            let expires = write.operations.first_throttle().is_some() || write.cases().any(Case::sets_deadline);
+            (expires && !mutant!("prepaid-usage-expires")).then_some(CREDIT_LASTS)
+        }
+        _ if metering == Metering::Usage => None,
         Request::Increment(IncrementRequest { events: Some(events), .. }) if !events.action.counts() => {
             Some("limits and top-ups have no holds; reserve in their metered namespace")
         }

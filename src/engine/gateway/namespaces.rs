@@ -152,6 +152,12 @@ impl KnownNamespaces {
         metering::refusal(request, scope.metering).map_or(Ok(scope), |text| Err((ErrorCode::Refused, text)))
     }
 
+    /// Whether these are the counters of the period at a time. Without periods they always are.
+    pub(crate) fn is_current(&self, scope: PartScope, now: UnixSeconds) -> bool {
+        let current = self.part_scope(Scope { namespace: scope.namespace, at: None }, false, || now);
+        current.is_ok_and(|current| current.period == scope.period)
+    }
+
     /// The counters of a scope in each shard.
     #[inline]
     pub(crate) fn part_scope(

@@ -866,11 +866,10 @@ fn the_gateway_chooses_the_period_and_leaves_the_settings_to_the_shard() {
             let Some((1, Reply::Error { code, .. })) = replies.first() else { panic!("{replies:?}") };
             return Err(*code);
         };
-        let Ok(Some(CommandPart::Increments { scope, update, .. })) = command::Batch::of_part(encoded).next_part()
-        else {
+        let Ok(Some(CommandPart::Increments { scope, rule, .. })) = command::Batch::of_part(encoded).next_part() else {
             panic!("no increments")
         };
-        Ok((scope.period, update))
+        Ok((scope.period, rule.update))
     };
     assert_eq!(ask(2, None, Update::Add), Ok((now / 60, Update::Add)));
     assert_eq!(ask(2, Some(now - 120), Update::Add), Ok((now / 60 - 2, Update::Add)));

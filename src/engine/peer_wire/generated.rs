@@ -13,10 +13,10 @@ pub mod wire {
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ERROR_CODE: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_ERROR_CODE: u8 = 32;
+pub const ENUM_MAX_ERROR_CODE: u8 = 34;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 32] = [
+pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 34] = [
   ErrorCode::Ok,
   ErrorCode::Malformed,
   ErrorCode::TooLarge,
@@ -49,6 +49,8 @@ pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 32] = [
   ErrorCode::TooOld,
   ErrorCode::PeriodClosed,
   ErrorCode::HoldsRemain,
+  ErrorCode::OmitsGroup,
+  ErrorCode::OmitsHeldKey,
 ];
 
 /// Why a request, or one of its increments, was refused. Code numbers are never reused.
@@ -134,9 +136,13 @@ impl ErrorCode {
   pub const PeriodClosed: Self = Self(31);
   /// A closing has begun, but holds in its periods can still settle. A retry completes it once they have ended.
   pub const HoldsRemain: Self = Self(32);
+  /// A write would raise a sub-key of a metered namespace without the key of its group. Only in `causes`.
+  pub const OmitsGroup: Self = Self(33);
+  /// A linked call leaves out a key on which its id has a hold. Only in `causes`.
+  pub const OmitsHeldKey: Self = Self(34);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 32;
+  pub const ENUM_MAX: u8 = 34;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Ok,
     Self::Malformed,
@@ -170,6 +176,8 @@ impl ErrorCode {
     Self::TooOld,
     Self::PeriodClosed,
     Self::HoldsRemain,
+    Self::OmitsGroup,
+    Self::OmitsHeldKey,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -206,6 +214,8 @@ impl ErrorCode {
       Self::TooOld => Some("TooOld"),
       Self::PeriodClosed => Some("PeriodClosed"),
       Self::HoldsRemain => Some("HoldsRemain"),
+      Self::OmitsGroup => Some("OmitsGroup"),
+      Self::OmitsHeldKey => Some("OmitsHeldKey"),
       _ => None,
     }
   }

@@ -66,6 +66,6 @@
 //! | X13 | reads omit held-back keys, and entries treat them as due | `held-keys-stay-candidates` `released-keys-stay-hidden` `held-keys-are-incremented` |
 //! | V1 | an event that is older than its TTL is refused if its id may have been forgotten, and an id is kept until then | `forgotten-events-count-again` `young-events-refused` `ttls-begin-at-arrival` `vague-times-expire-from-arrival` |
 //! | V2 | a key that loses an id gets a marker, which checkpoints, splits and backups keep; without one, only a time that no sweep has left unmarked is safe | `sweeps-leave-no-markers` `keyless-markers-ignored` `markers-not-in-checkpoints` `unmarked-keys-refused` `ids_that_were_forgotten_without_markers_make_the_old_events_of_all_keys_too_old` |
-//! | V3 | an event without a TTL of its own is judged by the shortest setting that its time has had, and by any age if its key has had a short TTL of a request | `earlier-id-ttls-ignored` `short-id-ttls-ignored` |
+//! | V3 | an event without a TTL of its own is judged by the shortest setting that its time has had, and by any age if an entry of level 13 has flagged its key for a short TTL | `earlier-id-ttls-ignored` `short-id-ttls-ignored` `short-id-ttls-flag-their-keys` |
 //! | V4 | a hold vouches for its settle only if its id cannot have been forgotten when it began | `doubted-holds-exempt-their-settles` |
 //! | V5 | `PeriodClosed` is only said of an event that was certainly not counted | `closed-periods-trust-the-ttl` |

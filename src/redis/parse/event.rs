@@ -19,7 +19,7 @@ use crate::work::Work;
 use dkc_types::limits::{EVENT_ID_BYTES_MAX, HOLD_TTL_SECONDS_MAX};
 use dkc_types::metering::check_linked;
 use dkc_types::reservation::EventAction;
-use dkc_types::update::{Bounds, Update};
+use dkc_types::update::Update;
 use dkc_wire::resp::{WordsOf, number};
 
 type Value<'a> = Option<&'a [u8]>;
@@ -60,7 +60,7 @@ pub(super) fn settle(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
     let delta = amount(&mut rest, 0)?;
     let ([id, id_ttl, set, at], also) = options(rest, ["ID", "IDTTL", "IN", "AT"])?;
     let event = event("DKC.SETTLE", id, id_ttl, at)?;
-    task(set, keys, also, Event { delta, update: Update::AddWithin(Bounds::NONE), ..event })
+    task(set, keys, also, Event { action: EventAction::Settle, delta, ..event })
 }
 
 /// Parses the words behind `DKC.RELEASE`.
@@ -112,7 +112,7 @@ fn event(command: &str, id: Value<'_>, id_ttl: Value<'_>, at: Value<'_>) -> Resu
         update: Update::Add,
         at: at.map(unix_time).transpose()?,
         refused_period: None,
-        key_without_room: None,
+        out_of_bounds: None,
     })
 }
 

@@ -94,8 +94,8 @@ pub struct EventOutcome {
     pub count: i64,
     /// Whether the id was stored. Otherwise nothing has changed.
     pub is_new: bool,
-    /// The code of the [`EventVerdict`], [`ErrorCode::OtherContent`] if the first copy had another delta,
-    /// [`ErrorCode::TooOld`] or [`ErrorCode::PeriodClosed`].
+    /// The code of the [`EventVerdict`], [`ErrorCode::OtherContent`] if the first copy had another delta, or the
+    /// reason why the event was not decided, such as [`ErrorCode::TooOld`].
     pub code: ErrorCode,
 }
 
@@ -120,6 +120,8 @@ impl EventOutcome {
             ErrorCode::OtherContent,
             ErrorCode::TooOld,
             ErrorCode::PeriodClosed,
+            ErrorCode::OmitsGroup,
+            ErrorCode::OmitsHeldKey,
         ];
         let code = codes.into_iter().find(|code| *code as i64 == flags >> 1).unwrap_or(ErrorCode::Unknown);
         EventOutcome { count, is_new: flags & 1 == 1, code }
@@ -159,7 +161,7 @@ impl EventRecord {
     };
 
     /// The *flag* of a key that has had an event with a short TTL of its own in its period. It is an id that never
-    /// expires. Each such event looks it up, so its digest is a fast hash of the key.
+    /// expires, and only entries of format level 13 store it.
     #[must_use]
     pub fn short_ttl_flag(key: &[u8]) -> EventRecord {
         let hash = xxh3_128(key).to_le_bytes();

@@ -24,7 +24,7 @@ pub enum Metering {
     /// It has none.
     #[default]
     Off = 0,
-    /// A metered namespace. It has periods, and its companions have the next two numbers.
+    /// A metered namespace. Its companions have the next two numbers.
     Usage = 1,
     /// The companion `NAME:limits`, which has no periods.
     Limits = 2,
@@ -127,13 +127,49 @@ pub fn digest_in_group(EventDigest(mut bytes): EventDigest, key: &[u8]) -> Event
     EventDigest(bytes)
 }
 
-/// The limit of a key in a metered namespace: its stored limit, or else its default, plus the period's top-ups.
+/// The limit of a key in a metered namespace: its stored limit, or else the namespace's maximum, plus its top-ups.
 /// `i64::MAX` means unlimited.
 #[must_use]
 pub fn limit_of(key: &[u8], stored: Option<i64>, top_ups: i64, namespace_maximum: i64) -> i64 {
     match stored.unwrap_or(if is_group(key) { namespace_maximum } else { i64::MAX }) {
         i64::MAX => i64::MAX,
         base => base.saturating_add(top_ups),
+    }
+}
+
+/// Ends the key of a default limit, such as `acme/user:*`.
+pub const WILDCARD: u8 = b'*';
+
+/// A sub-key through the first `:` after its last `/`, such as `acme/user:` for `acme/user:ann`. With [`WILDCARD`]
+/// appended, this is the key of its default limit, which is in the same group.
+#[inline]
+#[must_use]
+pub fn kind_of(key: &[u8]) -> Option<&[u8]> {
+    let name = key.iter().rposition(|byte| *byte == GROUP_SEPARATOR)?;
+    key[name..].iter().position(|byte| *byte == b':').map(|colon| &key[..=name + colon])
+}
+
+/// Whether a key is that of a default limit.
+#[must_use]
+pub fn is_default_limit(key: &[u8]) -> bool {
+    key.strip_suffix(&[WILDCARD]).is_some_and(|kind| kind_of(key) == Some(kind))
+}
+
+/// Why a key cannot get this stored limit, if it cannot.
+#[must_use]
+pub fn refusal_of_limit(key: &[u8], limit: i64) -> Option<&'static str> {
+    if limit < 0 {
+        Some(
+            "a stored limit cannot be negative; 0 blocks a key, and 9223372036854775807 means unlimited; delete the \
+             limit to use the default",
+        )
+    } else if key.last() == Some(&WILDCARD) && !is_default_limit(key) {
+        Some(
+            "a limit that ends in `*` must have the form `GROUP/KIND:*`, such as `acme/user:*`; the default for keys \
+             without a `/` is the namespace's maximum",
+        )
+    } else {
+        None
     }
 }
 
@@ -145,19 +181,24 @@ pub const LIMITS_ARE_SET: &str = "a stored limit can only be set or deleted; to 
 pub const LINKS_NEED_METERING: &str =
     "only a metered namespace can link keys; create one with `dkc namespace create --metered`";
 
-/// Why these operations cannot change stored limits, if they cannot. Those of an import or a restore `may_add`.
+/// Why these operations cannot change stored limits, if they cannot. A *load* is an import or a restore, which has to
+/// accept whatever an earlier version has stored.
 #[must_use]
-pub fn refusal_in_limits(operations: &Operations, may_add: bool) -> Option<&'static str> {
-    let cases = || operations.iter().flat_map(|(_, cases)| cases);
-    let replaces = |case: &Case| matches!(case.count, CountEffect::Keep | CountEffect::Set(_) | CountEffect::Delete);
-    if operations.first_throttle().is_some() {
-        Some(LIMITS_ARE_SET)
-    } else if cases().any(Case::sets_deadline) {
-        Some("a stored limit cannot have a TTL; a top-up ends with its period")
-    } else {
-        (!may_add && !cases().all(replaces)).then_some(LIMITS_ARE_SET)
-    }
+pub fn refusal_in_limits(operations: &Operations, is_load: bool) -> Option<&'static str> {
+    let mut cases = operations.iter().flat_map(|(key, cases)| cases.iter().map(move |case| (key, case)));
+    let refusal = |(key, case): (&[u8], &Case)| match case.count {
+        _ if case.sets_deadline() => Some("a stored limit cannot have a TTL; a top-up ends with its period"),
+        _ if is_load => None,
+        CountEffect::Add(_) => Some(LIMITS_ARE_SET),
+        CountEffect::Set(limit) => refusal_of_limit(key, limit),
+        CountEffect::Keep | CountEffect::Delete => None,
+    };
+    operations.first_throttle().map(|_| LIMITS_ARE_SET).or_else(|| cases.find_map(refusal))
 }
+
+/// Why counts and top-ups in a metered namespace without periods cannot expire.
+pub const CREDIT_LASTS: &str = "a metered namespace cannot have TTLs or token buckets, because usage that expires would \
+                                return its credit; use another namespace";
 
 /// Hashes the keys of one namespace. A seed converts into the hasher of a namespace that is not metered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -208,6 +249,13 @@ impl KeyHash {
         let of_group = if group.len() == key.len() { whole } else { KeyHash::of(routing_seed, group).0 };
         let middle = 1 << (u64::BITS - GROUP_BITS - 1);
         KeyHash(of_group & !(2 * middle - 1) | middle | whole & KEY_MASK)
+    }
+
+    /// Whether it has the bits that all grouped hashes share. One in 8,192 other hashes has them too.
+    #[inline]
+    #[must_use]
+    pub fn looks_grouped(self) -> bool {
+        self.0 << GROUP_BITS & !(KEY_MASK << GROUP_BITS) == 1 << (u64::BITS - 1)
     }
 
     /// For a grouped hash: the hashes of its group. A few other groups may share them.

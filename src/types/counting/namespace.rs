@@ -8,7 +8,7 @@ use crate::closing::Closing;
 use crate::ids::{NamespaceId, Revision, UnixSeconds};
 use crate::limits::{EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX};
 use crate::metering::{KeyHasher, Metering};
-use crate::update::Bounds;
+use crate::update::{Bounds, Update};
 
 /// A namespace and its settings. Its bounds, retention and id TTL can change; the length of its periods cannot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +37,12 @@ impl Namespace {
     #[must_use]
     pub fn is_plain(&self) -> bool {
         self.periods.is_none() && self.bounds == Bounds::NONE && self.metering == Metering::Off
+    }
+
+    /// Whether it is metered and has no periods, so that usage and top-ups accumulate.
+    #[must_use]
+    pub fn is_prepaid(&self) -> bool {
+        self.metering == Metering::Usage && self.periods.is_none()
     }
 
     /// The name by which permissions and memory quotas judge it: its own, or that of its parent if it is a companion.
@@ -130,6 +136,15 @@ impl Limit {
     #[must_use]
     pub fn of_numbers([minimum, maximum, end]: [i64; 3]) -> Limit {
         Limit { bounds: Bounds { minimum, maximum }, resets_at: (end != 0).then_some(UnixSeconds(end as u64)) }
+    }
+
+    /// The limit that has applied to an update, given the one in its reply.
+    #[must_use]
+    pub fn of(update: Update, reported: Option<Limit>) -> Limit {
+        let Limit { bounds, resets_at } = reported.unwrap_or(Limit { bounds: Bounds::NONE, resets_at: None });
+        // The reported maximum is the lower one only if it is a key's limit, which a request cannot raise.
+        let own = update.bounds_in(bounds);
+        Limit { bounds: Bounds { maximum: own.maximum.min(bounds.maximum), ..own }, resets_at }
     }
 
     /// Why a key with this count was not changed, for people.

@@ -229,8 +229,7 @@ pub enum Verdict {
 /// The result of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// The key before the operation. `None` if it was missing or due. If an increment with a TTL is refused and starts
-    /// the key's window, this has the new deadline.
+    /// The key before the operation. `None` if it was missing or due.
     pub before: Option<KeyState>,
     /// The time of the log entry. 0 if the cluster's time was not known; then the operation involved no deadline.
     pub time: UnixMillis,
@@ -381,6 +380,13 @@ impl<'a> Operation<'a> {
             Operation::Cases(cases) => evaluate(cases.iter().copied(), stored, time, limits),
             Operation::Throttle(throttle) => evaluate(throttle.case(stored, time), stored, time, &Limits::NONE),
         }
+    }
+
+    /// Whether it would raise the count of a key, if no limit refused it.
+    #[doc(hidden)]
+    pub fn raises(self, stored: Option<KeyState>, time: UnixMillis) -> bool {
+        let (outcome, after) = self.evaluate(stored, time, &Limits::NONE);
+        after.is_some_and(|after| after.count > outcome.before.unwrap_or_default().count)
     }
 
     /// How many cases it takes in a request.

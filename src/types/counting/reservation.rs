@@ -13,6 +13,8 @@ pub enum EventAction {
     /// Ends the hold with the id, if there is one, and adds the delta once.
     #[default]
     Count,
+    /// Like `Count`, but ignores all bounds, because the work is done.
+    Settle,
     /// Holds the delta, which is positive.
     Reserve {
         /// How long the hold lasts at least, from 1 second to 24 hours.
@@ -36,7 +38,13 @@ impl EventAction {
     /// Whether it adds to counts.
     #[must_use]
     pub fn counts(self) -> bool {
-        matches!(self, EventAction::Count | EventAction::Correct)
+        matches!(self, EventAction::Count | EventAction::Settle | EventAction::Correct)
+    }
+
+    /// Whether a bound or a limit can refuse it.
+    #[must_use]
+    pub fn is_bounded(self) -> bool {
+        matches!(self, EventAction::Count | EventAction::Reserve { .. })
     }
 }
 

@@ -1,6 +1,7 @@
 //! Encodes requests and replies as whole frames.
 
 use super::operations::encode_outcome;
+use super::reply::is_cause;
 use super::{
     AttachReply, Credentials, FinalizeReply, GetReply, Hello, IncrementReply, InputProgress, NodeReadiness, Opened,
     Part, ResolveReply, ScanReply, ScanRequest, SessionList, SessionStamp, Status, StatusExtras, TopKReply, Welcome,
@@ -416,11 +417,14 @@ impl Encoder {
     pub fn increment_reply(&mut self, out: &mut Vec<u8>, request_id: u64, reply: &IncrementReply) {
         let Bounds { minimum, maximum } = reply.limit.map_or(Bounds::NONE, |limit| limit.bounds);
         let operations = reply.operations.iter().copied().map(encode_outcome);
+        let has_causes = reply.outcomes.iter().any(|code| is_cause(*code));
+        let general = reply.outcomes.iter().map(|&code| if is_cause(code) { ErrorCode::Refused as u8 } else { code });
         let args = fb::IncrementReplyArgs {
             operations: (!reply.operations.is_empty()).then(|| self.builder.create_vector_from_iter(operations)),
             parts: self.parts(&reply.parts),
             order: self.column(&reply.order),
-            outcomes: self.column(&reply.outcomes),
+            outcomes: if has_causes { self.column(&Vec::from_iter(general)) } else { self.column(&reply.outcomes) },
+            causes: if has_causes { self.column(&reply.outcomes) } else { None },
             values: self.column(&reply.values),
             capped_counts: self.column(&reply.capped_counts),
             held: self.column(&reply.held),

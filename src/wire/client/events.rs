@@ -15,7 +15,10 @@ use dkc_types::keys::PackedKeys;
 use dkc_types::limits::{BATCH_KEYS_MAX, EVENT_ID_BYTES_MAX, EVENT_TTL_SECONDS_DEFAULT, HOLD_TTL_SECONDS_MAX};
 use dkc_types::metering::{calls, check_linked};
 use dkc_types::reservation::{EventAction, HoldHandle};
-use dkc_types::update::Update;
+use dkc_types::update::{Bounds, Update};
+
+/// On the wire, a settle is an event with the widest bounds.
+const SETTLE: Update = Update::AddWithin(Bounds::NONE);
 
 /// The ids of a request's increments.
 #[derive(Clone, Copy, Debug)]
@@ -84,7 +87,7 @@ impl EventColumn<'_> {
     /// `inherits_ttl`, because a retry must match what a server without these fields has recorded.
     pub(super) fn digest(&self, seed: u64) -> u64 {
         let seed = match self.action {
-            EventAction::Count => seed,
+            EventAction::Count | EventAction::Settle => seed,
             EventAction::Reserve { ttl_seconds } => xxh3_64_with_seed(&ttl_seconds.to_le_bytes(), seed),
             EventAction::Release => !seed,
             EventAction::ReleaseHandle => xxh3_64_with_seed(b"handle", seed),
@@ -110,12 +113,13 @@ impl Encoder {
         update: Update,
         stamp: Option<&SessionStamp>,
     ) {
-        // A bound that is left out is that of the namespace.
-        let (minimum, maximum) = update.adds_within().expect("an event only adds");
-
         let EventIds { ids, ttl_seconds, precision, times, action, links } = ids.into();
+
+        // A bound that is left out is that of the namespace.
+        let update = if action == EventAction::Settle { SETTLE } else { update };
+        let (minimum, maximum) = update.adds_within().expect("an event only adds");
         let (kind, action, hold_ttl_seconds) = match action {
-            EventAction::Count => (FrameKind::Events, fb::EventAction::Count, 0),
+            EventAction::Count | EventAction::Settle => (FrameKind::Events, fb::EventAction::Count, 0),
             EventAction::Reserve { ttl_seconds } => (FrameKind::Reserve, fb::EventAction::Reserve, ttl_seconds),
             EventAction::Release => (FrameKind::Release, fb::EventAction::Release, 0),
             EventAction::ReleaseHandle => (FrameKind::LinkedEvents, fb::EventAction::ReleaseHandle, 0),
@@ -215,6 +219,9 @@ fn action(
             Err(PayloadError { code: ErrorCode::TooLarge, text })
         }
         (_, 1..) => Err(PayloadError::malformed("only a reservation has `hold_ttl_seconds`")),
+        (fb::EventAction::Count, _) if Update::adding(table.minimum(), table.maximum()) == SETTLE => {
+            Ok(EventAction::Settle)
+        }
         (fb::EventAction::Count, _) => Ok(EventAction::Count),
         (fb::EventAction::Correct, _) if has_bounds => Err(PayloadError::malformed("a correction has no bounds")),
         (fb::EventAction::Correct, _) => Ok(EventAction::Correct),

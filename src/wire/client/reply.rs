@@ -27,7 +27,7 @@ use dkc_types::operation::Outcome;
 use dkc_types::operator::ClusterPlan;
 use dkc_types::reservation::IdState;
 use dkc_types::totals::{TopWindow, Totals};
-use dkc_types::update::Bounds;
+use dkc_types::update::{Bounds, Update};
 use flatbuffers::Vector;
 
 /// A reply of any kind.
@@ -130,6 +130,17 @@ pub struct KeyLimits {
     pub lacks_room: Vec<u8>,
 }
 
+/// How a call was decided. A key without links is a call of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CallVerdict {
+    /// The outcome. Keys that knew the id, or had no hold to release, decide only if all are like that.
+    pub code: ErrorCode,
+    /// The position in the request of the key that reports it: the one without room, or else the first.
+    pub position: usize,
+    /// With [`ErrorCode::OutOfBounds`]: the limit that has applied to that key.
+    pub limit: Option<Limit>,
+}
+
 impl IncrementReply {
     /// What has refused or capped the key at a position of the request. In a metered namespace, each key has its own.
     #[must_use]
@@ -145,16 +156,18 @@ impl IncrementReply {
         self.key_limits.as_ref().is_some_and(|limits| limits.lacks_room.get(position) == Some(&1))
     }
 
-    /// The outcome of the call whose keys are at these positions, and the position of the key that reports it: the first
-    /// one, or the one without room. Keys that knew the id, or had no hold to release, decide only if all are like that.
+    /// The verdict of the call whose keys are at these positions, in a request with this update.
     #[inline]
     #[must_use]
-    pub fn decisive_key(&self, call: &Range<usize>) -> (ErrorCode, usize) {
+    pub fn verdict(&self, call: &Range<usize>, update: Update) -> CallVerdict {
         let mut codes = call.clone().map(|position| self.outcome(position));
-        let code = codes.find(|code| !matches!(code, ErrorCode::Duplicate | ErrorCode::NoKey));
-        let without_room = || call.clone().find(|position| self.lacks_room(*position));
-        let position = if code == Some(ErrorCode::OutOfBounds) { without_room() } else { None };
-        (code.unwrap_or_else(|| self.outcome(call.start)), position.unwrap_or(call.start))
+        let decisive = codes.find(|code| !matches!(code, ErrorCode::Duplicate | ErrorCode::NoKey));
+        let code = decisive.unwrap_or_else(|| self.outcome(call.start));
+        if code != ErrorCode::OutOfBounds {
+            return CallVerdict { code, position: call.start, limit: None };
+        }
+        let position = call.clone().find(|position| self.lacks_room(*position)).unwrap_or(call.start);
+        CallVerdict { code, position, limit: Some(Limit::of(update, self.limit_at(position))) }
     }
 
     /// The sum of the holds of the key at a position of the request. An increment that has neither an id nor a maximum
@@ -542,9 +555,14 @@ fn decode_sessions(table: fb::ListSessionsReply<'_>) -> Result<SessionList, Payl
     Ok(SessionList { names, last: table.last(), open: table.open(), open_max: table.open_max() })
 }
 
+/// Whether an outcome travels as `Refused`, with its exact code in the column `causes`.
+pub(super) fn is_cause(outcome: u8) -> bool {
+    (ErrorCode::OmitsGroup as usize..ErrorCode::COUNT).contains(&outcome.into())
+}
+
 fn decode_increment(table: fb::IncrementReply<'_>) -> Result<IncrementReply, PayloadError> {
     let (parts, keys) = parts(table.parts(), BATCH_KEYS_MAX)?;
-    let reply = IncrementReply {
+    let mut reply = IncrementReply {
         order: order(table.order(), &parts, keys)?,
         operations: decode_outcomes(table.operations(), keys)?,
         parts,
@@ -560,6 +578,8 @@ fn decode_increment(table: fb::IncrementReply<'_>) -> Result<IncrementReply, Pay
     };
     if !reply.outcomes.is_empty() {
         expect_length("outcomes", reply.outcomes.len(), keys)?;
+        let causes = reply.outcomes.iter_mut().zip(table.causes().unwrap_or_default());
+        causes.filter(|(_, cause)| is_cause(*cause)).for_each(|(outcome, cause)| *outcome = cause);
     }
     if !reply.values.is_empty() {
         expect_length("values", reply.values.len(), keys)?;

@@ -14,7 +14,7 @@ use dkc_cluster::codec::Encode;
 use dkc_cluster::state::ClusterCommand;
 use dkc_engine::sessions::ended::SessionRange;
 use dkc_engine::sessions::registry::name_version;
-use dkc_engine::store::command::{self, Batch, BoundsFrom, Command, CommandPart, HoldSweep, IdSweep, MetaPart};
+use dkc_engine::store::command::{self, Batch, Command, CommandPart, HoldSweep, IdSweep, MetaPart};
 use dkc_engine::store::meta::MetaShard;
 use dkc_types::cluster::ClusterChange;
 use dkc_types::ids::{
@@ -48,6 +48,9 @@ pub(super) struct AppliedIncrement {
     /// Whether it follows the rule of format level 13: a cap keeps to the direction of its delta, a set sees holds, and a
     /// refused increment with a TTL starts its window.
     pub(super) has_rule_13: bool,
+    /// Whether it follows the rules of format level 14: a refusal starts no window and ends no hold, and a short id TTL
+    /// flags no key.
+    pub(super) has_rule_14: bool,
     /// Whether a refusal reports its limit.
     reports_limit: bool,
     /// The end of its period, or of the first slot of a calendar period.
@@ -282,7 +285,8 @@ impl Replay {
         let text = |error: command::CommandError| error.to_string();
         while let Some(part) = batch.next_part().map_err(text)? {
             match part {
-                CommandPart::Increments { scope, update, bounds_from, count, stamped, cases: lists, events } => {
+                CommandPart::Increments { scope, rule, count, stamped, cases: lists, events } => {
+                    let (update, level) = (rule.update, rule.level.0);
                     let request_outcome = ReplayOutcome::Applied { index, first_position: position, increments: count };
                     let was_applied = stamped.is_some_and(|stamped| self.has_answer(&stamped.stamp));
                     let lacks_time =
@@ -291,13 +295,12 @@ impl Replay {
                     let is_closed = stage != Stage::Open;
                     let is_too_late = is_closed && events.is_none() && !only_reads(batch, count, lists)?;
                     let is_refused = !was_applied
-                        && (lacks_time || is_too_late || !self.tables.admit(scope, bounds_from, batch.time));
+                        && (lacks_time || is_too_late || !self.tables.admit(scope, rule.level, batch.time));
                     let applies =
                         !is_refused && stamped.is_none_or(|stamped| self.applies(&stamped.stamp, request_outcome));
                     let table = scope.table_key();
                     let overrides_both = matches!(update, Update::AddWithin(_) | Update::Saturate(_));
-                    let is_bounded =
-                        !matches!(bounds_from, BoundsFrom::Gateway | BoundsFrom::Request) && !overrides_both;
+                    let is_bounded = rule.inherits() && !overrides_both;
                     let bounds = if is_bounded { self.tables.bounds(scope.namespace) } else { Bounds::NONE };
                     if applies && events.is_none_or(|events| !events.action.releases()) {
                         items.extend(self.tables.enter(scope, batch.time).into_iter().map(LoggedChange::Emptied));
@@ -335,9 +338,10 @@ impl Replay {
                                 key: one.key.to_vec(),
                                 update,
                                 bounds,
-                                keeps_excess: matches!(bounds_from, BoundsFrom::NamespacePerKey | BoundsFrom::Merged),
-                                has_rule_13: bounds_from == BoundsFrom::Merged,
-                                reports_limit: bounds_from != BoundsFrom::Gateway,
+                                keeps_excess: level >= 12,
+                                has_rule_13: level >= 13,
+                                has_rule_14: level >= 14,
+                                reports_limit: level >= 4,
                                 period_end: scope.periods.map(|periods| periods.start(scope.period + 1)),
                                 delta: operation.map_or(one.delta, fingerprint),
                                 cases,

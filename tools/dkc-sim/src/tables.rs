@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dkc_engine::store::command::{BoundsFrom, ExpiredPeriods};
-use dkc_types::ids::{NamespaceId, Revision, UnixSeconds};
+use dkc_engine::store::command::ExpiredPeriods;
+use dkc_types::ids::{FormatLevel, NamespaceId, Revision, UnixSeconds};
 use dkc_types::namespace::{NamespaceList, NamespaceSettings, PartScope, Periods, TableKey};
 use dkc_types::update::Bounds;
 
@@ -76,18 +76,18 @@ impl ReplayTables {
     }
 
     /// Whether an entry of this time may count there.
-    pub(super) fn admit(&self, scope: PartScope, from: BoundsFrom, time: Option<UnixSeconds>) -> bool {
+    pub(super) fn admit(&self, scope: PartScope, level: FormatLevel, time: Option<UnixSeconds>) -> bool {
         if scope.namespace == NamespaceId::DEFAULT {
             return true;
         }
         if scope.namespace <= self.last && !self.cleared.contains_key(&scope.namespace) {
             return false;
         }
-        if from != BoundsFrom::Gateway && (self.settings.is_none() || scope.namespace > self.last) {
+        if level.0 >= 4 && (self.settings.is_none() || scope.namespace > self.last) {
             return false;
         }
         let Some(asked) = scope.periods else { return true };
-        let Some(UnixSeconds(now)) = time else { return from == BoundsFrom::Gateway };
+        let Some(UnixSeconds(now)) = time else { return level.0 < 4 };
         let periods = self.settings_of(scope.namespace).and_then(|settings| settings.periods).unwrap_or(asked);
         let length = u64::from(periods.seconds);
         let has_begun = scope.period * length <= now + SKEW_SECONDS;

@@ -9,7 +9,7 @@ use dkc::peer_wire::{self, PeerHello};
 use dkc::raft::heartbeats::Beat;
 use dkc::raft::{self, Entry, Envelope};
 use dkc::sessions::token::SessionSecret;
-use dkc::store::command::{self, BoundsFrom, ExpiredPeriods, Original};
+use dkc::store::command::{self, ExpiredPeriods, Obeys, Original, WriteRule};
 use dkc::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
 use dkc::store::peer::PeerMessage;
 use dkc::store::peer::starts::Start;
@@ -611,10 +611,8 @@ fn namespace_batch() -> Vec<u8> {
     let mut batch = Vec::new();
     command::begin_batch(&mut batch, ShardEpoch(1), Some(UnixSeconds(86_400)));
     batch.extend(command::namespaces_part(&namespaces()));
-    for (from, update) in
-        [(BoundsFrom::Namespace, Update::Add), (BoundsFrom::Request, Update::Saturate((0..=9).into()))]
-    {
-        command::push_bounds_from(&mut batch, from);
+    for (obeys, update) in [(Obeys::Namespace, Update::Add), (Obeys::Request, Update::Saturate((0..=9).into()))] {
+        WriteRule { update, obeys, level: FormatLevel::NAMESPACE_SETTINGS }.push_tag(&mut batch);
         command::push_scope(
             &mut batch,
             PartScope { namespace: NamespaceId(1), periods: MINUTES, period: 1_440, ..PartScope::DEFAULT },

@@ -19,7 +19,9 @@ use dkc::store::command::{
 };
 use dkc::types::bounds::Limits;
 use dkc::types::event::EventDigest;
-use dkc::types::ids::{NamespaceId, SegmentEpoch, SessionId, ShardEpoch, ShardId, StoreId, UnixMillis, UnixSeconds};
+use dkc::types::ids::{
+    FormatLevel, NamespaceId, SegmentEpoch, SessionId, ShardEpoch, ShardId, StoreId, UnixMillis, UnixSeconds,
+};
 use dkc::types::limits::SESSION_RANGES_MAX;
 use dkc::types::metering::Metering;
 use dkc::types::namespace::{NamespaceList, PartScope, Periods, TableKey};
@@ -195,8 +197,8 @@ pub(crate) fn metered_entry() -> Vec<u8> {
             command::push_action(&mut batch, action);
             command::push_events(&mut batch, 60, keys.iter().map(|key| Metering::Usage.digest(key, b"id")));
         }
-        let from = if delta > 0 { command::BoundsFrom::Merged } else { command::BoundsFrom::Request };
-        command::push_bounds_from(&mut batch, from);
+        let obeys = if delta > 0 { command::Obeys::Namespace } else { command::Obeys::Request };
+        command::WriteRule { update, obeys, level: FormatLevel::METERING }.push_tag(&mut batch);
         command::push_scope(&mut batch, scope);
         command::begin_part(&mut batch, update, keys.len() as u32, None);
         keys.iter().for_each(|key| command::push_increment(&mut batch, key, delta));
@@ -213,8 +215,7 @@ enum DecodedPart<'a> {
         Option<command::CaseLists<'a>>,
         Option<command::PartEvents<'a>>,
         PartScope,
-        Update,
-        command::BoundsFrom,
+        command::WriteRule,
         Option<Request>,
         Vec<(&'a [u8], i64)>,
     ),
@@ -233,7 +234,7 @@ struct Request {
 fn read_batch(mut batch: Batch<'_>) -> Result<Vec<DecodedPart<'_>>, CommandError> {
     let mut said = Vec::new();
     while let Some(part) = batch.next_part()? {
-        let CommandPart::Increments { scope, update, bounds_from, count, stamped, cases, events } = part else {
+        let CommandPart::Increments { scope, rule, count, stamped, cases, events } = part else {
             said.push(DecodedPart::Other(part));
             continue;
         };
@@ -258,7 +259,7 @@ fn read_batch(mut batch: Batch<'_>) -> Result<Vec<DecodedPart<'_>>, CommandError
         assert_eq!(skipping, batch, "passing over ends where reading does");
         // Shards ignore periods in the default namespace, and no encoder writes them.
         let scope = if scope.is_default() { PartScope::default() } else { scope };
-        said.push(DecodedPart::Increments(cases, events, scope, update, bounds_from, request, increments));
+        said.push(DecodedPart::Increments(cases, events, scope, rule, request, increments));
     }
     Ok(said)
 }
@@ -281,7 +282,7 @@ fn check_batch(batch: Batch<'_>) {
     }
     for said in &said {
         match said {
-            DecodedPart::Increments(cases, events, scope, update, bounds_from, request, increments) => {
+            DecodedPart::Increments(cases, events, scope, rule, request, increments) => {
                 cases.iter().for_each(|cases| cases.push_to(&mut again));
                 // No encoder writes links that link nothing.
                 let links = events.map_or(&[][..], |events| events.links);
@@ -292,12 +293,12 @@ fn check_batch(batch: Batch<'_>) {
                 events.iter().for_each(|events| command::push_action(&mut again, events.action));
                 events.iter().for_each(|events| command::push_event_times(&mut again, events.rule, events.times()));
                 events.iter().for_each(|events| command::push_events(&mut again, events.ttl_seconds, events.digests()));
-                command::push_bounds_from(&mut again, *bounds_from);
+                rule.push_tag(&mut again);
                 command::push_scope(&mut again, *scope);
                 let stamped = request.as_ref().map(|Request { stamp, digest, want_values, positions }| {
                     (stamp, Original { digest: *digest, want_values: *want_values, positions: positions.as_deref() })
                 });
-                command::begin_part(&mut again, *update, increments.len() as u32, stamped);
+                command::begin_part(&mut again, rule.update, increments.len() as u32, stamped);
                 increments.iter().for_each(|(key, delta)| command::push_increment(&mut again, key, *delta));
             }
             DecodedPart::Other(CommandPart::Attach { session, epoch }) => {

@@ -17,7 +17,7 @@ use dkc_types::event::EventDigest;
 use dkc_types::ids::UnixSeconds;
 use dkc_types::keys::PackedKeys;
 use dkc_types::metering::{Metering, limit_of};
-use dkc_types::namespace::{PartScope, Scope};
+use dkc_types::namespace::PartScope;
 use dkc_types::reservation::IdState;
 use dkc_wire::client::{ExtraColumns, GetReply, GetRequest, Reply};
 
@@ -65,9 +65,7 @@ impl PendingGet {
                 earlier_counts: vec![0; earlier.len() * keys.len()],
                 held: vec![0; lookups],
                 states: vec![IdState::Unknown; lookups],
-                limits: time
-                    .filter(|_| lookups > 0)
-                    .map_or_else(Vec::new, |now| default_limits(view, request, scope, now)),
+                limits: if lookups > 0 { unstored_limits(view, request, scope, time) } else { Vec::new() },
             })
         });
         let reply = GetReply {
@@ -161,9 +159,13 @@ impl PendingGet {
 /// The limits of a lookup's keys while nothing is stored for them. Empty unless it is about the current period of a
 /// metered namespace, because limits have no history.
 #[inline(never)]
-fn default_limits(view: &GatewayView, request: &GetRequest<'_>, scope: PartScope, now: UnixSeconds) -> Vec<i64> {
-    let current = || view.namespaces.part_scope(Scope { at: None, ..request.scope }, false, || now);
-    let is_shown = scope.metering == Metering::Usage && current().is_ok_and(|current| current.period == scope.period);
+fn unstored_limits(
+    view: &GatewayView,
+    request: &GetRequest<'_>,
+    scope: PartScope,
+    now: Option<UnixSeconds>,
+) -> Vec<i64> {
+    let is_shown = scope.metering == Metering::Usage && view.namespaces.is_current(scope, now.unwrap_or_default());
     let Some(namespace) = view.namespaces.all().find(scope.namespace).filter(|_| is_shown) else { return Vec::new() };
     request.keys.iter().map(|key| limit_of(key, None, 0, namespace.bounds.maximum)).collect()
 }

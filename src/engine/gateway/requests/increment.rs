@@ -3,14 +3,16 @@
 
 use super::refusals::{Refusals, error_of};
 use super::sessions::part_stamp;
+use super::write_rule;
 use crate::gateway::connections::Responder;
+use crate::gateway::metering::LoneSubKeys;
 use crate::gateway::output::Unencoded;
 use crate::gateway::routing::PartSender;
 use crate::gateway::routing::key_order::{KeyParts, PartEnds};
 use crate::gateway::routing::split::SplitPart;
 use crate::gateway::view::GatewayView;
 use crate::store::command;
-use crate::store::command::{BoundsFrom, CaseListsWriter, Original};
+use crate::store::command::{CaseListsWriter, Original};
 use crate::store::part::results::{ResultKind, Results};
 use crate::store::part::{PartBody, PartResult};
 use dkc_mutant::mutant;
@@ -45,6 +47,8 @@ pub(crate) struct PendingIncrement {
     kind: ResultKind,
     /// Whether each key has a limit of its own.
     uses_limits: bool,
+    /// Only for writes without ids in a metered namespace.
+    lone_sub_keys: Option<Box<LoneSubKeys>>,
     is_correction: bool,
     refused: Refusals,
 }
@@ -57,7 +61,7 @@ impl PendingIncrement {
         scope: PartScope,
     ) -> Self {
         // Group the keys by shard. `order` has the position of each key in the request, part after part.
-        let (update, bounds_from) = (request.update, bounds_from(view, request, scope));
+        let (update, rule) = (request.update, write_rule::of_increments(view, sender.now, request, scope));
         let parts = sender.split_keys(scope, &request.keys);
         let want_values = request.want_values;
         let (order, ends) = sender.split().order();
@@ -80,7 +84,7 @@ impl PendingIncrement {
             if let (Some(events), Some((times, ttl))) = (&request.events, &times) {
                 push_events(&mut encoded, (&request.keys, scope.metering), events, times, *ttl, positions);
             }
-            command::push_bounds_from(&mut encoded, bounds_from);
+            rule.push_tag(&mut encoded);
             command::push_scope(&mut encoded, scope);
             command::begin_part(&mut encoded, update, count, stamped);
             push_increments(&mut encoded, request, positions);
@@ -109,16 +113,23 @@ impl PendingIncrement {
             throttles: Vec::new(),
             guards_are_bounds: false,
             kind,
-            uses_limits: bounds_from.uses_limits(scope),
+            uses_limits: rule.uses_limits(scope),
+            lone_sub_keys: (rule.guards_sub_keys(scope) && request.events.is_none())
+                .then(|| LoneSubKeys::of_increments(request)),
             is_correction: request.events.is_some_and(|events| events.action == EventAction::Correct),
             refused: Refusals::default(),
         }
     }
 
     /// Operations travel like increments, with their cases in front (`store/command/operations.rs`).
-    pub(crate) fn start_operations(sender: &mut PartSender<'_>, request: OperateRequest<'_>, scope: PartScope) -> Self {
+    pub(crate) fn start_operations(
+        sender: &mut PartSender<'_>,
+        view: &GatewayView,
+        request: OperateRequest<'_>,
+        scope: PartScope,
+    ) -> Self {
         let OperateRequest { operations, keys, options, .. } = &request;
-        let (update, bounds_from) = bounds_of_operations(&request, scope);
+        let rule = write_rule::of_operations(view, &request, scope);
 
         // Group the keys by shard, and stamp them, as for increments.
         let parts = sender.split_keys(scope, keys);
@@ -143,16 +154,17 @@ impl PendingIncrement {
             }
 
             lists.lists().push_to(&mut encoded);
-            command::push_bounds_from(&mut encoded, bounds_from);
+            rule.push_tag(&mut encoded);
             command::push_scope(&mut encoded, scope);
             let stamped = stamp.as_ref().map(|stamp| (stamp, Original { digest, want_values: true, positions }));
-            command::begin_part(&mut encoded, update, count, stamped);
+            command::begin_part(&mut encoded, rule.update, count, stamped);
             encoded.append(&mut pairs);
             sender.send_to_owner(part, PartBody::Increment { count, encoded, want_values: true, stamp });
         }
 
         let guards_are_bounds =
             options.unbounded && operations.iter().all(|(_, cases)| ExpiringForm::of(cases).is_some());
+        let lone_sub_keys = rule.guards_sub_keys(scope).then(|| LoneSubKeys::of_operations(operations));
         let operations = vec![None; keys.len()];
         let reply = IncrementReply { parts: sender.reply_parts(), order, operations, ..IncrementReply::default() };
 
@@ -166,7 +178,8 @@ impl PendingIncrement {
             throttles: request.operations.into_throttles(),
             guards_are_bounds,
             kind: ResultKind::Operations,
-            uses_limits: bounds_from.uses_limits(scope),
+            uses_limits: rule.uses_limits(scope),
+            lone_sub_keys,
             is_correction: false,
             refused: Refusals::default(),
         }
@@ -284,6 +297,9 @@ impl PendingIncrement {
 
     #[inline]
     pub(crate) fn reply(mut self, to: &mut Responder<'_>, view: &GatewayView) {
+        if let Some(keys) = &self.lone_sub_keys {
+            keys.explain(&mut self.reply);
+        }
         if (!self.reply.outcomes.is_empty() || !self.throttles.is_empty() || self.guards_are_bounds)
             && let Some(load) = to.load()
         {
@@ -338,50 +354,6 @@ impl PendingIncrement {
     pub(crate) fn unapplied_shards(&self) -> impl Iterator<Item = ShardId> {
         self.reply.parts.iter().filter(|part| part.applied_index == Index(0)).map(|part| part.shard)
     }
-}
-
-/// Whose bounds apply to a request. Those of a namespace can change, so only the shard knows them.
-fn bounds_from(view: &GatewayView, request: &IncrementRequest<'_>, scope: PartScope) -> BoundsFrom {
-    let namespace = request.scope.namespace;
-    let seems_unbounded = || view.namespaces.all().find(namespace).is_some_and(|one| one.bounds == Bounds::NONE);
-    let action = request.events.map(|events| events.action);
-    match request.update {
-        _ if request.ignores_limits || request.amends() => BoundsFrom::Request,
-        // A settle is never refused, and neither are deletes and releases. All other writes obey the key's limit.
-        Update::AddWithin(Bounds::NONE) if action == Some(EventAction::Count) && !scope.is_default() => {
-            BoundsFrom::Request
-        }
-        Update::AddWithin(_) if scope.metering == Metering::Usage && mutant!("own-maximum-replaces-the-limit") => {
-            BoundsFrom::Request
-        }
-        update if scope.metering == Metering::Usage => {
-            match update.deletes() || action.is_some_and(EventAction::releases) {
-                true => BoundsFrom::Request,
-                false => BoundsFrom::Merged,
-            }
-        }
-        update if update.saturates() => BoundsFrom::Merged,
-        Update::AddInheriting(_) => BoundsFrom::Namespace,
-        _ if namespace == NamespaceId::DEFAULT => BoundsFrom::Gateway,
-        Update::Add if mutant!("bounds-by-the-gateway") && seems_unbounded() => BoundsFrom::Request,
-        Update::Add if !request.unbounded => BoundsFrom::Namespace,
-        _ => BoundsFrom::Request,
-    }
-}
-
-/// The same for operations, with the update that says which bounds of the namespace they override.
-fn bounds_of_operations(request: &OperateRequest<'_>, scope: PartScope) -> (Update, BoundsFrom) {
-    if request.ignores_limits {
-        return (Update::Add, BoundsFrom::Request);
-    }
-    let options = &request.options;
-    let update = match (options.unbounded, options.own_bound) {
-        _ if scope.is_default() => Update::Add,
-        (true, Some(own)) => Update::AddInheriting(own),
-        (true, None) => Update::AddWithin(Bounds::NONE),
-        (false, _) => Update::Add,
-    };
-    (update, BoundsFrom::Merged)
 }
 
 /// Encodes the increments at these positions of a request, or all.

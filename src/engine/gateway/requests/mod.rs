@@ -27,6 +27,7 @@ mod series;
 mod sessions;
 mod status;
 mod users;
+mod write_rule;
 mod zones;
 
 use super::routing::PartSender;
@@ -104,7 +105,9 @@ impl RequestState {
         match request {
             // Requests about counts. A TopK sends nothing yet: it joins a round that several requests share.
             Request::Increment(request) => Self::Increment(PendingIncrement::start(sender, view, &request, scope)),
-            Request::Operate(request) => Self::Increment(PendingIncrement::start_operations(sender, *request, scope)),
+            Request::Operate(request) => {
+                Self::Increment(PendingIncrement::start_operations(sender, view, *request, scope))
+            }
             Request::Get(request) => Self::Get(PendingGet::start(sender, view, &request, scope)),
             Request::TopK { k, reading, keys_only, ties, wants_parts, .. } => {
                 let kind = RoundKind::new(scope, None, reading, k).with_ties(ties);

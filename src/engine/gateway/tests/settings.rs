@@ -4,6 +4,7 @@ mod bounds;
 mod calendars;
 mod closing;
 mod id_ttls;
+mod metering;
 mod series;
 
 use crate::gateway::tests::*;

@@ -75,16 +75,16 @@
 //! removes. The first new event that needs it stores it: before A, and the file has it, or after A, and replay does.
 //!
 //! *Holds* are not fuzzy: the file has those of all tables as of A. They are exact after every replayed entry, by
-//! induction, because nothing that changes them reads a page or the id map. An event or a release ends the hold with its
-//! id, a sweep ends the first due holds, and a table takes its holds with it; replay does all that even where it skips
-//! the key's page. Only a reservation depends on a count and on an id, so the file has its verdict too, and replay adds,
-//! renews or doubts the hold as that says. An increment that replay applies therefore sees the same count and the same holds
-//! as the first time, which is all that 1 needs.
+//! induction, because nothing that changes them reads a page or the id map. A release ends the hold with its id, a sweep
+//! ends the first due holds, and a table takes its holds with it; replay does all that even where it skips the key's page.
+//! Events and reservations depend on a count and on an id, so the file has their verdicts, and replay ends, adds, renews
+//! or doubts the hold as these say. An increment that replay applies therefore sees the same count and the same holds as
+//! the first time, which is all that 1 needs.
 //!
 //! *Metered namespaces* add two dependencies on other keys, whose pages may be newer than the entry that is replayed.
 //! - An event or a reservation depends on its limit, and on the keys that it is linked with. Each key has its own saved
-//!   verdict, and replay follows it without any bound, so it reads no other key. Whether a linked settle ends its holds
-//!   in a closing period depends only on holds, and so do a release by handle and the holds that an erasure ends.
+//!   verdict, and replay follows it without any bound, so it reads no other key. Whether a release omits a held key
+//!   depends only on holds, and so do a release by handle and the holds that an erasure ends.
 //! - Any other write depends on its key's limit. If the limit has refused or capped it, the file has that limit, and
 //!   replay uses it. Otherwise replay uses no limit. That gives the same result, because a change that fits below a limit
 //!   also fits without one. Limits and top-ups themselves depend on nothing but their own key, so they are exact at B.

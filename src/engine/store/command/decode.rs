@@ -2,21 +2,19 @@
 
 use super::events;
 use super::{
-    BoundsFrom, COMMAND_FORMAT, CaseLists, CheckEntry, Command, CommandError, CommandReader, ExpiredPeriods, HoldSweep,
-    IdSweep, KIND_BATCH, KIND_CHECK, KIND_DISPUTED, KIND_DIVERGED, KIND_ENDED, KIND_EXPIRE, KIND_HOLD_SWEEP,
-    KIND_ID_CHECK, KIND_ID_SWEEP, KIND_MAP, KIND_MARKING_ID_SWEEP, KIND_META, KIND_MILLIS, KIND_NO_OP, KIND_PERIODS,
-    KIND_SETTLED, KIND_TIMED, KIND_UNTIMED, MetaBatch, PART_ATTACH, PART_BOUNDS_PER_KEY, PART_CALL, PART_MERGED_BOUNDS,
-    PART_METERED, PART_NAMESPACE_BOUNDS, PART_NAMESPACES, PART_OPERATIONS, PART_PLAIN, PART_REQUEST_BOUNDS,
-    PART_RESOLVE, PART_SCOPED, PART_STAMPED, PART_UPDATE, PartEvents,
+    COMMAND_FORMAT, CaseLists, CheckEntry, Command, CommandError, CommandReader, ExpiredPeriods, HoldSweep, IdSweep,
+    KIND_BATCH, KIND_CHECK, KIND_DISPUTED, KIND_DIVERGED, KIND_ENDED, KIND_EXPIRE, KIND_HOLD_SWEEP, KIND_ID_CHECK,
+    KIND_ID_SWEEP, KIND_MAP, KIND_MARKING_ID_SWEEP, KIND_META, KIND_MILLIS, KIND_NO_OP, KIND_PERIODS, KIND_SETTLED,
+    KIND_TIMED, KIND_UNTIMED, MetaBatch, PART_ATTACH, PART_CALL, PART_METERED, PART_NAMESPACES, PART_OPERATIONS,
+    PART_PLAIN, PART_RESOLVE, PART_SCOPED, PART_STAMPED, PART_UPDATE, PartEvents, WriteRule,
 };
 use dkc_counters::Increment;
 use dkc_raft::configuration::{self as raft, Configuration};
-use dkc_types::ids::{FormatLevel, SessionEpoch, SessionId, ShardEpoch, UnixMillis, UnixSeconds};
+use dkc_types::ids::{SessionEpoch, SessionId, ShardEpoch, UnixMillis, UnixSeconds};
 use dkc_types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX};
 use dkc_types::metering::KeyHasher;
 use dkc_types::namespace::PartScope;
 use dkc_types::session::RequestSeq;
-use dkc_types::update::Update;
 
 /// Reads an entry.
 ///
@@ -90,10 +88,8 @@ pub enum CommandPart<'a> {
     Increments {
         /// The counters.
         scope: PartScope,
-        /// What is done to each key.
-        update: Update,
-        /// Whose bounds apply.
-        bounds_from: BoundsFrom,
+        /// What is done to each key, and within which bounds.
+        rule: WriteRule,
         /// How many.
         count: u32,
         /// The request that they belong to, if it is one of a session.
@@ -198,19 +194,16 @@ impl<'a> Batch<'a> {
     pub fn next_part(&mut self) -> Result<Option<CommandPart<'a>>, CommandError> {
         let Some(kind) = self.rest.byte() else { return Ok(None) };
 
-        // Increments may have prefixes, in this order: cases, the source of bounds, a scope, an update. Each prefix is
+        // Increments may have prefixes, in this order: cases, the rule's tag, a scope, an update. Each prefix is
         // followed by the kind of what comes next.
         let (cases, kind) = match kind {
             PART_OPERATIONS => self.rest.case_lists()?,
             events::event_prefixes!() => return self.events_part(kind),
             kind => (None, kind),
         };
-        let (bounds_from, kind) = match kind {
-            PART_REQUEST_BOUNDS => (BoundsFrom::Request, self.rest.kind_of_increments()?),
-            PART_NAMESPACE_BOUNDS => (BoundsFrom::Namespace, self.rest.kind_of_increments()?),
-            PART_BOUNDS_PER_KEY => (BoundsFrom::NamespacePerKey, self.rest.kind_of_increments()?),
-            PART_MERGED_BOUNDS => (BoundsFrom::Merged, self.rest.kind_of_increments()?),
-            kind => (BoundsFrom::Gateway, kind),
+        let (mut rule, kind) = match WriteRule::of_tag(kind) {
+            Some(rule) => (rule, self.rest.kind_of_increments()?),
+            None => (WriteRule::PLAIN, kind),
         };
         let (scope, kind) = match kind {
             PART_SCOPED | PART_METERED => match (self.rest.scope(kind)?, self.rest.byte()) {
@@ -219,32 +212,22 @@ impl<'a> Batch<'a> {
             },
             kind => (PartScope::DEFAULT, kind),
         };
-        let (update, kind) = match kind {
+        let kind = match kind {
             PART_UPDATE => match (self.rest.update()?, self.rest.byte()) {
-                (update, _)
-                    if cases.is_some()
-                        && (update.saturates() || update.deletes() || bounds_from.level() == FormatLevel::FIRST) =>
-                {
-                    return Err(CommandError("an update with cases"));
+                (update, Some(kind @ (PART_PLAIN | PART_STAMPED))) if rule.allows(update, cases.is_some()) => {
+                    rule.update = update;
+                    kind
                 }
-                (update, _)
-                    if bounds_from != BoundsFrom::Merged
-                        && update.own_bound().is_some() != bounds_from.is_namespace() =>
-                {
-                    return Err(CommandError("an update that does not fit the source of its bounds"));
-                }
-                (update, Some(kind @ (PART_PLAIN | PART_STAMPED))) => (update, kind),
-                _ => return Err(CommandError("an update without increments")),
+                _ => return Err(CommandError("an update has no increments, or does not fit its part")),
             },
-            kind => (Update::Add, kind),
+            kind => kind,
         };
 
         // The part itself. Its keys and deltas stay unread, for the caller.
         match kind {
             PART_PLAIN => Ok(Some(CommandPart::Increments {
                 scope,
-                update,
-                bounds_from,
+                rule,
                 count: self.rest.count()?,
                 stamped: None,
                 cases,
@@ -258,7 +241,7 @@ impl<'a> Batch<'a> {
                 let positions = self.rest.take(bytes)?;
                 let count = self.rest.count()?;
                 let stamped = Some(Stamped { stamp, digest, want_values, positions });
-                Ok(Some(CommandPart::Increments { scope, update, bounds_from, count, stamped, cases, events: None }))
+                Ok(Some(CommandPart::Increments { scope, rule, count, stamped, cases, events: None }))
             }
             PART_ATTACH => {
                 let session = SessionId(self.rest.varint()?);

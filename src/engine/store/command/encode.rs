@@ -2,10 +2,9 @@
 
 use super::increments;
 use super::{
-    ADD_INHERITING, ADD_WITHIN, BoundsFrom, COMMAND_FORMAT, DELETE, ERASE, KIND_BATCH, KIND_ENDED, KIND_EXPIRE,
-    KIND_MAP, KIND_META, KIND_MILLIS, KIND_TIMED, KIND_UNTIMED, PART_ATTACH, PART_BOUNDS_PER_KEY, PART_CALL,
-    PART_MERGED_BOUNDS, PART_METERED, PART_NAMESPACE_BOUNDS, PART_NAMESPACES, PART_PLAIN, PART_REQUEST_BOUNDS,
-    PART_RESOLVE, PART_SCOPED, PART_STAMPED, PART_UPDATE, SATURATE, SATURATE_INHERITING,
+    ADD_INHERITING, ADD_WITHIN, COMMAND_FORMAT, DELETE, ERASE, KIND_BATCH, KIND_ENDED, KIND_EXPIRE, KIND_MAP,
+    KIND_META, KIND_MILLIS, KIND_TIMED, KIND_UNTIMED, PART_ATTACH, PART_CALL, PART_METERED, PART_NAMESPACES,
+    PART_PLAIN, PART_RESOLVE, PART_SCOPED, PART_STAMPED, PART_UPDATE, SATURATE, SATURATE_INHERITING,
 };
 use crate::sessions::ended::SessionRange;
 use dkc_cluster::codec::Encode;
@@ -88,17 +87,6 @@ pub struct Original<'a> {
     pub want_values: bool,
     /// Positions of the part's increments in the request, ascending; `None` if the part is the whole request.
     pub positions: Option<&'a [u32]>,
-}
-
-/// Says whose bounds apply to the part that follows. It comes before the scope.
-pub fn push_bounds_from(part: &mut Vec<u8>, from: BoundsFrom) {
-    match from {
-        BoundsFrom::Gateway => {}
-        BoundsFrom::Request => part.push(PART_REQUEST_BOUNDS),
-        BoundsFrom::Namespace => part.push(PART_NAMESPACE_BOUNDS),
-        BoundsFrom::NamespacePerKey => part.push(PART_BOUNDS_PER_KEY),
-        BoundsFrom::Merged => part.push(PART_MERGED_BOUNDS),
-    }
 }
 
 /// Says which counters the part is about that follows. Nothing for the default namespace.

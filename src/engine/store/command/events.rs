@@ -15,7 +15,8 @@ use std::ops::RangeInclusive;
 
 use super::{
     Batch, COMMAND_FORMAT, CommandError, CommandPart, CommandReader, KIND_ID_SWEEP, KIND_MARKING_ID_SWEEP,
-    PART_EVENT_TIMES, PART_EVENTS, PART_LINKS, PART_TIMES_NAMESPACE_TTL, PART_TIMES_REQUEST_TTL, push_varint,
+    PART_EVENT_TIMES, PART_EVENTS, PART_LINKS, PART_TIMES_NAMESPACE_TTL, PART_TIMES_REQUEST_TTL, WriteRule,
+    push_varint,
 };
 use dkc_counters::event_ids::IdKey;
 use dkc_types::event::EventDigest;
@@ -121,7 +122,7 @@ impl<'a> Batch<'a> {
         let mut part = self.next_part()?;
         match &mut part {
             Some(CommandPart::Increments {
-                update: Update::Add | Update::AddWithin(_) | Update::AddInheriting(_),
+                rule: WriteRule { update: Update::Add | Update::AddWithin(_) | Update::AddInheriting(_), .. },
                 cases: None,
                 count,
                 events,

@@ -15,10 +15,11 @@ use dkc_types::ids::UnixSeconds;
 use dkc_types::limits::HOLD_TTL_SECONDS_MAX;
 use dkc_types::reservation::EventAction;
 
-/// Says what is done with the ids of the part that follows. Nothing for ordinary events.
+/// Says what is done with the ids of the part that follows. Nothing for an event or a settle, which differ only in
+/// the bounds that they obey.
 pub fn push_action(part: &mut Vec<u8>, action: EventAction) {
     let ttl_seconds = match action {
-        EventAction::Count => return,
+        EventAction::Count | EventAction::Settle => return,
         EventAction::Reserve { ttl_seconds } => ttl_seconds,
         EventAction::Release => 0,
         EventAction::ReleaseHandle => return part.push(PART_HANDLE),

@@ -2,35 +2,17 @@
 
 use super::events;
 use super::{
-    Batch, BoundsFrom, CaseLists, Command, CommandPart, CommandReader, PART_BOUNDS_PER_KEY, PART_CORRECTION,
-    PART_HANDLE, PART_HOLDS, PART_LINKS, PART_MERGED_BOUNDS, PART_METERED, PART_NAMESPACE_BOUNDS, PART_OPERATIONS,
-    PART_REQUEST_BOUNDS, PART_SCOPED, PART_TIMES_NAMESPACE_TTL, PART_TIMES_REQUEST_TTL, decode,
+    Batch, CaseLists, Command, CommandPart, CommandReader, PART_METERED, PART_OPERATIONS, PART_SCOPED, WriteRule,
+    decode,
 };
 use dkc_types::ids::FormatLevel;
 use dkc_types::namespace::PartScope;
 use dkc_types::session::RequestSeq;
 
-/// The format level from which on a log may have this part.
-#[must_use]
-pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
-    let mut rest = CommandReader(encoded);
-    let kind = match rest.byte() {
-        Some(PART_OPERATIONS) => rest.sized().ok().and_then(|_| rest.byte()),
-        Some(PART_HOLDS) => rest.varint().ok().and_then(|_| rest.byte()),
-        kind => kind,
-    };
-    match kind {
-        Some(PART_MERGED_BOUNDS) => FormatLevel::BOUNDS_RULE,
-        Some(PART_TIMES_REQUEST_TTL | PART_TIMES_NAMESPACE_TTL) => FormatLevel::ID_TTLS,
-        Some(PART_LINKS | PART_CORRECTION | PART_HANDLE) => FormatLevel::METERING,
-        _ => FormatLevel::OLDEST,
-    }
-}
-
-/// The counters that a part is about, and whose bounds apply. `None` for the default namespace.
-#[must_use]
-pub fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, BoundsFrom)> {
-    // A leader asks this several times for each part, so only the prefixes up to the scope are read.
+/// The level of a part's rule, and the bytes after its tag.
+#[inline]
+fn level_and_rest(encoded: &[u8]) -> Option<(FormatLevel, &[u8])> {
+    // A leader asks this several times for each part, so only the prefixes are read.
     let prefixes = match encoded {
         [events::event_prefixes!(), ..] => events::without_events(encoded)?,
         [PART_OPERATIONS, rest @ ..] => {
@@ -40,18 +22,21 @@ pub fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, BoundsFrom)> {
         }
         _ => encoded,
     };
-    let (from, kind, rest) = match prefixes {
-        [PART_REQUEST_BOUNDS, kind, rest @ ..] => (BoundsFrom::Request, kind, rest),
-        [PART_NAMESPACE_BOUNDS, kind, rest @ ..] => (BoundsFrom::Namespace, kind, rest),
-        [PART_BOUNDS_PER_KEY, kind, rest @ ..] => (BoundsFrom::NamespacePerKey, kind, rest),
-        [PART_MERGED_BOUNDS, kind, rest @ ..] => (BoundsFrom::Merged, kind, rest),
-        [kind, rest @ ..] => (BoundsFrom::Gateway, kind, rest),
-        [] => return None,
-    };
-    if !matches!(*kind, PART_SCOPED | PART_METERED) {
-        return None;
-    }
-    Some((CommandReader(rest).scope(*kind).ok()?, from))
+    let (tag, rest) = prefixes.split_first()?;
+    Some(WriteRule::of_tag(*tag).map_or((FormatLevel::FIRST, prefixes), |rule| (rule.level, rest)))
+}
+
+/// The format level that a cluster must have for this part.
+#[must_use]
+pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
+    level_and_rest(encoded).map_or(FormatLevel::OLDEST, |(level, _)| level.max(FormatLevel::OLDEST))
+}
+
+/// The counters that a part is about, and the level of its [`WriteRule`]. `None` for the default namespace.
+#[must_use]
+pub fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, FormatLevel)> {
+    let (level, [kind @ (PART_SCOPED | PART_METERED), rest @ ..]) = level_and_rest(encoded)? else { return None };
+    Some((CommandReader(rest).scope(*kind).ok()?, level))
 }
 
 /// Whether a part may only repeat an answer: see [`PartScope::for_retries_only`].

@@ -45,7 +45,7 @@
 //! From format level 4 on:
 //!
 //! ```text
-//! limited    u8 kind: whose bounds apply (7 the request's, 8 the namespace's)
+//! limited    u8 tag: whose bounds apply, and the rules of which level (command/rule.rs)
 //!            │ a scoped part, or what may follow a scope
 //! namespaces as above, with the settings of each namespace
 //! periods    an entry: varint seconds since 1970 │ varint revision of the namespaces
@@ -93,22 +93,15 @@
 //! From format level 12 on:
 //!
 //! ```text
-//! limited    u8 kind 20: the namespace's bounds apply to each key by itself │ as above. Operations may then have an
-//!            update of kind 4, which lifts the namespace's bound on the request's own side
+//! limited    operations may have an update of kind 4, which lifts the namespace's bound on the request's own side
 //! holds      reservations or releases: a prefix │ events (command/holds.rs)
 //! hold sweep an entry that ends expired holds (command/holds.rs)
 //! ```
 //!
-//! From format level 13 on, for capped increments and operations:
+//! From format level 13 on:
 //!
 //! ```text
-//! limited    u8 kind 100: the request's bounds apply, and the namespace's where it has none │ as above. Operations may
-//!            have an update of kind 1 too, which replaces both bounds of the namespace
-//! ```
-//!
-//! Also from level 13 on:
-//!
-//! ```text
+//! limited    operations may have an update of kind 1 too, which replaces both bounds of the namespace
 //! metered    u8 kind 110 │ u8 role of the namespace │ as scoped. If a metered namespace's bounds apply, each key's limit
 //!            replaces its maximum
 //! update     u8 what is done (6 erase) │ a plain or stamped part
@@ -146,6 +139,7 @@ mod meta;
 mod operations;
 mod periods;
 mod reader;
+mod rule;
 #[cfg(test)]
 mod tests;
 
@@ -154,8 +148,7 @@ pub use decode::{Batch, CommandPart, Stamped, decode};
 pub use divide::IncrementPart;
 pub use encode::{
     Original, attach_part, begin_batch, begin_batch_at, begin_meta, begin_part, begin_untimed_batch, call_part, ended,
-    expire, increment_bytes_max, map, namespaces_part, no_op, part_bytes_max, push_bounds_from, push_increment,
-    push_scope, resolve_part,
+    expire, increment_bytes_max, map, namespaces_part, no_op, part_bytes_max, push_increment, push_scope, resolve_part,
 };
 pub use events::{IdSweep, PartEvents, push_event_times, push_events, push_links};
 pub use holds::{HoldSweep, push_action};
@@ -168,11 +161,10 @@ pub use meta::{
 
 pub use operations::{CaseLists, CaseListsReader, CaseListsWriter, has_operations};
 pub use periods::ExpiredPeriods;
+pub use rule::{Obeys, WriteRule};
 
 use crate::sessions::ended::SessionRange;
-use dkc_types::ids::{FormatLevel, SessionId};
-use dkc_types::metering::Metering;
-use dkc_types::namespace::PartScope;
+use dkc_types::ids::SessionId;
 use dkc_types::varint::{push_signed, push_varint, zigzag};
 use reader::CommandReader;
 
@@ -233,6 +225,7 @@ const KIND_SETTLED: u8 = 31;
 const KIND_HOLD_SWEEP: u8 = 18;
 const KIND_MARKING_ID_SWEEP: u8 = 105;
 
+// `rule` has further kinds of parts.
 const PART_PLAIN: u8 = 0;
 const PART_STAMPED: u8 = 1;
 const PART_ATTACH: u8 = 2;
@@ -240,16 +233,12 @@ const PART_RESOLVE: u8 = 3;
 const PART_UPDATE: u8 = 4;
 const PART_SCOPED: u8 = 5;
 const PART_NAMESPACES: u8 = 6;
-const PART_REQUEST_BOUNDS: u8 = 7;
-const PART_NAMESPACE_BOUNDS: u8 = 8;
 /// Also the number of a meta part.
 const PART_CALL: u8 = 9;
 const PART_OPERATIONS: u8 = 10;
 const PART_EVENTS: u8 = 11;
 const PART_EVENT_TIMES: u8 = 12;
-const PART_BOUNDS_PER_KEY: u8 = 20;
 const PART_HOLDS: u8 = 21;
-const PART_MERGED_BOUNDS: u8 = 100;
 const PART_TIMES_REQUEST_TTL: u8 = 105;
 const PART_TIMES_NAMESPACE_TTL: u8 = 106;
 const PART_LINKS: u8 = 107;
@@ -263,47 +252,3 @@ const DELETE: u8 = 3;
 const ADD_INHERITING: u8 = 4;
 const SATURATE_INHERITING: u8 = 5;
 const ERASE: u8 = 6;
-
-/// Whose bounds apply to the increments of a part.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BoundsFrom {
-    /// The gateway has put them into the part, and the shard records no limit. Parts below format level 4 are like
-    /// this, and so are most in the default namespace.
-    Gateway,
-    /// Those of the request, if it has any.
-    Request,
-    /// Those that the namespace has when the part is applied, except for an `OwnBound`. A step towards them is
-    /// allowed.
-    Namespace,
-    /// The same, but a cap leaves a count that is beyond them where it is, and operations can have an `OwnBound`.
-    /// Needs [`FormatLevel::BOUNDS_PER_KEY`].
-    NamespacePerKey,
-    /// Those of the request, and those of the namespace where it has none. The rule is that of
-    /// [`FormatLevel::BOUNDS_RULE`].
-    Merged,
-}
-
-impl BoundsFrom {
-    /// Whether the bounds of the namespace apply, unless the part's update overrides them.
-    #[must_use]
-    pub fn is_namespace(self) -> bool {
-        matches!(self, BoundsFrom::Namespace | BoundsFrom::NamespacePerKey | BoundsFrom::Merged)
-    }
-
-    /// Whether each key of a part with this scope has a limit of its own.
-    #[inline]
-    #[must_use]
-    pub fn uses_limits(self, scope: PartScope) -> bool {
-        scope.metering == Metering::Usage && self.is_namespace()
-    }
-
-    /// The format level whose [rule](dkc_types::bounds) applies to the part.
-    #[must_use]
-    pub fn level(self) -> FormatLevel {
-        match self {
-            BoundsFrom::Gateway | BoundsFrom::Request | BoundsFrom::Namespace => FormatLevel::FIRST,
-            BoundsFrom::NamespacePerKey => FormatLevel::BOUNDS_PER_KEY,
-            BoundsFrom::Merged => FormatLevel::BOUNDS_RULE,
-        }
-    }
-}

@@ -9,6 +9,7 @@ use dkc_types::event::EventDigest;
 use dkc_types::ids::{FormatLevel, KeyHash, NameVersion, OpeningId, Revision};
 use dkc_types::ids::{NamespaceId, Sequence, SessionEpoch, ShardEpoch, UnixSeconds};
 use dkc_types::location::StoreLocation;
+use dkc_types::namespace::PartScope;
 use dkc_types::namespace::Periods;
 use dkc_types::session::InputProgress;
 use dkc_types::session::RequestSeq;
@@ -66,7 +67,7 @@ proptest! {
         let Ok(Command::Batch(mut batch)) = decode(&entry) else { panic!("not a batch") };
         prop_assert_eq!((batch.epoch, batch.time), (EPOCH, time));
         for (numbers, placed, kind, increments) in &parts {
-            let Ok(Some(CommandPart::Increments { update, count, stamped, .. })) = batch.next_part() else { panic!("not increments") };
+            let Ok(Some(CommandPart::Increments { rule: WriteRule { update, .. }, count, stamped, .. })) = batch.next_part() else { panic!("not increments") };
             prop_assert_eq!((update, count as usize), (update_of(*kind), increments.len()));
             prop_assert_eq!(stamped.map(|stamped| stamped.stamp), numbers.map(|(a, b, c)| stamp(a, b, c)));
             if let Some(stamped) = stamped {
@@ -200,15 +201,16 @@ fn the_scope_of_a_part_is_found_behind_event_ids_and_case_lists() {
         ..PartScope::DEFAULT
     };
     for prefix in [Vec::new(), events, cases] {
-        for from in [BoundsFrom::Gateway, BoundsFrom::Request, BoundsFrom::Namespace, BoundsFrom::Merged] {
+        for rule in (0..=u8::MAX).filter_map(WriteRule::of_tag).chain([WriteRule::PLAIN]) {
             for scope in [PartScope::DEFAULT, named] {
                 let mut part = prefix.clone();
-                push_bounds_from(&mut part, from);
+                rule.push_tag(&mut part);
                 push_scope(&mut part, scope);
                 begin_part(&mut part, Update::Add, 1, None);
                 push_increment(&mut part, b"key", 0);
                 assert!(is_increment_part(&part, 1, None));
-                assert_eq!(scope_of_part(&part), (scope == named).then_some((scope, from)));
+                assert_eq!(scope_of_part(&part), (scope == named).then_some((scope, rule.level)));
+                assert_eq!(level_of_part(&part), rule.level.max(FormatLevel::OLDEST));
             }
         }
     }

@@ -7,7 +7,7 @@
 //! can be taken page by page.
 
 use crate::sessions::window::{Decision, PackedResults, RequestOutcome};
-use crate::store::command::{Batch, BoundsFrom, CaseLists, CommandError, CommandPart, Stamped};
+use crate::store::command::{Batch, CaseLists, CommandError, CommandPart, Stamped, WriteRule};
 use crate::store::counting::CountingShard;
 use crate::store::counting::operations::PartHead;
 use crate::store::counting::tables::{Table, key_of};
@@ -16,7 +16,7 @@ use dkc_cluster::codec::Encode;
 use dkc_counters::{Increment, IncrementOutcome};
 use dkc_mutant::mutant;
 use dkc_types::error::ErrorCode;
-use dkc_types::ids::{Index, NamespaceId, UnixSeconds};
+use dkc_types::ids::{FormatLevel, Index, NamespaceId, UnixSeconds};
 use dkc_types::limits::APPLY_CHUNK_KEYS;
 use dkc_types::metering::KeyHasher;
 use dkc_types::namespace::{Limit, NamespaceList, PartScope, TableKey};
@@ -111,7 +111,7 @@ impl CountingShard {
         while let Some(part) = batch.next_part()? {
             let nth = results.part_outcomes.len();
             let part_outcome = match part {
-                CommandPart::Increments { scope, update, bounds_from, count, stamped, cases, events } => {
+                CommandPart::Increments { scope, rule, count, stamped, cases, events } => {
                     // Decide about the part as a whole. That uses only the entry and the shard's state, so all replicas
                     // agree.
                     let refusal = match cases {
@@ -119,10 +119,10 @@ impl CountingShard {
                         Some(_) if !batch.applies_operations => Some(ErrorCode::Unavailable),
                         _ if events.is_some() && batch.time.is_none() => Some(ErrorCode::Unavailable),
                         // Events are judged one by one, because duplicates keep their replies.
-                        _ if self.tables.is_closed(scope) && events.is_none() && update != Update::Erase => {
-                            self.refusal_in_closed_period(scope, bounds_from, batch, count, cases)
+                        _ if self.tables.is_closed(scope) && events.is_none() && rule.update != Update::Erase => {
+                            self.refusal_in_closed_period(scope, rule.level, batch, count, cases)
                         }
-                        _ => self.tables.refusal(scope, bounds_from, batch.time),
+                        _ => self.tables.refusal(scope, rule.level, batch.time),
                     };
                     let decision = if epoch_matches {
                         self.decide_part(stamped.as_ref(), refusal, index, position, count)
@@ -134,7 +134,7 @@ impl CountingShard {
                     let first = chunk.taken;
                     let first_position = position;
                     position += count;
-                    let head = move || PartHead { scope, bounds_from, update, count, stamped, first_position };
+                    let head = move || PartHead { scope, rule, count, stamped, first_position };
                     if events.is_some() && decision != Decision::Apply {
                         self.verdicts.skip(index, count);
                     }
@@ -150,16 +150,16 @@ impl CountingShard {
                             self.apply_events(routing_seed, index, &mut batch, &head(), events, &mut prefetched)
                                 .inspect(|outcome| results.holds.note(events.action, outcome))?
                         }
-                        Decision::Apply if self.has_bounds_per_key(scope, update, bounds_from) => {
+                        Decision::Apply if self.has_bounds_per_key(scope, rule) => {
                             self.end_chunk(&mut chunk, &mut results.outcomes);
                             self.apply_per_key(routing_seed, index, &mut batch, &head(), &mut chunk.increments)?
                         }
                         Decision::Apply => {
-                            if update == Update::Erase {
-                                self.end_erased_holds(routing_seed, batch, scope, count)?;
+                            if rule.update == Update::Erase {
+                                self.end_erased_holds(routing_seed, batch, &head())?;
                             }
                             let outcomes = &mut results.outcomes;
-                            self.select_table(&mut chunk, scope, update, bounds_from, batch.time, outcomes);
+                            self.select_table(&mut chunk, scope, rule, batch.time, outcomes);
                             let hasher = scope.hasher(routing_seed);
                             let mut left = count as usize;
                             while chunk.fill(&mut batch, hasher, &mut left)? {
@@ -170,7 +170,7 @@ impl CountingShard {
                             // second pass.
                             deferred.extend(stamped.map(|stamped| DeferredAnswer::Remember(nth, stamped)));
                             let outcomes = first..chunk.taken;
-                            let limit = self.limit(scope, update, bounds_from);
+                            let limit = self.limit(scope, rule);
                             PartOutcome::Applied { outcomes, first_position, limit, has_no_refusals: false }
                         }
                         Decision::Repeat => {
@@ -223,14 +223,14 @@ impl CountingShard {
     fn refusal_in_closed_period(
         &self,
         scope: PartScope,
-        bounds_from: BoundsFrom,
+        level: FormatLevel,
         batch: Batch<'_>,
         count: u32,
         cases: Option<CaseLists<'_>>,
     ) -> Option<ErrorCode> {
         let only_reads =
             cases.is_some_and(|lists| lists.only_read(batch, count) || mutant!("operations-change-closed-periods"));
-        self.tables.refusal(scope, bounds_from, batch.time).or((!only_reads).then_some(ErrorCode::PeriodClosed))
+        self.tables.refusal(scope, level, batch.time).or((!only_reads).then_some(ErrorCode::PeriodClosed))
     }
 
     /// Whether a part of `count` increments, at `position` in the entry, is applied, repeated or refused. `refusal` is
@@ -262,8 +262,7 @@ impl CountingShard {
         &mut self,
         chunk: &mut Chunk<'_>,
         scope: PartScope,
-        update: Update,
-        bounds_from: BoundsFrom,
+        rule: WriteRule,
         time: Option<UnixSeconds>,
         outcomes: &mut Vec<IncrementOutcome>,
     ) {
@@ -274,7 +273,7 @@ impl CountingShard {
             _ => scope,
         };
 
-        let target = Target { table: key_of(scope), update, is_bounded: bounds_from.is_namespace() };
+        let target = Target { table: key_of(scope), update: rule.update, is_bounded: rule.inherits() };
         if chunk.target != target {
             self.flush(chunk, outcomes);
             self.tables.enter(scope, chunk.index, time);
@@ -334,12 +333,18 @@ impl CountingShard {
         settings.map_or(Bounds::NONE, |settings| settings.bounds)
     }
 
-    /// What the increments of a part have to respect now.
-    pub(super) fn limit(&self, scope: PartScope, update: Update, bounds_from: BoundsFrom) -> Option<Limit> {
-        if bounds_from == BoundsFrom::Gateway {
+    /// The bounds of a part's request, and those that it inherits.
+    #[inline]
+    pub(super) fn bounds_of(&self, scope: PartScope, rule: WriteRule) -> Bounds {
+        rule.update.bounds_in(self.inherited_bounds(scope.namespace, rule.inherits()))
+    }
+
+    /// The limit that a part reports if one of its keys is refused.
+    pub(super) fn limit(&self, scope: PartScope, rule: WriteRule) -> Option<Limit> {
+        if rule.level < FormatLevel::NAMESPACE_SETTINGS {
             return None;
         }
-        let bounds = update.bounds_in(self.inherited_bounds(scope.namespace, bounds_from.is_namespace()));
+        let bounds = self.bounds_of(scope, rule);
         let resets_at = scope.periods.map(|periods| periods.start(scope.period.saturating_add(1)));
         Some(Limit { bounds, resets_at })
     }

@@ -1,7 +1,6 @@
 //! The handlers that read and restore event ids. `backup::ids` has the rules.
 
 use crate::store::calls::Handled;
-use crate::store::command::BoundsFrom;
 use crate::store::counting::CountingShard;
 use crate::store::counting::backups::{tables_of_owner, takes_restore};
 use crate::store::counting::events::{IdKey, StoredId};
@@ -9,7 +8,7 @@ use crate::store::replica::Replica;
 use dkc_mutant::mutant;
 use dkc_types::error::ErrorCode;
 use dkc_types::event::{EventDigest, EventRecord, EventVerdict};
-use dkc_types::ids::{Index, KeyHash, UnixSeconds};
+use dkc_types::ids::{FormatLevel, Index, KeyHash, UnixSeconds};
 use dkc_types::namespace::{PartScope, TableKey};
 use dkc_wire::calls::event_ids::{
     CALL_IDS_MAX, EventIdsReply, HashedId, IdsRestored, ReadEventIds, RestoreEventIds, RestoreKeylessIds,
@@ -71,7 +70,7 @@ pub(in crate::store) fn restore_keyless_ids(
     let (periods, metering) = settings.map(|settings| (settings.periods, settings.metering)).unwrap_or_default();
     let scope = PartScope { namespace: key.namespace, periods, period: key.period, metering };
     let takes_ids = takes_restore(&shard.tables, key.namespace, call.cleared).and_then(|is_current| {
-        match shard.tables.refusal(scope, BoundsFrom::Request, time) {
+        match shard.tables.refusal(scope, FormatLevel::OLDEST, time) {
             _ if !is_current => Ok(false),
             _ if periods.is_none() && key.period != 0 => Err(ErrorCode::Malformed),
             Some(ErrorCode::NoPeriod) => Ok(false),

@@ -23,7 +23,6 @@ use dkc_types::limits::SESSION_WINDOW_BYTES_REDUCED;
 use dkc_types::location::StoreLocation;
 use dkc_types::reservation::EventAction;
 use dkc_types::session::RequestSeq;
-use dkc_types::update::Update;
 use dkc_wire::calls::{AnyControl, Payload};
 
 /// Bytes of pages and frames that [`MemoryUse::reclaim`] handles, unless the store grows.
@@ -271,15 +270,15 @@ impl CountingShard {
         let mut batch = Batch::of_part(encoded);
         match batch.next_part() {
             // Deletes always pass. Otherwise nothing could ever free memory.
-            Ok(Some(CommandPart::Increments { update: Update::Delete | Update::Erase, .. }))
-                if !mutant!("deletes-refused-when-memory-is-full") =>
+            Ok(Some(CommandPart::Increments { rule, .. }))
+                if rule.update.deletes() && !mutant!("deletes-refused-when-memory-is-full") =>
             {
                 true
             }
             // A part that is refused for its period, or was applied before, counts nothing. The keys of a retry may be
             // gone by now, with their period.
-            Ok(Some(CommandPart::Increments { scope, bounds_from, stamped, events, .. }))
-                if self.tables.refusal(scope, bounds_from, time) == Some(ErrorCode::NoPeriod)
+            Ok(Some(CommandPart::Increments { scope, rule, stamped, events, .. }))
+                if self.tables.refusal(scope, rule.level, time) == Some(ErrorCode::NoPeriod)
                     || (self.tables.is_closed(scope)
                         && events.is_none_or(|events| events.action != EventAction::Correct))
                     || self.was_applied(stamped.as_ref()) =>

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::store::command::{self, BoundsFrom, ExpiredPeriods};
+use crate::store::command::{self, ExpiredPeriods};
 use crate::store::counting::CountingShard;
 use crate::store::machine::StateMachine;
 use crate::store::meta::cluster_clock::ClusterTime;
@@ -23,7 +23,7 @@ use dkc_raft::{Effects, Group};
 use dkc_types::cluster::ClusterChange;
 use dkc_types::consistency::ReadConsistency;
 use dkc_types::error::ErrorCode;
-use dkc_types::ids::{Index, Micros, NamespaceId, Revision, ShardId, Term, UnixSeconds};
+use dkc_types::ids::{FormatLevel, Index, Micros, NamespaceId, Revision, ShardId, Term, UnixSeconds};
 use dkc_types::namespace::{PartScope, Periods, TableKey};
 use dkc_wire::calls::AnyControl;
 
@@ -158,7 +158,7 @@ impl NamespaceProposals {
         let Some(shard) = machine.counting() else { return Admission::Now };
         match body {
             PartBody::Increment { encoded, .. } => command::scope_of_part(encoded)
-                .map_or(Admission::Now, |(scope, from)| self.admit_increments(clock, group, shard, scope, from)),
+                .map_or(Admission::Now, |(scope, level)| self.admit_increments(clock, group, shard, scope, level)),
             PartBody::LearnNamespaces(list) if list.settings.is_some() => {
                 self.received = list.revision.max(self.received);
                 Admission::now_if(clock.entry_time().is_some() || !shard.tables.needs_time_to_learn())
@@ -172,7 +172,7 @@ impl NamespaceProposals {
                 };
                 match (PartScope { namespace, ..PartScope::DEFAULT }) {
                     PartScope::DEFAULT => Admission::Now,
-                    scope => self.admit_increments(clock, group, shard, scope, BoundsFrom::Request),
+                    scope => self.admit_increments(clock, group, shard, scope, FormatLevel::OLDEST),
                 }
             }
             _ => Admission::Now,
@@ -185,23 +185,24 @@ impl NamespaceProposals {
         group: &Group,
         shard: &CountingShard,
         scope: PartScope,
-        from: BoundsFrom,
+        level: FormatLevel,
     ) -> Admission {
+        let needs_settings = level >= FormatLevel::NAMESPACE_SETTINGS;
         let known = clock.cluster.state.namespaces();
         let list = &shard.tables.list;
         // Otherwise the log may have a clear that neither the state nor this store knows.
         let knows_log = group.has_applied_own_term() && self.received <= list.revision.max(known.revision());
-        let lacks_time = from != BoundsFrom::Gateway && scope.periods.is_some() && clock.entry_time().is_none();
+        let lacks_time = needs_settings && scope.periods.is_some() && clock.entry_time().is_none();
         if !knows_log || lacks_time || is_unsettled(known, shard, scope.namespace) {
             return Admission::Later;
         }
 
         match list.settings_of(scope.namespace) {
             // A gateway that does not know of format level 4 has put the first bounds into the part.
-            Some(settings) => Admission::now_if(from != BoundsFrom::Gateway || settings.first_kept.is_none()),
+            Some(settings) => Admission::now_if(needs_settings || settings.first_kept.is_none()),
             None if list.was_dropped(scope.namespace) => Admission::Now,
             None if known.has_settings() && scope.namespace <= known.last() => Admission::AfterList,
-            None => Admission::now_if(from == BoundsFrom::Gateway),
+            None => Admission::now_if(!needs_settings),
         }
     }
 
@@ -347,7 +348,7 @@ mod tests {
             &leader.group,
             shard,
             SCOPE,
-            BoundsFrom::Gateway,
+            FormatLevel::FIRST,
         )
     }
 

@@ -2,7 +2,7 @@
 //! and its bounds or its saved limit, so replay over a fuzzy checkpoint can skip it like an increment.
 
 use crate::sessions::window::PackedResults;
-use crate::store::command::{Batch, BoundsFrom, CaseLists, CommandError, Stamped};
+use crate::store::command::{Batch, CaseLists, CommandError, Stamped, WriteRule};
 use crate::store::counting::CountingShard;
 use crate::store::counting::tables::{Table, key_of};
 use crate::store::machine::PartOutcome;
@@ -11,12 +11,13 @@ use dkc_counters::{EntryState, Increment};
 use dkc_mutant::mutant;
 use dkc_types::bounds::Limits;
 use dkc_types::ids::{FormatLevel, Index, UnixMillis};
+use dkc_types::metering::is_group;
 use dkc_types::namespace::PartScope;
 use dkc_types::operation::{
     Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState, Operation, Outcome, Verdict, evaluate,
 };
 use dkc_types::throttle::Throttle;
-use dkc_types::update::{Bounds, Update};
+use dkc_types::update::Bounds;
 
 /// The work of one operation: a lookup without prefetching, its cases, and the change.
 pub(super) const OPERATION_WORK: usize = 3;
@@ -25,8 +26,7 @@ pub(super) const OPERATION_WORK: usize = 3;
 #[derive(Clone, Copy)]
 pub(super) struct PartHead<'a> {
     pub(super) scope: PartScope,
-    pub(super) bounds_from: BoundsFrom,
-    pub(super) update: Update,
+    pub(super) rule: WriteRule,
     pub(super) count: u32,
     pub(super) stamped: Option<Stamped<'a>>,
     /// The position of its first item in the entry.
@@ -44,15 +44,15 @@ impl CountingShard {
         head: &PartHead<'_>,
         lists: CaseLists<'_>,
     ) -> Result<PartOutcome, CommandError> {
-        let PartHead { scope, update, bounds_from, count, .. } = *head;
+        let PartHead { scope, rule, count, .. } = *head;
         let hasher = scope.hasher(routing_seed);
         let key_limits = self.limits_ahead(routing_seed, index, *batch, head)?;
-        let own_maximum = update.bounds().unwrap_or(Bounds::NONE).maximum;
+        let own_maximum = rule.update.bounds().unwrap_or(Bounds::NONE).maximum;
         let time = batch.millis.unwrap_or_default();
-        let inherited = update.bounds_in(self.inherited_bounds(scope.namespace, bounds_from.is_namespace()));
-        let level = if mutant!("sets-ignore-holds") { FormatLevel::BOUNDS_PER_KEY } else { bounds_from.level() };
-        let mut limits = Limits { level, ..Limits::inheriting(inherited) };
-        let starts_windows = bounds_from == BoundsFrom::Merged && !mutant!("refusals-start-no-window");
+        let level = if mutant!("sets-ignore-holds") { FormatLevel::BOUNDS_PER_KEY } else { rule.level };
+        let mut limits = Limits { level, ..Limits::inheriting(self.bounds_of(scope, rule)) };
+        let starts_windows = rule.level == FormatLevel::BOUNDS_RULE || mutant!("refusals-start-windows");
+        let guards_sub_keys = rule.guards_sub_keys(scope);
         let Table { counters, holds, applied, .. } = self.tables.enter(scope, index, batch.time);
         let mut replay = self.replay.as_mut().zip(applied.as_ref());
 
@@ -85,6 +85,10 @@ impl CountingShard {
                 });
             } else {
                 counters.operate(hash, key, |stored| {
+                    if guards_sub_keys && !is_group(key) && operation.raises(stored, time) {
+                        outcome = Outcome { before: stored, time, verdict: Verdict::OutOfBounds };
+                        return stored;
+                    }
                     let after;
                     (outcome, after) = evaluate_with_mutants(operation, stored, time, &limits);
                     match window {
@@ -105,8 +109,8 @@ impl CountingShard {
 
     /// Saves the results of a part for its retries, and returns them.
     pub(super) fn record_results(&mut self, head: &PartHead<'_>, refused: Vec<u32>, values: Vec<i64>) -> PartOutcome {
-        let PartHead { scope, update, bounds_from, stamped, first_position, .. } = *head;
-        let limit = if refused.is_empty() { None } else { self.limit(scope, update, bounds_from) };
+        let PartHead { scope, rule, stamped, first_position, .. } = *head;
+        let limit = if refused.is_empty() { None } else { self.limit(scope, rule) };
         if let Some(stamped) = stamped {
             let results = PackedResults::new(stamped.encoded_positions(), &refused, values.iter().copied(), limit);
             self.windows.record(stamped.stamp.session, stamped.stamp.sequence, results);
@@ -124,8 +128,7 @@ pub(super) fn may_create(lists: CaseLists<'_>, offset: i64) -> bool {
     }
 }
 
-/// Starts the window of a key without a deadline, if an increment with a TTL was refused. Otherwise a key that another
-/// write has created would stay at its limit forever. The outcome shows the deadline, so clients know how long to wait.
+/// The rule of format level 13: a refused increment with a TTL gives a deadline to a key that has none.
 fn start_window(outcome: &mut Outcome, after: Option<KeyState>, window: DeadlineEffect) -> Option<KeyState> {
     if matches!(outcome.verdict, Verdict::Applied(_)) {
         return after;

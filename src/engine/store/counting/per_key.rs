@@ -2,7 +2,7 @@
 //! limits, and caps that can leave a count beyond its bounds. The others share chunks with the parts around them
 //! (`batch`).
 
-use crate::store::command::{Batch, BoundsFrom, CommandError};
+use crate::store::command::{Batch, CommandError, WriteRule};
 use crate::store::counting::CountingShard;
 use crate::store::counting::operations::{OPERATION_WORK, PartHead};
 use crate::store::counting::tables::key_of;
@@ -13,24 +13,29 @@ use dkc_mutant::mutant;
 use dkc_types::bounds::Limits;
 use dkc_types::ids::{FormatLevel, Index};
 use dkc_types::limits::APPLY_CHUNK_KEYS;
+use dkc_types::metering::is_group;
 use dkc_types::namespace::PartScope;
-use dkc_types::update::{Bounds, Update};
+use dkc_types::update::Bounds;
 
 impl CountingShard {
     /// Whether a part has to be applied by [`CountingShard::apply_per_key`].
     #[inline]
-    pub(super) fn has_bounds_per_key(&self, scope: PartScope, update: Update, from: BoundsFrom) -> bool {
-        let inherits = || self.inherited_bounds(scope.namespace, true) != Bounds::NONE;
-        (update.saturates() && (from == BoundsFrom::Merged || (from == BoundsFrom::NamespacePerKey && inherits())))
-            || (self.tables.has_holds() && self.meets_holds(scope, update, from))
-            || from.uses_limits(scope)
+    pub(super) fn has_bounds_per_key(&self, scope: PartScope, rule: WriteRule) -> bool {
+        let reports_capped_counts = || {
+            rule.level >= FormatLevel::BOUNDS_RULE
+                || (rule.level == FormatLevel::BOUNDS_PER_KEY
+                    && self.inherited_bounds(scope.namespace, true) != Bounds::NONE)
+        };
+        (rule.update.saturates() && reports_capped_counts())
+            || (self.tables.has_holds() && self.meets_holds(scope, rule))
+            || rule.uses_limits(scope)
     }
 
     /// Whether a part has a maximum, and its table has holds.
     #[inline(never)]
-    fn meets_holds(&self, scope: PartScope, update: Update, from: BoundsFrom) -> bool {
+    fn meets_holds(&self, scope: PartScope, rule: WriteRule) -> bool {
         self.tables.get(key_of(scope)).is_some_and(|table| !table.holds.is_empty())
-            && update.bounds_in(self.inherited_bounds(scope.namespace, from.is_namespace())).maximum < i64::MAX
+            && self.bounds_of(scope, rule).maximum < i64::MAX
             && !mutant!("increments-ignore-holds")
     }
 
@@ -45,11 +50,12 @@ impl CountingShard {
         head: &PartHead<'_>,
         run: &mut Vec<Increment<'a>>,
     ) -> Result<PartOutcome, CommandError> {
-        let PartHead { scope, update, bounds_from, count, stamped, .. } = *head;
+        let PartHead { scope, rule, count, stamped, .. } = *head;
+        let (update, guards_sub_keys) = (rule.update, rule.guards_sub_keys(scope));
         let hasher = scope.hasher(routing_seed);
         let key_limits = self.limits_ahead(routing_seed, index, *batch, head)?;
-        let inherited = self.inherited_bounds(scope.namespace, bounds_from.is_namespace());
-        let level = match bounds_from.level() {
+        let inherited = self.inherited_bounds(scope.namespace, rule.inherits());
+        let level = match rule.level {
             _ if mutant!("caps-erase-usage") => FormatLevel::FIRST,
             level if mutant!("caps-move-against-their-delta") => level.min(FormatLevel::BOUNDS_PER_KEY),
             level => level,
@@ -65,7 +71,7 @@ impl CountingShard {
         let run_keys = if reports_held || self.replay.is_some() { 1 } else { APPLY_CHUNK_KEYS };
         for first in (0..count).step_by(run_keys) {
             batch.next_increments(hasher, run_keys.min(count - first), run)?;
-            let Increment { hash, key, .. } = run[0];
+            let Increment { hash, key, delta } = run[0];
             let held = table.held(hash, key);
             let limits = Limits::of(update, inherited, held, level);
             let with_limit = key_limits.get(first).map(|limit| limits.with_limit(*limit));
@@ -84,6 +90,9 @@ impl CountingShard {
                 // The result of an increment that a replay skips is never read.
                 replay.skipped += 1;
                 push(IncrementOutcome::Applied(0), Some(0));
+            } else if guards_sub_keys && delta > 0 && !is_group(key) {
+                // The gateway knows the reason, because it depends only on the request.
+                push(IncrementOutcome::OutOfBounds(0), Some(0));
             } else {
                 table.counters.add_within(&with_limit.unwrap_or(limits), run, push);
             }

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::ops::Bound;
 
-use crate::store::command::{BoundsFrom, IdSweep};
+use crate::store::command::IdSweep;
 use crate::store::counting::events::{EarliestDeadline, IdMap, ShardTimes};
 use division::Division;
 use dkc_cluster::codec::{DecodeError, Encode, Reader};
@@ -33,7 +33,7 @@ use dkc_counters::{Counters, CountersConfig, HashSecret};
 use dkc_mutant::mutant;
 use dkc_types::error::ErrorCode;
 use dkc_types::held_back::Jumps;
-use dkc_types::ids::{HashRange, Index, NamespaceId, UnixMillis, UnixSeconds};
+use dkc_types::ids::{FormatLevel, HashRange, Index, NamespaceId, UnixMillis, UnixSeconds};
 use dkc_types::limits::{NAMESPACE_PERIODS_MAX, NAMESPACES_MAX};
 use dkc_types::metering::Metering;
 use dkc_types::namespace::{NamespaceList, PartScope, Periods, TableKey};
@@ -215,20 +215,25 @@ impl Tables {
         self.others.keys().copied().collect::<Vec<_>>().into_iter().for_each(|key| self.account(key));
     }
 
-    /// Why an entry of this time can count nothing there, if it cannot.
+    /// Why an entry of this time can count nothing there by the rules of a level, if it cannot.
     #[inline]
-    pub(crate) fn refusal(&self, scope: PartScope, from: BoundsFrom, time: Option<UnixSeconds>) -> Option<ErrorCode> {
-        if scope.is_default() { None } else { self.refusal_in_namespace(scope, from, time) }
+    pub(crate) fn refusal(&self, scope: PartScope, level: FormatLevel, time: Option<UnixSeconds>) -> Option<ErrorCode> {
+        if scope.is_default() { None } else { self.refusal_in_namespace(scope, level, time) }
     }
 
-    fn refusal_in_namespace(&self, scope: PartScope, from: BoundsFrom, time: Option<UnixSeconds>) -> Option<ErrorCode> {
+    fn refusal_in_namespace(
+        &self,
+        scope: PartScope,
+        level: FormatLevel,
+        time: Option<UnixSeconds>,
+    ) -> Option<ErrorCode> {
         if self.list.was_dropped(scope.namespace) && !mutant!("dropped-namespaces-come-back") {
             return Some(ErrorCode::NoNamespace);
         }
 
         let settings = self.list.settings_of(scope.namespace);
         // The leader puts the settings into the log first.
-        if from != BoundsFrom::Gateway && settings.is_none() {
+        if level >= FormatLevel::NAMESPACE_SETTINGS && settings.is_none() {
             return Some(ErrorCode::Unavailable);
         }
 
@@ -239,7 +244,7 @@ impl Tables {
 
         // The leader lost the cluster's clock after it had queued the part, so the period cannot be checked. Parts of
         // format level 3 count as they always did.
-        let lacks_time = from != BoundsFrom::Gateway && scope.periods.is_some() && time.is_none();
+        let lacks_time = level >= FormatLevel::NAMESPACE_SETTINGS && scope.periods.is_some() && time.is_none();
         if lacks_time && !mutant!("periods-unchecked-without-a-time") {
             return Some(ErrorCode::Unavailable);
         }

@@ -15,14 +15,14 @@ use std::collections::{BTreeMap, VecDeque};
 use super::catalog::MetaBeforeLoss;
 use super::rewinds::Rewinds;
 use crate::backup::Freshness;
-use crate::store::command::{self, Batch, BoundsFrom, Command, CommandError, CommandPart};
+use crate::store::command::{self, Batch, Command, CommandError, CommandPart};
 use crate::store::machine::{EntryResults, StateMachine};
 use dkc_cluster::FoundingMap;
 use dkc_mutant::mutant;
 use dkc_raft::Entry;
 use dkc_raft::configuration::{Configuration, SPLIT};
 use dkc_types::closing::Closing;
-use dkc_types::ids::{EntryId, HashRange, Index, Lsn, NamespaceId, ReplicaId, Revision, ShardId, Term};
+use dkc_types::ids::{EntryId, FormatLevel, HashRange, Index, Lsn, NamespaceId, ReplicaId, Revision, ShardId, Term};
 use dkc_types::namespace::{NamespaceList, NamespaceSettings};
 use dkc_types::update::Bounds;
 use dkc_wal::{CheckpointRef, GroupState, Record};
@@ -356,11 +356,11 @@ fn admit_namespaces(list: &mut NamespaceList, payload: &[u8]) -> Result<(), Comm
     let Command::Batch(mut batch) = command::decode(payload)? else { return Ok(()) };
     while let Some(part) = batch.next_part()? {
         match part {
-            CommandPart::Increments { scope, bounds_from, count, .. } => {
+            CommandPart::Increments { scope, rule, count, .. } => {
                 batch.skip_increments(count)?;
                 let id = scope.namespace;
                 let is_known = scope.is_default() || list.settings_of(id).is_some() || list.was_dropped(id);
-                if is_known || bounds_from == BoundsFrom::Gateway {
+                if is_known || rule.level < FormatLevel::NAMESPACE_SETTINGS {
                     continue;
                 }
                 if let Err(position) = list.existing.binary_search_by_key(&id, |(id, _)| *id) {

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use super::{Salvage, SalvageConfig, SalvagedStore};
 use crate::backup::{Catalog, Freshness, Header, Item, Reader};
 use crate::host::MemoryDir;
-use crate::store::command::{self, BoundsFrom, CheckEntry};
+use crate::store::command::{self, CheckEntry, Obeys, WriteRule};
 use dkc_cluster::FoundingMap;
 use dkc_cluster::codec::Encode;
 use dkc_cluster::state::{ClusterCommand, ClusterState};
@@ -129,7 +129,9 @@ fn batch(index: u64, part: &[u8]) -> Vec<u8> {
 
 fn increment(namespace: u32, key: &str) -> Vec<u8> {
     let mut part = Vec::new();
-    command::push_bounds_from(&mut part, if namespace == 0 { BoundsFrom::Gateway } else { BoundsFrom::Namespace });
+    if namespace != 0 {
+        WriteRule { obeys: Obeys::Namespace, ..WriteRule::PLAIN }.push_tag(&mut part);
+    }
     command::push_scope(&mut part, PartScope { namespace: NamespaceId(namespace), ..PartScope::DEFAULT });
     command::begin_part(&mut part, Update::Add, 1, None);
     command::push_increment(&mut part, key.as_bytes(), 1);

@@ -132,6 +132,8 @@ fn name_of(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::TooOld => "TooOld",
         ErrorCode::PeriodClosed => "PeriodClosed",
         ErrorCode::HoldsRemain => "HoldsRemain",
+        ErrorCode::OmitsGroup => "OmitsGroup",
+        ErrorCode::OmitsHeldKey => "OmitsHeldKey",
         _ => return None,
     })
 }

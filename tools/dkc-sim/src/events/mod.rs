@@ -115,7 +115,7 @@ impl<'a> ModelIds<'a> {
             EventAction::Release if self.holds.end(&item.key, digest) => return reply(before, ErrorCode::Ok),
             EventAction::Release | EventAction::ReleaseHandle => return reply(before, ErrorCode::NoKey),
             EventAction::Reserve { ttl_seconds } => Some(UnixSeconds(now.0 + u64::from(ttl_seconds))),
-            EventAction::Count | EventAction::Correct => None,
+            EventAction::Count | EventAction::Settle | EventAction::Correct => None,
         };
         if let Some(first) = self.known.get(&(&item.key[..], digest)) {
             let is_same = first.delta == item.delta || deadline.is_some();

@@ -193,10 +193,10 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
             while let Some(part) = batch.next_part()? {
                 level = level.max(match part {
                     CommandPart::Call(call) => of_call(call),
-                    CommandPart::Increments { .. }
-                    | CommandPart::Namespaces(_)
-                    | CommandPart::Attach { .. }
-                    | CommandPart::Resolve(_) => FormatLevel::OLDEST,
+                    CommandPart::Increments { rule, .. } => rule.level,
+                    CommandPart::Namespaces(_) | CommandPart::Attach { .. } | CommandPart::Resolve(_) => {
+                        FormatLevel::OLDEST
+                    }
                 });
                 if let CommandPart::Increments { count, .. } = part {
                     batch.skip_increments(count)?;

@@ -617,16 +617,18 @@ impl<'a> RecordContent<'a> {
                     let operation = batch.next_increment(0)?;
                     operations.push((operation.key, cases::describe(reader.read(operation.delta)?)));
                 }
-            } else if let CommandPart::Increments { update, count, stamped, events, .. } = part {
+            } else if let CommandPart::Increments { rule, count, stamped, events, .. } = part {
                 let action = events.map(|events| events.action);
                 ids += if action.is_some_and(EventAction::counts) { count } else { 0 };
-                is_update |= update != Update::Add && action.unwrap_or_default() == EventAction::Count;
+                is_update |= rule.update != Update::Add && action.unwrap_or_default() == EventAction::Count;
                 stamped_parts += usize::from(stamped.is_some());
                 for _ in 0..count {
                     // The routing seed is 0 because hashes are not used here.
                     let increment = batch.next_increment(0)?;
                     match action.unwrap_or_default() {
-                        EventAction::Count | EventAction::Correct => increments.push((increment.key, increment.delta)),
+                        EventAction::Count | EventAction::Settle | EventAction::Correct => {
+                            increments.push((increment.key, increment.delta))
+                        }
                         EventAction::Reserve { ttl_seconds } => {
                             holds.push((increment.key, format!("reserve {} for {ttl_seconds} s", increment.delta)));
                         }

@@ -122,7 +122,7 @@ fn a_set_that_raises_a_count_sees_holds() {
 }
 
 #[test]
-fn a_refused_increment_with_a_ttl_starts_the_window_of_a_key_that_has_none() {
+fn a_refused_increment_with_a_ttl_gives_a_key_a_deadline_only_at_level_13() {
     let test = || {
         let limit = Bounds::from(..=100);
         // The request's maximum refuses it, that of the namespace, or a hold.
@@ -137,7 +137,7 @@ fn a_refused_increment_with_a_ttl_starts_the_window_of_a_key_that_has_none() {
                 server.hold(1);
                 let increment = ExpiringIncrement::with_deadline(1, own, DeadlineEffect::In(4_000));
                 let first = server.operate_on_first(increment.cases(), OperateOptions::default());
-                let deadline = Some(UnixMillis(first.time.0 + 4_000));
+                let deadline = (level == FormatLevel::OLDEST).then_some(UnixMillis(first.time.0 + 4_000));
                 assert_eq!((first.verdict, first.before.and_then(|key| key.deadline)), (verdict, deadline));
 
                 // Later refusals do not extend the window.
@@ -146,12 +146,12 @@ fn a_refused_increment_with_a_ttl_starts_the_window_of_a_key_that_has_none() {
                 assert_eq!((second.verdict, second.before), (verdict, first.before));
                 server.pass(3);
                 let third = server.operate_on_first(increment.cases(), OperateOptions::default());
-                assert_eq!(third.verdict, Verdict::Applied(0), "{level:?}");
+                assert_eq!(third.verdict, deadline.map_or(verdict, |_| Verdict::Applied(0)), "{level:?}");
             }
         }
     };
     test();
-    mutant::assert_caught("refusals-start-no-window", test);
+    mutant::assert_caught("refusals-start-windows", test);
 }
 
 #[test]

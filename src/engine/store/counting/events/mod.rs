@@ -12,10 +12,12 @@
 //! has the marker that a sweep leaves. The event must also be older than its TTL: a longer TTL is how a client counts it
 //! anyway.
 //!
-//! An event first ends the hold with its id, unless its period is closed. With a hold it is never too old, unless the
-//! hold is *doubted*: its id may have been forgotten when it began. It also counts while its period is closing.
+//! An event that stores its id ends the hold with that id. With a hold it is never too old, unless the hold is *doubted*:
+//! its id may have been forgotten when it began. It also counts while its period is closing. Below format level 14, an
+//! event that changes nothing ends the hold too, unless its period is closed.
 //!
-//! `linked` decides the calls of a metered namespace and corrections, and then applies them key by key as above.
+//! Each event takes two steps: `decide` changes nothing, and `commit` follows its decision.
+//! `linked` takes the first step for all keys of a call together.
 //!
 //! Sessions decide first, so a client's own retry is no duplicate. A part that is refused as a whole leaves no id.
 //! Deleting a key keeps its ids. They go with their table, or by a sweep entry (`sweep`), and never by the time of
@@ -46,7 +48,7 @@ use dkc_mutant::mutant;
 use dkc_types::error::ErrorCode;
 use dkc_types::event::{EventDigest, EventOutcome, EventRecord, EventVerdict};
 use dkc_types::event_time::{AgeRule, EventTime};
-use dkc_types::ids::{Index, KeyHash, NamespaceId, UnixSeconds};
+use dkc_types::ids::{FormatLevel, Index, KeyHash, NamespaceId, UnixSeconds};
 use dkc_types::limits::EVENT_TTL_SECONDS_MAX;
 use dkc_types::metering::{KeyHasher, Metering};
 use dkc_types::namespace::{PartScope, TableKey};
@@ -58,6 +60,31 @@ use verdicts::Effect;
 const EVENT_ID_WORK: usize = 3;
 /// The work of finding and changing one hold.
 const HOLD_WORK: usize = 2;
+
+/// An event, a reservation or a release on one key.
+#[derive(Clone, Copy)]
+struct KeyEvent<'a> {
+    increment: Increment<'a>,
+    digest: EventDigest,
+    time: Option<EventTime>,
+}
+
+impl KeyEvent<'_> {
+    fn id(&self) -> IdKey {
+        IdKey { hash: self.increment.hash, digest: self.digest }
+    }
+}
+
+/// What an event does to a key that lacks its id.
+#[derive(Clone, Copy)]
+struct Decision {
+    /// Why it stores nothing.
+    refusal: Option<ErrorCode>,
+    /// The verdict of its call. Without one, the bounds decide while the delta is added, which saves a lookup.
+    verdict: Option<EventVerdict>,
+    /// Whether its period is closed to it.
+    is_closed: bool,
+}
 
 /// Applies the events of one part to their table.
 struct EventWriter<'a> {
@@ -71,7 +98,9 @@ struct EventWriter<'a> {
     time: UnixSeconds,
     ttl_seconds: u32,
     rule: AgeRule,
-    /// Whether the period is closed to the current event.
+    /// The format level whose rules apply.
+    level: FormatLevel,
+    /// Whether the period is closed or closing.
     is_closed: bool,
     /// Whether the period is closing. Then it is open to the settle of a live hold, and closed to everything else.
     is_closing: bool,
@@ -80,8 +109,6 @@ struct EventWriter<'a> {
     bounds: Bounds,
     /// Whether new ids last as long as their table, like those of top-ups and corrections.
     keeps_ids: bool,
-    /// The effect of the current event, if it was decided together with others.
-    decided: Option<Effect>,
     /// Reused for each event.
     outcomes: Vec<IncrementOutcome>,
 }
@@ -135,13 +162,12 @@ impl EventWriter<'_> {
 
     /// Whether an event with an unknown id is refused for its age.
     #[inline]
-    fn is_too_old(&self, increment: Increment<'_>, time: EventTime) -> bool {
+    fn is_too_old(&self, &KeyEvent { increment, time, .. }: &KeyEvent<'_>, is_closed: bool) -> bool {
+        let Some(time) = time else { return false };
         let is_older_than_ttl = time.is_older_than(self.ttl_seconds, self.time);
         let is_old = match self.rule {
             // It cannot be counted anyway, and `PeriodClosed` would advise counting it in another period.
-            AgeRule::RequestTtl | AgeRule::NamespaceTtl
-                if self.is_closed && !mutant!("closed-periods-trust-the-ttl") =>
-            {
+            AgeRule::RequestTtl | AgeRule::NamespaceTtl if is_closed && !mutant!("closed-periods-trust-the-ttl") => {
                 true
             }
             AgeRule::NamespaceTtl if !mutant!("earlier-id-ttls-ignored") => {
@@ -154,46 +180,33 @@ impl EventWriter<'_> {
             && !mutant!("forgotten-events-count-again")
     }
 
-    /// Ends the hold of an event, and applies the event. Returns its outcome, and the key's held amount afterwards.
-    #[inline]
-    fn settle(
-        &mut self,
-        increment: Increment<'_>,
-        digest: EventDigest,
-        time: Option<EventTime>,
-    ) -> (EventOutcome, i64) {
-        let Increment { hash, key, .. } = increment;
-        let id = IdKey { hash, digest };
-        let is_doubted = self.table.holds.is_doubted(id) && !mutant!("doubted-holds-exempt-their-settles");
-        if self.is_closing {
-            self.is_closed = self.table.holds.get(id).is_none();
-        }
-        let (had_hold, held) = if self.table.holds.is_empty() {
-            (false, 0)
-        } else if self.is_closed || mutant!("settles-keep-their-holds") {
-            (self.table.holds.get(id).is_some(), self.table.held(hash, key))
-        } else {
-            self.table.holds.end(id).map_or_else(|| (false, self.table.held(hash, key)), |held| (true, held))
-        };
-        (self.apply(increment, digest, time, had_hold && !is_doubted, held), held)
+    /// Whether an id has a hold that shows that its event was not counted before.
+    fn has_sure_hold(&self, id: IdKey) -> bool {
+        self.table.holds.get(id).is_some()
+            && (!self.table.holds.is_doubted(id) || mutant!("doubted-holds-exempt-their-settles"))
     }
 
-    /// Applies one event, as the table at the top of this file says. `held` is the sum of the key's other holds.
+    /// Decides an event without links.
+    #[inline]
+    fn decide(&self, event: &KeyEvent<'_>) -> Decision {
+        let is_closed = self.is_closed && !(self.is_closing && self.table.holds.get(event.id()).is_some());
+        // `PeriodClosed` tells the client that the event was not counted, which is not known of an old one.
+        let refusal = match self.is_too_old(event, is_closed) && !self.has_sure_hold(event.id()) {
+            true => Some(ErrorCode::TooOld),
+            false => is_closed.then_some(ErrorCode::PeriodClosed),
+        };
+        Decision { refusal, verdict: None, is_closed }
+    }
+
+    /// Applies an event, as the table at the top of this file says. Returns its outcome, and the key's held amount
+    /// afterwards.
     ///
     /// During the replay over a checkpoint the result may be wrong. It is never read, because the sessions are replaced
     /// afterwards.
-    fn apply(
-        &mut self,
-        increment: Increment<'_>,
-        digest: EventDigest,
-        time: Option<EventTime>,
-        had_hold: bool,
-        held: i64,
-    ) -> EventOutcome {
-        let is_too_old = !had_hold && time.is_some_and(|time| self.is_too_old(increment, time));
-        let Increment { hash, key, delta } = increment;
+    fn commit(&mut self, event: &KeyEvent<'_>, decision: Decision) -> (EventOutcome, i64) {
+        let KeyEvent { increment: increment @ Increment { hash, key, delta }, digest, time } = *event;
         let index = self.index;
-        let Table { counters, ids, applied, .. } = &mut *self.table;
+        let Table { counters, ids, holds, applied, .. } = &mut *self.table;
         let id_hash = if mutant!("ids-without-their-key") { KeyHash(0) } else { hash };
         let keyless = ids.keyless(digest).filter(|_| !mutant!("keyless-ids-ignored"));
         let entry = ids.entry(IdKey { hash: id_hash, digest });
@@ -204,40 +217,50 @@ impl EventWriter<'_> {
 
         // A replay follows the effect that the checkpoint has saved (`verdicts`). The key's page may have been copied
         // after this entry. Then it has the event already, and its count must not change again.
-        let mut saved = self.verdicts.saved(index).or(self.decided);
-        if mutant!("replay-decides-calls-again") {
-            saved = self.decided.or(saved);
+        let is_new = known.is_none() && decision.refusal.is_none();
+        let decided = if is_new { decision.verdict.map(Effect::New) } else { Some(Effect::Nothing) };
+        let mut effect = self.verdicts.saved(index).or(decided);
+        if mutant!("replay-decides-calls-again") && decision.verdict.is_some() {
+            effect = decided;
         }
         let is_in_page = applied.as_ref().is_some_and(|applied| counters.already_includes(applied, hash, key, index))
             && !mutant!("events-replayed-over-newer-pages");
 
-        // A duplicate gets the first verdict, and the present count. An event that is too old may be a duplicate.
-        if saved.map_or(known.is_some() || is_too_old || self.is_closed, |effect| effect == Effect::Nothing) {
+        // Whether the hold ends follows from the effect, so that a replay ends the same holds.
+        let (mut ended, mut held) = (None, 0);
+        if !holds.is_empty() {
+            let ends_anyway = self.level < FormatLevel::WRITE_RULES || mutant!("refusals-end-holds");
+            let ends_hold = effect != Some(Effect::Nothing) || (ends_anyway && !decision.is_closed);
+            ended = if ends_hold && !mutant!("settles-keep-their-holds") { holds.end(event.id()) } else { None };
+            held = ended.unwrap_or_else(|| holds.held(counters.held_key(hash, key)));
+        }
+
+        // A duplicate gets the first verdict, and the present count.
+        if effect == Some(Effect::Nothing) {
             self.verdicts.record(index, Effect::Nothing);
             // Like every write, it deletes a due key. Hiding the key would not be linearizable.
             let state = if is_in_page { None } else { counters.operate(hash, key, |state| state) };
-            let same = known.filter(|first| first.has_delta(delta) || mutant!("event-deltas-not-compared"));
-            // `PeriodClosed` tells the client that the event was not counted, which is not known of an old one.
-            let refusal = match known {
+            let code = match known {
+                Some(first) if first.has_delta(delta) || mutant!("event-deltas-not-compared") => first.verdict.code(),
                 Some(_) => ErrorCode::OtherContent,
-                None if is_too_old => ErrorCode::TooOld,
-                None => ErrorCode::PeriodClosed,
+                None => decision.refusal.unwrap_or(ErrorCode::Unknown),
             };
-            let code = same.map_or(refusal, |first| first.verdict.code());
-            return EventOutcome { count: state.map_or(0, |state| state.count), is_new: false, code };
+            return (EventOutcome { count: state.map_or(0, |state| state.count), is_new: false, code }, held);
         }
 
         // The event is not a duplicate, so its increment is applied or refused.
-        if !is_in_page && saved.is_some_and(|effect| effect != Effect::New(EventVerdict::Counted)) {
+        if !is_in_page && effect.is_some_and(|effect| effect != Effect::New(EventVerdict::Counted)) {
             // The refusal holds even if salvage has lost the count that caused it. Only a due key is deleted.
             counters.operate(hash, key, |state| state);
         } else if !is_in_page {
+            let (update, bounds) =
+                if decision.verdict.is_some() { (Update::Add, Bounds::NONE) } else { (self.update, self.bounds) };
             let held = if mutant!("events-ignore-holds") { 0 } else { held };
-            counters.update_within(self.update, self.bounds, held, &[increment], &mut self.outcomes);
+            counters.update_within(update, bounds, held, &[increment], &mut self.outcomes);
         }
 
         // The id remembers the verdict, also a refusal. Only a replay can leave `outcomes` empty.
-        let (verdict, count) = match (self.outcomes.pop(), saved) {
+        let (verdict, count) = match (self.outcomes.pop(), effect) {
             (Some(IncrementOutcome::Applied(count)), _) => (EventVerdict::Counted, count),
             (Some(IncrementOutcome::OutOfBounds(count)), _) => (EventVerdict::OutOfBounds, count),
             (Some(_), _) => (EventVerdict::Overflow, counters.count(hash, key).unwrap_or(0)),
@@ -246,8 +269,9 @@ impl EventWriter<'_> {
             (None, _) => (EventVerdict::Counted, 0),
         };
         self.verdicts.record(index, Effect::New(verdict));
-        if had_hold && mutant!("settles-of-holds-store-no-id") {
-            return EventOutcome { count, is_new: true, code: verdict.code() };
+        let outcome = EventOutcome { count, is_new: true, code: verdict.code() };
+        if ended.is_some() && mutant!("settles-of-holds-store-no-id") {
+            return (outcome, held);
         }
         if verdict == EventVerdict::Counted || !mutant!("refused-events-forgotten") {
             let start = time.filter(|_| !mutant!("ttls-begin-at-arrival")).unwrap_or_default();
@@ -262,11 +286,12 @@ impl EventWriter<'_> {
                 StoredId::new(id_hash, EventRecord::new(digest, delta, verdict, deadline), index),
                 self.ttl_seconds,
             );
-            if self.rule.is_short_choice(self.ttl_seconds) && time.is_some() && !self.keeps_ids {
+            let flags = self.level < FormatLevel::WRITE_RULES || mutant!("short-id-ttls-flag-their-keys");
+            if flags && self.rule.is_short_choice(self.ttl_seconds) && time.is_some() && !self.keeps_ids {
                 self.flag_short_ttl(increment);
             }
         }
-        EventOutcome { count, is_new: true, code: verdict.code() }
+        (outcome, held)
     }
 }
 
@@ -333,11 +358,13 @@ impl CountingShard {
                 writer.prefetch(group, digests.clone().map(|(_, digest)| digest));
             }
             for (increment, (nth, digest)) in group.iter().zip(&mut digests) {
-                let time = events.time(nth as usize);
+                let event = KeyEvent { increment: *increment, digest, time: events.time(nth as usize) };
                 let (outcome, held) = match events.action {
-                    EventAction::Count | EventAction::Correct => writer.settle(*increment, digest, time),
-                    EventAction::Reserve { ttl_seconds } => writer.reserve(*increment, digest, time, ttl_seconds),
-                    EventAction::Release | EventAction::ReleaseHandle => writer.release(*increment, digest),
+                    EventAction::Count | EventAction::Settle | EventAction::Correct => {
+                        writer.commit(&event, writer.decide(&event))
+                    }
+                    EventAction::Reserve { ttl_seconds } => writer.reserve(&event, ttl_seconds),
+                    EventAction::Release | EventAction::ReleaseHandle => writer.release(&event),
                 };
                 KeyResult::Event { outcome, held: reports_held.then_some(held) }.push_to(&mut values);
                 refused.extend((outcome.code != ErrorCode::Ok).then_some(nth));
@@ -366,7 +393,7 @@ impl CountingShard {
             keeps_ids = false;
         }
         EventWriter {
-            bounds: self.limit(head.scope, Update::Add, head.bounds_from).map_or(Bounds::NONE, |limit| limit.bounds),
+            bounds: self.inherited_bounds(head.scope.namespace, head.rule.inherits()),
             is_closed,
             is_closing: is_closed && self.tables.is_closing(head.scope),
             table: self.tables.enter(head.scope, index, time),
@@ -378,9 +405,9 @@ impl CountingShard {
             time: time.unwrap_or_default(),
             ttl_seconds: events.ttl_seconds,
             rule: events.rule,
-            update: head.update,
+            level: head.rule.level,
+            update: head.rule.update,
             keeps_ids,
-            decided: None,
             outcomes: Vec::new(),
         }
     }

@@ -13,17 +13,19 @@
 //! The settle may have a shorter TTL than the reservation. So a new hold is *doubted* if its id may have been forgotten
 //! at all, and then its settle is judged like any other event.
 
+use std::collections::BTreeMap;
+
 use super::verdicts::Effect;
-use super::{EventWriter, IdKey};
+use super::{EventWriter, KeyEvent};
 use crate::store::counting::tables::Table;
 use dkc_counters::Increment;
 use dkc_counters::holds::{HeldKey, StoredHold};
 use dkc_mutant::mutant;
 use dkc_types::bounds::{Limits, Refusal};
 use dkc_types::error::ErrorCode;
-use dkc_types::event::{EventDigest, EventOutcome, EventVerdict};
-use dkc_types::event_time::{AgeRule, EventTime};
-use dkc_types::ids::{FormatLevel, UnixSeconds};
+use dkc_types::event::{EventOutcome, EventVerdict};
+use dkc_types::event_time::AgeRule;
+use dkc_types::ids::UnixSeconds;
 use dkc_types::metering::Metering;
 use dkc_types::reservation::HoldHandle;
 
@@ -52,29 +54,16 @@ impl Judged {
 impl EventWriter<'_> {
     /// Applies one reservation, as the table at the top of this file says. Returns its outcome, and the key's held
     /// amount afterwards. As for events, these may be wrong during the replay over a checkpoint.
-    pub(super) fn reserve(
-        &mut self,
-        increment: Increment<'_>,
-        digest: EventDigest,
-        time: Option<EventTime>,
-        ttl_seconds: u32,
-    ) -> (EventOutcome, i64) {
-        let judged =
-            self.judge(increment, digest, time, Limits::of(self.update, self.bounds, 0, FormatLevel::BOUNDS_PER_KEY));
-        (judged.outcome, self.grant_if(judged.fits(), &judged, (increment, digest), ttl_seconds))
+    pub(super) fn reserve(&mut self, event: &KeyEvent<'_>, ttl_seconds: u32) -> (EventOutcome, i64) {
+        let judged = self.judge(event, Limits::of(self.update, self.bounds, 0, self.level));
+        (judged.outcome, self.grant_if(judged.fits(), &judged, event, ttl_seconds))
     }
 
     /// Judges a reservation within these limits, apart from the key's holds.
     #[inline]
-    pub(super) fn judge(
-        &mut self,
-        increment: Increment<'_>,
-        digest: EventDigest,
-        time: Option<EventTime>,
-        limits: Limits,
-    ) -> Judged {
-        let Increment { hash, key, delta: amount } = increment;
-        let id = IdKey { hash, digest };
+    pub(super) fn judge(&mut self, event: &KeyEvent<'_>, limits: Limits) -> Judged {
+        let KeyEvent { increment: increment @ Increment { hash, key, delta: amount }, time, .. } = *event;
+        let id = event.id();
         let count = self.present_count(increment);
         let owner = self.table.counters.held_key(hash, key);
         let held = self.table.holds.held(owner);
@@ -91,7 +80,7 @@ impl EventWriter<'_> {
             _ if self.is_closed => ErrorCode::PeriodClosed,
             (None, Some(hold)) if hold.amount == amount => ErrorCode::Ok,
             (None, Some(_)) => ErrorCode::OtherContent,
-            _ if time.is_some_and(|time| self.is_too_old(increment, time)) => ErrorCode::TooOld,
+            _ if self.is_too_old(event, false) => ErrorCode::TooOld,
             _ => fit(limits, count, held, amount),
         };
         let granted = if is_in_doubt && live.is_none() { GRANTED_IN_DOUBT } else { GRANTED };
@@ -104,9 +93,11 @@ impl EventWriter<'_> {
         &mut self,
         is_granted: bool,
         &Judged { owner, held, granted, .. }: &Judged,
-        (Increment { hash, key, delta: amount }, digest): (Increment<'_>, EventDigest),
+        event: &KeyEvent<'_>,
         ttl_seconds: u32,
     ) -> i64 {
+        let KeyEvent { increment: Increment { key, delta: amount, .. }, digest, .. } = *event;
+
         // A replay may lack the count and the id that decided it, so it follows the saved effect.
         let saved = self.verdicts.saved(self.index).filter(|_| !mutant!("replay-decides-reserves-again"));
         let effect = saved.unwrap_or(if is_granted { granted } else { Effect::Nothing });
@@ -117,44 +108,48 @@ impl EventWriter<'_> {
         let deadline = UnixSeconds(self.time.0.saturating_add(ttl_seconds.into()));
         let held = self.table.holds.put(StoredHold::new(owner, digest, amount, deadline), key.len()).unwrap_or(held);
         if effect == GRANTED_IN_DOUBT {
-            self.table.holds.doubt(IdKey { hash, digest });
+            self.table.holds.doubt(event.id());
         }
         held
     }
 
     /// Applies one release. Returns its outcome, and the key's held amount afterwards.
-    pub(super) fn release(&mut self, increment: Increment<'_>, digest: EventDigest) -> (EventOutcome, i64) {
-        let Increment { hash, key, .. } = increment;
+    pub(super) fn release(&mut self, event: &KeyEvent<'_>) -> (EventOutcome, i64) {
+        let Some(held) = self.table.holds.end(event.id()) else { return self.pass_over(event, NO_HOLD.code) };
         self.verdicts.skip(self.index, 1);
-        let count = self.present_count(increment);
-        match self.table.holds.end(IdKey { hash, digest }) {
-            Some(held) => (EventOutcome { count, is_new: true, code: ErrorCode::Ok }, held),
-            None => (EventOutcome { count, ..NO_HOLD }, self.table.held(hash, key)),
-        }
+        (EventOutcome { count: self.present_count(event.increment), is_new: true, code: ErrorCode::Ok }, held)
     }
 
-    /// Applies a release by the handle with which `digest` begins. Returns its outcome, the key's held amount afterwards,
-    /// and how many holds it has visited.
-    pub(super) fn release_handle(
+    /// Reports a key that stays as it is, with its held amount.
+    pub(super) fn pass_over(
         &mut self,
-        increment: Increment<'_>,
-        digest: EventDigest,
-    ) -> (EventOutcome, i64, usize) {
-        let (Increment { hash, key, .. }, handle) = (increment, HoldHandle::of(digest));
+        &KeyEvent { increment, .. }: &KeyEvent<'_>,
+        code: ErrorCode,
+    ) -> (EventOutcome, i64) {
         self.verdicts.skip(self.index, 1);
         let count = self.present_count(increment);
+        (EventOutcome { count, is_new: false, code }, self.table.held(increment.hash, increment.key))
+    }
+
+    /// Applies a release by the handle with which its digest begins. Returns its outcome, the key's held amount
+    /// afterwards, and how many holds it has visited.
+    pub(super) fn release_handle(&mut self, event: &KeyEvent<'_>) -> (EventOutcome, i64, usize) {
+        let (Increment { hash, key, .. }, handle) = (event.increment, HoldHandle::of(event.digest));
         let own = self.table.holds_of(hash, key, handle.first_digest()).take_while(|hold| hold.handle() == handle);
         let mut own: Vec<_> = own.collect();
         if mutant!("handles-release-later-holds") && !own.is_empty() {
             own = self.table.holds_of(hash, key, handle.first_digest()).collect();
         }
-        let outcome = if own.is_empty() { NO_HOLD } else { EventOutcome { count, is_new: true, code: ErrorCode::Ok } };
         let mut are_linked = self.table.metering == Metering::Usage;
         if mutant!("handles-release-one-key") {
             are_linked = false;
         }
-        let visited = self.table.end_holds(hash, own, are_linked);
-        (EventOutcome { count, ..outcome }, self.table.held(hash, key), visited)
+
+        let mut calls = BTreeMap::new();
+        self.table.end_holds(&own, are_linked, &mut calls);
+        let visited = own.len() + self.table.end_calls(&calls);
+        let (outcome, held) = self.pass_over(event, if own.is_empty() { NO_HOLD.code } else { ErrorCode::Ok });
+        (EventOutcome { is_new: !own.is_empty(), ..outcome }, held, visited)
     }
 
     /// The key's count. Like every write, this deletes a due key, unless a replay skips the key's page.

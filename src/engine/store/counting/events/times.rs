@@ -12,7 +12,8 @@ use dkc_types::ids::{NamespaceId, UnixSeconds};
 use dkc_types::prng::mix;
 
 impl EventWriter<'_> {
-    /// Whether another copy of an event may have had a TTL that has passed: an earlier setting, or one of its own.
+    /// Whether another copy of an event may have had a TTL that has passed: an earlier setting, or one of its own that
+    /// has flagged the key.
     #[inline]
     pub(super) fn may_have_outlived_a_copy(&self, Increment { hash, key, .. }: Increment<'_>, time: EventTime) -> bool {
         let is_flagged = || self.table.known_id(IdKey { hash, digest: EventRecord::short_ttl_flag(key).digest });
@@ -22,7 +23,7 @@ impl EventWriter<'_> {
                 || (is_flagged().is_some() && !mutant!("short-id-ttls-ignored")))
     }
 
-    /// Flags the key of a new event with a short TTL of its own, unless it has the flag.
+    /// The rule of format level 13: flags the key of a new event with a short TTL of its own.
     pub(super) fn flag_short_ttl(&mut self, Increment { hash, key, .. }: Increment<'_>) {
         let flag = StoredId::new(hash, EventRecord::short_ttl_flag(key), self.index);
         let entry = self.table.ids.entry(flag.key());

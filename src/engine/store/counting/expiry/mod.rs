@@ -220,7 +220,7 @@ impl ConfirmedRead {
             omit_if_none(deadlines);
             *read_at = noted.or_else(|| time.own_clock().map(|clock| clock.millis(time.now))).unwrap_or_default();
             if let (PartBody::Lookup { digests, .. }, Some(shard)) = (&self.body, replica.machine.counting()) {
-                shard.look_up(seed, self.scope, (keys, digests), counts);
+                shard.look_up((seed, time.cluster.level()), self.scope, (keys, digests), counts);
                 deadlines.clear();
             }
         }

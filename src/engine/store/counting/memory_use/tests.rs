@@ -12,6 +12,7 @@ use dkc_cluster::FoundingMap;
 use dkc_counters::{Counters, CountersConfig, FRAME_BYTES};
 use dkc_types::ids::{HashRange, Index, KeyHash, NamespaceId, NodeId, Revision, StoreId};
 use dkc_types::namespace::{NamespaceList, PartScope};
+use dkc_types::update::Update;
 
 const LIMIT: u64 = 4 << 20;
 const ROUTING_SEED: u64 = 9;

@@ -61,7 +61,7 @@ fn the_current_period_and_the_retained_ones_are_kept() {
 #[test]
 fn increments_for_other_times_are_refused() {
     let tables = tables();
-    let refusal = |period, time| tables.refusal(scope(1, Some(period)), BoundsFrom::Gateway, time);
+    let refusal = |period, time| tables.refusal(scope(1, Some(period)), FormatLevel::FIRST, time);
     for period in [100, 99, 98] {
         assert_eq!(refusal(period, noon(100)), None);
     }
@@ -69,7 +69,7 @@ fn increments_for_other_times_are_refused() {
     assert_eq!(refusal(101, noon(100)), Some(ErrorCode::NoPeriod));
     let midnight = 101 * 86_400;
     assert_eq!(refusal(101, Some(UnixSeconds(midnight - CLOCK_SKEW_SECONDS))), None, "clocks differ a little");
-    assert_eq!(tables.refusal(scope(1, None), BoundsFrom::Gateway, None), None);
+    assert_eq!(tables.refusal(scope(1, None), FormatLevel::FIRST, None), None);
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_period_that_cannot_be_read_goes_after_the_grace_period() {
     (97..100).for_each(|day| count(&mut tables, scope(1, Some(day)), noon(day)));
     let after_midnight = |seconds| Some(UnixSeconds(100 * 86_400 + seconds));
     assert_eq!(
-        tables.refusal(scope(1, Some(97)), BoundsFrom::Gateway, after_midnight(LATE_INCREMENT_SECONDS - 1)),
+        tables.refusal(scope(1, Some(97)), FormatLevel::FIRST, after_midnight(LATE_INCREMENT_SECONDS - 1)),
         None
     );
     tables.expire_by_entry_time(after_midnight(PERIOD_GRACE_SECONDS - 1));
@@ -88,7 +88,7 @@ fn a_period_that_cannot_be_read_goes_after_the_grace_period() {
     assert_eq!(periods(&tables), [98, 99]);
     // Otherwise its counts would begin at 0 again, and a limit would be exceeded.
     let behind = after_midnight(LATE_INCREMENT_SECONDS);
-    assert_eq!(tables.refusal(scope(1, Some(97)), BoundsFrom::Gateway, behind), Some(ErrorCode::NoPeriod));
+    assert_eq!(tables.refusal(scope(1, Some(97)), FormatLevel::FIRST, behind), Some(ErrorCode::NoPeriod));
 }
 
 #[test]
@@ -113,11 +113,11 @@ fn what_was_dropped_stays_away() {
     assert_eq!(tables.others_sizes.bytes, empty);
     tables.learn(list(5, 2, &[(1, 0), (2, 0)]), None);
     assert_eq!(
-        tables.refusal(scope(2, None), BoundsFrom::Gateway, noon(1)),
+        tables.refusal(scope(2, None), FormatLevel::FIRST, noon(1)),
         Some(ErrorCode::NoNamespace),
         "an older list comes late"
     );
-    assert_eq!(tables.refusal(scope(1, None), BoundsFrom::Gateway, noon(1)), None, "it was only cleared");
+    assert_eq!(tables.refusal(scope(1, None), FormatLevel::FIRST, noon(1)), None, "it was only cleared");
     count(&mut tables, scope(1, None), noon(1));
     tables.learn(list(7, 3, &[(1, 6), (3, 0)]), None);
     assert_eq!(tables.others.len(), 2, "what was counted since stays");
@@ -164,7 +164,7 @@ fn due(tables: &Tables, time: Option<UnixSeconds>, is_trusted: bool) -> ExpiredP
 }
 
 fn refusal_on(tables: &Tables, day: u64, today: u64) -> Option<ErrorCode> {
-    tables.refusal(scope(1, Some(day)), BoundsFrom::Namespace, noon(today))
+    tables.refusal(scope(1, Some(day)), FormatLevel::NEWEST, noon(today))
 }
 
 #[test]
@@ -247,11 +247,11 @@ fn an_older_retention_deletes_nothing() {
 fn an_entry_without_a_time_does_not_count_in_a_period() {
     let mut tables = three_days();
     tables.expire(&due(&tables, noon(101), true));
-    for from in [BoundsFrom::Namespace, BoundsFrom::Request] {
+    for from in [FormatLevel::NAMESPACE_SETTINGS, FormatLevel::NEWEST] {
         assert_eq!(tables.refusal(scope(1, Some(98)), from, None), Some(ErrorCode::Unavailable));
         assert_eq!(tables.refusal(scope(1, None), from, None), None, "only periods need a time");
     }
-    assert_eq!(tables.refusal(scope(1, Some(100)), BoundsFrom::Gateway, None), None, "old logs replay as before");
+    assert_eq!(tables.refusal(scope(1, Some(100)), FormatLevel::FIRST, None), None, "old logs replay as before");
 }
 
 #[test]

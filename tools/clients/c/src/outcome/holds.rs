@@ -5,6 +5,7 @@ use crate::abi::{DkcResult, HANDLE_BYTES, Status};
 use dkc::client::report::Usage;
 use dkc::client::{Calls, IdState, Limit, ListedHold, ReleaseBatch, ReserveOptions};
 use dkc::types::error::ErrorCode;
+use dkc::types::update::Update;
 use dkc::wire::client::{ExtraColumns, GetReply, IncrementReply};
 
 /// The columns about holds and limits. They are boxed, because most outcomes lack them.
@@ -46,7 +47,7 @@ impl Quotas {
 
 /// The server's code for a call, which may be more exact than that of its row.
 pub(super) fn cause_of_call(calls: &Calls, reply: &IncrementReply, row: usize) -> Option<ErrorCode> {
-    calls.iter().nth(row).map(|call| reply.decisive_key(&call).0)
+    calls.iter().nth(row).map(|call| reply.verdict(&call, Update::Add).code)
 }
 
 impl From<Vec<ListedHold>> for Outcome {

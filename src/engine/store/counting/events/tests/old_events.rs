@@ -136,7 +136,25 @@ fn no_copy_without_a_ttl_counts_again_through_changes_of_the_setting_restarts_an
 }
 
 #[test]
-fn no_copy_without_a_ttl_counts_again_after_a_short_ttl_of_the_original() {
+fn from_level_14_on_the_short_ttl_of_one_sender_makes_no_event_of_another_too_old() {
+    let at_level_14 = |mut part: Vec<u8>| {
+        // The tag precedes the part's kind, its count, and one increment of a key of four bytes.
+        let increments = part.split_off(part.len() - 8);
+        command::WriteRule { level: FormatLevel::WRITE_RULES, ..command::WriteRule::PLAIN }.push_tag(&mut part);
+        [part, increments].concat()
+    };
+    let mut shard = Shard::new();
+    assert_eq!(shard.fate(START, &at_level_14(event(0, START, (5, RequestTtl)))), Fate::Counted);
+    assert_eq!(shard.fate(START, &event(1, START, (5, RequestTtl))), Fate::Counted);
+    shard.forget(START + 7);
+
+    // A flag from level 13 is still honoured.
+    let fates = [0, 1].map(|key| shard.fate(START + 7, &at_level_14(event(key, START, DEFAULT_TTL))));
+    assert_eq!(fates, [Fate::Counted, Fate::Refused(TooOld)]);
+}
+
+#[test]
+fn at_level_13_no_copy_without_a_ttl_counts_again_after_a_short_ttl_of_the_original() {
     let test = || {
         for ttl in [1, HOUR, DAY - 1] {
             let (mut shard, now) = (Shard::new(), START + ttl + 1);
