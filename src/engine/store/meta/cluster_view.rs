@@ -119,7 +119,6 @@ impl ClusterView {
     }
 
     /// The cluster's format level, as far as this store knows.
-    #[expect(dead_code, reason = "no rule of a store depends on format level 14 yet")]
     pub(crate) fn level(&self) -> FormatLevel {
         self.founding_level.max(self.state.level())
     }
