@@ -75,10 +75,8 @@ impl Answer<'_> {
                     }),
                     code => {
                         let before = reply.operation(position).and_then(|outcome| outcome.before);
-                        Some(KeyResult {
-                            held: reply.held(position),
-                            ..KeyResult::of(code, before.unwrap_or_default().count)
-                        })
+                        let KeyState { count, deadline } = before.unwrap_or_default();
+                        Some(KeyResult { deadline, held: reply.held(position), ..KeyResult::of(code, count) })
                     }
                 }
             }

@@ -315,11 +315,20 @@ async function testNamespaces(t, nodes) {
     await t.test("shows a key's limit beside its count", async () => {
         await cluster.dkc("namespace", "create", "tokens", "--metered", "--every", "month", "--max", "100");
         await cluster.dkc("-n", "tokens:limits", "set", "acme", "7000");
-        for (const [key, count] of Object.entries({ acme: "4120", "acme/team:red": "900", globex: "60" }))
+        for (const [key, count] of Object.entries({ acme: "3220", globex: "60" }))
             await cluster.dkc("-n", "tokens", "incr", key, count);
+        const team = ["--also", "acme/team:red", "--id", "a"];
+        await cluster.dkc("-n", "tokens", "incr", "acme", "900", ...team, "--at", new Date().toISOString());
         await page.goto(`${cluster.url}#tokens`);
         await shows(page, "#highest", /acme4,120of 7,000acme\/team:red900globex60of 100/);
         await checkLayout(page, `limits-${nodes}`);
+
+        await cluster.dkc("namespace", "create", "credit", "--metered");
+        await cluster.dkc("-n", "credit:topups", "incr", "acme", "500");
+        await cluster.dkc("-n", "credit:limits", "set", "acme/team:*", "30");
+        await cluster.dkc("-n", "credit", "incr", "acme", "20", ...team);
+        await page.goto(`${cluster.url}#credit`);
+        await shows(page, "#highest", /acme20of 500acme\/team:red20of 30/);
     });
 
     await t.test("follows a link without escapes, and says when its namespace is missing", async () => {

@@ -13,7 +13,7 @@ use dkc_types::bounds::{Change, Limits};
 use dkc_types::error::ErrorCode;
 use dkc_types::load::{Load, RefusalReason};
 use dkc_types::namespace::Limit;
-use dkc_types::operation::{Case, Operations};
+use dkc_types::operation::{Case, CountEffect, Operations};
 use dkc_wire::resp::Replies;
 
 const NAMES_A_SET: &str = "UNSUPPORTED this key is a sorted set. Sets do not expire, and are not possible in a \
@@ -154,8 +154,9 @@ impl Plan {
     /// Writes the reply. A write has a result for each operation, and a read has one for all. `limit` is that of the
     /// namespace, if it has refused a count.
     pub(crate) fn reply(&self, results: &[KeyResult], limit: Option<Limit>, replies: &mut Replies<'_>) {
-        // A shard takes or refuses all operations of a key together. Only the bounds of a namespace refuse single ones.
-        let was_taken = |code| matches!(code, ErrorCode::Ok | ErrorCode::NoKey | ErrorCode::OutOfBounds);
+        // A shard takes or refuses all operations of a key together. Only a new count can refuse a single one.
+        let was_taken =
+            |code| matches!(code, ErrorCode::Ok | ErrorCode::NoKey | ErrorCode::OutOfBounds | ErrorCode::OmitsGroup);
         if let Some(failed) = results.iter().find(|result| !was_taken(result.code)) {
             return Failure::Code(failed.code).write(self.effect(), replies);
         }
@@ -168,12 +169,22 @@ impl Plan {
                 _ if let Some(new) = limited_by_holds(operation, result) => {
                     Returned::List(vec![Returned::number(new), Returned::number(new - result.value)]).write(replies);
                 }
-                _ if result.code == ErrorCode::OutOfBounds => replies.error(&refused_count(result, None, limit)),
+                _ if result.code == ErrorCode::OutOfBounds => {
+                    replies.error(&(refused_count(result, None, limit) + missing_ttl(operation, result)));
+                }
+                _ if result.code == ErrorCode::OmitsGroup => Failure::Code(result.code).write(self.effect(), replies),
                 None if self.names_set && operation.applies_to_sets() => replies.refusal(NAMES_A_SET),
                 before => operation.returned(before, result.time).write(replies),
             }
         }
     }
+}
+
+/// What to add to a refusal if the operation counts in a window, but its key would stay at the limit forever.
+fn missing_ttl(operation: &Operation, result: &KeyResult) -> &'static str {
+    let starts_window = |case: &Case| matches!(case.count, CountEffect::Add(_)) && case.sets_deadline();
+    let is_stuck = result.value != 0 && result.deadline.is_none() && operation.paths.cases.iter().any(starts_window);
+    if is_stuck { "; the key has no TTL, and a refused increment sets none; set one with EXPIRE" } else { "" }
 }
 
 /// The new count of an `INCREX` that its own maximum has refused or capped because of holds.

@@ -59,7 +59,8 @@ impl MemberCommands {
     pub(crate) fn reply(&self, whole: &Work, results: &[KeyResult], limit: Option<Limit>, replies: &mut Replies<'_>) {
         // A shard takes or refuses all operations of a key together. Only the new score can refuse a single one.
         let has_run = |result: &&KeyResult| {
-            result.was_taken() || matches!(result.code, ErrorCode::OutOfBounds | ErrorCode::Overflow)
+            result.was_taken()
+                || matches!(result.code, ErrorCode::OutOfBounds | ErrorCode::Overflow | ErrorCode::OmitsGroup)
         };
         if let Some(failed) = results.iter().find(|result| !has_run(result)) {
             return Failure::Code(failed.code).write(whole.effect(), replies);

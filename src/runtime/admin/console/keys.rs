@@ -32,9 +32,8 @@ pub(super) enum KeysView {
 
 /// `namespaces` are those that this node knows.
 pub(super) fn read(client: &mut Client, view: KeysView, namespaces: &Namespaces) -> Update {
-    let k = KEYS_SHOWN;
-    let reading = ReadConsistency::Local;
-    let mut top = |namespace, at, op| {
+    let (k, reading) = (KEYS_SHOWN, ReadConsistency::Local);
+    let top = |client: &mut Client, namespace, at, op| {
         client.select(Scope { namespace, at });
         client.call(op).and_then(Answer::into_top).map_err(|error| error.to_string())
     };
@@ -42,25 +41,32 @@ pub(super) fn read(client: &mut Client, view: KeysView, namespaces: &Namespaces)
         Ok(reply) => list(&reply),
         Err(reason) => json!({ "error": escape(reason.as_bytes()) }),
     };
+    let with_limits = |client: &mut Client, highest: Result<TopKReply, String>| {
+        let is_metered = namespaces.find(client.scope().namespace).is_some_and(|one| one.metering == Metering::Usage);
+        let limits = highest.as_ref().ok().filter(|_| is_metered).and_then(|top| limits_of(client, top));
+        let mut highest = list_or_error(highest);
+        for (row, limit) in limits.into_iter().flatten().enumerate() {
+            highest["rows"][row]["limit"] = json!(limit.map(|limit| limit.to_string()));
+        }
+        highest
+    };
 
     let reply = match view {
-        KeysView::Trending(id, last_seconds) => json!({
-            "highest": list(&top(id, None, Op::TopK { k, reading })?),
-            // Without the cluster's time there are no time windows, but the highest keys can still be shown.
-            "trending": list_or_error(top(id, None, Op::TopRecent { k, last_seconds, reading })),
-        }),
+        KeysView::Trending(id, last_seconds) => {
+            let highest = top(client, id, None, Op::TopK { k, reading })?;
+            json!({
+                "highest": with_limits(client, Ok(highest)),
+                // Without the cluster's time there are no time windows, but the highest keys can still be shown.
+                "trending": list_or_error(top(client, id, None, Op::TopRecent { k, last_seconds, reading })),
+            })
+        }
         KeysView::Period(id, at) => {
             // The cluster's clock decides which period is the current one, and the clock of this machine may differ.
-            let current = top(id, None, Op::TopK { k, reading })?;
+            let current = top(client, id, None, Op::TopK { k, reading })?;
             let (schedule, now) =
                 Schedule::of(namespaces, id).zip(current.period).ok_or("the namespace was dropped")?;
-            let highest = if at.is_none() { Ok(current) } else { top(id, at, Op::TopK { k, reading }) };
-            let is_metered = namespaces.find(id).is_some_and(|namespace| namespace.metering == Metering::Usage);
-            let limits = highest.as_ref().ok().filter(|_| is_metered).and_then(|top| limits_of(client, top));
-            let mut highest = list_or_error(highest);
-            for (row, limit) in limits.into_iter().flatten().enumerate() {
-                highest["rows"][row]["limit"] = json!(limit.map(|limit| limit.to_string()));
-            }
+            let highest = if at.is_none() { Ok(current) } else { top(client, id, at, Op::TopK { k, reading }) };
+            let highest = with_limits(client, highest);
             json!({ "highest": highest, "periods": schedule.list(now), "period": at.unwrap_or(now).0 })
         }
     };

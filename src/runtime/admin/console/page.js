@@ -768,7 +768,7 @@ function bars({ rows }, sign) {
             h("bdi", { class: "key", dir: "ltr" }, ...isolated(key)),
             h("span", { class: "count" }, `${sign}${WHOLE.format(BigInt(count))}`),
             typeof limit === "string" &&
-                h("small", { title: "The limit, with this period's top-ups." }, `of ${WHOLE.format(BigInt(limit))}`),
+                h("small", { title: "The limit, including top-ups." }, `of ${WHOLE.format(BigInt(limit))}`),
             error !== "0" && h("small", { title: "The increase is between these two numbers." }, `to ${bound}`),
         );
     };
