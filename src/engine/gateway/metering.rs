@@ -1,10 +1,11 @@
 //! Which requests a namespace refuses because of its role in metering, why a sub-key was refused, and the metrics of
 //! metering.
 
+use crate::store::part::results::OMITS_GROUP;
 use dkc_mutant::mutant;
 use dkc_types::error::ErrorCode;
 use dkc_types::metering::{CREDIT_LASTS, LIMITS_ARE_SET, LINKS_NEED_METERING, Metering, is_group, refusal_in_limits};
-use dkc_types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
+use dkc_types::operation::Case;
 use dkc_types::update::Update;
 use dkc_wire::client::{IncrementReply, IncrementRequest, Request};
 
@@ -27,38 +28,29 @@ impl MeteringCounts {
     }
 }
 
-/// The writes of a request that may raise a sub-key without an id, each with its position. Shards refuse these like any
-/// write that does not fit, because the rows of their results have no column for a reason.
-pub(crate) struct LoneSubKeys(Vec<(usize, Vec<Case>)>);
+/// The positions of the increments that raise a sub-key, in a request that wants no counts. Its results have no rows
+/// that could carry [`OMITS_GROUP`].
+pub(crate) struct LoneSubKeys(Vec<usize>);
 
 impl LoneSubKeys {
     #[cold]
-    pub(super) fn of_increments(request: &IncrementRequest<'_>) -> Box<LoneSubKeys> {
+    pub(super) fn of(request: &IncrementRequest<'_>) -> Box<LoneSubKeys> {
         let raises = |position: &usize| request.delta(*position) > 0 && !is_group(request.keys.key(*position));
-        let add = Case::new(Guard::Always, CountEffect::Add(1), DeadlineEffect::Keep);
-        Box::new(LoneSubKeys((0..request.keys.len()).filter(raises).map(|position| (position, vec![add])).collect()))
+        Box::new(LoneSubKeys((0..request.keys.len()).filter(raises).collect()))
     }
+}
 
-    #[cold]
-    pub(super) fn of_operations(operations: &Operations) -> Box<LoneSubKeys> {
-        let sub_keys = operations.iter().enumerate().filter(|(_, (key, _))| !is_group(key));
-        Box::new(LoneSubKeys(sub_keys.map(|(position, (_, cases))| (position, cases.to_vec())).collect()))
+/// Gives the exact code to the writes without ids that shards have refused for raising a sub-key.
+#[inline(never)]
+pub(super) fn explain_omissions(reply: &mut IncrementReply, without_rows: Option<&LoneSubKeys>) {
+    for (position, held) in reply.held.iter_mut().enumerate().filter(|(_, held)| **held == OMITS_GROUP) {
+        *held = 0;
+        reply.outcomes.get_mut(position).into_iter().for_each(|code| *code = ErrorCode::OmitsGroup as u8);
+        reply.operations.get_mut(position).into_iter().for_each(|outcome| *outcome = None);
     }
-
-    /// Gives the exact code to those that were refused for raising their keys.
-    #[cold]
-    pub(super) fn explain(&self, reply: &mut IncrementReply) {
-        for &(position, ref cases) in &self.0 {
-            let seen = reply.operation(position).map(|outcome| (outcome.before, outcome.time));
-            let (before, time) = seen.unwrap_or_default();
-            // Without a limit, the refusal of a plain increment passes for an overflow.
-            let is_refused = matches!(reply.outcome(position), ErrorCode::OutOfBounds | ErrorCode::Overflow);
-            // The first attempt may have been capped before format level 14. Then its value is what it has added.
-            let has_added = reply.values.get(position).is_some_and(|value| *value != 0);
-            if is_refused && !has_added && Operation::Cases(cases).raises(before, time) {
-                reply.outcomes[position] = ErrorCode::OmitsGroup as u8;
-                reply.operations.get_mut(position).into_iter().for_each(|outcome| *outcome = None);
-            }
+    for &position in without_rows.iter().flat_map(|keys| &keys.0) {
+        if reply.outcome(position) == ErrorCode::OutOfBounds {
+            reply.outcomes[position] = ErrorCode::OmitsGroup as u8;
         }
     }
 }
@@ -89,6 +81,7 @@ fn refusal_by_role(request: &Request<'_>, metering: Metering) -> Option<&'static
         }
         _ if metering != Metering::Limits => None,
         Request::Increment(write) if !write.update.deletes() && !write.ignores_limits => Some(LIMITS_ARE_SET),
+        Request::Operate(_) if mutant!("any-limit-is-stored") => None,
         Request::Operate(write) => refusal_in_limits(&write.operations, write.ignores_limits),
         _ => None,
     }

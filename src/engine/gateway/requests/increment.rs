@@ -5,7 +5,7 @@ use super::refusals::{Refusals, error_of};
 use super::sessions::part_stamp;
 use super::write_rule;
 use crate::gateway::connections::Responder;
-use crate::gateway::metering::LoneSubKeys;
+use crate::gateway::metering::{LoneSubKeys, explain_omissions};
 use crate::gateway::output::Unencoded;
 use crate::gateway::routing::PartSender;
 use crate::gateway::routing::key_order::{KeyParts, PartEnds};
@@ -47,7 +47,7 @@ pub(crate) struct PendingIncrement {
     kind: ResultKind,
     /// Whether each key has a limit of its own.
     uses_limits: bool,
-    /// Only for writes without ids in a metered namespace.
+    /// Only in a metered namespace, for increments whose counts are not wanted.
     lone_sub_keys: Option<Box<LoneSubKeys>>,
     is_correction: bool,
     refused: Refusals,
@@ -114,8 +114,8 @@ impl PendingIncrement {
             guards_are_bounds: false,
             kind,
             uses_limits: rule.uses_limits(scope),
-            lone_sub_keys: (rule.guards_sub_keys(scope) && request.events.is_none())
-                .then(|| LoneSubKeys::of_increments(request)),
+            lone_sub_keys: (rule.guards_sub_keys(scope) && kind == ResultKind::Nothing)
+                .then(|| LoneSubKeys::of(request)),
             is_correction: request.events.is_some_and(|events| events.action == EventAction::Correct),
             refused: Refusals::default(),
         }
@@ -164,7 +164,6 @@ impl PendingIncrement {
 
         let guards_are_bounds =
             options.unbounded && operations.iter().all(|(_, cases)| ExpiringForm::of(cases).is_some());
-        let lone_sub_keys = rule.guards_sub_keys(scope).then(|| LoneSubKeys::of_operations(operations));
         let operations = vec![None; keys.len()];
         let reply = IncrementReply { parts: sender.reply_parts(), order, operations, ..IncrementReply::default() };
 
@@ -179,7 +178,7 @@ impl PendingIncrement {
             guards_are_bounds,
             kind: ResultKind::Operations,
             uses_limits: rule.uses_limits(scope),
-            lone_sub_keys,
+            lone_sub_keys: None,
             is_correction: false,
             refused: Refusals::default(),
         }
@@ -297,8 +296,8 @@ impl PendingIncrement {
 
     #[inline]
     pub(crate) fn reply(mut self, to: &mut Responder<'_>, view: &GatewayView) {
-        if let Some(keys) = &self.lone_sub_keys {
-            keys.explain(&mut self.reply);
+        if self.uses_limits && !self.reply.outcomes.is_empty() {
+            explain_omissions(&mut self.reply, self.lone_sub_keys.as_deref());
         }
         if (!self.reply.outcomes.is_empty() || !self.throttles.is_empty() || self.guards_are_bounds)
             && let Some(load) = to.load()

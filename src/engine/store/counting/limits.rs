@@ -38,6 +38,9 @@ impl PeriodLimits<'_> {
                 return blocked;
             }
         }
+        if mutant!("maxima-of-0-block") && stored.is_none() && limit_of(key, None, 0, self.namespace_maximum) == 0 {
+            return 0;
+        }
         limit_of(key, stored, count(self.top_ups).unwrap_or(0), self.namespace_maximum)
     }
 

@@ -6,7 +6,7 @@ use crate::store::command::{Batch, CaseLists, CommandError, Stamped, WriteRule};
 use crate::store::counting::CountingShard;
 use crate::store::counting::tables::{Table, key_of};
 use crate::store::machine::PartOutcome;
-use crate::store::part::results::KeyResult;
+use crate::store::part::results::{KeyResult, OMITS_GROUP};
 use dkc_counters::{EntryState, Increment};
 use dkc_mutant::mutant;
 use dkc_types::bounds::Limits;
@@ -66,7 +66,7 @@ impl CountingShard {
             let (operation, window) = lists.read_explicit(offset)?;
             let maximum = key_limits.get(nth as usize).map(|limit| own_maximum.min(*limit));
             limits = maximum.map_or(limits, |maximum| limits.with_limit(maximum));
-            let held = (!holds.is_empty() || maximum.is_some()).then(|| holds.held(counters.held_key(hash, key)));
+            let mut held = (!holds.is_empty() || maximum.is_some()).then(|| holds.held(counters.held_key(hash, key)));
             limits.held = held.filter(|_| !mutant!("operations-ignore-holds")).unwrap_or(0);
 
             // A replay skips the operation if the checkpoint has it already. Then its outcome is never read: the
@@ -87,6 +87,7 @@ impl CountingShard {
                 counters.operate(hash, key, |stored| {
                     if guards_sub_keys && !is_group(key) && operation.raises(stored, time) {
                         outcome = Outcome { before: stored, time, verdict: Verdict::OutOfBounds };
+                        held = Some(OMITS_GROUP);
                         return stored;
                     }
                     let after;

@@ -7,7 +7,7 @@ use crate::store::counting::CountingShard;
 use crate::store::counting::operations::{OPERATION_WORK, PartHead};
 use crate::store::counting::tables::key_of;
 use crate::store::machine::PartOutcome;
-use crate::store::part::results::KeyResult;
+use crate::store::part::results::{KeyResult, OMITS_GROUP};
 use dkc_counters::{Increment, IncrementOutcome};
 use dkc_mutant::mutant;
 use dkc_types::bounds::Limits;
@@ -74,6 +74,12 @@ impl CountingShard {
             let Increment { hash, key, delta } = run[0];
             let held = table.held(hash, key);
             let limits = Limits::of(update, inherited, held, level);
+            // A cap with a delta of 0 lifts the count to its minimum.
+            let lifts = || {
+                delta == 0 && update.saturates() && table.counters.count(hash, key).unwrap_or(0) < limits.own.minimum
+            };
+            let omits_group = guards_sub_keys && !is_group(key) && (delta > 0 || lifts());
+            let held = if omits_group { OMITS_GROUP } else { held };
             let with_limit = key_limits.get(first).map(|limit| limits.with_limit(*limit));
             let mut push = |outcome: IncrementOutcome, new: Option<i64>| {
                 let value = if let IncrementOutcome::TooFar(delta) = outcome { delta } else { outcome.value() };
@@ -90,8 +96,7 @@ impl CountingShard {
                 // The result of an increment that a replay skips is never read.
                 replay.skipped += 1;
                 push(IncrementOutcome::Applied(0), Some(0));
-            } else if guards_sub_keys && delta > 0 && !is_group(key) {
-                // The gateway knows the reason, because it depends only on the request.
+            } else if omits_group {
                 push(IncrementOutcome::OutOfBounds(0), Some(0));
             } else {
                 table.counters.add_within(&with_limit.unwrap_or(limits), run, push);

@@ -9,11 +9,16 @@
 //! | conditional operation | [`Outcome::WORDS`] numbers | | if its table has holds |
 //!
 //! If the part uses the limits of a metered namespace, each row has all columns of its kind, and then the key's maximum.
+//! There, [`OMITS_GROUP`] may take the place of the held amount.
 //!
 //! All rows of a part have the same columns, but two parts of a request may differ.
 
 use dkc_types::event::EventOutcome;
 use dkc_types::operation::Outcome;
+
+/// Marks a write without an id that was refused for raising a sub-key. No held amount is negative. The reason is saved
+/// with the result, because the gateway of a retry may know another format level than that of the first attempt.
+pub(crate) const OMITS_GROUP: i64 = -1;
 
 /// The result for one key.
 pub(crate) enum KeyResult {

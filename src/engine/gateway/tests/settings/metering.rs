@@ -161,6 +161,32 @@ fn a_sub_key_alone_can_fall_be_corrected_and_be_loaded_and_a_refused_id_stays_fr
 }
 
 #[test]
+fn a_cap_without_a_delta_lowers_a_sub_key_but_does_not_lift_it() {
+    let mut tokens = Metered::newest(100);
+    assert_eq!(tokens.call(Count, CALL, 50, "e1"), OK);
+    for (bounds, is_refused, count) in [(5_000..=9_000, true, 50), (10..=20, false, 20)] {
+        let codes = tokens.update(Update::Saturate(bounds.into()), &["acme/red"], &[0]);
+        assert_eq!((codes == [OmitsGroup], tokens.usage("acme/red")), (is_refused, (count, 0)));
+    }
+}
+
+#[test]
+fn a_retry_gets_the_first_reason_for_a_refusal_whichever_level_its_gateway_knows() {
+    let (old, new) = (FormatLevel::OLDEST, FormatLevel::NEWEST);
+    for (levels, code) in [([old, new], OutOfBounds), ([new, old], OmitsGroup)] {
+        let mut tokens = Metered::newest(100);
+        tokens.set_limit("acme/red", 4);
+        for level in levels {
+            tokens.use_level(level);
+            let (keys, stamp) = (pack(&["acme/red"]), numbered(1));
+            let reply = tokens
+                .write(Metering::Usage, |encoder, out| encoder.increment(out, 1, &keys, &[5], true, Some(&stamp)));
+            assert_eq!((reply.outcome(0), reply.held(0)), (code, 0), "{levels:?}");
+        }
+    }
+}
+
+#[test]
 fn lone_holds_and_events_from_before_the_upgrade_end_as_they_would_have() {
     let mut tokens = Metered::new(FormatLevel::OLDEST, DAYS, 100);
     for (action, id) in [(Count, "counted"), (RESERVE, "settled"), (RESERVE, "released")] {

@@ -238,7 +238,10 @@ impl CountingShard {
 
         let (mut values, mut refused) = (Vec::with_capacity(keys.len() * (EventOutcome::WORDS + 2)), Vec::new());
         for (nth, CallKey { outcome, held, limits, is_bystander, .. }) in (0..).zip(keys) {
-            let maximum = (!key_limits.is_empty()).then(|| limits.maximum());
+            let mut maximum = (!key_limits.is_empty()).then(|| limits.maximum());
+            if mutant!("refusals-name-the-own-maximum") && limits.own.maximum < i64::MAX {
+                maximum = maximum.and(Some(limits.own.maximum));
+            }
             KeyResult::Event { outcome, held: Some(held) }.push_with_maximum(maximum, &mut values);
             refused.extend((outcome.code != ErrorCode::Ok && !is_bystander).then_some(nth));
         }
