@@ -25,7 +25,9 @@ fn metered_worlds_pass_are_deterministic_and_reach_their_rare_events() {
     }
     let rare =
         [all.limit_refusals, all.billing_forbidden, all.splits, all.started_from_checkpoint, all.metered_ids_restored];
-    assert!(!rare.contains(&0), "{all:?}");
+    let of_rules = [all.omissions, all.late_events, all.prepaid_worlds, all.finalized];
+    let faults = [all.torn_tails, all.clock_jumps, all.memory_full];
+    assert!(![&rare[..], &of_rules, &faults].concat().contains(&0), "{all:?}");
     assert_eq!(run(metered_seed(1)), run(metered_seed(1)));
 }
 

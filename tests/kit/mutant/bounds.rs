@@ -6,5 +6,4 @@ use super::Mutant;
 pub const BOUNDS: &[Mutant] = &[
     Mutant { name: "caps-move-against-their-delta", what: "a cap at the request's own bound erases usage" },
     Mutant { name: "sets-ignore-holds", what: "a set raises a count into what is held" },
-    Mutant { name: "refusals-start-windows", what: "a refused increment with a TTL makes a ban expire" },
 ];

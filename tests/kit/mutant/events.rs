@@ -12,6 +12,7 @@ pub const EVENTS: &[Mutant] = &[
     Mutant { name: "entry-times-expire-ids", what: "an id is forgotten by the time of any entry, without a sweep" },
     Mutant { name: "forgotten-events-count-again", what: "an old event counts again once its id has been swept" },
     Mutant { name: "young-events-refused", what: "an event is refused as too old although its TTL covers its age" },
+    Mutant { name: "short-id-ttls-flag-their-keys", what: "one sender's short TTL makes the events of others too old" },
     Mutant { name: "ids-swept-by-a-new-time", what: "ids are swept by a time that has not held yet" },
     Mutant { name: "ids-swept-a-second-early", what: "a sweep has a time that its leader's clock has not reached" },
     Mutant { name: "id-sweeps-ignore-ttls", what: "after a clock step, a sweep waits as if all TTLs were 0" },

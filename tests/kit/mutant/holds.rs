@@ -12,6 +12,7 @@ pub const HOLDS: &[Mutant] = &[
     Mutant { name: "increments-ignore-holds", what: "the maximum of an increment sees only the count" },
     Mutant { name: "events-ignore-holds", what: "the maximum of an event sees only the count" },
     Mutant { name: "operations-ignore-holds", what: "the maximum of an operation sees only the count" },
+    Mutant { name: "refusals-start-windows", what: "a refused increment with a TTL makes a ban expire" },
     Mutant { name: "settles-of-holds-store-no-id", what: "a settle that has ended a hold counts again" },
     Mutant { name: "reserves-ignore-known-ids", what: "an id that was settled gets a new hold" },
     Mutant { name: "settles-keep-their-holds", what: "an event leaves the hold with its id" },

@@ -7,8 +7,10 @@
 //! 4. backups and salvage have each id with its deadline, verdict and delta;
 //! 5. an event that is older than its TTL is not applied after its id was swept, and a younger one is never too old;
 //! 6. an event is too old only if its own key has lost an id in that period, or a sweep has left no markers;
-//! 7. an event without a TTL of its own is not applied after its id was swept, whatever TTL the first copy had;
-//! 8. neither a hold nor a closed period hides that an id was swept.
+//! 7. an event without a TTL of its own is not applied after its id was swept, whatever TTL the first copy had. From
+//!    format level 14 on, a short TTL of the first copy's own is exempt, and makes no other event too old;
+//! 8. neither a hold nor a closed period hides that an id was swept;
+//! 9. from format level 14 on, an event ends its hold only if it stores its id.
 
 mod workload;
 
@@ -72,11 +74,11 @@ struct FirstCopy {
     repeated: ErrorCode,
     kept_until_seconds: u64,
     time: Option<EventTime>,
-    /// Whether the seventh law covers it: no entry of level 12 has given it a short TTL, or has cut its TTL short.
+    /// Whether the seventh law covers it: no short TTL of it went unrecorded, and no entry of level 12 has cut its TTL short.
     had_known_ttl: bool,
 }
 
-/// The id that a key keeps once a request has given it a short TTL.
+/// The id that a key keeps once a request of format level 13 has given it a short TTL.
 const SHORT_TTL_FLAG: FirstCopy = FirstCopy {
     delta: 0,
     verdict: EventVerdict::OutOfBounds,
@@ -141,7 +143,9 @@ impl<'a> ModelIds<'a> {
         if let Some(code) = deadline.and_then(|deadline| self.holds.renew(item, digest, deadline)) {
             return reply(before, code);
         }
-        self.holds.end(&item.key, digest);
+        if !(is_too_old && item.has_rule_14) {
+            self.holds.end(&item.key, digest);
+        }
         if is_too_old {
             return reply(before, ErrorCode::TooOld);
         }
@@ -169,11 +173,13 @@ impl<'a> ModelIds<'a> {
             _ => time.map_or(now, |time| time.latest().max(now)).0 + u64::from(ttl_seconds),
         };
         time.into_iter().for_each(|time| times.note(time, (ttl_seconds, rule), now));
-        let had_known_ttl = (rule != AgeRule::Level12 || ttl_seconds >= EVENT_TTL_SECONDS_DEFAULT)
+        let is_short = ttl_seconds < EVENT_TTL_SECONDS_DEFAULT;
+        let flags_key = is_short && rule == AgeRule::RequestTtl && !item.has_rule_14;
+        let had_known_ttl = (!is_short || flags_key || rule == AgeRule::NamespaceTtl)
             && time.is_some_and(|time| time.is_older_than(ttl_seconds, UnixSeconds(kept_until_seconds + 1)));
         let first = FirstCopy { delta: item.delta, verdict, repeated, kept_until_seconds, time, had_known_ttl };
         self.known.insert((&item.key, digest), first);
-        if time.is_some() && rule == AgeRule::RequestTtl && ttl_seconds < EVENT_TTL_SECONDS_DEFAULT {
+        if time.is_some() && flags_key {
             self.known.insert((&item.key, EventRecord::short_ttl_flag(&item.key).digest), SHORT_TTL_FLAG);
         }
         reply(after, code)

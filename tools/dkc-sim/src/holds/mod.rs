@@ -97,11 +97,11 @@ impl<'a> ModelHolds<'a> {
     pub(super) fn apply(&self, item: &AppliedIncrement, before: Option<KeyState>) -> (Option<KeyState>, KeyOutcome) {
         let ttl = item.cases.as_deref().and_then(first_increment_of_window).map(|case| case.deadline);
         match (self.apply_to_count(item, before), ttl) {
-            // A rate limit that refuses a key without a deadline starts its window, and shows that.
+            // At format level 13, a rate limit that refuses a key without a deadline starts its window, and shows that.
             (
                 (Some(KeyState { count, deadline: None }), KeyOutcome::Operation(outcome)),
                 Some(DeadlineEffect::In(millis)),
-            ) if item.has_rule_13 && !matches!(outcome.verdict, Verdict::Applied(_)) => {
+            ) if item.has_rule_13 && !item.has_rule_14 && !matches!(outcome.verdict, Verdict::Applied(_)) => {
                 let started = Some(KeyState { count, deadline: Some(UnixMillis(outcome.time.0 + millis)) });
                 (started, KeyOutcome::Operation(Outcome { before: started, ..outcome }))
             }

@@ -1,17 +1,18 @@
-//! The clients of a metered world: workers who write and retry, readers, and users who change the namespace.
+//! The clients of a metered world: workers who write and retry, readers, users who change the namespace, and an operator
+//! who finalizes the upgrade.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::MeteredWorld;
-use super::replies::{Read, check_holds, check_lookup, check_write, may_pass};
+use super::replies::{Read, check_holds, check_lookup, check_write, lacks_memory, may_pass};
 use super::requests::{Action, REQUEST_ID, User, packed};
 use super::site::{PERIOD_SECONDS, Site};
 use dkc_engine::gateway::ConnectionId;
 use dkc_engine::gateway::audit::AuditKind;
 use dkc_types::closing::ClosingChange;
 use dkc_types::error::ErrorCode;
-use dkc_types::ids::{Sequence, UnixSeconds};
+use dkc_types::ids::{FormatLevel, Sequence, UnixSeconds};
 use dkc_types::metering::Metering;
 use dkc_types::namespace::NamespaceChange;
 use dkc_wire::calls::Payload;
@@ -26,6 +27,7 @@ enum Attempt {
     ListHolds(Read),
     /// A change of a namespace, and whether its user lacks the permission.
     Change(NamespacesRequest, bool),
+    Finalize,
 }
 
 pub(super) struct Clients {
@@ -35,13 +37,20 @@ pub(super) struct Clients {
     attempts: BTreeMap<ConnectionId, (usize, Attempt)>,
     /// The writes without a final reply.
     pub(super) unanswered: BTreeSet<usize>,
+    /// Whether the operator was told that the format level has risen.
+    pub(super) has_finalized: bool,
 }
 
 impl Clients {
     pub(super) fn new(site: &mut Site) -> Result<Clients, String> {
         let reply = site.ask(|encoder, out| encoder.open_session(out, REQUEST_ID, None))?;
         let Reply::OpenSession(opened) = reply else { return Err(format!("no session is opened: {reply:?}")) };
-        Ok(Clients { session: opened.credentials, attempts: BTreeMap::new(), unanswered: BTreeSet::new() })
+        Ok(Clients {
+            session: opened.credentials,
+            attempts: BTreeMap::new(),
+            unanswered: BTreeSet::new(),
+            has_finalized: false,
+        })
     }
 
     pub(super) fn are_answered(&self) -> bool {
@@ -68,9 +77,9 @@ impl MeteredWorld {
     }
 
     pub(super) fn write(&mut self) {
-        let (number, write) = (self.logs.writes.len(), self.workload.next(self.site.current_period()));
+        let write = self.workload.next(self.site.current_period());
         self.report.linked_calls += write.calls.iter().filter(|call| call.keys.len() > 1).count() as u64;
-        self.logs.writes.push(Rc::new(write));
+        let number = self.logs.begin_write(write, self.site.unix_micros());
         self.clients.unanswered.insert(number);
         self.send_write(number);
     }
@@ -118,7 +127,9 @@ impl MeteredWorld {
         let Some(usage) = self.site.namespace(node, Metering::Usage) else { return };
         let (id, cleared) = (usage.id, usage.cleared);
         let closing = |change| NamespacesRequest::Closing { id, change, after: usage.closing.revision };
-        let past = UnixSeconds((self.site.current_period() - 1 - self.prng.below(2)) * PERIOD_SECONDS);
+        let past = UnixSeconds(
+            (self.site.unix_micros() / 1_000_000 / PERIOD_SECONDS - 1 - self.prng.below(2)) * PERIOD_SECONDS,
+        );
         let companion = self.site.id(Metering::COMPANIONS[self.prng.below(2) as usize]);
 
         let (needs, request) = match self.prng.below(16) {
@@ -143,6 +154,19 @@ impl MeteredWorld {
         let mut frame = Vec::new();
         Encoder::new().namespaces(&mut frame, REQUEST_ID, &request);
         self.send(user, Attempt::Change(request, !is_allowed), &frame);
+    }
+
+    /// Asks to finalize, unless that is done or under way. The nodes save the level first, as they would when asked.
+    pub(super) fn finalize(&mut self) {
+        let is_under_way = self.clients.attempts.values().any(|(_, one)| matches!(one, Attempt::Finalize));
+        if *self.logs.levels.start() == FormatLevel::NEWEST || self.clients.has_finalized || is_under_way {
+            return;
+        }
+        self.logs.levels = *self.logs.levels.start()..=FormatLevel::NEWEST;
+        self.site.host.hosts.iter_mut().for_each(|host| host.config.adopted_level = FormatLevel::NEWEST);
+        let mut frame = Vec::new();
+        Encoder::new().finalize(&mut frame, REQUEST_ID);
+        self.send(User::Operator, Attempt::Finalize, &frame);
     }
 
     /// The address of a write's client is the number of that write.
@@ -191,6 +215,7 @@ impl MeteredWorld {
 
     fn check_reply(&mut self, attempt: &Attempt, reply: &Reply) -> Result<(), String> {
         self.report.answered += 1;
+        self.report.memory_full += u64::from(lacks_memory(reply));
         match (attempt, reply) {
             (Attempt::Write(number), _) => {
                 if check_write(&self.logs, *number, reply, &mut self.report)? {
@@ -199,6 +224,10 @@ impl MeteredWorld {
                 Ok(())
             }
             (_, Reply::Error { code, .. }) if may_pass(*code) => Ok(()),
+            (Attempt::Finalize, Reply::Finalize(reply)) => {
+                self.clients.has_finalized = reply.is_raised;
+                Ok(())
+            }
             (Attempt::Lookup(read), Reply::Get(reply)) => check_lookup(&self.logs, read, reply),
             (Attempt::ListHolds(read), Reply::Call(bytes)) => {
                 check_holds(&self.logs, read, &HoldList::decode(bytes).map_err(|error| error.text)?)

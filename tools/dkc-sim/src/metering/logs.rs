@@ -1,18 +1,21 @@
 //! Follows the logs of the counting shards. Each write has a number in one session. A log says only when the write with
-//! a number was applied, and to which of its keys; the model says what it did.
+//! a number was applied, and to which of its keys; the model says what it did. It also shows what the gateway took
+//! for the time and the format level, which must have been possible.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::model::{Expected, Settings, Stage, State};
+use super::model::{Expected, Moment, Settings, Stage, State};
 use super::requests::{Action, Id, Key, Write};
-use super::site::Site;
+use super::site::{PERIOD_SECONDS, Site};
 use dkc_cluster::FoundingMap;
 use dkc_cluster::codec::Encode;
-use dkc_engine::store::command::{self, Batch, Command, CommandPart, HoldSweep};
+use dkc_engine::store::command::{self, Batch, Command, CommandPart, HoldSweep, Obeys};
 use dkc_raft::Entry;
-use dkc_types::ids::{Index, NamespaceId, ShardId};
+use dkc_types::ids::{FormatLevel, Index, NamespaceId, ShardId};
+use dkc_types::limits::CLOCK_SKEW_MICROS_MAX;
 use dkc_types::metering::{KeyHasher, Metering};
 use dkc_types::namespace::NamespaceList;
 
@@ -32,10 +35,18 @@ struct Log {
 pub(super) struct Logs {
     map: Arc<FoundingMap>,
     usage: NamespaceId,
+    is_prepaid: bool,
     hasher: KeyHasher,
     shards: BTreeMap<ShardId, Log>,
     /// The sequence number of each is its position plus 1.
     pub(super) writes: Vec<Rc<Write>>,
+    /// For each write: the earliest time that the right clocks have shown since it was first sent, in microseconds.
+    earliest: Vec<u64>,
+    /// The latest time that they have ever shown.
+    latest: u64,
+    /// The format levels that a node may take for that of the cluster.
+    pub(super) levels: RangeInclusive<FormatLevel>,
+    pub(super) late_events: u64,
     /// The writes that have a line in an audit log.
     pub(super) audited: BTreeSet<usize>,
     pub(super) results: BTreeMap<WrittenKey, Expected>,
@@ -56,11 +67,31 @@ impl Logs {
             map,
             usage,
             shards: begun.into_iter().map(begin).collect(),
+            is_prepaid: site.is_prepaid,
             writes: Vec::new(),
+            earliest: Vec::new(),
+            latest: site.unix_micros(),
+            levels: site.host.hosts[0].config.level..=site.host.hosts[0].config.level,
+            late_events: 0,
             audited: BTreeSet::new(),
             results: BTreeMap::new(),
             too_late: BTreeSet::new(),
         }
+    }
+
+    /// A write is sent for the first time, at this time. Returns its number.
+    pub(super) fn begin_write(&mut self, write: Write, unix_micros: u64) -> usize {
+        self.writes.push(Rc::new(write));
+        self.earliest.push(unix_micros);
+        self.writes.len() - 1
+    }
+
+    /// The right clocks show this time.
+    pub(super) fn note_time(&mut self, unix_micros: u64) {
+        if unix_micros < self.latest {
+            self.earliest.iter_mut().for_each(|earliest| *earliest = unix_micros.min(*earliest));
+        }
+        self.latest = self.latest.max(unix_micros);
     }
 
     /// The shards that are not split.
@@ -143,7 +174,7 @@ impl Logs {
                 CommandPart::Namespaces(encoded) => {
                     self.learn(&NamespaceList::decode(encoded).map_err(|error| error.to_string())?, state)?;
                 }
-                CommandPart::Increments { scope, count, stamped: Some(stamped), cases, events, .. } => {
+                CommandPart::Increments { scope, rule, count, stamped: Some(stamped), cases, events, .. } => {
                     batch.skip_increments(count).map_err(text)?;
                     let number = stamped.stamp.sequence.0 as usize - 1;
                     let positions = stamped.positions().map_err(text)?.map_or_else(|| (0..count).collect(), Vec::from);
@@ -155,7 +186,11 @@ impl Logs {
                         || (cases.is_some() && !batch.applies_operations);
                     if !is_unavailable && !scope.is_for_retries_only() {
                         let time = batch.time.unwrap_or_default().0;
-                        self.apply_part(shard, (number, &positions), (scope.period, time), state)?;
+                        let has_ended = rule.obeys == Obeys::NamespaceMinimum;
+                        // At level 13, a write that obeys no limits keeps the tag of an older level.
+                        let level = rule.level.max(FormatLevel::OLDEST);
+                        let moment = Moment { period: scope.period, has_ended, time, level };
+                        self.apply_part(shard, (number, &positions), moment, state)?;
                     }
                 }
                 other => return Err(format!("no client has sent {other:?}")),
@@ -172,6 +207,9 @@ impl Logs {
             return Err("a namespace is dropped, although no user who may do that has asked for it".to_owned());
         }
         if let Some((settings, cleared)) = list.settings_of(self.usage).zip(list.cleared(self.usage)) {
+            if self.is_prepaid && state.settings.is_some_and(|known| known.cleared != cleared) {
+                return Err("a namespace with prepaid credit is cleared".to_owned());
+            }
             let (maximum, closing) = (settings.bounds.maximum, settings.closing);
             state.learn(Settings { revision: list.revision, cleared, maximum, closing });
         }
@@ -190,11 +228,33 @@ impl Logs {
         }
     }
 
+    /// Checks what the gateway and the leader have decided about a write by their clocks and their format level.
+    fn check_moment(&self, number: usize, Moment { period, has_ended, time, level }: Moment) -> Result<(), String> {
+        let write = &self.writes[number];
+        let [earliest, latest] = [self.earliest[number] - CLOCK_SKEW_MICROS_MAX, self.latest + CLOCK_SKEW_MICROS_MAX]
+            .map(|micros| micros / 1_000_000);
+        let has_periods = !self.is_prepaid && write.role != Metering::Limits;
+        let current = if has_periods { earliest / PERIOD_SECONDS..=latest / PERIOD_SECONDS } else { 0..=0 };
+        let can_be_late = write.role == Metering::Usage && write.action == Action::Event && level.0 >= 14;
+
+        let fault = match () {
+            () if !self.levels.contains(&level) => format!("the rules of level {level}"),
+            () if time > 0 && !(earliest..=latest).contains(&time) => format!("the time {time}"),
+            () if !write.period.map_or(current.contains(&period), |asked| asked == period) => {
+                format!("period {period}")
+            }
+            () if has_ended && !(can_be_late && period < *current.end()) => "no limits".to_owned(),
+            () if !has_ended && can_be_late && period < *current.start() => "limits in an ended period".to_owned(),
+            () => return Ok(()),
+        };
+        Err(format!("it has {fault} for {write:?}, between the times {earliest} and {latest}"))
+    }
+
     fn apply_part(
         &mut self,
         shard: ShardId,
         (number, positions): (usize, &[u32]),
-        (period, time): (u64, u64),
+        moment: Moment,
         state: &mut State,
     ) -> Result<(), String> {
         let write = Rc::clone(&self.writes[number]);
@@ -202,23 +262,22 @@ impl Logs {
         if !owned.map(|(position, _)| position).eq(positions.iter().copied()) {
             return Err(format!("it has the keys {positions:?} of {write:?}, and not those of its groups"));
         }
-        if write.period.is_some_and(|asked| asked != period) {
-            return Err(format!("it has period {period} for {write:?}"));
-        }
+        self.check_moment(number, moment)?;
 
         let written = positions.iter().map(|position| (number, *position));
         if self.shards[&shard].applied.contains(&number) {
             return Ok(());
         }
         let passes_closings = write.action.on_ids().is_some() || write.action == Action::Erase;
-        if state.stage((write.role, period)) != Stage::Open && !passes_closings {
+        if state.stage((write.role, moment.period)) != Stage::Open && !passes_closings {
             self.too_late.extend(written);
             return Ok(());
         }
 
         self.shards.entry(shard).and_modify(|log| _ = log.applied.insert(number));
         let calls = write.calls.iter().filter(|call| self.owns(shard, call.keys[0].group));
-        let results = Vec::from_iter(calls.flat_map(|call| state.apply(&write, call, period, time)));
+        let results = Vec::from_iter(calls.flat_map(|call| state.apply(&write, call, moment)));
+        self.late_events += u64::from(moment.has_ended);
         self.results.extend(written.zip(results));
         Ok(())
     }

@@ -1,11 +1,17 @@
 //! Worlds with a metered namespace. They have seeds of their own, and run on a [`ClusterHost`](super::host::ClusterHost)
-//! whose nodes take turns at random. Nodes crash and lose the log writes under way, messages are lost, shards split,
-//! periods begin and are closed, and a checkpoint is being written most of the time.
+//! whose nodes take turns at random. They meet the [`faults`], periods begin and are closed, and a checkpoint is being
+//! written most of the time. One world in four has no periods, and one in four begins at format level 13.
 //!
 //! | law | checked in |
 //! |---|---|
 //! | A linked call changes all keys that lack its id, or none | `model`, `replies` |
 //! | No bounded write takes count + held above the limit at its entry, and a refusal names the keys without room | `model`, `replies` |
+//! | From level 14 on, no write raises a sub-key without its group's key, and no step of a call omits a held key | `model` |
+//! | From then on, the group's key decides whether an event is new, and a refusal that stores no id ends no hold | `model` |
+//! | Top-ups raise a namespace's maximum of 0, but no stored limit of 0. A sub-key has the default of its kind | `model` |
+//! | An event obeys no limit if its period has ended, and a wrong clock of a minority decides nothing | `logs`, `model` |
+//! | No limit is negative, no usage expires, and prepaid usage is never cleared | `logs` |
+//! | Full memory refuses no delete, erasure or release | `replies` |
 //! | Recovery from any checkpoint is exact, even if limits change and periods begin during it | `replicas` |
 //! | Each top-up and correction applies at most once, even after its TTL or a restore | `model`, `restore` |
 //! | Closed counts change only by audited corrections and erasures | `model`, `logs` |
@@ -14,6 +20,7 @@
 //! | Restored keys have exactly the ids of their counts | `restore` |
 
 mod clients;
+mod faults;
 mod logs;
 mod model;
 mod replicas;
@@ -24,17 +31,13 @@ mod site;
 mod workload;
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use super::report::{Report, Violation};
 use super::sabotage::Sabotage;
 use super::world::Tracer;
 use clients::Clients;
-use dkc_cluster::control::ControlMessage;
-use dkc_engine::host::location;
-use dkc_engine::store::input::Input;
-use dkc_engine::store::peer::PeerMessage;
-use dkc_types::location::StoreLocation;
+use dkc_types::clock::WallClock;
+use dkc_types::ids::{FormatLevel, Micros};
 use dkc_types::prng::{Prng, mix};
 use logs::Logs;
 use site::{PERIOD_SECONDS, Site};
@@ -42,7 +45,6 @@ use workload::Workload;
 
 const SEEDS: Range<u64> = 1_000_000_000_000..2_000_000_000_000;
 const START_MICROS: u64 = 1_800_000_000_000_000;
-const SHARDS_MAX: usize = 5;
 /// The number of events within which a healed world must have answered every write.
 const HEAL_EVENTS_MAX: u64 = 50_000;
 
@@ -69,6 +71,9 @@ pub(super) fn run(seed: u64, trace_to: Option<Tracer>) -> Result<Report, Violati
 struct MeteredWorld {
     prng: Prng,
     site: Site,
+    true_clock: WallClock,
+    /// The only node of a cluster whose clock may be wrong.
+    bad_clock_node: usize,
     workload: Workload,
     clients: Clients,
     logs: Logs,
@@ -81,25 +86,38 @@ impl MeteredWorld {
         let mut prng = Prng::new(mix(seed));
         let nodes = if seed.is_multiple_of(2) { 1 } else { 3 };
         let start = START_MICROS + prng.below(PERIOD_SECONDS * 1_000_000);
-        let mut site = Site::found(&mut prng, nodes, start);
+        let (level, is_prepaid) = match seed / 2 % 4 {
+            0 => (FormatLevel::OLDEST, false),
+            kind => (FormatLevel::NEWEST, kind == 1),
+        };
+        let mut site = Site::found(&mut prng, nodes, start, level);
         (0..nodes).for_each(|node| site.watch(node));
         let begun = Vec::from_iter(site.host.hosts[0].store.digests().map(|(shard, applied, _)| (shard, applied)));
 
-        site.create_namespace(prng.below(4), if prng.chance(1, 4) { i64::MAX } else { 30 + prng.below(100) as i64 })?;
+        let maximum = match prng.below(4) {
+            0 => i64::MAX,
+            1 => 0,
+            _ => 30 + prng.below(100) as i64,
+        };
+        site.create_namespace(prng.below(4), maximum, is_prepaid)?;
         site.create_users([None, Some("tokens"), Some("tokens*")][prng.below(3) as usize])?;
         let (clients, logs) = (Clients::new(&mut site)?, Logs::new(&site, begun));
-        let workload = Workload::new(Prng::new(prng.bits()));
-        Ok(MeteredWorld { prng, site, workload, clients, logs, report: Report::default(), trace_to })
+        let workload = Workload::new(Prng::new(prng.bits()), is_prepaid);
+        let (true_clock, bad_clock_node) = (WallClock::showing(Micros(0), start), prng.below(nodes as u64) as usize);
+        let report = Report { prepaid_worlds: is_prepaid.into(), ..Report::default() };
+        Ok(MeteredWorld { prng, site, true_clock, bad_clock_node, workload, clients, logs, report, trace_to })
     }
 
     fn run(&mut self) -> Result<(), String> {
         let events = (1_500 + self.prng.below(1_500)) * (1 + self.nodes() as u64) / 2;
         // The model learns the entries of the setup before a fault can compare a replica with it.
         self.observe()?;
-        for _ in 0..events {
+        let upgrade_begins = events / 4 + self.prng.below(events / 2);
+        for event in 0..events {
             match self.prng.below(100 * (1 + self.nodes() as u64) / 2) {
                 0..=15 => self.client_event(),
                 16 => self.fault()?,
+                17 | 18 if event >= upgrade_begins => self.finalize(),
                 _ => self.quiet_event(),
             }
             self.observe()?;
@@ -113,6 +131,7 @@ impl MeteredWorld {
             self.crash(node)?;
             self.start(node)?;
         }
+        (self.report.finalized, self.report.late_events) = (self.clients.has_finalized.into(), self.logs.late_events);
         self.report.splits = (self.logs.leaves().count() - self.site.host.map.shards().len()) as u64;
         Ok(())
     }
@@ -135,86 +154,12 @@ impl MeteredWorld {
         host.turn(node);
     }
 
-    fn fault(&mut self) -> Result<(), String> {
-        if let Some(node) = self.site.host.down.first().copied() {
-            return self.start(node);
-        }
-        let node = self.random_node();
-        match self.prng.below(16) {
-            0..=4 => {
-                self.crash(node)?;
-                if self.nodes() == 1 || self.prng.chance(2, 3) {
-                    self.start(node)?;
-                }
-            }
-            5 | 6 => self.ask_for_split(),
-            7 if self.nodes() > 1 => {
-                self.note(|| format!("node {node} is cut off"));
-                self.site.host.heal();
-                self.site.host.hosts[node].is_cut_off = true;
-                self.report.partitions += 1;
-            }
-            8 => {
-                self.note(|| "some messages are lost".to_owned());
-                let mut prng = Prng::new(self.prng.bits());
-                self.site.host.lose(move |_| prng.chance(1, 10));
-            }
-            _ => {
-                self.site.host.heal();
-                self.check_node(node)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn ask_for_split(&mut self) {
-        let shards = Vec::from_iter(self.logs.leaves());
-        if shards.len() < SHARDS_MAX {
-            let shard = shards[self.prng.below(shards.len() as u64) as usize];
-            self.note(|| format!("shard {shard} is asked to split"));
-            let split = || Input::Peer(StoreLocation::default(), PeerMessage::Control(ControlMessage::Split(shard)));
-            (0..self.nodes()).for_each(|node| self.site.host.input(node, split()));
-            // These writes go to the parent, and have to be divided.
-            (0..self.prng.below(12)).for_each(|_| self.write());
-        }
-    }
-
-    /// The node loses the log writes of its last turn. That turn applies what is committed, because a start would apply
-    /// it unobserved.
-    fn crash(&mut self, node: usize) -> Result<(), String> {
-        self.note(|| format!("node {node} crashes"));
-        self.site.host.hosts[node].is_log_stalled = true;
-        self.site.host.turn(node);
-        self.clients.lose_connections(node);
-        self.observe()?;
-
-        let host = &mut self.site.host.hosts[node];
-        self.report.checkpoints += host.store.status().checkpoints.completed;
-        host.config.cluster_state = Arc::new(host.store.known_cluster().clone());
-        self.site.host.kill(location(node).node);
-        self.report.power_cuts += 1;
-        Ok(())
-    }
-
-    fn start(&mut self, node: usize) -> Result<(), String> {
-        self.note(|| format!("node {node} starts"));
-        let host = &mut self.site.host;
-        // The tickets of a gateway begin at the time of its start.
-        host.now = host.now.plus(10_000);
-        host.down.remove(&node);
-        let dir = std::mem::take(&mut host.hosts[node].dir);
-        host.restart_from(node, dir).map_err(|error| format!("node {node} does not start: {error}"))?;
-        let shards = host.hosts[node].store.status().shards;
-        self.report.started_from_checkpoint += shards.iter().filter(|one| one.checkpoint_index.0 > 0).count() as u64;
-        self.site.watch(node);
-        self.check_node(node)
-    }
-
-    /// Ends all faults, and waits until every request has its final reply.
+    /// Ends all faults but a wrong clock, and waits until every request has its final reply.
     fn heal(&mut self) -> Result<(), String> {
         self.note(|| "the world heals".to_owned());
         self.site.host.heal();
         Vec::from_iter(self.site.host.down.iter().copied()).into_iter().try_for_each(|node| self.start(node))?;
+        self.give_memory()?;
         for _ in 0..HEAL_EVENTS_MAX {
             if self.clients.are_answered() {
                 return Ok(());
@@ -232,6 +177,7 @@ impl MeteredWorld {
     /// Ends an event: takes the audit lines, the applied entries and the replies, and checks them.
     fn observe(&mut self) -> Result<(), String> {
         self.report.events += 1;
+        self.logs.note_time(self.site.unix_micros());
         self.take_audit_lines();
         let mut entries =
             Vec::from_iter(self.site.host.hosts.iter_mut().flat_map(|one| one.store.take_applied_entries()));

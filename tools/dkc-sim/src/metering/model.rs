@@ -8,11 +8,27 @@ use super::requests::{Action, Call, Id, Key, Write};
 use super::site::PERIOD_SECONDS;
 use dkc_types::closing::Closing;
 use dkc_types::error::ErrorCode;
-use dkc_types::ids::{Revision, UnixSeconds};
+use dkc_types::ids::{FormatLevel, Revision, UnixSeconds};
 use dkc_types::metering::Metering;
 
-/// One of the three namespaces, and a period. The limits have only period 0.
+/// One of the three namespaces, and a period. The limits have only period 0, like all three in a prepaid world.
 pub(super) type TableName = (Metering, u64);
+
+/// When a write takes effect.
+#[derive(Clone, Copy)]
+pub(super) struct Moment {
+    pub(super) period: u64,
+    /// Whether that period had ended when the gateway got the write.
+    pub(super) has_ended: bool,
+    /// The time of its entry, in seconds.
+    pub(super) time: u64,
+    pub(super) level: FormatLevel,
+}
+
+/// Whether the rules of format level 14 apply.
+fn is_strict(level: FormatLevel) -> bool {
+    level.0 >= 14
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hold {
@@ -56,6 +72,18 @@ impl Table {
         self.counts.retain(|key, _| keeps_group(key.group));
         self.holds.retain(|(key, _), _| keeps_group(key.group));
         self.ids.retain(|(key, _), _| keeps_group(key.group));
+    }
+
+    /// Why a step of a call is refused for a key that it leaves out. If it `raises` usage, it needs the key of its
+    /// group, unless it has a hold already.
+    fn omission(&self, call: &Call, raises: bool) -> Option<ErrorCode> {
+        let in_call = self.holds.keys().filter(|(key, id)| (key.group, *id) == (call.keys[0].group, call.id));
+        let held = Vec::from_iter(in_call.map(|(key, _)| key));
+        if held.iter().any(|key| !call.keys.contains(key)) {
+            Some(ErrorCode::OmitsHeldKey)
+        } else {
+            (raises && held.is_empty() && call.keys.iter().all(|key| key.member > 0)).then_some(ErrorCode::OmitsGroup)
+        }
     }
 
     fn end_call(&mut self, group: u8, id: Id) {
@@ -107,10 +135,14 @@ impl State {
     }
 
     /// `i64::MAX` if the key is unlimited.
-    pub(super) fn limit(&self, period: u64, key: Key) -> i64 {
-        let default = self.settings.map(|settings| settings.maximum).filter(|most| key.member == 0 && *most < i64::MAX);
-        let stored = self.table((Metering::Limits, 0)).counts.get(&key).copied();
-        stored.or(default).map_or(i64::MAX, |base| base + self.table((Metering::TopUps, period)).count(key))
+    pub(super) fn limit(&self, period: u64, key: Key, level: FormatLevel) -> i64 {
+        let stored = |key: Key| self.table((Metering::Limits, 0)).counts.get(&key).copied();
+        let of_kind = key.default_limit().filter(|_| is_strict(level)).and_then(stored);
+        let maximum = self.settings.map(|settings| settings.maximum).filter(|most| key.member == 0 && *most < i64::MAX);
+        match stored(key).or(of_kind) {
+            Some(0) if is_strict(level) => 0,
+            own => own.or(maximum).map_or(i64::MAX, |base| base + self.table((Metering::TopUps, period)).count(key)),
+        }
     }
 
     pub(super) fn stage(&self, (role, period): TableName) -> Stage {
@@ -140,20 +172,34 @@ impl State {
         }
     }
 
-    /// Applies a call of a write, in the entry with this time. Returns the result for each of its keys.
-    pub(super) fn apply(&mut self, write: &Write, call: &Call, period: u64, time: u64) -> Vec<Expected> {
-        let name = (write.role, period);
-        let is_limited =
-            write.role == Metering::Usage && !matches!(write.action, Action::Settle | Action::Correct | Action::Import);
+    /// Applies a call of a write. Returns the result for each of its keys.
+    pub(super) fn apply(&mut self, write: &Write, call: &Call, moment: Moment) -> Vec<Expected> {
+        let Moment { period, has_ended, time, level } = moment;
+        let (name, is_usage, is_strict) = ((write.role, period), write.role == Metering::Usage, is_strict(level));
+        let has_limits = match write.action {
+            Action::Settle | Action::Correct | Action::Import => false,
+            Action::Event if has_ended && is_strict => false,
+            _ => is_usage,
+        };
         let own_maximum = write.maximum.map_or(i64::MAX, |(maximum, _)| maximum);
-        let limit = |key: &Key| if is_limited { self.limit(period, *key).min(own_maximum) } else { i64::MAX };
-        let limits = Vec::from_iter(call.keys.iter().map(limit));
+        let limit = |key: &Key| if has_limits { self.limit(period, *key, level) } else { i64::MAX };
+        let limits = Vec::from_iter(call.keys.iter().map(|key| limit(key).min(own_maximum)));
         let stage = if write.action == Action::Correct { Stage::Open } else { self.stage(name) };
         let table = self.table_mut(name);
 
+        let raises = match write.action {
+            Action::Correct | Action::Import => false,
+            Action::Set => call.amount > table.count(call.keys[0]),
+            _ => call.amount > 0,
+        };
+        let omission = table.omission(call, raises).filter(|_| is_usage && is_strict);
+
         let mut results = match write.action {
-            Action::Event | Action::Settle | Action::Correct => count(table, call, &limits, stage),
-            Action::Reserve { ttl_seconds } => reserve(table, call, &limits, stage, time + u64::from(ttl_seconds)),
+            Action::Event | Action::Settle | Action::Correct => count(table, call, &limits, stage, omission, is_strict),
+            Action::Reserve { ttl_seconds } => {
+                reserve(table, call, &limits, stage, omission, time + u64::from(ttl_seconds))
+            }
+            Action::Release if let Some(code) = omission => vec![outcome(code); call.keys.len()],
             Action::Release => {
                 let release = |key: &Key| release_outcome(table.holds.remove(&(*key, call.id)).is_some());
                 call.keys.iter().map(release).collect()
@@ -165,6 +211,8 @@ impl State {
                 }
                 vec![release_outcome(is_held)]
             }
+            Action::Erase => return vec![erase(table, call.keys[0], is_strict)],
+            _ if let Some(code) = omission => return vec![outcome(code)],
             action => return vec![change(table, action, call, limits[0], own_maximum)],
         };
         for (result, key) in results.iter_mut().zip(&call.keys) {
@@ -188,25 +236,36 @@ fn without_room(table: &Table, call: &Call, limits: &[i64], needs_room: impl Fn(
     call.keys.iter().zip(limits).map(|(key, limit)| lacks_room(*key, *limit).then_some(*limit)).collect()
 }
 
-fn count(table: &mut Table, call: &Call, limits: &[i64], stage: Stage) -> Vec<Expected> {
+fn count(
+    table: &mut Table,
+    call: &Call,
+    limits: &[i64],
+    stage: Stage,
+    omission: Option<ErrorCode>,
+    is_strict: bool,
+) -> Vec<Expected> {
     let &Call { ref keys, id, amount } = call;
     let has_hold = keys.iter().any(|key| table.holds.contains_key(&(*key, id)));
     let is_open = stage == Stage::Open || (stage == Stage::Closing && has_hold);
-    if is_open {
-        keys.iter().for_each(|key| _ = table.holds.remove(&(*key, id)));
-    }
 
     let known = Vec::from_iter(keys.iter().filter_map(|key| table.ids.get(&(*key, id))));
     let refusal = match () {
         () if known.iter().any(|first| first.amount != amount) => Some(ErrorCode::OtherDelta),
         () if known.iter().any(|first| !first.is_counted) => Some(ErrorCode::RefusedBefore),
-        () if known.len() < keys.len() && !is_open => Some(ErrorCode::PeriodClosed),
-        () => None,
+        () if known.len() == keys.len() => Some(ErrorCode::Duplicate),
+        () => omission.or((!is_open).then_some(ErrorCode::PeriodClosed)),
     };
+    for key in keys {
+        let stores_id = refusal.is_none() && !table.ids.contains_key(&(*key, id));
+        if stores_id || (is_open && !is_strict) {
+            table.holds.remove(&(*key, id));
+        }
+    }
     if let Some(code) = refusal {
         return vec![outcome(code); keys.len()];
     }
 
+    let is_new = !is_strict || !table.ids.contains_key(&(Key { member: 0, ..keys[0] }, id)) || keys.len() == 1;
     let full = without_room(table, call, limits, |key| !table.ids.contains_key(&(key, id)));
     let is_counted = full.iter().all(Option::is_none);
     let apply = |(key, limit): (&Key, Option<i64>)| {
@@ -218,21 +277,28 @@ fn count(table: &mut Table, call: &Call, limits: &[i64], stage: Stage) -> Vec<Ex
             return Expected { limit, ..outcome(ErrorCode::OutOfBounds) };
         }
         *table.counts.entry(*key).or_default() += amount;
-        outcome(ErrorCode::Ok)
+        outcome(if is_new { ErrorCode::Ok } else { ErrorCode::Duplicate })
     };
     keys.iter().zip(full).map(apply).collect()
 }
 
-fn reserve(table: &mut Table, call: &Call, limits: &[i64], stage: Stage, deadline: u64) -> Vec<Expected> {
+fn reserve(
+    table: &mut Table,
+    call: &Call,
+    limits: &[i64],
+    stage: Stage,
+    omission: Option<ErrorCode>,
+    deadline: u64,
+) -> Vec<Expected> {
     let &Call { ref keys, id, amount } = call;
     let known = Vec::from_iter(keys.iter().filter_map(|key| table.ids.get(&(*key, id))));
     let mut holds = keys.iter().filter_map(|key| table.holds.get(&(*key, id)));
     let refusal = match () {
         () if known.iter().any(|first| !first.is_counted) => Some(ErrorCode::RefusedBefore),
         () if !known.is_empty() => Some(ErrorCode::Duplicate),
-        () if stage != Stage::Open => Some(ErrorCode::PeriodClosed),
+        () if stage != Stage::Open => omission.or(Some(ErrorCode::PeriodClosed)),
         () if holds.any(|hold| hold.amount != amount) => Some(ErrorCode::OtherDelta),
-        () => None,
+        () => omission,
     };
     if let Some(code) = refusal {
         return vec![outcome(code); keys.len()];
@@ -249,21 +315,23 @@ fn reserve(table: &mut Table, call: &Call, limits: &[i64], stage: Stage, deadlin
     vec![outcome(ErrorCode::Ok); keys.len()]
 }
 
+fn erase(table: &mut Table, key: Key, is_strict: bool) -> Expected {
+    for (id, _) in Vec::from_iter(table.holds_of(key)) {
+        table.holds.remove(&(key, id));
+        if is_strict || key.member == 0 {
+            table.end_call(key.group, id);
+        }
+    }
+    table.counts.remove(&key);
+    outcome(ErrorCode::Ok)
+}
+
 /// A write without an id.
 fn change(table: &mut Table, action: Action, call: &Call, limit: i64, own_maximum: i64) -> Expected {
     let (key, amount) = (call.keys[0], call.amount);
     let (before, room) = (table.count(key), table.room(key, limit).max(0));
-    if action == Action::Erase {
-        for (id, _) in Vec::from_iter(table.holds_of(key)) {
-            table.holds.remove(&(key, id));
-            if key.member == 0 {
-                table.end_call(key.group, id);
-            }
-        }
-    }
-
     let (after, fits) = match action {
-        Action::Delete | Action::Erase => {
+        Action::Delete => {
             table.counts.remove(&key);
             return outcome(ErrorCode::Ok);
         }

@@ -2,7 +2,7 @@
 
 use super::logs::Logs;
 use super::model::{Expected, State};
-use super::requests::{Action, Id, Key};
+use super::requests::{Action, Id, Key, Write};
 use crate::report::Report;
 use dkc_types::error::ErrorCode;
 use dkc_types::ids::Index;
@@ -26,11 +26,22 @@ pub(super) fn may_pass(code: ErrorCode) -> bool {
     code.is_transient() || code == ErrorCode::NoPeriod
 }
 
+/// Whether a write was refused for lack of memory, at least in part.
+pub(super) fn lacks_memory(reply: &Reply) -> bool {
+    match reply {
+        Reply::Increment(reply) => (0..reply.len()).any(|position| reply.outcome(position) == ErrorCode::MemoryFull),
+        _ => matches!(reply, Reply::Error { code: ErrorCode::MemoryFull, .. }),
+    }
+}
+
 /// Checks the reply to an attempt of a write. Returns whether it is final.
 pub(super) fn check_write(logs: &Logs, number: usize, reply: &Reply, report: &mut Report) -> Result<bool, String> {
     let write = &logs.writes[number];
     let is_forbidden = write.user < write.needs();
     match reply {
+        _ if lacks_memory(reply) && matches!(write.action, Action::Delete | Action::Erase | Action::Release) => {
+            Err("it needs no memory".to_owned())
+        }
         Reply::Error { code, .. } if may_pass(*code) => Ok(false),
         Reply::Error { code: ErrorCode::Forbidden, .. } if is_forbidden => {
             report.billing_forbidden += 1;
@@ -50,16 +61,41 @@ pub(super) fn check_write(logs: &Logs, number: usize, reply: &Reply, report: &mu
                 match expected.filter(|_| index > Index(0)) {
                     Some(expected) if agrees(write.action, reply, position, *expected) => {
                         report.limit_refusals += u64::from(expected.limit.is_some());
+                        report.omissions += u64::from(matches!(code, ErrorCode::OmitsGroup | ErrorCode::OmitsHeldKey));
                     }
+                    Some(expected) if may_differ_in_reason(logs, write, position, [code, expected.code]) => {}
                     None if index == Index(0) && may_pass(code) => is_final = false,
                     None if code == ErrorCode::PeriodClosed && logs.too_late.contains(&written) => {}
                     _ => return Err(format!("key {position} must get {expected:?}")),
                 }
             }
-            Ok(is_final)
+            if is_final { check_verdicts(logs, number, reply).map(|()| true) } else { Ok(false) }
         }
         _ => Err("no rule allows for that".to_owned()),
     }
+}
+
+/// A shard saves only that it has refused an increment whose count is not wanted. So during an upgrade, the gateway of a
+/// retry gives the reason of its own format level.
+fn may_differ_in_reason(logs: &Logs, write: &Write, position: usize, codes: [ErrorCode; 2]) -> bool {
+    logs.levels.start() < logs.levels.end()
+        && write.action == Action::Add { wants_values: false }
+        && write.keys().nth(position).is_some_and(|(key, call)| key.member > 0 && call.amount > 0)
+        && codes.iter().all(|code| matches!(code, ErrorCode::OutOfBounds | ErrorCode::OmitsGroup))
+}
+
+/// Clients explain a refused call by its verdict, which must name the first key without room and the limit that applied.
+fn check_verdicts(logs: &Logs, number: usize, reply: &IncrementReply) -> Result<(), String> {
+    let (write, mut keys) = (&logs.writes[number], 0..0);
+    for call in write.calls.iter().filter(|_| write.action.on_ids().is_some()) {
+        keys = keys.end..keys.end + call.keys.len();
+        let limit = |position: usize| Some((position, logs.results.get(&(number, position as u32))?.limit?));
+        let (expected, verdict) = (keys.clone().find_map(limit), reply.verdict(&keys, write.update()));
+        if verdict.limit.map(|limit| (verdict.position, limit.bounds.maximum)) != expected {
+            return Err(format!("{verdict:?} must have the position and the limit {expected:?}"));
+        }
+    }
+    Ok(())
 }
 
 fn agrees(action: Action, reply: &IncrementReply, position: usize, expected: Expected) -> bool {
@@ -97,11 +133,11 @@ pub(super) fn check_lookup(logs: &Logs, read: &Read, reply: &GetReply) -> Result
         let expected = (table.count(key), Some((table.held(key), id_state)));
         // Only the current period shows limits. The gateway supplies them until the shard knows the namespace.
         let limit = reply.extra().limits.get(position).filter(|_| state.settings.is_some());
-        let expected_limit = state.limit(read.period, key);
+        let limits = [logs.levels.start(), logs.levels.end()].map(|level| state.limit(read.period, key, *level));
         if (reply.counts[position], reply.lookup(position)) != expected
-            || limit.is_some_and(|one| *one != expected_limit)
+            || limit.is_some_and(|one| !limits.contains(one))
         {
-            return Err(format!("key {position} must have {expected:?}, and the limit {expected_limit}"));
+            return Err(format!("key {position} must have {expected:?}, and one of the limits {limits:?}"));
         }
     }
     Ok(())

@@ -25,11 +25,26 @@ pub(super) struct Key {
 }
 
 impl Key {
+    /// The members that name the default limits of the even and of the odd sub-keys.
+    pub(super) const DEFAULTS: [u8; 2] = [100, 101];
+    /// The member whose name ends in `*`, although it names no kind of key.
+    pub(super) const BAD_PATTERN: u8 = 102;
+
     pub(super) fn name(self) -> Vec<u8> {
-        match self {
-            Key { group, member: 0 } => format!("customer{group}").into_bytes(),
-            Key { group, member } => format!("customer{group}/team:{member}").into_bytes(),
-        }
+        let Key { group, member } = self;
+        let kind = ["team", "team:red/user"][usize::from(member % 2)];
+        let name = match member {
+            0 => format!("customer{group}"),
+            Key::BAD_PATTERN => format!("customer{group}/*"),
+            _ if Key::DEFAULTS.contains(&member) => format!("customer{group}/{kind}:*"),
+            _ => format!("customer{group}/{kind}:{member}:eu"),
+        };
+        name.into_bytes()
+    }
+
+    /// The key of its default limit, if it is a sub-key.
+    pub(super) fn default_limit(self) -> Option<Key> {
+        (self.member > 0).then(|| Key { member: Key::DEFAULTS[usize::from(self.member % 2)], ..self })
     }
 }
 
@@ -89,6 +104,8 @@ pub(super) enum Action {
     /// A conditional operation that adds.
     Operate,
     Set,
+    /// A conditional operation that gives its key a TTL.
+    Expire,
     Delete,
     Erase,
 }
@@ -121,7 +138,7 @@ pub(super) struct Write {
     pub(super) user: User,
     /// Which of the three namespaces it writes.
     pub(super) role: Metering,
-    /// The number of its period. `None` leaves that to the gateway.
+    /// The number of its period. `None` leaves that to the gateway. Without periods, the number is 0.
     pub(super) period: Option<u64>,
     pub(super) action: Action,
     /// Its own maximum, and whether it also names a minimum, which no count reaches.
@@ -140,15 +157,23 @@ impl Write {
         match self.action {
             _ if self.role != Metering::Usage => User::Biller,
             Action::Correct | Action::Erase => User::Biller,
-            Action::ReleaseHandle | Action::Cap | Action::Import | Action::Set | Action::Delete => User::Application,
+            Action::ReleaseHandle | Action::Cap | Action::Import | Action::Set | Action::Expire | Action::Delete => {
+                User::Application
+            }
             _ if self.calls.iter().any(|call| call.amount < 0) => User::Application,
             _ => User::Meter,
         }
     }
 
-    /// Whether it adds to a stored limit, which nobody may.
+    /// Whether nobody may send it: it sets a TTL, adds to a stored limit, or stores a negative limit or a bad pattern.
     pub(super) fn is_invalid(&self) -> bool {
-        self.role == Metering::Limits && matches!(self.action, Action::Add { .. } | Action::Operate)
+        match (self.role, self.action) {
+            (_, Action::Expire) | (Metering::Limits, Action::Add { .. } | Action::Operate) => true,
+            (Metering::Limits, Action::Set) => {
+                self.keys().any(|(key, call)| call.amount < 0 || key.member == Key::BAD_PATTERN)
+            }
+            _ => false,
+        }
     }
 
     pub(super) fn frame(&self, scope: Scope, stamp: Option<&SessionStamp>) -> Vec<u8> {
@@ -171,11 +196,13 @@ impl Write {
                 let ids = EventIds { action, links: &links, ..EventIds::new(&ids, Some(ttl_seconds)) };
                 encoder.events(out, REQUEST_ID, (&keys, &deltas), ids, update, stamp);
             }
-            Action::Operate | Action::Set => {
-                let effect = if self.action == Action::Set { CountEffect::Set } else { CountEffect::Add };
+            Action::Operate | Action::Set | Action::Expire => {
+                let effect = if self.action == Action::Operate { CountEffect::Add } else { CountEffect::Set };
+                let deadline =
+                    if self.action == Action::Expire { DeadlineEffect::In(1_000) } else { DeadlineEffect::Keep };
                 let mut operations = Operations::default();
                 for (key, amount) in keys.iter().zip(deltas) {
-                    operations.push(key, &[Case::new(Guard::Always, effect(amount), DeadlineEffect::Keep)]);
+                    operations.push(key, &[Case::new(Guard::Always, effect(amount), deadline)]);
                 }
                 let options = OperateOptions { stamp: stamp.copied(), ..OperateOptions::default() };
                 encoder.operate(out, REQUEST_ID, &operations, options);
@@ -189,7 +216,7 @@ impl Write {
         frame
     }
 
-    fn update(&self) -> Update {
+    pub(super) fn update(&self) -> Update {
         match (self.action, self.maximum) {
             (Action::Settle, _) => Update::AddWithin(Bounds::NONE),
             (Action::Delete, _) => Update::Delete,

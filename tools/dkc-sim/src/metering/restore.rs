@@ -12,7 +12,7 @@ use super::requests::{Action, Call, REQUEST_ID, User, Write};
 use super::site::Site;
 use dkc_engine::backup::{Header, IdQueue, IdWalk, IdsLeftOut, Item, Reader, Walk, Writer};
 use dkc_types::error::ErrorCode;
-use dkc_types::ids::Index;
+use dkc_types::ids::{FormatLevel, Index};
 use dkc_types::metering::Metering;
 use dkc_types::namespace::Namespace;
 use dkc_wire::calls::event_ids::{RestoreEventIds, RestoreKeylessIds};
@@ -30,14 +30,18 @@ impl MeteredWorld {
         // A clear that is still under way would outdate the tables that were saved before it.
         self.site.host.advance(1_000_000);
         self.observe()?;
+        // By now, every node knows of a new format level.
+        if self.clients.has_finalized {
+            self.logs.levels = FormatLevel::NEWEST..=FormatLevel::NEWEST;
+        }
         let began = Vec::from_iter(self.workload.groups().map(|group| self.logs.last_change_of(group)));
         let file = self.back_up()?;
         self.heal()?;
 
         self.note(|| "the backup is restored".to_owned());
-        let mut target = Site::found(&mut self.prng, 1, self.site.unix_micros());
+        let mut target = Site::found(&mut self.prng, 1, self.site.unix_micros(), FormatLevel::NEWEST);
         target.watch(0);
-        target.create_namespace(self.prng.below(4), 0)?;
+        target.create_namespace(self.prng.below(4), 0, self.site.is_prepaid)?;
         restore(&mut target, &file)?;
         if self.prng.chance(1, 2) {
             target.host.split_all();

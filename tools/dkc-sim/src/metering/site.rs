@@ -8,7 +8,7 @@ use dkc_engine::host::{ClusterHost, SECRET};
 use dkc_engine::store::StoreConfig;
 use dkc_engine::store::checkpoint::CheckpointConfig;
 use dkc_types::clock::WallClock;
-use dkc_types::ids::{Micros, NamespaceId, UnixSeconds};
+use dkc_types::ids::{FormatLevel, Micros, NamespaceId, UnixSeconds};
 use dkc_types::limits::{RAFT_HEARTBEAT_MICROS, REPLY_BYTES_MAX, REQUEST_BYTES_MAX, STORE_CACHE_BYTES_MAX};
 use dkc_types::metering::Metering;
 use dkc_types::namespace::{Namespace, Periods, Scope};
@@ -29,8 +29,8 @@ const ATTEMPTS_MAX: usize = 100;
 
 pub(super) struct Site {
     pub(super) host: ClusterHost,
-    /// Since 1970.
-    founded_at_micros: u64,
+    /// Whether the metered namespace has no periods.
+    pub(super) is_prepaid: bool,
     usage: NamespaceId,
     /// By [`User`].
     tokens: [Token; User::ALL.len()],
@@ -39,7 +39,7 @@ pub(super) struct Site {
 
 impl Site {
     /// Founds a cluster with small pages and frequent, slow checkpoints.
-    pub(super) fn found(prng: &mut Prng, nodes: usize, unix_micros: u64) -> Site {
+    pub(super) fn found(prng: &mut Prng, nodes: usize, unix_micros: u64, level: FormatLevel) -> Site {
         let rate = 1 << (16 + prng.below(6));
         let checkpoints = CheckpointConfig::new(256 << prng.below(8), rate);
         let (page_keys_max, secret) = (1 + prng.below(6) as usize, HashSecret([prng.bits(), prng.bits()]));
@@ -52,6 +52,8 @@ impl Site {
             page_keys_max,
             cache_bytes_max,
             secret,
+            level,
+            adopted_level: level,
             ..config
         };
 
@@ -59,12 +61,13 @@ impl Site {
         let clock = WallClock::showing(Micros(0), unix_micros);
         let host = ClusterHost::found(&addresses, 1 + prng.below(2) as u32, clock, tune);
         let tokens = [SECRET.operator_key().into(); User::ALL.len()];
-        Site { host, founded_at_micros: unix_micros, usage: NamespaceId::DEFAULT, tokens, last_connection: 0 }
+        Site { host, is_prepaid: false, usage: NamespaceId::DEFAULT, tokens, last_connection: 0 }
     }
 
     /// Creates the metered namespace after `others`, which gives it another number, and so other hashes.
-    pub(super) fn create_namespace(&mut self, others: u64, maximum: i64) -> Result<(), String> {
-        let periods = Some(Periods { seconds: PERIOD_SECONDS as u32, kept: PERIODS_KEPT });
+    pub(super) fn create_namespace(&mut self, others: u64, maximum: i64, is_prepaid: bool) -> Result<(), String> {
+        self.is_prepaid = is_prepaid;
+        let periods = (!is_prepaid).then_some(Periods { seconds: PERIOD_SECONDS as u32, kept: PERIODS_KEPT });
         let (name, bounds) = ("tokens".to_owned(), (..=maximum).into());
         let metered = Namespace { name, periods, bounds, metering: Metering::Usage, ..Namespace::default() };
         let others = (0..others).map(|number| Namespace { name: format!("other{number}"), ..Namespace::default() });
@@ -100,7 +103,9 @@ impl Site {
     }
 
     pub(super) fn scope(&self, role: Metering, period: Option<u64>) -> Scope {
-        let at = period.filter(|_| role != Metering::Limits).map(|period| UnixSeconds(period * PERIOD_SECONDS));
+        let at = period
+            .filter(|_| role != Metering::Limits && !self.is_prepaid)
+            .map(|period| UnixSeconds(period * PERIOD_SECONDS));
         Scope { namespace: self.id(role), at }
     }
 
@@ -108,12 +113,13 @@ impl Site {
         self.host.map.founding().routing_seed
     }
 
+    /// The time that most clocks show.
     pub(super) fn unix_micros(&self) -> u64 {
-        self.founded_at_micros + self.host.now.0
+        self.host.wall_clock.expect("the cluster was founded with a clock").unix_micros(self.host.now)
     }
 
     pub(super) fn current_period(&self) -> u64 {
-        self.unix_micros() / 1_000_000 / PERIOD_SECONDS
+        if self.is_prepaid { 0 } else { self.unix_micros() / 1_000_000 / PERIOD_SECONDS }
     }
 
     /// Logs in on a new connection, and sends a request. The audit log shows the `address`.

@@ -10,6 +10,7 @@ const RECENT_CALLS: usize = 12;
 
 pub(super) struct Workload {
     prng: Prng,
+    is_prepaid: bool,
     groups: u8,
     members: u8,
     last_id: u32,
@@ -22,11 +23,12 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    pub(super) fn new(mut prng: Prng) -> Workload {
+    pub(super) fn new(mut prng: Prng, is_prepaid: bool) -> Workload {
         let groups = 2 + prng.below(6) as u8;
         let members = if prng.chance(1, 4) { LINKED_KEYS_MAX as u8 } else { 3 + prng.below(3) as u8 };
         Workload {
             prng,
+            is_prepaid,
             groups,
             members,
             last_id: 0,
@@ -46,7 +48,7 @@ impl Workload {
 
     /// The current period, or one of the two before it.
     fn period(&mut self, current: u64) -> u64 {
-        current - self.prng.below(6).saturating_sub(3)
+        current.saturating_sub(self.prng.below(6).saturating_sub(3))
     }
 
     /// An earlier call with its period, if there is one.
@@ -98,6 +100,7 @@ impl Workload {
 
     fn write_without_ids(&mut self, period: u64) -> Write {
         let action = match self.prng.below(16) {
+            0 if self.is_prepaid => Action::Expire,
             0..=3 => Action::Add { wants_values: self.prng.chance(3, 4) },
             4..=7 => Action::Cap,
             8..=10 => Action::Operate,
@@ -122,7 +125,14 @@ impl Workload {
         let actions = [Action::Delete, Action::Delete, Action::Erase, Action::Operate];
         let action = *actions.get(self.prng.below(16) as usize).unwrap_or(&Action::Set);
         let mut calls = Vec::from_iter((0..self.batch_size()).map(|_| self.new_call(false)));
-        calls.iter_mut().for_each(|call| call.amount = self.between(-10, 120).max(0));
+        for call in &mut calls {
+            call.amount = if self.prng.chance(1, 40) { -1 } else { self.between(-15, 120).max(0) };
+            call.keys[0].member = match self.prng.below(40) {
+                0 => Key::BAD_PATTERN,
+                choice @ 1..=8 => Key::DEFAULTS[choice as usize % 2],
+                _ => call.keys[0].member,
+            };
+        }
         self.write(Metering::Limits, None, action, calls)
     }
 
