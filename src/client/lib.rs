@@ -363,11 +363,6 @@ fn missing_namespace(name: &str) -> ClientError {
     ClientError::Refused { code: ErrorCode::NoNamespace, text: format!("there is no namespace {name:?}") }
 }
 
-fn find_compatible(all: Vec<NamespaceInfo>, wanted: &Namespace) -> Option<Namespace> {
-    let mut fixed = all.into_iter().filter(|known| known.calendar.is_none()).map(|known| known.namespace);
-    fixed.find(|known| known.is_compatible_with(wanted))
-}
-
 /// Checks how many keys a TopK asks for.
 fn check_top_k(k: u32) -> Result<(), ClientError> {
     if (1..=TOP_KEYS_MAX).contains(&(k as usize)) {

@@ -38,7 +38,7 @@ use super::batch::Batch;
 use super::core::{self, Answer, AnyOp, ClusterOp, Delivery, Named, Op};
 use super::expiry::{self, ExpiringCount, TimeToLive};
 use super::process::Process;
-use super::report::NamespacesReport;
+use super::report::CreationReport;
 use super::request_id::RequestId;
 use super::resolved::Resolved;
 use super::{BoundedCount, CallBounds, ClientError, Decision, IncrementOptions, Incremented, Options, SaturatedCount};
@@ -373,13 +373,12 @@ impl Client {
     }
 
     /// Creates a namespace, or returns the one that has this name and the same settings. The cluster assigns its id.
+    /// A metered one has a [default maximum](Namespace::UNLIMITED) of 0.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with different settings, or a limit was reached.
     pub async fn create_namespace(&self, namespace: Namespace) -> Result<Namespace, ClientError> {
-        let name = namespace.name.clone();
-        let all = self.call(Op::Namespaces(NamespacesRequest::Create(namespace))).await?.into_namespaces()?;
-        super::find_namespace(all, &name)
+        Ok(self.report(CreationReport::fixed(namespace, false)).await?.namespace)
     }
 
     /// Like [`Client::create_namespace`], but an existing namespace may have different bounds and retention, which stay
@@ -389,13 +388,7 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with periods of another length, or a limit was reached.
     pub async fn ensure_namespace(&self, namespace: Namespace) -> Result<Namespace, ClientError> {
-        match self.create_namespace(namespace.clone()).await {
-            Err(refusal @ ClientError::Refused { code: ErrorCode::Refused | ErrorCode::Forbidden, .. }) => {
-                let found = self.report(NamespacesReport::named(&namespace.name)).await?;
-                super::find_compatible(found, &namespace).ok_or(refusal)
-            }
-            result => result,
-        }
+        Ok(self.report(CreationReport::fixed(namespace, true)).await?.namespace)
     }
 
     /// Changes the bounds or the retention of a namespace, and keeps its counts. When this returns, every shard applies

@@ -2,20 +2,21 @@
 //! [closed periods](dkc_types::closing).
 
 use super::Client;
-use crate::report::{CalendarReport, ClosingReport, LocalNamespaceReport, NamespacesReport};
+use crate::report::{ClosingReport, CreationReport, LocalNamespaceReport, NamespacesReport};
 use crate::{ClientError, CreateCalendar, DescribeNamespace, Namespace, NamespaceInfo, SetZone};
 #[cfg(doc)]
 use dkc_types::error::ErrorCode;
 use dkc_types::ids::UnixSeconds;
 
 impl Client {
-    /// Creates a namespace whose periods are days, weeks or months in a time zone.
+    /// Creates a namespace whose periods are days, weeks or months in a time zone. A metered one has a
+    /// [default maximum](Namespace::UNLIMITED) of 0.
     /// With [`CreateCalendar::accepts_changes`], it needs the `manage` permission only if the namespace is missing.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with other settings, the zone is unknown, or a limit was reached.
     pub fn create_calendar(&mut self, settings: CreateCalendar) -> Result<NamespaceInfo, ClientError> {
-        self.report(CalendarReport::new(settings))
+        self.report(CreationReport::calendar(settings))
     }
 
     /// Gives a calendar namespace another time zone, or the newest rules of its zone. They apply after the next period.

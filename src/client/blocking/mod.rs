@@ -69,7 +69,7 @@ pub use survey::{NodeReport, QuotaReport, Survey, Surveyor, survey, survey_with}
 
 use super::core::{self, Answer, AnyOp, ClusterOp, Delivery, Event, LinkId, NO_ROOM, Named, Op, OpId, Rejected};
 use super::process::{self, Process};
-use super::report::NamespacesReport;
+use super::report::CreationReport;
 use super::request_id::RequestId;
 use super::resolved::Resolved;
 use super::{
@@ -371,13 +371,12 @@ impl Client {
     }
 
     /// Creates a namespace, or returns the one that has this name and the same settings. Its number is given out by the
-    /// cluster.
+    /// cluster. A metered one has a [default maximum](Namespace::UNLIMITED) of 0.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: there is one with other settings, or a limit was reached.
     pub fn create_namespace(&mut self, namespace: Namespace) -> Result<Namespace, ClientError> {
-        let name = namespace.name.clone();
-        find_namespace(self.call(Op::Namespaces(NamespacesRequest::Create(namespace)))?.into_namespaces()?, &name)
+        Ok(self.report(CreationReport::fixed(namespace, false))?.namespace)
     }
 
     /// Like [`Client::create_namespace`], but an existing namespace may have other bounds and another retention, and
@@ -387,14 +386,7 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with periods of another length, or a limit was reached.
     pub fn ensure_namespace(&mut self, namespace: Namespace) -> Result<Namespace, ClientError> {
-        let wanted = namespace.clone();
-        match self.create_namespace(namespace) {
-            Err(refusal @ ClientError::Refused { code: ErrorCode::Refused | ErrorCode::Forbidden, .. }) => {
-                let found = self.report(NamespacesReport::named(&wanted.name))?;
-                super::find_compatible(found, &wanted).ok_or(refusal)
-            }
-            result => result,
-        }
+        Ok(self.report(CreationReport::fixed(namespace, true))?.namespace)
     }
 
     /// Changes the bounds or the retention of a namespace, and keeps its counts. When this returns, every shard applies

@@ -13,13 +13,15 @@
 //! | `erase` | how many counts were removed; the only report that writes counts | `erase` |
 //! | `describe_namespaces` | all namespaces with their calendars | `namespaces` |
 //! | `namespace_local` | a namespace as one node knows it | `namespaces` |
-//! | `create_calendar`, `close_periods`, `reopen_period` | the namespace after a change | `settings` |
+//! | `create_namespace`, `ensure_namespace`, `create_calendar` | a new or an existing namespace | `creation` |
+//! | `close_periods`, `reopen_period` | the namespace after a change | `settings` |
 //!
 //! Each report is a state machine without I/O, so all clients share it. It sends one request at a time. Each read of
 //! counts is linearizable and has the client's whole timeout, but a report is not a snapshot: counts can change between
 //! its requests.
 
 mod around;
+mod creation;
 mod erase;
 mod holds;
 mod items;
@@ -48,13 +50,14 @@ pub use range::Rows;
 pub use rank::Rank;
 pub use series::{PeriodCount, Series};
 #[doc(hidden)]
-pub use settings::{CalendarReport, ClosingReport};
+pub use settings::ClosingReport;
 pub use top::TopOfPeriods;
 pub use usage::{Usage, UsageFilter};
 #[doc(hidden)]
 pub use {
-    around::AroundReport, erase::EraseReport, holds::HoldsReport, namespaces::NamespacesReport, range::RangeReport,
-    rank::RankReport, rank::RanksReport, scan::Scan, series::SeriesReport, top::TopReport, usage::UsageReport,
+    around::AroundReport, creation::CreationReport, erase::EraseReport, holds::HoldsReport,
+    namespaces::NamespacesReport, range::RangeReport, rank::RankReport, rank::RanksReport, scan::Scan,
+    series::SeriesReport, top::TopReport, usage::UsageReport,
 };
 
 use super::core::{Answer, AnyOp, Op};

@@ -9,7 +9,7 @@ use dkc_wire::calls::local_state::ReadLocalState;
 use dkc_wire::client::NamespacesRequest;
 
 /// Reads the calendars of namespaces. It leaves out a namespace that it finds dropped.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct NamespacesReport {
     namespaces: Vec<NamespaceInfo>,
     /// The positions of the namespaces that are still to be read, ascending. Empty before the list is read.

@@ -1,12 +1,11 @@
-//! Changes of a namespace that take more than one request.
+//! Closes and reopens the periods of a namespace.
 
-use super::{NamespacesReport, Report, ShardStarts, refused};
+use super::{Report, ShardStarts, refused};
 use crate::core::{Answer, AnyOp, Op};
-use crate::{ClientError, CreateCalendar, DescribeNamespace, Namespace, NamespaceInfo, Scope};
+use crate::{ClientError, DescribeNamespace, Namespace, Scope};
 use dkc_types::closing::ClosingChange;
 use dkc_types::error::ErrorCode;
 use dkc_types::ids::{NamespaceId, Revision, UnixSeconds};
-use dkc_types::metering::Metering;
 use dkc_wire::client::NamespacesRequest;
 
 /// Closes or reopens periods. It first reads the present closing, so that a late attempt cannot undo a later change.
@@ -56,74 +55,5 @@ impl Report for ClosingReport {
         }
         let changed = result?.into_namespaces()?.into_iter().find(|namespace| namespace.id == self.id);
         changed.map(Some).ok_or_else(|| refused(ErrorCode::NoNamespace, ErrorCode::NoNamespace.advice()))
-    }
-}
-
-/// Creates a calendar namespace. After a refusal, it looks whether an existing namespace is good enough.
-#[derive(Debug)]
-pub struct CalendarReport {
-    call: CreateCalendar,
-    /// The refusal, and the search that follows it.
-    lookup: Option<(ClientError, NamespacesReport)>,
-}
-
-impl CalendarReport {
-    /// Begins with this call.
-    #[must_use]
-    pub fn new(call: CreateCalendar) -> CalendarReport {
-        CalendarReport { call, lookup: None }
-    }
-
-    /// Whether the call may have failed only because the namespace exists.
-    fn may_accept_existing(&self, refusal: &ClientError) -> bool {
-        match refusal {
-            ClientError::Refused { code: ErrorCode::Forbidden, .. } => self.call.accepts_changes,
-            ClientError::Refused { code: ErrorCode::Refused, .. } => {
-                self.call.kept == CreateCalendar::DEFAULT_RETENTION
-            }
-            _ => false,
-        }
-    }
-
-    fn accepts(&self, NamespaceInfo { namespace, calendar, .. }: &NamespaceInfo) -> bool {
-        let CreateCalendar { unit, zone, bounds, id_ttl_seconds, accepts_changes, is_metered, .. } = &self.call;
-        calendar.as_ref().is_some_and(|calendar| {
-            let is_same =
-                (&calendar.zone, namespace.bounds) == (zone, *bounds) && namespace.accepts_id_ttl(*id_ttl_seconds);
-            (calendar.unit, namespace.metering == Metering::Usage) == (*unit, *is_metered)
-                && (*accepts_changes || is_same)
-        })
-    }
-}
-
-impl Report for CalendarReport {
-    type Output = NamespaceInfo;
-
-    fn request(&self) -> (Scope, AnyOp) {
-        self.lookup
-            .as_ref()
-            .map_or_else(|| (Scope::default(), self.call.clone().into()), |(_, lookup)| lookup.request())
-    }
-
-    fn step(
-        &mut self,
-        result: Result<Answer, ClientError>,
-        shards: &ShardStarts,
-    ) -> Result<Option<NamespaceInfo>, ClientError> {
-        let Some((refusal, lookup)) = &mut self.lookup else {
-            return match result.and_then(Answer::into_reply::<CreateCalendar>) {
-                Err(refusal) if self.may_accept_existing(&refusal) => {
-                    self.lookup = Some((refusal, NamespacesReport::named(&self.call.name)));
-                    Ok(None)
-                }
-                result => result.map(Some),
-            };
-        };
-        let Some(mut found) = lookup.step(result, shards)? else { return Ok(None) };
-        let refusal = refusal.clone();
-
-        // A namespace that is being dropped is still listed.
-        let is_dropping = refusal.reason().ends_with("try again");
-        found.pop().filter(|info| self.accepts(info) && !is_dropping).map(Some).ok_or(refusal)
     }
 }

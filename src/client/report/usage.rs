@@ -1,24 +1,24 @@
-//! Lists the keys of a metered namespace with their limits. It lists the keys that have a count or a stored limit, and
-//! looks them up, so each row is from one moment.
+//! Lists the keys of a metered namespace with their limits. It lists the keys that have a count, a stored limit or a
+//! top-up, and looks them up, so each row is from one moment.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use super::items::KeyWalk;
-use super::{Report, ShardStarts, get, refused};
+use super::{Report, ShardStarts, refused};
 use crate::core::{Answer, AnyOp, Op};
-use crate::{ClientError, Lookup, LookupBatch, Metering, Scope, pack};
+use crate::{ClientError, Lookup, LookupBatch, Metering, Scope};
 use dkc_types::error::ErrorCode;
-use dkc_types::metering::is_group;
-use dkc_wire::client::NamespacesRequest;
+use dkc_types::metering::{is_default_limit, is_group};
+use dkc_wire::client::{GetReply, NamespacesRequest};
 
 /// Which keys [`usage`](crate::blocking::Client::usage) lists. By default, all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UsageFilter {
     /// Only keys that begin with these bytes.
     pub prefix: Vec<u8>,
-    /// Only keys whose count and held amount together reach this percentage of their limit. In a period that has ended,
-    /// no key has a limit.
+    /// Only keys whose count and held amount together reach this percentage of their limit. It is refused in a period
+    /// that has ended, because limits have no history.
     pub above_percent: Option<u32>,
     /// Only keys without a `/`.
     pub groups_only: bool,
@@ -85,10 +85,20 @@ impl UsageReport {
         Ok(())
     }
 
+    /// The reply to a lookup. Fails if the filter needs limits, and the period has ended.
+    fn checked(&self, answer: Answer) -> Result<GetReply, ClientError> {
+        let reply = answer.into_counts()?;
+        if self.filter.above_percent.is_some() && reply.extra().limits.is_empty() {
+            let text = "the period has ended, and limits have no history, so usage cannot be compared with them; \
+                        list it without a percentage, or select the current period";
+            return Err(refused(ErrorCode::Refused, text));
+        }
+        Ok(reply)
+    }
+
     fn add_rows(&mut self, answer: Answer) -> Result<(), ClientError> {
-        let batch = std::mem::take(&mut self.lookups);
-        for (key, Lookup { count, held, limit, .. }) in batch.keys().iter().zip(Lookup::all_of(&answer.into_counts()?)?)
-        {
+        let (batch, reply) = (std::mem::take(&mut self.lookups), self.checked(answer)?);
+        for (key, Lookup { count, held, limit, .. }) in batch.keys().iter().zip(Lookup::all_of(&reply)?) {
             let row = Usage { key: key.to_vec(), count, held, limit };
             if self.filter.above_percent.is_none_or(|percent| row.reaches(percent)) {
                 self.rows.insert(key.to_vec(), row);
@@ -110,7 +120,7 @@ impl Report for UsageReport {
     fn request(&self) -> (Scope, AnyOp) {
         let op = match &self.stage {
             Stage::Namespaces => Op::Namespaces(NamespacesRequest::List),
-            Stage::Period => get(&pack(&["?"]).expect("a valid key")),
+            Stage::Period => Op::Lookup(LookupBatch::single(b"?", None).expect("a valid key")),
             Stage::Keys(_, walk) if let Some(request) = walk.request() => return request,
             Stage::Keys(..) => Op::Lookup(self.lookups.clone()),
         };
@@ -132,7 +142,7 @@ impl Report for UsageReport {
                 self.stage = Stage::Period;
             }
             Stage::Period => {
-                self.scope.at = result?.into_counts()?.period;
+                self.scope.at = self.checked(result?)?.period;
                 self.list(Metering::Usage)?;
             }
             Stage::Keys(_, walk) if self.lookups.is_empty() => walk.step(result, shards)?,
@@ -140,12 +150,14 @@ impl Report for UsageReport {
         }
 
         let Stage::Keys(role, walk) = &mut self.stage else { return Ok(None) };
-        for key in walk.next_portion(|key| !self.filter.groups_only || is_group(key))? {
+        let is_pattern = |key: &[u8]| *role == Metering::Limits && is_default_limit(key);
+        for key in walk.next_portion(|key| (!self.filter.groups_only || is_group(key)) && !is_pattern(key))? {
             self.lookups.push(&key, None)?;
         }
         match role {
             _ if !self.lookups.is_empty() || walk.request().is_some() => Ok(None),
             Metering::Usage => self.list(Metering::Limits).map(|()| None),
+            Metering::Limits => self.list(Metering::TopUps).map(|()| None),
             _ => Ok(Some(self.sorted_rows())),
         }
     }

@@ -2,21 +2,22 @@
 //! [closed periods](dkc_types::closing).
 
 use super::Client;
-use crate::report::{CalendarReport, ClosingReport, LocalNamespaceReport, NamespacesReport};
+use crate::report::{ClosingReport, CreationReport, LocalNamespaceReport, NamespacesReport};
 use crate::{ClientError, CreateCalendar, DescribeNamespace, Namespace, NamespaceInfo, SetZone};
 #[cfg(doc)]
 use dkc_types::error::ErrorCode;
 use dkc_types::ids::UnixSeconds;
 
 impl Client {
-    /// Creates a namespace whose periods are days, weeks or months in a time zone.
+    /// Creates a namespace whose periods are days, weeks or months in a time zone. A metered one has a
+    /// [default maximum](Namespace::UNLIMITED) of 0.
     /// With [`CreateCalendar::accepts_changes`], it requires the `manage` permission only if the namespace does not
     /// exist.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with different settings, the zone is unknown, or a limit was reached.
     pub async fn create_calendar(&self, settings: CreateCalendar) -> Result<NamespaceInfo, ClientError> {
-        self.report(CalendarReport::new(settings)).await
+        self.report(CreationReport::calendar(settings)).await
     }
 
     /// Gives a calendar namespace a different time zone, or the newest rules of its zone. They apply after the next

@@ -69,10 +69,10 @@ impl Client {
     }
 
     /// Lists the keys of a metered namespace that pass a filter, with their counts, held amounts and limits. Those
-    /// closest to their limits come first. It misses a key that has only holds and no stored limit.
+    /// closest to their limits come first. It misses a key that has only holds, and omits default limits.
     ///
     /// # Errors
-    /// The namespace is not metered, or as for [`Client::items`].
+    /// The namespace is not metered, the filter has a percentage and the period has ended, or as for [`Client::items`].
     pub async fn usage(&self, filter: UsageFilter) -> Result<Vec<Usage>, ClientError> {
         self.report(UsageReport::new(self.scope, filter)).await
     }

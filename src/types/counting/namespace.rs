@@ -33,6 +33,20 @@ pub struct Namespace {
 }
 
 impl Namespace {
+    /// As the maximum with which a metered namespace is created: keys without a stored limit are unlimited.
+    ///
+    /// There, `i64::MAX` stands for a maximum that is not given. A new namespace then gets 0, so that a customer without
+    /// a limit or a top-up can use nothing, and an existing one may have any maximum.
+    pub const UNLIMITED: i64 = i64::MAX - 1;
+
+    /// The bounds with which to create a namespace, for a caller that tells a missing maximum from `i64::MAX`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wanted_bounds(metering: Metering, minimum: i64, maximum: Option<i64>) -> Bounds {
+        let none = if metering == Metering::Usage { Namespace::UNLIMITED } else { i64::MAX };
+        Bounds { minimum, maximum: maximum.map_or(i64::MAX, |maximum| maximum.min(none)) }
+    }
+
     /// Whether it has neither periods nor bounds, like a sorted set that `ZINCRBY` has created.
     #[must_use]
     pub fn is_plain(&self) -> bool {

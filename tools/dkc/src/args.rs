@@ -195,7 +195,7 @@ pub enum Command {
         #[arg(long)]
         saturate: bool,
         /// TTL to set if the key has none, in seconds or with a unit (500ms, 90s, 1h, 30d). Combine it with --max for a
-        /// rate limit
+        /// rate limit. A refused increment sets no TTL
         #[arg(long, value_name = "TIME", value_parser = expiry::parse_ttl, conflicts_with = "saturate")]
         ttl: Option<Duration>,
         #[command(flatten)]
@@ -340,7 +340,8 @@ pub enum Command {
     Lookup(LookupArgs),
     /// Print the keys of a metered namespace with their count, held amount and limit
     ///
-    /// Those closest to their limit come first. With -o json, each line is an object.
+    /// Those closest to their limit come first. Default limits such as acme/user:* have no line of their own. With
+    /// -o json, each line is an object.
     Usage(UsageArgs),
     /// Add AMOUNT to the count of KEY, even in a closed period or beyond a limit, and print the new count
     ///
@@ -349,7 +350,7 @@ pub enum Command {
     Correct(CorrectArgs),
     /// Remove KEY and all keys that begin with KEY/ from all periods, even closed ones
     ///
-    /// Their holds, stored limits and top-ups are removed too; their event ids stay. Prints how many counts, limits and
+    /// Their holds, limits and top-ups are removed too; their event ids stay. Prints how many counts, limits and
     /// top-ups it has removed. If it is interrupted, run it again. It needs the `bill` permission, and is written to the
     /// audit log.
     Erase(OneKeyArgs),

@@ -8,8 +8,8 @@ use dkc::client::expiry::ExpiringIncrement;
 use dkc::client::report::{Page, Rank, Rows, RowsAround, Series, TopOfPeriods};
 use dkc::client::request_id::RequestId;
 use dkc::client::{
-    BoundedCount, Calendar, Calls, ClientError, EventOptions, IncrementOptions, Limit, Metering, NamespaceInfo,
-    Periods, ReserveOptions, Throttle, ThrottleError, resolved,
+    BoundedCount, Calendar, Calls, ClientError, EventOptions, IncrementOptions, Limit, NamespaceInfo, Periods,
+    ReserveOptions, Throttle, ThrottleError, resolved,
 };
 use dkc::types::error::ErrorCode;
 use dkc::types::keys::PackedKeys;
@@ -17,7 +17,7 @@ use dkc::types::limits::BATCH_KEYS_MAX;
 use dkc::types::limits::EVENT_TTL_SECONDS_DEFAULT;
 use dkc::types::metering::is_group;
 use dkc::types::operation::{Outcome as OperationOutcome, Verdict};
-use dkc::types::update::Bounds;
+use dkc::types::update::{Bounds, Update};
 use dkc::wire::client::{GetReply, IncrementReply, TopKReply};
 use holds::{Quotas, cause_of_call};
 use std::borrow::Cow;
@@ -27,6 +27,9 @@ use std::ptr::null;
 const OK: u8 = ErrorCode::Ok as u8;
 const NO_KEY: u8 = ErrorCode::NoKey as u8;
 const NO_LIMIT: Limit = Limit { bounds: Bounds::NONE, resets_at: None };
+
+/// Follows the refusal of an increment with a TTL, if its key would stay at the limit forever.
+const MISSING_TTL: &str = "; the key has no TTL, and a refused increment sets none; set one with an expire call";
 
 /// The codes of a reply without a refusal. This saves an allocation for most results.
 static ALL_OK: [u8; BATCH_KEYS_MAX] = [OK; BATCH_KEYS_MAX];
@@ -52,9 +55,8 @@ pub(crate) enum Kind {
     Releasing { calls: Calls },
     /// Throttles that differ only in their costs.
     Throttles { throttle: Throttle, costs: Vec<i64> },
-    /// The creation of a namespace. If it is refused, an existing one will do if it has the seconds per period and the
-    /// role in `or_find`.
-    Creating { name: String, or_find: Option<(u32, Metering)> },
+    /// The creation of a namespace.
+    Creating { name: String },
     /// Another change of a namespace, or an erasure.
     Changing,
     /// A read of holds and event ids.
@@ -425,39 +427,29 @@ impl Outcome {
 
     fn of_write(kind: &Kind, reply: IncrementReply) -> Outcome {
         let count = reply.len();
-        let limit = match &reply.key_limits {
-            Some(_) => reply.limit_at((0..count).find(|position| reply.lacks_room(*position)).unwrap_or(0)),
-            None => reply.limit,
+        let update = match kind {
+            Kind::Plain { options } | Kind::Saturating { options, .. } | Kind::Expiring { options, .. } => {
+                options.update()
+            }
+            _ => Update::Add,
         };
+        // An increment with a TTL checks its own bounds in its cases, so its refusal may have no verdict.
+        let refusal = (0..reply.outcomes.len()).find_map(|key| reply.verdict(&(key..key + 1), update).limit);
+        let limit = refusal.unwrap_or_else(|| Limit::of(update, reply.limit));
         let IncrementReply { values: counts, outcomes: codes, operations, capped_counts, held, key_limits, .. } = reply;
         let mut outcome = Outcome { count, counts, codes, ..Outcome::default() };
 
-        let limit = match kind {
-            Kind::Plain { options } => options.limit(limit),
-            Kind::Saturating { options, deltas } => {
-                outcome.read_saturated(deltas, &capped_counts);
-                options.limit(limit)
-            }
+        match kind {
+            Kind::Plain { .. } => {}
+            Kind::Saturating { deltas, .. } => outcome.read_saturated(deltas, &capped_counts),
             Kind::Expiring { options, deltas } => {
                 outcome.ttls_ms = vec![0; count];
                 outcome.read_operations(&operations, |position, operation| {
                     read_expiring(&options.expiring(deltas[position]).expect("this kind has a TTL"), operation)
                 });
-                options.limit(limit)
             }
-            Kind::Replacing
-            | Kind::Creating { .. }
-            | Kind::Events { .. }
-            | Kind::Reserving { .. }
-            | Kind::Releasing { .. }
-            | Kind::Lookup
-            | Kind::Throttles { .. }
-            | Kind::Changing
-            | Kind::Read => {
-                outcome.read_operations(&operations, |_, operation| read_replaced(operation));
-                IncrementOptions::default().limit(limit)
-            }
-        };
+            _ => outcome.read_operations(&operations, |_, operation| read_replaced(operation)),
+        }
 
         let limits = key_limits.map(|limits| limits.maxima).unwrap_or_default();
         outcome.explain_refusals(Quotas { held, limits, ..Quotas::default() });
@@ -576,8 +568,10 @@ impl Outcome {
         }
 
         let reason = match (cause(first, ErrorCode::from_u8(self.code).unwrap_or(ErrorCode::Refused)), self.limit) {
-            (ErrorCode::OutOfBounds, Some(limit)) if let Some(count) = self.counts.get(first) => {
-                self.explain_limit(limit, *count, first)
+            (ErrorCode::OutOfBounds, Some(limit)) if let Some(&count) = self.counts.get(first) => {
+                // Only an increment with a TTL has this column.
+                let is_stuck = count != 0 && self.ttls_ms.get(first) == Some(&0);
+                self.explain_limit(limit, count, first) + if is_stuck { MISSING_TTL } else { "" }
             }
             (ErrorCode::Refused, _) if !self.waits_ms.is_empty() => ThrottleError::NotABucket.to_string(),
             (code, _) => code.advice().to_owned(),

@@ -13,7 +13,7 @@ use crate::work::Work;
 use dkc::client::batch::{Batch, BatchBuffers, BatchError};
 use dkc::client::core::{AnyOp, Delivery, Op};
 use dkc::client::expiry::{expire_case, set_case};
-use dkc::client::report::UsageFilter;
+use dkc::client::report::{CreationReport, UsageFilter};
 use dkc::client::{
     CalendarUnit, CreateCalendar, EventError, IncrementOptions, Metering, Namespace, NamespaceChange, Periods, Throttle,
 };
@@ -21,7 +21,6 @@ use dkc::types::consistency::ReadConsistency;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::{EVENT_TTL_SECONDS_DEFAULT, TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX};
 use dkc::types::update::{Bounds, Update};
-use dkc::wire::client::NamespacesRequest;
 use std::mem;
 use std::time::Duration;
 
@@ -233,22 +232,17 @@ impl<'a> Parameters<'a> {
         if period_seconds == 0 && periods_kept > 0 {
             return Err(Failure::usage("a namespace without periods cannot have a retention"));
         }
-        if period_seconds == 0 && self.has(METERED) {
-            return Err(Failure::usage("a metered namespace needs periods"));
-        }
 
+        let name = self.namespace.ok_or_else(|| Failure::usage("the namespace needs a name"))?;
         let namespace = Namespace {
-            name: self.namespace.ok_or_else(|| Failure::usage("the namespace needs a name"))?.to_owned(),
+            name: name.to_owned(),
             periods: Periods::of_numbers(period_seconds, periods_kept),
-            bounds: self.bounds()?,
+            bounds: self.wanted_bounds()?,
             id_ttl_seconds: self.id_ttl()?.unwrap_or(EVENT_TTL_SECONDS_DEFAULT),
-            metering: if self.has(METERED) { Metering::Usage } else { Metering::Off },
+            metering: self.metering(),
             ..Namespace::default()
         };
-        let or_find = self.has(EXIST_OK).then_some((period_seconds, namespace.metering));
-        let kind = Kind::Creating { name: namespace.name.clone(), or_find };
-        let op = Op::Namespaces(NamespacesRequest::Create(namespace));
-        Ok(Request { namespace: None, at: None, ..self.request(op, kind, 0) })
+        Ok(self.creation(name, CreationReport::fixed(namespace, self.has(EXIST_OK))))
     }
 
     pub(crate) fn create_calendar(&self, unit: u32, zone: Option<&str>, kept: u32) -> Result<Request<'a>, Failure> {
@@ -265,13 +259,26 @@ impl<'a> Parameters<'a> {
             }
             _ => kept,
         };
-        call.bounds = self.bounds()?;
+        call.bounds = self.wanted_bounds()?;
         call.id_ttl_seconds = self.id_ttl()?.unwrap_or(EVENT_TTL_SECONDS_DEFAULT);
         call.accepts_changes = self.has(EXIST_OK);
         call.is_metered = self.has(METERED);
+        Ok(self.creation(name, CreationReport::calendar(call)))
+    }
 
-        let kind = Kind::Creating { name: name.to_owned(), or_find: None };
-        Ok(Request { namespace: None, at: None, ..self.with_work(Work::CreateCalendar(Box::new(call)), kind, 0) })
+    fn metering(&self) -> Metering {
+        if self.has(METERED) { Metering::Usage } else { Metering::Off }
+    }
+
+    /// The bounds with which a namespace is created.
+    fn wanted_bounds(&self) -> Result<Bounds, Failure> {
+        let Bounds { minimum, maximum } = self.bounds()?;
+        Ok(Namespace::wanted_bounds(self.metering(), minimum, self.has(MAXIMUM).then_some(maximum)))
+    }
+
+    fn creation(&self, name: &str, report: CreationReport) -> Request<'a> {
+        let kind = Kind::Creating { name: name.to_owned() };
+        Request { namespace: None, at: None, ..self.with_work(Work::Create(Box::new(report)), kind, 0) }
     }
 
     pub(crate) fn report(&self, work: Work) -> Result<Request<'a>, Failure> {

@@ -4,10 +4,10 @@ use crate::outcome::{Failure, Outcome};
 use crate::request::At;
 use dkc::client::core::{Answer, AnyOp, Op};
 use dkc::client::report::{
-    AroundReport, CalendarReport, ClosingReport, Cursor, EraseReport, HoldsReport, NamespacesReport, PageReport,
+    AroundReport, ClosingReport, CreationReport, Cursor, EraseReport, HoldsReport, NamespacesReport, PageReport,
     RangeReport, RankReport, RanksReport, Report, SeriesReport, ShardStarts, TopReport, UsageFilter, UsageReport,
 };
-use dkc::client::{ClientError, CreateCalendar, Namespace, NamespaceChange, NamespaceInfo, Scope};
+use dkc::client::{ClientError, Namespace, NamespaceChange, NamespaceInfo, Scope};
 use dkc::types::consistency::ReadConsistency::Local;
 use dkc::types::keys::PackedKeys;
 use dkc::wire::client::NamespacesRequest;
@@ -49,7 +49,7 @@ pub(crate) enum Work {
         key: Vec<u8>,
     },
     ListNamespaces,
-    CreateCalendar(Box<CreateCalendar>),
+    Create(Box<CreationReport>),
     SetNamespace(NamespaceChange),
     /// Closes the period of the request, and all earlier ones.
     ClosePeriods {
@@ -138,7 +138,7 @@ impl Work {
                 let report = EraseReport::new(id, &key).map_err(Failure::of_arguments)?;
                 return Ok(Start::of_report(report, |removed| Outcome::of_rows(vec![removed.cast_signed()])));
             }
-            Work::CreateCalendar(call) => return Ok(start_change(CalendarReport::new(*call))),
+            Work::Create(report) => return Ok(start_change(*report)),
             Work::ClosePeriods { is_forced } => {
                 let through = scope.at.expect("`change_period` requires a time");
                 let close = if is_forced { ClosingReport::force_close } else { ClosingReport::close };

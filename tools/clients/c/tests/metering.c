@@ -29,7 +29,6 @@ static void create(void) {
 }
 
 static void the_list_of_namespaces_has_their_roles(void) {
-    CALL(DKC_USAGE, dkc_create_namespace(client, 0, 0, REQUEST(.namespace_name = test_name(), .flags = DKC_METERED), 0));
     CALL(DKC_OK, dkc_create_namespace(client, 3600, 0, REQUEST(.namespace_name = test_name(), .flags = DKC_METERED), 0));
     CALL(DKC_REFUSED, dkc_create_namespace(client, 3600, 0, REQUEST(.namespace_name = test_name(), .flags = DKC_EXIST_OK), 0));
 
@@ -63,11 +62,27 @@ static void each_call_of_a_batch_names_its_key_without_room(void) {
     result = CALL(DKC_OK, dkc_release(client, batch, IDS("456", 1, 2, 3), NOW(.also = also), 0));
     CHECK(result->count == 3 && result->codes[2] == DKC_CODE_NO_KEY);
 
-    batch = BATCH("a" "a/x" "a/y", NUMBERS(76, 1, 1), 1, 4, 7);
-    result = CALL(DKC_PARTIAL, dkc_increment(client, batch, NOW(.flags = 0), 0));
-    CHECK(HAS(result->limits, int64_t, 100, 10) && result->maximum == 100 && result->key_indexes == NULL);
-    result = CALL(DKC_OK, dkc_lookup(client, batch, NULL, NOW(.flags = 0), 0));
-    CHECK(HAS(result->counts, int64_t, 25, 11, 26) && HAS(result->limits, int64_t, 100, 10, INT64_MAX));
+    result = CALL(DKC_PARTIAL, dkc_increment(client, BATCH("cab", NUMBERS(1, 76, 1), 1, 2, 3), NOW(.flags = 0), 0));
+    CHECK(result->limits[1] == 100 && result->limits[2] == 50 && result->maximum == 100 && result->key_indexes == NULL);
+    result = CALL(DKC_OK, dkc_lookup(client, BATCH("a" "a/x" "a/y", NULL, 1, 4, 7), NULL, NOW(.flags = 0), 0));
+    CHECK(HAS(result->counts, int64_t, 25, 11, 25) && HAS(result->limits, int64_t, 100, 10, INT64_MAX));
+}
+
+static void a_call_that_omits_a_key_is_refused_with_its_code_and_advice(void) {
+    create();
+    const dkc_batch *batch = BATCH("b" "a/x", NUMBERS(1, 1), 1, 4);
+    const dkc_result *result = CALL(DKC_PARTIAL, dkc_increment(client, batch, NOW(.flags = 0), 0));
+    CHECK(HAS(result->codes, uint8_t, 0, DKC_CODE_OMITS_GROUP) && strstr(result->text, "link both keys") != NULL);
+    result = CALL(DKC_PARTIAL, dkc_increment(client, batch, NOW(.flags = DKC_SATURATE), 0));
+    CHECK(result->code == DKC_CODE_OMITS_GROUP && HAS(result->added, int64_t, 1, 0));
+    CHECK(CALL(DKC_PARTIAL, dkc_set(client, batch, NOW(.flags = 0), 0))->code == DKC_CODE_OMITS_GROUP);
+
+    dkc_hold hold = {sizeof hold, 0, test_name(), now, ALSO("a/x", NULL, 3), "a", 1, "1", 1};
+    CALL(DKC_OK, dkc_reserve_hold(client, &hold, 9, REQUEST(.ttl_ms = HOUR_MS), 0));
+    hold.also = NULL;
+    result = CALL(DKC_REFUSED, dkc_settle_hold(client, &hold, 3, NULL, 0));
+    CHECK(result->code == DKC_CODE_OMITS_HELD_KEY && strstr(result->text, "repeat all keys") != NULL);
+    CHECK(CALL(DKC_REFUSED, dkc_release_hold(client, &hold, NULL, 0))->code == DKC_CODE_OMITS_HELD_KEY);
 }
 
 static void a_hold_is_settled_or_released_by_its_struct_or_its_handle(void) {
@@ -136,14 +151,15 @@ static void a_program_with_the_previous_header_obeys_limits(void) {
     create();
     dkc_request request = *NOW(.also = (const dkc_also *)1);
     request.size = offsetof(dkc_request, id_ttl_seconds);
-    const dkc_result *result = CALL(DKC_REFUSED, dkc_increment_once(client, BATCH("a/x", NUMBERS(11), 3), IDS("1", 1), &request, 0));
-    CHECK(result->code == OUT && result->maximum == 10);
+    const dkc_result *result = CALL(DKC_REFUSED, dkc_increment_once(client, BATCH("a", NUMBERS(101), 1), IDS("1", 1), &request, 0));
+    CHECK(result->code == OUT && result->maximum == 100);
 }
 
 void test_metering(void) {
     client = open_client();
     RUN(the_list_of_namespaces_has_their_roles);
     RUN(each_call_of_a_batch_names_its_key_without_room);
+    RUN(a_call_that_omits_a_key_is_refused_with_its_code_and_advice);
     RUN(a_hold_is_settled_or_released_by_its_struct_or_its_handle);
     RUN(invalid_metering_arguments_change_nothing);
     RUN(a_program_with_the_previous_header_obeys_limits);

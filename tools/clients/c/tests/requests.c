@@ -32,7 +32,10 @@ static void each_key_of_a_batch_is_refused_by_itself(void) {
     CHECK(result->counts[0] == 8 && strcmp(result->text, "the count is 8, and may not go above 10") == 0);
     const dkc_request *window = REQUEST(.flags = DKC_MAXIMUM, .maximum = 10, .ttl_ms = 60000);
     result = CALL(DKC_REFUSED, dkc_increment(client, keys("a", NUMBERS(3)), window, 0));
-    CHECK(result->ttls_ms[0] == 60000 && strstr(result->text, "may not go above 10") != NULL);
+    CHECK(result->ttls_ms[0] == 0 && strstr(result->text, "may not go above 10; the key has no TTL") != NULL);
+    CALL(DKC_OK, dkc_expire(client, keys("a", NULL), REQUEST(.ttl_ms = 3600000), 0));
+    result = CALL(DKC_REFUSED, dkc_increment(client, keys("a", NUMBERS(3)), window, 0));
+    CHECK(result->ttls_ms[0] > 60000 && strcmp(result->text, "the count is 8, and may not go above 10") == 0);
 
     const dkc_request *cap = REQUEST(.flags = DKC_MINIMUM | DKC_MAXIMUM | DKC_SATURATE, .maximum = 10);
     result = CALL(DKC_OK, dkc_increment(client, keys("abc", NUMBERS(5, -5, 5)), cap, 0));

@@ -11,7 +11,6 @@ use dkc::client::{
 };
 use dkc::types::error::ErrorCode;
 use dkc::types::metering::is_group;
-use dkc::types::update::Bounds;
 use std::time::Duration;
 
 fn main() -> Result<()> {
@@ -57,7 +56,8 @@ fn run(client: &mut Client, line: &str) -> Result<String> {
     };
     let (min, max, ttl) = (min.parse::<i64>().ok(), max.parse::<i64>().ok(), ttl.parse().ok().map(Duration::from_secs));
     if matches!(verb, "create" | "ensure") {
-        let bounds = Bounds { minimum: min.unwrap_or(i64::MIN), maximum: max.unwrap_or(i64::MAX) };
+        let metering = if metered == "-" { Metering::Off } else { Metering::Usage };
+        let bounds = Namespace::wanted_bounds(metering, min.unwrap_or(i64::MIN), max);
         if let Some(unit) = CalendarUnit::named(every) {
             let mut wanted = CreateCalendar::new(name, unit, if zone == "-" { "UTC" } else { zone });
             (wanted.kept, wanted.bounds, wanted.accepts_changes) = (60, bounds, verb == "ensure");
@@ -66,7 +66,6 @@ fn run(client: &mut Client, line: &str) -> Result<String> {
         }
         let periods = Periods::of_numbers(every.parse().unwrap_or(0), 60);
         let create = if verb == "create" { Client::create_namespace } else { Client::ensure_namespace };
-        let metering = if metered == "-" { Metering::Off } else { Metering::Usage };
         create(client, Namespace { name: name.to_owned(), periods, bounds, metering, ..Namespace::default() })?;
         return Ok("ok".to_owned());
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const ALSO_HELP: &str = "In a metered namespace: apply the same to this key of the group too, all or none; can be \
                          repeated up to 8 times. One of the keys must be the group itself, such as acme for \
-                         acme/team:red";
+                         acme/team:red. A settle or a release must repeat all keys of its reserve";
 
 #[derive(clap::Args, Debug)]
 pub struct EventArgs {
@@ -89,7 +89,8 @@ pub struct OneKeyArgs {
 
 #[derive(clap::Args, Debug)]
 pub struct UsageArgs {
-    /// Print only keys whose count plus holds has reached this percentage of their limit
+    /// Print only keys whose count plus holds has reached this percentage of their limit. Not in a period that
+    /// has ended
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
     pub above: Option<u32>,
     /// Print only keys without a /, such as customers without their teams and users

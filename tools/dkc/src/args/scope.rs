@@ -90,17 +90,18 @@ pub enum NamespaceCommand {
         /// --min
         #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
         min: Option<i64>,
-        /// Upper bound for each key's count. With --every, this is a rate limit: `dkc incr` fails with exit code 4 once
-        /// it is reached. An increment's own --max overrides it
-        #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
+        /// Upper bound for each key's count, or `none`. With --every, this is a rate limit: `dkc incr` fails with exit
+        /// code 4 once it is reached. An increment's own --max overrides it, except with --metered
+        #[arg(long, value_name = "COUNT", allow_negative_numbers = true, value_parser = parse_max)]
         max: Option<i64>,
         /// Minimum time for which event ids are remembered, unless an event has its own --id-ttl: at most 35d, or the
         /// retention. The default is 24h. Without this option, an existing namespace may have any id TTL
         #[arg(long, value_name = "TIME", value_parser = parse_id_ttl_seconds)]
         id_ttl: Option<u32>,
         /// Give each key a limit of its own, and allow --also. The namespaces NAME:limits and NAME:topups are created
-        /// with it, and store the limits. --max is the limit of keys without a / that have none
-        #[arg(long, requires = "every")]
+        /// with it, and store the limits. --max is the limit of keys without a / that have none; without it, a new
+        /// namespace has 0, and an existing one may have any. Without --every, top-ups are prepaid credit
+        #[arg(long)]
         metered: bool,
     },
     /// Change the bounds, retention, id TTL or time zone of a namespace, keeping its counts
@@ -163,7 +164,8 @@ pub enum NamespaceCommand {
     List,
     /// Delete all keys in the given namespaces in one step, regardless of the number of keys
     ///
-    /// A namespace with closed periods is refused until `dkc namespace reopen NAME --all`.
+    /// A namespace with closed periods is refused until `dkc namespace reopen NAME --all`. A metered namespace
+    /// without periods cannot be cleared, because that would return all credit that was spent.
     Clear {
         /// The namespaces to clear
         #[arg(required = true, value_name = "NAME")]

@@ -2,7 +2,7 @@
 
 use crate::args::{Format, UsageError};
 use crate::commands::expiry::{TTL_FIELD, whole_seconds};
-use crate::commands::namespace::{is_metered, selected_calendar};
+use crate::commands::namespace::{self, is_metered, selected_calendar};
 use crate::output::keys::escape;
 use crate::output::periods;
 use crate::output::{Row, add_bytes};
@@ -39,6 +39,8 @@ pub(crate) struct AtLimit {
     resets_at: Option<UnixSeconds>,
     /// The time until the key expires.
     time_left: Option<Duration>,
+    /// Whether the increment has a TTL, but the key has none, so that waiting does not help.
+    lacks_ttl: bool,
 }
 
 impl AtLimit {
@@ -57,6 +59,7 @@ impl AtLimit {
             bound: if is_too_low { (bounds.minimum..).into() } else { (..=bounds.maximum).into() },
             resets_at,
             time_left,
+            lacks_ttl: false,
         }
     }
 
@@ -74,6 +77,10 @@ impl AtLimit {
         let end = match (self.period_end(), self.time_left) {
             (Some(end), _) => format!("; the period ends at {end}"),
             (None, Some(left)) => format!("; it expires in {} s", whole_seconds(left)),
+            (None, None) if self.lacks_ttl => format!(
+                "; the key has no TTL, and a refused increment sets none; set one with `dkc{} expire KEY TIME`",
+                namespace::options()
+            ),
             (None, None) => String::new(),
         };
         Limit { bounds: self.bound, resets_at: None }.explain_held(self.count, self.held, self.delta) + &end
@@ -147,7 +154,9 @@ pub(crate) fn increment(
     Ok(match count {
         BoundedCount::Applied(count) => Ok(TimeToLive { count, time_left }),
         BoundedCount::OutOfBounds(count) => {
-            Err(AtLimit::new(count, held, delta, limit.context("the refusal does not name its bounds")?, time_left))
+            let limit = limit.context("the refusal does not name its bounds")?;
+            let lacks_ttl = options.expiring(delta).is_some() && time_left.is_none() && count != 0;
+            Err(AtLimit { lacks_ttl, ..AtLimit::new(count, held, delta, limit, time_left) })
         }
     })
 }

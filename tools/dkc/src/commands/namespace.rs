@@ -159,7 +159,7 @@ pub(crate) fn run(
     match command {
         NamespaceCommand::Create { name, every, zone, keep, min, max, id_ttl, metered } => {
             let metering = if *metered { Metering::Usage } else { Metering::Off };
-            let bounds = Bounds { minimum: min.unwrap_or(i64::MIN), maximum: max.unwrap_or(i64::MAX) };
+            let bounds = Namespace::wanted_bounds(metering, min.unwrap_or(i64::MIN), *max);
             let id_ttl_seconds = id_ttl.unwrap_or(EVENT_TTL_SECONDS_DEFAULT);
             let plain = || Namespace { name: name.clone(), bounds, id_ttl_seconds, metering, ..Namespace::default() };
             let mut create_fixed = |seconds| create_fixed(client, plain(), seconds, *keep);
@@ -272,8 +272,9 @@ pub(crate) fn create_saved(
     saved: &Namespace,
     calendar: Option<&Calendar>,
 ) -> Result<Namespace, ClientError> {
-    let Some(calendar) = calendar else { return client.create_namespace(saved.clone()) };
-    let mut wanted = CreateCalendar::restoring(&saved.name, saved.bounds, calendar);
+    let bounds = Namespace::wanted_bounds(saved.metering, saved.bounds.minimum, Some(saved.bounds.maximum));
+    let Some(calendar) = calendar else { return client.create_namespace(Namespace { bounds, ..saved.clone() }) };
+    let mut wanted = CreateCalendar::restoring(&saved.name, bounds, calendar);
     wanted.id_ttl_seconds = saved.id_ttl_seconds;
     wanted.is_metered = saved.metering == Metering::Usage;
     Ok(client.create_calendar(wanted)?.namespace)

@@ -22,9 +22,10 @@ pub(crate) use period::PeriodTarget;
 pub(crate) use tracked::Tracked;
 pub(crate) use untracked::count_nothing;
 
+use crate::count::spares_other_keys;
 #[cfg(doc)]
 use crate::input::sink::REQUEST_KEYS;
-use crate::input::sink::{Outcome, Stopped, WINDOW, depends_on_count, is_about_one_key};
+use crate::input::sink::{Outcome, Stopped, WINDOW};
 use dkc::client::ClientError;
 use dkc::client::batch::Batch;
 use dkc::client::blocking::Client;
@@ -120,9 +121,9 @@ impl<'a> Requests<'a> {
         let refused: Vec<ErrorCode> = codes.filter(|code| *code != ErrorCode::Ok).collect();
         self.outcome.tally.acknowledged += (reply.len() - refused.len()) as u64;
         self.outcome.tally.refused += refused.len() as u64;
-        let worst = refused.iter().find(|code| !depends_on_count(**code)).or(refused.first());
-        match worst.map(|&code| ClientError::from_code(code, code.advice().to_owned(), 1)) {
-            Some(error) if is_about_one_key(&error) => {
+        let errors = refused.iter().map(|&code| ClientError::from_code(code, code.advice().to_owned(), 1));
+        match errors.min_by_key(spares_other_keys) {
+            Some(error) if spares_other_keys(&error) => {
                 self.outcome.error.get_or_insert(error);
                 Ok(())
             }
@@ -146,6 +147,6 @@ impl<'a> Requests<'a> {
     }
 
     fn has_failed(&self) -> bool {
-        self.outcome.error.as_ref().is_some_and(|error| !is_about_one_key(error))
+        self.outcome.error.as_ref().is_some_and(|error| !spares_other_keys(error))
     }
 }

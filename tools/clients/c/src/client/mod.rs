@@ -31,7 +31,7 @@ use dkc::types::ids::Micros;
 use dkc::types::limits::CLIENT_REQUEST_BYTES_DEFAULT;
 use dkc::types::ring_map::RingMap;
 use gathering::Gathering;
-use namespaces::{Cached, Deferred, Lookup, Named, Retry, find_compatible, scope_in};
+use namespaces::{Cached, Deferred, Lookup, Named, Retry, scope_in};
 use spares::Spares;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
@@ -409,7 +409,7 @@ impl Client {
 
             let Some(outcome) = self.advance(id, result) else { continue };
             let pending = self.in_flight.remove(&id).expect("it was found");
-            if let Kind::Creating { name, .. } = &pending.kind {
+            if let Kind::Creating { name } = &pending.kind {
                 // The new namespace may replace a dropped one, whose id is still cached.
                 self.forget_namespace(name);
             }
@@ -442,35 +442,15 @@ impl Client {
         }
     }
 
-    /// Goes on with a request whose refusal need not be final. Returns whether it did. Nothing of it was applied.
+    /// Looks a namespace up again if its cached id belongs to a dropped one, because the name may have a new id.
+    /// Returns whether the request continues. Nothing of it was applied.
     fn continue_after(&mut self, id: OpId, error: &ClientError, returned: &mut Option<Op>) -> bool {
-        let (ClientError::Refused { code, .. }, Some(pending)) = (error, self.in_flight.get_mut(&id)) else {
-            return false;
-        };
-
-        // The cached id belongs to a dropped namespace. The name may have a new id.
-        if *code == ErrorCode::NoNamespace
-            && let Some(named) = pending.retry.take().and_then(|retry| retry.into_named(returned.take()))
-        {
-            self.forget_namespace(&named.name);
-            let pending = self.in_flight.remove(&id).expect("it was found");
-            self.defer(pending, named);
-            return true;
-        }
-
-        // A refused creation still succeeds if the caller accepts an existing namespace, and a compatible one exists.
-        let Kind::Creating { name, or_find } = &mut pending.kind else { return false };
-        if !matches!(code, ErrorCode::Refused | ErrorCode::Forbidden) {
-            return false;
-        }
-        let Some(wanted) = or_find.take() else { return false };
-
-        let Start { op, scope, report } = find_compatible(name, wanted, error.clone().into());
-        pending.report = report;
-        let deadline = pending.deadline;
-        let search = self.send(op, scope, deadline).expect("a search has no arguments to refuse");
+        let ClientError::Refused { code: ErrorCode::NoNamespace, .. } = error else { return false };
+        let retry = self.in_flight.get_mut(&id).and_then(|pending| pending.retry.take());
+        let Some(named) = retry.and_then(|retry| retry.into_named(returned.take())) else { return false };
+        self.forget_namespace(&named.name);
         let pending = self.in_flight.remove(&id).expect("it was found");
-        self.in_flight.insert(search, pending);
+        self.defer(pending, named);
         true
     }
 

@@ -6,12 +6,12 @@
 
 use super::{CANCELLED, Client, Pending};
 use crate::abi::Status;
-use crate::outcome::{Failure, Outcome};
+use crate::outcome::Failure;
 use crate::request::At;
 use crate::work::{Start, Work};
 use dkc::client::core::{Answer, AnyOp, Op, OpId};
 use dkc::client::report::{NamespacesReport, Report, ShardStarts};
-use dkc::client::{ClientError, Metering, Namespace, NamespaceInfo, Periods, Scope};
+use dkc::client::{ClientError, Namespace, NamespaceInfo, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{Micros, UnixSeconds};
 use dkc::wire::client::NamespacesRequest;
@@ -117,16 +117,6 @@ impl Report for Search {
         }
         Ok(None)
     }
-}
-
-/// The search after a refused creation. The refusal stands unless a compatible namespace exists.
-pub(super) fn find_compatible(name: &str, wanted: (u32, Metering), refusal: Failure) -> Start {
-    Start::of_report(NamespacesReport::named(name), move |found| {
-        let is_compatible = |info: &NamespaceInfo| {
-            info.calendar.is_none() && (Periods::numbers(info.namespace.periods).0, info.namespace.metering) == wanted
-        };
-        if found.iter().any(is_compatible) { Outcome::default() } else { refusal.clone().into() }
-    })
 }
 
 /// The counters of a request. Servers ignore a time if there are no periods, and would use the live counts.
