@@ -304,8 +304,8 @@ impl UpdateKind {
   /// bound takes precedence. At format level 12 and above, the namespace's bounds are first widened to include the key's
   /// count, so a count that is beyond them is not pulled back. The new counts are in the reply's `capped_counts`.
   pub const SaturateInheriting: Self = Self(4);
-  /// Like Delete, but also ends the key's holds, and works in closed periods. In a metered namespace, erasing a key
-  /// without a `/` also ends the holds that are linked with its own. Requires Bill.
+  /// Like Delete, but also ends the key's holds, and works in closed periods. In a metered namespace, it also ends the
+  /// holds that are linked with the key's own. Requires Bill.
   pub const Erase: Self = Self(5);
 
   pub const ENUM_MIN: u8 = 0;
@@ -1413,7 +1413,7 @@ impl NamespacesVerb {
   pub const SetWithIdTtl: Self = Self(106);
   /// Like Close, but ends the holds of these periods.
   pub const ForceClose: Self = Self(115);
-  /// Like CreateWithIdTtl, but the namespace is metered. It needs periods.
+  /// Like CreateWithIdTtl, but the namespace is metered. Below format level 14, it needs periods.
   pub const CreateMetered: Self = Self(116);
 
   pub const ENUM_MIN: u8 = 0;
@@ -7701,8 +7701,8 @@ pub enum EventsRequestOffset {}
 
 /// Applies events, which are increments with ids. Kind 24. The reply is an IncrementReply
 /// (kind 130) whose `values` are the current counts. An event whose id is already known changes nothing. Its outcome is
-/// Duplicate, RefusedBefore or OtherDelta, or Overflow if the original event overflowed. Each event first ends the hold
-/// with its id.
+/// Duplicate, RefusedBefore or OtherDelta, or Overflow if the original event overflowed. An event that stores its id
+/// ends the hold with that id.
 ///
 /// Three more requests use this table:
 /// - Kind 25 reserves: it holds each delta, which must be positive. It has no `minimum`. The outcome is Ok if the id has

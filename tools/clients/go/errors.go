@@ -71,6 +71,8 @@ const (
 	ErrTooOld          Code = codeTooOld          // The event is older than its TTL, and may already have been counted.
 	ErrPeriodClosed    Code = codePeriodClosed    // The period is closed, so its counts are final.
 	ErrHoldsRemain     Code = codeHoldsRemain     // A closing has timed out while live holds could still settle.
+	ErrOmitsGroup      Code = codeOmitsGroup      // A write raises "acme/x" without "acme". Link both with [Also].
+	ErrOmitsHeldKey    Code = codeOmitsHeldKey    // A call omits a key on which its id has a hold.
 )
 
 // Error describes the code.

@@ -157,6 +157,8 @@ const (
 	codeTooOld          = C.DKC_CODE_TOO_OLD
 	codePeriodClosed    = C.DKC_CODE_PERIOD_CLOSED
 	codeHoldsRemain     = C.DKC_CODE_HOLDS_REMAIN
+	codeOmitsGroup      = C.DKC_CODE_OMITS_GROUP
+	codeOmitsHeldKey    = C.DKC_CODE_OMITS_HELD_KEY
 )
 
 const lastChance = C.DKC_LAST_CHANCE_US * time.Microsecond

@@ -2,7 +2,13 @@
 
 package dkc
 
-import "context"
+import (
+	"context"
+	"math"
+)
+
+// Unlimited means no limit, as a stored limit or as the [Max] of a new [Metered] namespace.
+const Unlimited = math.MaxInt64
 
 // Role is what a namespace does in metering.
 type Role uint8
@@ -16,11 +22,12 @@ const (
 )
 
 // Metered creates a namespace in which each key can have its own limit, and calls can link keys
-// with [Also]. It needs periods.
+// with [Also]. Without [Max], a new namespace has a maximum of 0, and an existing one may have any.
 //
-// Store a limit with [Counters.Set] in the namespace "NAME:limits", and raise it for one period with
-// [Counters.IncrementOnce] in "NAME:topups". Without a stored limit, a key has the namespace's
-// [Max], or no limit if it contains a "/".
+// Store a limit with [Counters.Set] in the namespace "NAME:limits", and raise it with
+// [Counters.IncrementOnce] in "NAME:topups": for one period, or without periods forever. Without a
+// stored limit, a key has the namespace's maximum. One with a "/" has the default of its kind
+// instead, such as the limit of "acme/user:*", or else no limit.
 func Metered() Option {
 	return func(r *request) { r.flags |= flagMetered }
 }
@@ -29,6 +36,9 @@ func Metered() Option {
 // of them, or to none. They must have the same text before their first "/", and that text must be
 // one of the call's keys, such as "acme" with "acme/team:red". After [ErrOutOfBounds], [Error.Key]
 // is a key that has no room.
+//
+// A key with a "/" can only rise in such a call ([ErrOmitsGroup]), and a settle or a release must
+// repeat all keys of its reserve ([ErrOmitsHeldKey]).
 func Also(keys ...string) Option {
 	return AlsoEach(keys)
 }
@@ -57,7 +67,8 @@ func Groups() Option {
 	return func(r *request) { r.flags |= flagGroups }
 }
 
-// Above lists only keys whose count and holds together reach this percentage of their limit.
+// Above lists only keys whose count and holds together reach this percentage of their limit. It is
+// refused in a period that has ended.
 func Above(percent int) Option {
 	return func(r *request) {
 		r.require(r.operation == opUsage, "only Usage takes Above")
@@ -75,8 +86,8 @@ type KeyUsage struct {
 }
 
 // Usage lists the keys of a [Metered] namespace that begin with prefix. Those closest to their limits
-// come first. It misses a key that has only holds and no stored limit. A period that has ended has
-// no limits.
+// come first. It misses a key that has only holds, and omits default limits. A period that has ended
+// has no limits.
 //
 // Options: [Above], [Groups].
 func (c Counters) Usage(ctx context.Context, prefix string, options ...Option) ([]KeyUsage, error) {

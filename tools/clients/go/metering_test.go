@@ -91,8 +91,31 @@ func TestEachCallOfABatchNamesItsKeyWithoutRoom(t *testing.T) {
 	equal(t, results, []EventResult{{OK, 7, true}, {ErrOutOfBounds, 0, true}, {ErrOutOfBounds, 7, true}})
 	equal(t, refusalsOf(matches(t, err, ErrPartial)), []Refusal{refusal(1, "b", 50, 0), refusal(2, "a/x", 10, 0)})
 
-	err = failure(month.IncrementMany(background, []Increment{{"a", 94}, {"a/x", 4}}))
-	equal(t, refusalsOf(matches(t, err, ErrRefused)), []Refusal{refusal(0, "a", 100, 0), refusal(1, "a/x", 10, 0)})
+	err = failure(month.IncrementMany(background, []Increment{{"a", 94}, {"b", 51}}))
+	equal(t, refusalsOf(matches(t, err, ErrRefused)), []Refusal{refusal(0, "a", 100, 0), refusal(1, "b", 50, 0)})
+}
+
+func TestACallThatOmitsAKeyIsRefusedWithItsCodeAndAdvice(t *testing.T) {
+	month := newMetered(t, open(t, plain(t)))
+	for _, err := range []error{
+		failure(month.Increment(background, "a/x", 1)),
+		failure(month.Set(background, "a/x", 1)),
+		failure(month.Hold(background, "a/x", 1, "1", time.Hour)),
+	} {
+		equal(t, strings.Contains(matches(t, err, ErrRefused, ErrOmitsGroup).Message, "link both keys"), true)
+	}
+
+	must(month.Hold(background, "a", 9, "held", time.Hour, Also("a/x")))
+	e := matches(t, failure(month.Release(background, "a", "held")), ErrRefused, ErrOmitsHeldKey)
+	equal(t, strings.Contains(e.Message, "repeat all keys"), true)
+	results, err := month.IncrementEvents(background, []Event{{"b", 1, "2"}, {"a/x", 1, "2"}, {"a", 1, "held"}})
+	matches(t, err, ErrPartial, ErrOmitsGroup)
+	equal(t, []Code{results[0].Code, results[1].Code, results[2].Code}, []Code{OK, ErrOmitsGroup, ErrOmitsHeldKey})
+}
+
+func TestAnUnlimitedNamespaceLetsAnyCustomerCount(t *testing.T) {
+	credit := newNamespace(t, open(t, plain(t)), Metered(), Max(Unlimited))
+	equal(t, must(credit.Increment(background, "a", 5000)), 5000)
 }
 
 func TestLinkedCallsShareABatchAndAnInvalidOneFailsAlone(t *testing.T) {
@@ -125,7 +148,6 @@ func TestInvalidMeteringArgumentsChangeNothing(t *testing.T) {
 	_, _, withoutHold := Hold{}.Settle(background, 1)
 	for _, err := range []error{
 		withoutHold,
-		failure(client.CreateNamespace(background, unique(), Metered())),
 		failure(month.Increment(background, "a", 1, Also("a/x"))),
 		failure(month.IncrementEvents(background, two, Also("a/x"))),
 		failure(month.IncrementEvents(background, two, AlsoEach(nil, []string{"b"}))),

@@ -39,8 +39,8 @@ func Saturate() Option {
 }
 
 // TTL deletes the key after this time, rounded up to milliseconds; 0 means never. An increment
-// sets the TTL only if the key has none, even if it is refused. Keys in a namespace with periods
-// have no TTL.
+// sets the TTL only if it is applied, and the key has none. Keys have no TTL in a namespace that is
+// metered or has periods.
 func TTL(ttl time.Duration) Option {
 	return func(r *request) {
 		r.require(ttl >= 0, "the TTL is negative")

@@ -86,16 +86,42 @@ def test_each_call_of_a_batch_names_its_key_without_room(month: dkc.Namespace) -
     assert month.settle_many([Event("a", 20, "4", ["a/x"])]) == [(27, True)]
 
     with pytest.raises(dkc.Partial) as raised:
-        month.increment_many({"a": 74, "a/x": 1, "a/y": 1})
-    assert refusals(raised.value) == {"a": ("a", 100, 0), "a/x": ("a/x", 10, 0)}
+        month.increment_many({"a": 74, "b": 51, "c": 1})
+    assert refusals(raised.value) == {"a": ("a", 100, 0), "b": ("b", 50, 0)}
     for write in (month.increment, month.set):
         with pytest.raises(dkc.OutOfBounds) as refused:
-            write("a/x", 28)
-        assert (refused.value.key, refused.value.maximum) == ("a/x", 10)
+            write("a", 101)
+        assert (refused.value.key, refused.value.maximum) == ("a", 100)
+
+
+def test_a_call_that_omits_a_key_is_refused_with_its_code_and_advice(month: dkc.Namespace) -> None:
+    month.hold("a", 9, also=["a/x"], id="held", ttl=HOUR)
+    calls: list[tuple[dkc.Code, str, Callable[[], object]]] = [
+        (dkc.Code.OMITS_GROUP, "link both keys", lambda: month.increment("a/x")),
+        (dkc.Code.OMITS_GROUP, "link both keys", lambda: month.increment_capped("a/x", 1, maximum=5)),
+        (dkc.Code.OMITS_GROUP, "link both keys", lambda: month.set("a/x", 1)),
+        (dkc.Code.OMITS_GROUP, "link both keys", lambda: month.increment_once("a/x", id="1")),
+        (dkc.Code.OMITS_GROUP, "link both keys", lambda: month.hold("a/x", 1, id="1", ttl=HOUR)),
+        (dkc.Code.OMITS_HELD_KEY, "repeat all keys", lambda: month.settle("a", 1, id="held")),
+        (dkc.Code.OMITS_HELD_KEY, "repeat all keys", lambda: month.release("a", id="held")),
+    ]
+    for code, advice, call in calls:
+        with pytest.raises(dkc.Refused, match=advice) as refused:
+            call()
+        assert refused.value.code is code
+
+    with pytest.raises(dkc.Partial) as raised:
+        month.increment_events([Event("b", 1, "2"), Event("a/x", 1, "2"), Event("a", 1, "held")])
+    codes = {row: error.code for row, error in raised.value.errors.items() if isinstance(error, dkc.Refused)}
+    assert (raised.value.counts, codes) == ({0: (1, True)}, {1: dkc.Code.OMITS_GROUP, 2: dkc.Code.OMITS_HELD_KEY})
+    assert month.usage("a") == [("a/x", 0, 9, 10), ("a", 0, 9, 100)]
 
 
 def test_a_listing_of_groups_continues_after_pages_without_any(month: dkc.Namespace) -> None:
-    month.increment_many({f"{number}/x": 1 for number in range(100)} | {"a": 5})
+    numbers = [str(number) for number in range(100)]
+    month.increment_events(Event(number, 1, "1", [f"{number}/x"]) for number in numbers)
+    month.delete_many(numbers)
+    month.increment("a", 5)
     assert list(month.items(groups=True)) == [("a", 5)]
     # The only group is in one shard, which may be listed first.
     for group in "bcdefgh":
@@ -107,7 +133,6 @@ def test_a_listing_of_groups_continues_after_pages_without_any(month: dkc.Namesp
 def test_invalid_arguments_change_nothing(client: dkc.Client, key: str, month: dkc.Namespace) -> None:
     many = [Event("a", 0, str(number)) for number in range(20_000)]
     calls: list[tuple[type[Exception], str, Callable[[], object]]] = [
-        (ValueError, "needs periods", lambda: client.create_namespace(f"{key}2", metered=True)),
         (TypeError, "list of keys", lambda: month.increment_once("a", id="1", also="a/x")),
         (TypeError, "list of keys", lambda: month.hold("a", 1, id="1", ttl=HOUR, also="a/x")),
         (ValueError, "escape", lambda: month.correct("a/x", 1, id="1", also=["a/y"])),
@@ -130,7 +155,7 @@ def test_invalid_arguments_change_nothing(client: dkc.Client, key: str, month: d
 def test_each_method_works_with_asyncio(key: str) -> None:
     async def main() -> None:
         async with PLAIN.aio_client() as client:
-            tokens = await client.create_namespace(key, every="month", metered=True)
+            tokens = await client.create_namespace(key, every="month", maximum=dkc.UNLIMITED, metered=True)
             month, also = tokens.at(time.time()), ["a/x"]
             await client.namespace(f"{key}:limits").set("a/x", 10)
             await client.namespace(f"{key}:topups").at(time.time()).increment_once("a/x", 5, id="pay")

@@ -10,6 +10,7 @@ from dkc._client import Client, Hold, Namespace
 from dkc._errors import Code, Error, OutOfBounds, Partial, PeriodClosed, Refused, Unknown, Unreachable
 from dkc._native import library_version as _library_version
 from dkc._types import (
+    UNLIMITED,
     CalendarUnit,
     Capped,
     Counted,
@@ -33,6 +34,7 @@ from dkc._types import (
 __version__: str = _library_version()
 
 __all__ = [
+    "UNLIMITED",
     "CalendarUnit",
     "Capped",
     "Client",

@@ -75,7 +75,7 @@ class Namespace:
             delta: What to add; it may be negative.
             minimum: The lowest allowed new count. The default is the namespace's.
             maximum: The highest allowed new count. The default is the namespace's.
-            ttl: The time after which the key is deleted. It is set if the key has no TTL, even by a refused increment.
+            ttl: The time after which the key is deleted. It is set if the key has no TTL and the increment is applied.
             timeout: How long to retry.
 
         Raises:
@@ -143,7 +143,8 @@ class Namespace:
             delta: What to add. A duplicate with a different delta raises `Refused` with `Code.OTHER_CONTENT`.
             id: The event id: 1 to 256 bytes.
             also: In a metered namespace, up to 8 more keys of the same group, such as "acme/team:red" for "acme". The
-                event counts on all of them, or on none. The key that names the group must be among the call's keys.
+                event counts on all of them, or on none. The key that names the group must be among the call's keys;
+                raising a key with a `/` alone raises `Refused` with `Code.OMITS_GROUP`.
             minimum: The lowest allowed new count, instead of the namespace's.
             maximum: The highest allowed new count, instead of the namespace's.
             id_ttl: A new id is kept for at least this long; by default for the namespace's `id_ttl`. An older event
@@ -202,7 +203,8 @@ class Namespace:
                 `Code.OTHER_CONTENT`.
             id: The event id: 1 to 256 bytes. It belongs to its key and period.
             ttl: The hold expires after this time, which is at most 24 hours.
-            also: Linked keys, as in `increment_once`. Pass the same ones to `settle` or `release`.
+            also: Linked keys, as in `increment_once`. Pass all of them to `settle` or `release` again, or those raise
+                `Refused` with `Code.OMITS_HELD_KEY`.
             maximum: The limit for the count plus all holds, instead of the namespace's.
             id_ttl: The one that `settle` will get. A time that is too old for it raises `Refused` with `Code.TOO_OLD`.
             timeout: How long to retry.
@@ -326,11 +328,12 @@ class Namespace:
     ) -> list[Usage]:
         """Returns the keys of a metered namespace with their limits. Those closest to their limits come first.
 
-        It misses a key that has only holds and no stored limit. A period that has ended has no limits.
+        It misses a key that has only holds, and omits default limits. A period that has ended has no limits.
 
         Args:
             prefix: Only keys that begin with this.
-            above: Only keys whose count and holds together reach this percentage of their limit.
+            above: Only keys whose count and holds together reach this percentage of their limit. In a period that
+                has ended, this raises `Refused`.
             groups: Only keys without a `/`.
             timeout: How long to retry each of its reads.
         """
@@ -379,7 +382,7 @@ class Namespace:
             timeout: How long to retry. Full memory, an exhausted quota or a full disk ends the call immediately.
 
         Raises:
-            Refused: The key is a counter without a TTL, or the namespace has periods.
+            Refused: The key is a counter without a TTL, or the namespace is metered or has periods.
         """
         request = self._scope.request(lib.dkc_throttle, timeout)
         return self._driver.run(operations.throttle(request, key, rate, per, burst, cost, force))
@@ -597,12 +600,14 @@ class Client(Namespace):
             keep: The retention: how many past periods stay readable. The default is 12 for months, and otherwise 1.
                 Without it, an existing namespace with calendar periods may have any retention.
             minimum: The lowest allowed count of each key.
-            maximum: The highest allowed count. With `every`, this makes a rate limiter.
+            maximum: The highest allowed count. With `every`, this makes a rate limiter. Without it, a new metered
+                namespace has 0, and an existing one may have any; pass `dkc.UNLIMITED` for no maximum.
             id_ttl: How long event ids are kept if an event gives no `id_ttl`. The default is 24 hours, and the limit
                 is 35 days or the retention. Without it, an existing namespace may have any `id_ttl`.
-            metered: Whether each key can have its own limit, and calls can link keys. It requires `every`. Store a
-                limit with `set` in the namespace "NAME:limits", and raise it for one period with `increment_once` in
-                "NAME:topups". Without a stored limit, a key has `maximum`, or no limit if it contains a `/`.
+            metered: Whether each key can have its own limit, and calls can link keys. Store a limit with `set` in the
+                namespace "NAME:limits", and raise it with `increment_once` in "NAME:topups": for one period, or
+                without `every` forever. Without a stored limit, a key has `maximum`. One with a `/` has the default
+                of its kind instead, such as the limit of "acme/user:*", or else no limit.
             exist_ok: Whether an existing namespace may have different bounds, retention, id TTL and zone, which stay
                 unchanged. The `manage` permission is then required only if the namespace does not exist.
             timeout: How long to retry.

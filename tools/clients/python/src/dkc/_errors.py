@@ -37,6 +37,8 @@ class Code(IntEnum):
     TOO_OLD = 30
     PERIOD_CLOSED = 31
     HOLDS_REMAIN = 32
+    OMITS_GROUP = 33
+    OMITS_HELD_KEY = 34
 
 
 class Error(Exception):

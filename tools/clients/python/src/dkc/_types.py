@@ -4,7 +4,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import Enum
-from typing import Generic, Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Final, Generic, Literal, NamedTuple, TypeAlias, TypeVar
+
+UNLIMITED: Final = 2**63 - 1
+"""As a stored limit, or as the maximum of a new metered namespace: no limit."""
 
 Key: TypeAlias = str | bytes
 """1 to 1,024 bytes. A str is encoded as UTF-8; other bytes are represented as in file names (`surrogateescape`)."""
