@@ -80,7 +80,7 @@ fn a_refusal_at_the_maximum_says_if_no_window_will_end() {
     stdout(&dkc(&server, "incr window 100 --ttl 1h"));
     assert!(refusal("window").contains("it expires in"));
     stdout(&dkc(&server, "incr total 500"));
-    assert!(refusal("total").contains("it expires in 3600 s"));
+    assert!(refusal("total").contains("the key has no TTL"));
 }
 
 #[test]

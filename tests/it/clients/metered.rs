@@ -1,8 +1,11 @@
 //! Metered namespaces with real processes: linked calls through kills and a split, the Redis protocol, permissions, a
 //! full memory, and upgrades.
 
+mod prepaid;
+mod redis_rules;
 mod workers;
 
+use std::io::{Read, Write};
 use std::time::UNIX_EPOCH;
 
 use crate::admin::samples;
@@ -19,6 +22,19 @@ fn now() -> u64 {
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
+}
+
+/// Sends the commands in one pipeline, in which each sees the effects of those before it. `now` stands for the time. Each
+/// has its whole reply, or a part of its error.
+#[track_caller]
+fn check_pipeline(redis: &mut RedisClient<impl Read + Write>, steps: &[(&str, &str)]) {
+    let time = now().to_string();
+    let commands = Vec::from_iter(steps.iter().map(|(command, _)| array(command.replace("now", &time).split(' '))));
+    for (reply, (command, expected)) in redis.pipeline(&commands).iter().zip(steps) {
+        let is_error = !expected.starts_with([':', '*', '$', '+']);
+        let is_expected = if is_error { reply.starts_with('-') && reply.contains(expected) } else { reply == expected };
+        assert!(is_expected, "{command}: {reply}");
+    }
 }
 
 #[test]
@@ -38,15 +54,15 @@ fn redis_clients_set_limits_and_link_keys() {
         ("DKC.SETTLE acme 412 ALSO acme/red ID r IN tokens AT now", "*2 :412 :0"),
         ("DKC.INCR globex 101 ID e IN tokens AT now", "would exceed 100"),
         ("DKC.INCR acme 789 ID e IN tokens AT now", "would exceed 1200"),
-        ("ZINCRBY tokens 239 acme/red", "would exceed 650"),
+        ("DKC.INCR acme/red 239 ALSO acme ID i IN tokens AT now", "would exceed 650"),
         ("ZINCRBY tokens 101 globex", "would exceed 100"),
         ("ZADD tokens:limits 651 acme/red", ":0"),
         ("ZINCRBY tokens:limits 1 acme/red", "can only be set or deleted"),
-        ("ZINCRBY tokens 239 acme/red", "$3 651"),
-        ("DKC.LOOKUP acme IN tokens", "*4 :412 :0 $7 unknown :1200"),
+        ("DKC.INCR acme/red 239 ALSO acme ID j IN tokens AT now", "*2 :651 :1"),
+        ("DKC.LOOKUP acme IN tokens", "*4 :651 :0 $7 unknown :1200"),
         ("DKC.LOOKUP acme/ann IN tokens", "*4 :0 :0 $7 unknown $-1"),
         ("ZREM tokens:limits acme", ":1"),
-        ("DKC.LOOKUP acme IN tokens", "*4 :412 :0 $7 unknown :600"),
+        ("DKC.LOOKUP acme IN tokens", "*4 :651 :0 $7 unknown :600"),
         ("DEL tokens:limits", "DEL does not delete"),
         ("DKC.INCR acme 1 ALSO globex ID f IN tokens AT now", "same text before"),
         ("DKC.LOOKUP acme ALSO acme/red IN tokens", "syntax error"),
@@ -55,13 +71,7 @@ fn redis_clients_set_limits_and_link_keys() {
         ("DKC.INCR a 1 ID h", "*2 :2 :1"),
     ];
 
-    // One pipeline, in which each command sees the limits of those before it.
-    let time = now().to_string();
-    let commands = steps.map(|(command, _)| array(command.replace("now", &time).split(' ')));
-    for (reply, (command, expected)) in RedisClient::connect(&server.address).pipeline(&commands).iter().zip(steps) {
-        let is_error = !expected.starts_with([':', '*', '$']);
-        assert!(if is_error { reply.contains(expected) } else { reply == expected }, "{command}: {reply}");
-    }
+    check_pipeline(&mut RedisClient::connect(&server.address), &steps);
 
     for _ in 0..2 {
         let correct = format!("-n tokens correct acme -1 --also acme/red --id t --at {}", time_now());

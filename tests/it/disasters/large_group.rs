@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use dkc::client::blocking::Client;
-use dkc::client::{BoundedCount, EventBatch, EventOptions, Metering, Namespace, Periods};
+use dkc::client::{BoundedCount, EventBatch, EventOptions, Linked, Metering, Namespace, Periods};
 
 use super::backups::{connect, last_two_periods, run, start};
 use super::salvage::salvaged;
@@ -14,7 +14,8 @@ use crate::harness::server::{Server, await_that, variable};
 
 const BATCH_EVENTS: usize = 2_000;
 
-/// Delivers one event for each key, and checks its count. Returns how many events were new.
+/// Delivers one event for each key, and checks its count. Returns how many events were new. In a metered namespace, each
+/// is linked with the key of the group.
 fn deliver(server: &Server, keys: u64) -> u64 {
     let (mut client, mut new) = (connect(server), 0);
     let tokens = client.namespace("tokens").unwrap();
@@ -24,7 +25,9 @@ fn deliver(server: &Server, keys: u64) -> u64 {
         let (numbers, mut batch) =
             ((first..keys).take(BATCH_EVENTS), EventBatch::new(EventOptions::default()).unwrap());
         for number in numbers.clone() {
-            batch.push(format!("acme/user:{number}").as_bytes(), number as i64, &number.to_le_bytes()).unwrap();
+            let call =
+                Linked::new(format!("acme/user:{number}"), (tokens.metering == Metering::Usage).then_some("acme"));
+            batch.push_call(&call, number as i64, &number.to_le_bytes()).unwrap();
         }
         for (outcome, number) in client.increment_events(batch).unwrap().into_iter().zip(numbers) {
             let outcome = outcome.unwrap();
@@ -60,7 +63,9 @@ fn life_cycle(keys: u64, metering: Metering) -> [f64; 4] {
     let [file, saved] = ["backup", "saved"].map(|name| cluster.path(name));
     let server = cluster.node(0).unwrap();
     let (mut client, periods) = (connect(server), Some(Periods { seconds: 366 * 86_400, kept: 1 }));
-    client.create_namespace(Namespace { name: "tokens".into(), periods, metering, ..Namespace::default() }).unwrap();
+    let bounds = Namespace::wanted_bounds(metering, i64::MIN, Some(i64::MAX));
+    let tokens = Namespace { name: "tokens".into(), periods, bounds, metering, ..Namespace::default() };
+    client.create_namespace(tokens).unwrap();
 
     let started = server.cpu_seconds();
     assert_eq!(deliver(server, keys), keys);

@@ -53,12 +53,13 @@ fn each_command_has_each_format() {
 }
 
 #[test]
-fn a_late_settle_does_not_block_a_rate_limit_forever() {
+fn a_rate_limit_that_a_late_settle_has_blocked_says_so_and_resumes_after_expire() {
     let (site, request) = (Site::start(), "incr k 1 --max 100 --ttl 4s");
     site.run_all(&[request, "reserve k 99 --id r --ttl 1h"]);
     site.server.pass(5);
     assert_eq!(site.printed("settle k 100 --id r"), "100\n");
-    site.run(4, request);
+    site.assert_says(4, request, "set one with `dkc expire KEY TIME`");
+    site.printed("expire k 4s");
     site.server.pass(5);
     assert_eq!(site.printed(request), "1\n");
 }

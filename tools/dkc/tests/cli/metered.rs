@@ -1,5 +1,8 @@
 //! Metered namespaces: stored limits, top-ups, linked calls, handles, corrections and erasures.
 
+mod prepaid;
+mod rules;
+
 use dkc::host::Server;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::TOP_KEYS_MAX;
@@ -32,6 +35,17 @@ impl Site {
     /// or `namespace`. One with an id is at [`NOW`], unless it has a time.
     #[track_caller]
     fn expect(&self, steps: &str) {
+        self.run_steps(steps, " --at NOW");
+    }
+
+    /// The same, but adds no time.
+    #[track_caller]
+    fn expect_as_written(&self, steps: &str) {
+        self.run_steps(steps, "");
+    }
+
+    #[track_caller]
+    fn run_steps(&self, steps: &str, time: &str) {
         for step in steps.split([';', '\n']).map(str::trim).filter(|step| !step.is_empty()) {
             let (command, expected) = step.split_once(" ->").or(step.split_once(" !")).expect("a step");
             let mut line = match command.split_once(' ') {
@@ -40,7 +54,7 @@ impl Site {
                 _ => format!("-n tokens {command}"),
             };
             if line.contains("--id") && !line.contains("--at") && !line.contains(":limits") {
-                line += " --at NOW";
+                line += time;
             }
             let line = line.replace("NOW", NOW).replace("MAY", MAY);
             if step.contains(" ->") {
@@ -64,8 +78,8 @@ fn every_kind_of_write_obeys_the_stored_limit() {
          incr acme 101 --max 900 !4 would exceed 700; incr acme 50 --max 620 !4 would exceed 620
          incr acme 1 --min 200 -> 601; set acme 701 !4 would exceed; set acme 650 -> 650
          reserve acme 51 --id b --ttl 1h !4 would exceed 700; incr acme 999 --saturate -> 700
-         incr globex 101 !4 would exceed 100; incr globex/any 5000 -> 5000
-         lookup acme -> 700 0 700; lookup globex -> 0 0 100; lookup globex/any -> 5000 0 none",
+         incr globex 101 !4 would exceed 100; settle globex/any 5000 --also globex --id c -> 5000
+         lookup acme -> 700 0 700; lookup globex -> 5000 0 100; lookup globex/any -> 5000 0 none",
     );
 }
 
@@ -95,7 +109,7 @@ fn keys_that_know_the_id_are_skipped() {
     tokens().expect(
         "incr acme 5 --id a -> 5; reserve acme 5 --also acme/red --id a --ttl 1h !4 already counted
          lookup acme/red -> 0 0 650; settle acme 5 --also acme/red --id a -> 5; get acme acme/red -> acme 5|acme/red 5
-         incr acme/red 700 --id b !4 would exceed 650; limits set acme/red 5000 -> 5000; limits set acme 5000 -> 5000
+         incr acme 700 --id b !4 would exceed 700; limits set acme/red 5000 -> 5000; limits set acme 5000 -> 5000
          incr acme 700 --also acme/red --id b !4 refused; get acme -> 5",
     );
 }
@@ -138,17 +152,6 @@ fn keys_that_cannot_be_linked_are_refused() {
 }
 
 #[test]
-fn the_hold_of_a_key_that_a_settle_omits_expires_uncounted() {
-    let site = tokens();
-    site.expect(
-        "reserve acme 60 --also acme/red --id r --ttl 1m -> 0 60 held; settle acme 40 --id r -> 40
-         lookup acme/red -> 0 60 650",
-    );
-    site.server.pass(120);
-    site.expect("usage -> acme 40 0 700|acme/red 0 0 650");
-}
-
-#[test]
 fn a_lowered_limit_refuses_only_new_reserves() {
     tokens().expect(
         "incr acme 300 -> 300; reserve acme 200 --also acme/red --id r --ttl 1h -> 300 200 held; limits set acme 10 -> 10
@@ -167,14 +170,6 @@ fn limits_carry_over_and_top_ups_lapse() {
     site.expect(
         "lookup acme -> 0 0 700; settle acme 1150 --id r --at 2020-06-30T23:00 -> 1150; get acme -> 0
          lookup acme --at 2020-06 -> 1150 0 none; usage --at 2020-06 --groups -> acme 1150 0 none",
-    );
-}
-
-#[test]
-fn an_ended_period_has_the_present_limit() {
-    tokens().expect(
-        "limits set acme 10 -> 10; incr acme 11 --id a --at MAY !4 would exceed 10
-         settle acme 11 --id b --at MAY -> 11; usage --above 1 --at MAY ->",
     );
 }
 
@@ -265,7 +260,7 @@ fn companions_follow_their_parent() {
 
     site.printed("namespace create taken:topups");
     site.expect(&format!(
-        "namespace create taken --metered --every 1d !4 is taken; namespace create any --metered !2 --every
+        "namespace create taken --metered --every 1d !4 is taken
          namespace create {} --metered --every 1d !4 to leave room",
         "n".repeat(dkc::types::limits::NAMESPACE_NAME_BYTES_MAX)
     ));
@@ -312,7 +307,7 @@ fn reports_select_customers_and_keys_near_their_limit() {
     let site = tokens();
     site.expect(
         "incr acme 500 --also acme/red --id a -> 500; reserve acme 60 --id r --ttl 1h -> 500 60 held
-         incr globex 90 --also globex/x --id a -> 90; incr initech/y 999 -> 999
+         incr globex 90 --also globex/x --id a -> 90; correct initech/y 999 --id t -> 999
          usage --above 80 -> globex 90 0 100|acme 500 60 700; usage --above 81% -> globex 90 0 100
          usage --prefix acme/ -o csv -> acme/red,500,0,650; usage --prefix ini -o csv -> initech/y,999,0,
          top --groups -> acme 500|globex 90; top 1 --groups -> acme 500; list --groups --sorted -> acme 500|globex 90",

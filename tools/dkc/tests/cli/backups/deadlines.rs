@@ -68,11 +68,20 @@ fn a_key_at_its_limit_reports_its_ttl_and_then_expires() {
     site.assert_says(4, "-n quota incr a --ttl 1h", "would exceed 1; it expires in");
     site.assert_says(4, "-n quota set a 2 --ttl 1h", "at most 1");
     site.assert_says(4, "-n daily incr a --ttl 1h", "period");
+}
 
-    // A late settle creates a key without a TTL. The next refusal starts its window.
-    site.run_all(&["reserve late 99 --id r --ttl 1h --max 100", "settle late 100 --id r"]);
-    site.assert_says(4, "incr late --max 100 --ttl 1h", "would exceed 100; it expires in 3600 s");
-    assert_ne!(site.printed("ttl late"), "never\n");
+#[test]
+fn a_refused_increment_starts_no_window_and_says_how_to_set_a_ttl() {
+    let site = Site::start();
+    site.run_all(&["set login 999", "namespace create quota --max 5", "-n quota set late 5"]);
+    site.assert_says(4, "incr login --max 5 --ttl 2s", "the key has no TTL, and a refused increment sets none");
+    site.assert_says(4, "-n quota incr late --ttl 1h", "set one with `dkc -n quota expire KEY TIME`");
+    assert_eq!(["ttl login", "-n quota ttl late"].map(|line| site.printed(line)), ["never\n"; 2]);
+
+    // Neither a missing key nor an increment without a TTL gets that advice.
+    for line in ["incr new 6 --max 5 --ttl 1h", "incr login --max 5"] {
+        assert!(site.run(4, line).1.ends_with("would exceed 5\n"), "{line}");
+    }
 }
 
 #[test]

@@ -47,13 +47,16 @@ fn an_old_event_counts_again_only_on_purpose() {
 }
 
 #[test]
-fn a_copy_without_a_ttl_does_not_count_again_after_the_short_ttl_of_the_original() {
-    let (site, line) = (Site::with_months(), event("e", "2020-06-15T14:09:59"));
-    site.printed(&line);
+fn the_short_ttl_of_one_sender_makes_no_event_of_another_too_old() {
+    let (site, short) = (Site::with_months(), event("e", "2020-06-15T14:09:59"));
+    site.printed(&short);
     site.forget_ids();
-    let copy = line.replace("--id-ttl 6s ", "");
-    site.assert_says(4, &copy, TOO_OLD);
-    assert_eq!([copy.replace("acme", "other"), "-n usage get acme".into()].map(|line| site.printed(&line)), ["5\n"; 2]);
+    site.assert_says(4, &short, TOO_OLD);
+    let other = event("other", "2020-06-15T14:09:59").replace("--id-ttl 6s ", "");
+    assert_eq!(site.printed(&other), "10\n");
+
+    // The price: a copy with a longer TTL than its original counts again.
+    assert_eq!(site.printed(&short.replace("--id-ttl 6s ", "")), "15\n");
 }
 
 #[test]
@@ -92,7 +95,7 @@ fn a_reserve_does_not_let_an_old_job_count_again() {
     let settle = "-n usage settle acme 412 --id job --id-ttl 3s --at 2020-06-15T14:09:59";
     site.run_all(&[reserve, settle]);
     site.forget_ids();
-    site.assert_says(4, reserve, TOO_OLD);
+    site.assert_says(4, &format!("{reserve} --id-ttl 3s"), TOO_OLD);
     site.printed(&format!("{reserve} --id-ttl 24h"));
     site.assert_says(4, settle, TOO_OLD);
     assert_eq!(site.printed("-n usage get acme"), "412\n");

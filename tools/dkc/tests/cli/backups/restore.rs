@@ -37,7 +37,7 @@ impl Site {
         self.folder.path().join(name).display().to_string()
     }
 
-    pub(super) fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         Client::connect(self.server.endpoints(), Duration::from_secs(120)).unwrap()
     }
 
