@@ -22,6 +22,7 @@ const README: &str = concat!(
     include_str!("../../docs/holds.md"),
     include_str!("../../docs/reports.md"),
     include_str!("../../docs/redis.md"),
+    include_str!("../../docs/reference/metered.md"),
     include_str!("../../docs/local-cluster.md")
 );
 /// A line that stands for any others.

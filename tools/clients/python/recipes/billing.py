@@ -1,18 +1,12 @@
-"""Bills calls whose cost is known only afterwards. Each line of the input: time with UTC offset, command, arguments."""
+"""Meters calls whose cost is known only afterwards. Each input line: time with UTC offset, command, arguments."""
 
 import csv
 import sys
 from collections.abc import Callable
-from datetime import date, datetime, timedelta
-from decimal import Decimal
-from zoneinfo import ZoneInfo
+from datetime import datetime, timedelta
 
 import dkc
 
-ZONE = "Europe/Berlin"
-PLANS = {"basic": 700, "pro": 2000}  # Units per month.
-FEES = {0: 0, 700: 10, 2000: 25}  # EUR per month, by the plan's units.
-PRICE = Decimal("0.02")  # EUR per unit.
 ESTIMATE = 400  # The most that one call can use.
 CALL_TIME_MAX = timedelta(minutes=5)
 
@@ -24,24 +18,10 @@ def call_model(prompt: str) -> int:
     return min(10 * len(prompt), ESTIMATE)
 
 
-def saved_plan(customer: str, ended: date) -> int:
-    """Returns the plan with which a month ended. Limits have no history, so the first call saves it."""
-    plans = client.create_namespace("plans", every="month", zone=ZONE, exist_ok=True).at(ended)
-    saved = plans.get(customer)
-    return plans.increment_once(customer, limits.get(customer) or 0, id="plan").value if saved is None else saved
-
-
-def plan(time: datetime, customer: str, name: str) -> str:
-    """Starts or changes a plan. The previous month may not be invoiced yet, so its plan is saved first."""
-    saved_plan(customer, time.date().replace(day=1) - timedelta(days=1))
-    limits.set(customer, PLANS[name])
-    return f"{customer} has {name}"
-
-
-def cap(_: datetime, customer: str, team: str, units: str) -> str:
-    """Limits a team's share of each month."""
-    limits.set(f"{customer}/{team}", int(units))
-    return f"{team} has {units}"
+def limit(_: datetime, key: str, units: str) -> str:
+    """Sets the monthly limit of a customer or a team. 0 suspends it."""
+    client.namespace("tokens:limits").set(key, int(units))
+    return f"{key} may use {units}"
 
 
 def top_up(time: datetime, customer: str, units: str, payment: str) -> str:
@@ -61,7 +41,7 @@ def call(time: datetime, customer: str, team: str, request: str, prompt: str) ->
 
     try:
         units = call_model(prompt)
-    except ValueError as error:  # After any other failure, the hold expires by itself.
+    except ValueError as error:  # No worker can serve this call. After any other failure, leave the hold to expire.
         hold.release()
         return f"{request} failed: {error}"
     hold.settle(units)
@@ -80,26 +60,26 @@ def correct(time: datetime, customer: str, team: str, ticket: str, units: str) -
     return f"{customer} has used {total}"
 
 
-def invoice(time: datetime) -> str:
-    """Closes a month, and returns its invoices. The teams are left out, or each call would be billed twice."""
+def erase(_: datetime, customer: str) -> str:
+    """Removes a customer from all months, with its teams, limits and top-ups."""
+    tokens.erase(customer)
+    return f"{customer} is erased"
+
+
+def report(time: datetime) -> str:
+    """Closes a month, and returns its usage. The teams are left out, or each call would be billed twice."""
     client.close_periods("tokens", through=time)
-    counts = dict(tokens.at(time).items(groups=True))
-    lines = []
-    for customer in sorted(counts.keys() | dict(limits.items(groups=True))):
-        fee, units = FEES[saved_plan(customer, time.date())], counts.get(customer, 0)
-        lines.append(f"invoice for {customer}: fee {fee} + {units} units = EUR {fee + units * PRICE}")
-    return "\n".join(lines)
+    return "usage: " + ", ".join(f"{key} {units}" for key, units in sorted(tokens.at(time).items(groups=True)))
 
 
-COMMANDS: dict[str, Callable[..., str]] = {f.__name__: f for f in (plan, cap, top_up, call, used, correct, invoice)}
+COMMANDS: dict[str, Callable[..., str]] = {f.__name__: f for f in (limit, top_up, call, used, correct, erase, report)}
 
 with dkc.Client() as client:
-    # A customer without a plan gets the maximum of 0. The id TTL must cover the oldest call that is sent again.
+    # The id TTL must cover the oldest call that is sent again.
     tokens = client.create_namespace(
-        "tokens", every="month", zone=ZONE, maximum=0, id_ttl=timedelta(days=35), metered=True, exist_ok=True
+        "tokens", every="month", zone="Europe/Berlin", id_ttl=timedelta(days=35), metered=True, exist_ok=True
     )
-    limits = client.namespace("tokens:limits")
     for text, command, *arguments in csv.reader(sys.stdin):
         if (time := datetime.fromisoformat(text)).tzinfo is None:
             sys.exit(f"{text} has no UTC offset")
-        print(COMMANDS[command](time.astimezone(ZoneInfo(ZONE)), *arguments))
+        print(COMMANDS[command](time, *arguments))

@@ -48,8 +48,8 @@ def test_the_commands_print_what_the_page_shows(client: dkc.Client, tmp_path: Pa
     script = f'python() {{ {shlex.quote(sys.executable)} "$@"; }}\n' + "".join(command.findall(blocks))
     printed = subprocess.check_output(["sh", "-e", "-c", script], cwd=tmp_path, text=True, timeout=PATIENCE)
     assert printed == command.sub("", blocks)
-    client.drop_namespace("tokens")
-    client.drop_namespace("plans")
+    for name in ("tokens", "credit", "capped", "cycles", "watched"):
+        client.drop_namespace(name)
 
 
 def billing(when: datetime, *commands: str, environment: dict[str, str] | None = None) -> tuple[int, list[str]]:
@@ -62,16 +62,17 @@ def billing(when: datetime, *commands: str, environment: dict[str, str] | None =
     return ended.returncode, ended.stdout.splitlines()
 
 
-def test_an_invoice_has_each_served_call_once_after_a_crash_and_a_restore(client: dkc.Client, tmp_path: Path) -> None:
+def test_a_report_has_each_served_call_once_after_a_crash_and_a_restore(client: dkc.Client, tmp_path: Path) -> None:
     noon = datetime.combine(date.today().replace(day=1) - timedelta(days=2), time(12), timezone.utc)
 
     def run_dkc(*arguments: str) -> None:
         subprocess.run([os.environ["DKC_TEST_CLI"], *arguments], cwd=tmp_path, check=True, timeout=PATIENCE)
 
     assert billing(noon, "call,acme,red,r0,Hello") == (0, ["r0 refused: acme has used 0 and holds 0 of 0"])
-    assert billing(noon, "plan,acme,basic", "call,acme,red,r1,Hello") == (0, ["acme has basic", "r1 used 50"])
+    assert billing(noon, "limit,acme,700", "call,acme,red,r1,Hello") == (0, ["acme may use 700", "r1 used 50"])
+    assert billing(noon, "limit,bolt,555", "call,bolt,red,r1,Hi") == (0, ["bolt may use 555", "r1 used 20"])
     run_dkc("backup", "night.dkc")
-    assert billing(noon, "call,acme,red,r2,Hello again") == (0, ["r2 used 110"])
+    assert billing(noon, "call,acme,red,r2,Hello again", "erase,bolt") == (0, ["r2 used 110", "bolt is erased"])
 
     # Another worker dies after its call.
     client.namespace("tokens").at(noon).hold("acme", 400, also=["acme/red"], id="r3", ttl=3600)
@@ -81,31 +82,32 @@ def test_an_invoice_has_each_served_call_once_after_a_crash_and_a_restore(client
     run_dkc("restore", "night.dkc", "-n", "tokens")
     log = ["used,acme,red,r1,50", "used,acme,red,r2,110", "used,acme,red,r3,40"]
     assert billing(noon, *log) == (0, ["r1 already counted", "r2 counted", "r3 counted"])
-    invoice = (0, ["invoice for acme: fee 10 + 200 units = EUR 14.00"])
-    assert billing(noon, "invoice") == invoice
+    assert billing(noon, "report") == (0, ["usage: acme 200, bolt 20"])
+    assert billing(noon, "erase,bolt", "report") == (0, ["bolt is erased", "usage: acme 200"])
 
     assert billing(noon, "call,acme,red,r7,Hello") == (1, [])
-    assert billing(noon.replace(tzinfo=None), "invoice") == (1, [])
-    assert billing(noon, "invoice") == invoice
+    assert billing(noon.replace(tzinfo=None), "report") == (1, [])
+    assert billing(noon, "report") == (0, ["usage: acme 200"])
     client.drop_namespace("tokens")
-    client.drop_namespace("plans")
 
 
-def test_a_change_of_plan_does_not_reach_the_month_before_it(client: dkc.Client) -> None:
-    first = datetime.now(ZoneInfo("Europe/Berlin")).replace(day=1, hour=0, minute=0, second=0)
-    assert billing(first - timedelta(days=9), "plan,acme,basic")[0] == 0
-    # In UTC, it is still the month before.
-    assert billing(first.astimezone(timezone.utc), "plan,acme,pro", "plan,acme,pro", "plan,bolt,pro")[0] == 0
-    invoices = ["invoice for acme: fee 10 + 0 units = EUR 10.00", "invoice for bolt: fee 0 + 0 units = EUR 0.00"]
-    assert billing(first - timedelta(days=9), "invoice") == (0, invoices)
-    client.drop_namespace("tokens")
-    client.drop_namespace("plans")
+def test_each_day_has_its_own_cap_and_old_days_are_erased(client: dkc.Client) -> None:
+    day = (date.today().replace(day=1) - timedelta(days=9)).replace(day=10)
+    midnight = datetime.combine(day, time(), ZoneInfo("Europe/Berlin")).astimezone(timezone.utc)
+    events = f"e1,{(midnight - timedelta(seconds=1)).isoformat()},ann,70\ne2,{midnight.isoformat()},bob,70"
+    assert run_at(midnight, "daily_cap.py", lines=events) == (0, "e1 counted 70\ne2 counted 140\n")
+
+    assert run_at(midnight, "prune.py", "capped", str(day)) == (0, f"erased acme/day:{day.replace(day=9)}\n")
+    kept = {"acme": 140, f"acme/day:{day}": 70, "acme/user:ann": 70, "acme/user:bob": 70}
+    assert dict(client.namespace("capped").at(day).items()) == kept
+    assert client.namespace("capped:limits").get("acme/day:*") == 100
+    client.drop_namespace("capped")
 
 
 def test_workers_need_only_increment_and_billing_needs_only_bill(key: str, tmp_path: Path) -> None:
     then = datetime.now(timezone.utc).replace(day=1) - timedelta(days=9)
     admin = os.environ | {"DKC_ENDPOINTS": TLS.endpoints, "DKC_CREDENTIALS": str(TLS.credentials)}
-    assert billing(then, "plan,acme,basic", environment=admin)[0] == 0
+    assert billing(then, "limit,acme,700", environment=admin)[0] == 0
 
     def user(permission: str, *namespaces: str) -> dict[str, str]:
         create = [os.environ["DKC_TEST_CLI"], "user", "create", f"{key}-{permission}", "--may", permission]
@@ -113,10 +115,10 @@ def test_workers_need_only_increment_and_billing_needs_only_bill(key: str, tmp_p
         credentials.write_bytes(subprocess.check_output([*create, *namespaces], env=admin, timeout=PATIENCE))
         return admin | {"DKC_CREDENTIALS": str(credentials)}
 
-    worker, office = user("increment", "-n", "tokens", "--home", "tokens"), user("bill", "-n", "tokens", "-n", "plans")
+    worker, office = user("increment", "-n", "tokens", "--home", "tokens"), user("bill", "-n", "tokens")
     served = billing(then, "call,acme,red,r1,Hello", "used,acme,red,r1,50", environment=worker)
     assert served == (0, ["r1 used 50", "r1 already counted"])
-    for command in ("cap,acme,red,900", "top_up,acme,5,pay", "correct,acme,red,t1,5", "invoice", "plan,acme,pro"):
+    for command in ("limit,acme/red,900", "top_up,acme,5,pay", "correct,acme,red,t1,5", "report", "erase,acme"):
         assert [billing(then, command, environment=who)[0] for who in (worker, office)] == [1, 0], command
 
 
