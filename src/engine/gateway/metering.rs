@@ -1,7 +1,6 @@
 //! Which requests a namespace refuses because of its role in metering, why a sub-key was refused, and the metrics of
 //! metering.
 
-use crate::store::part::results::OMITS_GROUP;
 use dkc_mutant::mutant;
 use dkc_types::error::ErrorCode;
 use dkc_types::metering::{CREDIT_LASTS, LIMITS_ARE_SET, LINKS_NEED_METERING, Metering, is_group, refusal_in_limits};
@@ -28,29 +27,27 @@ impl MeteringCounts {
     }
 }
 
-/// The positions of the increments that raise a sub-key, in a request that wants no counts. Its results have no rows
-/// that could carry [`OMITS_GROUP`].
-pub(crate) struct LoneSubKeys(Vec<usize>);
+/// The positions of the writes without ids that raise a sub-key alone.
+#[derive(Default)]
+pub(crate) struct LoneSubKeys(pub(super) Vec<usize>);
 
 impl LoneSubKeys {
+    /// For a request that wants no counts. Its results have no rows that could give the reason for a refusal.
     #[cold]
     pub(super) fn of(request: &IncrementRequest<'_>) -> Box<LoneSubKeys> {
         let raises = |position: &usize| request.delta(*position) > 0 && !is_group(request.keys.key(*position));
         Box::new(LoneSubKeys((0..request.keys.len()).filter(raises).collect()))
     }
-}
 
-/// Gives the exact code to the writes without ids that shards have refused for raising a sub-key.
-#[inline(never)]
-pub(super) fn explain_omissions(reply: &mut IncrementReply, without_rows: Option<&LoneSubKeys>) {
-    for (position, held) in reply.held.iter_mut().enumerate().filter(|(_, held)| **held == OMITS_GROUP) {
-        *held = 0;
-        reply.outcomes.get_mut(position).into_iter().for_each(|code| *code = ErrorCode::OmitsGroup as u8);
-        reply.operations.get_mut(position).into_iter().for_each(|outcome| *outcome = None);
-    }
-    for &position in without_rows.iter().flat_map(|keys| &keys.0) {
-        if reply.outcome(position) == ErrorCode::OutOfBounds {
-            reply.outcomes[position] = ErrorCode::OmitsGroup as u8;
+    /// Gives the exact code to those that their shards have refused.
+    #[cold]
+    pub(super) fn explain(&self, reply: &mut IncrementReply) {
+        for &position in &self.0 {
+            // Without a limit, the refusal of an increment passes for an overflow.
+            if matches!(reply.outcome(position), ErrorCode::OutOfBounds | ErrorCode::Overflow) {
+                reply.outcomes[position] = ErrorCode::OmitsGroup as u8;
+                reply.operations.get_mut(position).into_iter().for_each(|outcome| *outcome = None);
+            }
         }
     }
 }

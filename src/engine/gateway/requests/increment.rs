@@ -5,7 +5,7 @@ use super::refusals::{Refusals, error_of};
 use super::sessions::part_stamp;
 use super::write_rule;
 use crate::gateway::connections::Responder;
-use crate::gateway::metering::{LoneSubKeys, explain_omissions};
+use crate::gateway::metering::LoneSubKeys;
 use crate::gateway::output::Unencoded;
 use crate::gateway::routing::PartSender;
 use crate::gateway::routing::key_order::{KeyParts, PartEnds};
@@ -47,7 +47,7 @@ pub(crate) struct PendingIncrement {
     kind: ResultKind,
     /// Whether each key has a limit of its own.
     uses_limits: bool,
-    /// Only in a metered namespace, for increments whose counts are not wanted.
+    /// Only for writes without ids in a metered namespace.
     lone_sub_keys: Option<Box<LoneSubKeys>>,
     is_correction: bool,
     refused: Refusals,
@@ -270,9 +270,14 @@ impl PendingIncrement {
     #[inline(never)]
     fn merge_limits(&mut self, part: usize, results: &Results, refused: &[u32], limit: Option<Limit>) -> Option<Limit> {
         let refused = refused.iter().map(|offset| *offset as usize);
-        let (limit, maximum) = limit.zip(refused.clone().filter_map(|offset| results.maximum(offset)).min())?;
         let IncrementReply { parts, order, key_limits, .. } = &mut self.reply;
-        let (order, key_limits) = (self.ends.positions(parts, order, part), key_limits.get_or_insert_default());
+        let order = self.ends.positions(parts, order, part);
+        for offset in refused.clone().filter(|offset| results.omits_group(*offset)) {
+            self.lone_sub_keys.get_or_insert_default().0.push(order.position(offset));
+        }
+
+        let (limit, maximum) = limit.zip(refused.clone().filter_map(|offset| results.maximum(offset)).min())?;
+        let key_limits = key_limits.get_or_insert_default();
         key_limits.maxima.resize(order.total, i64::MAX);
         for offset in refused {
             key_limits.maxima[order.position(offset)] = results.maximum(offset)?;
@@ -296,8 +301,8 @@ impl PendingIncrement {
 
     #[inline]
     pub(crate) fn reply(mut self, to: &mut Responder<'_>, view: &GatewayView) {
-        if self.uses_limits && !self.reply.outcomes.is_empty() {
-            explain_omissions(&mut self.reply, self.lone_sub_keys.as_deref());
+        if let Some(keys) = &self.lone_sub_keys {
+            keys.explain(&mut self.reply);
         }
         if (!self.reply.outcomes.is_empty() || !self.throttles.is_empty() || self.guards_are_bounds)
             && let Some(load) = to.load()

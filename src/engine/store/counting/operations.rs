@@ -6,7 +6,7 @@ use crate::store::command::{Batch, CaseLists, CommandError, Stamped, WriteRule};
 use crate::store::counting::CountingShard;
 use crate::store::counting::tables::{Table, key_of};
 use crate::store::machine::PartOutcome;
-use crate::store::part::results::{KeyResult, OMITS_GROUP};
+use crate::store::part::results::KeyResult;
 use dkc_counters::{EntryState, Increment};
 use dkc_mutant::mutant;
 use dkc_types::bounds::Limits;
@@ -66,12 +66,13 @@ impl CountingShard {
             let (operation, window) = lists.read_explicit(offset)?;
             let maximum = key_limits.get(nth as usize).map(|limit| own_maximum.min(*limit));
             limits = maximum.map_or(limits, |maximum| limits.with_limit(maximum));
-            let mut held = (!holds.is_empty() || maximum.is_some()).then(|| holds.held(counters.held_key(hash, key)));
+            let held = (!holds.is_empty() || maximum.is_some()).then(|| holds.held(counters.held_key(hash, key)));
             limits.held = held.filter(|_| !mutant!("operations-ignore-holds")).unwrap_or(0);
 
             // A replay skips the operation if the checkpoint has it already. Then its outcome is never read: the
             // sessions are replaced after the replay.
             let mut outcome = Outcome { before: None, time, verdict: Verdict::NoCase };
+            let mut omits_group = false;
             if let Some((replay, applied)) = &mut replay
                 && counters.already_includes(applied, hash, key, index)
                 && !mutant!("operations-replayed-over-newer-pages")
@@ -87,7 +88,7 @@ impl CountingShard {
                 counters.operate(hash, key, |stored| {
                     if guards_sub_keys && !is_group(key) && operation.raises(stored, time) {
                         outcome = Outcome { before: stored, time, verdict: Verdict::OutOfBounds };
-                        held = Some(OMITS_GROUP);
+                        omits_group = true;
                         return stored;
                     }
                     let after;
@@ -98,7 +99,8 @@ impl CountingShard {
                     }
                 });
             }
-            KeyResult::Operation { outcome, held }.push_with_maximum(maximum, &mut values);
+            let omits_group = guards_sub_keys.then_some(omits_group);
+            KeyResult::Operation { outcome, held }.push_metered(maximum, omits_group, &mut values);
             refused.extend(outcome.is_refused().then_some(nth));
         }
 

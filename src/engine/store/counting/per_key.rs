@@ -7,7 +7,7 @@ use crate::store::counting::CountingShard;
 use crate::store::counting::operations::{OPERATION_WORK, PartHead};
 use crate::store::counting::tables::key_of;
 use crate::store::machine::PartOutcome;
-use crate::store::part::results::{KeyResult, OMITS_GROUP};
+use crate::store::part::results::KeyResult;
 use dkc_counters::{Increment, IncrementOutcome};
 use dkc_mutant::mutant;
 use dkc_types::bounds::Limits;
@@ -79,13 +79,13 @@ impl CountingShard {
                 delta == 0 && update.saturates() && table.counters.count(hash, key).unwrap_or(0) < limits.own.minimum
             };
             let omits_group = guards_sub_keys && !is_group(key) && (delta > 0 || lifts());
-            let held = if omits_group { OMITS_GROUP } else { held };
             let with_limit = key_limits.get(first).map(|limit| limits.with_limit(*limit));
             let mut push = |outcome: IncrementOutcome, new: Option<i64>| {
                 let value = if let IncrementOutcome::TooFar(delta) = outcome { delta } else { outcome.value() };
                 let capped_count = new.filter(|_| update.saturates());
-                KeyResult::Increment { value, capped_count, held: reports_held.then_some(held) }
-                    .push_with_maximum(with_limit.map(|limits| limits.maximum()), &mut values);
+                let result = KeyResult::Increment { value, capped_count, held: reports_held.then_some(held) };
+                let maximum = with_limit.map(|limits| limits.maximum());
+                result.push_metered(maximum, guards_sub_keys.then_some(omits_group), &mut values);
                 refused.extend(outcome.is_refused().then_some(nth));
                 nth += 1;
             };

@@ -9,16 +9,13 @@
 //! | conditional operation | [`Outcome::WORDS`] numbers | | if its table has holds |
 //!
 //! If the part uses the limits of a metered namespace, each row has all columns of its kind, and then the key's maximum.
-//! There, [`OMITS_GROUP`] may take the place of the held amount.
+//! From format level 14 on, a write without an id has one more column there: 1 if it was refused for raising a sub-key.
+//! The reason is saved with the result, because the gateway of a retry may know another level than the first one did.
 //!
 //! All rows of a part have the same columns, but two parts of a request may differ.
 
 use dkc_types::event::EventOutcome;
 use dkc_types::operation::Outcome;
-
-/// Marks a write without an id that was refused for raising a sub-key. No held amount is negative. The reason is saved
-/// with the result, because the gateway of a retry may know another format level than that of the first attempt.
-pub(crate) const OMITS_GROUP: i64 = -1;
 
 /// The result for one key.
 pub(crate) enum KeyResult {
@@ -52,11 +49,14 @@ impl KeyResult {
         words.extend(held);
     }
 
-    /// Appends its row, with the key's maximum if its part uses limits.
+    /// Appends its row, with the key's maximum if its part uses limits, and `omits_group` if it guards sub-keys too.
     #[inline(always)]
-    pub(crate) fn push_with_maximum(self, maximum: Option<i64>, words: &mut Vec<i64>) {
+    pub(crate) fn push_metered(self, maximum: Option<i64>, omits_group: Option<bool>, words: &mut Vec<i64>) {
         self.push_to(words);
-        words.extend(maximum);
+        if let Some(maximum) = maximum {
+            words.push(maximum);
+            words.extend(omits_group.map(i64::from));
+        }
     }
 }
 
@@ -92,7 +92,7 @@ impl Results {
             ResultKind::Operations => (Outcome::WORDS, Outcome::WORDS),
         };
         let width = words.len().checked_div(keys)?;
-        let widths = if uses_limits { held_column + 2..=held_column + 2 } else { required..=held_column + 1 };
+        let widths = if uses_limits { held_column + 2..=held_column + 3 } else { required..=held_column + 1 };
         let is_valid = width * keys == words.len() && widths.contains(&width);
         is_valid.then_some(Results { words, width, held_column })
     }
@@ -128,6 +128,11 @@ impl Results {
         self.words.chunks_exact(self.width).nth(offset)?.get(self.held_column + 1).copied()
     }
 
+    /// Whether the write at an offset was refused for raising a sub-key without its group.
+    pub(crate) fn omits_group(&self, offset: usize) -> bool {
+        self.words.chunks_exact(self.width).nth(offset).and_then(|row| row.get(self.held_column + 2)) == Some(&1)
+    }
+
     /// The held amount of each key, if the shard has reported them.
     #[inline]
     pub(crate) fn held(&self) -> Option<impl Iterator<Item = i64>> {
@@ -152,6 +157,17 @@ mod tests {
             let valid: Vec<_> =
                 (0..12).filter(|length| Results::decode(kind, false, 2, vec![0; *length]).is_some()).collect();
             assert_eq!(valid, lengths, "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn a_metered_row_omits_its_group_only_if_its_last_column_says_so() {
+        for omits_group in [None, Some(false), Some(true)] {
+            let mut words = Vec::new();
+            let result = KeyResult::Increment { value: 1, capped_count: None, held: Some(1) };
+            result.push_metered(Some(1), omits_group, &mut words);
+            let results = Results::decode(ResultKind::Increments, true, 1, words).unwrap();
+            assert_eq!((results.maximum(0), results.omits_group(0)), (Some(1), omits_group == Some(true)));
         }
     }
 

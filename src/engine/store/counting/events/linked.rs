@@ -242,7 +242,7 @@ impl CountingShard {
             if mutant!("refusals-name-the-own-maximum") && limits.own.maximum < i64::MAX {
                 maximum = maximum.and(Some(limits.own.maximum));
             }
-            KeyResult::Event { outcome, held: Some(held) }.push_with_maximum(maximum, &mut values);
+            KeyResult::Event { outcome, held: Some(held) }.push_metered(maximum, None, &mut values);
             refused.extend((outcome.code != ErrorCode::Ok && !is_bystander).then_some(nth));
         }
         self.tables.event_times = times;
