@@ -462,6 +462,13 @@ fn the_top_level_stays_small() {
     );
 }
 
+#[test]
+fn the_node_package_has_the_version_of_the_workspace() {
+    let version = env!("CARGO_PKG_VERSION");
+    let has_version = read("tools/clients/node/package.json").contains(&format!("\"version\": \"{version}\""));
+    assert!(has_version, "run `npm version {version} --no-git-tag-version` in tools/clients/node");
+}
+
 /// Fails with a list of all violations.
 fn check(violations: impl IntoIterator<Item = String>) {
     let violations: Vec<String> = violations.into_iter().collect();
@@ -488,13 +495,13 @@ fn paths() -> Vec<String> {
     paths
 }
 
-/// Adds the files under `folder`, except hidden ones, build output, and inputs of fuzzers.
+/// Adds the files under `folder`, except hidden ones, build output, npm's packages, and inputs of fuzzers.
 fn walk(folder: &str, paths: &mut Vec<String>) {
     for entry in fs::read_dir(root().join(folder)).expect("the folder was just seen") {
         let entry = entry.expect("the folder is being read");
         let name = entry.file_name().into_string().expect("names in the repository are plain");
         let path = format!("{folder}/{name}");
-        if name.starts_with('.') || name == "target" || BINARY.contains(&path.as_str()) {
+        if name.starts_with('.') || name == "target" || name == "node_modules" || BINARY.contains(&path.as_str()) {
             continue;
         }
         if entry.file_type().expect("the entry was just seen").is_dir() {
