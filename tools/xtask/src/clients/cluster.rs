@@ -71,7 +71,13 @@ impl Cluster {
 
     /// Carries out a test's command.
     pub(super) fn control(&mut self, command: &str) -> Result<()> {
+        let numbered = |verb: &str| (0..NODES).find(|index| command == format!("{verb}-{}", index + 1));
         match command {
+            _ if let Some(index) = numbered("kill") => {
+                self.nodes[index].server = None;
+                Ok(())
+            }
+            _ if let Some(index) = numbered("pause") => pause(&self.nodes[index..=index]),
             "kill-leader" => self.kill_leader(),
             "kill-majority" => {
                 self.nodes.iter_mut().skip(1).for_each(|node| node.server = None);
@@ -79,8 +85,8 @@ impl Cluster {
             }
             "restart" => self.start_nodes().and_then(|()| self.wait_healthy().map(drop)),
             "split" => self.split(),
-            "pause" => self.pause(),
-            "resume" => self.signal("CONT").and_then(|()| self.wait_healthy().map(drop)),
+            "pause" => pause(&self.nodes),
+            "resume" => signal(&self.nodes, "CONT").and_then(|()| self.wait_healthy().map(drop)),
             _ => bail!("there is no command {command:?}"),
         }
     }
@@ -151,24 +157,6 @@ impl Cluster {
         Ok(())
     }
 
-    /// A process goes on until one of its threads has taken the signal, so this waits for that.
-    fn pause(&self) -> Result<()> {
-        self.signal("STOP")?;
-        let since = Instant::now();
-        for server in self.nodes.iter().filter_map(|node| node.server.as_ref()) {
-            while !fs::read_to_string(format!("/proc/{}/stat", server.id()))?.contains(") T ") {
-                ensure!(since.elapsed() < HEALTHY_TIMEOUT, "the server at {} does not stop", server.address);
-                std::thread::sleep(Duration::from_millis(1));
-            }
-        }
-        Ok(())
-    }
-
-    fn signal(&self, name: &str) -> Result<()> {
-        let ids = self.nodes.iter().filter_map(|node| Some(node.server.as_ref()?.id().to_string()));
-        crate::process::output("sh", &["-c", &format!("kill -{name} {}", ids.collect::<Vec<_>>().join(" "))]).map(drop)
-    }
-
     fn list(&self, address: fn(&Node) -> SocketAddr) -> String {
         self.nodes.iter().map(|node| address(node).to_string()).collect::<Vec<_>>().join(",")
     }
@@ -186,4 +174,22 @@ impl Cluster {
         ensure!(output.status.success(), "{program} {} failed: {printed}{errors}", args.join(" "));
         Ok(printed.into_owned())
     }
+}
+
+/// A process goes on until one of its threads has taken the signal, so this waits for that.
+fn pause(nodes: &[Node]) -> Result<()> {
+    signal(nodes, "STOP")?;
+    let since = Instant::now();
+    for server in nodes.iter().filter_map(|node| node.server.as_ref()) {
+        while !fs::read_to_string(format!("/proc/{}/stat", server.id()))?.contains(") T ") {
+            ensure!(since.elapsed() < HEALTHY_TIMEOUT, "the server at {} does not stop", server.address);
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+    Ok(())
+}
+
+fn signal(nodes: &[Node], name: &str) -> Result<()> {
+    let ids = nodes.iter().filter_map(|node| Some(node.server.as_ref()?.id().to_string()));
+    crate::process::output("sh", &["-c", &format!("kill -{name} {}", ids.collect::<Vec<_>>().join(" "))]).map(drop)
 }

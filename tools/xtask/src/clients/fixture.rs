@@ -13,9 +13,11 @@
 //! |---|---|
 //! | `kill-leader` | the node that leads most shards is dead |
 //! | `kill-majority` | two of the three nodes are dead |
+//! | `kill-1`, `kill-2`, `kill-3` | that node is dead |
 //! | `restart` | the dead nodes run again, and the cluster is healthy |
 //! | `split` | the first of all shards has split; only for the plain cluster |
 //! | `pause` | all nodes are stopped by `SIGSTOP` |
+//! | `pause-1`, `pause-2`, `pause-3` | that node is stopped |
 //! | `resume` | the cluster is healthy again |
 
 use super::cluster::Cluster;
@@ -41,6 +43,8 @@ pub(super) struct Fixture {
     pub(super) folder: PathBuf,
     /// The prefix of the installed library, as an absolute path.
     pub(super) library: PathBuf,
+    /// The variables that point a client at the secure cluster instead.
+    pub(super) secure_settings: [(&'static str, OsString); 2],
     programs: PathBuf,
     variables: Vec<(&'static str, OsString)>,
     clusters: Arc<Clusters>,
@@ -71,10 +75,12 @@ impl Fixture {
             ("DKC_TEST_INCREMENTS", increments.to_string().into()),
             ("DKC_TEST_CONTROL", control.local_addr()?.to_string().into()),
         ];
+        let secure_settings =
+            [("DKC_ENDPOINTS", secure.endpoints().into()), ("DKC_CREDENTIALS", secure.credentials().into())];
         let clusters = Arc::new(Mutex::new(BTreeMap::from([("plain", plain), ("tls", secure)])));
         let shared = Arc::clone(&clusters);
         std::thread::spawn(move || control.incoming().flatten().for_each(|stream| serve(&stream, &shared)));
-        Ok(Fixture { folder, library, programs, variables, clusters })
+        Ok(Fixture { folder, library, secure_settings, programs, variables, clusters })
     }
 
     /// A command with the fixture's variables.

@@ -7,6 +7,7 @@ mod c;
 mod cluster;
 mod fixture;
 mod go;
+mod node;
 mod python;
 pub(crate) mod redelivery;
 mod table;
@@ -14,7 +15,7 @@ mod table;
 pub(crate) use bench::build_benchmark;
 
 use crate::process::install_packages;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use fixture::Fixture;
 use std::num::NonZeroU64;
@@ -27,8 +28,14 @@ const OVERWRITE_FREED_MEMORY: [(&str, &str); 2] =
 
 type Check = fn(&Fixture) -> Result<()>;
 
-const LANGUAGES: &[(&str, Check)] =
-    &[("dkc", table::check_dkc), ("rust", table::check_rust), ("c", c::run), ("python", python::run), ("go", go::run)];
+const LANGUAGES: &[(&str, Check)] = &[
+    ("dkc", table::check_dkc),
+    ("rust", table::check_rust),
+    ("c", c::run),
+    ("python", python::run),
+    ("go", go::run),
+    ("node", node::run),
+];
 
 /// Test the native clients against a plaintext cluster and a secure one, including while leaders are being killed. On
 /// Debian, this installs the required tools. To use existing builds, set DKC_PROGRAMS to a directory containing
@@ -45,11 +52,12 @@ pub(crate) struct Flags {
     #[arg(long, num_args = 1.., allow_hyphen_values = true, value_name = "COMMAND", conflicts_with = "languages")]
     exec: Vec<String>,
     /// Benchmark release builds of the clients instead, with one caller and with many. If DKC_PROGRAMS is set, that
-    /// directory must contain `dkc-server`, `client_cpu` and `client_callers`.
-    #[arg(long, conflicts_with_all = ["languages", "exec"])]
+    /// directory must contain `dkc-server`, `client_cpu` and `client_callers`. With the client `node`, this only
+    /// compares Node.js with ioredis.
+    #[arg(long, conflicts_with = "exec")]
     bench: bool,
     /// Duration of the benchmark in seconds, excluding build time.
-    #[arg(long, default_value_t = 180, requires = "bench")]
+    #[arg(long, default_value_t = 240, requires = "bench")]
     seconds: u64,
     /// Number of stores on the benchmark's standalone server.
     #[arg(long, default_value_t = 1, requires = "bench")]
@@ -61,7 +69,9 @@ pub(crate) struct Flags {
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
     if flags.bench {
-        return bench::run(Duration::from_secs(flags.seconds), flags.stores, &flags.callers);
+        let only_node = !flags.languages.is_empty();
+        ensure!(flags.languages.iter().all(|name| name == "node"), "--bench measures all clients, or only `node`");
+        return bench::run(Duration::from_secs(flags.seconds), flags.stores, &flags.callers, only_node);
     }
     let fixture = Fixture::start(flags.increments)?;
     if let Some((program, args)) = flags.exec.split_first() {

@@ -66,12 +66,17 @@ fn overwrite_freed_memory(python: &mut Command) {
     python.envs(OVERWRITE_FREED_MEMORY).env("PYTHONMALLOC", "malloc");
 }
 
+/// The interpreter that [`install`] creates.
+pub(super) fn interpreter_in(folder: &Path) -> PathBuf {
+    folder.join("python/bin/python")
+}
+
 /// Creates a virtual environment in `folder` with redis-py and the client, and returns its interpreter. The wheel
 /// contains the library that is installed under the absolute prefix `library`.
 pub(super) fn install(folder: &Path, library: &Path) -> Result<PathBuf> {
     let (environment, wheels) = (folder.join("python"), folder.join("wheels"));
     run_program("python3", &["-m", "venv", "--clear", &environment.to_string_lossy()], &[])?;
-    let interpreter = environment.join("bin/python");
+    let interpreter = interpreter_in(folder);
     let python = interpreter.to_string_lossy();
     let build = ["--no-deps", "--wheel-dir", &wheels.to_string_lossy(), &format!("./{PACKAGE}")];
     pip(&python, "wheel", &build, &[("DKC_LIBRARY", &library.to_string_lossy())])?;

@@ -14,6 +14,7 @@ use super::Fixture;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::time::UNIX_EPOCH;
@@ -32,7 +33,7 @@ const PERIODS_KEPT: &str = "60";
 type Request<'a> = BTreeMap<&'a str, String>;
 
 pub(super) fn check_dkc(fixture: &Fixture) -> Result<()> {
-    check(fixture, "dkc", |request| (request["verb"] != "ensure").then(|| ask_dkc(fixture, request)).transpose())
+    check(fixture, "dkc", &[], |request| (request["verb"] != "ensure").then(|| ask_dkc(fixture, request)).transpose())
 }
 
 pub(super) fn check_rust(fixture: &Fixture) -> Result<()> {
@@ -44,7 +45,8 @@ pub(super) fn check_runner(fixture: &Fixture, client: &str, runner: &mut Command
     let mut child = spawned.with_context(|| format!("cannot run {}", runner.get_program().display()))?;
     let (mut input, output) = child.stdin.take().zip(child.stdout.take()).context("the runner has no pipes")?;
     let mut results = BufReader::new(output).lines();
-    let checked = check(fixture, client, move |request| {
+    let settings: Vec<_> = runner.get_envs().filter_map(|(name, value)| Some((name, value?))).collect();
+    let checked = check(fixture, client, &settings, move |request| {
         let words = POSITIONS.iter().chain(&OPTIONS).map(|name| request.get(name).map_or("-", String::as_str));
         writeln!(input, "{}", words.collect::<Vec<_>>().join(" "))?;
         Ok(Some(results.next().context("the runner has ended")??))
@@ -56,15 +58,22 @@ pub(super) fn check_runner(fixture: &Fixture, client: &str, runner: &mut Command
 }
 
 /// `ask` returns `None` for a request that the client does not have. Each client gets its own keys and namespaces.
-fn check(fixture: &Fixture, client: &str, mut ask: impl FnMut(&Request<'_>) -> Result<Option<String>>) -> Result<()> {
+/// The operator's commands run with the variables in `settings`, so that they reach the runner's cluster.
+fn check(
+    fixture: &Fixture,
+    client: &str,
+    settings: &[(&OsStr, &OsStr)],
+    mut ask: impl FnMut(&Request<'_>) -> Result<Option<String>>,
+) -> Result<()> {
     let table = std::fs::read_to_string(TABLE).with_context(|| format!("cannot read {TABLE}"))?;
     let (prefix, start) = (format!("table-{client}-"), UNIX_EPOCH.elapsed()?.as_secs());
     let (mut compared, mut wrong) = (0, Vec::new());
     for (number, line) in (1..).zip(table.lines()).filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
         let place = || format!("{TABLE}:{number}: {line}");
         if let ["!", group, verb, name, options @ ..] = &line.split(' ').collect::<Vec<_>>()[..] {
-            let output =
-                fixture.program("dkc").args([group, verb]).arg(format!("{prefix}{name}")).args(options).output()?;
+            let mut operator = fixture.program("dkc");
+            operator.envs(settings.iter().copied());
+            let output = operator.args([group, verb]).arg(format!("{prefix}{name}")).args(options).output()?;
             ensure!(output.status.success(), "{}: {output:?}", place());
             continue;
         }

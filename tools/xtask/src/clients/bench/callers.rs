@@ -9,7 +9,7 @@
 //! For `cargo xtask instructions`, the C and Rust programs also have the kind `increment`, which adds 1 without an id,
 //! and take the name of a namespace as a further argument.
 
-use super::{Bench, Target, spread, take_turns, with_warm_up};
+use super::{Bench, Target, node_program, spread, take_turns, with_warm_up};
 use crate::clients::go;
 use anyhow::Result;
 use std::num::NonZeroU64;
@@ -35,7 +35,7 @@ struct Program {
 pub(super) struct Programs(Vec<Program>);
 
 /// What was measured of a program in one turn, in nanoseconds: the time and the CPU time for a call, p50 and p99.
-type Turn = [f64; 4];
+pub(super) type Turn = [f64; 4];
 
 impl Programs {
     pub(super) fn build(bench: &Bench) -> Result<Programs> {
@@ -46,6 +46,7 @@ impl Programs {
             ("C", vec![c], 30_000, ALL_KINDS),
             ("Go", vec![go.clone()], 30_000, ALL_KINDS),
             ("Go, ShareEvents", vec![go, "-share-events".into()], 30_000, EVENTS),
+            ("Node.js", node_program("dkc"), 30_000, ALL_KINDS),
             ("Python, asyncio", script, 5_000, ALL_KINDS),
             ("Rust, tokio", vec![bench.programs.join("client_callers")], 30_000, ALL_KINDS),
         ];
@@ -84,20 +85,27 @@ impl Programs {
             Ok(())
         })?;
 
-        println!("\n{}. Callers of one client, medians of {rounds} rounds:", target.title);
-        println!("calls a second; the client's CPU time for a call; p50 and p99 of a call.\n");
-        self.print_table(&loads, &measured);
+        let names: Vec<&str> = self.0.iter().map(|program| program.name).collect();
+        print_table(&target.title, rounds, &loads, &names, &measured);
         Ok(events)
     }
+}
 
-    /// Prints the medians as a Markdown table.
-    fn print_table(&self, loads: &[(&str, u64)], measured: &[Vec<Vec<Turn>>]) {
-        let titles: Vec<String> = loads.iter().map(|(kind, callers)| format!("{kind}, {callers} callers")).collect();
-        println!("| client | {} |\n|---|{}", titles.join(" | "), "--:|".repeat(loads.len()));
-        for (program, by_load) in self.0.iter().zip(measured) {
-            let cells: Vec<String> = by_load.iter().map(|turns| describe(turns)).collect();
-            println!("| {} | {} |", program.name, cells.join(" | "));
-        }
+/// Prints the medians as a Markdown table. `measured` has the turns of each client and load.
+pub(super) fn print_table(
+    title: &str,
+    rounds: u32,
+    loads: &[(&str, u64)],
+    names: &[&str],
+    measured: &[Vec<Vec<Turn>>],
+) {
+    println!("\n{title}. Callers of one client, medians of {rounds} rounds:");
+    println!("calls a second; the client's CPU time for a call; p50 and p99 of a call.\n");
+    let titles: Vec<String> = loads.iter().map(|(kind, callers)| format!("{kind}, {callers} callers")).collect();
+    println!("| client | {} |\n|---|{}", titles.join(" | "), "--:|".repeat(loads.len()));
+    for (name, by_load) in names.iter().zip(measured) {
+        let cells: Vec<String> = by_load.iter().map(|turns| describe(turns)).collect();
+        println!("| {name} | {} |", cells.join(" | "));
     }
 }
 

@@ -1,13 +1,15 @@
 //! `cargo xtask clients --bench`: measures the client of each language, with [one caller](cpu) and with [many](callers).
 //!
-//! The programs take turns against a [`target`], so that all meet the same noise.
+//! It also [compares](ioredis) the Node.js client with ioredis. The programs take turns against a [`target`], so that
+//! all meet the same noise.
 
 mod callers;
 mod cpu;
+mod ioredis;
 mod target;
 
 use super::fixture::prebuilt_or;
-use super::{go, install_packages, python};
+use super::{go, install_packages, node, python};
 use crate::libdkc::{self, Profile, SOURCES};
 use crate::package::target_folder;
 use crate::process::{cargo, run as run_program};
@@ -30,13 +32,12 @@ struct Bench {
     library: PathBuf,
     /// The folder with the server and the Rust programs.
     programs: PathBuf,
-    /// An interpreter that has the client.
+    /// An interpreter that has the client, once [`compare_languages`] has installed it.
     python: PathBuf,
 }
 
 /// Measures for about this long, not counting the builds. The single server has this many `stores`.
-pub(super) fn run(duration: Duration, stores: u16, callers: &[NonZeroU64]) -> Result<()> {
-    install_packages(&[go::TOOLS[0], go::TOOLS[1], GO_REDIS])?;
+pub(super) fn run(duration: Duration, stores: u16, callers: &[NonZeroU64], only_node: bool) -> Result<()> {
     let folder = empty_folder("clients-bench")?;
     let library = prebuilt_or("DKC_LIBRARY", || {
         libdkc::install(&folder.join("libdkc"), Profile::Release).map(|()| folder.join("libdkc"))
@@ -44,25 +45,41 @@ pub(super) fn run(duration: Duration, stores: u16, callers: &[NonZeroU64]) -> Re
     let programs = prebuilt_or("DKC_PROGRAMS", || {
         // Built together, the server and the clients would get each other's features.
         cargo(&["build", "--locked", "--release", "--bin", "dkc-server"])?;
-        cargo(&["build", "--locked", "--release", "--package", "dkc-client-benches"])?;
+        if !only_node {
+            cargo(&["build", "--locked", "--release", "--package", "dkc-client-benches"])?;
+        }
         Ok(target_folder().join("release"))
     })?;
-    let python = python::install(&folder, &library)?;
+    node::pack(&folder, &library)?;
+    let bench = Bench { python: python::interpreter_in(&folder), folder, library, programs };
 
-    let bench = Bench { folder, library, programs, python };
-    let many = callers::Programs::build(&bench)?;
-
-    // Each of the three tables gets the same time.
-    let duration = duration / 3;
-    let single = Target::start_single(&bench, stores)?;
-    let sent = cpu::run(&bench, &single, duration)? + many.run(&bench, &single, callers, duration)?;
-    single.finish(&bench, sent)?;
-
-    let cluster = Target::start_cluster(&bench)?;
-    let sent = many.run(&bench, &cluster, callers, duration)?;
-    cluster.finish(&bench, sent)?;
-
+    // Each table gets the same time.
+    let duration = if only_node { duration } else { duration / 4 };
+    ioredis::run(&bench, stores, callers, duration)?;
+    if !only_node {
+        compare_languages(&bench, stores, callers, duration)?;
+    }
     std::fs::remove_dir_all(&bench.folder).with_context(|| format!("cannot remove {}", bench.folder.display()))
+}
+
+/// Prints three tables, and measures each for about this long.
+fn compare_languages(bench: &Bench, stores: u16, callers: &[NonZeroU64], duration: Duration) -> Result<()> {
+    install_packages(&[go::TOOLS[0], go::TOOLS[1], GO_REDIS])?;
+    python::install(&bench.folder, &bench.library)?;
+    let many = callers::Programs::build(bench)?;
+
+    let single = Target::start_single(bench, "single", stores)?;
+    let sent = cpu::run(bench, &single, duration)? + many.run(bench, &single, callers, duration)?;
+    single.finish(bench, sent)?;
+
+    let cluster = Target::start_cluster(bench)?;
+    let sent = many.run(bench, &cluster, callers, duration)?;
+    cluster.finish(bench, sent)
+}
+
+/// The Node.js program for one of its clients.
+fn node_program(client: &str) -> Vec<PathBuf> {
+    vec!["node".into(), Path::new(node::PACKAGE).join("benchmark.ts"), client.into()]
 }
 
 /// Builds a C program of `benches/clients` in `folder`, with the libdkc in `libraries`. It gets the header of this

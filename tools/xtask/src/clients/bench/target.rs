@@ -23,12 +23,12 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Starts one server, without TLS.
-    pub(super) fn start_single(bench: &Bench, stores: u16) -> Result<Target> {
+    /// Starts one server, without TLS. Its directory and its log are named after `name`.
+    pub(super) fn start_single(bench: &Bench, name: &str, stores: u16) -> Result<Target> {
         let mut command = Command::new(bench.programs.join("dkc-server"));
         command.args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0"]);
-        command.args(["--stores", &stores.to_string(), "--data-dir"]).arg(bench.folder.join("data"));
-        let server = Server::start_local(&mut command, &bench.folder.join("dkc.log"))?;
+        command.args(["--stores", &stores.to_string(), "--data-dir"]).arg(bench.folder.join(name));
+        let server = Server::start_local(&mut command, &bench.folder.join(format!("{name}.log")))?;
         Ok(Target { title: format!("One server, stores: {stores}"), server, credentials: None })
     }
 
