@@ -113,7 +113,11 @@ export interface CreateOptions extends ChangeOptions {
     zone?: string | undefined;
     /** Counts reset after each period of this length, which must be a multiple of 1,000. */
     everyMs?: number | undefined;
-    /** Lets each key have its own limit, stored in the namespace "NAME:limits", and lets calls link keys. */
+    /**
+     * Lets each key have its own limit, stored in the namespace "NAME:limits", and lets calls link keys. Without
+     * periods, the top-ups in "NAME:topups" are prepaid credit. Unless `maximum` is given, a new metered namespace has
+     * 0, so that an unknown customer can use nothing, and an existing one may have any.
+     */
     metered?: boolean | undefined;
     /** Accepts an existing namespace with different bounds, retention, id TTL or zone, which stay unchanged. */
     existOk?: boolean | undefined;
@@ -123,7 +127,10 @@ export interface CreateOptions extends ChangeOptions {
 export interface Identity {
     /** The event id. */
     id: Key;
-    /** In a metered namespace: up to 8 more keys of the same group. The call applies to all of its keys, or to none. */
+    /**
+     * In a metered namespace: up to 8 more keys of the same group. The call applies to all of its keys, or to none.
+     * A key with a `/` rises only together with its group's key, and a settle must repeat all keys of its reserve.
+     */
     also?: readonly Key[] | undefined;
 }
 

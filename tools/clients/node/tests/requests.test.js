@@ -55,6 +55,20 @@ test("a hold settles or releases all its keys, and a counted id gets none", asyn
     assert.deepEqual(await month.lookup("a/red"), { count: 20, held: 0, state: "unknown", limit: 50 });
 });
 
+test("a call that omits a key is refused with its code", async () => {
+    const month = await meteredMonth();
+    assert.equal((await failure(month.increment("a/red", 1))).code, "OMITS_GROUP");
+    await month.hold("a", 30, { id: "1", also: ["a/red"], ttlMs: HOUR_MS });
+    assert.equal((await failure(month.settle("a", 20, { id: "1" }))).code, "OMITS_HELD_KEY");
+});
+
+test("a new metered namespace refuses unknown customers, unless its maximum is null", async () => {
+    const credit = await client.createNamespace(unique(), { metered: true });
+    assert.equal((await failure(credit.increment("a", 1))).limit, 0);
+    const open = await client.createNamespace(unique(), { metered: true, maximum: null });
+    assert.equal(await open.increment("a", 1), 1);
+});
+
 test("each row of a batch has its own linked keys", async () => {
     const month = await meteredMonth();
     const rows = [
