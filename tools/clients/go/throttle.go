@@ -39,8 +39,9 @@ type Decision struct {
 // Throttle takes cost tokens from the bucket of a key, exactly once, if it has enough according to
 // the cluster's clock. A cost of 0 only checks the bucket, and a negative cost is a refund.
 //
-// A bucket with too few tokens is not an error. A key without a TTL, a metered namespace or one with periods
-// causes [ErrRefused]. Full memory, an exhausted quota or a full disk ends the call immediately.
+// A bucket with too few tokens is not an error. A key without a TTL, a metered namespace or one
+// with periods causes [ErrRefused]. Full memory, an exhausted quota or a full disk ends the call
+// immediately.
 func (c Counters) Throttle(ctx context.Context, key string, bucket Bucket, cost int64) (Decision, error) {
 	r := request{operation: opThrottle, batch: batchOfOne(key, cost), bucket: bucket}
 	r.require(bucket.Rate > 0 && bucket.Per > 0 && bucket.Burst > 0, "Rate, Per and Burst must be positive")
