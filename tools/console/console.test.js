@@ -327,8 +327,9 @@ async function testNamespaces(t, nodes) {
         await cluster.dkc("-n", "credit:topups", "incr", "acme", "500");
         await cluster.dkc("-n", "credit:limits", "set", "acme/team:*", "30");
         await cluster.dkc("-n", "credit", "incr", "acme", "20", ...team);
+        await cluster.dkc("-n", "credit", "incr", "acme", "5");
         await page.goto(`${cluster.url}#credit`);
-        await shows(page, "#highest", /acme20of 500acme\/team:red20of 30/);
+        await shows(page, "#highest", /acme25of 500acme\/team:red20of 30/);
     });
 
     await t.test("follows a link without escapes, and says when its namespace is missing", async () => {
