@@ -154,15 +154,16 @@ fn a_full_quota_refuses_new_calls_whole_and_lets_the_others_end() {
 }
 
 #[test]
-fn metering_is_refused_until_the_upgrade_is_finalized() {
+fn the_rules_for_sub_keys_and_prepaid_credit_begin_when_the_upgrade_is_finalized() {
     let folder = crate::released::unpack(&format!("{}/one.tar.gz", crate::released::FIRST));
     let server = Server::start(folder.path(), &[]);
-    stdout(&run_dkc(&server, &["incr", "a"]));
-    let before = stdout(&run_dkc(&server, &["list", "--sorted"]));
-    for line in [CREATE, "incr a --also a/b --id e", "correct a 1 --id e", "erase a"] {
-        assert_refused(&run_dkc(&server, &words(line)), "finalize");
-    }
-    assert_eq!(stdout(&run_dkc(&server, &["list", "--sorted"])), before);
-    stdout(&run_dkc(&server, &["cluster", "finalize"]));
-    stdout(&run_dkc(&server, &words(CREATE)));
+    let dkc = |line: &str| run_dkc(&server, &words(line));
+    let (prepaid, lone) = ("namespace create credit --metered", "-n tokens incr acme/red 5");
+    stdout(&dkc(CREATE));
+    assert_eq!(stdout(&dkc(lone)), "5\n");
+    assert_refused(&dkc(prepaid), "finalize");
+
+    stdout(&dkc("cluster finalize"));
+    assert_refused(&dkc(lone), "link both keys");
+    stdout(&dkc(prepaid));
 }
