@@ -7,9 +7,13 @@
 //! ```
 
 use super::Mutant;
+use std::sync::LazyLock;
 
-/// A line for each bug: its name, a space, and the seed.
-const SEEDS: &str = include_str!("seeds.txt");
+/// A line for each bug: its name, a space, and the seed. It is read at run time, so that new seeds rebuild no test.
+static SEEDS: LazyLock<String> = LazyLock::new(|| {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/mutant/seeds.txt");
+    std::fs::read_to_string(path).unwrap_or_else(|error| panic!("cannot read {path}: {error}"))
+});
 
 impl Mutant {
     /// The seed that has last found this bug.
