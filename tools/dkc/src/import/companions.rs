@@ -20,6 +20,7 @@ use dkc::client::core::{Answer, Delivery, Op};
 use dkc::client::{ClientError, Metering};
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::{KEY_BYTES_MAX, OPERATION_CASE_BYTES, OPERATIONS_BYTES_MAX};
+use dkc::types::metering::refusal_of_limit;
 use dkc::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Outcome, Verdict};
 use dkc::types::plural::counted;
 use indicatif::HumanCount;
@@ -115,7 +116,7 @@ impl<'a> Import<'a> {
         differences.describe(self.noun()).map_or(Ok(()), refuse)
     }
 
-    /// Refuses a key with two values, and a negative limit. Each pass over the file checks one share of the keys.
+    /// Refuses a key with two values, and a limit that cannot be stored. Each pass checks one share of the keys.
     fn check_rows(&self, pass_rows: u64) -> Result<()> {
         let passes = self.file.rows.div_ceil(pass_rows);
         for pass in 0..passes {
@@ -126,8 +127,11 @@ impl<'a> Import<'a> {
                     let earlier = if hash as u64 % passes == pass { values.insert(hash, *value) } else { None };
                     let why = match earlier {
                         // An export has the limits that the cluster had, which an older version may have stored.
-                        _ if self.has_limits && *value < 0 && !self.args.all => {
-                            "has a negative limit; 0 blocks a key, and a key without a row gets no stored limit".into()
+                        _ if let Some(why) = refusal_of_limit(key, *value)
+                            && self.has_limits
+                            && !self.args.all =>
+                        {
+                            format!("is refused: {why}")
                         }
                         Some(_) if !self.has_limits => "has an earlier row; add up its top-ups in one row".into(),
                         Some(earlier) if earlier != *value => {

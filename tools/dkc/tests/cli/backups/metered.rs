@@ -381,7 +381,8 @@ fn a_file_with_two_values_of_a_key_or_a_negative_limit_loads_nothing() {
     let site = Site::metered();
     for (companion, rows, why) in [
         ("limits", "acme,100\nbeta,0\nacme,700\n", "line 3: the key \"acme\" has the limit 700, but 100"),
-        ("limits", "acme,100\nbeta,-1\n", "line 2: the key \"beta\" has a negative limit"),
+        ("limits", "acme,100\nbeta,-1\n", "line 2: the key \"beta\" is refused: a stored limit cannot be negative"),
+        ("limits", "acme,100\nacme/*,5\n", "line 2: the key \"acme/*\" is refused: a limit that ends in `*`"),
         ("topups", "acme,100\nacme,100\n", "add up its top-ups in one row"),
     ] {
         fs::write(site.path("rows.csv"), rows).unwrap();
