@@ -4,7 +4,6 @@ use super::Mutant;
 
 /// The simulator must find them in the worlds that close periods.
 pub const CLOSED_PERIODS: &[Mutant] = &[
-    Mutant { name: "backups-trust-the-newest-shard", what: "a backup saves a closing that some shards lack" },
     Mutant { name: "closing-returns-before-shards-know", what: "a closing succeeds while shards still count" },
     Mutant { name: "closings-restored-over-any-counts", what: "a restore closes a period whose counts are not final" },
     Mutant { name: "events-change-closed-periods", what: "a new event is counted in a closed period" },
@@ -13,6 +12,7 @@ pub const CLOSED_PERIODS: &[Mutant] = &[
 
 /// Each is named in the test that finds it.
 pub const CLOSED_PERIODS_CAUGHT_BY_TESTS: &[Mutant] = &[
+    Mutant { name: "backups-trust-the-newest-shard", what: "a backup saves a closing that some shards lack" },
     Mutant {
         name: "cancelled-closings-complete",
         what: "a closing is completed although a reopening has cancelled it",
