@@ -547,7 +547,7 @@ mod tests {
             text.lines().find_map(|line| line.strip_prefix("format = ")).expect("there is one").to_owned()
         };
         let newest = FormatLevel::NEWEST;
-        assert_eq!((format(&directory), node.level, node.founding_level), ("17".into(), newest, newest));
+        assert_eq!((format(&directory), node.level, node.founding_level), ("18".into(), newest, newest));
         // The file of an upgraded node keeps its format until the cluster's level rises, and the cluster
         // did not start with that level.
         (node.level, node.founding_level) = (FormatLevel::FIRST, FormatLevel::FIRST);

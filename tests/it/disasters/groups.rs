@@ -246,6 +246,6 @@ fn a_metered_namespace_that_no_catalog_knows_is_restored_with_its_companions() {
     let catalog = Catalog { last_namespace: taken.id, namespaces: vec![taken], ..Catalog::default() };
     assert_eq!(selected(&[Metering::Usage], Some(&catalog))[1..], family("salvaged-4+"));
 
-    // Limits alone do not tell the length of the periods.
-    assert_eq!(selected(&[Metering::Limits], None)[1], ("salvaged-5".to_owned(), Metering::Off, None));
+    // Limits alone do not tell the length of the periods, so their namespace gets none.
+    assert_eq!(selected(&[Metering::Limits], None), family("salvaged-4").map(|(name, role, _)| (name, role, None)));
 }

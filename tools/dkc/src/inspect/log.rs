@@ -627,7 +627,7 @@ impl<'a> RecordContent<'a> {
                     let increment = batch.next_increment(0)?;
                     match action.unwrap_or_default() {
                         EventAction::Count | EventAction::Settle | EventAction::Correct => {
-                            increments.push((increment.key, increment.delta))
+                            increments.push((increment.key, increment.delta));
                         }
                         EventAction::Reserve { ttl_seconds } => {
                             holds.push((increment.key, format!("reserve {} for {ttl_seconds} s", increment.delta)));

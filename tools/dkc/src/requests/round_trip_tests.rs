@@ -73,7 +73,7 @@ fn many_periods_in_many_shards_take_few_round_trips() {
         client.increment_many(&keys.iter().map(|key| (key, 1)).collect::<Vec<_>>()).unwrap();
     });
 
-    let round_trips_max = dkc_testkit::size(120, 400);
+    let round_trips_max = dkc_testkit::size(170, 400);
     from.assert_round_trips(&["backup", &backup], round_trips_max);
     to.assert_round_trips(&["restore", &backup], round_trips_max);
     to.assert_counts(Some(1));

@@ -182,8 +182,10 @@ fn bounds_refuse_single_commands_also_in_a_transaction() {
     let mut server = logged_in(Right::Count, Namespace { bounds: Bounds::from(..=3), ..Namespace::default() });
     assert_eq!(server.run("INCRBY a 3"), ":3");
     assert_eq!(server.text("INCR a"), "-ERR the count would leave its bounds: adding 1 to 3 would exceed 3\r\n");
-    for command in ["SET a 4", "INCREX a UBOUND 9", &format!("{LIMITER} a")] {
-        let refusal = "-ERR the count would leave its bounds: the count is 3, and may not go above 3\r\n";
+    let no_ttl = "; the key has no TTL, and a refused increment sets none; set one with EXPIRE";
+    for (command, advice) in [("SET a 4", ""), ("INCREX a UBOUND 9", ""), (&format!("{LIMITER} a"), no_ttl)] {
+        let refusal =
+            format!("-ERR the count would leave its bounds: the count is 3, and may not go above 3{advice}\r\n");
         assert_eq!(server.text(command), refusal, "{command}");
     }
     assert_eq!(server.run("TTL a"), ":-1", "a refused script changes nothing");
