@@ -204,8 +204,8 @@ fn restore_behind_client(
     site.printed("namespace drop shop");
     client.select(Scope { namespace: NamespaceId(dropped.0 + 1), at: None });
 
-    // The restore gets the list of namespaces, and then waits for the reply to its creation.
-    site.server.hold_answers_after(FrameKind::Namespaces, 1);
+    // The restore waits for the reply to its creation.
+    site.server.hold_answers_after(FrameKind::Namespaces, 0);
     let mut restore = site.command(&format!("restore b -n shop{options}")).stderr(Stdio::piped()).spawn().unwrap();
     while count(&mut client).is_err() && restore.try_wait().unwrap().is_none() {}
     site.server.hold_answers(false);
