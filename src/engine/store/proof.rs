@@ -31,7 +31,7 @@
 //! | N1 | an ended session is refused for ever: its id is not used again | `ended-sessions-forgotten` `a_closed_session_frees_its_slot_and_its_late_requests_are_refused` `ranges_are_the_set_of_their_ids` |
 //! | N2 | shards are told again and again which sessions have ended, because they may have a new leader since | `ended_sessions_are_announced_repeatedly` |
 //! | N3 | applying an entry uses no limit, setting or clock: the leader writes down which sessions are evicted | `the_oldest_sessions_make_room_and_names_stay` |
-//! | N4 | a format is written only once every node can read it | `no_part_is_sent_below_level_13` `format_level_12_closes_and_clears_as_its_older_nodes_do` `no_node_saves_the_level_before_all_know_it` |
+//! | N4 | a format is written only once every node can read it | `a_namespace_without_periods_cannot_be_metered_before_the_upgrade_is_finalized` `no_node_saves_the_level_before_all_know_it` |
 //! | T1 | a new key is considered for the highest counts, whatever its sign | `birth-below-zero-not-tested` |
 //! | T2 | boundaries rise before any member is dropped | `flags-cleared-first` |
 //! | T3 | a second list of a shard replaces the first | `second-round-left-out` `a_key_that_rises_between_rounds_is_ranked_by_its_new_count` |

@@ -6,6 +6,8 @@
 //! cargo run --profile sim -p dkc-sim --features mutants -- --mutants --runs 6000 --save-seeds tests/kit/mutant/seeds.txt
 //! ```
 
+#![allow(clippy::disallowed_methods, reason = "only tests and the simulator's search read the file")]
+
 use super::Mutant;
 use std::sync::LazyLock;
 
