@@ -17,4 +17,5 @@ with dkc.Client() as client:
         except dkc.OutOfBounds:
             outcome = "refused"
         found = spent.lookup(customer)
-        print(event, outcome, "balance", "unlimited" if found.limit is None else found.limit - found.value - found.held)
+        balance = "unlimited" if found.limit is None else found.limit - found.value - found.held
+        print(event, outcome, "balance", balance)
