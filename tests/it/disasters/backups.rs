@@ -110,8 +110,11 @@ fn the_nightly_script_of_the_manual_leaves_a_readable_metric_under_a_strict_umas
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("umask 027; dkc() {{ \"$0\" \"$@\"; }}\n{script}")]).arg(dkc());
     shell.env("DKC_TIMEOUT", TEST_TIMEOUT.as_secs().to_string()).env("DKC_ENDPOINTS", &server.address);
+    shell.env("CLUSTER", "staging");
     stdout(&shell.env("BACKUPS", folder.path()).env("TEXTFILES", folder.path()).output().unwrap());
-    assert_eq!(fs::metadata(folder.path().join("dkc-backup.prom")).unwrap().permissions().mode() & 0o777, 0o644);
+    let metric = folder.path().join("dkc-backup-staging.prom");
+    assert_eq!(fs::metadata(&metric).unwrap().permissions().mode() & 0o777, 0o644);
+    assert!(fs::read_to_string(&metric).unwrap().contains(r#"{cluster="staging"}"#));
 }
 
 #[test]
