@@ -228,7 +228,7 @@ impl EventTimes {
         let (first, last) = time.of_copies();
         if rule != AgeRule::Level12 || self.refinement.is_some() {
             let refinement = self.refine();
-            // Keys remember the short TTLs of requests (`AgeRule::is_short_choice`).
+            // A request's short TTL must not make other senders' events too old (`AgeRule::is_short_choice`).
             if rule == AgeRule::NamespaceTtl || ttl_seconds >= EVENT_TTL_SECONDS_DEFAULT {
                 refinement.note_ttl(ttl_seconds, last);
             }

@@ -10,7 +10,8 @@
 //!
 //! An id *may have been forgotten* if ids of events with its time may have been swept (`types::event_time`), and its key
 //! has the marker that a sweep leaves. The event must also be older than its TTL: a longer TTL is how a client counts it
-//! anyway.
+//! anyway. Ids that expired below format level 13 have left no markers, and a restore cannot place those of deleted keys.
+//! Old events of those times or periods are refused for every key.
 //!
 //! An event that stores its id ends the hold with that id. With a hold it is never too old, unless the hold is *doubted*:
 //! its id may have been forgotten when it began. It also counts while its period is closing. Below format level 14, an
