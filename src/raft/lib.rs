@@ -552,6 +552,12 @@ impl Group {
         Some(entry)
     }
 
+    /// The entry that [`Group::next_committed`] will return.
+    #[must_use]
+    pub fn peek_committed(&self) -> Option<&Entry> {
+        self.log.get(self.applied.next()).filter(|_| self.applied < self.commit)
+    }
+
     /// The replica that this follower waits to hear from: its leader, or else the candidate that has its vote.
     #[must_use]
     pub fn expected_leader(&self) -> Option<ReplicaId> {

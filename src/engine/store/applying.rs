@@ -173,8 +173,9 @@ impl Store {
 
         // Entries change the memory in use, and may leave work for the background jobs.
         let tables = replica.machine.counting().map(|shard| &shard.tables);
-        let has_work = tables
-            .is_some_and(|tables| tables.needs_upkeep() || tables.has_memory_to_free() || tables.has_trend_work());
+        let has_work = tables.is_some_and(|tables| {
+            tables.needs_upkeep() || tables.is_dividing() || tables.has_memory_to_free() || tables.has_trend_work()
+        });
         self.memory.update(replica);
         if has_work {
             self.checkpoints.unfinished_tables.insert(replica.shard);

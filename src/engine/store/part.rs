@@ -61,6 +61,8 @@ impl Ticket {
     pub const UNAWAITED_SLOT: u32 = Ticket::SLOTS - 1;
     /// The slot of a gateway's lookups. No request has it.
     pub const LOOKUP_SLOT: u32 = Ticket::SLOTS - 2;
+    /// The slot of a gateway's probes of hung shards. No request has it.
+    pub const PROBE_SLOT: u32 = Ticket::SLOTS - 3;
 
     /// The ticket under which another store of the node forwards this part.
     #[must_use]

@@ -122,7 +122,8 @@ impl Store {
         if self.quotas.is_any_reached() && self.exceeds_quota(position, &part) {
             let waits = self.awaits_relief(grown_namespace(&part));
             let replica = &self.replicas[position];
-            if !waits && (replica.group.has_applied_own_term() || mutant!("new-leaders-refuse-known-keys")) {
+            let knows_all_keys = replica.group.has_applied_own_term() && replica.is_readable();
+            if !waits && (knows_all_keys || mutant!("new-leaders-refuse-known-keys")) {
                 return refused(ErrorCode::MemoryFull);
             }
             return Intake::Answered(replica.postpone(part.into_body()));

@@ -221,24 +221,30 @@ impl Quotas {
         })
     }
 
-    /// The use of each quota, by pattern.
-    fn uses(&self) -> Vec<QuotaUse> {
-        let mut uses: Vec<QuotaUse> = self.tracked.values().map(|quota| quota.usage.clone()).collect();
+    /// The use of each quota without the held-back bytes of its namespaces, by pattern.
+    fn uses(&self, held_back: &BTreeMap<NamespaceId, u64>) -> Vec<QuotaUse> {
+        let reported = |quota: &TrackedQuota| {
+            let own = held_back.iter().filter(|(namespace, _)| quota.namespaces.binary_search(namespace).is_ok());
+            let mut usage = quota.usage.clone();
+            usage.used_bytes = usage.used_bytes.saturating_sub(own.map(|(_, bytes)| bytes).sum());
+            usage
+        };
+        let mut uses: Vec<QuotaUse> = self.tracked.values().map(reported).collect();
         uses.sort_unstable_by(|one, other| one.quota.pattern.cmp(&other.quota.pattern));
         uses
     }
 
     /// The warning about quotas of which seven eighths are used. It has no figures, so that it is the same in all
     /// stores, and is not logged again each minute.
-    pub(super) fn warning(&self, viewer: &Viewer) -> Option<Warning> {
-        let mut high: Vec<&QuotaUse> = self.tracked.values().map(|quota| &quota.usage).collect();
+    pub(super) fn warning(&self, viewer: &Viewer, held_back: &BTreeMap<NamespaceId, u64>) -> Option<Warning> {
+        let mut high = self.uses(held_back);
         high.retain(|usage| usage.is_almost_reached() && viewer.may_see_quota(&usage.quota.pattern));
         high.sort_by_key(|usage| !usage.is_reached());
         if high.is_empty() {
             return None;
         }
 
-        let describe = |usage: &&QuotaUse| {
+        let describe = |usage: &QuotaUse| {
             let state = if usage.is_reached() { "reached, so new keys and ids are refused" } else { "almost reached" };
             format!("the memory quota of {} is {state}", usage.quota.pattern)
         };
@@ -313,6 +319,6 @@ impl Store {
     /// The use of each quota in this store, by pattern.
     #[must_use]
     pub fn quota_uses(&self) -> Vec<QuotaUse> {
-        self.quotas.uses()
+        self.quotas.uses(&self.relief.bytes)
     }
 }

@@ -13,6 +13,7 @@
 //! the budget (`budget.rs`). `run_long_reads` gives each at most one step in a turn. A read that an index may answer
 //! gets its first step immediately if it needs no confirmation and no other long read waits.
 
+mod paced;
 mod rankings;
 
 use std::collections::VecDeque;
@@ -44,6 +45,7 @@ use dkc_types::ranking::{RankQuery, TieOrder};
 use dkc_wire::calls::AnyControl;
 use dkc_wire::calls::rankings::RankingList;
 use dkc_wire::client::ScanRequest;
+use paced::{PacedRead, is_paced};
 
 /// The search for an older read passes this many queued reads in one unit of work.
 const QUEUED_READS_PER_UNIT: usize = 16;
@@ -96,6 +98,8 @@ pub(super) struct Reads {
     last_token: ReadToken,
     /// Reads that may cost as much as a thousand increments, in the order they came. Gateways limit how many there are.
     long: VecDeque<LongRead>,
+    paced: VecDeque<PacedRead>,
+    paced_go_first: bool,
     /// Shards with a scan under way.
     scanning: Vec<ShardId>,
     /// How many keys table scans have visited for top-k reads.
@@ -105,12 +109,12 @@ pub(super) struct Reads {
 impl Reads {
     /// Whether no read waits.
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.long.is_empty()
+        self.waiting.is_empty() && !self.has_long()
     }
 
-    /// Whether long reads wait.
+    /// Whether reads wait for the budget.
     pub(super) fn has_long(&self) -> bool {
-        !self.long.is_empty()
+        !(self.long.is_empty() && self.paced.is_empty())
     }
 
     /// Shards with a scan under way.
@@ -129,6 +133,11 @@ impl Reads {
         let mut waiting: Vec<_> = self.waiting.extract_if(|read| read.shard == shard).collect();
         waiting.sort_unstable_by_key(|read| read.token);
         let mut taken: Vec<_> = waiting.into_iter().map(|read| (read.ticket, read.body)).collect();
+        let (paced, others): (VecDeque<_>, _) =
+            std::mem::take(&mut self.paced).into_iter().partition(|read| read.shard == shard);
+        self.paced = others;
+        taken.extend(paced.into_iter().map(|read| (read.ticket, read.body)));
+
         let long = std::mem::take(&mut self.long).into_iter();
         let (of_shard, others): (VecDeque<_>, VecDeque<_>) = long.partition(|read| read.shard == shard);
         self.long = others;
@@ -203,6 +212,9 @@ impl Store {
     ) {
         let replica = &self.replicas[position];
         let shard = replica.shard;
+        if replica.machine.counting().is_some_and(|state| state.tables.is_dividing() && state.lacks_tables_for(&body)) {
+            return self.reads.paced.push_back(PacedRead { shard, ticket, body, class, time });
+        }
         let (scope, body) = body.scope_and_read();
 
         // The namespace or the period may not be readable. `check_long_read` checks that for long reads.
@@ -362,8 +374,13 @@ impl Store {
     /// A group has confirmed a read, and applied everything that it has to see; or it has refused the read.
     pub(super) fn read_confirmed(&mut self, position: usize, answer: ReadAnswer) {
         let waiting = self.reads.waiting.find_entry(mix(answer.token.0), |read| read.token == answer.token);
-        let Ok((WaitingRead { ticket, body, class, .. }, _)) = waiting.map(|entry| entry.remove()) else { return };
+        let Ok((WaitingRead { shard, ticket, body, class, .. }, _)) = waiting.map(|entry| entry.remove()) else {
+            return;
+        };
         match answer.result {
+            Ok(_) if is_paced(&body, class) => {
+                self.reads.paced.push_back(PacedRead { shard, ticket, body, class, time: None });
+            }
             Ok(_) => self.read_state(position, ticket, body, class, ReadConsistency::Linearizable, None),
             Err(refusal) => self.refuse_read(position, ticket, body, refusal),
         }
@@ -390,6 +407,18 @@ impl Store {
 
     /// Gives the waiting long reads a step each, as far as the budget allows.
     pub(super) fn run_long_reads(&mut self) {
+        // The two queues take turns at going first, so that neither starves.
+        self.reads.paced_go_first = !self.reads.paced_go_first;
+        if self.reads.paced_go_first {
+            self.run_paced_reads();
+        }
+        self.step_long_reads();
+        if !self.reads.paced_go_first {
+            self.run_paced_reads();
+        }
+    }
+
+    fn step_long_reads(&mut self) {
         for _ in 0..self.reads.long.len() {
             if !self.budget.allows(Job::LongReads) {
                 return;
@@ -418,8 +447,8 @@ impl Store {
         self.replicas[position].update_jumps(self.clock.at(self.now, &self.cluster));
         let replica = &self.replicas[position];
 
-        // A snapshot has replaced the state, and is not consistent yet.
-        if !replica.is_readable() {
+        // A snapshot has replaced the state, and is not consistent yet. During a division, `read_state` has checked the tables.
+        if !replica.is_readable() && !replica.machine.counting().is_some_and(|state| state.tables.is_dividing()) {
             let body = replica.redirect(read.kind.body().within(scope));
             self.output.replies.push(PartReply { ticket, shard, body });
             return None;

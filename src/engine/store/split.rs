@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The children begin with table 0, and take the tables of namespaces in steps (`counting/tables/division.rs`).
-//! Requests wait meanwhile, about 0.2 ms for each large table.
+//! A request waits only for the tables of its own namespace, about 0.2 ms for each large one.
 //!
 //! A shard's number means one range of hashes for ever. Parts and reads for the parent go back to their gateways with
 //! [`PartResult::Split`].
@@ -195,7 +195,7 @@ impl Store {
         // A division has to finish the merges of trends while requests wait. A table merges only once an hour, so the
         // split can wait instead.
         let is_merging = replica.machine.counting().is_some_and(|shard| shard.tables.is_merging_trends());
-        // Requests wait until a child has its tables. Several divisions at once would lengthen that wait for each.
+        // Some requests wait until a child has all its tables. Several divisions at once would lengthen that wait.
         let is_dividing = |other: &Replica| other.machine.counting().is_some_and(|shard| shard.tables.is_dividing());
 
         is_allowed
@@ -251,12 +251,14 @@ impl Store {
     /// Splits a replica with a pending split, once it has applied all entries before the split entry.
     #[cold]
     pub(super) fn split_if_applied(&mut self, position: usize) {
-        let Replica { group, split, .. } = &mut self.replicas[position];
+        let Replica { group, split, machine, .. } = &mut self.replicas[position];
         let is_applied = |split: &mut PendingSplit| {
             let last = Index(split.entry.index.0.saturating_sub(1)).min(group.commit());
             group.applied() >= last || mutant!("splits-before-applying")
         };
         let Some(PendingSplit { entry, early_messages }) = split.take_if(is_applied) else { return };
+        // A follower that lags far behind may not have all tables of its own parent yet.
+        while machine.counting_mut().is_some_and(|shard| shard.tables.run_division_step()) {}
 
         #[cfg(any(test, feature = "sim"))]
         if group.applied() < entry.index {
@@ -332,6 +334,7 @@ impl Store {
             self.budget.bill(Job::Applying, child.machine.take_work());
             self.memory.update(&mut child);
             self.checkpoints.adopt_child(&self.wal, shard, entry);
+            self.checkpoints.unfinished_tables.insert(shard);
             let position = self.replicas.partition_point(|other| other.shard < shard);
             self.replicas.insert(position, child);
             self.handle_effects(position);

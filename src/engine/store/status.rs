@@ -35,7 +35,7 @@ impl Store {
             let largest = self.largest_namespace(viewer);
             warnings.push(memory_warning(self.memory.used_bytes(), largest, self.session_bytes(), id_bytes));
         }
-        warnings.extend(self.quotas.warning(viewer));
+        warnings.extend(self.quotas.warning(viewer, &self.relief.bytes));
         let clock_warning = self.clock.at(self.now, &self.cluster).warning();
         warnings.extend(clock_warning.map(|text| Warning { kind: WarningKind::ClockSkew, text }));
         warnings.extend(self.held_back_warning());
@@ -114,7 +114,7 @@ impl Store {
             segment_bytes: segments as u64 * self.wal.segment_bytes(),
             disk_full: self.is_disk_full(),
             has_users: !self.cluster.state.users().is_empty(),
-            memory_bytes: self.memory.used_bytes(),
+            memory_bytes: self.reported_bytes(),
             memory_bytes_max: self.config.memory_bytes_max,
             checkpoints: self.checkpoints.scheduler.status(),
             shards: self.replicas.iter().map(|replica| self.shard_status(replica)).collect(),

@@ -248,6 +248,11 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
     ("dkc_top_scanned_keys_total", "Keys visited by table scans because a TopK found too few candidates.", |report| {
         report.metrics.top_scanned_keys as f64
     }),
+    (
+        "dkc_held_back_bytes",
+        "Estimated memory of expired data that is held back after a clock jump, in bytes. New writes evict it.",
+        |report| report.metrics.held_back_bytes as f64,
+    ),
     ("dkc_index_bytes", "Memory used by ordered indexes, in bytes. Memory pressure evicts them.", |report| {
         (report.metrics.indexes.bytes + report.metrics.indexes.dropped_bytes) as f64
     }),

@@ -23,6 +23,7 @@ impl Driver {
         metrics.metering = core.gateway.metering_counts();
         metrics.top_scanned_keys = core.store.top_scanned_keys();
         metrics.indexes = core.store.index_totals();
+        metrics.held_back_bytes = core.store.held_back_bytes();
         (metrics.event_ids, metrics.event_id_bytes) = core.store.event_ids();
         (metrics.holds, metrics.hold_bytes) = core.store.holds();
         metrics.hold_counts = core.store.hold_counts();

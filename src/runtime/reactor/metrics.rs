@@ -192,6 +192,8 @@ pub struct Metrics {
     pub top_scanned_keys: u64,
     /// The memory and the history of the ordered indexes.
     pub indexes: crate::counters::IndexTotals,
+    /// The memory of expired data that is held back after a jump of the clock.
+    pub held_back_bytes: u64,
     /// Event ids in all replicas here.
     pub event_ids: u64,
     /// Their memory.

@@ -18,6 +18,22 @@ pub const BUDGET: &[Mutant] = &[
         name: "children-apply-before-they-have-their-tables",
         what: "the child of a split applies entries while tables of its parent are not divided yet",
     },
+    Mutant {
+        name: "children-are-read-before-they-have-their-tables",
+        what: "the child of a split answers a read of a table that it has not taken yet",
+    },
+    Mutant { name: "replies-ignore-the-budget", what: "a gateway makes all replies that are ready in one turn" },
+    Mutant {
+        name: "confirmed-gets-ignore-the-budget",
+        what: "all bulk Gets that one message confirms are served in one turn",
+    },
+    Mutant { name: "erasures-end-holds-in-one-step", what: "an erasure ends any number of holds in one turn" },
+    Mutant { name: "partial-requests-are-free", what: "the bytes of incomplete requests are not charged to the turn" },
+    Mutant {
+        name: "partial-commands-parsed-again",
+        what: "an incomplete Redis command is parsed from its start after each receive",
+    },
+    Mutant { name: "hung-shards-waited-for", what: "each batch of a Redis pipeline waits for a hung shard" },
     Mutant { name: "bulk-ignores-followers", what: "a leader sends bulk writes to a voter with a long backlog" },
     Mutant { name: "bulk-has-no-share", what: "light writes pass the held bulk writes without a limit" },
     Mutant { name: "one-sweep-entry-at-a-time", what: "a sweep waits for each entry, so a bulk load outruns it" },

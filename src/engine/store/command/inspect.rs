@@ -8,6 +8,7 @@ use super::{
 use dkc_types::ids::FormatLevel;
 use dkc_types::namespace::PartScope;
 use dkc_types::session::RequestSeq;
+use dkc_types::update::Update;
 
 /// The level of a part's rule, and the bytes after its tag.
 #[inline]
@@ -43,6 +44,12 @@ pub fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, FormatLevel)> {
 #[must_use]
 pub fn is_for_retries_only(encoded: &[u8]) -> bool {
     scope_of_part(encoded).is_some_and(|(scope, _)| scope.is_for_retries_only())
+}
+
+/// Whether a part erases keys.
+#[must_use]
+pub fn is_erasure(encoded: &[u8]) -> bool {
+    matches!(Batch::of_part(encoded).next_part(), Ok(Some(CommandPart::Increments { rule, .. })) if rule.update == Update::Erase)
 }
 
 /// Whether the bytes are exactly one part with this many increments and this number. Parts from other processes are

@@ -153,7 +153,9 @@ pub use encode::{
 pub use events::{IdSweep, PartEvents, push_event_times, push_events, push_links};
 pub use holds::{HoldSweep, push_action};
 pub use increments::{part_bytes_usual, push_increments};
-pub use inspect::{has_client_writes, is_for_retries_only, is_increment_part, level_of_part, scope_of_part};
+pub use inspect::{
+    has_client_writes, is_erasure, is_for_retries_only, is_increment_part, level_of_part, scope_of_part,
+};
 pub use meta::{
     MetaBatch, MetaPart, close_part, cluster_part, evict_part, expire_part, forget_part, leave_part, level_part,
     open_part,

@@ -156,7 +156,8 @@ impl CountingShard {
                         }
                         Decision::Apply => {
                             if rule.update == Update::Erase {
-                                self.end_erased_holds(routing_seed, batch, &head())?;
+                                let prepared = self.erasure.take_if(|prepared| nth == 0 && prepared.is_for(index));
+                                self.end_erased_holds(routing_seed, batch, &head(), prepared)?;
                             }
                             let outcomes = &mut results.outcomes;
                             self.select_table(&mut chunk, scope, rule, batch.time, outcomes);
@@ -209,6 +210,11 @@ impl CountingShard {
             };
             results.part_outcomes.push(part_outcome);
             self.tables.charge(PART_WORK);
+        }
+
+        // The erasure of a retry was prepared in vain.
+        if let Some(unused) = self.erasure.take() {
+            self.tables.free_holds(unused.holds);
         }
 
         // The second pass needs the outcome of every increment.

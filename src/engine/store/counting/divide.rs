@@ -12,6 +12,7 @@
 mod tests;
 
 use crate::sessions::window::{DedupTable, RequestOutcome};
+use crate::store::command::{Batch, Command, CommandError, CommandPart};
 use crate::store::counting::CountingShard;
 use crate::store::counting::events::Verdicts;
 use crate::store::counting::seen_limits::SeenLimits;
@@ -44,6 +45,7 @@ impl CountingShard {
             seen_limits: SeenLimits::default(),
             inherited_up_to: split.index,
             replay: None,
+            erasure: None,
         };
         let lower = CountingShard {
             tables: lower,
@@ -54,8 +56,33 @@ impl CountingShard {
             seen_limits: SeenLimits::default(),
             inherited_up_to,
             replay: None,
+            erasure: None,
         };
         [lower, upper]
+    }
+
+    /// During a division: takes a table that an entry needs. Returns false if none is missing.
+    pub(super) fn prepare_tables(&mut self, command: &Command<'_>) -> bool {
+        if !self.tables.is_dividing() || mutant!("children-apply-before-they-have-their-tables") {
+            return false;
+        }
+        match *command {
+            Command::NoOp | Command::Configuration | Command::Expire(_) | Command::Ended(_) => false,
+            Command::Batch(batch) if !self.tables.deletes_by_entry_time() => self.prepare_parts(batch).unwrap_or(false),
+            _ => self.tables.run_division_step(),
+        }
+    }
+
+    fn prepare_parts(&mut self, mut batch: Batch<'_>) -> Result<bool, CommandError> {
+        while let Some(part) = batch.next_part()? {
+            match part {
+                CommandPart::Increments { scope, .. } if self.tables.take_tables_of(scope) => return Ok(true),
+                CommandPart::Increments { count, .. } => batch.skip_increments(count)?,
+                CommandPart::Attach { .. } | CommandPart::Resolve(_) => {}
+                CommandPart::Namespaces(_) | CommandPart::Call(_) => return Ok(self.tables.run_division_step()),
+            }
+        }
+        Ok(false)
     }
 
     /// The outcome of a request that has been resolved. Clients add up the increments of all shards, so only one of the

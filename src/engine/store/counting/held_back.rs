@@ -47,8 +47,6 @@ const STEP_KEYS: usize = 1_024;
 const STEP_PERIOD_BYTES: u64 = 1 << 20;
 /// The pause after periods were deleted. Their memory is freed in the background, and followers report it later.
 const PERIOD_PAUSE_MICROS: u64 = 250_000;
-/// After a downtime, keys are freed from this percentage of a limit on, so that they cause no warning about memory.
-const DOWNTIME_USE_PERCENT_MAX: u64 = 80;
 /// The shortest time between two log lines about one kind.
 const LOG_MICROS_MIN: u64 = 60_000_000;
 
@@ -62,6 +60,8 @@ pub(crate) struct Relief {
     assessed_at: Micros,
     /// The namespaces that have had something to free, and until when writes may wait for each.
     namespaces: BTreeMap<NamespaceId, Micros>,
+    /// About how much memory each namespace could free. Nothing that warns or moves a replica counts it.
+    pub(in crate::store) bytes: BTreeMap<NamespaceId, u64>,
     /// While writes lack memory: the amount that is left to free for them, and when that last changed.
     shortage: Option<(u64, Micros)>,
     shards: BTreeMap<ShardId, Progress>,
@@ -149,6 +149,16 @@ fn is_downtime(jumps: &Jumps) -> bool {
 }
 
 impl Store {
+    /// About how much memory held-back data would give up for new writes.
+    #[must_use]
+    pub fn held_back_bytes(&self) -> u64 {
+        self.relief.bytes.values().sum()
+    }
+
+    /// The memory in use without that, as the status and the controller get it.
+    pub(in crate::store) fn reported_bytes(&self) -> u64 {
+        self.memory.used_bytes().saturating_sub(self.held_back_bytes())
+    }
     /// Whether a write that lacks memory should wait, because held-back data is about to be freed. `at_quota` is its
     /// namespace if it is a quota that refuses the write.
     #[cold]
@@ -180,10 +190,7 @@ impl Store {
         let (now, clock) = (self.now, self.clock.at(self.now, &self.cluster));
         let time = clock.entry_time().unwrap_or_default();
         let known = self.cluster.state.namespaces();
-        let frees_early = is_downtime(clock.jumps());
-        let is_high = |used: u64, limit: u64| used >= limit / 100 * DOWNTIME_USE_PERCENT_MAX;
-        let is_memory_high = is_high(self.memory.used_bytes(), self.config.memory_bytes_max);
-
+        self.relief.bytes.clear();
         let mut wanted = Vec::new();
         let mut is_short = self.quotas.is_any_reached();
         for (position, replica) in self.replicas.iter_mut().enumerate() {
@@ -209,10 +216,8 @@ impl Store {
                 }
 
                 self.relief.namespaces.insert(namespace, now.plus(WAIT_MICROS_MAX));
-                let is_quota_high =
-                    || self.quotas.including([namespace]).any(|one| is_high(one.used_bytes, one.bytes_max));
-                let goes_early = frees_early && item.kind == HeldBackKind::Keys && (is_memory_high || is_quota_high());
-                if is_full || goes_early || self.quotas.is_over(now, replica, namespace) {
+                *self.relief.bytes.entry(namespace).or_default() += item.bytes;
+                if is_full || self.quotas.is_over(now, replica, namespace) {
                     wanted.push((position, item));
                 }
             }

@@ -6,17 +6,15 @@
 //! go back. A sweep also shortens the holds that would outlast the longest TTL, because they were reserved while the
 //! clock was ahead.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use crate::store::calls::Handled;
-use crate::store::command::{Batch, CommandError, HoldSweep};
+use crate::store::command::HoldSweep;
 use crate::store::counting::CountingShard;
 use crate::store::counting::expiry::SweepConditions;
-use crate::store::counting::operations::PartHead;
+
 use crate::store::counting::tables::{Table, Tables, key_of};
 use crate::store::machine::PartOutcome;
 use crate::store::replica::Replica;
-use dkc_counters::Increment;
+
 use dkc_counters::event_ids::IdKey;
 use dkc_counters::holds::StoredHold;
 use dkc_mutant::mutant;
@@ -26,9 +24,9 @@ use dkc_types::event::{EventDigest, EventRecord, EventVerdict};
 use dkc_types::ids::{FormatLevel, Index, KeyHash, Micros, UnixSeconds};
 use dkc_types::keys::PackedKeys;
 use dkc_types::limits::HOLDS_LISTED_MAX;
-use dkc_types::metering::{Metering, is_group};
+use dkc_types::metering::Metering;
 use dkc_types::namespace::{PartScope, TableKey};
-use dkc_types::reservation::{EventAction, HoldHandle, IdState, ListedHold};
+use dkc_types::reservation::{EventAction, IdState, ListedHold};
 use dkc_wal::record::RECORD_HEADER_BYTES;
 use dkc_wire::calls::closings::CountHolds;
 use dkc_wire::calls::holds::{HoldList, ListHolds};
@@ -68,33 +66,6 @@ impl Table {
     /// The holds of a key from a digest on, ascending.
     pub(super) fn holds_of(&self, hash: KeyHash, key: &[u8], from: EventDigest) -> impl Iterator<Item = StoredHold> {
         self.holds.of_key(self.counters.held_key(hash, key), from)
-    }
-
-    /// Ends the holds of these calls, each given by the first hash of its group and its handle. Returns how many holds
-    /// it has visited.
-    pub(super) fn end_calls(&mut self, calls: &BTreeMap<KeyHash, BTreeSet<HoldHandle>>) -> usize {
-        let mut visited = 0;
-        for (group, handles) in calls {
-            let in_group = self.holds.in_range(group.group_range()).inspect(|_| visited += 1);
-            let linked: Vec<_> = in_group.filter(|hold| handles.contains(&hold.handle())).collect();
-            linked.iter().for_each(|hold| _ = self.holds.end(hold.id()));
-        }
-        visited
-    }
-
-    /// Ends these holds. If they `are_linked`, it adds their calls to `calls`, unless no other key has a hold in them.
-    pub(super) fn end_holds(
-        &mut self,
-        holds: &[StoredHold],
-        are_linked: bool,
-        calls: &mut BTreeMap<KeyHash, BTreeSet<HoldHandle>>,
-    ) {
-        for hold in holds {
-            self.holds.end(hold.id());
-            if are_linked && self.holds.in_call(hold.id()) > 0 {
-                calls.entry(hold.id().hash.group_range().first).or_default().insert(hold.handle());
-            }
-        }
     }
 
     /// What is remembered of the event with an id.
@@ -137,37 +108,6 @@ impl CountingShard {
             let mut limits = self.tables.limits(routing_seed, scope, level);
             counts.extend(keys.iter().map(|key| limits.as_mut().map(|limits| limits.of(hasher.hash(key), key))));
         }
-    }
-
-    /// Ends the holds of the keys that come next in a batch, and all holds that are linked with them, because the other
-    /// keys of a call may have no count yet by which to find them. Below format level 14, only the key of a group ends
-    /// linked holds.
-    #[cold]
-    pub(super) fn end_erased_holds(
-        &mut self,
-        routing_seed: u64,
-        mut batch: Batch<'_>,
-        &PartHead { scope, rule, count, .. }: &PartHead<'_>,
-    ) -> Result<(), CommandError> {
-        let Some(table) = self.tables.get_mut(key_of(scope)) else { return Ok(()) };
-        let mut keys = Vec::new();
-        batch.next_increments(scope.hasher(routing_seed), count as usize, &mut keys)?;
-
-        let (mut calls, mut visited) = (BTreeMap::new(), 0);
-        for Increment { hash, key, .. } in keys {
-            let holds: Vec<_> = table.holds_of(hash, key, EventDigest::default()).collect();
-            let mut are_linked =
-                scope.metering == Metering::Usage && (rule.level >= FormatLevel::WRITE_RULES || is_group(key));
-            if mutant!("erasures-keep-linked-holds") {
-                are_linked = false;
-            }
-            table.end_holds(&holds, are_linked, &mut calls);
-            visited += holds.len();
-        }
-        visited += table.end_calls(&calls);
-        self.tables.charge(visited);
-        self.tables.account(key_of(scope));
-        Ok(())
     }
 }
 

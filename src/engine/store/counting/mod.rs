@@ -9,7 +9,8 @@
 //! | `limits`, `seen_limits` | which limit a key of a metered namespace has, and which one a replay uses |
 //! | `operations` | what conditional operations do |
 //! | `events` | what increments with event ids do, and when ids are forgotten |
-//! | `holds` | what lookups and lists of holds return, what an erasure ends, and when holds expire |
+//! | `holds` | what lookups and lists of holds return, and when holds expire |
+//! | `erasure` | which holds an erasure ends |
 //! | `expiry` | when due keys are deleted, and which reads wait for that |
 //! | `replay` | which increments a fuzzy checkpoint already has |
 //! | `reads`, `scans` | what reads return |
@@ -26,6 +27,7 @@ pub(super) mod backups;
 pub(super) mod batch;
 pub(super) mod checks;
 mod divide;
+mod erasure;
 pub(super) mod events;
 pub(super) mod expiry;
 pub(super) mod held_back;
@@ -47,14 +49,16 @@ pub(super) mod tables;
 
 use crate::sessions::window::DedupTable;
 use crate::store::checkpoint::loader::LoadedCounters;
-use crate::store::command::Command;
+use crate::store::command::{self, Command};
 use crate::store::machine::{ApplyError, EntryResults};
 use checks::state::CheckState;
 use dkc_counters::{Counters, CountersConfig};
 use dkc_mutant::mutant;
+use dkc_raft::Entry;
 use dkc_types::ids::{Index, ShardEpoch};
 use dkc_types::namespace::PartScope;
 use dkc_types::prng::mix;
+use erasure::PreparedErasure;
 use events::Verdicts;
 use replay::CheckpointReplay;
 use seen_limits::SeenLimits;
@@ -73,6 +77,7 @@ pub struct CountingShard {
     pub(crate) inherited_up_to: Index,
     /// Set after a checkpoint was loaded, until all entries that the checkpoint spans have been replayed.
     replay: Option<Box<CheckpointReplay>>,
+    erasure: Option<Box<PreparedErasure>>,
 }
 
 impl CountingShard {
@@ -87,6 +92,7 @@ impl CountingShard {
             seen_limits: SeenLimits::default(),
             inherited_up_to: Index(0),
             replay: None,
+            erasure: None,
         }
     }
 
@@ -106,7 +112,20 @@ impl CountingShard {
         if replay.is_none() {
             tables.end_replay();
         }
-        CountingShard { tables, windows, epoch, checks, verdicts, seen_limits, inherited_up_to, replay }
+        CountingShard { tables, windows, epoch, checks, verdicts, seen_limits, inherited_up_to, replay, erasure: None }
+    }
+
+    /// Whether [`CountingShard::prepare`] may have something to do.
+    #[inline]
+    pub(crate) fn may_prepare(&self) -> bool {
+        self.tables.is_dividing() || self.tables.has_holds()
+    }
+
+    /// Does a step that has to come before an entry. Returns false if the entry can be applied.
+    pub(crate) fn prepare(&mut self, routing_seed: u64, entry: &Entry) -> bool {
+        // Applying reports an entry that cannot be read.
+        let Ok(command) = command::decode(&entry.payload) else { return false };
+        self.prepare_tables(&command) || self.prepare_erasure(routing_seed, entry.index, &command)
     }
 
     /// Applies one committed entry.

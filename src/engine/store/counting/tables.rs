@@ -249,7 +249,8 @@ impl Tables {
             return Some(ErrorCode::Unavailable);
         }
 
-        if self.others.len() >= NAMESPACE_TABLES_MAX && self.get(key_of(scope)).is_none() {
+        let tables = self.others.len() + self.division.as_ref().map_or(0, Division::len);
+        if tables >= NAMESPACE_TABLES_MAX && self.get(key_of(scope)).is_none() {
             return Some(ErrorCode::Overloaded);
         }
 
@@ -376,25 +377,21 @@ impl Tables {
         !self.dropped.is_empty() || self.default.counters.needs_repack() || !self.marks.fragmented.is_empty()
     }
 
-    /// Whether steps have to run before the next entry: those of a division, or the upkeep after the last entry.
+    /// Whether the upkeep after the last entry has to run before the next one.
     #[inline]
     pub(crate) fn needs_upkeep(&self) -> bool {
-        let is_dividing = self.is_dividing() && !mutant!("children-apply-before-they-have-their-tables");
-        is_dividing || self.default.counters.needs_upkeep() || !self.marks.with_upkeep.is_empty()
+        self.default.counters.needs_upkeep() || !self.marks.with_upkeep.is_empty()
     }
 
     /// Whether the next [`Tables::run_upkeep_step`] is a large step of a table.
     pub(crate) fn has_large_step(&self) -> bool {
         let default = Some(&self.default).filter(|table| table.counters.needs_upkeep());
         let next = default.or_else(|| self.get(*self.marks.with_upkeep.first()?));
-        !self.is_dividing() && next.is_some_and(|table| table.counters.has_large_step())
+        next.is_some_and(|table| table.counters.has_large_step())
     }
 
-    /// Runs one step of a shard split, or of the upkeep of a table. Returns false if neither has work.
+    /// Runs one step of the upkeep of a table. Returns false if none has work.
     pub(crate) fn run_upkeep_step(&mut self) -> bool {
-        if self.run_division_step() {
-            return true;
-        }
         let default = self.default.counters.needs_upkeep().then_some(TableKey::DEFAULT);
         let Some(key) = default.or_else(|| self.marks.with_upkeep.pop_first()) else { return false };
         if let Some(table) = self.get_mut(key) {
@@ -510,6 +507,11 @@ impl Tables {
         self.setup.hashes
     }
 
+    /// How many keys or holds one step may visit.
+    pub(super) fn step_items(&self) -> usize {
+        self.setup.page_keys_max
+    }
+
     /// The key of the secret hash, which all tables share.
     pub(crate) fn secret(&self) -> HashSecret {
         self.setup.secret
@@ -574,7 +576,10 @@ impl Tables {
             self.work += self.dropped.free_slice();
             return true;
         }
-        if ((allows_large_step || !self.has_large_step()) && self.run_upkeep_step()) || self.repack_page() {
+        if ((allows_large_step || !self.has_large_step()) && self.run_upkeep_step())
+            || self.run_division_step()
+            || self.repack_page()
+        {
             return true;
         }
 

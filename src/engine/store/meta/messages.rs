@@ -179,7 +179,7 @@ impl Store {
         LoadReport {
             revision: self.cluster.state.nodes_revision(),
             description: self.config.description.clone(),
-            memory_bytes: self.memory.used_bytes(),
+            memory_bytes: self.reported_bytes(),
             shards: led.map(|replica| self.followers(replica).shard_load()).collect(),
         }
     }

@@ -533,6 +533,7 @@ impl Replica {
             return (1, self.waiting[0].encoded.len());
         }
 
+        let has_holds = self.machine.counting().is_some_and(|shard| shard.tables.has_holds());
         let mut tables = Vec::new();
         let mut keys = 0;
         let mut bytes = 0;
@@ -550,7 +551,8 @@ impl Replica {
             let is_too_large = bytes + part.encoded.len() > bytes_target
                 || keys > ENTRY_KEYS_TARGET
                 || tables.len() > ENTRY_TABLES_MAX;
-            if count > 0 && is_too_large {
+            // Only the first part can end holds in steps (`counting/erasure.rs`).
+            if count > 0 && (is_too_large || (has_holds && command::is_erasure(&part.encoded))) {
                 return (count, bytes);
             }
             bytes += part.encoded.len();
@@ -627,8 +629,7 @@ impl Replica {
         while self.shard == ShardId::META || (steps < steps_max && budget.allows(Job::Applying)) {
             steps += 1;
 
-            // The tables first split the pages that the last entry has nearly filled. After a split of the shard they
-            // divide.
+            // The tables first split the pages that the last entry has nearly filled.
             if self.group.unapplied_bytes() > 0
                 && let Some(shard) = self.machine.counting_mut().filter(|shard| shard.tables.needs_upkeep())
             {
@@ -636,6 +637,13 @@ impl Replica {
                     break;
                 }
                 shard.tables.run_upkeep_step();
+                budget.charge(Job::Applying, shard.take_work());
+                continue;
+            }
+
+            if let Some(shard) = self.machine.counting_mut().filter(|shard| shard.may_prepare())
+                && self.group.peek_committed().is_some_and(|entry| shard.prepare(routing_seed, entry))
+            {
                 budget.charge(Job::Applying, shard.take_work());
                 continue;
             }

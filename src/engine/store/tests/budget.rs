@@ -248,6 +248,27 @@ fn a_part_is_not_accepted_while_the_backlog_may_fill_the_memory() {
 }
 
 #[test]
+fn bulk_gets_that_are_confirmed_together_are_served_in_several_turns() {
+    let test = || {
+        let (mut cluster, leader) = start(3, |config| config);
+        cluster.settle();
+        let mut keys = PackedKeys::default();
+        (0..PART_KEYS).for_each(|key| keys.push(key.to_string().as_bytes()));
+        let ticket = Ticket { origin: StoreLocation::default(), slot: 0, generation: 0, part: 0 };
+        let part = PartRequest::new(ticket, SHARD, PartBody::get(keys, ReadConsistency::Linearizable));
+        (0..100).for_each(|_| cluster.submit(leader, part.clone()));
+        for node in (0..3).cycle().take(1_000) {
+            let before = cluster.replies.len();
+            cluster.turn(node);
+            assert!((cluster.replies.len() - before) * PART_KEYS <= 2 * TURN_WORK_MAX + PART_KEYS);
+        }
+        assert_eq!(cluster.replies.iter().filter(|reply| matches!(reply.body, PartResult::Counts { .. })).count(), 100);
+    };
+    test();
+    assert_caught("confirmed-gets-ignore-the-budget", test);
+}
+
+#[test]
 fn log_entries_are_limited_by_their_number_of_keys() {
     let (mut cluster, _) = start(1, |config| config);
     let before = group(&cluster, 0).last();

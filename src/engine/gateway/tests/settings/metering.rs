@@ -4,6 +4,7 @@ use super::*;
 use ErrorCode::{Duplicate, NoKey, OmitsGroup, OmitsHeldKey, OtherDelta, OutOfBounds, Refused};
 use EventAction::{Correct, Count, Release, Settle};
 use dkc_client::expiry::set_case;
+use dkc_types::limits::TURN_WORK_MAX;
 use dkc_types::metering::Metering;
 use dkc_types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
 use dkc_types::reservation::EventAction;
@@ -369,4 +370,43 @@ fn erasing_a_sub_key_ends_the_whole_calls_that_it_is_in() {
         let keys = ["bolt/red", "bolt/red/ann", "bolt", "bolt/blue"];
         assert_eq!(keys.map(|key| tokens.usage(key).1), [0, held, held + 7, 7]);
     }
+}
+
+#[test]
+fn erasing_a_customer_with_many_holds_takes_many_turns_and_is_atomic() {
+    const CALLS: usize = 6_000;
+    let test = || {
+        let mut tokens = Metered::newest(1_000_000);
+        for first in (0..CALLS).step_by(100) {
+            let calls = first..first + 100;
+            let keys = Vec::from_iter(calls.clone().flat_map(|call| ["acme".into(), format!("acme/{}", call % 50)]));
+            let ids = packed(&Vec::from_iter(calls.flat_map(|call| [call.to_string(), call.to_string()])));
+            let ids = EventIds { action: RESERVE, links: &[0, 1].repeat(100), ..EventIds::new(&ids, None) };
+            let columns = (&packed(&keys), &[1; 200][..]);
+            tokens.write(Metering::Usage, |encoder, out| encoder.events(out, 1, columns, ids, Update::Add, None));
+        }
+        assert_eq!(tokens.call(RESERVE, &["bolt", "bolt/red"], 7, "r"), OK);
+        assert_eq!(tokens.usage("acme").1, CALLS as i64);
+
+        // A write of the same table comes just before it, so the two would share an entry.
+        let Server { gateways, cluster, .. } = &mut tokens.0;
+        let scope = Scope { namespace: ID, at: Some(UnixSeconds(START)) };
+        for (update, key) in [(Update::Add, "acme/1"), (Update::Erase, "acme")] {
+            let keys = (&pack(&[key]), &[0][..]);
+            gateways[OPERATOR].send(|encoder, out| encoder.within(scope).update(out, 1, keys, update, None));
+        }
+        gateways[OPERATOR].output().1.into_iter().for_each(|part| cluster.submit(0, part));
+        let mut turns = 0;
+        while cluster.replies.len() < 2 {
+            assert_eq!(cluster.hosts[0].store.holds().0, 2 * CALLS as u64 + 2);
+            cluster.turn(0);
+            assert!(cluster.hosts[0].store.budget().spent() <= 2 * TURN_WORK_MAX);
+            turns += 1;
+        }
+        assert!(turns > 5, "{turns}");
+        gateways[OPERATOR].exchange(cluster, |_| true);
+        assert_eq!(["acme", "acme/7", "bolt", "bolt/red"].map(|key| tokens.usage(key).1), [0, 0, 7, 7]);
+    };
+    test();
+    mutant::assert_caught("erasures-end-holds-in-one-step", test);
 }

@@ -13,10 +13,9 @@
 //! The settle may have a shorter TTL than the reservation. So a new hold is *doubted* if its id may have been forgotten
 //! at all, and then its settle is judged like any other event.
 
-use std::collections::BTreeMap;
-
 use super::verdicts::Effect;
 use super::{EventWriter, KeyEvent};
+use crate::store::counting::erasure::LinkedCalls;
 use crate::store::counting::tables::Table;
 use dkc_counters::Increment;
 use dkc_counters::holds::{HeldKey, StoredHold};
@@ -145,9 +144,9 @@ impl EventWriter<'_> {
             are_linked = false;
         }
 
-        let mut calls = BTreeMap::new();
-        self.table.end_holds(&own, are_linked, &mut calls);
-        let visited = own.len() + self.table.end_calls(&calls);
+        let mut calls = LinkedCalls::default();
+        calls.end_holds(&mut self.table.holds, &own, are_linked);
+        let visited = own.len() + calls.end_all(&mut self.table.holds);
         let (outcome, held) = self.pass_over(event, if own.is_empty() { NO_HOLD.code } else { ErrorCode::Ok });
         (EventOutcome { is_new: !own.is_empty(), ..outcome }, held, visited)
     }

@@ -28,6 +28,7 @@ impl Replica {
             && !mutant!("unapplied-deadlines-overlooked")
             && self.machine.counting().is_some()
             && (!self.group.has_applied_own_term()
+                || !self.machine.is_consistent()
                 || self.group.applied() < self.sweeper.last_timed().min(self.group.last()))
     }
 }

@@ -1,11 +1,13 @@
 //! Divides the tables of a shard between its children, a table at a time.
 //!
 //! A split divides only table 0. The children share the other tables of their parent, and each takes its halves in
-//! steps. Until it has all of them its state is not consistent: it applies no entry, and is not read. Its Raft group
-//! runs meanwhile. The undivided tables do not change, so the result does not depend on when the steps run.
+//! steps: first those that the next entry or a read needs, and the others in the background. Until it has all of them,
+//! it makes no checkpoint and does nothing that concerns all tables. The undivided tables do not change, so the result
+//! does not depend on when the steps run.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use super::{DroppedTables, SavedList, Sizes, Table, Tables};
@@ -13,7 +15,8 @@ use crate::store::counting::events::EarliestDeadline;
 use dkc_counters::CountersConfig;
 use dkc_mutant::mutant;
 use dkc_types::ids::{KeyHash, NamespaceId};
-use dkc_types::namespace::TableKey;
+use dkc_types::metering::Metering;
+use dkc_types::namespace::{PartScope, TableKey};
 
 /// The work of making the two halves of a table, besides its pages.
 const TABLE_WORK: usize = 48;
@@ -31,7 +34,21 @@ struct Parent {
     undivided: BTreeMap<TableKey, Box<Table>>,
     children: [CountersConfig; 2],
     /// The halves that each child has not taken yet.
-    halves: [VecDeque<(TableKey, Table)>; 2],
+    halves: [BTreeMap<TableKey, Box<Table>>; 2],
+}
+
+const ALL_TABLES: RangeInclusive<TableKey> =
+    TableKey::DEFAULT..=TableKey { namespace: NamespaceId(u32::MAX), period: u64::MAX };
+
+/// The tables that a part may use: all periods of its namespace, and of that namespace's parent and companions.
+fn tables_of(scope: PartScope) -> RangeInclusive<TableKey> {
+    let first = scope.metering.parent(scope.namespace);
+    let last = if scope.metering == Metering::Off {
+        first
+    } else {
+        Metering::TopUps.id(first).max(Metering::Limits.id(first))
+    };
+    TableKey { namespace: first, period: 0 }..=TableKey { namespace: last, period: u64::MAX }
 }
 
 impl Table {
@@ -55,23 +72,34 @@ impl Table {
 }
 
 impl Parent {
-    /// Divides the next table, or does a step of a merge of its trends, which needs the counts of both children.
-    /// Returns the work.
-    fn run_step(&mut self) -> usize {
-        let Some(mut next) = self.undivided.first_entry() else { return 0 };
-        if next.get().counters.is_merging_trends() {
-            return next.get_mut().counters.run_trend_step();
+    /// Divides a table, or does a step of a merge of its trends, which needs the counts of both children. Returns the
+    /// work.
+    fn run_step(&mut self, key: TableKey) -> usize {
+        if let Some(table) = self.undivided.get_mut(&key).filter(|table| table.counters.is_merging_trends()) {
+            return table.counters.run_trend_step();
         }
-        let (key, table) = next.remove_entry();
+        let Some(table) = self.undivided.remove(&key) else { return 0 };
         let work = table.division_work(self.children[0].page_keys_max);
         for (halves, half) in self.halves.iter_mut().zip(table.divide(&self.children)) {
-            halves.push_back((key, half));
+            halves.insert(key, Box::new(half));
         }
         work
     }
 }
 
 impl Division {
+    /// One of these tables that the child has yet to take.
+    fn missing(&self, keys: RangeInclusive<TableKey>) -> Option<TableKey> {
+        let parent = self.parent.borrow();
+        let half = parent.halves[self.side].range(keys.clone()).next();
+        half.or_else(|| parent.undivided.range(keys).next()).map(|(key, _)| *key)
+    }
+
+    /// How many tables the child has yet to take.
+    pub(super) fn len(&self) -> usize {
+        let parent = self.parent.borrow();
+        parent.undivided.len() + parent.halves[self.side].len()
+    }
     /// As [`Tables::visit_sizes`], for the tables that the child has yet to take. It will get about half of an
     /// undivided one.
     pub(super) fn visit_sizes(&self, mut visit: impl FnMut(NamespaceId, u64)) {
@@ -85,10 +113,8 @@ impl Division {
         let Some(Parent { undivided, halves, .. }) = Rc::into_inner(self.parent).map(RefCell::into_inner) else {
             return;
         };
-        for table in
-            undivided.into_values().map(|table| *table).chain(halves.into_iter().flatten().map(|(_, half)| half))
-        {
-            dropped.push(table);
+        for (_, table) in undivided.into_iter().chain(halves.into_iter().flatten()) {
+            dropped.push(*table);
         }
     }
 }
@@ -97,7 +123,7 @@ impl Tables {
     /// The tables of the lower and the upper child of the shard, so far with only table 0. In the end both have every
     /// table, also one without keys of theirs.
     pub(in crate::store::counting) fn begin_division(self, upper_first: KeyHash) -> [Tables; 2] {
-        assert!(!self.is_dividing(), "a shard splits only after it has applied an entry of its own");
+        assert!(!self.is_dividing(), "a shard splits only when it has all its tables");
         let children = self.setup.of_children(upper_first);
         let upper_list = if mutant!("namespaces-go-to-one-child") { SavedList::default() } else { self.saved_list() };
         let lower_list = self.saved_list();
@@ -123,24 +149,36 @@ impl Tables {
         self.division.is_some()
     }
 
+    /// Whether tables that a part may use are still missing.
+    pub(crate) fn lacks_tables_of(&self, scope: PartScope) -> bool {
+        self.division.as_ref().is_some_and(|division| division.missing(tables_of(scope)).is_some())
+    }
+
+    /// Runs one step towards having the tables that a part may use. Returns false if none is missing.
+    pub(crate) fn take_tables_of(&mut self, scope: PartScope) -> bool {
+        self.take_table(tables_of(scope))
+    }
+
     /// Runs one step of dividing the parent's tables after a shard split. Returns false if no division is in progress.
-    #[cold]
     pub(crate) fn run_division_step(&mut self) -> bool {
+        self.take_table(ALL_TABLES)
+    }
+
+    #[cold]
+    fn take_table(&mut self, keys: RangeInclusive<TableKey>) -> bool {
         let Some(division) = &mut self.division else { return false };
+        let Some(key) = division.missing(keys) else { return false };
         let mut parent = division.parent.borrow_mut();
-        if parent.halves[division.side].is_empty() {
-            self.work += parent.run_step();
-        }
-        let half = parent.halves[division.side].pop_front();
-        let is_finished = parent.undivided.is_empty() && parent.halves[division.side].is_empty();
+        self.work += parent.run_step(key);
+        let half = parent.halves[division.side].remove(&key);
         drop(parent);
 
-        if let Some((key, table)) = half {
+        if let Some(table) = half {
             division.left = division.left.zip(table.sizes, u64::saturating_sub);
             self.new_ids = EarliestDeadline::default();
-            self.insert(key, table);
+            self.insert(key, *table);
         }
-        if is_finished && let Some(division) = self.division.take() {
+        if let Some(division) = self.division.take_if(|division| division.len() == 0) {
             division.leave(&mut self.dropped);
         }
         true

@@ -2,11 +2,15 @@
 
 use super::Tables;
 use super::retention::{has_expired, is_held_back};
+use dkc_counters::event_ids::IdKey;
 use dkc_mutant::mutant;
 use dkc_types::closing::Closing;
 use dkc_types::held_back::{HeldBackKind, Jumps};
 use dkc_types::ids::UnixSeconds;
 use dkc_types::namespace::{Periods, TableKey};
+
+/// How many event ids of a table are looked at, to estimate which share of them has expired.
+const SAMPLED_IDS: usize = 64;
 
 /// Expired data of one kind in a table, which a jump may keep from being deleted.
 #[derive(Clone, Copy)]
@@ -15,6 +19,8 @@ pub(crate) struct Freeable {
     pub(crate) kind: HeldBackKind,
     /// A positive number that changes whenever some of it is freed.
     pub(crate) amount: u64,
+    /// An estimate of its memory.
+    pub(crate) bytes: u64,
 }
 
 impl Tables {
@@ -82,19 +88,36 @@ impl Tables {
     pub(crate) fn freeable(&self, time: UnixSeconds) -> impl Iterator<Item = Freeable> {
         self.iter().take_while(|_| !self.jumps.is_empty()).flat_map(move |(key, table)| {
             let keys = table.counters.hidden_keys() + u64::from(table.counters.may_find_hidden_keys());
-            let has_ids = table.ids.has_deadline_within(UnixSeconds(0)..self.end_of_held_back_ids(time));
+            let ids_end = self.end_of_held_back_ids(time);
+            let has_ids = table.ids.has_deadline_within(UnixSeconds(0)..ids_end);
             let may_go = |periods: Periods| {
                 self.list
                     .settings_of(key.namespace)
                     .is_some_and(|own| !self.spares(key.period, periods, own.closing, time))
             };
+            let period_may_go = self.expired_retention(key, time).is_some_and(may_go);
+
+            // Ids are in the order of their hashes, so the first ones are a random sample.
+            let sample = table.ids.iter_from(IdKey::FIRST).take(if has_ids { SAMPLED_IDS } else { 0 });
+            let (sampled, due) = sample
+                .fold((0, 0), |(all, due), id| (all + 1, due + u64::from(u64::from(id.record.deadline) < ids_end.0)));
+            let share = |bytes: u64, part: u64, whole: u64| {
+                (u128::from(bytes) * u128::from(part) / u128::from(whole.max(1))) as u64
+            };
+            let key_bytes = share(table.counters.memory_bytes(), table.counters.hidden_keys(), table.counters.len());
+            let id_bytes = share(table.ids.memory_bytes(), due, sampled);
+
             let amounts = [
-                (HeldBackKind::Keys, keys),
-                (HeldBackKind::Ids, if has_ids { table.ids.len() } else { 0 }),
-                (HeldBackKind::Periods, self.expired_retention(key, time).is_some_and(may_go).into()),
+                (HeldBackKind::Keys, keys, key_bytes),
+                (HeldBackKind::Ids, if has_ids { table.ids.len() } else { 0 }, id_bytes),
+                (
+                    HeldBackKind::Periods,
+                    period_may_go.into(),
+                    table.memory_bytes().saturating_sub(key_bytes + id_bytes),
+                ),
             ];
-            let present = amounts.into_iter().filter(|(_, amount)| *amount > 0);
-            present.map(move |(kind, amount)| Freeable { table: key, kind, amount })
+            let present = amounts.into_iter().filter(|(_, amount, _)| *amount > 0);
+            present.map(move |(kind, amount, bytes)| Freeable { table: key, kind, amount, bytes })
         })
     }
 }

@@ -68,9 +68,14 @@ impl Tables {
         let forced = self.closing_with_holds().filter(|(.., pending)| pending.is_forced);
         for key in Vec::from_iter(forced.map(|(key, ..)| key)) {
             let ended = self.get_mut(key).map(|table| std::mem::take(&mut table.holds)).unwrap_or_default();
-            self.work += self.dropped.push_holds(ended);
+            self.free_holds(ended);
             self.account(key);
         }
+    }
+
+    /// Frees holds that belong to no table any more. Many of them are freed in the background.
+    pub(crate) fn free_holds(&mut self, holds: HoldMap) {
+        self.work += self.dropped.push_holds(holds);
     }
 
     /// Applies a sweep of holds. Returns how many have ended.

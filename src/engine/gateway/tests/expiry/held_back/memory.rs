@@ -48,6 +48,18 @@ fn a_part_time_server_takes_each_days_keys_and_only_gives_a_notice() {
 }
 
 #[test]
+fn a_start_with_a_wrong_clock_deletes_nothing_and_warns_of_no_memory() {
+    let mut rig = Rig::limited(1);
+    let keys = rig.fill_to(MEMORY_BYTES_MAX * 84 / 100);
+    let bytes = rig.memory_bytes();
+    rig.restart_ahead(0..1, 2 * DAY);
+    rig.pass(8 * SECOND);
+    assert_eq!((rig.stored_keys(), rig.warnings()), (keys, vec![WarningKind::HeldBack]));
+    let store = &rig.cluster.hosts[0].store;
+    assert!(store.held_back_bytes() > bytes / 2 && store.status().memory_bytes < bytes / 2);
+}
+
+#[test]
 fn nothing_is_freed_after_a_wrong_jump_while_writes_have_room() {
     let mut rig = Rig::limited(1);
     let keys = rig.fill_to(MEMORY_BYTES_MAX * 82 / 100);
@@ -128,9 +140,11 @@ fn a_quota_frees_only_what_its_own_namespaces_hold_back() {
             rig.fill(0..5_000, |_| DeadlineEffect::In(HOUR_MILLIS)).expect("set");
         }
         rig.set_quota("ads=1GiB");
+        let used_bytes = rig.quota_use(0).used_bytes;
         rig.run_ahead(400 * DAY);
-        rig.set_quota(&format!("ads={}B", rig.quota_use(0).used_bytes * 5 / 4));
+        rig.set_quota(&format!("ads={}B", used_bytes * 5 / 4));
         rig.pass(SECOND);
+        assert!(rig.quota_use(0).used_bytes < used_bytes / 2, "held-back data is not reported");
         let added = rig.write_until_refused(|rig, numbers| rig.add(ads, numbers));
         assert_eq!(rig.stored_keys().checked_sub(added + 5_000).map(|more| more < 500), Some(true));
 
