@@ -29,6 +29,9 @@ use dkc_types::limits::{SUSPENDED_MICROS_MIN, TURN_WORK_MAX};
 use dkc_types::location::StoreLocation;
 use dkc_wal::DiskOp;
 
+/// The replies of a turn may have this many bytes for each unit of its work budget. That is 1 MiB.
+const REPLY_BYTES_PER_WORK: usize = 256;
+
 /// The surroundings of a [`Core`]: disk, other stores and clients. No method waits.
 pub trait Host {
     /// The current time, in a turn that `began` earlier. The process may have been suspended since.
@@ -112,6 +115,7 @@ impl Core {
     pub fn begin_turn(&mut self, now: Micros, wall_clock: Option<WallClock>) {
         let length = if self.gateway.has_light_clients(now) { TurnLength::Short } else { TurnLength::Full };
         self.store.begin_turn(self.work_max, length);
+        self.gateway.begin_turn(self.work_max.saturating_mul(REPLY_BYTES_PER_WORK));
 
         // After a suspension, replies may be waiting in sockets, so requests get more time. Not twice in a row: if the
         // process is paused repeatedly, requests must time out.

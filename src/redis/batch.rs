@@ -8,10 +8,11 @@
 //! a command whose reply can be long runs only when it is the oldest. Reads of rankings may run together with it, up
 //! to a limit of rows (`rankings`).
 //!
-//! **Failures.** If a request finds no leader or gets no answer, the commands that were not sent yet are refused.
-//! Otherwise each wave would wait again, until the library sends the whole pipeline once more. And a later write could
-//! overtake one that is still under way. A lookup of namespaces is the exception: it changes nothing, and needs only
-//! the meta shard. If it fails, so do the commands that need it, and no others.
+//! **Failures.** If a request has waited in vain for a leader or an answer, the commands that were not sent yet are
+//! refused. Otherwise each wave would wait again, until the library sends the whole pipeline once more. And a later write
+//! could overtake one that is still under way. A shard that is known to hang is refused without a wait, which affects
+//! no other command. A lookup of namespaces changes nothing, and needs only the meta shard. If it fails, so do the
+//! commands that need it, and no others.
 //!
 //! **Time.** A command may need many rounds, so the limit is on the time between two replies, not on a request.
 
@@ -28,7 +29,7 @@ use super::order::Waves;
 use super::reply::{Failure, KeyResult, Outcome};
 use super::request::{Arguments, Call, Next, RequestScratch, Size};
 use super::script::HeldScripts;
-use super::sorted_set::list::QueryList;
+use super::sorted_set::list::{LIST_BYTES_MAX, QueryList};
 use super::sorted_set::transaction::Member;
 use super::task::{Listing, Task};
 use super::unsupported::CommandName;
@@ -50,6 +51,11 @@ use dkc_wire::resp::{Replies, RespVersion};
 const COMMANDS_MAX: usize = 4_096;
 /// Maximum number of requests of a batch that wait for answers.
 const REQUESTS_MAX: usize = 128;
+/// A shard that is unavailable after this wait has stalled the batch.
+const STALL_MICROS_MIN: u64 = 1_000_000;
+/// The memory that is set aside for the reply to a command, which may be an error, and for each of its keys.
+const REPLY_BYTES: usize = 128;
+const KEY_REPLY_BYTES: usize = 28;
 /// The first capacity for replies that wait. It fits `OK` and each `QUEUED` of a short transaction.
 const HELD_REPLIES_BYTES: usize = 48;
 
@@ -58,6 +64,8 @@ const HELD_REPLIES_BYTES: usize = 48;
 pub(super) enum Answer<'a> {
     Written(&'a IncrementReply),
     Other(&'a Reply),
+    /// The reply to a read of counts, and whether each key's shard was unavailable.
+    PartlyRead(&'a Reply, &'a [bool]),
 }
 
 impl Answer<'_> {
@@ -86,7 +94,10 @@ impl Answer<'_> {
                 ..KeyResult::of(reply.outcome(position), *value)
             }),
 
-            Answer::Other(Reply::Get(reply)) => {
+            Answer::PartlyRead(_, unavailable) if unavailable.get(position) == Some(&true) => {
+                Some(KeyResult::of(ErrorCode::Unavailable, 0))
+            }
+            Answer::Other(Reply::Get(reply)) | Answer::PartlyRead(Reply::Get(reply), _) => {
                 reply.found.get(position).zip(reply.counts.get(position)).map(|(is_found, count)| {
                     let deadline = reply.deadline(position);
                     let left = reply.time_left(position).unwrap_or(0);
@@ -100,7 +111,7 @@ impl Answer<'_> {
                     KeyResult { code: found(*is_found != 0), value: *count, held, id_state, deadline, time }
                 })
             }
-            Answer::Other(_) => None,
+            Answer::Other(_) | Answer::PartlyRead(..) => None,
         };
         result.unwrap_or(KeyResult::of(ErrorCode::Unknown, 0))
     }
@@ -112,11 +123,11 @@ impl Answer<'_> {
         match self {
             Answer::Written(IncrementReply { limit, key_limits: None, .. }) => *limit,
             Answer::Written(reply) => reply.limit_at(keys.find(|key| reply.lacks_room(*key)).unwrap_or(first)),
-            Answer::Other(Reply::Get(reply)) => {
+            Answer::Other(Reply::Get(reply)) | Answer::PartlyRead(Reply::Get(reply), _) => {
                 let maximum = *reply.extra.as_ref()?.limits.get(first)?;
                 Some(Limit { bounds: Bounds { maximum, ..Bounds::NONE }, resets_at: None })
             }
-            Answer::Other(_) => None,
+            Answer::Other(_) | Answer::PartlyRead(..) => None,
         }
     }
 }
@@ -177,6 +188,8 @@ struct ListState {
     request: Option<usize>,
     /// Whether a read is left for a later round.
     is_closed: bool,
+    /// Whether there is memory for overlapping ranges to share a query.
+    may_copy: bool,
 }
 
 /// The commands of a connection that were read together.
@@ -256,7 +269,8 @@ impl Batch {
     /// About how much memory it takes. Rounds copy the keys, and replies may have to wait.
     pub(super) fn memory_bytes(&self) -> usize {
         let commands = self.entries.capacity() * size_of::<Entry>() + 2 * self.words.size_bytes() + self.size.bytes;
-        commands + self.held_bytes() + self.rows_bytes()
+        let replies = (self.entries.len() - self.oldest) * REPLY_BYTES + self.size.keys * KEY_REPLY_BYTES;
+        commands + replies + self.results.capacity() * size_of::<KeyResult>() + self.held_bytes() + self.rows_bytes()
     }
 
     /// Reserves space for a command that follows `read_bytes` of earlier commands. Returns false if the batch is full:
@@ -525,7 +539,8 @@ impl Batch {
         let context = Context { node, has_looked_up: self.has_looked_up || node.knows_all_namespaces() };
         let mut shared: BTreeMap<Call, usize> = BTreeMap::new();
         let mut created = BTreeSet::new();
-        let mut list = ListState::default();
+        let mut list =
+            ListState { may_copy: self.has_lists && node.has_room_for(LIST_BYTES_MAX), ..ListState::default() };
         for position in self.checked_round(&context) {
             if !created.is_empty() && self.waits_for_creation(position, &created) {
                 self.continuing.push(position);
@@ -642,11 +657,15 @@ impl Batch {
         let Some(request) = self.sent.remove(&id) else { return };
 
         // After a stall no more requests are sent. A stalled lookup stops only further lookups.
-        let is_stalled = |code: ErrorCode| matches!(code, ErrorCode::Unavailable | ErrorCode::Unknown);
+        // Numbered increments will be sent again, so later numbers must not overtake them.
+        let has_waited = self.silent_since.plus(STALL_MICROS_MIN) <= now;
+        let may_stall = has_waited || matches!(request.call, Call::Lookup | Call::Numbered(..));
+        let is_stalled = |code: ErrorCode| code == ErrorCode::Unknown || (code == ErrorCode::Unavailable && may_stall);
         let has_stalled = match answer {
             Err(Failure::Code(code)) => is_stalled(*code),
             Err(Failure::NoClusterTime) => true,
             Ok(Answer::Written(reply)) => (0..reply.outcomes.len()).any(|at| is_stalled(reply.outcome(at))),
+            Ok(Answer::PartlyRead(..)) => has_waited,
             Err(_) | Ok(Answer::Other(_)) => false,
         };
         if has_stalled && request.call == Call::Lookup {
@@ -708,14 +727,22 @@ impl Batch {
                         {
                             event.keep_decisive_result(reply, &keys, &arguments, &mut results);
                         }
-                        Outcome::Keys(&results, answer.limit_of(keys))
+                        if matches!(answer, Answer::PartlyRead(..))
+                            && results.iter().any(|key| key.code == ErrorCode::Unavailable)
+                        {
+                            Outcome::Failed(&Failure::Code(ErrorCode::Unavailable))
+                        } else {
+                            Outcome::Keys(&results, answer.limit_of(keys))
+                        }
                     }
                     Ok(answer @ Answer::Written(_)) if let Call::Remove(.., members) = request.call => {
                         results = (0..members).map(|position| answer.of_key(&request.call, position)).collect();
                         Outcome::Keys(&results, None)
                     }
                     Ok(Answer::Other(reply)) => Outcome::Reply(reply),
-                    Ok(Answer::Written(_)) => Outcome::Failed(&Failure::Code(ErrorCode::Unknown)),
+                    Ok(Answer::Written(_) | Answer::PartlyRead(..)) => {
+                        Outcome::Failed(&Failure::Code(ErrorCode::Unknown))
+                    }
                 };
                 let continues = task.take(&request.call, outcome, &arguments, replies).is_continue();
                 if !continues {

@@ -64,7 +64,11 @@ impl Session {
 
         // Plain commands that would fill a batch take the fast path even if other commands follow. Otherwise each small
         // batch would parse the remaining ones again.
-        let wanted = wanted.or_else(|| (request.len() >= self.batch_commands_max).then_some(1))?;
+        let commands_max = self.batch_bytes_max.div_ceil(COMMAND_BYTES).min(self.batch_commands_max);
+        let Some(wanted) = wanted.or_else(|| (request.len() >= commands_max).then_some(1)) else {
+            self.steps += taken;
+            return None;
+        };
 
         // The gateway would refuse the other increments together with a forbidden decrement.
         if sign_bits < 0 && !node.may(Right::Count, None) {

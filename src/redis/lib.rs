@@ -16,7 +16,9 @@
 //! | `prepare`, `counter` | how expiry, `SET` and transactions become conditional operations |
 //! | `scores`, `throttle` | the operations and the replies of `ZADD` and `CL.THROTTLE` |
 //! | `script` | what scripts may do |
+//! | `partial` | when a large command has arrived |
 //! | `intake` | which commands form the next request or batch |
+//! | `plain` | how the fast path replies |
 //! | `order` | which commands of a pipeline depend on each other |
 //! | `batch` | when requests are sent, and replies written |
 //! | `task`, `keyspace`, `sorted_set`, `event` | which requests a command needs |
@@ -58,6 +60,8 @@ mod login;
 mod node;
 mod order;
 mod parse;
+mod partial;
+mod plain;
 mod prepare;
 mod reply;
 mod request;
@@ -73,8 +77,8 @@ pub mod unsupported;
 mod words;
 mod work;
 
+use std::mem;
 use std::sync::Arc;
-use std::{iter, mem};
 
 use batch::Batch;
 use command::{Command, Local};
@@ -88,6 +92,8 @@ use dkc_wire::resp::{self, Parsed, Replies, RespError, Skip, Words};
 use local::ConnectionState;
 use login::LoginFailure;
 pub use node::Node;
+use partial::Partial;
+use plain::Unwritten;
 use prepare::{Shared, Transaction};
 use reply::{Effect, Failure};
 pub use request::Next;
@@ -136,6 +142,8 @@ pub struct Session {
     /// The next command needs at least this many bytes.
     wanted: usize,
     skipping: Option<Skipping>,
+    /// How far a large command was searched for its end.
+    partial: Option<Partial>,
     /// How many commands were shed, and have no reply yet. They follow those of `running`.
     owed_refusals: u64,
     /// See [`Session::limit_batches`].
@@ -165,6 +173,8 @@ enum Running {
         count: usize,
         deadline: Micros,
     },
+    /// The rest of the replies to such commands.
+    Replying(Unwritten),
     Batch(Box<Batch>),
 }
 
@@ -214,6 +224,7 @@ impl Session {
             farewell: None,
             wanted: 1,
             skipping: None,
+            partial: None,
             owed_refusals: 0,
             batch_bytes_max: usize::MAX,
             batch_commands_max: usize::MAX,
@@ -254,6 +265,16 @@ impl Session {
 
         // New commands are read only when all earlier ones have their replies.
         let mut taken = 0;
+        if let Running::Replying(_) = self.running
+            && let Running::Replying(rest) = mem::replace(&mut self.running, Running::Nothing)
+        {
+            self.running =
+                rest.write(&mut Replies::new(out, self.connection.version)).map_or(Running::Nothing, Running::Replying);
+            return (0, Next::Again);
+        }
+        if self.wanted > 1 {
+            self.search_end(bytes);
+        }
         if self.owes_refusals() && matches!(self.running, Running::Nothing) {
             self.write_refusals(out);
             return (0, Next::Again);
@@ -468,14 +489,12 @@ impl Session {
     #[inline]
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        let batch_bytes = if let Running::Batch(batch) = &self.running { batch.memory_bytes() } else { 0 };
+        let batch_bytes = match &self.running {
+            Running::Batch(batch) => batch.memory_bytes(),
+            Running::Replying(rest) => rest.memory_bytes(),
+            Running::Nothing | Running::Plain { .. } => 0,
+        };
         batch_bytes + self.connection.transaction.as_ref().map_or(0, Transaction::memory_bytes)
-    }
-
-    /// The least size of the command that has not fully arrived.
-    #[must_use]
-    pub fn wanted_bytes(&self) -> usize {
-        self.wanted
     }
 
     /// How many commands were read so far.
@@ -525,6 +544,18 @@ impl Session {
         self.take_answer(now, request_id, Ok(batch::Answer::Other(reply)), out);
     }
 
+    /// The same if only some shards were available. `unavailable` says of each key whether it is in another one.
+    pub fn partly_read(
+        &mut self,
+        now: Micros,
+        request_id: u64,
+        reply: &Reply,
+        unavailable: &[bool],
+        out: &mut Vec<u8>,
+    ) {
+        self.take_answer(now, request_id, Ok(batch::Answer::PartlyRead(reply, unavailable)), out);
+    }
+
     /// Answers to requests that have timed out are ignored.
     fn take_answer(
         &mut self,
@@ -534,31 +565,15 @@ impl Session {
         out: &mut Vec<u8>,
     ) {
         match &mut self.running {
-            Running::Plain { effect, count, .. } if request_id == self.last_request => {
-                let mut replies = Replies::new(out, self.connection.version);
-                match (*effect, answer) {
-                    (Effect::Counts, Ok(batch::Answer::Written(reply))) => {
-                        reply::counts(reply, &mut replies, &mut self.load);
-                    }
-                    (Effect::Reads, Ok(batch::Answer::Other(Reply::Get(reply)))) => reply::gets(reply, &mut replies),
-                    (effect, answer) => {
-                        let failure = answer.err().unwrap_or(Failure::Code(ErrorCode::Unknown));
-                        failure.count(*count, &mut self.load);
-                        (0..*count).for_each(|_| failure.write(effect, &mut replies));
-                        if replies.has_refused {
-                            // The fast path keeps no names, so `INCR` and `DECR` count as `INCRBY`.
-                            let name = if effect == Effect::Reads { "get" } else { "incrby" };
-                            self.refused.extend(iter::repeat_n(name, *count));
-                        }
-                    }
-                }
-                self.running = Running::Nothing;
+            &mut Running::Plain { effect, count, .. } if request_id == self.last_request => {
+                self.running =
+                    self.reply_to_plain((effect, count), answer, out).map_or(Running::Nothing, Running::Replying);
             }
             Running::Batch(batch) => {
                 batch.answered(now, request_id, &answer, out);
                 self.end_batch();
             }
-            Running::Plain { .. } | Running::Nothing => {}
+            Running::Plain { .. } | Running::Replying(_) | Running::Nothing => {}
         }
     }
 
@@ -582,7 +597,7 @@ impl Session {
     #[must_use]
     pub fn deadline(&self) -> Option<Micros> {
         match &self.running {
-            Running::Nothing => None,
+            Running::Nothing | Running::Replying(_) => None,
             Running::Plain { deadline, .. } => Some(*deadline),
             Running::Batch(batch) => batch.deadline(),
         }
@@ -612,6 +627,7 @@ impl Session {
         match &self.running {
             Running::Nothing => self.farewell.is_some() || self.owes_refusals(),
             Running::Plain { .. } => false,
+            Running::Replying(_) => true,
             Running::Batch(batch) => batch.is_ready(),
         }
     }

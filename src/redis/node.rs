@@ -27,6 +27,11 @@ pub trait Node {
     }
     /// Whether the node has reached no leader for some seconds.
     fn is_cut_off(&self) -> bool;
+    /// Whether there is memory for replies of this size for which the gateway reserves none.
+    fn has_room_for(&self, _reply_bytes: usize) -> bool {
+        true
+    }
+
     /// The statistics of all its stores.
     fn statistics(&self) -> Statistics;
     /// Whether the port is secure, so that clients have to log in.

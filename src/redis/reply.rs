@@ -11,7 +11,7 @@ use dkc_types::namespace::Limit;
 use dkc_types::operation::KeyState;
 use dkc_types::reservation::IdState;
 use dkc_types::user::Right;
-use dkc_wire::client::{GetReply, IncrementReply, Reply, Resolution, ResolveReply, TopKReply};
+use dkc_wire::client::{Reply, Resolution, ResolveReply, TopKReply};
 use dkc_wire::resp::{Replies, RespVersion};
 
 /// The first word of the error for a missing right.
@@ -115,8 +115,7 @@ impl Failure {
         Some(match self {
             Failure::Code(ErrorCode::Overloaded) => "the server is overloaded",
             Failure::Code(ErrorCode::Unavailable) => {
-                "the shard has no leader, cannot serve requests yet, or is waiting for the cluster's clock \
-                 (see `dkc status`)"
+                "the shard has no leader, does not reply, or is waiting for the cluster's clock (see `dkc status`)"
             }
             Failure::Code(ErrorCode::ShuttingDown) => "the server is stopping",
             Failure::Code(ErrorCode::WrongShard) => "the shard has moved",
@@ -139,7 +138,7 @@ impl Failure {
     }
 
     /// Whether the command will keep failing until the application or the cluster's setup is changed.
-    fn is_permanent(&self) -> bool {
+    pub(super) fn is_permanent(&self) -> bool {
         use ErrorCode::{BadSession, Forbidden, Malformed, Refused, TooLarge, Unsupported};
         match self {
             // A set that is still being dropped has no error code of its own.
@@ -260,26 +259,12 @@ pub(super) fn deleted(results: &[KeyResult]) -> Result<i64, Cow<'static, str>> {
     }
 }
 
-/// Writes the new count or the refusal of each plain increment.
-pub(super) fn counts(reply: &IncrementReply, replies: &mut Replies<'_>, load: &mut Load) {
-    for (position, value) in reply.values.iter().enumerate() {
-        match reply.outcome(position) {
-            ErrorCode::Ok => replies.integer(*value),
-            code => {
-                load.note(code, 1);
-                Failure::Code(code).write(Effect::Counts, replies);
-            }
-        }
-    }
-}
-
-/// Writes the reply to each `GET` of a request.
-pub(super) fn gets(reply: &GetReply, replies: &mut Replies<'_>) {
-    for (found, count) in reply.found.iter().zip(&reply.counts) {
-        match found {
-            0 => replies.nil(),
-            _ => replies.string(count.format_into(&mut NumBuffer::new()).as_bytes()),
-        }
+/// Writes the reply to a `GET`.
+#[inline]
+pub(super) fn count(count: Option<i64>, replies: &mut Replies<'_>) {
+    match count {
+        Some(count) => replies.string(count.format_into(&mut NumBuffer::new()).as_bytes()),
+        None => replies.nil(),
     }
 }
 

@@ -5,6 +5,7 @@
 //! but only counts the commands. Their errors are written when the client reads, behind the replies to earlier commands.
 
 use super::command::{Command, Local};
+use super::plain::REPLIES_AT_ONCE;
 use super::prepare::Transaction;
 use super::reply::Failure;
 use super::{NO_MEMORY, Read, Scratch, Session, Shed, Skipping, unsupported};
@@ -12,14 +13,12 @@ use dkc_types::error::ErrorCode;
 use dkc_types::limits::BEFORE_LOGIN_BYTES_MAX;
 use dkc_wire::resp::{Replies, Skip};
 
-/// How many errors are written at a time.
-const REFUSALS_AT_ONCE: u64 = 128;
-
 impl Session {
     /// Refuses the commands in `bytes`, including a large one that is incomplete. It stops at a command that changes the
     /// user or the protocol, because later commands would otherwise run in the wrong state.
     pub fn shed(&mut self, bytes: &[u8], scratch: &mut Scratch) -> Shed {
         let mut taken = 0;
+        self.partial = None;
         while self.farewell.is_none() {
             let rest = &bytes[taken..];
             let read = if self.can_read(rest) { self.read(rest, &mut scratch.words) } else { Read::Nothing };
@@ -74,7 +73,7 @@ impl Session {
 
     #[cold]
     pub(super) fn write_refusals(&mut self, out: &mut Vec<u8>) {
-        let count = self.owed_refusals.min(REFUSALS_AT_ONCE);
+        let count = self.owed_refusals.min(REPLIES_AT_ONCE as u64);
         self.owed_refusals -= count;
         let mut replies = Replies::new(out, self.connection.version);
         (0..count).for_each(|_| replies.error(NO_MEMORY));

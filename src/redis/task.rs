@@ -11,6 +11,7 @@ mod ranking;
 
 use std::ops::ControlFlow;
 
+use super::NO_MEMORY;
 use super::event::NO_NAMESPACE;
 use super::node::{Context, may_be_companion, period_start};
 use super::reply::{self, Failure, KeyResult, Outcome, ReadKind};
@@ -236,7 +237,13 @@ impl Task {
             Work::Info(info) => info.call(context.node),
             Work::Config(_) => Call::Status,
             Work::Commands(query) => {
+                let start = replies.out.len();
                 query.answer(replies);
+                // Nothing has reserved memory for this reply, which can be a thousand times as long as its command.
+                if !context.node.has_room_for(replies.out.len() - start) {
+                    replies.out.truncate(start);
+                    replies.error(NO_MEMORY);
+                }
                 return None;
             }
         })

@@ -5,6 +5,7 @@
 //! load.
 
 mod crowd;
+mod full;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -68,6 +68,8 @@ pub(crate) struct Connections {
     pub(super) shares: FairShares,
     pub(super) meter: LoadMeter,
     pub(super) metering_counts: MeteringCounts,
+    /// How many more bytes of replies this turn may make (`pacing.rs`).
+    pub(super) turn_bytes_left: usize,
     encoder: Encoder,
     bytes: Vec<u8>,
     unencoded: Vec<(u64, Unencoded)>,
@@ -81,6 +83,7 @@ impl Connections {
             shares: FairShares::default(),
             meter: LoadMeter::new(Arc::default()),
             metering_counts: MeteringCounts::default(),
+            turn_bytes_left: usize::MAX,
             encoder: Encoder::new(),
             bytes: Vec::new(),
             unencoded: Vec::new(),
@@ -91,6 +94,14 @@ impl Connections {
     /// Whether a connection has requests in flight.
     pub(crate) fn is_waiting(&self, connection: ConnectionId) -> bool {
         self.get(connection).is_some_and(|state| state.weight > 0)
+    }
+
+    /// Whether a request is for a Redis client, here or at the gateway that has passed its round.
+    pub(crate) fn is_translated(&self, context: &ReplyContext) -> bool {
+        match context.connection {
+            ConnectionId::PASSED_ROUND => !context.is_framed,
+            connection => self.get(connection).is_some_and(|state| state.is_translated),
+        }
     }
 
     /// Adds a connection, unless it is known.
@@ -196,17 +207,12 @@ impl Responder<'_> {
         Some(state)
     }
 
-    /// Begins the reply to another request.
-    pub(crate) fn for_request<'a>(&'a mut self, context: &'a ReplyContext) -> Responder<'a> {
-        self.connections.responder(self.now, self.map_changes, context)
-    }
-
     /// Encodes the reply, after a notice if the client's map is outdated. `encode` gets the request's id.
     pub(crate) fn send(&mut self, encode: impl FnOnce(&mut Encoder, &mut Vec<u8>, u64)) {
         let now = self.now;
         let map_changes = self.map_changes;
         let is_notice_due = self.end_request().is_some_and(|state| state.take_map_notice(now, map_changes));
-        let Connections { encoder, bytes, frames, .. } = &mut *self.connections;
+        let Connections { encoder, bytes, frames, turn_bytes_left, .. } = &mut *self.connections;
         if is_notice_due {
             let start = bytes.len();
             encoder.map_changed(bytes);
@@ -216,13 +222,15 @@ impl Responder<'_> {
 
         let start = bytes.len();
         encode(encoder, bytes, self.context.id);
+        *turn_bytes_left = turn_bytes_left.saturating_sub(bytes.len() - start);
         frames.push(ReplyFrame { close: self.close, ..frame(self.context, start..bytes.len()) });
     }
 
     #[inline]
     pub(crate) fn send_unencoded(&mut self, reply: Unencoded) {
         self.end_request();
-        let Connections { unencoded, frames, .. } = &mut *self.connections;
+        let Connections { unencoded, frames, turn_bytes_left, .. } = &mut *self.connections;
+        *turn_bytes_left = turn_bytes_left.saturating_sub(reply.bytes(self.context.info.keys));
         frames.push(ReplyFrame { unencoded: Some(unencoded.len() as u32), ..frame(self.context, 0..0) });
         unencoded.push((self.context.id, reply));
     }

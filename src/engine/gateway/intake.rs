@@ -69,6 +69,7 @@ impl Gateway {
             && let Some(state) = self.connections.get_mut(connection)
         {
             state.is_translated = true;
+            self.hung.is_watching = true;
         }
         admission
     }

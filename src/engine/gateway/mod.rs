@@ -14,7 +14,8 @@
 //! | find the request of an answer | [`Gateway::on_reply`] | `progress` |
 //! | send a returned part again | `Gateway::follow_redirect` | `redirects` |
 //! | put the counts in order | `RequestState::merge`, `PendingGet::merge` | `requests`, `requests/get` |
-//! | free the slot, reply | `Gateway::finish`, `PendingGet::reply` | `progress`, `requests/get` |
+//! | wait for a turn with room for the reply | `Gateway::finish` | `pacing` |
+//! | free the slot, reply | `Gateway::reply`, `PendingGet::reply` | `progress`, `requests/get` |
 //!
 //! [`Gateway`] orders these steps. The state belongs to its components, which never call it:
 //!
@@ -25,6 +26,7 @@
 //! | `connections` | client connections and their outgoing replies |
 //! | `fair_shares` | the shares by which `classes` tells light requests from bulk |
 //! | `hot_keys` | a sample of the requested keys, while an admin asks for it |
+//! | `hung` | the shards whose parts are refused at once for Redis clients |
 //! | `in_flight` | slots, timeouts, the byte budget, parked requests |
 //! | `neighbours` | messages to the node's other gateways, and which of them forwards a part |
 //! | `routing` | probable leaders, lost shards and outgoing parts |
@@ -37,6 +39,7 @@ mod classes;
 mod connections;
 mod fair_shares;
 mod hot_keys;
+mod hung;
 mod in_flight;
 mod intake;
 mod local_calls;
@@ -44,6 +47,7 @@ mod metering;
 mod namespaces;
 mod neighbours;
 mod output;
+mod pacing;
 mod progress;
 mod redirects;
 mod requests;
@@ -58,6 +62,7 @@ mod user_load;
 mod view;
 mod wait;
 
+use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
@@ -85,11 +90,13 @@ use dkc_types::location::{StoreAddress, StoreLocation};
 use dkc_types::namespace::Namespace;
 use dkc_types::user::{LoginError, Right, Token};
 use hot_keys::KeySampler;
+use hung::HungShards;
 use in_flight::InFlight;
 pub use in_flight::parked::ReadRoom;
 pub use metering::MeteringCounts;
 pub use neighbours::{GatewayMessage, Sharing};
 pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo, Unencoded};
+use pacing::OwedReply;
 use requests::RequestState;
 use requests::scan::ScanTracker;
 use routing::Router;
@@ -166,6 +173,8 @@ pub struct Gateway {
     in_flight: InFlight,
     router: Router,
     losses: Losses,
+    hung: HungShards,
+    owed_replies: VecDeque<OwedReply>,
     timers: Timers,
     top_rounds: TopRounds,
     scans: ScanTracker,
@@ -193,6 +202,8 @@ impl Gateway {
             in_flight: InFlight::new(here, config.first_generation),
             router: Router::new(Routes::new(&config.founding_map, all_stores, here)),
             losses: Losses::default(),
+            hung: HungShards::default(),
+            owed_replies: VecDeque::new(),
             timers: Timers::default(),
             top_rounds: TopRounds::new(config.top_margin),
             scans: ScanTracker::default(),
@@ -215,10 +226,16 @@ impl Gateway {
         while let Some(ticket) = self.in_flight.pop_timed_out(now) {
             self.time_out(ticket);
         }
+        if self.hung.deadline(self.in_flight.next_timeout()).is_some_and(|due| due <= self.now) {
+            self.check_hung_shards();
+        }
     }
 
     /// Everything to be done since the last call.
     pub fn take_output(&mut self) -> GatewayOutput {
+        if !self.owed_replies.is_empty() {
+            self.make_owed_replies();
+        }
         // The replies since the last call may have made room.
         if self.in_flight.awaits_room() {
             self.resume_with_room();
@@ -228,6 +245,10 @@ impl Gateway {
             self.top_rounds.begin_due(self.now, &mut self.in_flight, &mut self.router);
         }
 
+        if self.hung.has_suspects() {
+            self.refuse_for_hung_shards();
+        }
+
         let mut output = mem::take(&mut self.spare_output);
         self.router.swap_parts(&mut output.parts);
         self.set_classes(&mut output.parts);
@@ -235,7 +256,12 @@ impl Gateway {
         self.connections.swap_replies(&mut output);
         self.access.swap_events(&mut output.audit);
 
-        let requests = self.in_flight.deadline(self.now, self.view.clock.is_some());
+        let timeout = self.in_flight.next_timeout();
+        let queues = self.in_flight.deadline(self.now, self.view.clock.is_some());
+        let requests = match self.owed_replies.is_empty() {
+            true => earlier(earlier(timeout, queues), self.hung.deadline(timeout)),
+            false => Some(self.now),
+        };
         let retries = earlier(self.timers.deadline(), self.router.deadline());
         output.deadline = earlier(requests, earlier(retries, self.top_rounds.deadline()));
         output

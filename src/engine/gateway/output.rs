@@ -64,6 +64,22 @@ pub enum Unencoded {
     Increment(IncrementReply),
     /// To a read of [`Gateway::translated`](super::Gateway::translated). The requests of a TopK round share theirs.
     Read(Arc<Reply>),
+    /// To a read of counts for which only some shards were available, and whether each key is in one of the others.
+    PartlyRead(Box<Reply>, Vec<bool>),
+}
+
+impl Unencoded {
+    /// About how many bytes it will have in the client's protocol. Its request had this many `keys`.
+    #[inline]
+    pub(super) fn bytes(&self, keys: u32) -> usize {
+        const NUMBER_BYTES: usize = 16;
+        match self {
+            Unencoded::Read(reply) if let Reply::TopK(top) = &**reply => {
+                top.keys.size_bytes() + top.counts.len() * NUMBER_BYTES
+            }
+            _ => keys as usize * NUMBER_BYTES,
+        }
+    }
 }
 
 /// What the gateway did with a frame of a client.

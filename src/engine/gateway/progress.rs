@@ -134,7 +134,12 @@ impl Gateway {
         }
 
         // A late answer finds no request, and is dropped.
-        let Some(pending) = self.in_flight.get(ticket) else { return };
+        let Some(pending) = self.in_flight.get(ticket) else {
+            if ticket.slot == Ticket::PROBE_SLOT {
+                self.hung.take_answer(shard, ticket.part, &answer);
+            }
+            return;
+        };
         if shard == ShardId::META
             && let RequestState::Finalize(finalization) = &pending.state
             && let Some(pause_micros) = finalization.retry_micros(&answer)
@@ -228,13 +233,13 @@ impl Gateway {
     }
 
     /// Frees the slot of a request, and sends its reply.
-    fn finish(&mut self, ticket: Ticket) {
+    pub(super) fn reply(&mut self, ticket: Ticket) {
         let Some(Pending { context, state, mut audit, .. }) = self.close(ticket) else { return };
         let to = &mut self.connections.responder(self.now, self.router.routes.changes, &context);
         let has_clock = self.view.clock.is_some();
 
         // A request that was refused as a whole gets an error. Otherwise its own type makes the reply.
-        if let Some(code) = state.refusal() {
+        if let Some(code) = state.refusal(context.is_framed) {
             to.error(code, context.info.wait.refusal_text(code, has_clock));
         } else {
             let caller = || self.access.caller(self.now, &self.view, context.connection);
@@ -248,8 +253,8 @@ impl Gateway {
                 }
                 RequestState::Get(get) => get.reply(to),
                 RequestState::TopK(round) => {
-                    let close = |member| Some(self.in_flight.close(self.now, self.timing, member)?.context);
-                    round.reply(to, &mut self.router.neighbours, has_clock, close);
+                    let (round, newest) = round.end(&context);
+                    self.end_round(round, newest, context);
                 }
                 RequestState::AwaitsRound { .. } | RequestState::AwaitsZone(_) => unreachable!("it has a refusal"),
                 RequestState::Scan(scan) => scan.reply(to, &mut self.scans, &mut self.router),

@@ -88,16 +88,16 @@ impl Gateway {
         let is_lost = !knows_leader && has_tried && self.losses.is_lost(now, part.shard);
 
         // Give up before the request times out: the part was not applied, so the client can get a definite error.
-        let is_translated = match pending.context.connection {
-            ConnectionId::PASSED_ROUND => !pending.context.is_framed,
-            connection => self.connections.get(connection).is_some_and(|state| state.is_translated),
-        };
+        let is_translated = self.connections.is_translated(&pending.context);
         let until = match is_translated {
             // The timeout of a Redis command is fixed, and runs from its arrival. After it, a write would be `UNKNOWN`.
             true => pending.context.info.since.plus(LEADER_WAIT_MICROS_MAX),
             false => pending.started.plus(self.timing.leader_wait_micros()),
         };
         if until <= now || (is_lost && !mutant!("lost-shards-polled")) {
+            if is_translated {
+                self.hung.note_timeout(now);
+            }
             // A leader keeps sending the part back. If it knew the time, this node would have learned it by now.
             if knows_leader && part.shard != ShardId::META && self.view.clock.is_none() {
                 pending.context.info.wait = Wait::Clock;
@@ -165,6 +165,7 @@ impl Gateway {
         self.router.routes.announced(self.now, shard, leader);
         self.losses.note_leader(shard);
         self.in_flight.end_stall(shard);
+        self.hung.probe(self.now, &mut self.router, shard);
         for part in self.timers.take_parts(shard) {
             if self.in_flight.get(part.ticket).is_some() {
                 self.send_again(leader, part);

@@ -34,9 +34,15 @@ impl Batch {
         if let Entry::Unfinished(command) = &self.entries[position] { Some(command.task.listing) } else { None }
     }
 
-    /// The memory of the rows that it keeps: in replies that wait, and for a trim, which runs when it is the oldest.
+    /// The memory of its rows: in replies that wait or will be copied, and for a trim, which runs when it is the oldest.
     pub(super) fn rows_bytes(&self) -> usize {
-        let held = if self.oldest < self.held_rows_until { self.held_rows_bytes } else { 0 };
+        let mut held = if self.oldest < self.held_rows_until { self.held_rows_bytes } else { 0 };
+        if self.has_lists {
+            for attachment in self.sent.values().chain(&self.unsent).filter_map(|request| request.attachment.as_deref())
+            {
+                held += if let Attachment::List(list) = attachment { list.copied_bytes() } else { 0 };
+            }
+        }
         match self.entries.get(self.oldest) {
             Some(Entry::Unfinished(oldest)) if let Work::Trim(trim) = &oldest.task.work => held + trim.memory_bytes(),
             _ => held,
@@ -89,7 +95,7 @@ impl Batch {
                 commands.extend((!state.is_closed).then_some(position));
             }
             _ => {
-                let mut list = QueryList::new();
+                let mut list = QueryList::new(state.may_copy);
                 assert!(add(&mut list), "the limits of a command are within those of a list");
                 state.request = Some(self.unsent.len());
                 let attachment = Some(Box::new(Attachment::List(list)));

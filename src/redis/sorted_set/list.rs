@@ -10,13 +10,17 @@ use std::sync::Arc;
 use super::query::{Found, Query, Standing};
 use super::timeline::Moment;
 use dkc_types::ids::{NamespaceId, UnixSeconds};
-use dkc_types::limits::{POSITION_KEYS_MAX, TOP_KEYS_MAX};
+use dkc_types::limits::{KEY_BYTES_MAX, POSITION_KEYS_MAX, TOP_KEYS_MAX};
 use dkc_types::namespace::Scope;
 use dkc_types::ranking::{Around, Place, Positions, Ranking, TieOrder, Wanted};
 use dkc_types::update::Bounds;
 use dkc_wire::calls::rankings::{QUERY_ROWS_MAX, QueryCost, ReadRankings};
 
 const TIES: TieOrder = TieOrder::Descending;
+
+/// The most that a row takes in a reply, with its score, and that all rows of a list do.
+const ROW_BYTES_MAX: usize = KEY_BYTES_MAX + 40;
+pub(crate) const LIST_BYTES_MAX: usize = QUERY_ROWS_MAX * ROW_BYTES_MAX;
 
 /// The queries of a request, and the commands that they serve.
 #[derive(Debug)]
@@ -29,6 +33,10 @@ pub(crate) struct QueryList {
     cost: QueryCost,
     /// The rows that the replies may have together.
     reply_rows: usize,
+    /// How many of these are copies, because overlapping ranges share a query. The gateway reserves no memory for them.
+    copied_rows: usize,
+    /// Whether there is memory for such copies.
+    may_copy: bool,
 }
 
 #[derive(Debug)]
@@ -43,9 +51,22 @@ struct Share {
 }
 
 impl QueryList {
-    pub(crate) fn new() -> QueryList {
+    pub(crate) fn new(may_copy: bool) -> QueryList {
         let call = ReadRankings { ties: TIES, queries: Vec::new() };
-        QueryList { call, shares: Vec::new(), last: BTreeMap::new(), cost: QueryCost::default(), reply_rows: 0 }
+        QueryList {
+            call,
+            shares: Vec::new(),
+            last: BTreeMap::new(),
+            cost: QueryCost::default(),
+            reply_rows: 0,
+            copied_rows: 0,
+            may_copy,
+        }
+    }
+
+    /// The most memory that the copies in its replies can take.
+    pub(crate) fn copied_bytes(&self) -> usize {
+        self.copied_rows * ROW_BYTES_MAX
     }
 
     /// Adds the read of the next command. Returns false if there is no room, which never happens to the first.
@@ -73,14 +94,20 @@ impl QueryList {
         };
 
         let reply_rows = self.reply_rows + wanted.rows();
-        let joined = last.and_then(|last| Some((last, joined(&self.call.queries[last].1, &wanted)?)));
-        let (number, wanted) = joined.unwrap_or((self.call.queries.len(), wanted));
+        let joined = last.and_then(|last| {
+            let earlier = &self.call.queries[last].1;
+            let both = joined(earlier, &wanted)?;
+            let copied_rows = earlier.rows() + wanted.rows() - both.rows();
+            (copied_rows == 0 || self.may_copy).then_some((last, both, copied_rows))
+        });
+        let (number, wanted, copied_rows) = joined.unwrap_or((self.call.queries.len(), wanted, 0));
         let replaced = self.call.queries.get(number).map(|(_, wanted)| QueryCost::of(wanted)).unwrap_or_default();
         let cost = self.cost.minus(replaced).plus(QueryCost::of(&wanted));
         if !cost.fits() || reply_rows > QUERY_ROWS_MAX {
             return false;
         }
         (self.cost, self.reply_rows) = (cost, reply_rows);
+        self.copied_rows += copied_rows;
         match self.call.queries.get_mut(number) {
             Some(query) => query.1 = wanted,
             None => self.push_query(scope, wanted),

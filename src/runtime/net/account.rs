@@ -14,6 +14,9 @@
 //! reply that exceeds a share waits for room below the limit (`clients/memory.rs`). Links between nodes are not charged,
 //! so Raft never waits for the account.
 //!
+//! Buffers are charged by their capacity. A large request is charged before it is read, for all the copies that it will
+//! need, so a request that has begun never waits for memory.
+//!
 //! A large account has room for more Redis commands than a store can answer in time. So each store also limits the
 //! commands in flight.
 
@@ -21,6 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::gateway::ReadRoom;
+use crate::runtime::os::free_memory;
 use crate::types::ids::Micros;
 use crate::types::limits::{
     CONNECTION_RECEIVE_BYTES, CONNECTION_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, STORE_REDIS_COMMANDS,
@@ -35,6 +39,9 @@ const SHARES_PER_CONNECTION: usize = 3;
 const SHARE_BYTES_MIN: usize = 1 << 10;
 /// A request in flight is charged this many times, because it is copied on its way, and so is its reply.
 const COPIES: usize = 2;
+/// While more than this fraction of the account is in use, freed buffers are returned to the kernel.
+const TRIM_DIVISOR: usize = 4;
+
 /// The share of a connection while memory is not short.
 pub(super) const UNLIMITED: usize = usize::MAX;
 
@@ -86,6 +93,8 @@ pub(super) struct Terms {
     pub(super) request_bytes_max: usize,
     /// Large requests get room up to this balance.
     limit_bytes: usize,
+    /// What is left below that limit.
+    pub(super) free_bytes: usize,
     pub(super) read_room: ReadRoom,
 }
 
@@ -108,7 +117,7 @@ impl Terms {
             other_bytes: size_bytes.saturating_sub(used_bytes) / COPIES,
         };
         let request_bytes_max = (free_bytes / COPIES / 4).clamp(REQUEST_BYTES_MAX, CONNECTION_REQUEST_BYTES_MAX);
-        Terms { share_bytes, request_bytes_max, limit_bytes, read_room }
+        Terms { share_bytes, request_bytes_max, limit_bytes, free_bytes, read_room }
     }
 
     pub(super) fn is_short(&self) -> bool {
@@ -212,6 +221,9 @@ impl StoreAccount {
         if balance != self.seen {
             self.seen = balance;
             self.terms = Terms::new(self.node.size_bytes, balance);
+            if balance.used_bytes > self.node.size_bytes / TRIM_DIVISOR {
+                free_memory::return_soon();
+            }
         }
     }
 

@@ -110,9 +110,17 @@ impl BufferedSocket {
         self.queue.len()
     }
 
-    /// Frees the memory of the bytes that were dropped from the queue.
+    /// The memory of the queue.
+    pub(in crate::runtime) fn queue_memory_bytes(&self) -> usize {
+        self.queue.capacity()
+    }
+
+    /// Frees most of the queue's spare capacity. It has doubled when it grew, or has held bytes that are sent by now.
     pub(in crate::runtime) fn shrink_queue(&mut self) {
-        self.queue.shrink_to(SEND_QUEUE_BYTES_KEPT);
+        let length = self.queue.len();
+        if self.queue.capacity() > length + length / 4 {
+            self.queue.shrink_to(length + length / 8);
+        }
     }
 
     /// From now on, the empty queue keeps the memory that recent sends have needed. That suits a link: it would need

@@ -203,7 +203,7 @@ impl Connection {
         self.socket.waiting_bytes()
     }
 
-    /// The memory of its queue, which keeps sent replies for a while.
+    /// The length of its queue, which keeps sent replies for a while.
     pub(super) fn queue_bytes(&self) -> usize {
         self.socket.queue_bytes()
     }
@@ -436,6 +436,7 @@ impl Connection {
         self.tell_session(|session, out| match reply {
             Unencoded::Increment(reply) => session.incremented(now, request_id, reply, out),
             Unencoded::Read(reply) => session.read_answered(now, request_id, reply, out),
+            Unencoded::PartlyRead(reply, unavailable) => session.partly_read(now, request_id, reply, unavailable, out),
         });
     }
 
@@ -501,7 +502,7 @@ impl Connection {
     pub(super) fn send(&mut self, now: Micros) -> bool {
         self.pass_on_replies();
         let waiting = self.reply_bytes();
-        let queued = self.queue_bytes();
+
         let sent =
             if self.state == ConnectionPhase::Broken { Ok(true) } else { self.socket.send(CONNECTION_SEND_BYTES_MAX) };
         match (&sent, &self.protocol) {
@@ -515,12 +516,10 @@ impl Connection {
             (Err(_), _) => self.state = ConnectionPhase::Broken,
         }
 
-        // The account counts the queue's length. A client that stalls near the end must not keep the memory of all of
-        // it.
-        if (1..queued).contains(&self.queue_bytes()) {
+        // Only an empty queue keeps a little memory for the next replies, and only while the account is not short.
+        if self.queue_bytes() > 0 || self.share_bytes != UNLIMITED {
             self.socket.shrink_queue();
         }
-
         if self.is_shedding && self.reply_bytes() < waiting {
             self.end_shedding();
         }
@@ -533,6 +532,11 @@ impl Connection {
             self.undelivered = Some(Undelivered::new(now));
         }
         sent.unwrap_or(true)
+    }
+
+    #[cfg(test)]
+    pub(super) fn socket(&self) -> &BufferedSocket {
+        &self.socket
     }
 
     /// The socket alone.

@@ -113,16 +113,18 @@ impl RedisFront {
         self.shared.refused().clone()
     }
 
-    /// Calls [`Session::next`], appends its replies to `out`, and counts its commands.
+    /// Calls [`Session::next`], appends its replies to `out`, and counts its commands. A reply that needs no shard may
+    /// have `room_bytes`.
     pub(super) fn next(
         &mut self,
         now: Micros,
         (connection, session): (ConnectionId, &mut Session),
         bytes: &[u8],
-        gateway: &mut Gateway,
+        (gateway, room_bytes): (&mut Gateway, usize),
         out: &mut Vec<u8>,
     ) -> (usize, Next<'_>) {
-        let mut node = NodeView { gateway, connection, is_cut_off: self.cut_off.is_cut_off(), shared: &self.shared };
+        let mut node =
+            NodeView { gateway, connection, is_cut_off: self.cut_off.is_cut_off(), room_bytes, shared: &self.shared };
         let commands_before = session.commands();
         let next = session.next(now, bytes, &mut node, &mut self.scratch, &mut self.replies);
         add(&self.shared.stores[self.store].commands, session.commands() - commands_before);
@@ -153,6 +155,7 @@ struct NodeView<'a> {
     gateway: &'a mut Gateway,
     connection: ConnectionId,
     is_cut_off: bool,
+    room_bytes: usize,
     shared: &'a RedisShared,
 }
 
@@ -175,6 +178,10 @@ impl redis::Node for NodeView<'_> {
 
     fn is_cut_off(&self) -> bool {
         self.is_cut_off
+    }
+
+    fn has_room_for(&self, reply_bytes: usize) -> bool {
+        reply_bytes <= self.room_bytes
     }
 
     fn statistics(&self) -> Statistics {

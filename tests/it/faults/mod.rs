@@ -10,6 +10,7 @@ pub(crate) mod exit;
 mod full_nodes;
 pub(crate) mod full_shutdown;
 pub(crate) mod hostile;
+mod hung_shards;
 pub(crate) mod killed_checkpoints;
 pub(crate) mod local_reads;
 pub(crate) mod lost_shards;

@@ -5,7 +5,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::Barrier;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use dkc::types::consistency::ReadConsistency::Linearizable;
@@ -16,7 +16,8 @@ use dkc::types::limits::REPLY_BYTES_MAX;
 use dkc::wire::client::{Encoder, Hello, Reply, decode_reply};
 use dkc::wire::frame::{Decoder, FrameKind};
 
-use super::{PATIENCE, add_members, can_show_memory};
+use super::full::{ask_largest_mget, in_parallel, largest_mget};
+use super::{PATIENCE, add_members, can_show_memory, large_batch};
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::operator::SECURE;
 use crate::harness::redis_client::{RedisClient, array, repeated};
@@ -25,6 +26,8 @@ use crate::harness::tls::{Keys, TlsStream};
 
 /// After this time without a reply, redis-py sends its pipeline again.
 const LIBRARY_TIMEOUT: Duration = Duration::from_secs(5);
+/// What the keys and sessions of the crowd may take in a store.
+const CROWD_BYTES: u64 = 6 << 20;
 const COMMANDS: &str = "INCR OWN, GET OWN, INCR OWN, MGET OWN a b, ZINCRBY board 1 OWN, ZSCORE board OWN, INCR OWN, \
                         ZREVRANK board OWN, ZREVRANGE board 0 9, SET OWN:# 5 EX 60, TTL OWN:#, EXISTS OWN:#, DEL OWN:#, \
                         MULTI, INCR OWN:t, EXPIRE OWN:t 60, EXEC, CL.THROTTLE OWN:b 9 9 60, ZCARD board, PING";
@@ -69,7 +72,8 @@ fn redis_commands(number: usize) -> Vec<Vec<u8>> {
     let mut commands = repeated(&COMMANDS.replace("OWN", &own_key(number)), 200);
     commands.extend(match number % 50 {
         0 => vec![array(["ECHO", &"x".repeat(500_000)]); 4],
-        1 => repeated("ZRANGE large 0 -1, INFO, DBSIZE", 3),
+        1 => repeated("ZRANGE large 0 -1, INFO, DBSIZE, COMMAND DOCS", 4),
+        2 => vec![largest_mget()],
         _ => vec![array(["INCR", &own_key(number)]); 300],
     });
     commands
@@ -167,7 +171,7 @@ fn run_client(
     let commands = redis_commands(number);
     start.wait();
     assert!(greeting.as_ref().is_ok_and(|reply| reply.starts_with('+')), "{greeting:?}");
-    match (stalls, number % 20 < 10) {
+    match (stalls, number % 10 < 5) {
         (false, _) => (0..rounds).for_each(|_| pipeline_in_redis(&mut client, number, &commands, &mut tally)),
         // If all its ranges are refused, it has no unread replies. So it also stops inside a command.
         (true, true) => client.send([repeated("ZRANGE large 0 -1", 10).concat(), b"*1\r\n".to_vec()].concat()),
@@ -194,6 +198,34 @@ fn longest_silence(address: &str, keys: Option<&Keys>, has_ended: &AtomicBool) -
         }
     }
     longest
+}
+
+/// The longest wait of a native client for a single increment, until the crowd has ended.
+fn longest_native_wait(cluster: &Cluster, has_ended: &AtomicBool) -> Duration {
+    let (mut client, mut longest) = (cluster.client(PATIENCE), Duration::ZERO);
+    while !has_ended.load(Ordering::Relaxed) {
+        let since = Instant::now();
+        client.increment("witness", 1).expect("it is served");
+        longest = longest.max(since.elapsed());
+        // This sets the rate of the load. It waits for no event.
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    longest
+}
+
+/// Fills the counters, except for the room that the crowd's own keys need.
+fn fill(cluster: &Cluster) {
+    let mut client = cluster.client(PATIENCE);
+    let room_bytes = |node| {
+        let stores = cluster.connect(node).status().expect("it answers").stores;
+        stores.iter().map(|store| store.memory_bytes_max.saturating_sub(store.memory_bytes)).min().expect("a store")
+    };
+    let mut seeds = 0..;
+    while let Some(room) = (0..cluster.len()).map(room_bytes).min().filter(|room| *room > CROWD_BYTES) {
+        for seed in seeds.by_ref().take(((room - CROWD_BYTES) >> 21) as usize + 1) {
+            client.increment_many(&large_batch(seed)).expect("there is room");
+        }
+    }
 }
 
 fn terms(cluster: &Cluster) -> Vec<Term> {
@@ -229,21 +261,27 @@ fn serve_a_crowd(mebibytes: u64, nodes: usize, has_stalls: bool) {
         None => add_members(&mut RedisClient::connect(&addresses[0]), "large", 2_000, 1_000),
     }
 
+    fill(&cluster);
     let (connections, terms_before) = (variable("DKC_CONNECTIONS", 4_000), terms(&cluster));
     let (start, has_ended) = (Barrier::new(connections), AtomicBool::new(false));
-    let (clients, silence): (Vec<_>, _) = std::thread::scope(|scope| {
+    let (clients, silence, native_wait): (Vec<_>, _, _) = std::thread::scope(|scope| {
         let spawn = |number: usize| {
             let (server, start) = ((&*addresses[number % nodes], keys.as_ref()), &start);
-            let run = move || run_client(number, server, has_stalls && number % 10 == 9, start);
+            let run = move || run_client(number, server, has_stalls && number % 5 == 4, start);
             // A TLS handshake takes CPU time, and the server limits the time until the login.
             std::thread::sleep(Duration::from_millis(2));
             std::thread::Builder::new().stack_size(512 << 10).spawn_scoped(scope, run).expect("a thread")
         };
         let threads: Vec<_> = (0..connections).map(spawn).collect();
         let witness = scope.spawn(|| longest_silence(&addresses[0], keys.as_ref(), &has_ended));
+        let native_witness = scope.spawn(|| longest_native_wait(&cluster, &has_ended));
         let ended: Vec<_> = threads.into_iter().map(|thread| thread.join()).collect();
         has_ended.store(true, Ordering::Relaxed);
-        (ended.into_iter().map(|client| client.expect("it is served")).collect(), witness.join().expect("it is served"))
+        (
+            ended.into_iter().map(|client| client.expect("it is served")).collect(),
+            witness.join().expect("it is served"),
+            native_witness.join().expect("it is served"),
+        )
     });
 
     await_disconnections(&cluster);
@@ -252,7 +290,7 @@ fn serve_a_crowd(mebibytes: u64, nodes: usize, has_stalls: bool) {
     let [replies, refused, unknown] = [sum(|one| one.replies), sum(|one| one.refused), sum(|one| one.unknown as usize)];
     println!(
         "{connections} connections to {nodes} nodes, stalls: {has_stalls}: peak {peak} of {mebibytes} MiB; {replies} \
-         replies, {refused} refused, {unknown} increments in doubt; longest silence {silence:.1?}"
+         replies, {refused} refused, {unknown} increments in doubt; longest silence {silence:.1?}, native {native_wait:.1?}"
     );
 
     let counts = cluster.client(PATIENCE).get(&(0..connections).map(own_key).collect::<Vec<_>>()).expect("it reads");
@@ -262,6 +300,7 @@ fn serve_a_crowd(mebibytes: u64, nodes: usize, has_stalls: bool) {
     assert!(peak < mebibytes && refused < replies / 10);
     assert_eq!(terms(&cluster), terms_before, "no election");
     assert!(silence < LIBRARY_TIMEOUT, "a library would send its pipeline again");
+    assert!(native_wait < LIBRARY_TIMEOUT, "a native client would time out");
 }
 
 #[test]
@@ -286,4 +325,19 @@ fn three_nodes_of_256_mib_with_tls() {
 #[ignore = "4,000 threads"]
 fn three_nodes_of_2_gib_with_tls() {
     [false, true].into_iter().for_each(|has_stalls| serve_a_crowd(2_048, 3, has_stalls));
+}
+
+#[test]
+#[ignore = "1,400 threads"]
+fn the_largest_commands_on_one_of_three_nodes_cause_no_election() {
+    let setup = Setup { shards: 6, ..Setup::default() };
+    let cluster = Cluster::start(setup);
+    cluster.await_leaders();
+    await_that("the leaders settle", || cluster.has_preferred_leaders(setup.stores, setup.shards));
+    let (terms_before, address, mget) = (terms(&cluster), &cluster.endpoints()[0], largest_mget());
+    let answered = AtomicUsize::new(0);
+    in_parallel(1_400, || _ = answered.fetch_add(ask_largest_mget(address, &mget).into(), Ordering::Relaxed));
+    println!("{answered:?} of 1,400 were answered, and the others refused");
+    assert!(answered.into_inner() > 0);
+    assert_eq!(terms(&cluster), terms_before, "no election");
 }

@@ -177,6 +177,15 @@ impl InFlight {
         Some(&mut self.get(ticket)?.state)
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Ticket, &Pending)> {
+        (0..).zip(&self.slots).filter_map(|(number, slot)| {
+            Some((
+                Ticket { origin: self.origin, slot: number, generation: slot.generation, part: 0 },
+                slot.pending.as_ref()?,
+            ))
+        })
+    }
+
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Pending> {
         self.slots.iter_mut().filter_map(|slot| slot.pending.as_mut())
     }
@@ -220,6 +229,10 @@ impl InFlight {
         self.timeouts_extended_until = until;
     }
 
+    pub(crate) fn are_timeouts_extended(&self, now: Micros) -> bool {
+        now < self.timeouts_extended_until
+    }
+
     /// The next request whose deadline has passed. The caller closes or renews it.
     pub(crate) fn pop_timed_out(&mut self, now: Micros) -> Option<Ticket> {
         if self.next_timeout()? > now {
@@ -230,7 +243,7 @@ impl InFlight {
     }
 
     #[inline]
-    fn next_timeout(&mut self) -> Option<Micros> {
+    pub(crate) fn next_timeout(&mut self) -> Option<Micros> {
         while let Some(&Deadline { slot, generation, .. }) = self.deadlines.front()
             && self.slots[slot as usize].generation != generation
         {
@@ -239,11 +252,11 @@ impl InFlight {
         self.deadlines.front().map(|deadline| deadline.at.max(self.timeouts_extended_until))
     }
 
-    /// The next time at which a request times out, or a queue needs a check.
+    /// The next time at which a queue needs a check.
     #[inline]
-    pub(crate) fn deadline(&mut self, now: Micros, has_clock: bool) -> Option<Micros> {
+    pub(crate) fn deadline(&self, now: Micros, has_clock: bool) -> Option<Micros> {
         let parked = earlier(self.clock_deadline(has_clock), self.memory_deadline());
-        earlier(self.next_timeout(), earlier(parked, self.write_queue.deadline(now)))
+        earlier(parked, self.write_queue.deadline(now))
     }
 
     /// Number of deadlines in memory, including those of answered requests.

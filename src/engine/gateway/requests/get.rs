@@ -1,5 +1,6 @@
 //! `Get`: reads the counts of keys. Each shard gets its keys, and the reply has the counts in the order of the request.
-//! If any part is refused, the whole request is. A lookup is a `Get` that also reads held amounts and event ids.
+//! If any part is refused, the whole request is, except that a Redis session learns which keys are unavailable: its
+//! request may stand for many commands. A lookup is a `Get` that also reads held amounts and event ids.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::gateway::view::GatewayView;
 use crate::store::part::{PartBody, PartResult};
 use dkc_types::error::ErrorCode;
 use dkc_types::event::EventDigest;
-use dkc_types::ids::UnixSeconds;
+use dkc_types::ids::{Index, ShardId, UnixSeconds};
 use dkc_types::keys::PackedKeys;
 use dkc_types::metering::{Metering, limit_of};
 use dkc_types::namespace::PartScope;
@@ -24,7 +25,7 @@ use dkc_wire::client::{ExtraColumns, GetReply, GetRequest, Reply};
 pub(crate) struct PendingGet {
     reply: GetReply,
     ends: PartEnds,
-    pub(super) refused: Refusals,
+    refused: Refusals,
 }
 
 impl PendingGet {
@@ -142,8 +143,39 @@ impl PendingGet {
         }
     }
 
+    /// The shards that have not answered with counts.
+    pub(crate) fn unread_shards(&self) -> impl Iterator<Item = ShardId> {
+        self.reply.parts.iter().filter(|part| part.applied_index == Index(0)).map(|part| part.shard)
+    }
+
+    /// Stops waiting for the other shards.
+    pub(crate) fn give_up(&mut self) {
+        self.refused.note(ErrorCode::Unavailable);
+    }
+
+    #[inline]
+    pub(crate) fn refusal(&self, is_framed: bool) -> Option<ErrorCode> {
+        self.refused.code.filter(|code| {
+            is_framed || *code != ErrorCode::Unavailable || self.unread_shards().count() == self.reply.parts.len()
+        })
+    }
+
+    #[cold]
+    fn reply_in_part(self, to: &mut Responder<'_>) {
+        let GetReply { parts, order, counts, .. } = &self.reply;
+        let mut unavailable = vec![false; counts.len()];
+        for part in (0..parts.len()).filter(|part| parts[*part].applied_index == Index(0)) {
+            let positions = self.ends.positions(parts, order, part);
+            (0..parts[part].keys as usize).for_each(|offset| unavailable[positions.position(offset)] = true);
+        }
+        to.send_unencoded(Unencoded::PartlyRead(Box::new(Reply::Get(self.reply)), unavailable));
+    }
+
     #[inline]
     pub(crate) fn reply(mut self, to: &mut Responder<'_>) {
+        if self.refused.is_any() {
+            return self.reply_in_part(to);
+        }
         self.ends.sort(&mut self.reply.parts);
         match to.context.is_framed {
             true => to.send(|encoder, out, id| encoder.get_reply(out, id, &self.reply)),

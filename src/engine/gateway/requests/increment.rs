@@ -294,6 +294,16 @@ impl PendingIncrement {
         (0..reply.parts[part].keys as usize).for_each(|offset| order.set(&mut reply.outcomes, offset, code as u8));
     }
 
+    /// Stops waiting: the parts without an answer may still be applied.
+    pub(crate) fn give_up(&mut self) {
+        for part in 0..self.reply.parts.len() {
+            let first = self.ends.positions(&self.reply.parts, &self.reply.order, part).position(0);
+            if self.reply.parts[part].applied_index == Index(0) && self.reply.outcome(first) == ErrorCode::Ok {
+                self.refuse(part, ErrorCode::Unknown);
+            }
+        }
+    }
+
     /// A write is refused as a whole only if every part was.
     pub(crate) fn refusal(&self) -> Option<ErrorCode> {
         if self.refused.parts == self.reply.parts.len() { self.refused.code } else { None }

@@ -5,7 +5,7 @@
 //! | `start` | sends the first parts | [`RequestState::start`] |
 //! | `merge` | adds the answer to one part | [`RequestState::merge`] |
 //! | `next_step` | only with several steps: sends more parts, or returns false | `Gateway::continue_or_finish` |
-//! | `reply` | writes the reply, unless there is a [`RequestState::refusal`] | `Gateway::finish` |
+//! | `reply` | writes the reply, unless there is a [`RequestState::refusal`] | `Gateway::reply` |
 //!
 //! An answer may come from another node, so `merge` checks its kind and size. Slots, timeouts, redirects and rights
 //! need no code here.
@@ -40,6 +40,7 @@ use super::view::GatewayView;
 use crate::store::part::{PartBody, PartResult};
 use calls::PendingCall;
 use cluster::{ClusterRequest, PendingCluster, join_part};
+use dkc_cluster::ShardMap;
 use dkc_types::error::ErrorCode;
 use dkc_types::ids::ShardId;
 use dkc_types::namespace::PartScope;
@@ -210,14 +211,14 @@ impl RequestState {
 
     /// The error code, if the request is refused as a whole, with the usual text.
     #[inline]
-    pub(crate) fn refusal(&self) -> Option<ErrorCode> {
+    pub(crate) fn refusal(&self, is_framed: bool) -> Option<ErrorCode> {
         match self {
             Self::Increment(increment) => increment.refusal(),
             Self::Scan(scan) => scan.refused.code,
             Self::Rows(rows) => rows.refused.code,
             Self::Rankings(rankings) => rankings.refused.code,
-            Self::Get(PendingGet { refused, .. })
-            | Self::SessionList(PendingSessionList { refused, .. })
+            Self::Get(get) => get.refusal(is_framed),
+            Self::SessionList(PendingSessionList { refused, .. })
             | Self::Attach(PendingAttach { refused, .. })
             | Self::Resolve(PendingResolve { refused, .. })
             | Self::Namespaces(PendingNamespaces { refused, .. })
@@ -232,6 +233,19 @@ impl RequestState {
             | Self::Users(_)
             | Self::Finalize(_)
             | Self::Cluster(_) => None,
+        }
+    }
+
+    /// The shards that a request of a Redis client may be waiting for.
+    pub(crate) fn awaited_shards(&self, map: &ShardMap) -> Vec<ShardId> {
+        match self {
+            Self::Increment(increment) => increment.unapplied_shards().collect(),
+            Self::Get(get) => get.unread_shards().collect(),
+            Self::TopK(_) | Self::AwaitsRound { .. } | Self::Rows(_) | Self::Rankings(_) | Self::Resolve(_) => {
+                map.shards().iter().map(|one| one.shard).collect()
+            }
+            Self::Namespaces(_) | Self::Register(_) => vec![ShardId::META],
+            _ => Vec::new(),
         }
     }
 

@@ -70,6 +70,11 @@ impl Router {
         self.parts.push((to, part));
     }
 
+    /// The number of parts that wait for the runtime.
+    pub(crate) fn unsent(&self) -> usize {
+        self.parts.len()
+    }
+
     /// Takes back some of the last `count` parts, before they leave.
     #[cold]
     pub(crate) fn recall(&mut self, count: usize, mut filter: impl FnMut(&PartRequest) -> bool) -> Vec<PartRequest> {

@@ -1,13 +1,14 @@
 //! One TopK round: what it reads, and for which requests. `rounds` decides when rounds begin.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::kind::RoundKind;
 use super::merge::{ShardTop, TopKMerge};
 use super::passed::{PassedRound, RoundResult};
-use crate::gateway::connections::{ReplyContext, Responder};
-use crate::gateway::neighbours::{GatewayMessage, Neighbours};
+use crate::gateway::Gateway;
+use crate::gateway::connections::ReplyContext;
+use crate::gateway::neighbours::GatewayMessage;
 use crate::gateway::output::Unencoded;
 use crate::gateway::requests::refusals::Refusals;
 use crate::gateway::routing::{PartSender, Router, SECOND_PASS_PART};
@@ -128,59 +129,69 @@ impl TopRound {
         true
     }
 
-    /// Replies to all requests of the round, the newest last. `close` frees the slot of another request, if it still
-    /// waits.
-    pub(crate) fn reply(
-        self,
-        to: &mut Responder<'_>,
-        neighbours: &mut Neighbours,
-        has_clock: bool,
-        mut close: impl FnMut(Ticket) -> Option<ReplyContext>,
-    ) {
+    /// Ends the round. `context` is that of its newest request, which is returned too.
+    pub(crate) fn end(self, context: &ReplyContext) -> (EndedRound, Member) {
         // The lists of the shards are merged once, for the highest `k`.
         let TopRound { kind, source, newest, others, .. } = self;
         let result = match source {
             Source::Runner(result) => result,
             Source::Shards { tops, refused } => {
                 let top = refused.code.map_or_else(|| Ok(Arc::new(tops.merge())), Err);
-                RoundResult { top, wait: to.context.info.wait, last_shard: to.context.info.last_shard }
+                RoundResult { top, wait: context.info.wait, last_shard: context.info.last_shard }
+            }
+        };
+        (EndedRound { kind, result, others: others.into(), replies: BTreeMap::new() }, newest)
+    }
+}
+
+/// The result of a round, until all its requests have their replies.
+pub(crate) struct EndedRound {
+    pub(crate) kind: RoundKind,
+    result: RoundResult,
+    /// The requests that have no reply yet, the oldest first.
+    pub(crate) others: VecDeque<Member>,
+    /// Equal requests share their reply.
+    replies: BTreeMap<(u32, bool), Arc<Reply>>,
+}
+
+impl Gateway {
+    /// Replies to a request of a round. Its slot is free already.
+    pub(in crate::gateway) fn reply_to_member(
+        &mut self,
+        round: &mut EndedRound,
+        member: Member,
+        mut context: ReplyContext,
+    ) {
+        let EndedRound { kind, result, replies, .. } = round;
+        let wants_parts = match member.asker {
+            Asker::Client { wants_parts } => wants_parts,
+            Asker::Gateway(ticket) => {
+                return self
+                    .router
+                    .neighbours
+                    .send(ticket.origin.store, GatewayMessage::RoundEnded(ticket, result.clone()));
             }
         };
 
-        let contexts = others.into_iter().filter_map(|member| Some((member, close(member.ticket)?)));
-        let mut replies = BTreeMap::new();
-        for (Member { k, asker, .. }, mut context) in contexts.chain([(newest, *to.context)]) {
-            let wants_parts = match asker {
-                Asker::Client { wants_parts } => wants_parts,
-                Asker::Gateway(ticket) => {
-                    neighbours.send(ticket.origin.store, GatewayMessage::RoundEnded(ticket, result.clone()));
-                    continue;
-                }
-            };
+        // The slow log shows what the round has waited for.
+        context.info.last_shard = result.last_shard;
+        if matches!(result.wait, Wait::Leader | Wait::Clock) {
+            context.info.wait = result.wait;
+        }
+        let has_clock = self.view.clock.is_some();
+        let mut to = self.reply_to(&context);
+        let top = match &result.top {
+            Ok(top) => top,
+            Err(code) => return to.error(*code, result.wait.refusal_text(*code, has_clock)),
+        };
 
-            // The slow log shows what the round has waited for.
-            context.info.last_shard = result.last_shard;
-            if matches!(result.wait, Wait::Leader | Wait::Clock) {
-                context.info.wait = result.wait;
-            }
-            let mut to = to.for_request(&context);
-            let top = match &result.top {
-                Ok(top) => top,
-                Err(code) => {
-                    to.error(*code, result.wait.refusal_text(*code, has_clock));
-                    continue;
-                }
-            };
-
-            // Equal requests share their reply.
-            let reply = replies.entry((k, wants_parts)).or_insert_with(|| {
-                let period = kind.scope.period_start();
-                Arc::new(Reply::TopK(TopKReply { period, ..top.first(k as usize, wants_parts) }))
-            });
-            match &**reply {
-                Reply::TopK(top) if context.is_framed => to.send(|encoder, out, id| encoder.top_k_reply(out, id, top)),
-                _ => to.send_unencoded(Unencoded::Read(Arc::clone(reply))),
-            }
+        let reply = replies.entry((member.k, wants_parts)).or_insert_with(|| {
+            let period = kind.scope.period_start();
+            Arc::new(Reply::TopK(TopKReply { period, ..top.first(member.k as usize, wants_parts) }))
+        });
+        match &**reply {
+            Reply::TopK(top) if context.is_framed => to.send(|encoder, out, id| encoder.top_k_reply(out, id, top)),
+            _ => to.send_unencoded(Unencoded::Read(Arc::clone(reply))),
         }
     }
 }

@@ -1,11 +1,26 @@
 //! What tests may change in the connections of a store, and check about them.
 
-use super::{Capacity, Clients};
+use super::{Capacity, Clients, connection_mut};
+use crate::gateway::ConnectionId;
 use crate::runtime::net::connection::{Connection, ConnectionPhase};
 use crate::runtime::net::last_pipeline::RoundTripMeter;
 use crate::runtime::net::lingering::Lingering;
 
 impl Clients {
+    /// The bytes that the open connections have received so far.
+    pub(in crate::runtime::net) fn received_bytes(&self) -> u64 {
+        self.slots.iter().filter_map(|slot| slot.connection.as_ref()).map(|one| one.socket().received_bytes()).sum()
+    }
+
+    /// The bytes of their replies that the kernel has not taken.
+    pub(in crate::runtime::net) fn queued_bytes(&self) -> usize {
+        self.slots.iter().filter_map(|slot| slot.connection.as_ref()).map(|one| one.reply_bytes()).sum()
+    }
+
+    /// Begins to close a connection, as a timeout between its first visit and its move would.
+    pub(in crate::runtime::net) fn close_for_test(&mut self, id: ConnectionId) {
+        connection_mut(&mut self.slots, id).expect("it is open").state = ConnectionPhase::Closing;
+    }
     /// Replaces the limits that have no setting. There must be no connection yet.
     pub(in crate::runtime::net) fn set_capacity(&mut self, capacity: Capacity) {
         self.capacity = capacity;

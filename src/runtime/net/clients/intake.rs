@@ -103,12 +103,16 @@ pub(super) fn take_requests(
         let Some(bytes_max) = connection.receive_limit(intake.waits_since, decoder.pending(), intake.account) else {
             break;
         };
+        let pending_bytes = decoder.pending().len();
         if has_had_share
             || connection.is_at_login_limit(id, decoder, gateway)
             || !connection.receive(decoder, bytes_max)
         {
             connection.no_frame_left(now, !decoder.is_empty());
             break;
+        }
+        if !mutant!("partial-requests-are-free") {
+            intake.left.spend_bytes(decoder.pending().len() - pending_bytes);
         }
         intake.waits_since = now;
     }
@@ -165,8 +169,9 @@ fn take_commands(
 
     // The session translates commands. Scripts are charged by their steps, because a short script can take long.
     let commands_before = session.commands();
-    let (count, next) = redis.next(now, (id, session), decoder.pending(), gateway, out);
-    intake.left.bytes = intake.left.bytes.saturating_sub(session.take_steps());
+    let (queued_bytes, room_bytes) = (out.len(), share_bytes.max(intake.account.terms.free_bytes));
+    let (count, next) = redis.next(now, (id, session), decoder.pending(), (gateway, room_bytes), out);
+    intake.left.spend_bytes(count + session.take_steps() + out.len() - queued_bytes);
     let commands = session.commands() - commands_before;
     connection.end_session_step(now);
     decoder.consume(count);
@@ -183,7 +188,7 @@ fn take_commands(
         redis::Next::Again | redis::Next::Bytes => {
             // Commands without requests take time, too.
             if count > 0 || matches!(next, redis::Next::Again) {
-                intake.left.spend(count);
+                intake.left.spend(0);
             }
             return ControlFlow::Continue(matches!(next, redis::Next::Bytes));
         }

@@ -71,6 +71,9 @@ impl Clients {
         let Some(connection) = connection_mut(&mut self.slots, id) else { return };
         let had_room = connection.has_room();
         connection.set_terms(&self.account.terms);
+        if self.account.terms.is_short() {
+            connection.free_empty_queue(&mut self.account);
+        }
         let is_paused = connection.is_paused_for_replies();
         if connection.is_shedding && !is_paused {
             connection.end_shedding();

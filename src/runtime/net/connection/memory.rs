@@ -4,12 +4,17 @@ use super::{Connection, Protocol};
 use crate::runtime::net::account::{RoomWait, StoreAccount, Terms, UNLIMITED};
 use crate::runtime::net::partial_frames::PartialFrame;
 use crate::runtime::net::redis_front::RedisFront;
+use crate::runtime::net::turn_budget::VISIT_BYTES_MAX;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
 use crate::types::limits::{BEFORE_LOGIN_BYTES_MAX, CONNECTION_RECEIVE_BYTES};
 use crate::wire::client::Encoder;
 use crate::wire::frame::{Decoder, frame_bytes_of, request_id_of};
-use crate::wire::resp::COMMAND_BYTES_MAX;
+
+/// Until it is answered, a request takes up to this many times its size: as received bytes, as parts, and in the log. A
+/// Redis command is also kept as words, and translated into a frame.
+const FRAME_COPIES: usize = 3;
+const COMMAND_COPIES: usize = 6;
 
 const NO_MEMORY: &str = "the server is short of memory for large requests; try again later, or send smaller ones";
 
@@ -21,7 +26,8 @@ impl Connection {
             Protocol::Redis(session) => (session.memory_bytes(), session.batch_commands()),
             _ => (0, 0),
         };
-        let bytes = self.unfinished.memory_bytes().max(self.granted_bytes) + parsed_bytes + self.queue_bytes();
+        let bytes =
+            self.unfinished.memory_bytes().max(self.granted_bytes) + parsed_bytes + self.socket.queue_memory_bytes();
         account.connection_bytes = account.connection_bytes + bytes - self.charged_bytes;
         self.charged_bytes = bytes;
         account.replace_batch(std::mem::replace(&mut self.charged_commands, commands), commands);
@@ -54,44 +60,54 @@ impl Connection {
         account: &mut StoreAccount,
     ) -> Option<usize> {
         match self.share_bytes {
-            UNLIMITED => Some(UNLIMITED),
-            _ => self.receive_limit_within_share(waits_since, pending, account),
+            UNLIMITED if pending.len() <= BEFORE_LOGIN_BYTES_MAX => Some(VISIT_BYTES_MAX),
+            _ => self.receive_limit_with_room(waits_since, pending, account),
         }
     }
 
-    #[cold]
-    fn receive_limit_within_share(
+    /// The same for a large request, or while memory is short.
+    #[inline(never)]
+    fn receive_limit_with_room(
         &mut self,
         waits_since: Micros,
         pending: &[u8],
         account: &mut StoreAccount,
     ) -> Option<usize> {
-        let request_bytes = match &self.protocol {
-            Protocol::Redis(_) if self.is_shedding => 0,
+        let is_short = self.share_bytes != UNLIMITED;
+        let needs_room = !is_short || (self.is_large(pending) && self.socket.has_input());
+        let (request_bytes, copies) = match &mut self.protocol {
+            Protocol::Redis(_) if self.is_shedding => (0, 0),
             // Its next commands can wait in the socket.
             Protocol::Redis(session) if session.is_waiting() => {
                 self.throttle();
                 return None;
             }
-            _ if !self.is_large(pending) || !self.socket.has_input() => 0,
-            _ if pending.len() < self.granted_bytes => self.granted_bytes,
-            // A command announces only the size of its next word.
-            Protocol::Redis(session) => session.wanted_bytes().max(2 * pending.len()).min(COMMAND_BYTES_MAX),
-            Protocol::Frames => frame_bytes_of(pending).unwrap_or(0),
-            _ => 0,
+            Protocol::Redis(session) if needs_room => (session.command_bytes_max(pending), COMMAND_COPIES),
+            Protocol::Frames if needs_room => (frame_bytes_of(pending).unwrap_or(0), FRAME_COPIES),
+            _ => (0, 0),
         };
 
-        let missing_bytes = request_bytes.saturating_sub(pending.len());
-        if missing_bytes > self.share_bytes && request_bytes > self.granted_bytes {
-            if account.has_waiters || !account.has_room_for(request_bytes) {
+        // An account that is not short has an eighth of its size left.
+        let room_bytes = (request_bytes * copies).min(account.size_bytes() / 8).max(request_bytes);
+        if room_bytes > self.granted_bytes && (!is_short || request_bytes > 2 * self.share_bytes) {
+            if is_short && (account.has_waiters || !account.has_room_for(room_bytes - self.granted_bytes)) {
                 account.has_waiters = true;
-                self.room_wait = Some(RoomWait { since: waits_since, request_bytes });
+                self.room_wait = Some(RoomWait { since: waits_since, request_bytes: room_bytes });
                 self.throttle();
                 return None;
             }
-            self.granted_bytes = request_bytes;
+            self.granted_bytes = room_bytes;
         }
-        Some(missing_bytes.clamp(self.share_bytes, CONNECTION_RECEIVE_BYTES))
+        let missing_bytes = request_bytes.saturating_sub(pending.len());
+        Some(if is_short { missing_bytes.clamp(self.share_bytes, CONNECTION_RECEIVE_BYTES) } else { VISIT_BYTES_MAX })
+    }
+
+    /// Frees the memory that its empty queue has kept.
+    pub(in crate::runtime::net) fn free_empty_queue(&mut self, account: &mut StoreAccount) {
+        if self.queue_bytes() == 0 && self.socket.queue_memory_bytes() > 0 {
+            self.socket.shrink_queue();
+            self.charge(account);
+        }
     }
 
     /// Whether these bytes of an incomplete request exceed the share. A request that is legal before a login never does.
@@ -103,7 +119,7 @@ impl Connection {
     pub(in crate::runtime::net) fn has_not_sent_for(&self, now: Micros, micros: u64) -> bool {
         self.frame_since.is_some()
             && matches!(self.protocol, Protocol::Frames | Protocol::Redis(_))
-            && self.is_large(self.unfinished.bytes())
+            && (self.is_large(self.unfinished.bytes()) || self.granted_bytes > self.share_bytes)
             && self.read_at.plus(micros) <= now
             && !self.socket.has_input()
     }

@@ -91,6 +91,9 @@ impl Server {
                 _ if frame.connection != self.connection => continue,
                 Some((id, Unencoded::Increment(reply))) => self.session.incremented(now, id, &reply, out),
                 Some((id, Unencoded::Read(reply))) => self.session.read_answered(now, id, &reply, out),
+                Some((id, Unencoded::PartlyRead(reply, unavailable))) => {
+                    self.session.partly_read(now, id, &reply, &unavailable, out)
+                }
                 None => self.session.answered(now, &bytes, out),
             }
             self.is_closed |= frame.close;
@@ -108,7 +111,7 @@ impl Server {
         let mut unread = bytes.as_bytes();
         for _ in 0..10_000 {
             let (now, gateway) = (self.cluster.now, &mut self.cluster.hosts[0].gateway);
-            let (taken, next) = self.front.next(now, (id, &mut self.session), unread, gateway, &mut out);
+            let (taken, next) = self.front.next(now, (id, &mut self.session), unread, (gateway, usize::MAX), &mut out);
             unread = &unread[taken..];
             match next {
                 Next::Request(frame) => _ = gateway.translated(now, id, frame),

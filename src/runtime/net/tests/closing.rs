@@ -20,7 +20,7 @@ const REPLY_MICROS: u64 = 4_000_000;
 pub(super) struct TestStore {
     pub(super) clients: Clients,
     pub(super) gateway: Gateway,
-    inbox: Rc<Inbox>,
+    pub(super) inbox: Rc<Inbox>,
     places: Arc<ClientPlaces>,
     pub(super) now: Micros,
     /// Parts that wait for their shard.

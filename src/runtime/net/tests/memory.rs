@@ -1,5 +1,6 @@
 //! A node that is short of memory. The tests set the time, and run each turn.
 
+use dkc_testkit::mutant::assert_caught;
 use socket2::SockRef;
 
 use super::closing::{TestStore, await_kernel};
@@ -284,4 +285,78 @@ fn half_a_large_command_loses_its_memory_only_if_that_is_short() {
         node.run_until(0, |_| caller.advance() > 0);
         assert!(caller.lines()[0].starts_with(reply) && node.causes().is_empty());
     }
+}
+
+/// An `MGET` of this many keys, of 60 bytes each.
+fn mget(keys: usize) -> String {
+    let keys: String = (0..keys).map(|key| format!("$53\r\n{key:053}\r\n")).collect();
+    format!("*{}\r\n$4\r\nMGET\r\n{keys}", keys.len() / 60 + 1)
+}
+
+#[test]
+fn a_turn_receives_no_more_than_its_budget_of_incomplete_commands() {
+    let check = || {
+        let mut node = Node::new(8 << 30);
+        let command = mget(16_000);
+        let mut callers: Vec<Caller> = (0..90).map(|_| node.connect(&command[..command.len() - 100])).collect();
+        let mut before = 0;
+        node.run_until(0, |node| {
+            let received = node.store.clients.received_bytes();
+            assert!(received - before <= (1 << 20) + (512 << 10), "{} bytes in a turn", received - before);
+            before = received;
+            callers.iter_mut().for_each(|caller| _ = caller.write());
+            received >= 10 << 20
+        });
+    };
+    check();
+    assert_caught("partial-requests-are-free", check);
+}
+
+#[test]
+fn a_turn_makes_no_more_than_its_budget_of_the_replies_that_need_no_shard() {
+    let mut node = Node::new(8 << 30);
+    let mut callers: Vec<Caller> = (0..90).map(|_| node.connect("COMMAND DOCS\r\n".repeat(40))).collect();
+    callers.iter_mut().for_each(|caller| _ = caller.write());
+    let mut before = 0;
+    node.run_until(0, |node| {
+        let made = node.store.clients.queued_bytes();
+        assert!(made.saturating_sub(before) <= (1 << 20) + (512 << 10), "{} bytes in a turn", made - before);
+        before = made;
+        made >= 8 << 20
+    });
+}
+
+#[test]
+fn replies_that_need_no_shard_stay_within_the_account() {
+    const ACCOUNT_BYTES: usize = 2 << 20;
+    let mut node = Node::new(ACCOUNT_BYTES);
+    let mut callers: Vec<Caller> = (0..90).map(|_| node.connect("COMMAND DOCS\r\n".repeat(100))).collect();
+    callers.iter_mut().for_each(|caller| _ = caller.write());
+    (0..300).for_each(|_| node.turn(0));
+    assert!((ACCOUNT_BYTES / 4..ACCOUNT_BYTES).contains(&node.peak_bytes), "{} bytes", node.peak_bytes);
+}
+
+#[test]
+fn large_commands_that_exceed_the_account_together_take_turns() {
+    const ACCOUNT_BYTES: usize = 48 << 20;
+    let mut node = Node::new(ACCOUNT_BYTES);
+    let mut callers: Vec<Caller> = (0..40).map(|_| node.connect(mget(8_000))).collect();
+    let mut micros = 0;
+    await_kernel(|| {
+        node.turn(micros);
+        // Time passes only for those that wait for room.
+        micros = if node.store.inbox.is_empty() { 2_000 } else { 0 };
+        callers.iter_mut().map(Caller::advance).min() > Some(16_000)
+    });
+    assert!(node.peak_bytes < ACCOUNT_BYTES, "{} bytes", node.peak_bytes);
+}
+
+#[test]
+fn a_connection_that_is_being_closed_does_not_move_to_another_store() {
+    let mut node = Node::new(SMALL_BYTES);
+    let _caller = node.connect("");
+    let id = crate::gateway::ConnectionId(0);
+    node.store.clients.close_for_test(id);
+    assert!(node.store.clients.release(id, &mut node.store.gateway).is_none());
+    assert_eq!(node.store.clients.count(), 1);
 }

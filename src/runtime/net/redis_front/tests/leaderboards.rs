@@ -51,7 +51,7 @@ impl World {
             let gateway = &mut self.cluster.hosts[*site].gateway;
             session.time_out(now, out);
             loop {
-                let (taken, next) = self.front.next(now, (id, &mut *session), unread, gateway, out);
+                let (taken, next) = self.front.next(now, (id, &mut *session), unread, (gateway, usize::MAX), out);
                 unread.drain(..taken);
                 match next {
                     Next::Request(frame) => _ = gateway.translated(now, id, frame),
@@ -74,6 +74,9 @@ impl World {
             match reply {
                 Some((id, Unencoded::Increment(reply))) => session.incremented(now, id, &reply, out),
                 Some((id, Unencoded::Read(reply))) => session.read_answered(now, id, &reply, out),
+                Some((id, Unencoded::PartlyRead(reply, unavailable))) => {
+                    session.partly_read(now, id, &reply, &unavailable, out)
+                }
                 None => session.answered(now, &bytes, out),
             }
         }

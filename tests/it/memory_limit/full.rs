@@ -1,0 +1,99 @@
+//! Large requests and unread replies on a server whose counters are full, so that no unused share hides an excess.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::time::Duration;
+
+use dkc_testkit::size;
+
+use super::{PATIENCE, add_members, client, fill, large_batch, measure, send_on_many, start};
+use crate::harness::redis_client::{RedisClient, array, repeated};
+use crate::harness::server::{Server, await_that};
+
+/// An `MGET` of 16,000 keys and 900 KB.
+pub(super) fn largest_mget() -> Vec<u8> {
+    array(["MGET".to_owned()].into_iter().chain((0..16_000).map(|key| format!("{key:049}"))))
+}
+
+/// Runs `each` on this many threads.
+pub(super) fn in_parallel(threads: usize, each: impl Fn() + Sync) {
+    std::thread::scope(|scope| {
+        for _ in 0..threads {
+            let yielding = || {
+                // Otherwise so many threads leave the server hardly any CPU time.
+                rustix::process::nice(19).expect("any thread may yield");
+                each();
+            };
+            std::thread::Builder::new().stack_size(512 << 10).spawn_scoped(scope, yielding).expect("a thread");
+        }
+    });
+}
+
+/// Sends the largest `MGET`, and checks that it is answered or refused.
+pub(super) fn ask_largest_mget(address: &str, command: &[u8]) -> bool {
+    let mut client = RedisClient::connect(address);
+    client.send(command);
+    let reply = client.reply().expect("a client that reads is not disconnected");
+    assert!(reply.starts_with("*16000 ") || reply.starts_with("-UNAVAILABLE"), "{reply:.200}");
+    reply.starts_with('*')
+}
+
+/// Sends a pipeline on many connections, reads nothing, and waits until the server has disconnected some of them.
+fn stop_reading(server: &Server, connections: usize, pipeline: &[Vec<u8>]) {
+    let mut observer = server.connect();
+    let mut open = || observer.status().expect("it answers").stores.iter().map(|store| store.connections).sum::<u32>();
+    let others = open();
+    let clients = send_on_many(server, connections, &pipeline.concat());
+    let mut most = 0;
+    await_that("a client that reads nothing is disconnected", || {
+        let now = open();
+        most = most.max(now);
+        now < most && most > others
+    });
+    drop(clients);
+    await_that("the connections end", || open() <= others);
+}
+
+fn stays_within(mebibytes: u64, connections: usize) {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(server) = start(folder.path(), mebibytes, 2) else { return };
+    add_members(&mut RedisClient::connect(&server.address), "s", 1_000, 1_000);
+    let mut filler = client(&server, Duration::from_secs(5));
+    measure(&server, mebibytes, "full counters", || {
+        fill(&server, |seed| _ = filler.increment_many(&large_batch(seed)));
+    });
+
+    let mget = largest_mget();
+    measure(&server, mebibytes, "unfinished, batches", || {
+        let unfinished = |_| {
+            let mut stream = TcpStream::connect(&server.address).unwrap();
+            stream.write_all(&mget[..mget.len() - 100]).unwrap();
+            stream
+        };
+        let _open: Vec<_> = (0..connections / 5).map(unfinished).collect();
+        // The keys exist, so a full server takes them.
+        let batch = large_batch(0);
+        in_parallel(connections / 4, || _ = client(&server, PATIENCE).increment_many(&batch).expect("it is applied"));
+    });
+    measure(&server, mebibytes, "unread ranges", || {
+        stop_reading(&server, connections * 4 / 15, &repeated("ZREVRANGE s 0 999", 20));
+    });
+    measure(&server, mebibytes, "largest MGET", || {
+        in_parallel(connections, || _ = ask_largest_mget(&server.address, &mget));
+    });
+    measure(&server, mebibytes, "unread COMMAND DOCS", || {
+        stop_reading(&server, connections, &repeated("COMMAND DOCS", 1_000));
+    });
+    assert!(ask_largest_mget(&server.address, &mget), "the server recovers");
+}
+
+#[test]
+fn a_full_server_stays_within_256_mib() {
+    stays_within(256, size(300, 1_500));
+}
+
+#[test]
+#[ignore = "it fills a server of 1 GiB"]
+fn a_full_server_stays_within_1_gib() {
+    stays_within(1_024, 2_000);
+}
