@@ -88,6 +88,24 @@ impl Encode for IdTtl {
     }
 }
 
+/// Whether a namespace lives in one shard, before a value whose first byte is never [`OneShard::KIND`]. False takes no
+/// bytes, as below format level 14.
+struct OneShard(bool);
+
+impl OneShard {
+    const KIND: u8 = 108;
+}
+
+impl Encode for OneShard {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend(self.0.then_some(OneShard::KIND));
+    }
+
+    fn take(rest: &mut Reader<'_>) -> Result<OneShard, DecodeError> {
+        Ok(OneShard(rest.skip(OneShard::KIND)))
+    }
+}
+
 impl Encode for NamespaceChange {
     fn put(&self, out: &mut Vec<u8>) {
         ((IdTtl(self.id_ttl_seconds), self.minimum), (self.maximum, self.kept)).put(out);
@@ -103,28 +121,29 @@ impl Encode for Namespace {
     fn put(&self, out: &mut Vec<u8>) {
         self.id.put(out);
         self.name.put(out);
-        self.metering.put(out);
+        (self.metering, OneShard(self.is_one_shard)).put(out);
         IdTtl(Some(self.id_ttl_seconds).filter(|seconds| *seconds != EVENT_TTL_SECONDS_DEFAULT)).put(out);
         (ClosablePeriods(self.periods, self.closing), (self.bounds, self.cleared)).put(out);
     }
 
     fn take(rest: &mut Reader<'_>) -> Result<Namespace, DecodeError> {
-        let ((id, name), metering) = Encode::take(rest)?;
+        let ((id, name), (metering, OneShard(is_one_shard))) = Encode::take(rest)?;
         let id_ttl_seconds = IdTtl::take(rest)?.0.unwrap_or(EVENT_TTL_SECONDS_DEFAULT);
         let (ClosablePeriods(periods, closing), (bounds, cleared)) = Encode::take(rest)?;
-        Ok(Namespace { id, name, periods, bounds, id_ttl_seconds, cleared, closing, metering })
+        Ok(Namespace { id, name, periods, bounds, id_ttl_seconds, cleared, closing, metering, is_one_shard })
     }
 }
 
 impl Encode for NamespaceSettings {
     fn put(&self, out: &mut Vec<u8>) {
-        (((self.id, self.metering), ClosablePeriods(self.periods, self.closing)), (self.bounds, self.first_kept))
-            .put(out);
+        let hashing = (self.metering, OneShard(self.is_one_shard));
+        (((self.id, hashing), ClosablePeriods(self.periods, self.closing)), (self.bounds, self.first_kept)).put(out);
     }
 
     fn take(rest: &mut Reader<'_>) -> Result<NamespaceSettings, DecodeError> {
-        let (((id, metering), ClosablePeriods(periods, closing)), (bounds, first_kept)) = Encode::take(rest)?;
-        Ok(NamespaceSettings { id, periods, bounds, first_kept, closing, metering })
+        let (id, (metering, OneShard(is_one_shard))) = Encode::take(rest)?;
+        let (ClosablePeriods(periods, closing), (bounds, first_kept)) = Encode::take(rest)?;
+        Ok(NamespaceSettings { id, periods, bounds, first_kept, closing, metering, is_one_shard })
     }
 }
 
@@ -214,10 +233,10 @@ impl Namespaces {
         let settings = |changes: &Changes| {
             let first_kept: BTreeMap<NamespaceId, u32> = changes.first_kept.iter().copied().collect();
             let of = |namespace: &Namespace| {
-                let Namespace { id, periods, bounds, closing, metering, .. } = *namespace;
+                let Namespace { id, periods, bounds, closing, metering, is_one_shard, .. } = *namespace;
                 let first_kept = first_kept.get(&id).copied();
-                let settings = NamespaceSettings { id, periods, bounds, first_kept, closing, metering };
-                (!namespace.is_plain() || first_kept.is_some()).then_some(settings)
+                let settings = NamespaceSettings { id, periods, bounds, first_kept, closing, metering, is_one_shard };
+                (!namespace.is_plain() || is_one_shard || first_kept.is_some()).then_some(settings)
             };
             self.staying().filter_map(of).collect()
         };
@@ -344,6 +363,7 @@ impl Namespaces {
             let is_same = (known.periods, known.bounds, known.metering)
                 == (wanted.periods, wanted.bounds, wanted.metering)
                 && known.accepts_id_ttl(wanted.id_ttl_seconds)
+                && known.accepts_layout(wanted.is_one_shard)
                 && !self.calendars.contains_key(&known.id);
             return if is_same { Ok(false) } else { Err(ChangeError::NamespaceExists(wanted.name.clone())) };
         }
@@ -520,6 +540,9 @@ fn check(namespace @ Namespace { name, periods, bounds, id_ttl_seconds, .. }: &N
         return refused(format!(
             "the name of a namespace has from 1 to {NAMESPACE_NAME_BYTES_MAX} bytes, without control characters"
         ));
+    }
+    if namespace.is_one_shard && namespace.metering != Metering::Off {
+        return refused("a metered namespace cannot live in one shard; it keeps each group of keys in one".to_owned());
     }
     if bounds.minimum > bounds.maximum {
         return refused(format!("the lowest count, {}, is above the highest one, {}", bounds.minimum, bounds.maximum));

@@ -17,8 +17,9 @@ use std::sync::Arc;
 
 use super::FoundingMap;
 use dkc_mutant::mutant;
-use dkc_types::ids::{HashRange, KeyHash, ShardId};
+use dkc_types::ids::{HashRange, KeyHash, NamespaceId, ShardId};
 use dkc_types::limits::SHARDS_MAX;
+use dkc_types::namespace::PartScope;
 
 impl FoundingMap {
     /// The lower and the upper child of a shard. `None` if the shard cannot be split: it is the meta shard, there is no
@@ -202,6 +203,29 @@ impl ShardMap {
         self.shards[self.position_of(hash)].shard
     }
 
+    /// The position in [`ShardMap::shards`] of the shard that has all keys of a one-shard namespace.
+    #[must_use]
+    pub fn position_of_one_shard(&self, namespace: NamespaceId) -> usize {
+        self.position_of(HashRange::of_one_shard(namespace.routing_seed(self.founding.routing_seed)).first)
+    }
+
+    /// The shards that can have keys of a namespace: all, or one.
+    #[inline]
+    #[must_use]
+    pub fn shards_of(&self, scope: PartScope) -> &[PresentShard] {
+        match scope.is_one_shard {
+            true => std::slice::from_ref(&self.shards[self.position_of_one_shard(scope.namespace)]),
+            false => &self.shards,
+        }
+    }
+
+    /// Whether a shard, which need not exist now, is known to own none of the hashes of a namespace.
+    #[must_use]
+    pub fn excludes(&self, shard: ShardId, scope: PartScope) -> bool {
+        let hashes = || scope.hasher(self.founding.routing_seed).hashes();
+        scope.is_one_shard && self.founding.range_of(shard).is_some_and(|range| range.within(hashes()).is_empty())
+    }
+
     /// The shards that own the hashes of a counting shard now, in the order of their ranges. A shard that was not split
     /// is its own successor. One that has not begun has none.
     #[must_use]
@@ -223,6 +247,25 @@ mod tests {
 
     fn founding(shards: u32) -> Arc<FoundingMap> {
         Arc::new(FoundingMap::even(5, NodeId(1), 3, shards))
+    }
+
+    /// The boundaries of founding shards are checked for every number of them, and those of splits at the full depth.
+    #[test]
+    fn no_boundary_cuts_a_one_shard_namespace() {
+        let is_cut_at = |start: KeyHash| {
+            let hashes = HashRange::of_one_shard(start.0);
+            hashes.first < start && start <= hashes.last
+        };
+        let seeds_of_neighbours = [0x1238 << 48, (0x1238 << 48) + 1, (0x1238 << 48) + (1 << 39) - 1].map(KeyHash);
+        assert_eq!(seeds_of_neighbours.map(is_cut_at), [false, true, true]);
+
+        let counts = dkc_testkit::size(61, 1);
+        for shards in (1..=SHARDS_MAX as u32).filter(|shards| *shards < 50 || (SHARDS_MAX as u32 - shards) % counts < 2)
+        {
+            let map = ShardMap::with_splits(founding(shards), (1..2 * SHARDS_MAX as u32).map(ShardId));
+            assert!(map.shards().len() > SHARDS_MAX / 2);
+            assert!(!map.shards().iter().any(|present| is_cut_at(present.start)), "{shards} founding shards");
+        }
     }
 
     #[test]

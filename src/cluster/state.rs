@@ -175,7 +175,7 @@ pub enum ChangeError {
     /// There is another namespace with this name.
     #[error(
         "there is a namespace {0:?} with other settings; `dkc namespace set` changes its limits, retention and \
-         id TTL. For another length of periods, choose another name"
+         id TTL. For another length of periods, metering or one shard, choose another name"
     )]
     NamespaceExists(String),
     /// The namespace has settings, which only an explicit drop may discard.

@@ -22,15 +22,20 @@ impl CountersConfig {
     #[must_use]
     pub fn of_descendant(&self, hashes: HashRange) -> CountersConfig {
         let founding_hashes = Some(self.founding_hashes.unwrap_or(self.hashes));
-        let mut config = CountersConfig { hashes, founding_hashes, ..self.clone() };
-        if let Some(founding_shards) = self.founding_shards {
-            // Not from the present number of shards: replicas learn that at different times.
-            let shards = founding_shards.saturating_mul(2usize.saturating_pow(config.splits()));
-            config.candidates = candidates_per_shard(shards);
-            config.sketch_members_max = trending::members_per_shard(shards);
-            config.candidates_if_large = candidates_per_large_table(shards);
+        let config = CountersConfig { hashes, founding_hashes, ..self.clone() };
+        // Not from the present number of shards: replicas learn that at different times.
+        let shards = self.founding_shards.unwrap_or(1).saturating_mul(2usize.saturating_pow(config.splits()));
+        config.sized_for(shards)
+    }
+
+    /// With the candidates and the sketch of one of this many shards, unless they were chosen without regard to shards.
+    pub(super) fn sized_for(mut self, shards: usize) -> CountersConfig {
+        if self.founding_shards.is_some() {
+            self.candidates = candidates_per_shard(shards);
+            self.sketch_members_max = trending::members_per_shard(shards);
+            self.candidates_if_large = candidates_per_large_table(shards);
         }
-        config
+        self
     }
 
     /// The configurations of the lower and the upper child. `upper_first` must be a hash of the shard, and not its
@@ -54,6 +59,13 @@ impl CountersConfig {
 }
 
 impl Counters {
+    /// The counters of a one-shard namespace, for the child that owns their hashes. As in [`Counters::divide`], open scans
+    /// end, and ordered indexes are dropped.
+    #[must_use]
+    pub fn inherited(self) -> Counters {
+        Counters { scans: Vec::new(), ordered: None, is_watched: false, entry_millis: None, ..self }
+    }
+
     /// The counters of the lower and the upper child, whose configurations are from [`CountersConfig::of_children`].
     /// Open scans end, and ordered indexes are dropped.
     /// After a restore, [`Counters::end_replay`] must have been called.

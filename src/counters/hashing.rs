@@ -13,6 +13,7 @@
 //! through one page. If the size of the range is not a power of two, the positions past the last hash stay empty, at
 //! most half of them. That wastes a few directory slots, and in exchange the mapping is one subtraction and one shift.
 //! The child of a split keeps the positions of its founding ancestor, so that pages can change owners as they are.
+//! The table of a one-shard namespace takes its positions from the namespace's range instead, in any shard.
 //!
 //! **Skew.** If positions were as uniform as hashes, all pages would fill, split and double their indexes at the same
 //! time. The memory per counter would swing by 4 bytes between one doubling of the table and the next, and inserts
@@ -34,6 +35,7 @@
 use siphasher::sip::SipHasher24;
 
 use super::CountersConfig;
+use dkc_types::hasher::{KeyHasher, Layout};
 use dkc_types::ids::{HashRange, KeyHash};
 
 /// The key of the secret hash: 128 random bits of the process. No answer depends on them.
@@ -61,8 +63,7 @@ pub(super) struct Hashing {
     secret: HashSecret,
     /// [`KeyHash::of`]. Only tests replace it, to choose hashes themselves.
     route: RoutingHash,
-    /// Whether the keys of a group have neighbouring hashes.
-    is_grouped: bool,
+    layout: Layout,
 }
 
 /// A routing hash function. It takes the cluster's seed and a key.
@@ -80,7 +81,7 @@ impl Hashing {
         let (start, last) = (hashes.first.0, hashes.last.0);
         assert!(start <= last, "a shard owns at least one hash");
         let shift = (last - start).leading_zeros();
-        Hashing { start, shift, first: start, last, splits: 0, routing_seed, secret, route, is_grouped: false }
+        Hashing { start, shift, first: start, last, splits: 0, routing_seed, secret, route, layout: Layout::Spread }
     }
 
     /// For a founding shard, or for a descendant of one.
@@ -96,7 +97,7 @@ impl Hashing {
             self.first <= first && first <= last && last <= self.last,
             "a child owns a part of its parent's hashes"
         );
-        Hashing { first, last, splits: config.splits(), is_grouped: config.is_grouped, ..self.clone() }
+        Hashing { first, last, splits: config.splits(), layout: config.layout, ..self.clone() }
     }
 
     /// Splits since the founding ancestor. After each, half of the positions belong to another shard.
@@ -114,9 +115,13 @@ impl Hashing {
         self.routing_seed
     }
 
-    /// Whether the keys of a group have neighbouring hashes.
-    pub(super) fn is_grouped(&self) -> bool {
-        self.is_grouped
+    pub(super) fn hasher(&self) -> KeyHasher {
+        KeyHasher { seed: self.routing_seed, layout: self.layout }
+    }
+
+    /// The hashes that the keys can have.
+    pub(super) fn hashes(&self) -> HashRange {
+        HashRange { first: KeyHash(self.first), last: KeyHash(self.last) }
     }
 
     /// The key of the secret hash.

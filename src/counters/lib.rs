@@ -96,12 +96,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use dkc_mutant::mutant;
 use dkc_types::bounds::{Change, Excess, Limits};
+use dkc_types::hasher::{KeyHasher, Layout};
 use dkc_types::ids::{FormatLevel, HashRange, Index, KeyHash, UnixMillis, UnixSeconds};
 use dkc_types::keys::PackedKeys;
 #[cfg(doc)]
 use dkc_types::limits::KEY_INLINE_BYTES_MAX;
 use dkc_types::limits::{KEY_BYTES_MAX, PAGE_KEYS_MAX, TOP_SLICE_MEMBERS};
-use dkc_types::metering::KeyHasher;
 use dkc_types::operation::KeyState;
 use dkc_types::prng::mix;
 use dkc_types::totals::Totals;
@@ -282,10 +282,10 @@ pub struct CountersConfig {
     /// With how many shards the cluster was founded. If it is known, each split reduces `candidates` and
     /// `sketch_members_max`.
     pub founding_shards: Option<usize>,
-    /// The cluster's seed for hashing keys with [`KeyHash::of`].
+    /// The cluster's seed for hashing keys.
     pub routing_seed: u64,
-    /// Whether keys are hashed with [`KeyHash::grouped`] instead.
-    pub is_grouped: bool,
+    /// Which hash the keys have.
+    pub layout: Layout,
     /// Random bits of the process, unknown outside it. They protect against hash flooding. No answer depends on them,
     /// except for the scan order of keys that were chosen so that their hashes collide.
     pub secret: HashSecret,
@@ -309,13 +309,26 @@ pub struct CountersConfig {
 
 impl CountersConfig {
     /// This configuration for a table whose keys have this hasher.
+    ///
+    /// The table of a one-shard namespace is set up like the only shard of a cluster that has just its hashes. So its keys
+    /// are spread over all positions, and it has candidates for a whole TopK.
     #[must_use]
-    pub fn hashed_by(&self, KeyHasher { seed, is_grouped }: KeyHasher) -> CountersConfig {
-        CountersConfig { routing_seed: seed, is_grouped, ..self.clone() }
+    pub fn hashed_by(&self, hasher: KeyHasher) -> CountersConfig {
+        let config = CountersConfig { routing_seed: hasher.seed, layout: hasher.layout, ..self.clone() };
+        match hasher.layout {
+            Layout::Spread | Layout::Grouped => config,
+            Layout::OneShard => {
+                CountersConfig { hashes: hasher.hashes(), founding_hashes: None, ..config }.sized_for(1)
+            }
+        }
     }
 
     fn route(&self) -> RoutingHash {
-        if self.is_grouped { KeyHash::grouped } else { KeyHash::of }
+        match self.layout {
+            Layout::Spread => KeyHash::of,
+            Layout::Grouped => KeyHash::grouped,
+            Layout::OneShard => KeyHash::in_one_shard,
+        }
     }
 
     /// The default configuration for one of this many founding shards of a cluster.
@@ -338,7 +351,7 @@ impl CountersConfig {
             founding_hashes: None,
             founding_shards: None,
             routing_seed,
-            is_grouped: false,
+            layout: Layout::Spread,
             secret: HashSecret::default(),
             candidates,
             candidates_if_large: 0,
@@ -393,6 +406,18 @@ impl Counters {
             trending_at_end: None,
             entry_millis: None,
         }
+    }
+
+    /// How its keys are hashed.
+    #[must_use]
+    pub fn hasher(&self) -> KeyHasher {
+        self.table.hashing().hasher()
+    }
+
+    /// The hashes that its keys can have: those of the shard, or those of a one-shard namespace.
+    #[must_use]
+    pub fn hashes(&self) -> HashRange {
+        self.table.hashing().hashes()
     }
 
     /// The increments of another log entry are applied from now on. The index is for [`PageView::last_change`], the

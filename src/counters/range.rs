@@ -12,6 +12,7 @@ use super::table::Cursor;
 use super::table::checkpoint::Extent;
 use super::{Counter, Counters, KeyRef, PageCursor, PageView};
 use dkc_mutant::mutant;
+use dkc_types::hasher::Layout;
 use dkc_types::ids::{HashRange, KeyHash};
 
 /// Pages that one range spans, at most. A subtable counts as one. Deletes can leave any number of empty pages.
@@ -35,12 +36,12 @@ impl<'a> Counter<'a> {
 
 impl Counters {
     /// The next counters from a hash and a key on, including that key. It returns at most `keys_max` of them, whose
-    /// keys take at most `key_bytes_max` bytes; but one counter always fits. The hash must be in the shard's range.
+    /// keys take at most `key_bytes_max` bytes; but one counter always fits.
     #[must_use]
     pub fn read_range(&self, from: (KeyHash, &[u8]), keys_max: usize, key_bytes_max: usize) -> RangeRead<'_> {
         let keys_max = keys_max.max(1);
-        let from = (from.0, KeyRef::from(from.1));
         let no_key = KeyRef::from(&[][..]);
+        let from = (from.0, KeyRef::from(from.1)).max((self.hashes().first, no_key));
         let last = self.read_end(from.0, keys_max);
 
         // A range may have far more keys than fit, so the list is cut back whenever it has doubled.
@@ -100,14 +101,16 @@ impl Counters {
     }
 
     fn is_grouped(&self) -> bool {
-        self.table.hashing().is_grouped()
+        self.hasher().layout == Layout::Grouped
     }
 
     /// The last hash of a range that begins at `first`. It has as many pages as hold `keys_max` keys together, but at
-    /// least one. Or it ends in a subtable, after that many keys. `first` must be in the shard's range.
+    /// least one. Or it ends in a subtable, after that many keys. It ends within
+    /// [`Counters::hashes`], even if it begins outside.
     #[must_use]
     pub fn range_end(&self, first: KeyHash, keys_max: usize) -> KeyHash {
         let hashing = self.table.hashing();
+        let first = first.clamp(self.hashes().first, hashing.last());
         let (mut last, mut keys) = (first, 0);
         for (taken, (page, extent)) in self.pages_from(first).take(RANGE_PAGES_MAX).enumerate() {
             let page_last = extent.next_position().map_or(hashing.last(), |next| hashing.last_before(next));
@@ -130,10 +133,12 @@ impl Counters {
         last
     }
 
-    /// The counters with these hashes, in no particular order. The hashes must be in the shard's range.
+    /// The counters with these hashes, in no particular order.
     pub fn counters_in(&self, hashes: HashRange) -> impl Iterator<Item = Counter<'_>> {
-        let last = self.table.hashing().position(hashes.last);
-        let pages = self.pages_from(hashes.first).take_while(move |(_, extent)| extent.position <= last);
+        let own = self.hashes();
+        let [first, last] = [hashes.first, hashes.last].map(|hash| hash.clamp(own.first, own.last));
+        let last = self.table.hashing().position(last);
+        let pages = self.pages_from(first).take_while(move |(_, extent)| extent.position <= last);
         let ordered = pages.filter(|(_, extent)| extent.second.is_none()).flat_map(|(page, _)| page.counters());
         ordered.filter(move |counter| hashes.contains(counter.hash)).chain(self.table.counters_in_subtables(hashes))
     }

@@ -27,6 +27,7 @@ use dkc_types::ids::NamespaceId;
 use dkc_types::load::{Load, RefusalReason};
 use dkc_types::metering::Metering;
 use dkc_types::namespace::{Limit, Namespace};
+use dkc_types::one_shard::NO_ROOM;
 use dkc_types::update::Update;
 use dkc_types::user::Right;
 use dkc_wire::client::Reply;
@@ -62,6 +63,15 @@ pub(super) enum Listing {
     Long,
 }
 
+/// Whether all keys of a call were refused, each with such a code.
+fn is_refused_for(outcome: Outcome<'_>, is_meant: impl Fn(ErrorCode) -> bool) -> bool {
+    match outcome {
+        Outcome::Failed(Failure::Code(code)) => is_meant(*code),
+        Outcome::Keys(results, _) => !results.is_empty() && results.iter().all(|result| is_meant(result.code)),
+        _ => false,
+    }
+}
+
 /// A command that needs the gateway.
 #[derive(Debug)]
 pub(super) struct Task {
@@ -72,6 +82,8 @@ pub(super) struct Task {
     /// The results of a merged read that only some shards have refused.
     read_before: Box<[KeyResult]>,
     restarts: u8,
+    /// Whether its namespace lives in one shard.
+    is_in_one_shard: bool,
     pub(super) listing: Listing,
     /// The point of a merged rank among the writes of its wave, once these are answered.
     pub(super) moment: Option<Box<Moment>>,
@@ -85,6 +97,7 @@ impl Task {
             form: Form::Own,
             read_before: Box::default(),
             restarts: 0,
+            is_in_one_shard: false,
             listing: Listing::Alone,
             moment: None,
         }
@@ -188,6 +201,7 @@ impl Task {
             return None;
         }
         let namespace = set.map_or(NamespaceId::DEFAULT, |set| set.id);
+        self.is_in_one_shard = set.is_some_and(|set| set.is_one_shard);
 
         // A call has the start of its period, so that the reads of one period share a request.
         let time = self.work.read_time();
@@ -259,6 +273,12 @@ impl Task {
         }
         if self.namespace_name(arguments).is_some() && self.must_restart(call, outcome) {
             return ControlFlow::Continue(());
+        }
+
+        if self.is_in_one_shard && self.work.creates() && is_refused_for(outcome, |code| code == ErrorCode::MemoryFull)
+        {
+            replies.error(&format!("OOM {NO_ROOM}"));
+            return ControlFlow::Break(());
         }
 
         let effect = self.work.effect();
@@ -335,12 +355,7 @@ impl Task {
     fn retries_without_room(&mut self, outcome: Outcome<'_>) -> bool {
         let is_full = |code| matches!(code, ErrorCode::MemoryFull | ErrorCode::DiskFull);
         // A command that was applied in part cannot be sent again: its reply would miss the first changes.
-        let lacks_room = match outcome {
-            Outcome::Failed(Failure::Code(code)) => is_full(*code),
-            Outcome::Keys(results, _) => !results.is_empty() && results.iter().all(|result| is_full(result.code)),
-            _ => false,
-        };
-        let retries = lacks_room && self.restarts == 0 && !self.work.creates();
+        let retries = is_refused_for(outcome, is_full) && self.restarts == 0 && !self.work.creates();
         self.restarts += u8::from(retries);
         retries
     }

@@ -241,6 +241,7 @@ impl ClusterChange {
     #[must_use]
     pub fn level(&self) -> FormatLevel {
         match self {
+            ClusterChange::CreateNamespace(wanted) if wanted.is_one_shard => FormatLevel::ONE_SHARD,
             ClusterChange::CreateNamespace(wanted) if wanted.is_prepaid() => FormatLevel::WRITE_RULES,
             ClusterChange::CreateNamespace(wanted) if wanted.metering != Metering::Off => FormatLevel::METERING,
             ClusterChange::CreateNamespace(wanted) if wanted.id_ttl_seconds != EVENT_TTL_SECONDS_DEFAULT => {

@@ -199,6 +199,8 @@ impl FormatLevel {
     pub const METERING: FormatLevel = FormatLevel(13);
     /// The rules for writes of version 0.13.0, metered namespaces without periods, and default limits.
     pub const WRITE_RULES: FormatLevel = FormatLevel(14);
+    /// Namespaces that live in one shard.
+    pub const ONE_SHARD: FormatLevel = FormatLevel(14);
     /// The highest level that this version knows.
     pub const NEWEST: FormatLevel = FormatLevel(14);
 }
@@ -351,6 +353,12 @@ impl HashRange {
     #[must_use]
     pub fn contains(self, hash: KeyHash) -> bool {
         self.first <= hash && hash <= self.last
+    }
+
+    /// The hashes that are in both ranges. The result may be empty.
+    #[must_use]
+    pub fn within(self, other: HashRange) -> HashRange {
+        HashRange { first: self.first.max(other.first), last: self.last.min(other.last) }
     }
 
     /// Whether it ends before it begins.

@@ -34,8 +34,8 @@ pub mod warning;
 pub mod window;
 
 pub use counting::{
-    bounds, calendar, closing, consistency, event, event_time, held_back, keys, metering, namespace, operation,
-    ranking, reservation, throttle, totals, update,
+    bounds, calendar, closing, consistency, event, event_time, hasher, held_back, keys, metering, namespace, one_shard,
+    operation, ranking, reservation, throttle, totals, update,
 };
 pub use text::{escape, plural, units};
 

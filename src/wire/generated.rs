@@ -1356,10 +1356,10 @@ impl ::flatbuffers::SimpleToVerifyInSlice for Resolution {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_NAMESPACES_VERB: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_NAMESPACES_VERB: u8 = 116;
+pub const ENUM_MAX_NAMESPACES_VERB: u8 = 117;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 15] = [
+pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 16] = [
   NamespacesVerb::List,
   NamespacesVerb::Create,
   NamespacesVerb::Clear,
@@ -1375,6 +1375,7 @@ pub const ENUM_VALUES_NAMESPACES_VERB: [NamespacesVerb; 15] = [
   NamespacesVerb::SetWithIdTtl,
   NamespacesVerb::ForceClose,
   NamespacesVerb::CreateMetered,
+  NamespacesVerb::CreateInOneShard,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -1415,9 +1416,12 @@ impl NamespacesVerb {
   pub const ForceClose: Self = Self(115);
   /// Like CreateWithIdTtl, but the namespace is metered. Below format level 14, it needs periods.
   pub const CreateMetered: Self = Self(116);
+  /// Like CreateWithIdTtl, but all keys of the namespace live in one shard. Needs format level 14. The other verbs that
+  /// create a namespace also accept an existing one that lives in one shard.
+  pub const CreateInOneShard: Self = Self(117);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 116;
+  pub const ENUM_MAX: u8 = 117;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::List,
     Self::Create,
@@ -1434,6 +1438,7 @@ impl NamespacesVerb {
     Self::SetWithIdTtl,
     Self::ForceClose,
     Self::CreateMetered,
+    Self::CreateInOneShard,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -1453,6 +1458,7 @@ impl NamespacesVerb {
       Self::SetWithIdTtl => Some("SetWithIdTtl"),
       Self::ForceClose => Some("ForceClose"),
       Self::CreateMetered => Some("CreateMetered"),
+      Self::CreateInOneShard => Some("CreateInOneShard"),
       _ => None,
     }
   }
@@ -12417,6 +12423,7 @@ impl<'a> NamespacesRequest<'a> {
   pub const VT_AT: ::flatbuffers::VOffsetT = 28;
   pub const VT_CLOSING_REVISION: ::flatbuffers::VOffsetT = 30;
   pub const VT_ID_TTL_SECONDS: ::flatbuffers::VOffsetT = 32;
+  pub const VT_IS_METERED: ::flatbuffers::VOffsetT = 34;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -12439,6 +12446,7 @@ impl<'a> NamespacesRequest<'a> {
     builder.add_periods_kept(args.periods_kept);
     builder.add_period_seconds(args.period_seconds);
     if let Some(x) = args.name { builder.add_name(x); }
+    builder.add_is_metered(args.is_metered);
     builder.add_sets_periods_kept(args.sets_periods_kept);
     builder.add_sets_maximum(args.sets_maximum);
     builder.add_sets_minimum(args.sets_minimum);
@@ -12564,6 +12572,14 @@ impl<'a> NamespacesRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(NamespacesRequest::VT_ID_TTL_SECONDS, Some(86400)).unwrap()}
   }
+  /// For CreateInOneShard: whether the namespace should be metered too. The server refuses that, and says why.
+  #[inline]
+  pub fn is_metered(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(NamespacesRequest::VT_IS_METERED, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for NamespacesRequest<'_> {
@@ -12588,6 +12604,7 @@ impl ::flatbuffers::Verifiable for NamespacesRequest<'_> {
      .verify_field::<u64>("at", Self::VT_AT, false)?
      .verify_field::<u64>("closing_revision", Self::VT_CLOSING_REVISION, false)?
      .verify_field::<u32>("id_ttl_seconds", Self::VT_ID_TTL_SECONDS, false)?
+     .verify_field::<bool>("is_metered", Self::VT_IS_METERED, false)?
      .finish();
     Ok(())
   }
@@ -12608,6 +12625,7 @@ pub struct NamespacesRequestArgs<'a> {
     pub at: u64,
     pub closing_revision: u64,
     pub id_ttl_seconds: u32,
+    pub is_metered: bool,
 }
 impl<'a> Default for NamespacesRequestArgs<'a> {
   #[inline]
@@ -12628,6 +12646,7 @@ impl<'a> Default for NamespacesRequestArgs<'a> {
       at: 0,
       closing_revision: 0,
       id_ttl_seconds: 86400,
+      is_metered: false,
     }
   }
 }
@@ -12698,6 +12717,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> NamespacesRequestBuilder<'a, 
     self.fbb_.push_slot::<u32>(NamespacesRequest::VT_ID_TTL_SECONDS, id_ttl_seconds, 86400);
   }
   #[inline]
+  pub fn add_is_metered(&mut self, is_metered: bool) {
+    self.fbb_.push_slot::<bool>(NamespacesRequest::VT_IS_METERED, is_metered, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> NamespacesRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     NamespacesRequestBuilder {
@@ -12730,6 +12753,7 @@ impl ::core::fmt::Debug for NamespacesRequest<'_> {
       ds.field("at", &self.at());
       ds.field("closing_revision", &self.closing_revision());
       ds.field("id_ttl_seconds", &self.id_ttl_seconds());
+      ds.field("is_metered", &self.is_metered());
       ds.finish()
   }
 }
@@ -12760,6 +12784,7 @@ impl<'a> Namespace<'a> {
   pub const VT_ID_TTL_SECONDS: ::flatbuffers::VOffsetT = 20;
   pub const VT_PENDING_CLOSING: ::flatbuffers::VOffsetT = 22;
   pub const VT_METERING: ::flatbuffers::VOffsetT = 24;
+  pub const VT_IS_ONE_SHARD: ::flatbuffers::VOffsetT = 26;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -12781,6 +12806,7 @@ impl<'a> Namespace<'a> {
     builder.add_period_seconds(args.period_seconds);
     if let Some(x) = args.name { builder.add_name(x); }
     builder.add_namespace(args.namespace);
+    builder.add_is_one_shard(args.is_one_shard);
     builder.add_metering(args.metering);
     builder.finish()
   }
@@ -12867,6 +12893,14 @@ impl<'a> Namespace<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<Metering>(Namespace::VT_METERING, Some(Metering::Off)).unwrap()}
   }
+  /// Whether all its keys live in one shard (see README.md).
+  #[inline]
+  pub fn is_one_shard(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(Namespace::VT_IS_ONE_SHARD, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for Namespace<'_> {
@@ -12887,6 +12921,7 @@ impl ::flatbuffers::Verifiable for Namespace<'_> {
      .verify_field::<u32>("id_ttl_seconds", Self::VT_ID_TTL_SECONDS, false)?
      .verify_field::<PendingClosing>("pending_closing", Self::VT_PENDING_CLOSING, false)?
      .verify_field::<Metering>("metering", Self::VT_METERING, false)?
+     .verify_field::<bool>("is_one_shard", Self::VT_IS_ONE_SHARD, false)?
      .finish();
     Ok(())
   }
@@ -12903,6 +12938,7 @@ pub struct NamespaceArgs<'a> {
     pub id_ttl_seconds: u32,
     pub pending_closing: Option<&'a PendingClosing>,
     pub metering: Metering,
+    pub is_one_shard: bool,
 }
 impl<'a> Default for NamespaceArgs<'a> {
   #[inline]
@@ -12919,6 +12955,7 @@ impl<'a> Default for NamespaceArgs<'a> {
       id_ttl_seconds: 86400,
       pending_closing: None,
       metering: Metering::Off,
+      is_one_shard: false,
     }
   }
 }
@@ -12973,6 +13010,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> NamespaceBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<Metering>(Namespace::VT_METERING, metering, Metering::Off);
   }
   #[inline]
+  pub fn add_is_one_shard(&mut self, is_one_shard: bool) {
+    self.fbb_.push_slot::<bool>(Namespace::VT_IS_ONE_SHARD, is_one_shard, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> NamespaceBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     NamespaceBuilder {
@@ -13001,6 +13042,7 @@ impl ::core::fmt::Debug for Namespace<'_> {
       ds.field("id_ttl_seconds", &self.id_ttl_seconds());
       ds.field("pending_closing", &self.pending_closing());
       ds.field("metering", &self.metering());
+      ds.field("is_one_shard", &self.is_one_shard());
       ds.finish()
   }
 }
@@ -18811,6 +18853,7 @@ impl<'a> CreateCalendar<'a> {
   pub const VT_ACCEPTS_CHANGES: ::flatbuffers::VOffsetT = 16;
   pub const VT_ID_TTL_SECONDS: ::flatbuffers::VOffsetT = 18;
   pub const VT_IS_METERED: ::flatbuffers::VOffsetT = 20;
+  pub const VT_IS_ONE_SHARD: ::flatbuffers::VOffsetT = 22;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -18828,6 +18871,7 @@ impl<'a> CreateCalendar<'a> {
     builder.add_kept(args.kept);
     if let Some(x) = args.zone { builder.add_zone(x); }
     if let Some(x) = args.name { builder.add_name(x); }
+    builder.add_is_one_shard(args.is_one_shard);
     builder.add_is_metered(args.is_metered);
     builder.add_accepts_changes(args.accepts_changes);
     builder.add_unit(args.unit);
@@ -18902,6 +18946,14 @@ impl<'a> CreateCalendar<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(CreateCalendar::VT_IS_METERED, Some(false)).unwrap()}
   }
+  /// Whether the namespace lives in one shard. If so, send it as call 106. Needs format level 14.
+  #[inline]
+  pub fn is_one_shard(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(CreateCalendar::VT_IS_ONE_SHARD, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for CreateCalendar<'_> {
@@ -18920,6 +18972,7 @@ impl ::flatbuffers::Verifiable for CreateCalendar<'_> {
      .verify_field::<bool>("accepts_changes", Self::VT_ACCEPTS_CHANGES, false)?
      .verify_field::<u32>("id_ttl_seconds", Self::VT_ID_TTL_SECONDS, false)?
      .verify_field::<bool>("is_metered", Self::VT_IS_METERED, false)?
+     .verify_field::<bool>("is_one_shard", Self::VT_IS_ONE_SHARD, false)?
      .finish();
     Ok(())
   }
@@ -18934,6 +18987,7 @@ pub struct CreateCalendarArgs<'a> {
     pub accepts_changes: bool,
     pub id_ttl_seconds: u32,
     pub is_metered: bool,
+    pub is_one_shard: bool,
 }
 impl<'a> Default for CreateCalendarArgs<'a> {
   #[inline]
@@ -18948,6 +19002,7 @@ impl<'a> Default for CreateCalendarArgs<'a> {
       accepts_changes: false,
       id_ttl_seconds: 86400,
       is_metered: false,
+      is_one_shard: false,
     }
   }
 }
@@ -18994,6 +19049,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> CreateCalendarBuilder<'a, 'b,
     self.fbb_.push_slot::<bool>(CreateCalendar::VT_IS_METERED, is_metered, false);
   }
   #[inline]
+  pub fn add_is_one_shard(&mut self, is_one_shard: bool) {
+    self.fbb_.push_slot::<bool>(CreateCalendar::VT_IS_ONE_SHARD, is_one_shard, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> CreateCalendarBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     CreateCalendarBuilder {
@@ -19022,6 +19081,7 @@ impl ::core::fmt::Debug for CreateCalendar<'_> {
       ds.field("accepts_changes", &self.accepts_changes());
       ds.field("id_ttl_seconds", &self.id_ttl_seconds());
       ds.field("is_metered", &self.is_metered());
+      ds.field("is_one_shard", &self.is_one_shard());
       ds.finish()
   }
 }
@@ -20047,6 +20107,7 @@ impl<'a> RangeReply<'a> {
   pub const VT_DEADLINES: ::flatbuffers::VOffsetT = 28;
   pub const VT_HAS_IDS: ::flatbuffers::VOffsetT = 30;
   pub const VT_METERING: ::flatbuffers::VOffsetT = 32;
+  pub const VT_IS_ONE_SHARD: ::flatbuffers::VOffsetT = 34;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -20071,6 +20132,7 @@ impl<'a> RangeReply<'a> {
     builder.add_periods_kept(args.periods_kept);
     builder.add_period_seconds(args.period_seconds);
     builder.add_shard(args.shard);
+    builder.add_is_one_shard(args.is_one_shard);
     builder.add_metering(args.metering);
     builder.add_has_ids(args.has_ids);
     builder.finish()
@@ -20192,6 +20254,14 @@ impl<'a> RangeReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<Metering>(RangeReply::VT_METERING, Some(Metering::Off)).unwrap()}
   }
+  /// Whether that namespace lives in one shard, which decides that too.
+  #[inline]
+  pub fn is_one_shard(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(RangeReply::VT_IS_ONE_SHARD, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for RangeReply<'_> {
@@ -20216,6 +20286,7 @@ impl ::flatbuffers::Verifiable for RangeReply<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
      .verify_field::<bool>("has_ids", Self::VT_HAS_IDS, false)?
      .verify_field::<Metering>("metering", Self::VT_METERING, false)?
+     .verify_field::<bool>("is_one_shard", Self::VT_IS_ONE_SHARD, false)?
      .finish();
     Ok(())
   }
@@ -20236,6 +20307,7 @@ pub struct RangeReplyArgs<'a> {
     pub deadlines: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
     pub has_ids: bool,
     pub metering: Metering,
+    pub is_one_shard: bool,
 }
 impl<'a> Default for RangeReplyArgs<'a> {
   #[inline]
@@ -20256,6 +20328,7 @@ impl<'a> Default for RangeReplyArgs<'a> {
       deadlines: None,
       has_ids: false,
       metering: Metering::Off,
+      is_one_shard: false,
     }
   }
 }
@@ -20326,6 +20399,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RangeReplyBuilder<'a, 'b, A> 
     self.fbb_.push_slot::<Metering>(RangeReply::VT_METERING, metering, Metering::Off);
   }
   #[inline]
+  pub fn add_is_one_shard(&mut self, is_one_shard: bool) {
+    self.fbb_.push_slot::<bool>(RangeReply::VT_IS_ONE_SHARD, is_one_shard, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RangeReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     RangeReplyBuilder {
@@ -20361,6 +20438,7 @@ impl ::core::fmt::Debug for RangeReply<'_> {
       ds.field("deadlines", &self.deadlines());
       ds.field("has_ids", &self.has_ids());
       ds.field("metering", &self.metering());
+      ds.field("is_one_shard", &self.is_one_shard());
       ds.finish()
   }
 }

@@ -214,6 +214,7 @@ impl AnyControl {
 
             // Namespaces with calendars.
             AnyControl::CreateCalendar(call) => Spec::write(Access::NamespaceNamed(Manage, &call.name), Route::Meta)
+                .needs(if call.is_one_shard { FormatLevel::ONE_SHARD } else { FormatLevel::OLDEST })
                 .reply_bytes(calendars::REPLY_BYTES_MAX),
             AnyControl::SetZone(call) => {
                 Spec::write(Access::Namespace(Manage, call.id), Route::Meta).reply_bytes(calendars::REPLY_BYTES_MAX)
@@ -354,6 +355,9 @@ impl NamespacesRequest {
         match self {
             // The reply lists only the namespaces that the user may read.
             NamespacesRequest::List => Spec::read(Access::AnyUser, Route::Meta),
+            NamespacesRequest::Create(wanted) if wanted.is_one_shard => {
+                create(&wanted.name).needs(FormatLevel::ONE_SHARD)
+            }
             NamespacesRequest::Create(wanted) if wanted.is_prepaid() => {
                 create(&wanted.name).needs(FormatLevel::WRITE_RULES)
             }

@@ -5,7 +5,6 @@
 //! sequence number close to overflow.
 
 use super::links::ReplyKind;
-use super::metering::learn_metering;
 use super::numbers::SequenceNumbers;
 use super::operation::{Attempt, Request, Stage};
 use super::verdict::Verdict;
@@ -154,7 +153,7 @@ impl Client {
             }
             reply => {
                 if matches!(reply, Reply::Namespaces(_) | Reply::Call(_)) {
-                    learn_metering(&mut self.links.metering, &pending.request, &reply);
+                    self.links.hashers.learn(&pending.request, &reply);
                 }
                 self.read(now, id, attempt, reply).map_err(violation)
             }

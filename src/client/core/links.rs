@@ -30,6 +30,7 @@ mod shares;
 
 use super::LinkId;
 use super::advertised::Advertised;
+use super::hashers::Hashers;
 use super::operation::Attempt;
 use crate::options::Options;
 use crate::pipeline::Pipeline;
@@ -42,7 +43,6 @@ use dkc_types::limits::{
     CLIENT_DIAL_BACK_OFF_MICROS_MIN, CLIENT_DIAL_MICROS_MAX, CLIENT_DIAL_STAGGER_MICROS, CLIENT_SEEDS_MAX,
     CLIENT_SILENCE_MICROS_MAX, CONNECTION_REQUESTS_MAX,
 };
-use dkc_types::metering::Metering;
 use dkc_types::prng::Prng;
 use dkc_types::ring_map::RingMap;
 use dkc_wire::client::{PROTOCOL_VERSION, ShardRange, Welcome};
@@ -272,8 +272,7 @@ pub(super) struct Links {
     prng: Prng,
     cluster: ClusterId,
     map: Option<Map>,
-    /// The metered namespaces and companions that replies have named. A key of an unknown one takes an extra hop.
-    pub(super) metering: BTreeMap<NamespaceId, Metering>,
+    pub(super) hashers: Hashers,
     advertised: Advertised,
     endpoints: BTreeMap<Arc<str>, Endpoint>,
     /// The order in which endpoints are dialled.
@@ -306,7 +305,7 @@ impl Links {
             options,
             prng,
             map: None,
-            metering: BTreeMap::new(),
+            hashers: Hashers::default(),
             advertised: Advertised::Ignored,
             endpoints: BTreeMap::new(),
             order: Vec::new(),
@@ -638,8 +637,7 @@ impl Links {
     /// Position in the shard map of the shard that owns a key of a namespace, if the map is known.
     pub(super) fn shard_of(&self, namespace: NamespaceId, key: &[u8]) -> Option<usize> {
         let map = self.map.as_ref()?;
-        let metering = self.metering.get(&namespace).copied().unwrap_or_default();
-        map.position_of(metering.hasher(namespace, map.routing_seed).hash(key))
+        map.position_of(self.hashers.of(namespace, map.routing_seed).hash(key))
     }
 
     /// The shard that owns all these keys, judged by a sample of them.

@@ -62,21 +62,22 @@ impl CreationReport {
     }
 
     fn accepts(&self, NamespaceInfo { namespace: known, calendar, .. }: &NamespaceInfo) -> bool {
-        let has_settings = |bounds: Bounds, id_ttl_seconds| {
+        let has_settings = |bounds: Bounds, id_ttl_seconds, is_one_shard| {
             known.bounds.minimum == bounds.minimum
                 && (known.bounds.maximum == bounds.maximum || self.accepts_any_maximum)
                 && known.accepts_id_ttl(id_ttl_seconds)
+                && known.accepts_layout(is_one_shard)
         };
         match (&self.wanted, calendar) {
             (Wanted::Fixed { namespace, accepts_changes }, None) => {
-                let is_same =
-                    known.periods == namespace.periods && has_settings(namespace.bounds, namespace.id_ttl_seconds);
+                let is_same = known.periods == namespace.periods
+                    && has_settings(namespace.bounds, namespace.id_ttl_seconds, namespace.is_one_shard);
                 known.is_compatible_with(namespace) && (is_same || *accepts_changes)
             }
             (Wanted::Calendar(call), Some(calendar)) => {
                 let is_same = calendar.zone == call.zone
                     && [calendar.kept, CreateCalendar::DEFAULT_RETENTION].contains(&call.kept)
-                    && has_settings(call.bounds, call.id_ttl_seconds);
+                    && has_settings(call.bounds, call.id_ttl_seconds, call.is_one_shard);
                 (calendar.unit, known.metering == Metering::Usage) == (call.unit, call.is_metered)
                     && (is_same || call.accepts_changes)
             }

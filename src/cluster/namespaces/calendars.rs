@@ -36,7 +36,8 @@ impl Namespaces {
             // The offsets are not compared: a retry may come through a node with another tz database, or none.
             let fits = self.calendars.get(&known.id).is_some_and(|Calendar { unit, kept, zone, .. }| {
                 let is_same = (*kept, zone, known.bounds) == (call.kept, &call.zone, call.bounds)
-                    && known.accepts_id_ttl(call.id_ttl_seconds);
+                    && known.accepts_id_ttl(call.id_ttl_seconds)
+                    && known.accepts_layout(call.is_one_shard);
                 (*unit, known.metering) == (call.unit, metering) && (is_same || call.accepts_changes)
             });
             return if fits { Ok(false) } else { Err(ChangeError::NamespaceExists(call.name.clone())) };
@@ -49,8 +50,10 @@ impl Namespaces {
         let calendar = Calendar::new(call.unit, call.kept, &call.zone, rules(&call.zone, call.offsets.as_ref())?);
         let name = call.name.clone();
         let periods = Some(calendar.slots());
-        let CreateCalendar { bounds, id_ttl_seconds, .. } = *call;
-        self.add(&Namespace { name, periods, bounds, id_ttl_seconds, metering, ..Namespace::default() }, Some(calendar))
+        let CreateCalendar { bounds, id_ttl_seconds, is_one_shard, .. } = *call;
+        let wanted =
+            Namespace { name, periods, bounds, id_ttl_seconds, metering, is_one_shard, ..Namespace::default() };
+        self.add(&wanted, Some(calendar))
     }
 
     /// Changes the zone of a calendar, unless this is a retry. The periods so far and the next period stay as they are:

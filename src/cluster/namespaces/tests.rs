@@ -108,6 +108,7 @@ fn a_change_keeps_the_other_settings_and_has_the_same_limits() {
         first_kept: Some(1),
         closing: Closing::default(),
         metering: Default::default(),
+        is_one_shard: false,
     };
     for bad in [set_maximum(-1, 3), set_kept(4_096, 4)] {
         assert!(matches!(apply(&mut all, &bad), Err(ChangeError::BadSetting(_))));

@@ -59,6 +59,8 @@ pub(super) enum Problem {
     Surplus(Obstacle),
     /// The node has a store that is almost full, and nothing can leave it.
     Full(NodeNumber),
+    /// The same, and it would stay so with any number of nodes, because this shard is so much larger than the others.
+    Oversized(NodeNumber),
     /// The node has the only replica of every shard, and the other nodes get none.
     SingleServer(NodeNumber),
     /// The same, while the replication factor is automatic.
@@ -72,8 +74,8 @@ pub(super) enum Problem {
 impl Problem {
     fn kind(&self) -> WarningKind {
         use Problem::{
-            Awaited, Copies, Dead, DiskFull, Full, Growing, Leaderless, Leaving, NoRoomToGrow, Paused, PortClosed,
-            SingleServer, Slow, SlowSplit, Stalled, Surplus, Waiting, Zone,
+            Awaited, Copies, Dead, DiskFull, Full, Growing, Leaderless, Leaving, NoRoomToGrow, Oversized, Paused,
+            PortClosed, SingleServer, Slow, SlowSplit, Stalled, Surplus, Waiting, Zone,
         };
         match self {
             Leaderless => WarningKind::Leaderless,
@@ -82,7 +84,7 @@ impl Problem {
             }
             Leaving(..) | Awaited(..) | Waiting(_) | PortClosed(..) | DiskFull(_) | Stalled(_) | Slow(_)
             | SlowSplit | Surplus(_) => WarningKind::MoveBlocked,
-            Full(_) => WarningKind::MemoryLow,
+            Full(_) | Oversized(_) => WarningKind::MemoryLow,
             Zone(_) => WarningKind::Zones,
         }
     }
@@ -195,6 +197,12 @@ impl fmt::Display for Problem {
                 f,
                 "a store on node {node} uses more than {} % of its memory, and no other store has room: add a node, \
                  or raise --memory-max",
+                super::FULL_PERCENT
+            ),
+            Problem::Oversized(node) => write!(
+                f,
+                "a store on node {node} uses more than {} % of its memory for data that no split divides, such as a \
+                 one-shard namespace: raise --memory-max, or spread that namespace",
                 super::FULL_PERCENT
             ),
             Problem::Zone(zone) => write!(

@@ -314,9 +314,25 @@ impl Layout {
             match found {
                 Ok(Move { shard, replica, to }) => self.move_replica(shard, replica, to),
                 Err(Obstacle::Busy) => {}
-                Err(_) => self.problems.add(Problem::Full(number), self.shards[smallest].id),
+                Err(_) => match self.oversized_shard(store) {
+                    Some(shard) => self.problems.add(Problem::Oversized(number), self.shards[shard].id),
+                    None => self.problems.add(Problem::Full(number), self.shards[smallest].id),
+                },
             }
         }
+    }
+
+    /// The shard that would fill a store even if the store had no other, and after any number of splits. Hashing makes
+    /// shards equally large, so what one has beyond the median stays whole.
+    fn oversized_shard(&self, store: usize) -> Option<usize> {
+        let own = &self.stores[store].shards;
+        let largest = own.iter().copied().max_by_key(|shard| self.shards[*shard].bytes)?;
+        let mut sizes: Vec<u64> = self.shards[1..].iter().map(|shard| shard.bytes).collect();
+        sizes.sort_unstable();
+        let median = *sizes.get(sizes.len().saturating_sub(1) / 2)?;
+        let all: u64 = own.iter().map(|shard| self.shards[*shard].bytes).sum();
+        let divisible = all - self.shards[largest].bytes.saturating_sub(median);
+        (divisible < self.excess_bytes(store)).then_some(largest)
     }
 
     /// Where the shard's replica in this store could go.

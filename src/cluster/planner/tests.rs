@@ -641,6 +641,24 @@ fn full_stores_are_relieved_even_without_balancing() {
 }
 
 #[test]
+fn more_nodes_are_advised_only_if_they_would_relieve_the_store() {
+    let shape = Shape { stores: 1, memory_bytes_max: 1_000 << 20, zones: 0 };
+    for (others, largest, is_advised) in [(10, 900, false), (100, 700, true), (300, 300, true)] {
+        let mut world = World::new(1, 3, shape, 3, 3, others << 20);
+        world.groups.get_mut(&ShardId(1)).expect("known").bytes = largest << 20;
+        world.settle(false);
+        assert!(!world.problems.is_empty() && world.state.splits().is_empty() && world.copied.is_empty());
+        for problem in &world.problems {
+            assert_eq!(
+                [problem.contains("add a node"), problem.contains("one-shard")],
+                [is_advised, !is_advised],
+                "{problem}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_single_server_without_a_peer_address_moves_nothing_between_its_stores() {
     let mut world = World::new(1, 1, PLAIN, 4, 1, 100 << 20);
     world.groups.get_mut(&ShardId(1)).expect("known").bytes = 800 << 20;

@@ -27,6 +27,7 @@ mod reads;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod whole;
 
 use std::cell::RefCell;
 use std::rc::Weak;

@@ -15,7 +15,7 @@ use super::{IndexContext, IndexLedger, IndexOrder};
 use crate::{Counters, Top};
 use dkc_types::keys::PackedKeys;
 use dkc_types::limits::{PREFIX_KEYS_MAX, RANK_ROWS_MAX, TOP_KEYS_MAX};
-use dkc_types::ranking::{Anchor, PrefixRows, RankQuery, RankWindow, TieOrder};
+use dkc_types::ranking::{Anchor, PrefixRows, RankQuery, RankWindow, TieOrder, Wanted};
 
 /// Passes of one table at a time. Other reads wait, which bounds the cost of a change.
 const PASSES_MAX: usize = 4;
@@ -50,6 +50,8 @@ pub struct OrderedRead {
     pub(super) misses: u32,
     /// Whether the candidate set has failed to show the end of a tie.
     is_tied: bool,
+    /// Its query with the counts of its keys, if the shard has read them (`whole`).
+    pub(super) placed: Option<Wanted>,
 }
 
 /// The result of a step of a read.

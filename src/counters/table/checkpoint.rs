@@ -262,7 +262,9 @@ impl TableRestore {
     }
 
     /// The hashes of a range that can be in a page.
-    pub(crate) fn hashes_of(&self, extent: Extent, HashRange { first, last }: HashRange) -> Option<HashRange> {
+    pub(crate) fn hashes_of(&self, extent: Extent, range: HashRange) -> Option<HashRange> {
+        let HashRange { first, last } =
+            Some(range.within(self.table.hashing().hashes())).filter(|own| !own.is_empty())?;
         // Positions keep the order of hashes.
         let first_from = |position: u64| {
             let (mut low, mut high) = (u128::from(first.0), u128::from(last.0) + 1);

@@ -186,3 +186,28 @@ fn dividing_takes_at_most_2_percent_more_memory() {
 fn dividing_takes_at_most_2_percent_more_memory_at_full_size() {
     dividing_takes_little_memory(10_000_000);
 }
+
+#[test]
+fn a_one_shard_table_has_ordinary_pages_and_is_read_from_any_hash_of_its_shard() {
+    use dkc_types::hasher::{KeyHasher, Layout};
+
+    let hasher = KeyHasher { seed: 0x5555 << 48, layout: Layout::OneShard };
+    let shard = HashRange { first: KeyHash(1 << 62), last: KeyHash(1 << 63) };
+    let config = CountersConfig { page_keys_max: 64, ..CountersConfig::of_shard(shard, 0, 48) }.hashed_by(hasher);
+    assert_eq!(config.candidates, crate::candidates_per_shard(1));
+    let mut counters = Counters::new(config);
+    for key in (0..5_000).map(key) {
+        counters.apply_batch(&[Increment { hash: hasher.hash(&key), key: &key, delta: 1 }], &mut Vec::new());
+    }
+    assert!(counters.page_count() < 200 && counters.pages().all(|page| page.extent().second.is_none()));
+
+    let (mut next, mut keys) = (Some(shard.first), 0);
+    while let Some(from) = next {
+        let read = counters.read_range((from, &[]), 100, 10_000);
+        (next, keys) = (read.next.map(|(hash, _)| hash), keys + read.counters.len());
+    }
+    assert_eq!((keys, counters.counters_in(shard).count()), (5_000, 5_000));
+    let beyond = counters.read_range((shard.last, &[]), 100, 10_000);
+    assert!(beyond.counters.is_empty() && beyond.next.is_none());
+    assert_eq!(counters.counters_in(HashRange { last: shard.first, ..shard }).count(), 0);
+}

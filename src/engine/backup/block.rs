@@ -10,7 +10,8 @@
 //!     the bytes of all keys that are not shared
 //! ```
 //!
-//! In a metered namespace or a companion, a u8 with its role follows the last clear.
+//! In a metered namespace or a companion, a u8 with its role follows the last clear. The kind of the envelope
+//! says whether the namespace lives in one shard.
 //!
 //! Keys are sorted, so that neighbours share long prefixes (front coding). Each column of integers is stored as byte
 //! planes: the lowest bytes of all numbers, then the next ones. Most planes have only zeros, which LZ4 removes.
@@ -56,9 +57,11 @@ pub(super) fn encode(block: &Block, out: &mut Vec<u8>) -> u8 {
         put_planes(out, DEADLINE_PLANES, rows.iter().map(|(_, state)| state.deadline.map_or(0, |at| at.0.max(1))));
     }
     rows.iter().zip(shared).for_each(|((key, _), shared)| out.extend_from_slice(&key[shared..]));
-    match block.table.scope.metering {
-        Metering::Off if block.deadlines.is_empty() => envelope::BLOCK,
-        Metering::Off => envelope::BLOCK_WITH_DEADLINES,
+    match (block.table.scope.metering, block.table.scope.is_one_shard) {
+        (Metering::Off, false) if block.deadlines.is_empty() => envelope::BLOCK,
+        (Metering::Off, false) => envelope::BLOCK_WITH_DEADLINES,
+        (Metering::Off, true) if block.deadlines.is_empty() => envelope::ONE_SHARD_BLOCK,
+        (Metering::Off, true) => envelope::ONE_SHARD_BLOCK_WITH_DEADLINES,
         _ => envelope::METERED_BLOCK,
     }
 }
@@ -79,13 +82,19 @@ pub(super) fn put_table(out: &mut Vec<u8>, Table { scope, cleared }: Table) {
     out.extend((scope.metering != Metering::Off).then_some(scope.metering as u8));
 }
 
-pub(super) fn take_table(rest: &mut &[u8], has_role: bool) -> Result<Table, &'static str> {
+/// Decodes the table of an envelope of this kind.
+pub(super) fn take_table(rest: &mut &[u8], kind: u8) -> Result<Table, &'static str> {
+    let has_role = matches!(kind, envelope::METERED_BLOCK | envelope::METERED_KEYLESS_IDS);
+    let is_one_shard = matches!(
+        kind,
+        envelope::ONE_SHARD_BLOCK | envelope::ONE_SHARD_BLOCK_WITH_DEADLINES | envelope::ONE_SHARD_KEYLESS_IDS
+    );
     let namespace = NamespaceId(u32::from_le_bytes(take(rest)?));
     let periods = Periods::of_numbers(u32::from_le_bytes(take(rest)?), u32::from_le_bytes(take(rest)?));
     let (period, cleared) = (u64::from_le_bytes(take(rest)?), Revision(u64::from_le_bytes(take(rest)?)));
     let role = if has_role { u8::from_le_bytes(take(rest)?) } else { Metering::Off as u8 };
     let metering = Metering::of_number(role).ok_or("a block has an unknown role in metering")?;
-    let scope = PartScope { namespace, periods, period, metering };
+    let scope = PartScope { namespace, periods, period, metering, is_one_shard };
     let table = Table { scope, cleared };
     let fits_role = match metering {
         Metering::Off => !has_role,
@@ -106,7 +115,7 @@ fn put_planes(out: &mut Vec<u8>, planes: usize, numbers: impl Iterator<Item = u6
 
 /// Decodes a block, in the order of the drawing at the top of this file.
 pub(super) fn decode(mut rest: &[u8], kind: u8) -> Result<Block, &'static str> {
-    let table = take_table(&mut rest, kind == envelope::METERED_BLOCK)?;
+    let table = take_table(&mut rest, kind)?;
     let keys = u32::from_le_bytes(take(&mut rest)?) as usize;
     if !(1..=BLOCK_KEYS_MAX).contains(&keys) {
         return Err("a block has too many keys, or none");
@@ -118,7 +127,7 @@ pub(super) fn decode(mut rest: &[u8], kind: u8) -> Result<Block, &'static str> {
     let counts = take_planes(&mut rest, COUNT_PLANES, keys)?;
     let counts = counts.into_iter().map(|zigzag| (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64)).collect();
     let mut block = Block { table, counts, ..Block::default() };
-    if kind == envelope::BLOCK_WITH_DEADLINES {
+    if matches!(kind, envelope::BLOCK_WITH_DEADLINES | envelope::ONE_SHARD_BLOCK_WITH_DEADLINES) {
         let deadlines = take_planes(&mut rest, DEADLINE_PLANES, keys)?;
         if table.scope.periods.is_some() {
             return Err("a period has keys with deadlines");

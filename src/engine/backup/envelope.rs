@@ -38,6 +38,11 @@ pub(super) const METERED_BLOCK: u8 = 143;
 pub(super) const METERED_KEYLESS_IDS: u8 = 144;
 pub(super) const METERED_CATALOG: u8 = 145;
 pub(super) const USERS_WITH_BILL: u8 = 146;
+pub(super) const ONE_SHARD_RANGE: u8 = 147;
+pub(super) const ONE_SHARD_BLOCK: u8 = 148;
+pub(super) const ONE_SHARD_BLOCK_WITH_DEADLINES: u8 = 149;
+pub(super) const ONE_SHARD_KEYLESS_IDS: u8 = 150;
+pub(super) const ONE_SHARD_CATALOG: u8 = 151;
 
 /// Why a backup file cannot be read.
 #[derive(Debug, thiserror::Error)]

@@ -86,25 +86,29 @@ impl<R: Read> Reader<R> {
                 let (committed_list, range) = self.decode()?;
                 self.begin_range(Range { committed_list, ..range })
             }
-            envelope::RANGE_WITH_COMMITS | envelope::METERED_RANGE => {
+            envelope::RANGE_WITH_COMMITS | envelope::METERED_RANGE | envelope::ONE_SHARD_RANGE => {
                 let ((closings, quorum), (committed_list, range)): ((Vec<_>, _), _) = self.decode()?;
                 self.require(closings.len() <= NAMESPACES_MAX, "a range has too many closings")?;
                 let committed_closings = closings.into_iter().collect();
                 self.begin_range(Range { committed_list, committed_closings, quorum, ..range })
             }
-            kind @ (envelope::BLOCK | envelope::BLOCK_WITH_DEADLINES | envelope::METERED_BLOCK) => {
-                self.block(kind).map(Item::Block)
-            }
+            kind @ (envelope::BLOCK
+            | envelope::BLOCK_WITH_DEADLINES
+            | envelope::METERED_BLOCK
+            | envelope::ONE_SHARD_BLOCK
+            | envelope::ONE_SHARD_BLOCK_WITH_DEADLINES) => self.block(kind).map(Item::Block),
             envelope::EVENT_IDS => self.ids().map(Item::Ids),
-            envelope::KEYLESS_IDS => self.keyless_ids(false).map(Item::KeylessIds),
-            envelope::METERED_KEYLESS_IDS => self.keyless_ids(true).map(Item::KeylessIds),
+            kind @ (envelope::KEYLESS_IDS | envelope::METERED_KEYLESS_IDS | envelope::ONE_SHARD_KEYLESS_IDS) => {
+                self.keyless_ids(kind).map(Item::KeylessIds)
+            }
             envelope::HISTORY => Payload::decode(&self.envelopes.content)
                 .map(Item::History)
                 .map_err(|_| self.envelopes.damaged("the history of a namespace is invalid")),
             envelope::CATALOG
             | envelope::CATALOG_WITH_CLOSINGS
             | envelope::CATALOG_WITH_ID_TTLS
-            | envelope::METERED_CATALOG => self.catalog_and_end(),
+            | envelope::METERED_CATALOG
+            | envelope::ONE_SHARD_CATALOG => self.catalog_and_end(),
             envelope::END => self.end(None),
             kind => Err(self.unexpected(kind)),
         }
@@ -136,9 +140,9 @@ impl<R: Read> Reader<R> {
         Ok(ids)
     }
 
-    fn keyless_ids(&mut self, has_role: bool) -> Result<KeylessIds, ReadError> {
+    fn keyless_ids(&mut self, kind: u8) -> Result<KeylessIds, ReadError> {
         let block =
-            KeylessIds::decode(&self.envelopes.content, has_role).map_err(|reason| self.envelopes.damaged(reason))?;
+            KeylessIds::decode(&self.envelopes.content, kind).map_err(|reason| self.envelopes.damaged(reason))?;
         let has_all = |hashes: HashRange| block.ids.iter().all(|(hash, _)| hashes.contains(*hash));
         self.require(self.hashes.is_some_and(has_all), "an event id is outside its range")?;
         self.totals.ids += block.ids.len() as u64;

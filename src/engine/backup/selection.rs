@@ -360,7 +360,7 @@ fn namespaces(files: &[Summary], catalog: Option<&Catalog>) -> BTreeMap<Namespac
         let settings = list.settings_of(id);
         let periods = settings.and_then(|settings| settings.periods).or(scope.periods);
         let bounds = settings.map_or(Bounds::NONE, |settings| settings.bounds);
-        Namespace { id, name, periods, bounds, metering, ..Namespace::default() }
+        Namespace { id, name, periods, bounds, metering, is_one_shard: scope.is_one_shard, ..Namespace::default() }
     };
     let tables: BTreeSet<&Table> = files.iter().flat_map(|file| file.tables.keys()).collect();
     for &Table { scope, cleared } in tables {

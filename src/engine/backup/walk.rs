@@ -99,7 +99,13 @@ impl Walk {
         let is_new = self.range.replace(hashes).is_none();
         let range = is_new.then(|| Range { first, last, shard: reply.shard, freshness, ..Range::default() });
         let TableKey { namespace, period } = request.table.into();
-        let scope = PartScope { namespace, periods: reply.periods, period, metering: reply.metering };
+        let scope = PartScope {
+            namespace,
+            periods: reply.periods,
+            period,
+            metering: reply.metering,
+            is_one_shard: reply.is_one_shard,
+        };
         let block = Block {
             table: Table { scope, cleared: reply.cleared },
             keys: reply.keys,

@@ -62,7 +62,9 @@ impl<W: Write> Writer<W> {
         self.has_range = true;
         self.last_key.clear();
         let settings = || range.namespaces.settings.iter().flatten();
-        let kind = if settings().any(|one| one.metering != Metering::Off) {
+        let kind = if settings().any(|one| one.is_one_shard) {
+            envelope::ONE_SHARD_RANGE
+        } else if settings().any(|one| one.metering != Metering::Off) {
             envelope::METERED_RANGE
         } else if settings().any(|one| one.closing != Closing::default()) {
             envelope::RANGE_WITH_COMMITS
@@ -147,6 +149,8 @@ impl<W: Write> Writer<W> {
             let kind = if has_id_ttls { envelope::CATALOG_WITH_ID_TTLS } else { kind };
             let is_metered = catalog.namespaces.iter().any(|one| one.metering != Metering::Off);
             let kind = if is_metered { envelope::METERED_CATALOG } else { kind };
+            let has_one_shard = catalog.namespaces.iter().any(|one| one.is_one_shard);
+            let kind = if has_one_shard { envelope::ONE_SHARD_CATALOG } else { kind };
             self.envelopes.write(kind, &catalog.encode())?;
             if !catalog.calendars.is_empty() {
                 self.envelopes.write(envelope::CALENDARS, &Payload::encode(&catalog.calendars))?;
@@ -193,9 +197,12 @@ impl<W: Write> Writer<W> {
         self.totals.ids += self.keyless.ids.len() as u64;
         self.keyless.encode(&mut self.encoded);
         self.keyless.ids.clear();
-        let is_metered = self.keyless.table.scope.metering != Metering::Off;
-        self.envelopes
-            .write(if is_metered { envelope::METERED_KEYLESS_IDS } else { envelope::KEYLESS_IDS }, &self.encoded)
+        let kind = match self.keyless.table.scope.metering {
+            Metering::Off if self.keyless.table.scope.is_one_shard => envelope::ONE_SHARD_KEYLESS_IDS,
+            Metering::Off => envelope::KEYLESS_IDS,
+            _ => envelope::METERED_KEYLESS_IDS,
+        };
+        self.envelopes.write(kind, &self.encoded)
     }
 
     fn write_keys(&mut self) -> io::Result<()> {

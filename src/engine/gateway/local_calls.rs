@@ -42,8 +42,9 @@ impl Gateway {
                 NamespaceId::DEFAULT => None,
                 _ => Some(self.view.namespaces.all().find(id)?.name.clone()),
             };
-            let metering = self.view.namespaces.all().find(id).map(|one| one.metering).unwrap_or_default();
-            let shard = map.shard_of(metering.hasher(id, map.founding().routing_seed).hash(&key));
+            let seed = map.founding().routing_seed;
+            let hasher = self.view.namespaces.all().find(id).map_or(seed.into(), |one| one.hasher(seed));
+            let shard = map.shard_of(hasher.hash(&key));
             Some(HotKey::new(namespace, key, shard, requests))
         };
         sampling.read(self.now, describe)

@@ -177,7 +177,8 @@ impl KnownNamespaces {
             return Err(if is_new { ErrorCode::Unavailable } else { ErrorCode::NoNamespace });
         };
 
-        let metering = namespace.metering;
+        let &Namespace { id, periods, metering, is_one_shard, .. } = namespace;
+        let own = PartScope { namespace: id, periods, period: 0, metering, is_one_shard };
         let period = match namespace.periods {
             None => 0,
             Some(periods) => {
@@ -193,19 +194,19 @@ impl KnownNamespaces {
                 // The retention may have been raised, so the shards decide. The part says how much it needs.
                 if let Some(kept) = age.filter(|age| *age > periods.kept && namespaces.has_settings()) {
                     let periods = Some(Periods { kept, ..periods });
-                    return Ok(PartScope { namespace: namespace.id, periods, period, metering });
+                    return Ok(PartScope { periods, period, ..own });
                 }
 
                 // Shards keep a calendar period longer than its retention, because periods differ in length.
                 let has_expired = calendar.zip(at).is_some_and(|(calendar, at)| at < calendar.oldest(now));
                 if has_expired || period > present || present - period > periods.kept.into() {
                     // Only the shards know whether an earlier attempt was counted.
-                    let scope = PartScope { namespace: namespace.id, periods: namespace.periods, period, metering };
+                    let scope = PartScope { period, ..own };
                     return may_be_retry.then_some(scope.for_retries_only()).ok_or(ErrorCode::NoPeriod);
                 }
                 period
             }
         };
-        Ok(PartScope { namespace: namespace.id, periods: namespace.periods, period, metering })
+        Ok(PartScope { period, ..own })
     }
 }

@@ -15,6 +15,7 @@ use dkc_types::calendar::UtcOffsets;
 use dkc_types::error::ErrorCode;
 use dkc_types::ids::{Micros, ShardId};
 use dkc_types::limits::REQUEST_WAIT_MICROS_MAX;
+use dkc_types::one_shard::NO_ROOM;
 use dkc_wire::client::StatusExtras;
 use dkc_wire::frame::FrameKind;
 
@@ -235,7 +236,11 @@ impl Gateway {
 
         // A request that was refused as a whole gets an error. Otherwise its own type makes the reply.
         if let Some(code) = state.refusal() {
-            to.error(code, context.info.wait.refusal_text(code, has_clock));
+            let text = match (&state, code) {
+                (RequestState::Increment(write), ErrorCode::MemoryFull) if write.is_one_shard(&self.view) => NO_ROOM,
+                _ => context.info.wait.refusal_text(code, has_clock),
+            };
+            to.error(code, text);
         } else {
             let caller = || self.access.caller(self.now, &self.view, context.connection);
             match state {

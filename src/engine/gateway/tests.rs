@@ -8,6 +8,7 @@ mod lookups;
 mod lost_nodes;
 mod lost_shards;
 mod neighbours;
+mod one_shard;
 mod operators;
 mod overload;
 mod periods;

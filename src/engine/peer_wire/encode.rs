@@ -436,6 +436,7 @@ impl Encoder {
             periods_kept,
             period: scope.period,
             metering: scope.metering as u8,
+            is_one_shard: scope.is_one_shard,
             ..fields
         };
         fb::PartBody::create(&mut self.builder, &args)
@@ -460,9 +461,11 @@ impl Encoder {
             fb::QueryTable::new(scope.period, scope.namespace.0, period_seconds, periods_kept, scope.metering as u8)
         });
         let tables = Some(self.builder.create_vector_from_iter(tables));
+        let flags = queries.iter().map(|(scope, _)| scope.is_one_shard);
+        let one_shard_tables = flags.clone().any(|flag| flag).then(|| self.builder.create_vector_from_iter(flags));
         let queries = queries.iter().map(|(_, wanted)| (Scope::default(), wanted.clone())).collect();
         let bytes = self.bytes(&Payload::encode(&ReadRankings { ties: *ties, queries }));
-        fb::PartBodyArgs { kind: fb::PartKind::Rankings, bytes, tables, ..Default::default() }
+        fb::PartBodyArgs { kind: fb::PartKind::Rankings, bytes, tables, one_shard_tables, ..Default::default() }
     }
 
     /// The answer to a part.

@@ -4706,6 +4706,8 @@ impl<'a> PartBody<'a> {
   pub const VT_DIGESTS: ::flatbuffers::VOffsetT = 62;
   pub const VT_TABLES: ::flatbuffers::VOffsetT = 64;
   pub const VT_METERING: ::flatbuffers::VOffsetT = 66;
+  pub const VT_IS_ONE_SHARD: ::flatbuffers::VOffsetT = 68;
+  pub const VT_ONE_SHARD_TABLES: ::flatbuffers::VOffsetT = 70;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -4730,6 +4732,7 @@ impl<'a> PartBody<'a> {
     builder.add_scan(args.scan);
     builder.add_progress(args.progress);
     builder.add_session(args.session);
+    if let Some(x) = args.one_shard_tables { builder.add_one_shard_tables(x); }
     if let Some(x) = args.tables { builder.add_tables(x); }
     if let Some(x) = args.digests { builder.add_digests(x); }
     if let Some(x) = args.earlier { builder.add_earlier(x); }
@@ -4742,6 +4745,7 @@ impl<'a> PartBody<'a> {
     if let Some(x) = args.key_ends { builder.add_key_ends(x); }
     if let Some(x) = args.bytes { builder.add_bytes(x); }
     builder.add_count(args.count);
+    builder.add_is_one_shard(args.is_one_shard);
     builder.add_metering(args.metering);
     builder.add_descending_ties(args.descending_ties);
     builder.add_input_complete(args.input_complete);
@@ -4998,6 +5002,22 @@ impl<'a> PartBody<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u8>(PartBody::VT_METERING, Some(0)).unwrap()}
   }
+  /// For counter reads: whether the namespace lives in one shard. Needs format level 14.
+  #[inline]
+  pub fn is_one_shard(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(PartBody::VT_IS_ONE_SHARD, Some(false)).unwrap()}
+  }
+  /// The same for each of `tables`. Absent if none does.
+  #[inline]
+  pub fn one_shard_tables(&self) -> Option<::flatbuffers::Vector<'a, bool>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, bool>>>(PartBody::VT_ONE_SHARD_TABLES, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for PartBody<'_> {
@@ -5039,6 +5059,8 @@ impl ::flatbuffers::Verifiable for PartBody<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("digests", Self::VT_DIGESTS, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, QueryTable>>>("tables", Self::VT_TABLES, false)?
      .verify_field::<u8>("metering", Self::VT_METERING, false)?
+     .verify_field::<bool>("is_one_shard", Self::VT_IS_ONE_SHARD, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, bool>>>("one_shard_tables", Self::VT_ONE_SHARD_TABLES, false)?
      .finish();
     Ok(())
   }
@@ -5076,6 +5098,8 @@ pub struct PartBodyArgs<'a> {
     pub digests: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub tables: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, QueryTable>>>,
     pub metering: u8,
+    pub is_one_shard: bool,
+    pub one_shard_tables: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, bool>>>,
 }
 impl<'a> Default for PartBodyArgs<'a> {
   #[inline]
@@ -5113,6 +5137,8 @@ impl<'a> Default for PartBodyArgs<'a> {
       digests: None,
       tables: None,
       metering: 0,
+      is_one_shard: false,
+      one_shard_tables: None,
     }
   }
 }
@@ -5251,6 +5277,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PartBodyBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u8>(PartBody::VT_METERING, metering, 0);
   }
   #[inline]
+  pub fn add_is_one_shard(&mut self, is_one_shard: bool) {
+    self.fbb_.push_slot::<bool>(PartBody::VT_IS_ONE_SHARD, is_one_shard, false);
+  }
+  #[inline]
+  pub fn add_one_shard_tables(&mut self, one_shard_tables: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , bool>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(PartBody::VT_ONE_SHARD_TABLES, one_shard_tables);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PartBodyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     PartBodyBuilder {
@@ -5300,6 +5334,8 @@ impl ::core::fmt::Debug for PartBody<'_> {
       ds.field("digests", &self.digests());
       ds.field("tables", &self.tables());
       ds.field("metering", &self.metering());
+      ds.field("is_one_shard", &self.is_one_shard());
+      ds.field("one_shard_tables", &self.one_shard_tables());
       ds.finish()
   }
 }

@@ -420,7 +420,13 @@ fn stamp(stamp: &fb::PartStamp) -> Result<RequestSeq, PayloadError> {
 fn part(shard: ShardId, table: fb::PartBody<'_>) -> Result<PartBody, PayloadError> {
     let periods = Periods::of_numbers(table.period_seconds(), table.periods_kept());
     let metering = decode_metering(table.metering())?;
-    let scope = PartScope { namespace: NamespaceId(table.namespace()), periods, period: table.period(), metering };
+    let scope = PartScope {
+        namespace: NamespaceId(table.namespace()),
+        periods,
+        period: table.period(),
+        metering,
+        is_one_shard: table.is_one_shard(),
+    };
     let body = question(shard, table)?;
     match body {
         PartBody::Get { .. } | PartBody::TopK { .. } | PartBody::TopRecent { .. } | PartBody::Scan(..) => {
@@ -545,12 +551,14 @@ fn shard_queries(table: &fb::PartBody<'_>) -> Result<ShardQueries, PayloadError>
     let ReadRankings { ties, queries } = ReadRankings::decode_part(table.bytes().unwrap_or_default().bytes())?;
     let tables = table.tables().unwrap_or_default();
     expect_length("tables", tables.len(), queries.len())?;
+    let mut one_shard = table.one_shard_tables().unwrap_or_default().iter();
     let query = |(table, (_, wanted)): (&fb::QueryTable, _)| {
         let scope = PartScope {
             namespace: NamespaceId(table.namespace()),
             periods: Periods::of_numbers(table.period_seconds(), table.periods_kept()),
             period: table.period(),
             metering: decode_metering(table.metering())?,
+            is_one_shard: one_shard.next().unwrap_or(false),
         };
         Ok((scope, wanted))
     };

@@ -129,6 +129,7 @@ fn cluster_answers() -> Vec<PartResult> {
 }
 
 fn bodies() -> Vec<PartBody> {
+    let one_shard = PartScope { namespace: NamespaceId(3), is_one_shard: true, ..PartScope::DEFAULT };
     let increment = |stamp: Option<RequestSeq>| {
         let mut encoded = Vec::new();
         let original = Original { digest: 5, want_values: true, positions: Some(&[0, 3]) };
@@ -167,16 +168,20 @@ fn bodies() -> Vec<PartBody> {
         PartBody::Prefix { prefix: b"user:".to_vec(), bytes_max: 4_096 },
         PartBody::Rankings(Arc::new(ShardQueries {
             ties: TieOrder::Descending,
-            queries: vec![(
-                PartScope {
-                    namespace: NamespaceId(2),
-                    periods: Some(Periods { seconds: 60, kept: 1 }),
-                    period: 9,
-                    ..PartScope::DEFAULT
-                },
-                Wanted::Range { start: 5, rows: 0 },
-            )],
+            queries: vec![
+                (
+                    PartScope {
+                        namespace: NamespaceId(2),
+                        periods: Some(Periods { seconds: 60, kept: 1 }),
+                        period: 9,
+                        ..PartScope::DEFAULT
+                    },
+                    Wanted::Range { start: 5, rows: 0 },
+                ),
+                (one_shard, Wanted::Range { start: -1, rows: 1 }),
+            ],
         })),
+        PartBody::Prefix { prefix: b"a".to_vec(), bytes_max: 9 }.within(one_shard),
         PartBody::TopRecent { k: 7, from: UnixSeconds(60), reading: ReadConsistency::Local },
         PartBody::Scan(ScanRequest { shard: ShardId(3), scan: u64::MAX, piece: 2, cursor: u64::MAX }, Vec::new()),
         PartBody::AskLevel(FormatLevel(2)),

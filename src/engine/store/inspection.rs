@@ -34,13 +34,13 @@ impl Store {
         let Some(shard) = replica.machine.counting_mut() else { return };
         let tables: Vec<_> = shard.tables.iter().map(|(key, _)| key).collect();
         let (table, choice) = (tables[choice as usize % tables.len()], choice as usize / tables.len());
-        let Some(Table { counters, ids, metering, .. }) = shard.tables.get_mut(table) else { return };
+        let Some(Table { counters, ids, .. }) = shard.tables.get_mut(table) else { return };
         let id = ids.iter_from(IdKey::FIRST).nth(choice % (2 * ids.len() as usize + 1));
         if let Some(mut id) = id.filter(|id| id.record.deadline < u32::MAX) {
             id.record.deadline = u32::MAX;
             return ids.entry(id.key()).set(id, 0);
         }
-        let hasher = metering.hasher(table.namespace, self.cluster.map().routing_seed);
+        let hasher = counters.hasher();
         let existing = counters.counters_in(range).nth(choice / 3 % counters.len().max(1) as usize);
         let mut new_keys = (0u64..).map(|number| format!("forged {number}").into_bytes());
         let (update, key, delta) = match (existing, choice % 3) {

@@ -246,11 +246,28 @@ impl Quotas {
         if high.len() > NAMED_QUOTAS_MAX {
             lines.push(format!("{} more are at seven eighths or above", high.len() - NAMED_QUOTAS_MAX));
         }
-        let text = format!(
+        let mut text = format!(
             "{}: delete keys, clear a namespace, or raise it with `dkc cluster set --memory-quota`",
             lines.join("; ")
         );
+        if let Some(Namespace { name, .. }) =
+            self.one_shard_filler(high[0]).filter(|one| viewer.may_see(Some(&one.name)))
+        {
+            text += &format!(
+                ". The namespace {name:?} lives in one shard, so it gets only one store's share of the quota; to spread \
+                 it over all stores, {}",
+                dkc_types::way_to_spread!()
+            );
+        }
         Some(Warning { kind: WarningKind::MemoryQuota, text })
+    }
+
+    /// The one-shard namespace that has most of the memory that a quota counts here.
+    fn one_shard_filler(&self, usage: &QuotaUse) -> Option<&Namespace> {
+        let has_most =
+            |id: &&NamespaceId| self.namespace_bytes.get(id).is_some_and(|bytes| *bytes > usage.used_bytes / 2);
+        let id = self.tracked.get(&usage.quota.revision)?.namespaces.iter().find(has_most)?;
+        self.namespaces.find(*id).filter(|namespace| namespace.is_one_shard)
     }
 }
 

@@ -154,16 +154,24 @@ impl Store {
 
     /// The namespace that uses the most memory here, in words, and its bytes. `None` if there is only the default one,
     /// or if the viewer may not see it.
-    fn largest_namespace(&self, viewer: &Viewer) -> Option<(String, u64)> {
+    fn largest_namespace(&self, viewer: &Viewer) -> Option<LargestNamespace> {
         let named = self.namespace_sizes().into_iter().max_by_key(|size| size.memory_bytes)?;
         let shards = self.replicas.iter().filter_map(|replica| replica.machine.counting());
         let default_tables = shards.filter_map(|shard| shard.tables.get(TableKey::DEFAULT));
         let default_bytes: u64 = default_tables.map(Table::memory_bytes).sum();
         if named.memory_bytes > default_bytes {
-            let owner = self.cluster.state.namespaces().named(&named.name)?.owner_name();
-            viewer.may_see(Some(owner)).then(|| (format!("{:?}", named.name), named.memory_bytes))
+            let namespace = self.cluster.state.namespaces().named(&named.name)?;
+            viewer.may_see(Some(namespace.owner_name())).then(|| LargestNamespace {
+                name: format!("{:?}", named.name),
+                bytes: named.memory_bytes,
+                is_one_shard: namespace.is_one_shard,
+            })
         } else {
-            viewer.may_see(None).then(|| ("the default one".to_owned(), default_bytes))
+            viewer.may_see(None).then(|| LargestNamespace {
+                name: "the default one".to_owned(),
+                bytes: default_bytes,
+                is_one_shard: false,
+            })
         }
     }
 
@@ -265,14 +273,26 @@ fn read_only_warning(cluster: &ClusterView, wal: &Wal) -> Option<Warning> {
     Some(Warning { kind: WarningKind::ReadOnly, text: format!("store {store} is read-only ({why}): {remedy}") })
 }
 
+/// The namespace that uses the most memory in a store.
+struct LargestNamespace {
+    name: String,
+    bytes: u64,
+    is_one_shard: bool,
+}
+
 /// The warning of full memory. Deleting keys frees neither sessions nor event ids, so it names their large shares.
-fn memory_warning(used_bytes: u64, largest: Option<(String, u64)>, session_bytes: u64, id_bytes: u64) -> Warning {
-    let mut text =
-        "memory is full, and new keys are refused: raise --memory-max, add a node, or delete keys".to_owned();
-    if let Some((namespace, bytes)) = largest {
+fn memory_warning(used_bytes: u64, largest: Option<LargestNamespace>, session_bytes: u64, id_bytes: u64) -> Warning {
+    // More nodes would only take the smaller part away.
+    let is_indivisible = largest.as_ref().is_some_and(|one| one.is_one_shard && one.bytes > used_bytes / 2);
+    let add_a_node = if is_indivisible { "" } else { " add a node," };
+    let mut text = format!("memory is full, and new keys are refused: raise --memory-max,{add_a_node} or delete keys");
+    if let Some(LargestNamespace { name: namespace, bytes, .. }) = largest {
         let own = bytes.div_ceil(1 << 20);
         let all = used_bytes.div_ceil(1 << 20);
         text += &format!(". The largest namespace is {namespace}, with {own} of {all} MiB");
+    }
+    if is_indivisible {
+        text += concat!(". It lives in one shard; to spread it over all stores, ", dkc_types::way_to_spread!());
     }
     let shares = [
         ("Sessions", session_bytes, "clients should close them; large unnamed ones expire after 2 idle minutes"),

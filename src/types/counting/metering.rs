@@ -81,16 +81,6 @@ impl Metering {
         (self as u32).saturating_sub(Metering::Usage as u32)
     }
 
-    /// How the keys of the namespace with this role and number are hashed.
-    #[inline]
-    #[must_use]
-    pub fn hasher(self, id: NamespaceId, seed_of_cluster: u64) -> KeyHasher {
-        match self {
-            Metering::Off => id.routing_seed(seed_of_cluster).into(),
-            _ => KeyHasher { seed: self.parent(id).routing_seed(seed_of_cluster), is_grouped: true },
-        }
-    }
-
     /// The digest of a key and an event id in a namespace with this role.
     #[inline]
     #[must_use]
@@ -199,31 +189,6 @@ pub fn refusal_in_limits(operations: &Operations, is_load: bool) -> Option<&'sta
 /// Why counts and top-ups in a metered namespace without periods cannot expire.
 pub const CREDIT_LASTS: &str = "a metered namespace cannot have TTLs or token buckets, because usage that expires would \
                                 return its credit; use another namespace";
-
-/// Hashes the keys of one namespace. A seed converts into the hasher of a namespace that is not metered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeyHasher {
-    /// The routing seed of the namespace, or of its parent.
-    pub seed: u64,
-    /// Whether it uses [`KeyHash::grouped`].
-    pub is_grouped: bool,
-}
-
-impl From<u64> for KeyHasher {
-    #[inline]
-    fn from(seed: u64) -> KeyHasher {
-        KeyHasher { seed, is_grouped: false }
-    }
-}
-
-impl KeyHasher {
-    /// The routing hash of a key.
-    #[inline]
-    #[must_use]
-    pub fn hash(self, key: &[u8]) -> KeyHash {
-        if self.is_grouped { KeyHash::grouped(self.seed, key) } else { KeyHash::of(self.seed, key) }
-    }
-}
 
 /// The bits of a grouped hash that come from the group.
 const GROUP_BITS: u32 = 22;

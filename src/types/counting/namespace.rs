@@ -5,9 +5,10 @@
 
 use crate::calendar::SLOT_SECONDS;
 use crate::closing::Closing;
+use crate::hasher::KeyHasher;
 use crate::ids::{NamespaceId, Revision, UnixSeconds};
 use crate::limits::{EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX};
-use crate::metering::{KeyHasher, Metering};
+use crate::metering::Metering;
 use crate::update::{Bounds, Update};
 
 /// A namespace and its settings. Its bounds, retention and id TTL can change; the length of its periods cannot.
@@ -30,6 +31,10 @@ pub struct Namespace {
     pub closing: Closing,
     /// Its role in metering. Creating it with [`Metering::Usage`] also creates its companions.
     pub metering: Metering,
+    /// Whether all its keys live in one shard. That makes ranks and ranges fast, but limits it to one core and to one
+    /// store's memory. It never changes, and excludes metering. Creating a namespace without it accepts an existing one
+    /// that has it.
+    pub is_one_shard: bool,
 }
 
 impl Namespace {
@@ -68,7 +73,7 @@ impl Namespace {
     /// How its keys are hashed.
     #[must_use]
     pub fn hasher(&self, seed_of_cluster: u64) -> KeyHasher {
-        self.metering.hasher(self.id, seed_of_cluster)
+        KeyHasher::new(self.id, self.metering, self.is_one_shard, seed_of_cluster)
     }
 
     /// The longest TTL of its event ids: 35 days, or as long as a period is kept if that is longer.
@@ -82,6 +87,12 @@ impl Namespace {
     #[must_use]
     pub fn accepts_id_ttl(&self, wanted_seconds: u32) -> bool {
         [self.id_ttl_seconds, EVENT_TTL_SECONDS_DEFAULT].contains(&wanted_seconds)
+    }
+
+    /// Whether it satisfies a creation that asks for one shard, or does not.
+    #[must_use]
+    pub fn accepts_layout(&self, wants_one_shard: bool) -> bool {
+        self.is_one_shard || !wants_one_shard
     }
 
     /// Whether its periods can be the slots of a [calendar](crate::calendar).
@@ -109,7 +120,8 @@ impl Namespace {
         self.periods.map(|_| self.at(unix_seconds))
     }
 
-    /// Whether it differs from `wanted` only in settings that can be changed: bounds, retention and id TTL.
+    /// Whether it differs from `wanted` only in settings that can be changed, which are the bounds, the retention
+    /// and the id TTL, and in living in one shard, which changes no reply.
     #[must_use]
     pub fn is_compatible_with(&self, wanted: &Namespace) -> bool {
         (&self.name, self.metering) == (&wanted.name, wanted.metering)
@@ -293,18 +305,25 @@ pub struct PartScope {
     pub period: u64,
     /// The role of the namespace, which decides how its keys are hashed.
     pub metering: Metering,
+    /// Whether the namespace lives in one shard, which decides that too.
+    pub is_one_shard: bool,
 }
 
 impl PartScope {
     /// The counters that every shard has.
-    pub const DEFAULT: PartScope =
-        PartScope { namespace: NamespaceId::DEFAULT, periods: None, period: 0, metering: Metering::Off };
+    pub const DEFAULT: PartScope = PartScope {
+        namespace: NamespaceId::DEFAULT,
+        periods: None,
+        period: 0,
+        metering: Metering::Off,
+        is_one_shard: false,
+    };
 
     /// How its keys are hashed.
     #[inline]
     #[must_use]
     pub fn hasher(self, seed_of_cluster: u64) -> KeyHasher {
-        self.metering.hasher(self.namespace, seed_of_cluster)
+        KeyHasher::new(self.namespace, self.metering, self.is_one_shard, seed_of_cluster)
     }
 
     /// The table of its namespace and period.
@@ -352,6 +371,7 @@ impl Default for Namespace {
             cleared: Revision(0),
             closing: Closing::default(),
             metering: Metering::Off,
+            is_one_shard: false,
         }
     }
 }
@@ -384,6 +404,8 @@ pub struct NamespaceSettings {
     pub closing: Closing,
     /// Its role in metering.
     pub metering: Metering,
+    /// Whether it lives in one shard.
+    pub is_one_shard: bool,
 }
 
 impl NamespaceList {
@@ -404,6 +426,7 @@ impl NamespaceList {
             first_kept: None,
             closing: Closing::default(),
             metering: Metering::Off,
+            is_one_shard: false,
         };
         self.cleared(id).map(|_| all.binary_search_by_key(&id, |one| one.id).map_or(plain, |at| all[at]))
     }

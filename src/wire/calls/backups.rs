@@ -63,6 +63,8 @@ pub struct RangeReply {
     pub periods: Option<Periods>,
     /// The role of the table's namespace, which decides how its keys are hashed.
     pub metering: Metering,
+    /// Whether that namespace lives in one shard, which decides that too.
+    pub is_one_shard: bool,
     /// The last clear of the namespace that the shard has applied.
     pub cleared: Revision,
     /// All keys up to `next`. There may be none although more follow.
@@ -229,6 +231,7 @@ impl Payload for RangeReply {
             next_table: self.next_table.map(|next| create_table_id(&mut builder, next)),
             has_ids: self.has_ids,
             metering: fb::Metering(self.metering as u8),
+            is_one_shard: self.is_one_shard,
         };
         let table = fb::RangeReply::create(&mut builder, &args);
         finish(builder, table)
@@ -244,6 +247,7 @@ impl Payload for RangeReply {
             applied: EntryId { term: Term(table.applied_term()), index: Index(table.applied_index()) },
             periods: Periods::of_numbers(table.period_seconds(), table.periods_kept()),
             metering: namespaces::decode_metering(table.metering().0)?,
+            is_one_shard: table.is_one_shard(),
             cleared: Revision(table.cleared()),
             deadlines: deadlines(table.deadlines(), keys.len())?,
             keys,

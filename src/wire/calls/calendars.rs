@@ -36,7 +36,9 @@ pub struct CreateCalendar {
     pub id_ttl_seconds: u32,
     /// Whether it is [metered](dkc_types::metering).
     pub is_metered: bool,
-    /// Whether an existing namespace may have other bounds, retention, id TTL and zone. It keeps them.
+    /// As [`Namespace::is_one_shard`](dkc_types::namespace::Namespace::is_one_shard).
+    pub is_one_shard: bool,
+    /// Whether an existing namespace may have other bounds, retention, id TTL and zone, and may be spread. It keeps them.
     pub accepts_changes: bool,
     /// The rules of the zone, as in a backup. With `None`, the node that gets the request reads its tz database.
     pub offsets: Option<UtcOffsets>,
@@ -61,6 +63,7 @@ impl CreateCalendar {
             bounds: Bounds::NONE,
             id_ttl_seconds: EVENT_TTL_SECONDS_DEFAULT,
             is_metered: false,
+            is_one_shard: false,
             accepts_changes: false,
             offsets: None,
         }
@@ -143,6 +146,7 @@ impl Payload for CreateCalendar {
             accepts_changes: self.accepts_changes,
             id_ttl_seconds: self.id_ttl_seconds,
             is_metered: self.is_metered,
+            is_one_shard: self.is_one_shard,
         };
         let table = fb::CreateCalendar::create(&mut builder, &args);
         finish(builder, table)
@@ -159,6 +163,7 @@ impl Payload for CreateCalendar {
             bounds: Bounds { minimum: table.minimum(), maximum: table.maximum() },
             id_ttl_seconds: table.id_ttl_seconds(),
             is_metered: table.is_metered(),
+            is_one_shard: table.is_one_shard(),
             accepts_changes: table.accepts_changes(),
             offsets,
         })

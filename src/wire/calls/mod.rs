@@ -147,6 +147,7 @@ macro_rules! calls {
 
             fn kind_and_body(&self) -> (u16, Vec<u8>) {
                 match self {
+                    AnyControl::CreateCalendar(call) if call.is_one_shard => (CREATE_CALENDAR_OF_LEVEL_14, call.encode()),
                     AnyControl::CreateCalendar(call) if call.has_newer_settings() => {
                         (CREATE_CALENDAR_OF_LEVEL_13, call.encode())
                     }
@@ -157,7 +158,9 @@ macro_rules! calls {
             fn of_body(kind: u16, body: &[u8]) -> Result<AnyControl, PayloadError> {
                 match kind {
                     $($number => $call::decode(body).map(AnyControl::$call),)*
-                    CREATE_CALENDAR_OF_LEVEL_13 => CreateCalendar::decode(body).map(AnyControl::CreateCalendar),
+                    CREATE_CALENDAR_OF_LEVEL_13 | CREATE_CALENDAR_OF_LEVEL_14 => {
+                        CreateCalendar::decode(body).map(AnyControl::CreateCalendar)
+                    }
                     _ => Err(unknown_call(kind)),
                 }
             }
@@ -167,6 +170,8 @@ macro_rules! calls {
 
 /// The number of a [`CreateCalendar`] with an id TTL or metering. A server that would ignore these fields refuses it.
 const CREATE_CALENDAR_OF_LEVEL_13: u16 = 105;
+/// The same for one that lives in one shard.
+const CREATE_CALENDAR_OF_LEVEL_14: u16 = 106;
 
 // The numbers are on the wire and in logs, so none is ever used again, such as 10 and 11.
 calls! {

@@ -18,16 +18,26 @@ impl Encoder {
     pub fn namespaces(&mut self, out: &mut Vec<u8>, request_id: u64, request: &NamespacesRequest) {
         let args = match request {
             NamespacesRequest::List => fb::NamespacesRequestArgs::default(),
-            NamespacesRequest::Create(Namespace { name, periods, bounds, id_ttl_seconds, metering, .. }) => {
+            NamespacesRequest::Create(Namespace {
+                name,
+                periods,
+                bounds,
+                id_ttl_seconds,
+                metering,
+                is_one_shard,
+                ..
+            }) => {
                 let (period_seconds, periods_kept) = Periods::numbers(*periods);
                 fb::NamespacesRequestArgs {
-                    // A server that knows neither id TTLs nor metering must refuse the request.
+                    // A server that would ignore a setting must refuse the request.
                     verb: match *id_ttl_seconds {
+                        _ if *is_one_shard => fb::NamespacesVerb::CreateInOneShard,
                         _ if *metering == Metering::Usage => fb::NamespacesVerb::CreateMetered,
                         EVENT_TTL_SECONDS_DEFAULT => fb::NamespacesVerb::Create,
                         _ => fb::NamespacesVerb::CreateWithIdTtl,
                     },
                     id_ttl_seconds: *id_ttl_seconds,
+                    is_metered: *is_one_shard && *metering == Metering::Usage,
                     name: Some(self.builder.create_string(name)),
                     period_seconds,
                     periods_kept,
@@ -105,7 +115,7 @@ pub(crate) fn create_reply<'a>(
 
 pub(crate) fn create_namespace<'a>(
     builder: &mut FlatBufferBuilder<'a>,
-    Namespace { id, name, periods, bounds, id_ttl_seconds, cleared, closing, metering }: &Namespace,
+    Namespace { id, name, periods, bounds, id_ttl_seconds, cleared, closing, metering, is_one_shard }: &Namespace,
 ) -> WIPOffset<fb::Namespace<'a>> {
     let (period_seconds, periods_kept) = Periods::numbers(*periods);
     let pending = closing.pending.map(|pending| fb::PendingClosing::new(pending.through.0, pending.is_forced));
@@ -122,6 +132,7 @@ pub(crate) fn create_namespace<'a>(
         id_ttl_seconds: *id_ttl_seconds,
         pending_closing: pending.as_ref(),
         metering: fb::Metering(*metering as u8),
+        is_one_shard: *is_one_shard,
     };
     fb::Namespace::create(builder, &args)
 }
@@ -131,11 +142,15 @@ pub(super) fn decode_request(table: fb::NamespacesRequest<'_>) -> Result<Request
     let id = NamespaceId(table.namespace());
     let closing = |change| NamespacesRequest::Closing { id, change, after: Revision(table.closing_revision()) };
     let has_id_ttl = matches!(table.verb(), fb::NamespacesVerb::CreateWithIdTtl | fb::NamespacesVerb::SetWithIdTtl);
-    let is_metered = table.verb() == fb::NamespacesVerb::CreateMetered;
-    let id_ttl_seconds = (has_id_ttl || is_metered).then(|| table.id_ttl_seconds());
+    let is_one_shard = table.verb() == fb::NamespacesVerb::CreateInOneShard;
+    let is_metered = table.verb() == fb::NamespacesVerb::CreateMetered || (is_one_shard && table.is_metered());
+    let id_ttl_seconds = (has_id_ttl || is_metered || is_one_shard).then(|| table.id_ttl_seconds());
     let request = match table.verb() {
         fb::NamespacesVerb::List => NamespacesRequest::List,
-        fb::NamespacesVerb::Create | fb::NamespacesVerb::CreateWithIdTtl | fb::NamespacesVerb::CreateMetered => {
+        fb::NamespacesVerb::Create
+        | fb::NamespacesVerb::CreateWithIdTtl
+        | fb::NamespacesVerb::CreateMetered
+        | fb::NamespacesVerb::CreateInOneShard => {
             let name = checked_name(table.name())?;
             let periods = Periods::of_numbers(table.period_seconds(), table.periods_kept());
             let bounds = Bounds { minimum: table.minimum(), maximum: table.maximum() };
@@ -147,6 +162,7 @@ pub(super) fn decode_request(table: fb::NamespacesRequest<'_>) -> Result<Request
                 bounds,
                 id_ttl_seconds,
                 metering,
+                is_one_shard,
                 ..Namespace::default()
             })
         }
@@ -196,6 +212,7 @@ pub(crate) fn decode_namespace(one: fb::Namespace<'_>) -> Result<Namespace, Payl
         id_ttl_seconds: one.id_ttl_seconds(),
         cleared: Revision(one.cleared()),
         metering: decode_metering(one.metering().0)?,
+        is_one_shard: one.is_one_shard(),
         closing: one
             .closing()
             .map(decode_closing)

@@ -10,15 +10,16 @@ use dkc::backup::{
 use dkc::counters::checkpoint::CountersRestore;
 use dkc::counters::{Counters, CountersConfig, DroppedCounters, Increment};
 use dkc::types::event::{EventDigest, EventRecord, EventVerdict};
+use dkc::types::hasher::{KeyHasher, Layout};
 use dkc::types::ids::{HashRange, Index, KeyHash, NamespaceId, UnixSeconds};
-use dkc::types::metering::{KeyHasher, Metering, group_of};
+use dkc::types::metering::{Metering, group_of};
 use dkc::types::namespace::{Namespace, PartScope, Periods};
 use dkc::types::update::Update;
 use dkc::wire::calls::backups::{RangeReply, ReadRange};
 use dkc::wire::calls::event_ids::EventIdsReply;
 use dkc_testkit::mutant;
 
-const HASHER: KeyHasher = KeyHasher { seed: 7, is_grouped: true };
+const HASHER: KeyHasher = KeyHasher { seed: 7, layout: Layout::Grouped };
 /// The limits of a reply in keys and bytes. Each has room for 200 keys of these tests.
 const BY_KEYS: (usize, usize) = (200, usize::MAX);
 const BY_BYTES: (usize, usize) = (1_000, 200 * 12);
@@ -139,7 +140,7 @@ fn twins(seed: u64, count: u64) -> Vec<Vec<u8>> {
 #[test]
 fn keys_of_a_group_that_share_a_hash_keep_their_ids() {
     let (namespace, seed) = (NamespaceId(1), 5);
-    let hasher = Metering::Usage.hasher(namespace, seed);
+    let hasher = KeyHasher::new(namespace, Metering::Usage, false, seed);
     for count in [5, GROUPED_HASH_KEYS_MAX, GROUPED_HASH_KEYS_MAX + 1] {
         let keys = twins(hasher.seed, count as u64);
         let hash = hasher.hash(&keys[0]);
@@ -172,7 +173,10 @@ const DAYS: Option<Periods> = Some(Periods { seconds: 86_400, kept: 3 });
 fn table(metering: Metering) -> Table {
     let periods = DAYS.filter(|_| metering != Metering::Limits);
     let period = if periods.is_some() { 9 } else { 0 };
-    Table { scope: PartScope { namespace: metering.id(NamespaceId(4)), periods, period, metering }, ..Table::default() }
+    Table {
+        scope: PartScope { namespace: metering.id(NamespaceId(4)), periods, period, metering, is_one_shard: false },
+        ..Table::default()
+    }
 }
 
 /// A file whose only range is that of one group. Each table has a key with an id, and an id without a key.

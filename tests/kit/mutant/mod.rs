@@ -18,6 +18,7 @@ mod indexes;
 mod log_reuse;
 mod metering;
 mod network;
+mod one_shard;
 mod partial_failures;
 mod ports;
 mod quotas;
@@ -40,6 +41,7 @@ pub use indexes::INDEXES;
 pub use log_reuse::LOG_REUSE;
 pub use metering::METERING;
 pub use network::{NETWORK, SICK_NODES};
+pub use one_shard::ONE_SHARD;
 pub use partial_failures::PARTIAL_FAILURES;
 pub use ports::{CONNECTIONS, PORTS};
 pub use quotas::QUOTAS;
@@ -862,6 +864,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
         INDEXES,
         LOG_REUSE,
         METERING,
+        ONE_SHARD,
         QUOTAS,
         PORTS,
         RANKS,
@@ -875,9 +878,23 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
 
 /// The bugs that the simulator of whole nodes must find.
 pub fn simulated() -> impl Iterator<Item = &'static Mutant> {
-    [NODE, CLUSTER, RANKS, TURN, NETWORK, SICK_NODES, EVENTS, HOLDS, BUCKETS, CLOSED_PERIODS, INCREMENT_USERS, METERING]
-        .into_iter()
-        .flatten()
+    [
+        NODE,
+        CLUSTER,
+        RANKS,
+        TURN,
+        NETWORK,
+        SICK_NODES,
+        EVENTS,
+        HOLDS,
+        BUCKETS,
+        CLOSED_PERIODS,
+        INCREMENT_USERS,
+        METERING,
+        ONE_SHARD,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 /// The result of a search for an injected bug.

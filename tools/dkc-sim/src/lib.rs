@@ -43,6 +43,7 @@ mod environment;
 mod events;
 #[cfg(test)]
 mod flow;
+mod hashes;
 mod holds;
 mod ledger;
 mod lineage;

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use crate::hashes::{hash_of, is_one_shard, may_have_keys};
 use dkc_cluster::FoundingMap;
 use dkc_engine::store::command::{self, Command};
-use dkc_types::ids::{HashRange, KeyHash, NamespaceId, ShardId};
+use dkc_types::ids::{HashRange, NamespaceId, ShardId};
 use dkc_wal::Record;
 
 /// Whether a record is the entry that ends a shard.
@@ -17,7 +18,7 @@ pub(super) fn is_split_entry(record: &Record) -> bool {
 
 /// Whether a key is in the range of a shard.
 pub(super) fn owns(map: &FoundingMap, shard: ShardId, namespace: NamespaceId, key: &[u8]) -> bool {
-    let hash = KeyHash::of(namespace.routing_seed(map.routing_seed), key);
+    let hash = hash_of(map, namespace, key);
     map.range_of(shard).is_some_and(|range| range.contains(hash))
 }
 
@@ -42,6 +43,21 @@ pub(super) fn check_cover(map: &FoundingMap, shards: impl Iterator<Item = ShardI
     match ranges.iter().try_fold(0, follow) {
         Some(end) if end == 1 << 64 => Ok(()),
         _ => Err(format!("the ranges of shards {shards:?} have a gap or an overlap")),
+    }
+}
+
+/// Checks the shards that a read of a whole namespace names: its only shard, or one for each hash.
+pub(super) fn check_read_shards(
+    map: &FoundingMap,
+    namespace: NamespaceId,
+    shards: impl Iterator<Item = ShardId>,
+) -> Result<(), String> {
+    if !is_one_shard(map, namespace) {
+        return check_cover(map, shards);
+    }
+    match Vec::from_iter(shards)[..] {
+        [only] if may_have_keys(map, only, namespace) => Ok(()),
+        ref shards => Err(format!("shards {shards:?} were read for namespace {namespace}, which lives in one shard")),
     }
 }
 

@@ -45,8 +45,9 @@ pub(super) use rows::{PREFIX_SCAN_IDS, prefix_of_scan};
 
 use super::deadlines::{ClockLog, ClockMark, TimeSpan, check_column, check_get, check_none_due, is_keys_only};
 use super::events::{ModelTimes, check_logged};
+use super::hashes::may_have_keys;
 use super::holds::{self, check_lookup};
-use super::lineage::{check_cover, of_relatives, owns};
+use super::lineage::{check_read_shards, of_relatives, owns};
 use super::namespace_changes::NamespaceChanges;
 use super::ranges::RangeAnswer;
 use super::replay::{LoggedChange, Replay, ReplayOutcome, RequestKey, replay_logs};
@@ -407,7 +408,15 @@ impl Model {
         for op in self.requests.iter().filter(|op| !op.checked) {
             self.check_age(map, op)?;
             if let Some(Reply::TopK(reply)) = &op.reply {
-                check_cover(map, reply.parts.iter().map(|part| part.shard)).map_err(|what| format!("TopK: {what}"))?;
+                let shards = reply.parts.iter().map(|part| part.shard);
+                check_read_shards(map, op.counters.namespace, shards).map_err(|what| format!("TopK: {what}"))?;
+            }
+            // The gateway answers for a shard that cannot have keys of the namespace.
+            if let Some(whole) =
+                op.scanned.as_ref().filter(|whole| !may_have_keys(map, whole.shard, op.counters.namespace))
+                && (whole.applied_index, whole.keys.len()) != (Index(0), 0)
+            {
+                return Err(format!("shard {} was scanned for a namespace that lives in another one", whole.shard));
             }
         }
         self.has_times = found.values().all(Replay::has_times);
@@ -510,6 +519,10 @@ impl Model {
         let mut outcomes: BTreeMap<LogPosition, LoggedResult<'_>> = BTreeMap::new();
         let mut reads: BTreeMap<Index, Vec<&ModelRequest>> = BTreeMap::new();
         for op in self.requests.iter().filter(|op| !op.checked) {
+            // The gateway has answered such a scan by itself.
+            if op.scanned.is_some() && !may_have_keys(map, shard, op.counters.namespace) {
+                continue;
+            }
             for index in read_points(op, shard) {
                 reads.entry(index).or_default().push(op);
             }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::deadlines::{TimeSpan, check_column};
 use super::events::ModelIds;
+use super::hashes;
 use super::lineage::of_relatives;
 use super::model::ModelTable;
 use super::replay::{LoggedChange, Replay};
@@ -37,7 +38,7 @@ impl RangeAnswer {
         logs: &BTreeMap<ShardId, Replay>,
     ) -> Result<(), String> {
         let RangeAnswer { request, reply, rows: Some(rows), .. } = self else { return Ok(()) };
-        let hash_of = |key: &[u8]| KeyHash::of(request.table.0.routing_seed(map.routing_seed), key);
+        let hash_of = |key: &[u8]| hashes::hash_of(map, request.table.0, key);
         let later = || {
             let entries = of_relatives(map, reply.shard, logs).flat_map(|log| &log.entries);
             entries.filter(|(index, _)| *index > reply.applied.index).flat_map(|(_, changes)| changes)
@@ -116,10 +117,9 @@ impl RangeAnswer {
         next_table: Option<TableKey>,
     ) -> Result<(), String> {
         let RangeAnswer { request, reply, .. } = self;
-        let seed = request.table.0.routing_seed(map.routing_seed);
         let range = map.range_of(reply.shard).ok_or("a range read is answered by no shard")?;
         let is_asked = |key: &[u8]| {
-            let position = (KeyHash::of(seed, key), key);
+            let position = (hashes::hash_of(map, request.table.0, key), key);
             position >= (request.from.hash, &request.from.key[..])
                 && reply.next.as_ref().is_none_or(|next| position < (next.hash, &next.key[..]))
         };

@@ -602,6 +602,7 @@ fn namespaces() -> NamespaceList {
         first_kept: Some(1),
         closing: Closing::default(),
         metering: Default::default(),
+        is_one_shard: false,
     };
     NamespaceList { revision: Revision(3), last: id, existing: vec![(id, Revision(2))], settings: Some(vec![settings]) }
 }

@@ -182,7 +182,8 @@ pub(crate) fn event_entries() -> [(&'static str, Vec<u8>); 5] {
 /// A seed: an entry with each kind of part that metered namespaces have added.
 pub(crate) fn metered_entry() -> Vec<u8> {
     let periods = Some(Periods { seconds: 60, kept: 3 });
-    let scope = PartScope { namespace: NamespaceId(1), periods, period: 1_440, metering: Metering::Usage };
+    let scope =
+        PartScope { namespace: NamespaceId(1), periods, period: 1_440, metering: Metering::Usage, is_one_shard: false };
     let mut batch = Vec::new();
     command::begin_batch(&mut batch, ShardEpoch(1), Some(UnixSeconds(86_400)));
     let linked: [&[u8]; 2] = [b"acme", b"acme/team"];

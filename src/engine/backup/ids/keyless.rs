@@ -35,8 +35,8 @@ impl KeylessIds {
         }
     }
 
-    pub(in crate::backup) fn decode(mut rest: &[u8], has_role: bool) -> Result<KeylessIds, &'static str> {
-        let mut block = KeylessIds { table: take_table(&mut rest, has_role)?, ids: Vec::new() };
+    pub(in crate::backup) fn decode(mut rest: &[u8], kind: u8) -> Result<KeylessIds, &'static str> {
+        let mut block = KeylessIds { table: take_table(&mut rest, kind)?, ids: Vec::new() };
         while !rest.is_empty() {
             let hash = KeyHash(u64::from_le_bytes(take(&mut rest)?));
             block.ids.push((hash, EventRecord::of_bytes(&take(&mut rest)?).ok_or("an event id has no verdict")?));

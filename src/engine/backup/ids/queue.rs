@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use crate::backup::BadReply;
 use dkc_mutant::mutant;
 use dkc_types::event::EventRecord;
+use dkc_types::hasher::Layout;
 use dkc_types::ids::KeyHash;
 use dkc_types::limits::SHARDS_MAX;
 use dkc_types::namespace::Namespace;
@@ -33,7 +34,7 @@ impl IdQueue {
     pub fn push<'a>(&mut self, to: &Namespace, period: u64, ids: impl Iterator<Item = (&'a [u8], EventRecord)>) {
         let mut hasher = to.hasher(self.routing_seed ^ u64::from(mutant!("restored-ids-have-foreign-hashes")));
         if mutant!("restored-ids-not-grouped") {
-            hasher.is_grouped = false;
+            hasher.layout = Layout::Spread;
         }
         self.push_hashed(to, period, ids.map(|(key, id)| (hasher.hash(key), id)).collect());
     }

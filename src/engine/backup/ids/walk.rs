@@ -7,6 +7,7 @@ use super::{IdsLeftOut, hash_keys_max};
 use crate::backup::BadReply;
 use dkc_mutant::mutant;
 use dkc_types::event::{EventDigest, EventRecord};
+use dkc_types::hasher::KeyHasher;
 use dkc_types::ids::KeyHash;
 use dkc_wire::calls::backups::{RangeReply, ReadRange};
 use dkc_wire::calls::event_ids::{EventIdsReply, ReadEventIds};
@@ -43,7 +44,7 @@ impl IdWalk {
     #[must_use]
     pub fn after(routing_seed: u64, read: &ReadRange, reply: &RangeReply) -> Option<IdWalk> {
         let reply = reply.has_ids.then_some(reply)?;
-        let hasher = reply.metering.hasher(read.table.0, routing_seed);
+        let hasher = KeyHasher::new(read.table.0, reply.metering, reply.is_one_shard, routing_seed);
         let last_hash = reply.last_hash_read();
         let hashes = reply.keys.iter().map(|key| hasher.hash(key)).collect();
         let continued = (!read.from.key.is_empty()).then_some(read.from.hash);

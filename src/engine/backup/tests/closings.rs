@@ -23,6 +23,7 @@ fn salvaged(hashes: Range, closing: Closing, is_committed: bool) -> Vec<u8> {
         first_kept: None,
         closing,
         metering: Default::default(),
+        is_one_shard: false,
     };
     let existing = vec![(ID, Revision(0))];
     let namespaces = NamespaceList { revision: closing.revision, last: ID, existing, settings: Some(vec![settings]) };
@@ -76,6 +77,7 @@ fn voter(node: u64, freshness: Freshness) -> Vec<u8> {
         first_kept: None,
         closing,
         metering: Default::default(),
+        is_one_shard: false,
     };
     let existing = vec![(ID, Revision(0))];
     let namespaces = NamespaceList { revision: closing.revision, last: ID, existing, settings: Some(vec![settings]) };

@@ -299,6 +299,11 @@ impl PendingIncrement {
         if self.refused.parts == self.reply.parts.len() { self.refused.code } else { None }
     }
 
+    /// Whether its namespace lives in one shard.
+    pub(crate) fn is_one_shard(&self, view: &GatewayView) -> bool {
+        view.namespaces.all().find(self.namespace).is_some_and(|namespace| namespace.is_one_shard)
+    }
+
     #[inline]
     pub(crate) fn reply(mut self, to: &mut Responder<'_>, view: &GatewayView) {
         if let Some(keys) = &self.lone_sub_keys {

@@ -12,7 +12,7 @@ use crate::gateway::timers::Timers;
 use crate::store::counting::scans::ABANDONED;
 use crate::store::part::{PartBody, PartRequest, PartResult, Ticket};
 use dkc_types::error::ErrorCode;
-use dkc_types::ids::Micros;
+use dkc_types::ids::{Micros, ShardId};
 use dkc_types::limits::SHARD_SCANS_MAX;
 use dkc_types::location::StoreLocation;
 use dkc_types::namespace::PartScope;
@@ -37,16 +37,14 @@ pub(crate) struct PendingScan {
 impl PendingScan {
     /// If the shard does not exist now, the part comes back and is refused.
     pub(crate) fn start(sender: &mut PartSender<'_>, request: ScanRequest, scope: PartScope, prefix: &[u8]) -> Self {
-        let location = sender.send(0, request.shard, PartBody::Scan(request, prefix.to_vec()).within(scope));
-        Self {
-            request,
-            scope,
-            prefix: prefix.to_vec(),
-            location,
-            search: None,
-            reply: None,
-            refused: Refusals::default(),
-        }
+        // Clients scan every shard, but a one-shard namespace must not depend on the others.
+        let (location, reply) = match request.shard != ShardId::META && sender.map().excludes(request.shard, scope) {
+            true => {
+                (sender.ticket.origin, Some(ScanReply { shard: request.shard, last: true, ..ScanReply::default() }))
+            }
+            false => (sender.send(0, request.shard, PartBody::Scan(request, prefix.to_vec()).within(scope)), None),
+        };
+        Self { request, scope, prefix: prefix.to_vec(), location, search: None, reply, refused: Refusals::default() }
     }
 
     pub(crate) fn merge(&mut self, answer: PartResult) {

@@ -9,6 +9,7 @@
 //! | a call about one hash, such as a range read | the child that owns the hash |
 //! | a scan | no child: it ends with `ScanLost`. One child has only half of the keys that the client expects |
 //! | the second pass of a TopK | both children, one after the other |
+//! | other reads of one-shard namespaces | the children that have these namespaces |
 //! | all others | both children |
 
 use std::collections::BTreeMap;
@@ -67,6 +68,17 @@ pub(crate) fn parts_for_children(
         },
         _ if mutant!("upper-child-left-out") => children.truncate(1),
         _ => {}
+    }
+    if mutant!("one-shard-reads-go-to-the-lower-child")
+        && matches!(&body, PartBody::Scoped(scope, _) if scope.is_one_shard)
+    {
+        children.truncate(1);
+    } else {
+        children.retain(|child| match &body {
+            PartBody::Scoped(scope, _) => !map.excludes(*child, *scope),
+            PartBody::Rankings(list) => list.queries.iter().any(|(scope, _)| !map.excludes(*child, *scope)),
+            _ => true,
+        });
     }
 
     // A request with keys sends only parts with keys, so this part does not fit its request.

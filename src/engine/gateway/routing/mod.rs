@@ -112,6 +112,14 @@ impl PartSender<'_> {
         }
     }
 
+    /// Sends a part to each shard that can have keys of a namespace.
+    pub(crate) fn send_to_shards_of(&mut self, scope: PartScope, body: &PartBody) {
+        match self.map().shards_of(scope) {
+            &[only] => _ = self.send(0, only.shard, body.clone()),
+            _ => self.send_to_all_shards(body),
+        }
+    }
+
     /// Sends a part to the leader of the meta shard, even if it is a read.
     pub(crate) fn send_to_meta(&mut self, body: PartBody) {
         let leader = self.router.routes.route_to_leader(self.now, ShardId::META);

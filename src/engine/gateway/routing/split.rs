@@ -3,9 +3,9 @@
 use super::key_order::PartEnds;
 use dkc_cluster::ShardMap;
 use dkc_mutant::mutant;
+use dkc_types::hasher::{KeyHasher, Layout};
 use dkc_types::ids::KeyHash;
 use dkc_types::limits::SHARDS_MAX;
-use dkc_types::metering::KeyHasher;
 use dkc_types::namespace::PartScope;
 use dkc_wire::client::Keys;
 
@@ -43,9 +43,10 @@ impl Split {
         self.part_of.clear();
 
         // With a single shard, no key needs to be hashed.
-        if map.shards().len() == 1 {
-            self.part_of_shard[0] = 0;
-            self.parts.push(SplitPart { position: 0, keys: keys.len() as u32, key_bytes: keys.bytes().len() as u32 });
+        if map.shards().len() == 1 || scope.is_one_shard {
+            let position = if scope.is_one_shard { map.position_of_one_shard(scope.namespace) } else { 0 };
+            self.part_of_shard[position] = 0;
+            self.parts.push(SplitPart { position, keys: keys.len() as u32, key_bytes: keys.bytes().len() as u32 });
             return;
         }
 
@@ -56,8 +57,8 @@ impl Split {
                 self.assign(map, keys, |key| KeyHash::grouped(seed, key));
             }
             // Most requests get a loop that does not ask each key how to hash it.
-            KeyHasher { seed, is_grouped: false } => self.assign(map, keys, |key| KeyHash::of(seed, key)),
-            KeyHasher { seed, is_grouped: true } => self.assign(map, keys, |key| KeyHash::grouped(seed, key)),
+            KeyHasher { seed, layout: Layout::Spread } => self.assign(map, keys, |key| KeyHash::of(seed, key)),
+            hasher => self.assign(map, keys, |key| hasher.hash(key)),
         }
     }
 

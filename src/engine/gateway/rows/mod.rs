@@ -7,7 +7,7 @@
 //! | a prefix | each shard returns its keys, unless they exceed its share of the reply |
 //!
 //! Every shard contributes one linearizable read to the reply. A part whose shard was split goes to both children, and
-//! their replies replace that of the parent.
+//! their replies replace that of the parent. In a one-shard namespace, every read takes one part.
 
 mod merge;
 pub(crate) mod rankings;
@@ -16,18 +16,20 @@ mod selection;
 mod step;
 
 use std::mem;
+use std::sync::Arc;
 
 use super::connections::Responder;
 use super::requests::refusals::Refusals;
 use super::routing::PartSender;
-use crate::store::part::{PartBody, PartResult};
+use crate::store::part::{PartBody, PartResult, ShardQueries};
 use dkc_mutant::mutant;
 use dkc_types::error::ErrorCode;
 use dkc_types::ids::ShardId;
 use dkc_types::limits::{PREFIX_REPLY_BYTES, PREFIX_SHARD_BYTES};
 use dkc_types::namespace::PartScope;
-use dkc_types::ranking::{Anchor, PrefixRows, RankQuery, RankWindow, TieOrder};
+use dkc_types::ranking::{Anchor, PrefixRows, RankQuery, RankWindow, Ranking, TieOrder, Wanted};
 use dkc_wire::calls::Payload;
+use dkc_wire::calls::rankings::RankingList;
 use dkc_wire::calls::rows::{ReadRows, RowList, WantedRows};
 use selection::{Progress, Selection};
 
@@ -48,6 +50,8 @@ enum Stage {
     /// Adds the rows that precede the key in the other shards.
     Others,
     Range(Selection),
+    /// Reads a range from the only shard of the namespace.
+    WholeRange,
     Prefix,
 }
 
@@ -61,6 +65,11 @@ impl PendingRows {
                 send(sender, scope, [(owner, RankQuery { anchor: Anchor::Key(key.clone()), ties, after: 0 })]);
                 Stage::Owner(key)
             }
+            WantedRows::Range { start, rows } if scope.is_one_shard => {
+                let queries = vec![(scope, Wanted::Range { start, rows })];
+                sender.send_to_shards_of(scope, &PartBody::Rankings(Arc::new(ShardQueries { ties, queries })));
+                Stage::WholeRange
+            }
             WantedRows::Range { start, rows } => {
                 let mut selection = Selection::new(ties, start, rows, margin);
                 let queries = selection.begin(sender.map().shards());
@@ -69,8 +78,8 @@ impl PendingRows {
             }
             WantedRows::Prefix(prefix) => {
                 let bytes_max =
-                    (PREFIX_REPLY_BYTES / sender.map().shards().len().max(1)).min(PREFIX_SHARD_BYTES) as u32;
-                sender.send_to_all_shards(&PartBody::Prefix { prefix, bytes_max }.within(scope));
+                    (PREFIX_REPLY_BYTES / sender.map().shards_of(scope).len().max(1)).min(PREFIX_SHARD_BYTES) as u32;
+                sender.send_to_shards_of(scope, &PartBody::Prefix { prefix, bytes_max }.within(scope));
                 Stage::Prefix
             }
         };
@@ -82,6 +91,14 @@ impl PendingRows {
             (PartResult::Matches(rows), Stage::Prefix) => self.add_matches(rows.map(|rows| *rows)),
             (PartResult::Ranked(window), Stage::Others) => self.add_position(&window),
             (PartResult::Ranked(window), Stage::Owner(_) | Stage::Range(_)) => self.windows.push((shard, *window)),
+            (PartResult::Rankings(RankingList(mut answers)), Stage::WholeRange) => match answers.pop() {
+                Some(Ok(rows)) => {
+                    let (preceding, Ranking { total, keys, counts, .. }) = (rows.position(), rows);
+                    self.reply = RowList { preceding, total, keys, counts, ..RowList::default() };
+                }
+                Some(Err(code)) => self.refused.note(code),
+                None => self.refused.note(ErrorCode::Unknown),
+            },
             (other, _) => self.refused.note_answer(&other),
         }
     }
@@ -131,7 +148,7 @@ impl PendingRows {
                 Progress::Found(rows) => self.reply = rows,
                 Progress::GaveUp => self.refused.note(ErrorCode::Unavailable),
             },
-            Stage::Others | Stage::Prefix => {}
+            Stage::Others | Stage::WholeRange | Stage::Prefix => {}
         }
         sender.sent() > 0
     }
@@ -153,7 +170,7 @@ impl PendingRows {
         };
         let ties = if mutant!("rank-ignores-the-order-of-ties") { TieOrder::Ascending } else { self.ties };
         let query = |shard| (shard, RankQuery { anchor: Anchor::Pair(count, key.to_vec()), ties, after: 0 });
-        let others = map.shards().iter().map(|present| present.shard).filter(|shard| !is_own(*shard));
+        let others = map.shards_of(self.scope).iter().map(|present| present.shard).filter(|shard| !is_own(*shard));
         let queries: Vec<_> = others.map(query).collect();
         send(sender, self.scope, queries);
     }

@@ -95,7 +95,8 @@ impl PendingRankings {
             // A shard may have been split since the query chose it.
             query.replies = Some(Ok(Vec::with_capacity(query.asks.len())));
             for (shard, wanted) in &query.asks {
-                for present in sender.map().successors_of(*shard) {
+                let successors = sender.map().successors_of(*shard).iter();
+                for present in successors.filter(|present| !sender.map().excludes(present.shard, query.scope)) {
                     let (positions, queries) = parts.entry(present.shard).or_default();
                     positions.push(position);
                     queries.push((query.scope, wanted.clone()));

@@ -7,7 +7,8 @@
 //! | positions | one, in which all shards count |
 //! | the rows around a place | usually one (`merge`) |
 //!
-//! If a place is a key without a count, one more step comes first, and reads the count.
+//! If a place is a key without a count, one more step comes first, and reads the count. In a one-shard namespace,
+//! the shard answers any query by itself, in one step.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,10 +43,15 @@ pub(super) enum Search {
     Positions(Ranking),
     Merge(Merge),
     Selection(Selection),
+    /// Waits for the only shard of this namespace.
+    Whole(PartScope),
 }
 
 impl Search {
     pub(super) fn begin(map: &ShardMap, settings: Settings, scope: PartScope, wanted: Wanted) -> (Search, Asks) {
+        if scope.is_one_shard {
+            return (Search::Whole(scope), vec![(map.shards_of(scope)[0].shard, wanted)]);
+        }
         let Settings { ties, margin } = settings;
         let hasher = scope.hasher(map.founding().routing_seed);
         let owner = |key: &[u8]| map.shard_of(hasher.hash(key));
@@ -130,6 +136,11 @@ impl Search {
                         .for_each(|(sum, rows)| *sum = sum.saturating_add(rows));
                 }
                 return Progress::Found(std::mem::take(sums));
+            }
+            Search::Whole(scope) => {
+                // A part that also has other queries goes to both children of a split.
+                let own = replies.into_iter().find(|(shard, _)| !map.excludes(*shard, *scope));
+                return own.map_or(Progress::Failed(ErrorCode::Unavailable), |(_, answer)| Progress::Found(answer));
             }
             Search::Merge(merge) => return merge.advance(replies),
             Search::Selection(selection) => {

@@ -3,6 +3,7 @@
 mod buckets;
 mod clocks;
 mod held_back;
+mod one_shard;
 mod quotas;
 mod reads;
 mod reservations;

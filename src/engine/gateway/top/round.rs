@@ -78,8 +78,8 @@ impl TopRound {
         }
 
         let mut sender = router.sender(now, newest.ticket);
-        let tops = TopKMerge::new(k as usize, sender.map().shards().len(), margin).with_ties(kind.ties);
-        sender.send_to_all_shards(&kind.part(tops.asked() as u32, tops.floor()));
+        let tops = TopKMerge::new(k as usize, sender.map().shards_of(kind.scope).len(), margin).with_ties(kind.ties);
+        sender.send_to_shards_of(kind.scope, &kind.part(tops.asked() as u32, tops.floor()));
         let source = Source::Shards { tops, refused: Refusals::default() };
         (TopRound { kind, k, source, newest, others }, sender.sent())
     }

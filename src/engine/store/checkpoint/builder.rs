@@ -68,7 +68,7 @@ pub struct CheckpointBuilder {
     /// How many of the pages are images.
     images: u64,
     /// The tables that existed at A and are not finished, in reverse order: the pages of the last one are being copied.
-    tables: Vec<(TableKey, TablePiece, Metering)>,
+    tables: Vec<(TableKey, TablePiece, (Metering, bool))>,
     /// Whether an earlier table was divided too finely.
     is_out_of_proportion: bool,
     /// The verdicts of the events since A.
@@ -124,14 +124,14 @@ fn cluster_pieces(state: &ClusterState) -> Vec<SessionPiece> {
     bytes.chunks(ARCHIVE_PIECE_BYTES).map(piece).collect()
 }
 
-/// The tables, in reverse order.
-fn tables(shard: &CountingShard) -> Vec<(TableKey, TablePiece, Metering)> {
+/// The tables, in reverse order, each with its role and whether it lives in one shard.
+fn tables(shard: &CountingShard) -> Vec<(TableKey, TablePiece, (Metering, bool))> {
     let piece = |(key, table): (TableKey, &Table)| {
         let TableKey { namespace, period } = key;
         let (period_seconds, periods_kept) = Periods::numbers(table.periods);
         let born = table.born.0;
         let piece = TablePiece { namespace: namespace.0, period, period_seconds, periods_kept, born, is_gone: 0 };
-        (key, piece, table.metering)
+        (key, piece, (table.metering, table.is_one_shard()))
     };
     let mut all: Vec<_> = shard.tables.iter().map(piece).collect();
     all.reverse();
@@ -395,9 +395,10 @@ impl CheckpointBuilder {
 
     /// Writes the envelope that announces the current table.
     fn announce_table(&mut self, is_gone: bool) {
-        let Some((_, piece, metering)) = self.tables.last() else { return };
+        let Some((_, piece, (metering, is_one_shard))) = self.tables.last() else { return };
         let table = TablePiece { is_gone: is_gone.into(), ..piece.clone() };
         match *metering {
+            Metering::Off if *is_one_shard => self.seal(EnvelopeKind::OneShardTable, &table),
             Metering::Off => self.seal(EnvelopeKind::Table, &table),
             role => self.seal(EnvelopeKind::MeteredTable, &MeteredTablePiece { table, metering: role as u8 }),
         }

@@ -99,6 +99,9 @@ pub enum EnvelopeKind {
     MeteredTable = 160,
     /// [`SeenLimitsPiece`](dkc_counters::archive::SeenLimitsPiece), after the verdicts. Only from format level 13 on.
     SeenLimits = 161,
+    /// [`TablePiece`](dkc_counters::archive::TablePiece), in the place of a table whose namespace lives in one shard. Only
+    /// from format level 14 on.
+    OneShardTable = 162,
 }
 
 impl EnvelopeKind {
@@ -130,6 +133,7 @@ impl EnvelopeKind {
             EnvelopeKind::HeldKeys,
             EnvelopeKind::MeteredTable,
             EnvelopeKind::SeenLimits,
+            EnvelopeKind::OneShardTable,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == number)

@@ -179,7 +179,7 @@ impl Contents {
             EnvelopeKind::Checks => drop(ChecksPiece::restore(archive)?),
             EnvelopeKind::Dispute => drop(DisputePiece::restore(archive)?),
             EnvelopeKind::Split => _ = SplitPiece::restore(archive)?,
-            EnvelopeKind::Table => _ = TablePiece::restore(archive)?,
+            EnvelopeKind::Table | EnvelopeKind::OneShardTable => _ = TablePiece::restore(archive)?,
             EnvelopeKind::MeteredTable => _ = MeteredTablePiece::restore(archive)?,
             EnvelopeKind::SeenLimits => drop(SeenLimitsPiece::restore(archive)?),
 

@@ -31,6 +31,7 @@ use dkc_counters::checkpoint::{AppliedUpTo, CountersRestore, Extent};
 use dkc_counters::holds::HoldMap;
 use dkc_counters::{Counters, CountersConfig, EntryState, HashSecret};
 use dkc_raft::configuration::Configuration;
+use dkc_types::hasher::KeyHasher;
 use dkc_types::ids::{EntryId, HashRange, Index, NamespaceId, SessionId, ShardEpoch, Term};
 use dkc_types::limits::{CHECKPOINT_READ_BYTES, WAL_BLOCK_BYTES};
 use dkc_types::metering::Metering;
@@ -193,7 +194,7 @@ pub(super) struct Assembly {
     ids: BTreeMap<TableKey, IdMap>,
     holds: BTreeMap<TableKey, HoldMap>,
     /// The role of each namespace that has tables.
-    metering: BTreeMap<u32, Metering>,
+    hashing: BTreeMap<u32, (Metering, bool)>,
     event_times: ShardTimes,
     verdicts: Verdicts,
     seen_limits: SeenLimits,
@@ -228,7 +229,7 @@ impl Assembly {
             event_times: ShardTimes::default(),
             verdicts: Verdicts::default(),
             seen_limits: SeenLimits::default(),
-            metering: BTreeMap::new(),
+            hashing: BTreeMap::new(),
             windows: DedupTable::default(),
             windows_at_end: DedupTable::default(),
             registry: Vec::new(),
@@ -325,12 +326,15 @@ impl Assembly {
             }
 
             // The tables. Pages and event ids belong to the table that was announced last.
-            (EnvelopeKind::Table, Some(_)) => self.take_table(TablePiece::restore(archive)?, Metering::Off)?,
+            (EnvelopeKind::Table | EnvelopeKind::OneShardTable, Some(_)) => {
+                self.take_table(TablePiece::restore(archive)?, Metering::Off, kind == EnvelopeKind::OneShardTable)?;
+            }
             (EnvelopeKind::MeteredTable, Some(_)) => {
                 let MeteredTablePiece { table, metering } = MeteredTablePiece::restore(archive)?;
                 self.take_table(
                     table,
                     Metering::of_number(metering).ok_or("a table has an unknown role in metering")?,
+                    false,
                 )?;
             }
             (EnvelopeKind::Page, Some(_)) if self.takes_pages() => {
@@ -393,15 +397,19 @@ impl Assembly {
     }
 
     /// Begins the next table.
-    fn take_table(&mut self, piece: TablePiece, metering: Metering) -> Result<(), &'static str> {
+    fn take_table(&mut self, piece: TablePiece, metering: Metering, is_one_shard: bool) -> Result<(), &'static str> {
         let setup = self.wanted.setup.as_ref().filter(|_| self.tables.len() <= NAMESPACE_TABLES_MAX + 1);
         let setup = setup.ok_or("it has too many tables")?;
         let namespace = NamespaceId(piece.namespace);
         if namespace == NamespaceId::DEFAULT {
             return Err("it has a second table of the default namespace");
         }
-        if *self.metering.entry(piece.namespace).or_insert(metering) != metering {
-            return Err("the tables of a namespace have different roles in metering");
+        if *self.hashing.entry(piece.namespace).or_insert((metering, is_one_shard)) != (metering, is_one_shard) {
+            return Err("the tables of a namespace hash their keys differently");
+        }
+        let hasher = KeyHasher::new(namespace, metering, is_one_shard, setup.routing_seed);
+        if setup.hashes.within(hasher.hashes()).is_empty() {
+            return Err("it has a table of a namespace that lives in another shard");
         }
 
         // If a table was dropped before all of its pages were copied, the pages so far are discarded.
@@ -409,7 +417,7 @@ impl Assembly {
         if piece.is_gone != 0 {
             self.tables.pop_if(|(last, _)| (last.namespace, last.period) == name);
         }
-        let setup = setup.hashed_by(metering.hasher(namespace, setup.routing_seed));
+        let setup = setup.hashed_by(hasher);
         self.tables.push((piece, CountersRestore::new(setup)));
         Ok(())
     }
@@ -475,7 +483,7 @@ impl Assembly {
                     let periods = Periods::of_numbers(piece.period_seconds, piece.periods_kept);
                     let key = TableKey { namespace: NamespaceId(piece.namespace), period: piece.period };
                     let ids = self.ids.remove(&key).unwrap_or_else(|| IdMap::new(&setup));
-                    let metering = self.metering.get(&piece.namespace).copied().unwrap_or_default();
+                    let (metering, _) = self.hashing.get(&piece.namespace).copied().unwrap_or_default();
                     let table = Table::new(counters, ids, (periods, metering), Index(piece.born), Some(applied));
                     tables.insert(key, table.with_holds(self.holds.remove(&key).unwrap_or_default()));
                 }

@@ -5,14 +5,14 @@ use super::{
     COMMAND_FORMAT, CaseLists, CheckEntry, Command, CommandError, CommandReader, ExpiredPeriods, HoldSweep, IdSweep,
     KIND_BATCH, KIND_CHECK, KIND_DISPUTED, KIND_DIVERGED, KIND_ENDED, KIND_EXPIRE, KIND_HOLD_SWEEP, KIND_ID_CHECK,
     KIND_ID_SWEEP, KIND_MAP, KIND_MARKING_ID_SWEEP, KIND_META, KIND_MILLIS, KIND_NO_OP, KIND_PERIODS, KIND_SETTLED,
-    KIND_TIMED, KIND_UNTIMED, MetaBatch, PART_ATTACH, PART_CALL, PART_METERED, PART_NAMESPACES, PART_OPERATIONS,
-    PART_PLAIN, PART_RESOLVE, PART_SCOPED, PART_STAMPED, PART_UPDATE, PartEvents, WriteRule,
+    KIND_TIMED, KIND_UNTIMED, MetaBatch, PART_ATTACH, PART_CALL, PART_METERED, PART_NAMESPACES, PART_ONE_SHARD,
+    PART_OPERATIONS, PART_PLAIN, PART_RESOLVE, PART_SCOPED, PART_STAMPED, PART_UPDATE, PartEvents, WriteRule,
 };
 use dkc_counters::Increment;
 use dkc_raft::configuration::{self as raft, Configuration};
+use dkc_types::hasher::{KeyHasher, Layout};
 use dkc_types::ids::{SessionEpoch, SessionId, ShardEpoch, UnixMillis, UnixSeconds};
 use dkc_types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX};
-use dkc_types::metering::KeyHasher;
 use dkc_types::namespace::PartScope;
 use dkc_types::session::RequestSeq;
 
@@ -206,7 +206,7 @@ impl<'a> Batch<'a> {
             None => (WriteRule::PLAIN, kind),
         };
         let (scope, kind) = match kind {
-            PART_SCOPED | PART_METERED => match (self.rest.scope(kind)?, self.rest.byte()) {
+            PART_SCOPED | PART_METERED | PART_ONE_SHARD => match (self.rest.scope(kind)?, self.rest.byte()) {
                 (scope, Some(kind @ (PART_PLAIN | PART_STAMPED | PART_UPDATE))) => (scope, kind),
                 _ => return Err(CommandError("a scope without increments")),
             },
@@ -278,7 +278,7 @@ impl<'a> Batch<'a> {
         let mut batch = *self;
         match hasher.into() {
             // Most batches get a loop that does not ask each key how to hash it.
-            KeyHasher { seed, is_grouped: false } => {
+            KeyHasher { seed, layout: Layout::Spread } => {
                 for _ in 0..count {
                     out.push(batch.next_increment(seed)?);
                 }

@@ -4,7 +4,7 @@ use super::increments;
 use super::{
     ADD_INHERITING, ADD_WITHIN, COMMAND_FORMAT, DELETE, ERASE, KIND_BATCH, KIND_ENDED, KIND_EXPIRE, KIND_MAP,
     KIND_META, KIND_MILLIS, KIND_TIMED, KIND_UNTIMED, PART_ATTACH, PART_CALL, PART_METERED, PART_NAMESPACES,
-    PART_PLAIN, PART_RESOLVE, PART_SCOPED, PART_STAMPED, PART_UPDATE, SATURATE, SATURATE_INHERITING,
+    PART_ONE_SHARD, PART_PLAIN, PART_RESOLVE, PART_SCOPED, PART_STAMPED, PART_UPDATE, SATURATE, SATURATE_INHERITING,
 };
 use crate::sessions::ended::SessionRange;
 use dkc_cluster::codec::Encode;
@@ -96,7 +96,7 @@ pub fn push_scope(part: &mut Vec<u8>, scope: PartScope) {
     }
     let (seconds, kept) = Periods::numbers(scope.periods);
     match scope.metering {
-        Metering::Off => part.push(PART_SCOPED),
+        Metering::Off => part.push(if scope.is_one_shard { PART_ONE_SHARD } else { PART_SCOPED }),
         role => part.extend([PART_METERED, role as u8]),
     }
     [scope.namespace.0, seconds, kept].into_iter().for_each(|number| push_varint(part, number.into()));

@@ -2,8 +2,8 @@
 
 use super::events;
 use super::{
-    Batch, CaseLists, Command, CommandPart, CommandReader, PART_METERED, PART_OPERATIONS, PART_SCOPED, WriteRule,
-    decode,
+    Batch, CaseLists, Command, CommandPart, CommandReader, PART_METERED, PART_ONE_SHARD, PART_OPERATIONS, PART_SCOPED,
+    WriteRule, decode,
 };
 use dkc_types::ids::FormatLevel;
 use dkc_types::namespace::PartScope;
@@ -35,7 +35,9 @@ pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
 /// The counters that a part is about, and the level of its [`WriteRule`]. `None` for the default namespace.
 #[must_use]
 pub fn scope_of_part(encoded: &[u8]) -> Option<(PartScope, FormatLevel)> {
-    let (level, [kind @ (PART_SCOPED | PART_METERED), rest @ ..]) = level_and_rest(encoded)? else { return None };
+    let (level, [kind @ (PART_SCOPED | PART_METERED | PART_ONE_SHARD), rest @ ..]) = level_and_rest(encoded)? else {
+        return None;
+    };
     Some((CommandReader(rest).scope(*kind).ok()?, level))
 }
 

@@ -245,6 +245,7 @@ const PART_LINKS: u8 = 107;
 const PART_CORRECTION: u8 = 108;
 const PART_HANDLE: u8 = 109;
 const PART_METERED: u8 = 110;
+const PART_ONE_SHARD: u8 = 114;
 
 const ADD_WITHIN: u8 = 1;
 const SATURATE: u8 = 2;

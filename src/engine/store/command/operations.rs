@@ -16,8 +16,8 @@ use std::collections::VecDeque;
 
 use super::rule::rule_tags;
 use super::{
-    Batch, CommandError, CommandReader, PART_OPERATIONS, PART_PLAIN, PART_SCOPED, PART_STAMPED, push_signed,
-    push_varint,
+    Batch, CommandError, CommandReader, PART_ONE_SHARD, PART_OPERATIONS, PART_PLAIN, PART_SCOPED, PART_STAMPED,
+    push_signed, push_varint,
 };
 use dkc_types::ids::UnixMillis;
 use dkc_types::limits::OPERATION_CASES_MAX;
@@ -245,7 +245,9 @@ impl<'a> CommandReader<'a> {
     pub(super) fn case_lists(&mut self) -> Result<(Option<CaseLists<'a>>, u8), CommandError> {
         let lists = CaseLists(self.sized()?);
         match self.byte() {
-            Some(kind @ (rule_tags!() | PART_SCOPED | PART_PLAIN | PART_STAMPED)) => Ok((Some(lists), kind)),
+            Some(kind @ (rule_tags!() | PART_SCOPED | PART_ONE_SHARD | PART_PLAIN | PART_STAMPED)) => {
+                Ok((Some(lists), kind))
+            }
             _ => Err(CommandError("cases without operations")),
         }
     }

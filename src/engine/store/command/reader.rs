@@ -1,8 +1,8 @@
 //! Reads the fields that entries are made of.
 
 use super::{
-    ADD_INHERITING, ADD_WITHIN, CommandError, DELETE, ERASE, PART_METERED, PART_PLAIN, PART_SCOPED, PART_STAMPED,
-    PART_UPDATE, SATURATE, SATURATE_INHERITING,
+    ADD_INHERITING, ADD_WITHIN, CommandError, DELETE, ERASE, PART_METERED, PART_ONE_SHARD, PART_PLAIN, PART_SCOPED,
+    PART_STAMPED, PART_UPDATE, SATURATE, SATURATE_INHERITING,
 };
 use crate::sessions::ended::SessionRange;
 use dkc_types::ids::{NamespaceId, Sequence, SessionEpoch, SessionId};
@@ -44,9 +44,9 @@ impl<'a> CommandReader<'a> {
 
     /// The kind of a part that has to have increments.
     pub(super) fn kind_of_increments(&mut self) -> Result<u8, CommandError> {
-        let kind = self
-            .byte()
-            .filter(|kind| matches!(*kind, PART_SCOPED | PART_METERED | PART_UPDATE | PART_PLAIN | PART_STAMPED));
+        let kind = self.byte().filter(|kind| {
+            matches!(*kind, PART_SCOPED | PART_METERED | PART_ONE_SHARD | PART_UPDATE | PART_PLAIN | PART_STAMPED)
+        });
         kind.ok_or(CommandError("bounds without increments"))
     }
 
@@ -59,7 +59,7 @@ impl<'a> CommandReader<'a> {
         };
         let namespace = NamespaceId(self.count()?);
         let periods = Periods::of_numbers(self.count()?, self.count()?);
-        Ok(PartScope { namespace, periods, period: self.varint()?, metering })
+        Ok(PartScope { namespace, periods, period: self.varint()?, metering, is_one_shard: kind == PART_ONE_SHARD })
     }
 
     pub(super) fn update(&mut self) -> Result<Update, CommandError> {

@@ -38,7 +38,7 @@ pub(in crate::store) fn read_range(replica: &Replica, call: &ReadRange) -> Handl
     }
     omit_if_none(&mut reply.deadlines);
     reply.next = next.map(|(hash, key)| RangePosition { hash, key: key.to_vec() });
-    (reply.periods, reply.metering) = (table.periods, table.metering);
+    (reply.periods, reply.metering, reply.is_one_shard) = (table.periods, table.metering, table.is_one_shard());
     let first_id = table.ids.iter_from(IdKey::first_of(call.from.hash)).next();
     reply.has_ids = first_id.is_some_and(|id| id.hash <= reply.last_hash_read());
     Ok(reply)

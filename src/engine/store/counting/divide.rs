@@ -3,7 +3,8 @@
 //! | state | what the children get |
 //! |---|---|
 //! | counters, with their deadlines, ids and holds | each key goes by its hash, which has the seed of its namespace |
-//! | tables, the list of namespaces, marks of deleted periods | both get all, or a child would repeat an old `clear` |
+//! | the tables of a one-shard namespace | the child that owns its hashes gets them whole |
+//! | other tables, the list of namespaces, marks of deleted periods | both get all, or a child would repeat an old `clear` |
 //! | the times of events | both get all |
 //! | sessions | both get all, because the retry of one part may come as two |
 //! | replica checks | both get the verdicts, and go on with the pass |

@@ -9,7 +9,7 @@ use dkc_mutant::mutant;
 use dkc_types::error::ErrorCode;
 use dkc_types::event::{EventDigest, EventRecord, EventVerdict};
 use dkc_types::ids::{FormatLevel, Index, KeyHash, UnixSeconds};
-use dkc_types::namespace::{PartScope, TableKey};
+use dkc_types::namespace::TableKey;
 use dkc_wire::calls::event_ids::{
     CALL_IDS_MAX, EventIdsReply, HashedId, IdsRestored, ReadEventIds, RestoreEventIds, RestoreKeylessIds,
 };
@@ -66,14 +66,13 @@ pub(in crate::store) fn restore_keyless_ids(
     RestoreKeylessIds(call): &RestoreKeylessIds,
 ) -> Handled<RestoreKeylessIds> {
     let key = TableKey::from(call.table);
-    let settings = shard.tables.list.settings_of(key.namespace);
-    let (periods, metering) = settings.map(|settings| (settings.periods, settings.metering)).unwrap_or_default();
-    let scope = PartScope { namespace: key.namespace, periods, period: key.period, metering };
+    let scope = shard.tables.scope_of(key);
     let takes_ids = takes_restore(&shard.tables, key.namespace, call.cleared).and_then(|is_current| {
         match shard.tables.refusal(scope, FormatLevel::OLDEST, time) {
             _ if !is_current => Ok(false),
-            _ if periods.is_none() && key.period != 0 => Err(ErrorCode::Malformed),
-            Some(ErrorCode::NoPeriod) => Ok(false),
+            _ if scope.periods.is_none() && key.period != 0 => Err(ErrorCode::Malformed),
+            // The period has expired, or the namespace lives in another shard.
+            Some(ErrorCode::NoPeriod | ErrorCode::WrongShard) => Ok(false),
             refusal => refusal.map_or(Ok(true), Err),
         }
     });

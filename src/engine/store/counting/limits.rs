@@ -6,8 +6,9 @@ use crate::store::counting::operations::PartHead;
 use crate::store::counting::tables::Tables;
 use dkc_counters::{Counters, Increment};
 use dkc_mutant::mutant;
+use dkc_types::hasher::KeyHasher;
 use dkc_types::ids::{FormatLevel, Index, KeyHash};
-use dkc_types::metering::{KeyHasher, Metering, WILDCARD, kind_of, limit_of};
+use dkc_types::metering::{Metering, WILDCARD, kind_of, limit_of};
 use dkc_types::namespace::{PartScope, TableKey};
 
 /// The work of finding one key's limit and top-ups.

@@ -130,9 +130,15 @@ impl CountingShard {
             return Err(ErrorCode::NoNamespace);
         }
         let Some(counters) = self.counters_of_mut(scope) else {
-            return Ok(OrderedStep::Answered(Ranking::of_nothing(wanted)));
+            return Ok(OrderedStep::Answered(match scope.is_one_shard {
+                true => Counters::whole_ranking_of_nothing(ties, wanted),
+                false => Ranking::of_nothing(wanted),
+            }));
         };
-        let step = counters.ranking_step(ties, wanted, progress, context);
+        let step = match scope.is_one_shard {
+            true => counters.whole_ranking_step(ties, wanted, progress, context),
+            false => counters.ranking_step(ties, wanted, progress, context),
+        };
         self.tables.account(key_of(scope));
         Ok(step)
     }

@@ -32,11 +32,12 @@ use dkc_counters::holds::HoldMap;
 use dkc_counters::{Counters, CountersConfig, HashSecret};
 use dkc_mutant::mutant;
 use dkc_types::error::ErrorCode;
+use dkc_types::hasher::Layout;
 use dkc_types::held_back::Jumps;
 use dkc_types::ids::{FormatLevel, HashRange, Index, NamespaceId, UnixMillis, UnixSeconds};
 use dkc_types::limits::{NAMESPACE_PERIODS_MAX, NAMESPACES_MAX};
 use dkc_types::metering::Metering;
-use dkc_types::namespace::{NamespaceList, PartScope, Periods, TableKey};
+use dkc_types::namespace::{NamespaceList, NamespaceSettings, PartScope, Periods, TableKey};
 use dkc_types::prng::mix;
 pub(crate) use dropped::DroppedTables;
 pub(crate) use held_back::Freeable;
@@ -112,6 +113,11 @@ impl Table {
         counters.take_work();
         Table { counters, ids, holds: HoldMap::default(), periods, metering, born, applied, sizes: Sizes::default() }
             .with_holds(HoldMap::default())
+    }
+
+    /// Whether its namespace lives in one shard.
+    pub fn is_one_shard(&self) -> bool {
+        self.counters.hasher().layout == Layout::OneShard
     }
 
     /// Sets the holds of a table that no [`Tables`] has yet.
@@ -238,8 +244,14 @@ impl Tables {
         }
 
         // The keys of a table must all be hashed alike.
-        if settings.map_or(Metering::Off, |settings| settings.metering) != scope.metering {
+        let hashing = settings.map(|settings| (settings.metering, settings.is_one_shard)).unwrap_or_default();
+        if hashing != (scope.metering, scope.is_one_shard) {
             return Some(ErrorCode::Malformed);
+        }
+
+        // Other shards have no table of a one-shard namespace.
+        if scope.is_one_shard && !self.setup.hashes.contains(scope.hasher(self.setup.routing_seed).hashes().first) {
+            return Some(ErrorCode::WrongShard);
         }
 
         // The leader lost the cluster's clock after it had queued the part, so the period cannot be checked. Parts of
@@ -262,6 +274,20 @@ impl Tables {
         let is_over = unreadable_seconds(periods, scope.period, time).is_some_and(|over| over >= late);
         let is_refused = is_over || scope.period > newest_period(periods, time) || self.lacks(scope, periods, time);
         is_refused.then_some(ErrorCode::NoPeriod)
+    }
+
+    /// The scope of a part about a table, by the list in the shard's own log.
+    pub(crate) fn scope_of(&self, TableKey { namespace, period }: TableKey) -> PartScope {
+        let scope = PartScope { namespace, period, ..PartScope::DEFAULT };
+        self.list.settings_of(namespace).map_or(
+            scope,
+            |NamespaceSettings { periods, metering, is_one_shard, .. }| PartScope {
+                periods,
+                metering,
+                is_one_shard,
+                ..scope
+            },
+        )
     }
 
     /// Whether the period of a part is closed or closing, by the list in the shard's own log.

@@ -210,7 +210,13 @@ impl<W: Write> Salvage<W> {
 
         let mut keys = 0;
         for (TableKey { namespace, period }, table) in state.tables.iter() {
-            let scope = PartScope { namespace, periods: table.periods, period, metering: table.metering };
+            let scope = PartScope {
+                namespace,
+                periods: table.periods,
+                period,
+                metering: table.metering,
+                is_one_shard: table.is_one_shard(),
+            };
             let name = Table { scope, cleared: namespaces.cleared(namespace).unwrap_or_default() };
             let ids_in =
                 |first, last| table.ids.iter_from(IdKey::first_of(first)).take_while(move |id| id.hash <= last);

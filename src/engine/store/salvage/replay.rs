@@ -373,6 +373,7 @@ fn admit_namespaces(list: &mut NamespaceList, payload: &[u8]) -> Result<(), Comm
                     bounds: Bounds::NONE,
                     first_kept: None,
                     metering: scope.metering,
+                    is_one_shard: scope.is_one_shard,
                     closing: Closing::default(),
                 };
                 all.insert(all.partition_point(|other| other.id < id), settings);

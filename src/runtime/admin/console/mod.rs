@@ -209,6 +209,9 @@ impl Console {
             if namespace.periods.is_some() {
                 object["has_periods"] = json!(true);
             }
+            if namespace.is_one_shard {
+                object["is_one_shard"] = json!(true);
+            }
             if let Some(calendar) = state.namespaces().calendars().get(&namespace.id) {
                 object["zone"] = json!(calendar.zone);
             }

@@ -20,7 +20,7 @@
  *     nodes: (ReachableNode | UnreachableNode)[], shards: Shard[], electing: number[], quotas: Quota[],
  *     users: Users}} Cluster
  * @typedef {{monitor: boolean, read: boolean}} Permissions
- * @typedef {{id: number, name: string, has_periods?: true, zone?: string}} Namespace
+ * @typedef {{id: number, name: string, has_periods?: true, is_one_shard?: true, zone?: string}} Namespace
  * @typedef {{key: string, count: string, error: string, limit?: ?string}} KeyRow
  * @typedef {{rows: KeyRow[], keys: ?number, sum: ?string, since: ?number, unlisted_max: ?string,
  *     age_micros: number}} KeyList
@@ -699,6 +699,9 @@ function link(hash, time) {
 /** The default namespace has no name, but another one may be named like its label. @param {string} name */
 const labelOf = (name) => (name === "(default)" ? "\\x28default)" : name || "(default)");
 
+/** @param {Namespace} namespace */
+const noteOf = (namespace) => (namespace.is_one_shard ? " (one shard)" : "");
+
 function onNamespaces() {
     const all = namespaces.value ?? [];
     const name = linkedName();
@@ -707,7 +710,7 @@ function onNamespaces() {
     if (wanted?.name && !name) link(hashOf(wanted), linkedPeriod());
     draw(
         namespaceSelect,
-        ...all.map((one) => h("option", { value: hashOf(one) }, labelOf(one.name))),
+        ...all.map((one) => h("option", { value: hashOf(one) }, labelOf(one.name) + noteOf(one))),
         !wanted && h("option", { value: "none", disabled: "" }, "–"),
     );
     namespaceSelect.value = wanted ? hashOf(wanted) : "none";

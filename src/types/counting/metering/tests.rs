@@ -1,6 +1,7 @@
 //! Tests of groups, their hashes, limits and linked keys.
 
 use super::*;
+use crate::hasher::KeyHasher;
 
 #[test]
 fn the_grouped_hash_and_the_digest_are_pinned() {
@@ -24,7 +25,7 @@ fn companions_hash_a_key_like_their_parent() {
     let parent = NamespaceId(7);
     for role in Metering::COMPANIONS {
         assert_eq!(role.parent(role.id(parent)), parent);
-        assert_eq!(role.hasher(role.id(parent), 9), Metering::Usage.hasher(parent, 9));
+        assert_eq!(KeyHasher::new(role.id(parent), role, false, 9), KeyHasher::new(parent, Metering::Usage, false, 9));
     }
 }
 

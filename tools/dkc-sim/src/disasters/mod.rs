@@ -28,7 +28,7 @@ use dkc_engine::host::MemoryDir;
 use dkc_engine::store::StoreConfig;
 use dkc_engine::store::salvage::{Salvage, SalvageConfig};
 use dkc_types::event::{EventDigest, EventRecord};
-use dkc_types::ids::{KeyHash, NodeId, ShardId, StoreId};
+use dkc_types::ids::{NodeId, ShardId, StoreId};
 use dkc_types::operation::KeyState;
 use dkc_types::prng::Prng;
 use dkc_wal::WalIdentity;
@@ -187,7 +187,7 @@ fn check_restored_counts(seed: u64, nodes: &[SalvagedNode], selection: &Selectio
         {
             let chosen = || selection.spans.iter().filter(|span| span.source == Some(SourceId { file, range }));
             expected.retain(|(table, key), _| {
-                let hash = KeyHash::of(table.scope.namespace.routing_seed(seed), key);
+                let hash = table.scope.hasher(seed).hash(key);
                 chosen().any(|span| (span.first..=span.last).contains(&hash)) && selection.includes(file, *table)
             });
             if restored != expected {

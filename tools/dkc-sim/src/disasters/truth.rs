@@ -6,6 +6,7 @@ use std::rc::Rc;
 use super::{Counts, SavedKey};
 use crate::deadlines::ModelBuckets;
 use crate::events::{ModelIds, ModelTimes};
+use crate::hashes::hash_of;
 use crate::holds;
 use crate::ledger::Ledger;
 use crate::lineage::{is_split_entry, owns};
@@ -14,7 +15,7 @@ use dkc_cluster::FoundingMap;
 use dkc_engine::host::MemoryDir;
 use dkc_engine::store::salvage::{Piece, SalvagedReplica, SalvagedStore};
 use dkc_raft::configuration::SPLIT;
-use dkc_types::ids::{EntryId, Index, KeyHash, Lsn, ShardId, Term};
+use dkc_types::ids::{EntryId, Index, Lsn, ShardId, Term};
 use dkc_types::namespace::TableKey;
 use dkc_types::operation::KeyState;
 use dkc_wal::segment::SegmentEnd;
@@ -202,7 +203,7 @@ fn compare_counts(
     expected.retain(|(table, key), _| owns(map, shard, table.namespace, key));
     for counts in [&mut found, &mut expected] {
         counts.retain(|(table, key), _| {
-            let hash = KeyHash::of(table.namespace.routing_seed(map.routing_seed), key);
+            let hash = hash_of(map, table.namespace, key);
             !pieces.iter().any(|piece| piece.is_damaged && (piece.first..=piece.last).contains(&hash))
         });
     }

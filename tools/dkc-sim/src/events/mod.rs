@@ -21,6 +21,7 @@ use super::holds::ModelHolds;
 use super::model::ModelRequest;
 use super::replay::AppliedIncrement;
 use super::workload::ClientRequest;
+use crate::hashes::hash_of;
 use dkc_cluster::FoundingMap;
 use dkc_counters::IncrementOutcome;
 use dkc_counters::event_ids::IdKey;
@@ -28,7 +29,7 @@ use dkc_engine::store::command::IdSweep;
 use dkc_types::error::ErrorCode;
 use dkc_types::event::{EventDigest, EventRecord, EventVerdict};
 use dkc_types::event_time::{AgeRule, EventTime, EventTimes};
-use dkc_types::ids::{KeyHash, NamespaceId, Revision, UnixSeconds};
+use dkc_types::ids::{NamespaceId, Revision, UnixSeconds};
 use dkc_types::limits::EVENT_TTL_SECONDS_DEFAULT;
 use dkc_types::operation::KeyState;
 use dkc_types::reservation::{EventAction, IdState};
@@ -229,12 +230,11 @@ impl<'a> ModelIds<'a> {
     }
 
     pub(super) fn sweep(&mut self, map: &FoundingMap, sweep: &IdSweep) {
-        let seed = sweep.table.namespace.routing_seed(map.routing_seed);
         let swept = self.known.extract_if(.., |&(key, digest), first| {
             let is_held = first.kept_until_seconds <= sweep.jump.until.0 / 1_000;
             let delay_seconds = if is_held { sweep.jump.delay_millis.div_ceil(1_000) } else { 0 };
             first.kept_until_seconds + delay_seconds < sweep.time.0.min(u32::MAX.into())
-                && sweep.range.contains(&IdKey { hash: KeyHash::of(seed, key), digest })
+                && sweep.range.contains(&IdKey { hash: hash_of(map, sweep.table.namespace, key), digest })
         });
         for ((key, digest), first) in swept {
             self.marked.extend(sweep.leaves_markers.then_some(key));

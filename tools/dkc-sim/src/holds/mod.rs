@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 
 use super::deadlines::KeyOutcome;
 use super::events::ModelIds;
+use super::hashes::hash_of;
 use super::lineage::owns;
 use super::replay::AppliedIncrement;
 use dkc_cluster::FoundingMap;
@@ -22,7 +23,7 @@ use dkc_counters::simple::updated;
 use dkc_engine::store::command::HoldSweep;
 use dkc_types::error::ErrorCode;
 use dkc_types::event::EventDigest;
-use dkc_types::ids::{KeyHash, NamespaceId, ShardId, UnixMillis, UnixSeconds};
+use dkc_types::ids::{NamespaceId, ShardId, UnixMillis, UnixSeconds};
 use dkc_types::namespace::TableKey;
 use dkc_types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState, Outcome, Verdict};
 use dkc_types::reservation::IdState;
@@ -189,17 +190,16 @@ pub(super) fn sweep<'t, 'a: 't>(
 ) {
     let (mut left, mut left_to_shorten) = (sweep.limit as usize, sweep.limit as usize);
     for (table, ModelIds { holds, .. }) in tables {
-        let seed = table.namespace.routing_seed(map.routing_seed);
         let mut due: Vec<_> =
             holds.0.iter().filter(|(_, hold)| hold.deadline < sweep.time).map(|(id, _)| *id).collect();
-        due.sort_by_key(|(key, digest)| (KeyHash::of(seed, key), *digest));
+        due.sort_by_key(|(key, digest)| (hash_of(map, table.namespace, key), *digest));
         due.truncate(left);
         left -= due.len();
         holds.0.retain(|id, _| !due.contains(id));
 
         let Some(latest) = sweep.latest else { continue };
         let mut late: Vec<_> = holds.0.iter_mut().filter(|(_, hold)| hold.deadline > latest).collect();
-        late.sort_by_key(|((key, digest), _)| (KeyHash::of(seed, key), *digest));
+        late.sort_by_key(|((key, digest), _)| (hash_of(map, table.namespace, key), *digest));
         late.truncate(left_to_shorten);
         left_to_shorten -= late.len();
         late.into_iter().for_each(|(_, hold)| hold.deadline = latest);

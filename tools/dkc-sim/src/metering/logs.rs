@@ -14,9 +14,10 @@ use dkc_cluster::FoundingMap;
 use dkc_cluster::codec::Encode;
 use dkc_engine::store::command::{self, Batch, Command, CommandPart, HoldSweep, Obeys};
 use dkc_raft::Entry;
+use dkc_types::hasher::KeyHasher;
 use dkc_types::ids::{FormatLevel, Index, NamespaceId, ShardId};
 use dkc_types::limits::CLOCK_SKEW_MICROS_MAX;
-use dkc_types::metering::{KeyHasher, Metering};
+use dkc_types::metering::Metering;
 use dkc_types::namespace::NamespaceList;
 
 /// A write by its position in [`Logs::writes`], and the position of one of its keys.
@@ -63,7 +64,7 @@ impl Logs {
         };
         let usage = site.id(Metering::Usage);
         Logs {
-            hasher: Metering::Usage.hasher(usage, map.routing_seed),
+            hasher: KeyHasher::new(usage, Metering::Usage, false, map.routing_seed),
             map,
             usage,
             shards: begun.into_iter().map(begin).collect(),

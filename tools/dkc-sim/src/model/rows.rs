@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ModelRequest, ModelTable};
 use crate::deadlines::{ClockLog, check_column, check_none_due};
+use crate::hashes::may_have_keys;
 use crate::lineage::{of_relatives, owns};
 use crate::replay::Replay;
 use crate::workload::ClientRequest;
@@ -111,7 +112,10 @@ impl<'a> RowsChecks<'a> {
     ) -> Result<RowsChecks<'a>, String> {
         // The log of a child begins with that of its parent, so it has the states of both.
         let is_split = |shard: &ShardId| map.children_of(*shard).is_some_and(|[lower, _]| found.contains_key(&lower));
-        let shards = || found.keys().filter(|shard| !is_split(shard)).map(|shard| (*shard, BTreeSet::new()));
+        let shards = |namespace| {
+            let read = found.keys().filter(move |shard| !is_split(shard) && may_have_keys(map, **shard, namespace));
+            read.map(|shard| (*shard, BTreeSet::new()))
+        };
 
         let mut checks = Vec::new();
         for op in requests.iter().filter(|op| !op.checked) {
@@ -131,7 +135,14 @@ impl<'a> RowsChecks<'a> {
                 _ => continue,
             };
             for (asked, reply) in reads {
-                checks.push(RowsCheck { op, ties, asked, reply, shares: shards().collect(), has_seen_key: false });
+                checks.push(RowsCheck {
+                    op,
+                    ties,
+                    asked,
+                    reply,
+                    shares: shards(op.counters.namespace).collect(),
+                    has_seen_key: false,
+                });
             }
         }
         Ok(RowsChecks { map, clocks, checks })

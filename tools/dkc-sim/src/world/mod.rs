@@ -244,6 +244,7 @@ pub fn search(mutant: &Mutant, first: u64, runs_max: u64) -> Search {
         _ if mutant::INCREMENT_USERS.contains(mutant) => {
             World::new(number, Sabotage::None, None).has_increment_users().then_some(number)
         }
+        _ if mutant::ONE_SHARD.contains(mutant) => namespaces::has_one_shard(number).then_some(number),
         _ if mutant::RANKS.contains(mutant) => rows_prng(number).map(|_| number),
         _ if mutant::CLOSED_PERIODS.contains(mutant) => (has_closings(number) && !is_slow(number)).then_some(number),
         _ if mutant::SICK_NODES.contains(mutant) => Some(sick_seed(number)),
@@ -268,6 +269,7 @@ impl World {
 
     fn with_shape(seed: u64, mut prng: Prng, shape: Shape, sabotage: Sabotage, trace_to: Option<Tracer>) -> World {
         let Shape { copies, spare, stores, shards, faults, levels } = shape;
+        crate::hashes::forget_namespaces();
         let ids: Vec<_> = (1..=copies as u64).map(|node| (NodeId(node), stores as u16)).collect();
         let map = Arc::new(FoundingMap::formatted(prng.bits(), &ids, shards, copies));
         let nodes: Vec<_> = (1..)

@@ -2,14 +2,18 @@
 
 pub(super) mod closing;
 
+use std::sync::Arc;
+
 use super::World;
 use super::peers::Lag;
 use crate::events::ID_TTL_SETTINGS;
+use crate::hashes;
 use crate::workload::{ClientRequest, CountersAsked};
 use dkc_client::core::{Answer, AnyOp, Op};
 use dkc_client::{CalendarUnit, CreateCalendar, SetZone, UtcOffsets};
 use dkc_types::ids::{FormatLevel, NamespaceId, ShardId, UnixSeconds};
 use dkc_types::namespace::{Namespace, NamespaceChange, Periods, Scope};
+use dkc_types::prng::mix;
 use dkc_types::session::SESSION_NAMESPACE_MARK;
 use dkc_types::update::Update;
 use dkc_wire::client::{NamespacesRequest, Reply};
@@ -25,10 +29,9 @@ const CREATION_EVENTS_MAX: u64 = 20_000;
 /// Reads of a namespace, one after another, while a node does not know of its clear.
 const LAGGING_READS: usize = 8;
 
-/// Creates the namespace with a name.
-fn create(name: usize) -> NamespacesRequest {
-    let periods = [None, Some(Periods { seconds: 60, kept: 2 }), Some(Periods { seconds: 3_600, kept: 0 })][name];
-    NamespacesRequest::Create(Namespace { name: NAMES[name].into(), periods, ..Namespace::default() })
+/// In a quarter of the worlds, all namespaces but the hourly one live in one shard, once the format level allows it.
+pub(super) fn has_one_shard(seed: u64) -> bool {
+    mix(seed ^ 0x0001_54a2).is_multiple_of(4)
 }
 
 /// The name of the calendar namespace.
@@ -37,7 +40,7 @@ const DAY_SECONDS: u64 = 86_400;
 /// 100 s after a world begins, the zone of [`DAYS`] skips a midnight: it changes from UTC+1:45 to UTC+2:45.
 const SKIPPED_MIDNIGHT: u32 = 1_700_000_100;
 
-fn create_days() -> CreateCalendar {
+fn days() -> CreateCalendar {
     let offsets = UtcOffsets::new([(0, 7), (SKIPPED_MIDNIGHT, 11)]);
     let mut call = CreateCalendar::new(DAYS, CalendarUnit::Day, "Simulated");
     call.offsets = offsets;
@@ -52,6 +55,31 @@ pub(crate) fn day_start(UnixSeconds(time): UnixSeconds) -> UnixSeconds {
 }
 
 impl World {
+    fn wants_one_shard(&self) -> bool {
+        has_one_shard(self.seed) && self.levels.present >= FormatLevel::ONE_SHARD
+    }
+
+    /// Creates the namespace with a name.
+    fn create(&self, name: usize) -> NamespacesRequest {
+        let periods = [None, Some(Periods { seconds: 60, kept: 2 }), Some(Periods { seconds: 3_600, kept: 0 })][name];
+        let is_one_shard = self.wants_one_shard() && name < 2;
+        NamespacesRequest::Create(Namespace { name: NAMES[name].into(), periods, is_one_shard, ..Namespace::default() })
+    }
+
+    fn create_days(&self) -> CreateCalendar {
+        let mut call = days();
+        call.is_one_shard = self.wants_one_shard();
+        call
+    }
+
+    /// Tells the checks how the keys of the namespaces that a store knows are hashed.
+    pub(super) fn note_one_shard_namespaces(&mut self, site: usize) {
+        let map = Arc::clone(&self.config.founding_map);
+        if let Some(core) = self.core(site) {
+            hashes::note_namespaces(&map, core.store.namespaces().all());
+        }
+    }
+
     /// A third of the worlds that can have calendars have one.
     fn has_calendar(&self) -> bool {
         self.seed.is_multiple_of(3)
@@ -62,10 +90,10 @@ impl World {
         let known = self.namespaces.iter().find(|namespace| namespace.name == DAYS).map(|namespace| namespace.id);
         let set_zone = |id| {
             let mut call = SetZone::new(id, "Renamed");
-            call.offsets = create_days().offsets;
+            call.offsets = days().offsets;
             call.into()
         };
-        (self.has_calendar() && self.prng.chance(1, 4)).then(|| known.map_or(create_days().into(), set_zone))
+        (self.has_calendar() && self.prng.chance(1, 4)).then(|| known.map_or(self.create_days().into(), set_zone))
     }
 
     /// In most worlds there are namespaces before the first fault.
@@ -76,13 +104,13 @@ impl World {
         }
         self.is_healed = true;
         if self.has_calendar() && !self.applications.is_empty() {
-            self.submit_call(0, create_days())?;
+            self.submit_call(0, self.create_days())?;
         }
         for _ in 0..CREATION_EVENTS_MAX {
             if self.raw_clients[0].waiting.is_empty() {
                 let missing = NAMES.iter().position(|name| self.namespaces.iter().all(|known| known.name != *name));
                 let Some(name) = missing else { break };
-                self.ask(0, CountersAsked::default(), ClientRequest::Namespaces(create(name)));
+                self.ask(0, CountersAsked::default(), ClientRequest::Namespaces(self.create(name)));
             }
             self.event()?;
         }
@@ -128,7 +156,7 @@ impl World {
     pub(super) fn choose_namespaces_request(&mut self) -> NamespacesRequest {
         let (name, known) = (self.prng.below(NAMES.len() as u64) as usize, self.namespaces.len() as u64);
         if known == 0 || self.prng.chance(1, 3) {
-            return create(name);
+            return self.create(name);
         }
         let one = self.choose_namespace();
         match self.prng.below(12) {

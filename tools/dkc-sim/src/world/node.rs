@@ -353,6 +353,7 @@ impl World {
 
     /// Checks a turn, and carries out its effects. `has_rotated` says whether the log has begun a new segment.
     fn end_turn(&mut self, site: usize, mut outbox: Outbox, has_rotated: bool) -> Result<(), String> {
+        self.note_one_shard_namespaces(site);
         self.check_applied(site)?;
         if let Some(core) = self.core(site).filter(|_| has_rotated) {
             // The segments that this segment's header frees still exist, so this is the time to read the log. Not

@@ -103,6 +103,11 @@ pub enum NamespaceCommand {
         /// namespace has 0, and an existing one may have any. Without --every, top-ups are prepaid credit
         #[arg(long)]
         metered: bool,
+        /// Keep all keys in one shard, which makes ranks and ranges fast in any cluster. The namespace can then use only one
+        /// core, and one store's share of the memory and of a quota. Without this option, an existing namespace may be
+        /// either
+        #[arg(long, conflicts_with = "metered")]
+        one_shard: bool,
     },
     /// Change the bounds, retention, id TTL or time zone of a namespace, keeping its counts
     ///

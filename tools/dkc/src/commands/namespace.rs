@@ -157,11 +157,18 @@ pub(crate) fn run(
     command: &NamespaceCommand,
 ) -> anyhow::Result<()> {
     match command {
-        NamespaceCommand::Create { name, every, zone, keep, min, max, id_ttl, metered } => {
+        NamespaceCommand::Create { name, every, zone, keep, min, max, id_ttl, metered, one_shard } => {
             let metering = if *metered { Metering::Usage } else { Metering::Off };
             let bounds = Namespace::wanted_bounds(metering, min.unwrap_or(i64::MIN), *max);
             let id_ttl_seconds = id_ttl.unwrap_or(EVENT_TTL_SECONDS_DEFAULT);
-            let plain = || Namespace { name: name.clone(), bounds, id_ttl_seconds, metering, ..Namespace::default() };
+            let plain = || Namespace {
+                name: name.clone(),
+                bounds,
+                id_ttl_seconds,
+                metering,
+                is_one_shard: *one_shard,
+                ..Namespace::default()
+            };
             let mut create_fixed = |seconds| create_fixed(client, plain(), seconds, *keep);
             let created = match (*every, zone.as_deref()) {
                 (Some(Every::Calendar(unit)), zone) => {
@@ -170,6 +177,7 @@ pub(crate) fn run(
                     wanted.bounds = bounds;
                     wanted.id_ttl_seconds = id_ttl_seconds;
                     wanted.is_metered = *metered;
+                    wanted.is_one_shard = *one_shard;
                     client.create_calendar(wanted)
                 }
                 (_, Some(_)) => bail!(UsageError("--zone needs --every day, week or month".to_owned())),
@@ -277,6 +285,7 @@ pub(crate) fn create_saved(
     let mut wanted = CreateCalendar::restoring(&saved.name, bounds, calendar);
     wanted.id_ttl_seconds = saved.id_ttl_seconds;
     wanted.is_metered = saved.metering == Metering::Usage;
+    wanted.is_one_shard = saved.is_one_shard;
     Ok(client.create_calendar(wanted)?.namespace)
 }
 
@@ -332,6 +341,9 @@ fn write(out: &mut impl Write, format: Format, info: &NamespaceInfo) -> io::Resu
                 Metering::Limits | Metering::TopUps => {
                     text += &format!("\tbelongs to {}", escape(namespace.owner_name().as_bytes()));
                 }
+            }
+            if namespace.is_one_shard {
+                text += "\tin one shard";
             }
             if periods.is_some() {
                 let unit = if kept == 1 { "past period" } else { "past periods" };
@@ -400,6 +412,9 @@ pub(crate) fn settings_of(namespace: &Namespace, calendar: Option<&Calendar>) ->
     if let Some((_, role)) = ROLES.iter().find(|(role, _)| *role == namespace.metering) {
         object["metering"] = json!(role);
     }
+    if namespace.is_one_shard {
+        object["one_shard"] = json!(true);
+    }
     object
 }
 
@@ -416,6 +431,7 @@ pub(crate) fn of_settings(object: &Value) -> Option<Namespace> {
         bounds,
         id_ttl_seconds,
         metering: ROLES.iter().find(|(_, name)| object["metering"] == *name).map_or(Metering::Off, |(role, _)| *role),
+        is_one_shard: object["one_shard"] == true,
         ..Namespace::default()
     })
 }

@@ -289,8 +289,9 @@ fn check_namespaces(client: &mut Client, files: &[CheckedFile]) -> anyhow::Resul
     for (exported, table) in namespaces_of(files) {
         let Some(info) = existing.iter().find(|info| info.namespace.name == exported.name) else { continue };
         let settings = settings_of(exported, table.calendar.as_ref());
-        // As in a creation, the default id TTL accepts any other.
-        let present = Namespace { id_ttl_seconds: exported.id_ttl_seconds, ..info.namespace.clone() };
+        // As in a creation, the default id TTL accepts any other. The keys fit into one shard as into many.
+        let Namespace { id_ttl_seconds, is_one_shard, .. } = *exported;
+        let present = Namespace { id_ttl_seconds, is_one_shard, ..info.namespace.clone() };
         if settings_of(&present, info.calendar.as_ref()) != settings
             || !info.namespace.accepts_id_ttl(exported.id_ttl_seconds)
         {
@@ -306,9 +307,11 @@ fn check_namespaces(client: &mut Client, files: &[CheckedFile]) -> anyhow::Resul
 
 /// Creates the namespaces of an export, and checks that the cluster can take their periods.
 fn create_namespaces(client: &mut Client, files: &[CheckedFile]) -> anyhow::Result<Namespaces> {
-    let mut created = Namespaces::new();
+    let (mut created, existing) = (Namespaces::new(), client.namespaces()?);
     for (exported, table) in namespaces_of(files) {
         if !created.contains_key(&exported.name) {
+            let is_one_shard = exported.is_one_shard && existing.iter().all(|one| one.name != exported.name);
+            let exported = &Namespace { is_one_shard, ..exported.clone() };
             // If the namespace exists with the same settings, this returns it. Companions come with their parent.
             let namespace = match table.is_companion() {
                 true => client.namespace(&exported.name)?,

@@ -6,6 +6,7 @@
 //! | `file` | the name of the file |
 //! | `name`, `every_seconds`, `keep`, `min`, `max`, `id_ttl_seconds` | its namespace; missing for the default one |
 //! | `metering` | `usage` in a metered namespace, and `limits` or `topups` in its companions |
+//! | `one_shard` | `true` if the namespace lives in one shard |
 //! | `at` | the start of its period, in seconds since 1970 |
 //! | `closed_through`, `reopened` | the starts of the newest closed period of its namespace, and of a reopened one |
 //! | `every`, `zone` | its calendar, if it has one; then `every_seconds` is too large, so older versions refuse it |

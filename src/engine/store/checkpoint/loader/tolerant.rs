@@ -89,7 +89,7 @@ pub(in crate::store) fn load_remains(
             let (piece, table) = assembly.tables.last()?;
             knows_table &= tolerance == Tolerance::Pages || (gap == 1 && piece.is_gone == 0 && !table.is_complete());
         }
-        knows_table |= matches!(kind, EnvelopeKind::Table | EnvelopeKind::MeteredTable);
+        knows_table |= matches!(kind, EnvelopeKind::Table | EnvelopeKind::MeteredTable | EnvelopeKind::OneShardTable);
         is_at_trends |= kind == EnvelopeKind::Slice;
 
         let extent = match kind {

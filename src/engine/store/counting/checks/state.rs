@@ -108,7 +108,11 @@ impl CountingShard {
             _ => self.tables.key_after(table).map(|table| (table, own.first)),
         });
         let (table, first) = next.flatten().unwrap_or((TableKey::DEFAULT, own.first));
-        let last = self.tables.get(table).map_or(own.last, |table| table.counters.range_end(first, keys_max));
+        // The hashes of a one-shard namespace end before those of the shard.
+        let end = |Table { counters, .. }: &Table| {
+            Some(counters.range_end(first, keys_max)).filter(|last| *last < counters.hashes().last)
+        };
+        let last = self.tables.get(table).and_then(end).unwrap_or(own.last);
         (CheckedRange { table, first, last, ids: None }, next == Some(None))
     }
 
@@ -143,7 +147,7 @@ impl CountingShard {
             return RangeSum { checksum, weight };
         }
 
-        let hashes = HashRange { first: range.first.max(own.first), last: range.last.min(own.last) };
+        let hashes = HashRange { first: range.first, last: range.last }.within(own);
         let table = if hashes.is_empty() { None } else { self.tables.get(range.table) };
         let counters = table.into_iter().flat_map(|table| table.counters.counters_in(hashes));
         let (sum, keys) =

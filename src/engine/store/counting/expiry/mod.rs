@@ -49,7 +49,7 @@ use dkc_counters::Counters;
 use dkc_mutant::mutant;
 use dkc_types::consistency::ReadConsistency;
 use dkc_types::error::ErrorCode;
-use dkc_types::ids::{KeyHash, UnixMillis};
+use dkc_types::ids::UnixMillis;
 use dkc_types::keys::PackedKeys;
 use dkc_types::namespace::{PartScope, TableKey};
 use dkc_types::operation::KeyState;
@@ -114,42 +114,32 @@ impl ConfirmedRead {
     }
 
     /// Notes the time `now`, unless it has an earlier one. Returns what is due at its time.
-    fn find_due(&mut self, shard: &CountingShard, routing_seed: u64, now: Option<UnixMillis>) -> Option<Due> {
+    fn find_due(&mut self, shard: &CountingShard, now: Option<UnixMillis>) -> Option<Due> {
         if let PartBody::Rankings(list) = &self.body {
             let list = Arc::clone(list);
-            return list
-                .queries
-                .iter()
-                .find_map(|(scope, _)| self.find_due_in(key_of(*scope), shard, routing_seed, now));
+            return list.queries.iter().find_map(|(scope, _)| self.find_due_in(key_of(*scope), shard, now));
         }
-        self.find_due_in(self.table()?, shard, routing_seed, now)
+        self.find_due_in(self.table()?, shard, now)
     }
 
     #[inline]
-    fn find_due_in(
-        &mut self,
-        table: TableKey,
-        shard: &CountingShard,
-        routing_seed: u64,
-        now: Option<UnixMillis>,
-    ) -> Option<Due> {
+    fn find_due_in(&mut self, table: TableKey, shard: &CountingShard, now: Option<UnixMillis>) -> Option<Due> {
         let counters = &shard.tables.get(table).filter(|table| table.counters.deadline_count() > 0)?.counters;
-        let seed = table.namespace.routing_seed(routing_seed);
         let Some(now) = now else {
             // Any deadline may have passed.
             if matches!(self.body, PartBody::TopK { floor: Some(_), .. }) {
                 return Some(Due::Unknown);
             }
-            return self.due_at(table, counters, seed, UnixMillis(u64::MAX)).map(|_| Due::Unknown);
+            return self.due_at(table, counters, UnixMillis(u64::MAX)).map(|_| Due::Unknown);
         };
 
         // If the time moved on, a table whose keys expire all the time would never be read.
         let noted = if mutant!("read-time-moves-on") { None } else { self.time };
         let time = *self.time.insert(noted.map_or(now, |noted| noted.min(now)));
-        self.due_at(table, counters, seed, time)
+        self.due_at(table, counters, time)
     }
 
-    fn due_at(&self, table: TableKey, counters: &Counters, seed: u64, time: UnixMillis) -> Option<Due> {
+    fn due_at(&self, table: TableKey, counters: &Counters, time: UnixMillis) -> Option<Due> {
         if !counters.may_have_due(time) {
             return None;
         }
@@ -157,7 +147,7 @@ impl ConfirmedRead {
         match &self.body {
             PartBody::Get { .. } if mutant!("reads-hide-due-keys") => {}
             PartBody::Get { keys, .. } | PartBody::Lookup { keys, .. } => {
-                find_among(counters, seed, keys, time, &mut due);
+                find_among(counters, keys, time, &mut due);
             }
             PartBody::Call(call) if let AnyControl::ReadRange(range) = &**call => {
                 let found = keys_in_range(counters, range).counters.into_iter();
@@ -167,7 +157,7 @@ impl ConfirmedRead {
             }
             // The next keys may be due as well, so the search of the table goes on meanwhile.
             PartBody::TopK { floor: Some(_), .. } => {
-                find_among(counters, seed, &self.awaited, time, &mut due);
+                find_among(counters, &self.awaited, time, &mut due);
                 return (!due.is_empty()).then_some(Due::Table(table, time, due));
             }
             _ => return (!mutant!("top-lists-due-keys")).then_some(Due::Table(table, time, due)),
@@ -228,9 +218,10 @@ impl ConfirmedRead {
     }
 }
 
-fn find_among(counters: &Counters, seed: u64, keys: &PackedKeys, time: UnixMillis, due: &mut PackedKeys) {
+fn find_among(counters: &Counters, keys: &PackedKeys, time: UnixMillis, due: &mut PackedKeys) {
     let is_hidden = |state: KeyState| counters.is_hidden(state.deadline) && !mutant!("gets-delete-held-keys");
-    let state = |key| counters.state(KeyHash::of(seed, key), key);
+    let hasher = counters.hasher();
+    let state = |key| counters.state(hasher.hash(key), key);
     let is_due = |key: &_| state(*key).is_some_and(|state| state.is_due(time) && !is_hidden(state));
     keys.iter().filter(is_due).for_each(|key| due.push(key));
 }
@@ -254,10 +245,10 @@ impl Replica {
 
 /// The injected bug `replicas-expire-by-their-clocks`.
 fn delete_without_entry(time: ClusterTime<'_>, replica: &mut Replica, scope: PartScope, keys: &PackedKeys) {
-    let seed = scope.namespace.routing_seed(time.cluster.map().routing_seed);
+    let hasher = scope.hasher(time.cluster.map().routing_seed);
     if let Some(counters) = replica.machine.counting_mut().and_then(|shard| shard.counters_of_mut(scope)) {
         counters.set_entry_millis(time.entry_millis());
-        keys.iter().for_each(|key| _ = counters.operate(KeyHash::of(seed, key), key, |state| state));
+        keys.iter().for_each(|key| _ = counters.operate(hasher.hash(key), key, |state| state));
     }
 }
 

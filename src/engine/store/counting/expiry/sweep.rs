@@ -185,7 +185,7 @@ impl SweepEntry {
 
     /// Adds a part with the keys from position `first` on, as far as they fit. Returns the position of the first key
     /// left.
-    fn add(&mut self, TableKey { namespace, period }: TableKey, keys: &PackedKeys, first: usize) -> usize {
+    fn add(&mut self, mut scope: PartScope, keys: &PackedKeys, first: usize) -> usize {
         // An operation without cases only deletes its key if that is due.
         let mut lists = CaseListsWriter::default();
         let deletion = [Case::new(Guard::Always, CountEffect::Delete, DeadlineEffect::Keep)];
@@ -201,8 +201,10 @@ impl SweepEntry {
 
         if end > first {
             lists.lists().push_to(&mut self.parts);
-            // Tables with periods have no deadlines.
-            command::push_scope(&mut self.parts, PartScope { namespace, period, ..PartScope::DEFAULT });
+            if mutant!("sweeps-take-namespaces-for-spread") {
+                scope.is_one_shard = false;
+            }
+            command::push_scope(&mut self.parts, scope);
             command::begin_part(&mut self.parts, Update::Add, (end - first) as u32, None);
             self.parts.append(&mut pairs);
         }
@@ -218,7 +220,7 @@ pub(crate) fn sweep_entry(
     record_bytes_max: usize,
 ) -> (Vec<u8>, usize) {
     let mut entry = SweepEntry { time, parts: Vec::new(), keys: 0, bytes_max: entry_bytes_max(record_bytes_max) };
-    let named = entry.add(table, keys, 0);
+    let named = entry.add(shard.tables.scope_of(table), keys, 0);
     (entry.payload(shard), named)
 }
 
@@ -264,7 +266,7 @@ impl Sweeper {
     ) -> Option<(ConfirmedRead, ReadOutcome)> {
         let has_waited = read.time.is_some();
         let is_full = self.reads.len() >= WAITING_READS_MAX;
-        let outcome = match read.find_due(shard, time.cluster.map().routing_seed, time.entry_millis()) {
+        let outcome = match read.find_due(shard, time.entry_millis()) {
             None => ReadOutcome::Ready,
             Some(due) if matches!(due, Due::Unknown) || !group.is_leader() => ReadOutcome::Postponed,
             Some(_) if may_skip => ReadOutcome::SkipsSweep,
@@ -337,8 +339,7 @@ impl Sweeper {
         // The keys of waiting reads come first. The pass gets the rest of the entry.
         let bytes_max = entry_bytes_max(conditions.record_bytes_max);
         let mut entry = SweepEntry { time: millis, parts: Vec::new(), keys: 0, bytes_max };
-        let routing_seed = time.cluster.map().routing_seed;
-        let wanted = if is_further { None } else { self.resume_reads(shard, routing_seed, &mut entry) };
+        let wanted = if is_further { None } else { self.resume_reads(shard, &mut entry) };
         let mut continue_at = self.continue_pass(conditions, totals, &mut shard.tables, wanted, &mut entry);
 
         if entry.keys > 0 {
@@ -393,23 +394,18 @@ impl Sweeper {
 
     /// Releases the reads without due keys, and adds the due keys of the other reads to the entry. Returns the first
     /// table that a read covers as a whole, with the latest time of its reads.
-    fn resume_reads(
-        &mut self,
-        shard: &CountingShard,
-        routing_seed: u64,
-        entry: &mut SweepEntry,
-    ) -> Option<WantedTable> {
+    fn resume_reads(&mut self, shard: &CountingShard, entry: &mut SweepEntry) -> Option<WantedTable> {
         let mut wanted: Option<WantedTable> = None;
         let is_ready = |WaitingRead { read, .. }: &mut WaitingRead| {
             if entry.is_full() {
                 return false;
             }
-            match read.find_due(shard, routing_seed, Some(entry.time)) {
+            match read.find_due(shard, Some(entry.time)) {
                 None => return true,
                 Some(Due::Unknown) => {}
-                Some(Due::Keys(table, keys)) => _ = entry.add(table, &keys, 0),
+                Some(Due::Keys(table, keys)) => _ = entry.add(shard.tables.scope_of(table), &keys, 0),
                 Some(Due::Table(table, time, keys)) => {
-                    entry.add(table, &keys, 0);
+                    entry.add(shard.tables.scope_of(table), &keys, 0);
                     match &mut wanted {
                         None => wanted = Some(WantedTable { table, time }),
                         Some(first) if first.table == table => first.time = time.max(first.time),
@@ -495,7 +491,7 @@ impl Sweeper {
         tables.account(search.table);
 
         if search.next.is_none() || search.found.len() >= ENTRY_KEYS_MAX {
-            search.named = entry.add(search.table, &search.found, search.named);
+            search.named = entry.add(tables.scope_of(search.table), &search.found, search.named);
         }
         if search.named == search.found.len() {
             search.found = PackedKeys::default();
@@ -623,7 +619,7 @@ mod tests {
         let mut sweep = SweepEntry { time: UnixMillis(1), parts: Vec::new(), keys: 0, bytes_max: 1_000 };
         let mut keys = PackedKeys::default();
         keys.push(b"key");
-        sweep.add(TableKey::DEFAULT, &keys, 0);
+        sweep.add(PartScope::DEFAULT, &keys, 0);
 
         let (mut lists, mut deletion) = (CaseListsWriter::default(), Vec::new());
         let offset = lists.add(&[Case::new(Guard::Always, CountEffect::Delete, DeadlineEffect::Keep)]);

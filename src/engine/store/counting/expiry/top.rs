@@ -9,7 +9,6 @@ use crate::store::Store;
 use crate::store::counting::CountingShard;
 use crate::store::part::{PartBody, PartReply, PartResult};
 use dkc_mutant::mutant;
-use dkc_types::ids::KeyHash;
 use dkc_types::keys::PackedKeys;
 
 impl Store {
@@ -25,7 +24,7 @@ impl Store {
         if let Some(counting) = replica.machine.counting_mut()
             && !mutant!("top-lists-due-keys")
         {
-            read.awaited = counting.omit_due_keys(self.cluster.map().routing_seed, &read, &mut answer);
+            read.awaited = counting.omit_due_keys(&read, &mut answer);
         }
 
         let ticket = read.ticket;
@@ -37,7 +36,7 @@ impl Store {
 
 impl CountingShard {
     /// Removes the keys from an answer that are due at the time of its read. Returns those that reach the floor.
-    fn omit_due_keys(&mut self, routing_seed: u64, read: &ConfirmedRead, answer: &mut PartResult) -> PackedKeys {
+    fn omit_due_keys(&mut self, read: &ConfirmedRead, answer: &mut PartResult) -> PackedKeys {
         let mut awaited = PackedKeys::default();
         let PartBody::TopK { floor: Some(floor), .. } = read.body else { return awaited };
         let PartResult::Top { keys, counts, exhausted, highest_due, .. } = answer else { return awaited };
@@ -48,8 +47,8 @@ impl CountingShard {
         }
 
         let listed = std::mem::take(keys);
-        let seed = read.scope.namespace.routing_seed(routing_seed);
-        let hashed: Vec<_> = listed.iter().map(|key| (KeyHash::of(seed, key), key)).collect();
+        let hasher = counters.hasher();
+        let hashed: Vec<_> = listed.iter().map(|key| (hasher.hash(key), key)).collect();
         let mut states = Vec::with_capacity(listed.len());
         counters.states(&hashed, &mut states);
         self.tables.charge(listed.len());

@@ -1,6 +1,6 @@
 //! Divides the tables of a shard between its children, a table at a time.
 //!
-//! A split divides only table 0. The children share the other tables of their parent, and each takes its halves in
+//! A split divides only table 0, and hands the tables of one-shard namespaces whole to their child. The children share the other tables of their parent, and each takes its halves in
 //! steps. Until it has all of them its state is not consistent: it applies no entry, and is not read. Its Raft group
 //! runs meanwhile. The undivided tables do not change, so the result does not depend on when the steps run.
 
@@ -44,6 +44,12 @@ impl Table {
         let [lower_holds, upper_holds] = holds.divide(upper_first);
         [(lower, lower_ids, lower_holds), (upper, upper_ids, upper_holds)]
             .map(|(counters, ids, holds)| Table::new(counters, ids, (periods, metering), born, None).with_holds(holds))
+    }
+
+    /// The table of a one-shard namespace, for the child that owns its hashes.
+    fn inherited(self) -> Table {
+        let Table { counters, ids, holds, periods, metering, born, .. } = self;
+        Table::new(counters.inherited(), ids, (periods, metering), born, None).with_holds(holds)
     }
 
     /// The work of [`Table::divide`]. Only one page is divided key by key. Each of its keys takes one unit: it is
@@ -94,27 +100,34 @@ impl Division {
 }
 
 impl Tables {
-    /// The tables of the lower and the upper child of the shard, so far with only table 0. In the end both have every
-    /// table, also one without keys of theirs.
-    pub(in crate::store::counting) fn begin_division(self, upper_first: KeyHash) -> [Tables; 2] {
+    /// The tables of the lower and the upper child of the shard, so far with only table 0 and those of one-shard
+    /// namespaces. In the end both have every other table, also one without keys of theirs.
+    pub(in crate::store::counting) fn begin_division(mut self, upper_first: KeyHash) -> [Tables; 2] {
         assert!(!self.is_dividing(), "a shard splits only after it has applied an entry of its own");
         let children = self.setup.of_children(upper_first);
         let upper_list = if mutant!("namespaces-go-to-one-child") { SavedList::default() } else { self.saved_list() };
         let lower_list = self.saved_list();
-        let work = self.default.division_work(self.setup.page_keys_max);
-        let [lower_default, upper_default] = self.default.divide(&children);
+        let mut work = self.default.division_work(self.setup.page_keys_max);
+        let mut taken = self.default.divide(&children).map(|half| BTreeMap::from([(TableKey::DEFAULT, half)]));
+        for (key, table) in self.others.extract_if(.., |_, table| table.is_one_shard()) {
+            let is_upper = table.counters.hashes().first >= upper_first && !mutant!("one-shard-tables-stay-below");
+            self.others_sizes.replace(table.sizes, Sizes::default());
+            taken[usize::from(is_upper)].insert(key, table.inherited());
+            work += 1;
+        }
+        let [lower_taken, upper_taken] = taken;
 
         let has_others = !self.others.is_empty();
         let parent = Parent { undivided: self.others, children: children.clone(), halves: Default::default() };
         let parent = Rc::new(RefCell::new(parent));
         let left = self.others_sizes.zip(Sizes::default(), |all, _| all / 2);
-        let child = |side: usize, list, default| {
+        let child = |side: usize, list, taken| {
             let division = Division { parent: Rc::clone(&parent), side, left };
-            let tables = Tables::restored(children[side].clone(), list, BTreeMap::from([(TableKey::DEFAULT, default)]));
+            let tables = Tables::restored(children[side].clone(), list, taken);
             Tables { division: has_others.then_some(division), event_times: self.event_times.clone(), ..tables }
         };
-        let lower = Tables { dropped: self.dropped, work, ..child(0, lower_list, lower_default) };
-        [lower, child(1, upper_list, upper_default)]
+        let lower = Tables { dropped: self.dropped, work, ..child(0, lower_list, lower_taken) };
+        [lower, child(1, upper_list, upper_taken)]
     }
 
     /// Whether tables of the parent are still missing.

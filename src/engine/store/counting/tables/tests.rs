@@ -144,6 +144,7 @@ fn keeping(revision: u64, periods: Periods) -> NamespaceList {
         first_kept,
         closing: Closing::default(),
         metering: Default::default(),
+        is_one_shard: false,
     };
     NamespaceList { settings: Some(vec![settings]), ..list(revision, 1, &[(1, 0)]) }
 }

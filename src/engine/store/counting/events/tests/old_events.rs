@@ -285,6 +285,7 @@ fn in_a_closed_period_an_id_that_may_have_been_forgotten_is_too_old_for_any_ttl(
             first_kept: None,
             closing,
             metering: Default::default(),
+            is_one_shard: false,
         };
         let existing = vec![(id, Revision(0))];
         let list = NamespaceList { revision: Revision(1), last: id, existing, settings: Some(vec![settings]) };
