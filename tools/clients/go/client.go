@@ -109,7 +109,7 @@ func (c *Client) Namespace(name string) Counters {
 // CreateNamespace creates a namespace, and returns its counters. It succeeds if the namespace
 // exists with the same settings, so it can be retried after any error.
 //
-// Options: [Min], [Max], [ResetEvery], [Calendar], [Metered], [IDTTL], [ExistOK].
+// Options: [Min], [Max], [ResetEvery], [Calendar], [Metered], [OneShard], [IDTTL], [ExistOK].
 func (c *Client) CreateNamespace(ctx context.Context, name string, options ...Option) (Counters, error) {
 	counters := c.Namespace(name)
 	_, err := counters.do(ctx, request{operation: opCreateNamespace}, options)
@@ -131,6 +131,8 @@ type NamespaceSettings struct {
 	IDTTL time.Duration
 	// Role says whether it is [Metered], or a companion.
 	Role Role
+	// OneShard says whether it was created with [OneShard].
+	OneShard bool
 	// ClosedThrough is the start of the last closed period, and Reopened that of the period that is
 	// open again. Both are zero if there is none. An incomplete closing is not included.
 	ClosedThrough, Reopened time.Time

@@ -107,6 +107,7 @@ const (
 	flagFailFast = C.DKC_FAIL_FAST
 	flagMetered  = C.DKC_METERED
 	flagGroups   = C.DKC_GROUPS
+	flagOneShard = C.DKC_ONE_SHARD
 
 	roleNone    = C.DKC_ROLE_NONE
 	roleMetered = C.DKC_ROLE_METERED
@@ -441,6 +442,7 @@ func (r *reply) copyColumns(result *C.dkc_result) {
 
 			ClosedThrough: timeOf(column(result.closed_through, count)[i]),
 			Reopened:      timeOf(column(result.reopened, count)[i]),
+			OneShard:      column(result.one_shard, count)[i] != 0,
 		})
 	}
 }

@@ -31,6 +31,13 @@ func ExistOK() Option {
 	return func(r *request) { r.flags |= flagExistOK }
 }
 
+// OneShard creates a namespace whose keys all live in one shard, which makes ranks and ranges fast
+// in any cluster. It can then use only one core, and one store's share of the memory. Without this
+// option, an existing namespace may be either. It excludes [Metered].
+func OneShard() Option {
+	return func(r *request) { r.flags |= flagOneShard }
+}
+
 // Saturate caps a count at [Min] or [Max] instead of refusing it. The count never moves against the
 // sign of the delta. A bound that is not given is the namespace's, and does not pull back a count
 // that is already beyond it. It does not work with [TTL].

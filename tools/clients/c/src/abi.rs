@@ -40,6 +40,7 @@ pub(crate) const YIELD: u32 = 1024;
 pub(crate) const FAIL_FAST: u32 = 2048;
 pub(crate) const METERED: u32 = 4096;
 pub(crate) const GROUPS: u32 = 8192;
+pub(crate) const ONE_SHARD: u32 = 16384;
 
 pub(crate) const DEFAULT_RETENTION: u32 = i32::MAX as u32;
 
@@ -178,6 +179,7 @@ pub(crate) struct DkcResult {
     pub(crate) roles: *const u8,
     pub(crate) handles: *const c_char,
     pub(crate) deadlines: *const u64,
+    pub(crate) one_shard: *const u8,
 }
 
 impl DkcResult {
@@ -228,5 +230,6 @@ impl DkcResult {
         roles: std::ptr::null(),
         handles: std::ptr::null(),
         deadlines: std::ptr::null(),
+        one_shard: std::ptr::null(),
     };
 }

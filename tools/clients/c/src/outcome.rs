@@ -169,6 +169,7 @@ struct Listing {
     id_ttl_seconds: Vec<u32>,
     ranks: Vec<u64>,
     roles: Vec<u8>,
+    one_shard: Vec<u8>,
     /// Each ends with a zero byte.
     handles: Vec<u8>,
     deadlines: Vec<u64>,
@@ -195,6 +196,7 @@ impl Listing {
         view.id_ttl_seconds = column(&self.id_ttl_seconds);
         view.ranks = column(&self.ranks);
         view.roles = column(&self.roles);
+        view.one_shard = column(&self.one_shard);
         view.handles = column(&self.handles).cast();
         view.deadlines = column(&self.deadlines);
     }
@@ -228,6 +230,7 @@ impl From<Vec<NamespaceInfo>> for Outcome {
             listing.maximums.push(namespace.bounds.maximum);
             listing.units.push(unit);
             listing.roles.push(namespace.metering as u8);
+            listing.one_shard.push(namespace.is_one_shard.into());
             let is_default = namespace.id_ttl_seconds == EVENT_TTL_SECONDS_DEFAULT;
             listing.id_ttl_seconds.push(if is_default { 0 } else { namespace.id_ttl_seconds });
             listing.zones.push(zone.as_bytes());

@@ -6,7 +6,7 @@ pub(crate) use events::Events;
 
 use crate::abi::{
     DEFAULT_RETENTION, DkcAlso, EXIST_OK, GROUPS, KEY_OVERHEAD_BYTES, LOCAL, MAXIMUM, METERED, MINIMUM, NO_COUNTS,
-    SATURATE, TTL_KEY_OVERHEAD_BYTES,
+    ONE_SHARD, SATURATE, TTL_KEY_OVERHEAD_BYTES,
 };
 use crate::outcome::{Failure, Kind};
 use crate::work::Work;
@@ -228,7 +228,7 @@ impl<'a> Parameters<'a> {
     }
 
     pub(crate) fn create_namespace(&self, period_seconds: u32, periods_kept: u32) -> Result<Request<'a>, Failure> {
-        self.allow(MINIMUM | MAXIMUM | EXIST_OK | METERED, false)?;
+        self.allow(MINIMUM | MAXIMUM | EXIST_OK | METERED | ONE_SHARD, false)?;
         if period_seconds == 0 && periods_kept > 0 {
             return Err(Failure::usage("a namespace without periods cannot have a retention"));
         }
@@ -240,13 +240,14 @@ impl<'a> Parameters<'a> {
             bounds: self.wanted_bounds()?,
             id_ttl_seconds: self.id_ttl()?.unwrap_or(EVENT_TTL_SECONDS_DEFAULT),
             metering: self.metering(),
+            is_one_shard: self.has(ONE_SHARD),
             ..Namespace::default()
         };
         Ok(self.creation(name, CreationReport::fixed(namespace, self.has(EXIST_OK))))
     }
 
     pub(crate) fn create_calendar(&self, unit: u32, zone: Option<&str>, kept: u32) -> Result<Request<'a>, Failure> {
-        self.allow(MINIMUM | MAXIMUM | EXIST_OK | METERED, false)?;
+        self.allow(MINIMUM | MAXIMUM | EXIST_OK | METERED | ONE_SHARD, false)?;
         let known = u8::try_from(unit).ok().and_then(CalendarUnit::from_u8);
         let unit = known.ok_or_else(|| Failure::usage(format!("the unit {unit} is not a day, a week or a month")))?;
         let name = self.namespace.ok_or_else(|| Failure::usage("the namespace needs a name"))?;
@@ -263,6 +264,7 @@ impl<'a> Parameters<'a> {
         call.id_ttl_seconds = self.id_ttl()?.unwrap_or(EVENT_TTL_SECONDS_DEFAULT);
         call.accepts_changes = self.has(EXIST_OK);
         call.is_metered = self.has(METERED);
+        call.is_one_shard = self.has(ONE_SHARD);
         Ok(self.creation(name, CreationReport::calendar(call)))
     }
 

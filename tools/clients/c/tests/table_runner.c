@@ -5,7 +5,8 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { VERB, NAMESPACE, KEY, NUMBER, MIN, MAX, TTL, AT, EVERY, PERIODS, KEEP, OFFSET, ID_TTL, ID, ZONE, ALSO, METERED, GROUPS, ABOVE, WORDS };
+enum { VERB, NAMESPACE, KEY, NUMBER, MIN, MAX, TTL, AT, EVERY, PERIODS, KEEP, OFFSET, ID_TTL, ID, ZONE, ALSO, METERED, GROUPS, ABOVE,
+       ONE_SHARD, WORDS };
 
 static const char *const UNITS[] = {[DKC_DAY] = "day", [DKC_WEEK] = "week", [DKC_MONTH] = "month"};
 static const char *const STATES[] = {
@@ -51,6 +52,7 @@ static int32_t submit(dkc_client *client, const char *cursor) {
         .also = has(ALSO) ? linked_keys() : NULL,
     };
     if (has(METERED)) request.flags |= DKC_METERED;
+    if (has(ONE_SHARD)) request.flags |= DKC_ONE_SHARD;
     if (has(GROUPS)) request.flags |= DKC_GROUPS;
     if (has(MIN)) request.flags |= DKC_MINIMUM;
     if (has(MAX)) request.flags |= DKC_MAXIMUM;

@@ -94,6 +94,7 @@ static void put_columns(writer out, const dkc_result *result, size_t count) {
     COLUMN("limits", limits);
     COLUMN("keyIndexes", key_indexes);
     COLUMN("roles", roles);
+    COLUMN("oneShard", one_shard);
     COLUMN("deadlines", deadlines);
     if (result->keys) put_bytes(out, "keys", result->keys, result->ends[count - 1]);
     if (result->zones) put_bytes(out, "zones", result->zones, result->zone_ends[count - 1]);

@@ -12,7 +12,8 @@ export type Column = ArrayLike<Integer> | Integer | undefined;
 type ColumnName =
     | ("counts" | "codes" | "ttlsMs" | "added" | "ends" | "errors" | "starts" | "utcOffsets" | "duplicates" | "waitsMs")
     | ("held" | "states" | "ranks" | "limits" | "keyIndexes" | "deadlines" | "periodSeconds" | "periodsKept")
-    | ("minimums" | "maximums" | "units" | "zoneEnds" | "closedThrough" | "reopened" | "idTtlSeconds" | "roles");
+    | ("minimums" | "maximums" | "units" | "zoneEnds" | "closedThrough" | "reopened" | "idTtlSeconds" | "roles")
+    | "oneShard";
 
 /** A copy of a `dkc_result`. A missing field is 0, so a success has no `status`. The driver adds `isAborted`. */
 export type Reply = Partial<

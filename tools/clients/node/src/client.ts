@@ -13,7 +13,7 @@ import type * as t from "./types.ts";
 
 const DEFAULT: Scope = { namespace: undefined, at: 0, flags: 0 };
 const CHANGE = takes("keep", "minimum", "maximum", "idTtlMs");
-const CREATE = ["every", "zone", "everyMs", "metered", "existOk", ...CHANGE];
+const CREATE = ["every", "zone", "everyMs", "metered", "oneShard", "existOk", ...CHANGE];
 const UNITS = new Map<t.CalendarUnit, number>([
     ["day", dkc.DAY],
     ["week", dkc.WEEK],
@@ -71,6 +71,7 @@ function settings<N>(rows: Rows<N>, row: number): [string, t.Settings<N>] {
         closedThrough: dateOf(reply.closedThrough, row),
         reopened: dateOf(reply.reopened, row),
         role: ROLES[small(reply.roles, row)] ?? null,
+        oneShard: small(reply.oneShard, row) !== 0,
     };
     return [packed(reply.keys, reply.ends, row), found];
 }

@@ -61,6 +61,7 @@ export class Request {
         if (flag("local", options.local)) this.flags |= dkc.LOCAL;
         if (flag("groups", options.groups)) this.flags |= dkc.GROUPS;
         if (flag("metered", options.metered)) this.flags |= dkc.METERED;
+        if (flag("oneShard", options.oneShard)) this.flags |= dkc.ONE_SHARD;
         if (flag("existOk", options.existOk)) this.flags |= dkc.EXIST_OK;
         if (minimum !== undefined) {
             this.flags |= dkc.MINIMUM;

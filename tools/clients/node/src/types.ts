@@ -119,6 +119,11 @@ export interface CreateOptions extends ChangeOptions {
      * 0, so that an unknown customer can use nothing, and an existing one may have any.
      */
     metered?: boolean | undefined;
+    /**
+     * Keeps all keys in one shard, which makes ranks and ranges fast in any cluster. The namespace can then use only one
+     * core, and one store's share of the memory. Without it, an existing namespace may be either. Excludes `metered`.
+     */
+    oneShard?: boolean | undefined;
     /** Accepts an existing namespace with different bounds, retention, id TTL or zone, which stay unchanged. */
     existOk?: boolean | undefined;
 }
@@ -208,6 +213,7 @@ export interface Settings<N = number> {
     /** The start of the period that `reopenPeriod` has opened again. */
     reopened: Date | null;
     role: "metered" | "limits" | "topups" | null;
+    oneShard: boolean;
 }
 
 export interface Resolved {

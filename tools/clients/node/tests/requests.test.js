@@ -164,7 +164,7 @@ test("a date is in the zone of the namespace, whose settings can be read and cha
     await using exact = new Client({ bigint: true });
     assert.deepEqual((await exact.namespaces()).get(name), {
         ...{ every: "day", zone, everyMs: null, keep: 9, minimum: 0n, maximum: null },
-        ...{ idTtlMs: 2 * HOUR_MS, closedThrough: start, reopened: null, role: null },
+        ...{ idTtlMs: 2 * HOUR_MS, closedThrough: start, reopened: null, role: null, oneShard: false },
     });
 });
 

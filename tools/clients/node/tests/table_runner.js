@@ -12,7 +12,7 @@ const items = (rows) => rows.map(({ key, count }) => `${key}=${count}`).join(" "
 /** The function that runs each verb. One that returns nothing has the result `ok`. */
 function verbs(client, words) {
     const [, name, key, number, min, max, ttl, time, every, periods, keep, offset, idTtl, id, zone, ...rest] = words;
-    const [linked, metered, groups, above] = rest;
+    const [linked, metered, groups, above, oneShard] = rest;
     const [amount, minimum, maximum] = [number, min, max].map((word) => optional(word, BigInt));
     const [ttlMs, at, idTtlMs] = [ttl, time, idTtl].map(milliseconds);
     const also = linked?.split(",");
@@ -21,7 +21,7 @@ function verbs(client, words) {
 
     const create = async (existOk) => {
         const period = /^\d/.test(every) ? { everyMs: milliseconds(every) } : { every, zone };
-        const settings = { keep: every && 60, minimum, maximum, metered: metered !== undefined, existOk };
+        const settings = { keep: every && 60, minimum, maximum, metered: !!metered, oneShard: !!oneShard, existOk };
         await client.createNamespace(name, { ...period, ...settings });
     };
     return {

@@ -6,7 +6,7 @@ import sys
 import dkc
 
 with dkc.Client() as client:
-    best = client.create_namespace("best-scores", exist_ok=True)
+    best = client.create_namespace("best-scores", one_shard=True, exist_ok=True)
     for player, score in csv.reader(sys.stdin):
         best.increment_capped(player, 0, minimum=int(score))
 

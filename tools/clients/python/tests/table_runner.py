@@ -13,7 +13,7 @@ def value_of(word: str) -> Any:  # noqa: ANN401
 
 
 def run(client: dkc.Client, line: str) -> object:
-    verb, name, key, *words, event, zone, linked, metered, groups, above = line.split()
+    verb, name, key, *words, event, zone, linked, metered, groups, above, one_shard = line.split()
     also = [] if linked == "-" else linked.split(",")
     number, low, high, ttl, at, every, periods, keep, offset, id_ttl = map(value_of, words)
     counters = client if name == "-" else client.namespace(name)
@@ -29,6 +29,7 @@ def run(client: dkc.Client, line: str) -> object:
                 minimum=low,
                 maximum=high,
                 metered=metered != "-",
+                one_shard=one_shard != "-",
                 exist_ok=verb == "ensure",
             )
         case "incr" if event != "-":

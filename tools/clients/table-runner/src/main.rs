@@ -50,9 +50,10 @@ fn run(client: &mut Client, line: &str) -> Result<String> {
         metered,
         groups,
         above,
+        one_shard,
     ] = line.split(' ').collect::<Vec<_>>()[..]
     else {
-        bail!("expected nineteen words: {line}")
+        bail!("expected twenty words: {line}")
     };
     let (min, max, ttl) = (min.parse::<i64>().ok(), max.parse::<i64>().ok(), ttl.parse().ok().map(Duration::from_secs));
     if matches!(verb, "create" | "ensure") {
@@ -61,12 +62,16 @@ fn run(client: &mut Client, line: &str) -> Result<String> {
         if let Some(unit) = CalendarUnit::named(every) {
             let mut wanted = CreateCalendar::new(name, unit, if zone == "-" { "UTC" } else { zone });
             (wanted.kept, wanted.bounds, wanted.accepts_changes) = (60, bounds, verb == "ensure");
-            wanted.is_metered = metered != "-";
+            (wanted.is_metered, wanted.is_one_shard) = (metered != "-", one_shard != "-");
             return Ok(client.create_calendar(wanted).map(|_| "ok")?.to_owned());
         }
         let periods = Periods::of_numbers(every.parse().unwrap_or(0), 60);
         let create = if verb == "create" { Client::create_namespace } else { Client::ensure_namespace };
-        create(client, Namespace { name: name.to_owned(), periods, bounds, metering, ..Namespace::default() })?;
+        let is_one_shard = one_shard != "-";
+        create(
+            client,
+            Namespace { name: name.to_owned(), periods, bounds, metering, is_one_shard, ..Namespace::default() },
+        )?;
         return Ok("ok".to_owned());
     }
     let namespace = if name == "-" { Namespace::default() } else { client.namespace(name)? };

@@ -2,10 +2,10 @@
 //!
 //! Each client has a *runner*: a program that keeps one client, reads a request from each line, and prints its result.
 //! A line has these words, with `-` for one that is not set. `AT` is a Unix time; TTLs are seconds. `EVERY` is
-//! seconds, `day`, `week` or `month`. `ALSO` has keys with commas between them. `METERED` and `GROUPS` are flags.
+//! seconds, `day`, `week` or `month`. `ALSO` has keys with commas between them. `METERED`, `GROUPS` and `ONE-SHARD` are flags.
 //!
 //! ```text
-//! VERB NAMESPACE KEY NUMBER MIN MAX TTL AT EVERY PERIODS KEEP OFFSET ID-TTL ID ZONE ALSO METERED GROUPS ABOVE
+//! VERB NAMESPACE KEY NUMBER MIN MAX TTL AT EVERY PERIODS KEEP OFFSET ID-TTL ID ZONE ALSO METERED GROUPS ABOVE ONE-SHARD
 //! ```
 //!
 //! The rows of a result are separated by spaces. A runner prints the rows of `list` in any order.
@@ -21,9 +21,23 @@ use std::time::UNIX_EPOCH;
 
 const TABLE: &str = "tools/clients/requests.txt";
 const POSITIONS: [&str; 4] = ["verb", "namespace", "key", "number"];
-const OPTIONS: [&str; 15] = [
-    "min", "max", "ttl", "at", "every", "periods", "keep", "offset", "id-ttl", "id", "zone", "also", "metered",
-    "groups", "above",
+const OPTIONS: [&str; 16] = [
+    "min",
+    "max",
+    "ttl",
+    "at",
+    "every",
+    "periods",
+    "keep",
+    "offset",
+    "id-ttl",
+    "id",
+    "zone",
+    "also",
+    "metered",
+    "groups",
+    "above",
+    "one-shard",
 ];
 const NAMESPACE_VERBS: [&str; 6] = ["create", "change", "clear", "drop", "close", "reopen"];
 /// The retention of the namespaces with periods that runners create.
@@ -135,7 +149,7 @@ fn ask_dkc(fixture: &Fixture, request: &Request<'_>) -> Result<String> {
     for (name, value) in POSITIONS[1..].iter().chain(&OPTIONS).filter_map(|name| request.get_key_value(name)) {
         match (verb, *name) {
             (_, "also") => command.args(value.split(',').flat_map(|key| ["--also", key])),
-            (_, "metered" | "groups") => command.arg(format!("--{name}")),
+            (_, "metered" | "groups" | "one-shard") => command.arg(format!("--{name}")),
             ("list", "key") => command.args(["--prefix", value]),
             (_, "namespace") if NAMESPACE_VERBS.contains(&verb) => command.arg(value),
             (_, "key" | "number") | ("expire", "ttl") => command.arg(value),

@@ -114,6 +114,7 @@ fn render() -> Vec<String> {
         CODE_PERIOD_CLOSED = Code::PeriodClosed, DEFAULT_RETENTION = abi::DEFAULT_RETENTION,
         STATE_UNKNOWN = IdState::Unknown, STATE_HELD = IdState::Held, STATE_COUNTED = IdState::Counted,
         STATE_REFUSED = IdState::Refused, METERED = abi::METERED, GROUPS = abi::GROUPS,
+        ONE_SHARD = abi::ONE_SHARD,
         ROLE_NONE = Metering::Off, ROLE_METERED = Metering::Usage, ROLE_LIMITS = Metering::Limits,
         ROLE_TOPUPS = Metering::TopUps, ALSO_KEYS_MAX = (LINKED_KEYS_MAX - 1), HANDLE_BYTES = abi::HANDLE_BYTES
     };
@@ -130,7 +131,7 @@ fn render() -> Vec<String> {
         fields!(DkcResult = DkcResult::EMPTY; size status tag code count counts codes ttls_ms added keys ends errors age_us
             since resets_at fate refused text request_id minimum maximum rank cursor starts period_seconds periods_kept
             minimums maximums units zones zone_ends utc_offsets duplicates waits_ms held states closed_through reopened
-            id_ttl_seconds ranks limits key_indexes roles handles deadlines),
+            id_ttl_seconds ranks limits key_indexes roles handles deadlines one_shard),
     ];
     let functions = functions! {
         dkc_version() dkc_code_text(_) dkc_open(_, _) dkc_close(_) dkc_error(_) dkc_add(_, _, _, _, _)

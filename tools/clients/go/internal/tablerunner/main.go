@@ -37,6 +37,7 @@ const (
 	metered
 	groups
 	above
+	oneShard
 )
 
 var units = map[string]dkc.CalendarUnit{"day": dkc.Day, "week": dkc.Week, "month": dkc.Month}
@@ -72,6 +73,9 @@ func (r request) options(more ...dkc.Option) []dkc.Option {
 	}
 	if r.has(metered) {
 		more = append(more, dkc.Metered())
+	}
+	if r.has(oneShard) {
+		more = append(more, dkc.OneShard())
 	}
 	if r.has(groups) {
 		more = append(more, dkc.Groups())

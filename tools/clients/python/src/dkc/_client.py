@@ -587,6 +587,7 @@ class Client(Namespace):
         maximum: int | None = None,
         id_ttl: Duration | None = None,
         metered: bool = False,
+        one_shard: bool = False,
         exist_ok: bool = False,
         timeout: Duration | None = None,
     ) -> Namespace:
@@ -608,12 +609,16 @@ class Client(Namespace):
                 namespace "NAME:limits", and raise it with `increment_once` in "NAME:topups": for one period, or
                 without `every` forever. Without a stored limit, a key has `maximum`. One with a `/` has the default
                 of its kind instead, such as the limit of "acme/user:*", or else no limit.
+            one_shard: Whether all keys live in one shard, which makes ranks and ranges fast in any cluster. The
+                namespace can then use only one core, and one store's share of the memory. Without it, an existing
+                namespace may be either. It excludes `metered`.
             exist_ok: Whether an existing namespace may have different bounds, retention, id TTL and zone, which stay
                 unchanged. The `manage` permission is then required only if the namespace does not exist.
             timeout: How long to retry.
         """
         scope = self._scope.named(name)
         flags = (lib.DKC_EXIST_OK if exist_ok else 0) | (lib.DKC_METERED if metered else 0)
+        flags |= lib.DKC_ONE_SHARD if one_shard else 0
         request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum, flags=flags)
         self._driver.run(operations.create_namespace(request, every, zone, keep, id_ttl))
         return Namespace(self._driver, scope)

@@ -221,7 +221,7 @@ def copy_settings(result: CData) -> list[tuple[Any, ...]]:
     """Copies the rows of a list of namespaces."""
     columns: tuple[CData, ...]
     columns = (result.period_seconds, result.periods_kept, result.minimums, result.maximums, result.units)
-    columns += (result.closed_through, result.reopened, result.id_ttl_seconds, result.roles)
+    columns += (result.closed_through, result.reopened, result.id_ttl_seconds, result.roles, result.one_shard)
     ends = itertools.pairwise([0, *ffi.unpack(result.zone_ends, result.count)])
     zones = [bytes(result.zones[start:end]).decode() if start < end else None for start, end in ends]
     return list(zip(*(ffi.unpack(column, result.count) for column in columns), zones, strict=True))

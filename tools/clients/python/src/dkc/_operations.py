@@ -506,8 +506,9 @@ def namespaces(request: Request) -> Operation[dict[str, Settings]]:
             reopened=time_of(reopened),
             id_ttl=timedelta(seconds=id_ttl) if id_ttl else None,
             role=ROLES.get(role),
+            one_shard=bool(one_shard),
         )
-        for name, (every, keep, minimum, maximum, unit, closed, reopened, id_ttl, role, zone) in rows
+        for name, (every, keep, minimum, maximum, unit, closed, reopened, id_ttl, role, one_shard, zone) in rows
     }
 
 

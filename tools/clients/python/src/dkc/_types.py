@@ -183,6 +183,7 @@ class Settings:
     reopened: datetime | None = None
     id_ttl: timedelta | None = None
     role: Role | None = None
+    one_shard: bool = False
 
 
 class Fate(Enum):

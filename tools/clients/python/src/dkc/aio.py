@@ -487,6 +487,7 @@ class Client(Namespace):
         maximum: int | None = None,
         id_ttl: Duration | None = None,
         metered: bool = False,
+        one_shard: bool = False,
         exist_ok: bool = False,
         timeout: Duration | None = None,
     ) -> Namespace:
@@ -496,6 +497,7 @@ class Client(Namespace):
         """
         scope = self._scope.named(name)
         flags = (lib.DKC_EXIST_OK if exist_ok else 0) | (lib.DKC_METERED if metered else 0)
+        flags |= lib.DKC_ONE_SHARD if one_shard else 0
         request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum, flags=flags)
         await self._driver.run(operations.create_namespace(request, every, zone, keep, id_ttl))
         return Namespace(self._driver, scope)
