@@ -9,6 +9,7 @@ mod growth;
 mod many_stores;
 mod metering;
 mod mixed;
+mod one_shard;
 mod secure;
 
 use std::path::Path;

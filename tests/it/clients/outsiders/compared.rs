@@ -6,13 +6,15 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use dkc::client::Namespace;
+use dkc::types::cluster::ClusterChange;
 use dkc::types::prng::Prng;
 
 use super::generator::{Generator, TIMES};
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::operator::SECURE;
 use crate::harness::redis_client::RedisClient;
-use crate::harness::server::{Server, TEST_TIMEOUT, await_that, variable};
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that, run_dkc, stdout, variable};
 use crate::harness::tls::Keys;
 
 const PIPELINE_COMMANDS_MAX: u64 = 3_000;
@@ -83,7 +85,7 @@ fn compare_commands<S: Read + Write>(
     (addresses, connect): (&[String], impl Fn(&str) -> RedisClient<S>),
     total: usize,
     (seed, is_game): (u64, bool),
-    may_end: impl Fn() -> bool,
+    mut may_end: impl FnMut() -> bool,
 ) -> Result<(), String> {
     let redis = Redis::start();
     let has_increx = !redis.connect().ask("INCREX").starts_with("-ERR unknown command");
@@ -182,6 +184,46 @@ fn deep_pipelines_get_the_replies_of_redis_in_a_cluster() {
     compare_in_a_cluster(start, |_, address| RedisClient::connect(address), 10_000, (variable("DKC_SEED", 2), false));
 }
 
+/// Two of the three sets live in one shard. Between pipelines a node is killed, and the shards split while they run.
+#[test]
+#[ignore = "it needs redis-server: cargo xtask long outsiders::"]
+fn one_shard_sets_get_the_replies_of_redis_through_kills_and_splits() {
+    const ROUND_PIPELINES: usize = 12;
+    let attempt = |nodes: usize| {
+        let mut cluster =
+            Cluster::start(Setup { nodes, copies: nodes, shards: 2, checkpoints: true, ..Setup::default() });
+        let (mut client, addresses) = (cluster.client(TEST_TIMEOUT), cluster.endpoints());
+        for name in ["s0", "s1"] {
+            client
+                .create_namespace(Namespace { name: name.into(), is_one_shard: true, ..Namespace::default() })
+                .unwrap();
+        }
+        let mut pipelines = 0;
+        let disturb = || {
+            pipelines += 1;
+            let (round, shards) = (pipelines / ROUND_PIPELINES, 4 << (pipelines / ROUND_PIPELINES));
+            match pipelines % ROUND_PIPELINES {
+                2 => _ = client.change_cluster(cluster.operator_key(), ClusterChange::SetMinShards(shards)).unwrap(),
+                9 => {
+                    cluster.split_into(shards);
+                    cluster.kill(round % nodes);
+                    cluster.start_node(round % nodes);
+                    cluster.await_leaders();
+                    for address in &addresses {
+                        await_that("the node serves", || RedisClient::connect(address).ask("DBSIZE").starts_with(':'));
+                    }
+                }
+                _ => {}
+            }
+            round == 3
+        };
+        compare_commands((&addresses, RedisClient::connect), 0, (variable("DKC_SEED", 8), true), disturb)
+    };
+    attempt(1).expect("a single server answers");
+    // An election on a busy machine may leave a command without a result.
+    assert!((0..3).any(|_| attempt(3).inspect_err(|error| println!("{error}")).is_ok()), "leaders change all the time");
+}
+
 /// A leader may change on a busy machine, and leave commands without a result. Only then it starts again.
 fn compare_in_a_cluster<S: Read + Write>(
     start: fn() -> Cluster,
@@ -209,9 +251,15 @@ fn compare_in_a_cluster<S: Read + Write>(
 #[test]
 #[ignore = "it needs redis-server: cargo xtask long outsiders::"]
 fn ranks_and_ranges_of_a_large_set_are_those_of_redis() {
+    compare_a_large_set("namespace create s");
+    compare_a_large_set("namespace create s --one-shard");
+}
+
+fn compare_a_large_set(creation: &str) {
     const MEMBERS: u64 = 30_000;
     let (redis, data) = (Redis::start(), tempfile::tempdir().unwrap());
     let server = Server::start(data.path(), &["--stores", "2"]);
+    stdout(&run_dkc(&server, &Vec::from_iter(creation.split(' '))));
     let (mut theirs, mut ours) = (redis.connect(), RedisClient::connect(&server.address));
     let mut compare = |commands: Vec<String>| {
         let lines: Vec<Vec<u8>> = commands.iter().map(|command| format!("{command}\r\n").into_bytes()).collect();
