@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use dkc_sim::{Report, Sabotage, metered_seed, run, run_sabotaged, search};
+use dkc_sim::{Report, Sabotage, metered_seed, one_shard_seed, run, run_sabotaged, search};
 use dkc_testkit::mutant::{self, Search};
 
 #[test]
@@ -29,6 +29,13 @@ fn metered_worlds_pass_are_deterministic_and_reach_their_rare_events() {
     let faults = [all.torn_tails, all.clock_jumps, all.memory_full];
     assert!(![&rare[..], &of_rules, &faults].concat().contains(&0), "{all:?}");
     assert_eq!(run(metered_seed(1)), run(metered_seed(1)));
+}
+
+#[test]
+fn worlds_with_one_shard_namespaces_pass() {
+    for seed in (0..dkc_testkit::size(6, 300)).map(one_shard_seed) {
+        run(seed).unwrap_or_else(|violation| panic!("{violation}"));
+    }
 }
 
 /// In these slow worlds, leadership transfers and moves meet fsyncs of 300 ms and stalls of all disks.

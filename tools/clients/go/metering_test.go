@@ -33,6 +33,17 @@ func refusal(position int, key string, limit, held int64) Refusal {
 	return Refusal{Position: position, Key: key, Limit: Limit{Min: math.MinInt64, Max: limit, Held: held}}
 }
 
+func TestTheListOfNamespacesSaysWhichLiveInOneShard(t *testing.T) {
+	client := open(t, plain(t))
+	name, found := newNamespace(t, client, OneShard()).scope.namespace, []bool{}
+	for _, settings := range must(client.Namespaces(background)) {
+		if settings.Name == name {
+			found = append(found, settings.OneShard)
+		}
+	}
+	equal(t, found, []bool{true})
+}
+
 func TestTheListOfNamespacesHasTheirRoles(t *testing.T) {
 	client := open(t, plain(t))
 	name, roles := newMetered(t, client).scope.namespace, map[string]Role{}

@@ -43,6 +43,9 @@ pub struct Args {
     /// With --runs or --minutes: run only simulations with a metered namespace. Their seeds start at 1000000000000.
     #[arg(long, conflicts_with_all = ["one_node", "splits", "slow", "sick", "sabotage"])]
     pub metered: bool,
+    /// With --runs or --minutes: run only simulations with namespaces that live in one shard.
+    #[arg(long, conflicts_with_all = ["one_node", "splits", "slow", "sick", "metered"])]
+    pub one_shard: bool,
     /// With --runs or --minutes: continue after a violation.
     #[arg(long)]
     pub keep_going: bool,

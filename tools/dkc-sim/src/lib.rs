@@ -66,4 +66,6 @@ pub use disk::Faults;
 pub use metering::metered_seed;
 pub use report::{Report, Violation};
 pub use sabotage::Sabotage;
-pub use world::{Tracer, World, run, run_sabotaged, run_traced, search, seed_with_splits, sick_seed, slow_seed};
+pub use world::{
+    Tracer, World, one_shard_seed, run, run_sabotaged, run_traced, search, seed_with_splits, sick_seed, slow_seed,
+};

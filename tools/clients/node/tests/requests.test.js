@@ -62,6 +62,13 @@ test("a call that omits a key is refused with its code", async () => {
     assert.equal((await failure(month.settle("a", 20, { id: "1" }))).code, "OMITS_HELD_KEY");
 });
 
+test("the settings say that a namespace lives in one shard", async () => {
+    const name = unique();
+    await client.createNamespace(name, { oneShard: true });
+    await using exact = new Client({ bigint: true });
+    assert.equal((await exact.namespaces()).get(name).oneShard, true);
+});
+
 test("a new metered namespace refuses unknown customers, unless its maximum is null", async () => {
     const credit = await client.createNamespace(unique(), { metered: true });
     assert.equal((await failure(credit.increment("a", 1))).limit, 0);

@@ -30,6 +30,14 @@ def refusals(partial: dkc.Partial) -> dict[object, tuple[str, int | None, int]]:
     return {row: (error.key, error.maximum, error.held) for row, error in refused.items()}
 
 
+def test_a_namespace_lives_in_one_shard_or_is_metered(client: dkc.Client, key: str) -> None:
+    with pytest.raises(dkc.Refused, match="one shard"):
+        client.create_namespace(key, one_shard=True, metered=True)
+    client.create_namespace(key, one_shard=True)
+    client.create_namespace(f"{key}-spread")
+    assert [client.namespaces()[name].one_shard for name in (key, f"{key}-spread")] == [True, False]
+
+
 @pytest.mark.usefixtures("month")
 def test_the_settings_have_the_role(client: dkc.Client, key: str) -> None:
     client.create_namespace(f"{key}-plain")

@@ -104,6 +104,7 @@ use dkc_wire::client::Encoder;
 use handshakes::StartFiles;
 use levels::{Levels, NodeLevels};
 use namespaces::closing::has_closings;
+pub use namespaces::one_shard_seed;
 use network::Network;
 use node::{Process, SimCore, SimNode};
 use old_disks::OldDisks;
@@ -244,7 +245,7 @@ pub fn search(mutant: &Mutant, first: u64, runs_max: u64) -> Search {
         _ if mutant::INCREMENT_USERS.contains(mutant) => {
             World::new(number, Sabotage::None, None).has_increment_users().then_some(number)
         }
-        _ if mutant::ONE_SHARD.contains(mutant) => namespaces::has_one_shard(number).then_some(number),
+        _ if mutant::ONE_SHARD.contains(mutant) => Some(one_shard_seed(number)),
         _ if mutant::RANKS.contains(mutant) => rows_prng(number).map(|_| number),
         _ if mutant::CLOSED_PERIODS.contains(mutant) => (has_closings(number) && !is_slow(number)).then_some(number),
         _ if mutant::SICK_NODES.contains(mutant) => Some(sick_seed(number)),

@@ -4,8 +4,9 @@ pub(super) mod closing;
 
 use std::sync::Arc;
 
-use super::World;
 use super::peers::Lag;
+use super::{World, rows_prng};
+use crate::Sabotage;
 use crate::events::ID_TTL_SETTINGS;
 use crate::hashes;
 use crate::workload::{ClientRequest, CountersAsked};
@@ -30,7 +31,7 @@ const CREATION_EVENTS_MAX: u64 = 20_000;
 const LAGGING_READS: usize = 8;
 
 /// In a quarter of the worlds, all namespaces but the hourly one live in one shard, once the format level allows it.
-pub(super) fn has_one_shard(seed: u64) -> bool {
+fn has_one_shard(seed: u64) -> bool {
     mix(seed ^ 0x0001_54a2).is_multiple_of(4)
 }
 
@@ -52,6 +53,20 @@ pub(crate) fn day_start(UnixSeconds(time): UnixSeconds) -> UnixSeconds {
     let midnight = |offset: u64| time.saturating_sub((time + offset) % DAY_SECONDS);
     let change = u64::from(SKIPPED_MIDNIGHT);
     UnixSeconds(if time < change { midnight(6_300) } else { midnight(9_900).max(change) })
+}
+
+/// The seed of a world with one-shard namespaces. For an odd number its shards split, and for every third one its clients
+/// read many ranks. Different numbers rarely have the same seed.
+#[must_use]
+pub fn one_shard_seed(number: u64) -> u64 {
+    let first = number.wrapping_mul(1_001);
+    let fits = |seed: &u64| {
+        has_one_shard(*seed) && (!number.is_multiple_of(3) || rows_prng(*seed).is_some()) && {
+            let world = World::new(*seed, Sabotage::None, None);
+            world.wants_one_shard() && (number.is_multiple_of(2) || world.splits.is_enabled)
+        }
+    };
+    (first..).find(fits).unwrap_or(first)
 }
 
 impl World {

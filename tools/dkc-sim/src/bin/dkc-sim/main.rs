@@ -11,7 +11,9 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use dkc_sim::args::{Args, OtherWorld};
-use dkc_sim::{Report, Sabotage, metered_seed, run, run_traced, search, seed_with_splits, sick_seed, slow_seed};
+use dkc_sim::{
+    Report, Sabotage, metered_seed, one_shard_seed, run, run_traced, search, seed_with_splits, sick_seed, slow_seed,
+};
 use dkc_testkit::mutant::{self, Mutant};
 
 use swarm::{SeedRange, SwarmResult, print_event_counts, swarm};
@@ -84,6 +86,7 @@ fn many(args: &Args, sabotage: Sabotage) -> ExitCode {
             _ if args.slow => slow_seed(number),
             _ if args.sick => sick_seed(number),
             _ if args.metered => metered_seed(number),
+            _ if args.one_shard => one_shard_seed(number),
             _ => number,
         };
         match sabotage {

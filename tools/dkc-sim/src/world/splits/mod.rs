@@ -36,7 +36,7 @@ const ORDER_INTERVAL_EVENTS: u64 = 50;
 pub(super) struct Splits {
     prng: Prng,
     /// Whether this world requests splits.
-    is_enabled: bool,
+    pub(super) is_enabled: bool,
     /// The shards, according to the entries that some replica has applied.
     present: ShardMap,
     are_faults_paused: bool,
