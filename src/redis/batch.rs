@@ -343,9 +343,7 @@ impl Batch {
             Entry::Unfinished(command) => Some(&command.task),
             Entry::Finished(_) => None,
         });
-        if self.has_companions {
-            self.assign_waves(|_| true, 0, usize::MAX);
-        } else if !tasks.next().is_none_or(|first| tasks.all(|task| task.never_conflicts_with(first))) {
+        if self.has_companions || !tasks.next().is_none_or(|first| tasks.all(|task| task.never_conflicts_with(first))) {
             // The gateway sees no reads in a request of operations, so it cannot check the permission for them.
             let has_counters =
                 self.entries.iter().any(|entry| matches!(entry, Entry::Unfinished(one) if one.set.is_none()));

@@ -112,7 +112,7 @@ pub(super) struct Waves<'a> {
     searched: BTreeSet<usize>,
     /// Set if ranks may join the writes of their sets.
     groups: Option<Groups>,
-    /// Set if some commands may be about limits or top-ups. Then none is merged.
+    /// Set if some commands may be about limits or top-ups.
     limits: Option<LimitWaves<'a>>,
     /// The position of each resource in `holders`.
     resources: BTreeMap<Resource<'a>, usize>,

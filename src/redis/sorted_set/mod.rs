@@ -107,6 +107,23 @@ impl RankRange {
         (length <= TOP_KEYS_MAX as i128).then_some(length.max(1) as u32)
     }
 
+    /// What is left of the range once some of its members, but not all, are deleted.
+    fn without(self, members: i64) -> RankRange {
+        let start = if self.start < 0 { self.start + members } else { self.start };
+        let stop = if self.stop < 0 { self.stop } else { self.stop - members };
+        RankRange { start, stop, ..self }
+    }
+
+    /// Whether it counts from both ends, so that it shrinks with its set.
+    fn spans_set(self) -> bool {
+        self.start >= 0 && self.stop < 0
+    }
+
+    /// The positions as an ascending command has them.
+    fn ascending(self) -> (i64, i64) {
+        (!self.stop, !self.start)
+    }
+
     /// The first and the last position in a set of this size. `None` if the range is empty.
     fn positions(self, members: u64) -> Option<(usize, usize)> {
         let members = i64::try_from(members).unwrap_or(i64::MAX);

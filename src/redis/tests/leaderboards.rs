@@ -161,7 +161,7 @@ fn reads_that_overtake_others_in_a_set_are_noticed() {
     for mutant in ["reads-pass-a-wider-range", "ranks-pass-a-range"] {
         assert_caught(mutant, a_later_read_of_a_set_never_shows_fewer_members);
     }
-    assert_caught("trims-delete-members-that-have-risen", a_member_that_rises_during_a_trim_stays);
+    assert_caught("trims-delete-members-that-have-risen", a_member_that_rises_out_of_the_range_of_a_trim_stays);
 }
 
 #[test]
@@ -213,17 +213,86 @@ fn more_than_ten_thousand_members_are_refused_and_never_truncated() {
 }
 
 #[test]
-fn a_member_that_rises_during_a_trim_stays() {
+fn a_member_that_rises_out_of_the_range_of_a_trim_stays() {
     for (command, score, expected) in [
-        ("ZREMRANGEBYRANK s 0 1", 11, ":1 "),
-        ("ZREMRANGEBYSCORE s 0 20", 21, ":1 "),
-        ("ZREMRANGEBYSCORE s 0 20", 11, ":2 "),
+        ("ZREMRANGEBYRANK s 0 1", 11, ":2 cde"),
+        ("ZREMRANGEBYRANK s 0 1", 31, ":2 ade"),
+        ("ZREMRANGEBYRANK s 0 -4", 99, ":2 ade"),
+        ("ZREMRANGEBYSCORE s 0 20", 21, ":1 acde"),
+        ("ZREMRANGEBYSCORE s 0 20", 11, ":2 cde"),
     ] {
         let mut subject = five_members();
         subject.send(format!("{command}\n"));
         subject.answer(None);
         subject.set("s").unwrap().insert(b"a".to_vec(), score);
-        assert_eq!(subject.say(""), expected, "{command}");
+        assert_eq!(subject.say("") + &members_of(&mut subject), expected, "{command}");
+    }
+}
+
+fn members_of(subject: &mut Subject) -> String {
+    subject.set("s").unwrap().keys().map(|member| String::from_utf8_lossy(member)).collect()
+}
+
+#[test]
+fn a_trim_by_rank_whose_member_another_client_deletes_first_acts_as_if_it_came_second() {
+    for (start, stop) in (-6..6).flat_map(|start| (-6..6).map(move |stop| (start, stop))) {
+        let command = format!("ZREMRANGEBYRANK s {start} {stop}\n");
+        let mut first = five_members();
+        first.ask(&command);
+        let kept = members_of(&mut first);
+        for member in "abcde".chars().filter(|member| !kept.contains(*member)) {
+            let [mut serial, mut racing] = [five_members(), five_members()];
+            serial.ask(format!("ZREM s {member}\n"));
+            racing.send(&command);
+            racing.answer(None);
+            racing.set("s").unwrap().remove(&[member as u8][..]);
+            let expected = serial.say(&command) + &members_of(&mut serial);
+            assert_eq!(racing.say("") + &members_of(&mut racing), expected, "{command}without {member}");
+        }
+    }
+}
+
+#[test]
+fn a_trim_outlasts_other_trims_but_gives_up_a_member_that_keeps_changing() {
+    for (is_deleted, races, expected) in [(true, 50, ":1 "), (false, 3, ":1 "), (false, 4, ":0 ")] {
+        let mut subject = Subject::new();
+        subject.ask(String::from_iter((0..60).map(|number| format!("ZADD s {number}00 m{number:02}\n"))));
+        subject.send("ZREMRANGEBYRANK s 0 0\n");
+        for _ in 0..races {
+            subject.answer(None);
+            subject.run();
+            let mut lowest = subject.set("s").unwrap().first_entry().unwrap();
+            *lowest.get_mut() += 1;
+            is_deleted.then(|| lowest.remove());
+            subject.answer(None);
+            subject.run();
+        }
+        assert_eq!(subject.say(""), expected, "{races} races");
+    }
+}
+
+#[test]
+fn the_steps_that_a_large_trim_advises_remove_exactly_its_range() {
+    // The command, how many members share a score, and the members that it covers.
+    for (command, tied, removed) in [
+        ("ZREMRANGEBYRANK s 100 -1", 1, 100..10_500),
+        ("ZREMRANGEBYRANK s 0 -101", 1, 0..10_400),
+        ("ZREMRANGEBYRANK s 7 10100", 1, 7..10_101),
+        ("ZREMRANGEBYRANK s -10100 -3", 1, 400..10_498),
+        ("ZREMRANGEBYRANK s -99999 10200", 1, 0..10_201),
+        ("ZREMRANGEBYSCORE s 100 +inf", 1, 100..10_500),
+        ("ZREMRANGEBYSCORE s 2 1499", 7, 14..10_500),
+        ("ZREMRANGEBYSCORE s (5 10300", 1, 6..10_301),
+        ("ZREMRANGEBYSCORE s 0 0", 10_200, 0..10_200),
+    ] {
+        let mut subject = Subject::new();
+        let member = |number: i64| (format!("{number:05}").into_bytes(), number / tied);
+        *subject.create(named("s")) = (0..10_500).map(member).collect();
+        let refusal = subject.ask(format!("{command}\n")).replace("this command again", command);
+        let (_, steps) = refusal.split_once("first ").expect("it is refused");
+        let replies = subject.say(steps.replace(" key ", " s ").replace(", and then ", "\n"));
+        let kept = (0..10_500).filter(|number| !removed.contains(number)).map(member).collect();
+        assert!(*subject.set("s").unwrap() == kept, "{command}: {steps}{replies}");
     }
 }
 

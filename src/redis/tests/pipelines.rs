@@ -64,12 +64,18 @@ fn a_pipeline_gets_the_replies_of_single_commands_however_its_requests_are_reord
     }
 }
 
+/// The sets `t`, its companion `t:limits`, and `other`.
+fn with_limits() -> Subject {
+    let mut subject = Subject::new();
+    subject.ask("ZADD t 0 a\nZADD t:limits 0 a\nZADD other 0 a\n");
+    subject.view.namespaces.iter_mut().find(|one| one.name == "t:limits").unwrap().metering = Metering::Limits;
+    subject
+}
+
 #[test]
 fn a_limit_orders_only_the_commands_of_its_group() {
     let rounds = |commands: &str| {
-        let mut subject = Subject::new();
-        subject.ask("ZADD t 0 x\nZADD t:limits 0 x\nZADD other 0 x\n");
-        subject.view.namespaces.iter_mut().find(|one| one.name == "t:limits").unwrap().metering = Metering::Limits;
+        let mut subject = with_limits();
         subject.send(commands);
         let mut rounds = 0;
         while !subject.requests.is_empty() {
@@ -87,11 +93,51 @@ fn a_limit_orders_only_the_commands_of_its_group() {
 }
 
 #[test]
+fn a_command_on_limits_does_not_keep_the_others_from_sharing_a_request() {
+    for others in ["INCR k\nGET k\n", "ZINCRBY other 1 a\nZSCORE other a\n", "ZINCRBY t 1 b\nZREVRANK t b\n"] {
+        for (command, writes) in [("ZSCORE t:limits a\n", 1), ("ZADD t:limits 5 a\n", 2)] {
+            let mut subject = with_limits();
+            subject.writes = 0;
+            subject.ask([&others.repeat(50), command, &others.repeat(50)].concat());
+            assert_eq!(subject.writes, writes, "{command}{others}");
+        }
+    }
+}
+
+/// Each limit is the number of increments before it. So the count has to be between the current limit and the next.
+#[test]
+fn merged_commands_keep_their_place_among_the_changes_of_their_limit() {
+    let commands = ["ZINCRBY t 1 a", "ZADD t:limits # a", "ZINCRBY t 1 b", "ZSCORE t a", "ZREVRANK t a", "ZCARD t"];
+    let commands = [&commands[..], &["ZSCORE t:limits a", "ZRANK t:limits a", "ZINCRBY other 1 a"]].concat();
+    for seed in 0..200 {
+        let mut prng = Prng::new(seed);
+        let (mut increments, mut limits, mut pipeline) = (0, vec![0], Vec::new());
+        for _ in 0..30 {
+            let choice = prng.below(commands.len() as u64) as usize;
+            increments += i64::from(choice == 0);
+            limits.extend((choice == 1).then_some(increments));
+            pipeline.push(commands[choice].replace('#', &increments.to_string()) + "\n");
+        }
+        let [mut single, mut pipelined] = [with_limits(), with_limits()];
+        let expected: String = pipeline.iter().map(|command| single.ask(command)).collect();
+        pipelined.send(pipeline.concat());
+        while !pipelined.requests.is_empty() {
+            pipelined.requests.swap(0, prng.below(pipelined.requests.len() as u64) as usize);
+            pipelined.answer(None);
+            let [count, limit] = ["t", "t:limits"].map(|name| pipelined.set(name).unwrap()[&b"a"[..]]);
+            let next = limits.iter().find(|next| **next > limit).unwrap_or(&increments);
+            assert!((limit..=*next).contains(&count), "seed {seed}: a count of {count} under a limit of {limit}");
+            pipelined.run();
+        }
+        assert_eq!(pipelined.take(), expected, "seed {seed}");
+    }
+}
+
+#[test]
 fn commands_that_pass_their_limits_are_noticed() {
-    dkc_testkit::mutant::assert_caught(
-        "pipelined-commands-pass-their-limits",
-        a_limit_orders_only_the_commands_of_its_group,
-    );
+    let mutant = "pipelined-commands-pass-their-limits";
+    dkc_testkit::mutant::assert_caught(mutant, a_limit_orders_only_the_commands_of_its_group);
+    dkc_testkit::mutant::assert_caught(mutant, merged_commands_keep_their_place_among_the_changes_of_their_limit);
 }
 
 #[test]
