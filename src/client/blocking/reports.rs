@@ -1,9 +1,11 @@
 //! The [reports](crate::report) of the blocking client.
 
+use std::ops::RangeBounds;
+
 use super::Client;
 use crate::report::{
-    AroundReport, EraseReport, Listing, RangeReport, Rank, RankReport, RanksReport, Report, Rows, RowsAround, Series,
-    SeriesReport, TopOfPeriods, TopReport, Usage, UsageFilter, UsageReport,
+    AroundReport, EraseReport, KeyCountReport, Listing, RangeReport, Rank, RankReport, RanksReport, Report, Rows,
+    RowsAround, Series, SeriesReport, TopOfPeriods, TopReport, Usage, UsageFilter, UsageReport,
 };
 use crate::{ClientError, Scope};
 #[cfg(doc)]
@@ -52,6 +54,15 @@ impl Client {
     /// `rows` exceeds [`limits::AROUND_ROWS_MAX`].
     pub fn around(&mut self, key: impl AsRef<[u8]>, rows: u32) -> Result<Option<RowsAround>, ClientError> {
         self.report(AroundReport::new(self.scope(), key.as_ref(), rows)?)
+    }
+
+    /// Returns how many keys have a count in a range, such as `91..`. One more than the number of higher counts is a
+    /// rank that equal counts share.
+    ///
+    /// # Errors
+    /// The range is empty.
+    pub fn count_keys(&mut self, counts: impl RangeBounds<i64>) -> Result<u64, ClientError> {
+        self.report(KeyCountReport::new(self.scope(), counts)?)
     }
 
     /// Reads up to `rows` rows in the order of [`Client::top_k`], after skipping `offset`. The first has the position

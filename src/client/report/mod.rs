@@ -6,6 +6,7 @@
 //! | `top_of_periods` | the keys with the highest sums over several periods | `top`, `sums` |
 //! | `rank`, `ranks` | the positions of keys in the ranking | `rank` |
 //! | `around` | a key's position, and the rows on either side | `around` |
+//! | `count_keys` | how many keys have a count within bounds | `key_count` |
 //! | `range` | consecutive rows of the ranking | `range` |
 //! | `items` | all keys with a prefix | `items`, `scan` |
 //! | `holds` | the holds of a key | `holds` |
@@ -25,6 +26,7 @@ mod creation;
 mod erase;
 mod holds;
 mod items;
+mod key_count;
 mod namespaces;
 mod periods;
 mod range;
@@ -55,7 +57,7 @@ pub use top::TopOfPeriods;
 pub use usage::{Usage, UsageFilter};
 #[doc(hidden)]
 pub use {
-    around::AroundReport, creation::CreationReport, erase::EraseReport, holds::HoldsReport,
+    around::AroundReport, creation::CreationReport, erase::EraseReport, holds::HoldsReport, key_count::KeyCountReport,
     namespaces::NamespacesReport, range::RangeReport, rank::RankReport, rank::RanksReport, scan::Scan,
     series::SeriesReport, top::TopReport, usage::UsageReport,
 };

@@ -287,6 +287,9 @@ fn ranks_and_ranges_are_exact_at_any_depth() {
         assert_eq!((around.rank.position, around.first_position), (offset as u64 + 1, first as u64 + 1));
     }
     assert_eq!(client.around("missing", 3), Ok(None));
+    let key_counts = [client.count_keys(..), client.count_keys(4..), client.count_keys(1..3), client.count_keys(..=2)];
+    assert_eq!(key_counts, [12_000, 2_400, 4_800, 7_200].map(Ok));
+    assert_eq!(client.count_keys(..i64::MIN).unwrap_err().code(), Some(ErrorCode::Malformed));
     assert_eq!(client.around("00001", 5_000).unwrap_err().code(), Some(ErrorCode::TooLarge));
 
     // 300 distinct keys, and the first ten again.
@@ -350,6 +353,7 @@ fn the_tokio_client_has_the_same_reports() {
         assert_eq!(client.rank("00028").await, Ok(Some(Rank { position: 2, count: 28 })));
         assert_eq!(client.ranks(&["00028", "x"]).await, Ok(vec![Some(Rank { position: 2, count: 28 }), None]));
         assert_eq!(client.around("00028", 1).await.unwrap().unwrap().rows, highest(&table(0..30), 3));
+        assert_eq!(client.count_keys(27..).await, Ok(3));
         assert_eq!(client.range(1, 2).await.unwrap(), blocking.range(1, 2).unwrap());
         server.split_after(FrameKind::Scan, 1);
         for (prefix, expected) in [("0001", 10..20), ("", 0..30)] {

@@ -1,12 +1,14 @@
 //! The [reports](crate::report) of the tokio client.
 
+use std::ops::RangeBounds;
+
 use super::Client;
 use crate::ClientError;
 #[cfg(doc)]
 use crate::blocking;
 use crate::report::{
-    AroundReport, EraseReport, Listing, RangeReport, Rank, RankReport, RanksReport, Report, Rows, RowsAround, Series,
-    SeriesReport, TopOfPeriods, TopReport, Usage, UsageFilter, UsageReport,
+    AroundReport, EraseReport, KeyCountReport, Listing, RangeReport, Rank, RankReport, RanksReport, Report, Rows,
+    RowsAround, Series, SeriesReport, TopOfPeriods, TopReport, Usage, UsageFilter, UsageReport,
 };
 use ::tokio::sync::oneshot;
 
@@ -53,6 +55,15 @@ impl Client {
     /// As for [`blocking::Client::around`].
     pub async fn around(&self, key: impl AsRef<[u8]>, rows: u32) -> Result<Option<RowsAround>, ClientError> {
         self.report(AroundReport::new(self.scope, key.as_ref(), rows)?).await
+    }
+
+    /// Returns how many keys have a count in a range, such as `91..`.
+    ///
+    /// # Errors
+    /// As for [`blocking::Client::count_keys`].
+    pub async fn count_keys(&self, counts: impl RangeBounds<i64>) -> Result<u64, ClientError> {
+        let report = KeyCountReport::new(self.scope, counts)?;
+        self.report(report).await
     }
 
     /// Reads up to `rows` rows in the order of [`Client::top_k`], after skipping `offset`.

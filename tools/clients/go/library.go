@@ -10,7 +10,7 @@ enum {
     GO_SERIES, GO_TOP_OF_PERIODS, GO_RANK, GO_LIST, GO_LIST_NAMESPACES, GO_SET_NAMESPACE, GO_CLEAR_NAMESPACE, GO_DROP_NAMESPACE,
     GO_INCREMENT_ONCE, GO_THROTTLE, GO_RESERVE, GO_SETTLE, GO_RELEASE, GO_LOOKUP, GO_RANGE,
     GO_CLOSE_PERIODS, GO_FORCE_CLOSE_PERIODS, GO_REOPEN_PERIOD, GO_REOPEN_ALL_PERIODS, GO_RANKS, GO_AROUND,
-    GO_CORRECT, GO_ERASE, GO_USAGE, GO_HOLDS, GO_RELEASE_HANDLE
+    GO_CORRECT, GO_ERASE, GO_USAGE, GO_HOLDS, GO_RELEASE_HANDLE, GO_COUNT_KEYS
 };
 
 // Go may not pass a struct that points to Go's memory, so this function puts the pointers in.
@@ -54,6 +54,7 @@ static int32_t go_submit(dkc_client *client, int operation, dkc_request request,
     case GO_RANK: return dkc_rank(client, batch.keys, ends[0], &request, tag);
     case GO_RANKS: return dkc_ranks(client, &batch, &request, tag);
     case GO_AROUND: return dkc_around(client, batch.keys, ends[0], k, &request, tag);
+    case GO_COUNT_KEYS: return dkc_count_keys(client, &request, tag);
     case GO_RANGE: return dkc_range(client, offset, k, &request, tag);
     case GO_LIST: return dkc_list(client, batch.keys, ends[0], id, &request, tag);
     case GO_LIST_NAMESPACES: return dkc_list_namespaces(client, &request, tag);
@@ -213,6 +214,7 @@ const (
 	opRange            operation = C.GO_RANGE
 	opRanks            operation = C.GO_RANKS
 	opAround           operation = C.GO_AROUND
+	opCountKeys        operation = C.GO_COUNT_KEYS
 	opClosePeriods     operation = C.GO_CLOSE_PERIODS
 	opForceClose       operation = C.GO_FORCE_CLOSE_PERIODS
 	opReopenPeriod     operation = C.GO_REOPEN_PERIOD

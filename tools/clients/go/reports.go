@@ -71,6 +71,16 @@ func (c Counters) Around(ctx context.Context, key string, n int) ([]RankedEntry,
 	return entries, err
 }
 
+// CountKeys returns how many keys have a count from [Min] to [Max]. A bound that is not given is
+// open. One more than the number of higher counts is a rank that equal counts share.
+func (c Counters) CountKeys(ctx context.Context, options ...Option) (int, error) {
+	reply, err := c.do(ctx, request{operation: opCountKeys}, options)
+	if err != nil {
+		return 0, err
+	}
+	return int(reply.results[0].Count), nil
+}
+
 // Range returns k keys in the order of [Counters.Top], after skipping offset keys. So the first one
 // has the rank offset + 1. The offset has no limit, and k is 1 to [MaxTopKeys].
 func (c Counters) Range(ctx context.Context, offset, k int) (Reading, error) {

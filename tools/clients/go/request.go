@@ -49,7 +49,7 @@ func (r *request) require(condition bool, otherwise string) {
 
 func (o operation) writes() bool {
 	switch o {
-	case opGet, opTop, opResolve, opSeries, opTopOfPeriods, opRank, opRanks, opAround, opRange, opList, opListNamespaces, opLookup, opUsage, opHolds:
+	case opGet, opTop, opResolve, opSeries, opTopOfPeriods, opRank, opRanks, opAround, opCountKeys, opRange, opList, opListNamespaces, opLookup, opUsage, opHolds:
 		return false
 	}
 	return true

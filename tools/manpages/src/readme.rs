@@ -73,7 +73,7 @@ fn the_commands_in_the_documents_exist() {
             ["apt-get" | "echo" | "export" | "sed" | "systemctl" | "umask" | "{", ..] => continue,
             // The tests of the Python client run the recipes.
             ["python", "meter.py" | "billing.py" | "prepaid.py" | "top_ten.py", ..] => continue,
-            ["python", "daily_cap.py" | "billing_day.py" | "prune.py" | "notice.py", ..] => continue,
+            ["python", "daily_cap.py" | "billing_day.py" | "prune.py" | "notice.py" | "friends.py", ..] => continue,
             ["printf", .., "|", "python", "visitors.py"] | ["printf", .., "|", "python", "best_scores.py", _] => {
                 continue;
             }

@@ -291,6 +291,11 @@ impl<'a> Parameters<'a> {
         self.report(Work::Ranks(keys))
     }
 
+    pub(crate) fn count_keys(&self) -> Result<Request<'a>, Failure> {
+        self.allow(MINIMUM | MAXIMUM, false)?;
+        Ok(self.with_work(Work::CountKeys(self.bounds()?), Kind::Read, 0))
+    }
+
     pub(crate) fn list(&self, prefix: &[u8], cursor: Option<&str>) -> Result<Request<'a>, Failure> {
         let cursor = cursor.map(str::parse).transpose().map_err(Failure::invalid)?;
         self.allow(GROUPS, false)?;

@@ -4,12 +4,14 @@ use crate::outcome::{Failure, Outcome};
 use crate::request::At;
 use dkc::client::core::{Answer, AnyOp, Op};
 use dkc::client::report::{
-    AroundReport, ClosingReport, CreationReport, Cursor, EraseReport, HoldsReport, NamespacesReport, PageReport,
-    RangeReport, RankReport, RanksReport, Report, SeriesReport, ShardStarts, TopReport, UsageFilter, UsageReport,
+    AroundReport, ClosingReport, CreationReport, Cursor, EraseReport, HoldsReport, KeyCountReport, NamespacesReport,
+    PageReport, RangeReport, RankReport, RanksReport, Report, SeriesReport, ShardStarts, TopReport, UsageFilter,
+    UsageReport,
 };
 use dkc::client::{ClientError, Namespace, NamespaceChange, NamespaceInfo, Scope};
 use dkc::types::consistency::ReadConsistency::Local;
 use dkc::types::keys::PackedKeys;
+use dkc::types::update::Bounds;
 use dkc::wire::client::NamespacesRequest;
 use std::ops::ControlFlow;
 
@@ -32,6 +34,7 @@ pub(crate) enum Work {
         key: Vec<u8>,
         rows: u32,
     },
+    CountKeys(Bounds),
     Range {
         offset: u64,
         k: u32,
@@ -127,6 +130,10 @@ impl Work {
             Work::Rank { key } => return start_report(RankReport::new(scope, &key)),
             Work::Ranks(keys) => return start_report(RanksReport::new(scope, &keys.iter().collect::<Vec<_>>())),
             Work::Around { key, rows } => return start_report(AroundReport::new(scope, &key, rows)),
+            Work::CountKeys(Bounds { minimum, maximum }) => {
+                let report = KeyCountReport::new(scope, minimum..=maximum).map_err(Failure::of_arguments)?;
+                return Ok(Start::of_report(report, |keys| Outcome::of_rows(vec![keys.cast_signed()])));
+            }
             Work::Range { offset, k } => return start_report(RangeReport::new(scope, offset, k)),
             Work::Page { prefix, cursor, groups_only } => {
                 let report = PageReport::new(scope, &prefix, cursor).map_err(Failure::of_arguments)?;

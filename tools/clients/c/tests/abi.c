@@ -232,6 +232,7 @@ FUNCTION(dkc_reopen_all_periods, int32_t, dkc_client*, const dkc_request*, uint6
 FUNCTION(dkc_range, int32_t, dkc_client*, uint64_t, uint32_t, const dkc_request*, uint64_t)
 FUNCTION(dkc_ranks, int32_t, dkc_client*, const dkc_batch*, const dkc_request*, uint64_t)
 FUNCTION(dkc_around, int32_t, dkc_client*, const void*, size_t, uint32_t, const dkc_request*, uint64_t)
+FUNCTION(dkc_count_keys, int32_t, dkc_client*, const dkc_request*, uint64_t)
 FUNCTION(dkc_reserve_hold, int32_t, dkc_client*, const dkc_hold*, int64_t, const dkc_request*, uint64_t)
 FUNCTION(dkc_settle_hold, int32_t, dkc_client*, const dkc_hold*, int64_t, const dkc_request*, uint64_t)
 FUNCTION(dkc_release_hold, int32_t, dkc_client*, const dkc_hold*, const dkc_request*, uint64_t)

@@ -84,6 +84,7 @@ static int32_t submit(dkc_client *client, const char *cursor) {
     if (is("series")) return dkc_series(client, words[KEY], end, (uint32_t)number(PERIODS), &request, 0);
     if (is("top")) return dkc_top_of_periods(client, (uint32_t)delta, (uint32_t)number(PERIODS), &request, 0);
     if (is("rank")) return dkc_rank(client, words[KEY], end, &request, 0);
+    if (is("keys")) return dkc_count_keys(client, &request, 0);
     if (is("range")) return dkc_range(client, (uint64_t)number(OFFSET), (uint32_t)delta, &request, 0);
     if (is("list")) return dkc_list(client, words[KEY], has(KEY) ? end : 0, cursor, &request, 0);
     if (is("settings")) return dkc_list_namespaces(client, &request, 0);

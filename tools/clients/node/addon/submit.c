@@ -200,6 +200,7 @@ static void read_arguments(reader *in, const napi_value *values, arguments *out)
     X(rank, KEY)                                       \
     X(ranks, BATCH)                                    \
     X(around, KEY U32(0))                              \
+    X(count_keys, )                                    \
     X(list, KEY STRING)                                \
     X(resolve, STRING)                                 \
     X(create_namespace, U32(0) U32(1))                 \

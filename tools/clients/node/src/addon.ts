@@ -30,7 +30,7 @@ export type Operation =
     | ("release_handle" | "usage" | "throttle" | "get" | "delete" | "set" | "expire" | "top" | "top_of_periods")
     | ("range" | "series" | "rank" | "ranks" | "around" | "list" | "resolve" | "list_namespaces" | "set_namespace")
     | ("create_namespace" | "create_calendar_namespace" | "close_periods" | "force_close_periods" | "reopen_period")
-    | ("reopen_all_periods" | "clear_namespace" | "drop_namespace");
+    | ("reopen_all_periods" | "clear_namespace" | "drop_namespace" | "count_keys");
 
 /** Returns nothing if the request was accepted. `text` and `numbers` are the operation's other arguments, in order. */
 type Submit = (

@@ -322,6 +322,12 @@ export class Namespace<N extends t.Integer = number> {
         }));
     }
 
+    /** Returns how many keys have a count from `minimum` to `maximum`. A bound that is not given is open. */
+    async countKeys(options: t.CountKeysOptions = {}): Promise<number> {
+        const request = this.#request("count_keys", options, takes("minimum", "maximum"));
+        return (await this.#driver.send(request)).one(({ reply }) => small(reply.counts, 0));
+    }
+
     /** Lists the keys of one period, each once and in no particular order. After the code "SCAN_LOST", start again. */
     items(options: t.ListOptions = {}): AsyncGenerator<t.Item<N>, void, void> {
         return listing(this.#driver, () => this.#listRequest("list", options, takes("prefix", "groups")), item);

@@ -54,6 +54,13 @@ export interface BoundsOptions extends CallOptions {
     maximum?: Integer | null | undefined;
 }
 
+export interface CountKeysOptions extends CallOptions {
+    /** The lowest count that is included. */
+    minimum?: Integer | undefined;
+    /** The highest count that is included. */
+    maximum?: Integer | undefined;
+}
+
 export interface TtlOptions extends CallOptions {
     /** The time after which the key is deleted. */
     ttlMs?: number | undefined;

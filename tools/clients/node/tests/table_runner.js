@@ -55,6 +55,7 @@ function verbs(client, words) {
         top: async () => items(await counters.top(Number(number), { periods: optional(periods, Number) })),
         range: async () => items(await counters.top(Number(number), { offset: Number(offset) })),
         rank: async () => (await counters.rank(key)) ?? 0,
+        keys: () => counters.countKeys({ minimum, maximum }),
         settings: async () => {
             const { minimum, maximum, every, everyMs, zone, keep } = (await client.namespaces()).get(name);
             return `${minimum} ${maximum} ${every ? `${every} in ${zone}` : everyMs / 1000} ${keep ?? 0}`;

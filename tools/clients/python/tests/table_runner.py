@@ -94,6 +94,8 @@ def run(client: dkc.Client, line: str) -> object:
             return " ".join(f"{key}={count}" for key, count in counters.top(number, offset=offset))
         case "rank":
             return counters.rank(key) or 0
+        case "keys":
+            return counters.count_keys(minimum=low, maximum=high)
         case "settings":
             found = client.namespaces()[name]
             period = found.every.seconds if isinstance(found.every, timedelta) else found.every or 0

@@ -103,6 +103,7 @@ def test_asyncio_has_the_reports_and_changes_namespaces(key: str) -> None:
             assert await hour.rank("a") == 2
             assert await hour.ranks(["a", "c"]) == {"a": 2, "c": None}
             assert await hour.around("a", 1) == [(1, "b", 3), (2, "a", 2)]
+            assert await hour.count_keys(minimum=3) == 1
             assert await hour.top(5, offset=1) == [("a", 2)]
             await client.clear_namespace(key)
             assert await hour.rank("a") is None

@@ -117,6 +117,7 @@ fn run(client: &mut Client, line: &str) -> Result<String> {
         }
         "top" => row_list(client.top_of_periods(number.parse()?, periods.parse()?)?.rows.into_iter().map(row)),
         "rank" => client.rank(key)?.map_or(0, |rank| rank.position).to_string(),
+        "keys" => client.count_keys(min.unwrap_or(i64::MIN)..=max.unwrap_or(i64::MAX))?.to_string(),
         "range" => row_list(client.range(offset.parse()?, number.parse()?)?.rows.into_iter().map(row)),
         "list" => {
             let rows = client.items(key.trim_start_matches('-')).collect::<Result<Vec<_>, _>>()?;

@@ -33,7 +33,8 @@ const PERIODS_KEPT: &str = "60";
 type Request<'a> = BTreeMap<&'a str, String>;
 
 pub(super) fn check_dkc(fixture: &Fixture) -> Result<()> {
-    check(fixture, "dkc", &[], |request| (request["verb"] != "ensure").then(|| ask_dkc(fixture, request)).transpose())
+    let has_command = |request: &Request<'_>| !matches!(request["verb"].as_str(), "ensure" | "keys");
+    check(fixture, "dkc", &[], |request| has_command(request).then(|| ask_dkc(fixture, request)).transpose())
 }
 
 pub(super) fn check_rust(fixture: &Fixture) -> Result<()> {

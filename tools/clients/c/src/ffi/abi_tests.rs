@@ -145,7 +145,7 @@ fn render() -> Vec<String> {
         dkc_reserve(_, _, _, _, _) dkc_settle(_, _, _, _, _) dkc_release(_, _, _, _, _) dkc_lookup(_, _, _, _, _)
         dkc_force_close_periods(_, _, _)
         dkc_close_periods(_, _, _) dkc_reopen_period(_, _, _) dkc_reopen_all_periods(_, _, _) dkc_range(_, _, _, _, _)
-        dkc_ranks(_, _, _, _) dkc_around(_, _, _, _, _, _)
+        dkc_ranks(_, _, _, _) dkc_around(_, _, _, _, _, _) dkc_count_keys(_, _, _)
         dkc_reserve_hold(_, _, _, _, _) dkc_settle_hold(_, _, _, _, _) dkc_release_hold(_, _, _, _)
         dkc_holds(_, _, _, _, _) dkc_release_handle(_, _, _, _, _, _) dkc_correct(_, _, _, _, _)
         dkc_erase(_, _, _, _, _) dkc_usage(_, _, _, _, _, _)

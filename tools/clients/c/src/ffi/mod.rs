@@ -535,6 +535,12 @@ unsafe extern "C" fn dkc_around(
 }
 
 #[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_count_keys(client: *mut Client, request: *const DkcRequest, tag: u64) -> Status {
+    // SAFETY: the caller passes a client and a request.
+    unsafe { submit(client, request, tag, |parameters| parameters.count_keys()) }
+}
+
+#[unsafe(no_mangle)]
 unsafe extern "C" fn dkc_range(
     client: *mut Client,
     offset: u64,

@@ -159,6 +159,8 @@ func (r request) run(ctx context.Context, client *dkc.Client) (result any, err e
 		return "no", err
 	case "rank":
 		return counters.Rank(ctx, r[key])
+	case "keys":
+		return counters.CountKeys(ctx, r.options()...)
 	case "change":
 		err = client.SetNamespace(ctx, r[namespace], r.options()...)
 	case "close":

@@ -452,6 +452,16 @@ class Namespace:
         """
         return self._driver.run(operations.around(self._scope.request(lib.dkc_around, timeout), key, n))
 
+    def count_keys(
+        self, *, minimum: int | None = None, maximum: int | None = None, timeout: Duration | None = None
+    ) -> int:
+        """Returns how many keys have a count from `minimum` to `maximum`. A bound that is not given is open.
+
+        `1 + count_keys(minimum=score + 1)` is a rank that equal scores share.
+        """
+        request = self._scope.request(lib.dkc_count_keys, timeout, minimum, maximum)
+        return self._driver.run(operations.count_keys(request))
+
     def items(
         self, prefix: Key = "", *, groups: bool = False, timeout: Duration | None = None
     ) -> Iterator[tuple[str, int]]:

@@ -434,6 +434,11 @@ def around(request: Request, key: Key, n: int) -> Operation[list[Ranked]]:
     return list(map(Ranked, reply.ranks, keys_of(reply), reply.counts))
 
 
+def count_keys(request: Request) -> Operation[int]:
+    """Returns the number of keys within the bounds of the request."""
+    return checked((yield request)).counts[0]
+
+
 def page(request: Request, prefix: Key, cursor: str | None) -> Operation[tuple[Iterator[tuple[str, int]], str | None]]:
     """Returns some keys with their counts, and the cursor of the next page."""
     request.arguments = (*key_arguments(prefix), c_string("cursor", cursor))

@@ -364,6 +364,16 @@ class Namespace:
         """
         return await self._driver.run(operations.around(self._scope.request(lib.dkc_around, timeout), key, n))
 
+    async def count_keys(
+        self, *, minimum: int | None = None, maximum: int | None = None, timeout: Duration | None = None
+    ) -> int:
+        """Returns how many keys have a count from `minimum` to `maximum`. A bound that is not given is open.
+
+        See `dkc.Namespace.count_keys`.
+        """
+        request = self._scope.request(lib.dkc_count_keys, timeout, minimum, maximum)
+        return await self._driver.run(operations.count_keys(request))
+
     async def items(
         self, prefix: Key = "", *, groups: bool = False, timeout: Duration | None = None
     ) -> AsyncIterator[tuple[str, int]]:
