@@ -170,7 +170,7 @@ impl Batch {
             _ => Vec::new(),
         };
 
-        let mut repeated = BTreeSet::new();
+        let (mut division, mut repeated) = (list.divide(), BTreeSet::new());
         for (nth, position) in request.commands.iter().copied().enumerate() {
             let (namespace, number) = list.query_of(nth);
             let found = match answers.get(number) {
@@ -178,7 +178,7 @@ impl Batch {
                     self.continuing.push(position);
                     continue;
                 }
-                Some(Ok(ranking)) => list.share_of(nth, ranking).ok_or_else(|| unknown.clone()),
+                Some(Ok(ranking)) => division.share_of(nth, ranking).ok_or_else(|| unknown.clone()),
                 Some(Err(code)) => Err(Failure::Code(*code)),
                 None => Err(answer.as_ref().err().unwrap_or(&unknown).clone()),
             };

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::named::NamedMembers;
 use super::query::{Found, Query, Standing};
 use super::timeline::Moment;
 use dkc_types::ids::{NamespaceId, UnixSeconds};
@@ -16,7 +17,7 @@ use dkc_types::ranking::{Around, Place, Positions, Ranking, TieOrder, Wanted};
 use dkc_types::update::Bounds;
 use dkc_wire::calls::rankings::{QUERY_ROWS_MAX, QueryCost, ReadRankings};
 
-const TIES: TieOrder = TieOrder::Descending;
+pub(super) const TIES: TieOrder = TieOrder::Descending;
 
 /// The queries of a request, and the commands that they serve.
 #[derive(Debug)]
@@ -120,8 +121,10 @@ impl QueryList {
         };
         let before = if number.is_some() { QueryCost::of_positions(positions) } else { QueryCost::default() };
 
+        // Members tend to share their beginning, so the last byte saves most comparisons.
+        let is_member = |key: &[u8]| key.last() == member.last() && key == member;
         // A command adds at most a member and two places.
-        let known = if query == Query::Rank { positions.keys.iter().position(|key| key == member) } else { Some(0) };
+        let known = if query == Query::Rank { positions.keys.iter().position(is_member) } else { Some(0) };
         let added = QueryCost { queries: 0, rows: 1, key_bytes: if known.is_none() { member.len() } else { 0 } };
         if !self.cost.minus(before).plus(QueryCost::of_positions(positions)).plus(added).fits() {
             return false;
@@ -133,12 +136,12 @@ impl QueryList {
                 positions.places.extend(limits_of(scores).into_iter().flatten().map(Place::Count));
             }
             (_, Some(moment)) if index < moment.timeline.members.len() => {
-                let mut scores = vec![None; moment.timeline.members.len()];
-                moment.fill_in(&mut scores);
-                positions.places.extend(scores[index].map(|score| Place::Row(score, index as u32)));
+                positions.places.extend(moment.score_of(index).map(|score| Place::Row(score, index as u32)));
             }
             // The rank and the score of a member have one place.
-            _ if let Some(same) = positions.places.iter().position(|place| *place == Place::Key(index as u32)) => {
+            _ if known.is_some()
+                && let Some(same) = positions.places.iter().position(|place| *place == Place::Key(index as u32)) =>
+            {
                 place = same;
             }
             _ => {
@@ -162,22 +165,35 @@ impl QueryList {
         (self.call.queries[number].0.namespace, number)
     }
 
-    /// A command's share of the answer to its query. `None` if the answer does not fit the query.
-    pub(crate) fn share_of<'a>(&self, command: usize, answer: &'a Ranking) -> Option<Found<'a>> {
-        let Share { number, query, member, place, ref moment } = self.shares[command];
-        let Wanted::Positions(positions) = &self.call.queries[number].1 else { return Some(Found::Rows(answer)) };
+    /// Begins to divide the answers among the commands.
+    pub(crate) fn divide(&self) -> Division<'_> {
+        Division { list: self, named: BTreeMap::new() }
+    }
+}
 
-        // The shards have left out the members of the query.
-        let mut scores = Some(answer.key_counts.clone()).filter(|scores| scores.len() == positions.keys.len())?;
-        moment.iter().for_each(|moment| moment.fill_in(&mut scores));
-        let members = answer.total + scores.iter().flatten().count() as u64;
-        let position =
-            |place: usize, row| Some(answer.positions.get(place)? + positions.keys_before(TIES, &scores, row));
+/// Gives the commands of a list their shares of its answers, in their order.
+pub(crate) struct Division<'a> {
+    list: &'a QueryList,
+    /// By the position of their query, and by whether they follow a timeline.
+    named: BTreeMap<(usize, bool), NamedMembers<'a>>,
+}
+
+impl Division<'_> {
+    /// A command's share of the answer to its query. `None` if the answer does not fit the query.
+    pub(crate) fn share_of<'a>(&mut self, command: usize, answer: &'a Ranking) -> Option<Found<'a>> {
+        let Share { number, query, member, place, ref moment } = self.list.shares[command];
+        let Wanted::Positions(positions) = &self.list.call.queries[number].1 else { return Some(Found::Rows(answer)) };
+
+        let scores = Some(&answer.key_counts).filter(|scores| scores.len() == positions.keys.len())?;
+        let named = self.named.entry((number, moment.is_some()));
+        let named = named.or_insert_with(|| NamedMembers::new(&positions.keys, scores, moment.as_ref()));
+        moment.iter().for_each(|moment| named.advance(moment));
+        let members = answer.total + named.existing() as u64;
+        let position = |place: usize, row| Some(answer.positions.get(place)? + named.preceding(row) as u64);
 
         let Query::Count(bounds) = query else {
-            let Some(score) = scores[member] else { return Some(Found::Standing(None)) };
-            let position = position(place, (score, positions.keys.key(member)))?;
-            return Some(Found::Standing(Some(Standing { position, score, members })));
+            let Some(row) = named.row(member) else { return Some(Found::Standing(None)) };
+            return Some(Found::Standing(Some(Standing { position: position(place, row)?, score: row.0, members })));
         };
         let [lowest, beyond] = limits_of(bounds);
         let at_least = lowest.map_or(Some(members), |score| position(place, (score, &[])))?;

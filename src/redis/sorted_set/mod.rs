@@ -10,11 +10,12 @@
 //! | `trim` | `ZREMRANGEBYSCORE` and `ZREMRANGEBYRANK` |
 //! | `transaction` | `MULTI` on one member |
 //! | `query`, `list` | the read of a command, and those of a round as one request |
-//! | `timeline` | ranks between writes |
+//! | `timeline`, `named` | ranks between writes, and among the members of one query |
 
 pub(super) mod around;
 pub(super) mod by_score;
 pub(super) mod list;
+mod named;
 pub(super) mod query;
 pub(super) mod timeline;
 pub(super) mod transaction;

@@ -29,11 +29,20 @@ pub(crate) struct Timeline {
     pub(crate) scope: Scope,
     pub(super) members: PackedKeys,
     /// Their scores before the first operation.
-    initial: Vec<Option<i64>>,
-    /// For each operation that has run: its position, the index of its member, and the score after it.
-    changes: Vec<(usize, usize, Option<i64>)>,
+    pub(super) initial: Vec<Option<i64>>,
+    changes: Vec<Change>,
     /// Whether a shard has refused its operations.
     pub(crate) has_refusals: bool,
+}
+
+/// An operation that has run.
+#[derive(Debug)]
+pub(super) struct Change {
+    /// Its position in the request.
+    position: usize,
+    /// The index of its member, and the score after it.
+    pub(super) member: usize,
+    pub(super) score: Option<i64>,
 }
 
 /// The point of a command in a timeline.
@@ -58,23 +67,29 @@ impl Timeline {
                 timeline.initial.push(outcome.before.map(|state| state.count));
                 timeline.initial.len() - 1
             });
-            timeline.changes.push((position, index, outcome.after(cases).map(|state| state.count)));
+            let score = outcome.after(cases).map(|state| state.count);
+            timeline.changes.push(Change { position, member: index, score });
         }
         timeline
     }
 }
 
 impl Moment {
-    /// Writes the scores of the named members to the beginning of `scores`.
-    pub(super) fn fill_in(&self, scores: &mut [Option<i64>]) {
-        let Timeline { initial, changes, .. } = &*self.timeline;
-        scores[..initial.len()].copy_from_slice(initial);
-        let is_earlier = |position: usize| position < self.operations || mutant!("ranks-see-later-writes");
-        for (position, index, score) in changes.iter().take_while(|change| is_earlier(change.0)) {
-            if position + 1 == self.operations && mutant!("ranks-miss-the-last-write") {
-                break;
-            }
-            scores[*index] = *score;
+    /// The changes before it.
+    pub(super) fn changes(&self) -> &[Change] {
+        let changes = &self.timeline.changes;
+        if mutant!("ranks-see-later-writes") {
+            return changes;
         }
+        if mutant!("ranks-miss-the-last-write") {
+            return &changes[..changes.partition_point(|change| change.position + 1 < self.operations)];
+        }
+        &changes[..changes.partition_point(|change| change.position < self.operations)]
+    }
+
+    /// The score of a named member.
+    pub(super) fn score_of(&self, member: usize) -> Option<i64> {
+        let last = self.changes().iter().rfind(|change| change.member == member);
+        last.map_or(self.timeline.initial[member], |change| change.score)
     }
 }
