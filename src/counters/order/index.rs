@@ -191,6 +191,9 @@ impl OrderedIndex {
     /// How many keys precede a pair. `None` if it is below the floor.
     pub(super) fn preceding(&mut self, ties: TieOrder, count: i64, key: &[u8]) -> Option<u64> {
         self.floor.filter(|floor| count >= *floor || mutant!("index-read-below-its-floor"))?;
+        if key.is_empty() && ties == TieOrder::Ascending {
+            return Some(self.higher_than(count));
+        }
         let (less, is_found) = self.tree.position(self.order.write(&mut self.string, count, key));
         let not_less = self.tree.len() - less;
         Some(match ties {

@@ -101,9 +101,28 @@ impl Leaf {
         Some(Entry { shared, suffix: offset..offset + length })
     }
 
+    /// Moves a place past the entries whose first three bytes show that they are less than the string. Most do.
+    /// Returns the entry that follows them.
+    #[inline(always)]
+    fn pass_lesser(&self, place: &mut Place, string: &[u8]) -> Option<Entry> {
+        let order = |shared: usize, first: u8| shared << 8 | usize::from(!first);
+        let own = order(place.with_previous, string.get(place.with_previous).copied().unwrap_or(0));
+        let mut rest = &self.bytes[place.offset..self.used];
+        // Only the empty string has no suffix, and it is less than any string that a byte is less than.
+        while let &[shared, length, first, ..] = rest
+            && (shared | length) < 0x80
+            && order(shared.into(), first) > own
+        {
+            rest = &rest[2 + usize::from(length)..];
+            place.position += 1;
+        }
+        place.offset = self.used - rest.len();
+        self.entry_at(place.offset)
+    }
+
     pub(super) fn find(&self, string: &[u8]) -> Place {
         let mut place = Place { position: 0, is_found: false, offset: 0, with_previous: 0, with_next: 0 };
-        while let Some(Entry { shared, suffix }) = self.entry_at(place.offset) {
+        while let Some(Entry { shared, suffix }) = self.pass_lesser(&mut place, string) {
             // An entry that leaves its predecessor earlier than the string does is greater. One that leaves it later is
             // less.
             if shared < place.with_previous {

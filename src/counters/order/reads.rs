@@ -301,7 +301,7 @@ impl Counters {
                 return OrderedStep::Unfinished;
             };
             if exhausted || counts.get(k - 1) > counts.last() {
-                let keys = with_ties_reversed(&keys, &counts, k);
+                let keys = with_ties_reversed(keys, &counts, k);
                 counts.truncate(k);
                 return OrderedStep::Answered(top_of(keys, counts));
             }
@@ -412,7 +412,12 @@ impl OrderedRead {
 }
 
 /// The first `limit` keys after each run of equal counts has been reversed.
-fn with_ties_reversed(keys: &PackedKeys, counts: &[i64], limit: usize) -> PackedKeys {
+fn with_ties_reversed(mut keys: PackedKeys, counts: &[i64], limit: usize) -> PackedKeys {
+    if counts.array_windows().take(limit).all(|[one, next]| one != next) {
+        keys.ends.truncate(limit);
+        keys.bytes.truncate(keys.ends.last().map_or(0, |end| *end as usize));
+        return keys;
+    }
     let mut end = 0;
     let numbers = counts.chunk_by(|one, other| one == other).flat_map(|tie| {
         end += tie.len();

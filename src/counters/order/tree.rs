@@ -24,10 +24,17 @@ pub(super) struct Tree {
 
 struct Child {
     /// The strings of earlier children are less than this, and those of this child are not.
-    separator: Box<[u8]>,
+    separator: Separator,
     /// The number of strings.
     len: u64,
     node: Node,
+}
+
+/// A string with its [`head_of`], which decides most comparisons without a call or a cache miss.
+#[derive(Clone, Default)]
+struct Separator {
+    head: u64,
+    string: Box<[u8]>,
 }
 
 enum Node {
@@ -64,7 +71,7 @@ impl Memory {
 impl Child {
     fn own_bytes(&self) -> usize {
         let leaf_bytes = if matches!(self.node, Node::Leaf(_)) { UNIT_BYTES } else { 0 };
-        size_of::<Child>() + ALLOCATION_BYTES + self.separator.len() + leaf_bytes
+        size_of::<Child>() + ALLOCATION_BYTES + self.separator.string.len() + leaf_bytes
     }
 
     /// How much of its room is in use, and that room.
@@ -79,7 +86,7 @@ impl Child {
 impl Tree {
     pub(super) fn new(pool: &Pool) -> Tree {
         let mut memory = Memory { pool: pool.clone(), bytes: 0 };
-        let child = memory.adopt(Child { separator: Box::default(), len: 0, node: Node::Leaf(Leaf::new(pool)) });
+        let child = memory.adopt(Child { separator: Separator::default(), len: 0, node: Node::Leaf(Leaf::new(pool)) });
         Tree { root: vec![child], len: 0, memory }
     }
 
@@ -172,8 +179,18 @@ impl Drop for Tree {
     }
 }
 
+/// The first eight bytes, filled up with zeros. Strings with different heads are in the order of those.
+fn head_of(string: &[u8]) -> u64 {
+    let filled_up = || std::array::from_fn(|nth| string.get(nth).copied().unwrap_or(0));
+    u64::from_be_bytes(string.first_chunk().copied().unwrap_or_else(filled_up))
+}
+
 fn child_for(children: &[Child], string: &[u8]) -> usize {
-    children[1..].partition_point(|child| *child.separator <= *string)
+    let head = head_of(string);
+    children[1..].partition_point(|Child { separator, .. }| match separator.head == head {
+        true => *separator.string <= *string,
+        false => separator.head < head,
+    })
 }
 
 fn insert(children: &mut [Child], string: &[u8]) -> Result<bool, Full> {
@@ -194,7 +211,8 @@ fn split_towards(children: &mut Vec<Child>, string: &[u8], memory: &mut Memory) 
         Node::Branch(below) => split_towards(below, string, memory)?,
         Node::Leaf(leaf) => {
             let mut upper = Leaf::new(&memory.pool);
-            let (kept, separator) = leaf.split(&mut upper, string);
+            let (kept, string) = leaf.split(&mut upper, string);
+            let separator = Separator { head: head_of(&string), string };
             memory.adopt(Child { separator, len: child.len - kept as u64, node: Node::Leaf(upper) })
         }
     };
