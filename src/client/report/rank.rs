@@ -111,9 +111,15 @@ impl Report for RanksReport {
         if [found.positions.len(), found.key_counts.len()] != [query.keys.len(); 2] {
             return Err(unexpected_reply());
         }
-        for ((key, count), others) in query.keys.iter().zip(&found.key_counts).zip(&found.positions) {
-            let named = |count| query.keys_before(TieOrder::Ascending, &found.key_counts, (count, key));
-            self.ranks.push(count.map(|count| Rank { position: others + named(count) + 1, count }));
+
+        // The positions leave out the keys of the query, so each key also follows the better ones among those.
+        let existing = query.keys.iter().zip(&found.key_counts).enumerate();
+        let mut rows: Vec<_> = existing.filter_map(|(nth, (key, count))| Some((((*count)?, key), nth))).collect();
+        rows.sort_unstable_by(|one, other| TieOrder::Ascending.compare(one.0, other.0));
+        let first = self.ranks.len();
+        self.ranks.resize(first + query.keys.len(), None);
+        for (position, ((count, _), nth)) in (1..).zip(rows) {
+            self.ranks[first + nth] = Some(Rank { position: position + found.positions[nth], count });
         }
         self.scope.at = found.period;
         let is_done = self.ranks.len() == self.distinct.len();

@@ -191,15 +191,17 @@ impl OrderedIndex {
     /// How many keys precede a pair. `None` if it is below the floor.
     pub(super) fn preceding(&mut self, ties: TieOrder, count: i64, key: &[u8]) -> Option<u64> {
         self.floor.filter(|floor| count >= *floor || mutant!("index-read-below-its-floor"))?;
-        if key.is_empty() && ties == TieOrder::Ascending {
-            return Some(self.higher_than(count));
+        let (skipped, leaf, place) = self.tree.find(self.order.write(&mut self.string, count, key));
+        let not_less = self.tree.len() - skipped - place.position as u64;
+        let greater = not_less - u64::from(place.is_found);
+        if ties == TieOrder::Descending {
+            return Some(greater);
         }
-        let (less, is_found) = self.tree.position(self.order.write(&mut self.string, count, key));
-        let not_less = self.tree.len() - less;
-        Some(match ties {
-            TieOrder::Descending => not_less - u64::from(is_found),
-            TieOrder::Ascending => self.higher_than(count) + self.at_least(count) - not_less,
-        })
+
+        // The end of a tie takes another search, unless the neighbour on that side has another count.
+        let [may_tie_before, may_tie_after] = leaf.may_share(&place, COUNT_BYTES);
+        let higher = if may_tie_after { self.higher_than(count) } else { greater };
+        Some(higher + if may_tie_before { self.at_least(count) - not_less } else { 0 })
     }
 
     /// Calls `each` with the rows at these positions of the ranking with descending ties, the last row first.

@@ -142,6 +142,16 @@ impl Leaf {
         place
     }
 
+    /// Whether the strings before and after that of a place may begin with the same `bytes` bytes as it. Those in other
+    /// leaves may.
+    pub(super) fn may_share(&self, place: &Place, bytes: usize) -> [bool; 2] {
+        let with_next = self.entry_at(place.offset).and_then(|entry| match place.is_found {
+            true => self.entry_at(entry.suffix.end).map(|next| next.shared),
+            false => Some(place.with_next),
+        });
+        [place.position == 0 || place.with_previous >= bytes, with_next.is_none_or(|shared| shared >= bytes)]
+    }
+
     /// Replaces a range of the bytes by the concatenation of `parts`.
     fn splice(&mut self, range: Range<usize>, parts: &[&[u8]]) -> Result<(), Full> {
         let length: usize = parts.iter().map(|part| part.len()).sum();

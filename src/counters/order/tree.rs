@@ -6,7 +6,7 @@
 
 use std::ops::ControlFlow;
 
-use super::leaf::{Full, Leaf};
+use super::leaf::{Full, Leaf, Place};
 use crate::pool::{Pool, UNIT_BYTES};
 
 /// Children of a branch, at most.
@@ -125,16 +125,19 @@ impl Tree {
 
     /// The rank of `string` (the number of smaller strings), and whether it is in the set.
     pub(super) fn position(&self, string: &[u8]) -> (u64, bool) {
+        let (skipped, _, place) = self.find(string);
+        (skipped + place.position as u64, place.is_found)
+    }
+
+    /// How many strings precede the leaf of a string, that leaf, and the place in it.
+    pub(super) fn find(&self, string: &[u8]) -> (u64, &Leaf, Place) {
         let (mut children, mut position) = (&self.root, 0);
         loop {
             let number = child_for(children, string);
             position += children[..number].iter().map(|child| child.len).sum::<u64>();
             match &children[number].node {
                 Node::Branch(below) => children = below,
-                Node::Leaf(leaf) => {
-                    let place = leaf.find(string);
-                    return (position + place.position as u64, place.is_found);
-                }
+                Node::Leaf(leaf) => return (position, leaf, leaf.find(string)),
             }
         }
     }
