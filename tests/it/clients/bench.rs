@@ -261,6 +261,15 @@ fn commands_are_measured_with_correct_replies_and_drawn() {
     assert!(cases.split(',').all(|case| table.contains(case) && chart.contains(case)), "{table}");
 }
 
+#[test]
+fn commands_are_measured_in_spread_and_in_one_shard_sets() {
+    let folder = tempfile::tempdir().unwrap();
+    let flags = "--fresh --keys 1000 --rounds 1 --turn-millis 10 -- --wal-segment 16MiB";
+    let table = bench_in(folder.path(), &format!("commands --layouts --cases deep-pages {flags}"));
+    let layouts = ["1 node, spread", "1 node, one shard", "3 nodes, spread", "3 nodes, one shard"];
+    assert!(layouts.iter().all(|layout| table.contains(&format!("deep-pages, {layout}"))), "{table}");
+}
+
 /// Starts a proxy that closes a connection when it sends `DEL`. Returns its address.
 fn start_proxy_without_del(server: String) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

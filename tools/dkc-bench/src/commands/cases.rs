@@ -87,6 +87,15 @@ pub(super) enum Case {
 }
 
 impl Case {
+    pub(super) const LEADERBOARD_PIPELINES: [Case; 6] = [
+        Case::SubmitAndRank,
+        Case::AdjacentPages,
+        Case::DeepPages,
+        Case::FriendRanks,
+        Case::UnchangedScores,
+        Case::ManyTops,
+    ];
+
     pub(super) fn name(self) -> String {
         self.to_possible_value().expect("no case is hidden").get_name().to_owned()
     }
@@ -192,6 +201,9 @@ pub(super) fn load(
     command: &[&str],
     pairs: impl Iterator<Item = [String; 2]>,
 ) -> anyhow::Result<()> {
+    if let ["ZADD", set] = command {
+        server.prepare_set(set)?;
+    }
     let mut pairs = pairs.peekable();
     while pairs.peek().is_some() {
         let portion: Vec<String> = pairs.by_ref().take(LOAD_KEYS).flatten().collect();

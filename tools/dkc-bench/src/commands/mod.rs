@@ -19,7 +19,7 @@ use clap::{ValueEnum, value_parser};
 use indicatif::HumanCount;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use server::Server;
+use server::{Server, Setup};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io::{self, Write};
@@ -28,6 +28,8 @@ use std::time::{Duration, Instant};
 
 /// About twice the CPU time in which dkc scans a table, and then builds its index.
 const INDEX_MICROS_PER_KEY: u64 = 4;
+/// The shards of three nodes with 16 cores each.
+const LARGE_CLUSTER_SHARDS: u32 = 48;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct CommandsArgs {
@@ -38,6 +40,11 @@ pub(crate) struct CommandsArgs {
     /// The nodes of dkc, for the cases that do not name their own number
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u8).range(1..=9))]
     nodes: u8,
+
+    /// Measure with 48 shards, four times: on one node and on three, with spread sets and with one-shard sets. The
+    /// default cases are then six pipelines of leaderboards
+    #[arg(long, conflicts_with = "nodes")]
+    layouts: bool,
 
     /// Keys in each case's data
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = value_parser!(u64).range(1_000..=100_000_000))]
@@ -74,6 +81,24 @@ pub(crate) struct CommandsArgs {
     server_flags: Vec<String>,
 }
 
+impl CommandsArgs {
+    /// The cases, each with its cluster, in the order in which they run.
+    fn runs(&self) -> Vec<(Case, Setup)> {
+        let is_chosen = |case: &Case| match self.cases.is_empty() {
+            true => !self.layouts || Case::LEADERBOARD_PIPELINES.contains(case),
+            false => self.cases.contains(case),
+        };
+        let shards = self.layouts.then_some(LARGE_CLUSTER_SHARDS);
+        let layouts: &[_] =
+            if self.layouts { &[(1, false), (1, true), (3, false), (3, true)] } else { &[(self.nodes, false)] };
+        let runs = |&(nodes, has_one_shard_sets)| {
+            let setup = move |case: Case| Setup { nodes: case.nodes().unwrap_or(nodes), shards, has_one_shard_sets };
+            Case::value_variants().iter().copied().filter(is_chosen).map(move |case| (case, setup(case)))
+        };
+        layouts.iter().flat_map(runs).collect()
+    }
+}
+
 /// The result of a case.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct Row {
@@ -105,16 +130,18 @@ pub(crate) fn execute(args: &CommandsArgs) -> anyhow::Result<bool> {
     let mut clusters = BTreeMap::new();
     let mut rows = Vec::new();
     let mut is_correct = true;
-    for case in Case::value_variants().iter().filter(|case| args.cases.is_empty() || args.cases.contains(case)) {
-        let nodes = case.nodes().unwrap_or(args.nodes);
-        let dkc = match clusters.entry(nodes) {
+    for (case, setup) in args.runs() {
+        // The clusters of other layouts would only take memory and CPU time.
+        clusters.retain(|running, _| !args.layouts || *running == setup);
+        let name = if args.layouts { format!("{}, {setup}", case.name()) } else { case.name() };
+        let dkc = match clusters.entry(setup) {
             Entry::Occupied(running) => running.into_mut(),
-            Entry::Vacant(missing) => missing.insert(Server::start_dkc(args, nodes)?),
+            Entry::Vacant(missing) => missing.insert(Server::start_dkc(args, setup)?),
         };
-        match measure(args, *case, dkc, redis.as_mut()) {
-            Ok(row) => rows.push(row),
+        match measure(args, case, dkc, redis.as_mut()) {
+            Ok(row) => rows.push(Row { name, ..row }),
             Err(error) => {
-                crate::warn(&format!("{}: {error:#}", case.name()));
+                crate::warn(&format!("{name}: {error:#}"));
                 is_correct = false;
             }
         }
@@ -191,11 +218,12 @@ impl Run<'_> {
 
 fn text(out: &mut impl Write, keys: u64, peer: Option<&str>, rows: &[Row]) -> io::Result<()> {
     writeln!(out, "\nCPU time of server and client in µs, with {} keys", HumanCount(keys))?;
-    write!(out, "  {:<20} {:>14}", "", "dkc")?;
+    let width = rows.iter().map(|row| row.name.len()).max().unwrap_or(0);
+    write!(out, "  {:<width$} {:>14}", "", "dkc")?;
     peer.iter().try_for_each(|peer| write!(out, " {peer:>14} {:>7}", "ratio"))?;
     writeln!(out)?;
     for Row { name, contestants, ratio } in rows {
-        write!(out, "  {name:<20}")?;
+        write!(out, "  {name:<width$}")?;
         contestants.iter().try_for_each(|contestant| write!(out, " {:>14.1}", contestant.cpu_micros))?;
         if let Some(Ratio { median, min, max, .. }) = ratio {
             write!(out, " {median:>7.2} ({min:.2} to {max:.2})")?;

@@ -9,19 +9,38 @@ use crate::process::{Folder, Process, dkc_server, start_durable_redis};
 use crate::reserved_address::ReservedAddress;
 use crate::results::processor;
 use anyhow::ensure;
-use dkc::client::Credentials;
 use dkc::client::blocking::Client;
+use dkc::client::{Credentials, Namespace};
+use dkc::types::plural::counted;
 use std::collections::BTreeSet;
+use std::fmt::{self, Display, Formatter};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The shape of a dkc cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Setup {
+    pub(super) nodes: u8,
+    /// `None` for the server's default.
+    pub(super) shards: Option<u32>,
+    pub(super) has_one_shard_sets: bool,
+}
+
+impl Display for Setup {
+    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        let sets = if self.has_one_shard_sets { "one shard" } else { "spread" };
+        write!(out, "{}, {sets}", counted(u64::from(self.nodes), "node"))
+    }
+}
+
 enum Running {
     Dkc {
         cluster: LocalCluster,
         program: PathBuf,
+        has_one_shard_sets: bool,
     },
     /// The folder is removed after the process has ended.
     Redis {
@@ -41,10 +60,11 @@ pub(super) struct Server {
 }
 
 impl Server {
-    pub(super) fn start_dkc(args: &CommandsArgs, nodes: u8) -> anyhow::Result<Server> {
+    pub(super) fn start_dkc(args: &CommandsArgs, setup: Setup) -> anyhow::Result<Server> {
+        let Setup { nodes, shards, has_one_shard_sets } = setup;
+        let flags = [&args.server_flags[..], shards.map(|shards| format!("--shards={shards}")).as_slice()].concat();
         let program = dkc_server(args.server.clone())?;
-        let cluster =
-            LocalCluster::start(Command::new(&program), Folder::create(&args.dir)?, nodes, &args.server_flags)?;
+        let cluster = LocalCluster::start(Command::new(&program), Folder::create(&args.dir)?, nodes, &flags)?;
         let options = options_for(std::slice::from_ref(&cluster.endpoint), None).timeout(TIMEOUT);
         args.warm_up.prepare(&options)?;
         Ok(Server {
@@ -52,7 +72,7 @@ impl Server {
             pipeline: Pipeline::connect(&options, &cluster.endpoint, TIMEOUT)?,
             client: Some(Client::with_options(&options)),
             loaded: BTreeSet::new(),
-            running: Running::Dkc { cluster, program },
+            running: Running::Dkc { cluster, program, has_one_shard_sets },
         })
     }
 
@@ -66,9 +86,17 @@ impl Server {
         Ok(Server { name: format!("{product} {version}"), pipeline, client: None, loaded: BTreeSet::new(), running })
     }
 
+    /// Creates a sorted set, if its first write would create it with another layout.
+    pub(super) fn prepare_set(&mut self, name: &str) -> anyhow::Result<()> {
+        if let (Some(client), Running::Dkc { has_one_shard_sets: true, .. }) = (&mut self.client, &self.running) {
+            client.create_namespace(Namespace { name: name.to_owned(), ..Namespace::default() })?;
+        }
+        Ok(())
+    }
+
     /// A client that has logged in as the operator. `None` for Redis.
     pub(super) fn operator(&self) -> anyhow::Result<Option<Client>> {
-        let Running::Dkc { cluster, program } = &self.running else { return Ok(None) };
+        let Running::Dkc { cluster, program, .. } = &self.running else { return Ok(None) };
         let output =
             Command::new(program).args(["credentials", "--data-dir"]).arg(cluster.folder.0.join("node-1")).output()?;
         ensure!(output.status.success(), "no credentials: {}", String::from_utf8_lossy(&output.stderr));
