@@ -10,11 +10,12 @@
 //! | `trim` | `ZREMRANGEBYSCORE` and `ZREMRANGEBYRANK` |
 //! | `transaction` | `MULTI` on one member |
 //! | `query`, `list` | the read of a command, and those of a round as one request |
-//! | `timeline` | ranks between writes |
+//! | `timeline`, `named` | ranks between writes, and among the members of one query |
 
 pub(super) mod around;
 pub(super) mod by_score;
 pub(super) mod list;
+mod named;
 pub(super) mod query;
 pub(super) mod timeline;
 pub(super) mod transaction;
@@ -105,6 +106,23 @@ impl RankRange {
             _ => stop - start + 1,
         };
         (length <= TOP_KEYS_MAX as i128).then_some(length.max(1) as u32)
+    }
+
+    /// What is left of the range once some of its members, but not all, are deleted.
+    fn without(self, members: i64) -> RankRange {
+        let start = if self.start < 0 { self.start + members } else { self.start };
+        let stop = if self.stop < 0 { self.stop } else { self.stop - members };
+        RankRange { start, stop, ..self }
+    }
+
+    /// Whether it counts from both ends, so that it shrinks with its set.
+    fn spans_set(self) -> bool {
+        self.start >= 0 && self.stop < 0
+    }
+
+    /// The positions as an ascending command has them.
+    fn ascending(self) -> (i64, i64) {
+        (!self.stop, !self.start)
     }
 
     /// The first and the last position in a set of this size. `None` if the range is empty.
