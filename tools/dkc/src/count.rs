@@ -16,7 +16,7 @@ use crate::args::CountArgs;
 use crate::commands::namespace::{has_maximum, is_at_relative, selected_metering, session_name};
 use crate::import::refusal;
 use crate::input::progress::{KeyCounts, ReadState};
-use crate::input::sink::{ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS, is_about_one_key};
+use crate::input::sink::{ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS};
 use crate::input::source::{Observed, PausableReader, Source, Stoppable, shown};
 use crate::interrupt::Interrupt;
 use crate::reader::decode::refuse_brotli;
@@ -27,7 +27,6 @@ use anyhow::Context;
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Op};
-use dkc::types::error::ErrorCode;
 use dkc::types::limits::KEY_BYTES_MAX;
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use named::{PeriodTarget, Tracked, count_nothing};
@@ -134,11 +133,6 @@ fn open_all(files: &[PathBuf], args: &CountArgs, interrupt: &Interrupt) -> anyho
         Ok(source)
     };
     files.iter().enumerate().map(|(index, path)| open(index, path).with_context(|| shown(path))).collect()
-}
-
-/// Whether a run continues after an error, because it concerns only the count or the name of one key.
-fn spares_other_keys(error: &ClientError) -> bool {
-    is_about_one_key(error) || error.code() == Some(ErrorCode::OmitsGroup)
 }
 
 /// Reads a file as far as a line of it can be refused, so that this happens before anything is counted. Leaves the file

@@ -22,10 +22,9 @@ pub(crate) use period::PeriodTarget;
 pub(crate) use tracked::Tracked;
 pub(crate) use untracked::count_nothing;
 
-use crate::count::spares_other_keys;
 #[cfg(doc)]
 use crate::input::sink::REQUEST_KEYS;
-use crate::input::sink::{Outcome, Stopped, WINDOW};
+use crate::input::sink::{Outcome, Stopped, WINDOW, is_about_one_key};
 use dkc::client::ClientError;
 use dkc::client::batch::Batch;
 use dkc::client::blocking::Client;
@@ -122,8 +121,8 @@ impl<'a> Requests<'a> {
         self.outcome.tally.acknowledged += (reply.len() - refused.len()) as u64;
         self.outcome.tally.refused += refused.len() as u64;
         let errors = refused.iter().map(|&code| ClientError::from_code(code, code.advice().to_owned(), 1));
-        match errors.min_by_key(spares_other_keys) {
-            Some(error) if spares_other_keys(&error) => {
+        match errors.min_by_key(is_about_one_key) {
+            Some(error) if is_about_one_key(&error) => {
                 self.outcome.error.get_or_insert(error);
                 Ok(())
             }
@@ -147,6 +146,6 @@ impl<'a> Requests<'a> {
     }
 
     fn has_failed(&self) -> bool {
-        self.outcome.error.as_ref().is_some_and(|error| !spares_other_keys(error))
+        self.outcome.error.as_ref().is_some_and(|error| !is_about_one_key(error))
     }
 }

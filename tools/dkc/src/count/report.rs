@@ -10,9 +10,8 @@ use crate::EXIT_UNREACHABLE;
 use crate::args::{CountArgs, FieldArgs, ResolveId};
 use crate::client_exit_code;
 use crate::commands::{namespace, session};
-use crate::count::spares_other_keys;
 use crate::input::progress::{KeyCounts, ReadState};
-use crate::input::sink::{Difference, InputPosition, Outcome};
+use crate::input::sink::{Difference, InputPosition, Outcome, is_about_one_key};
 use crate::input::source::shown;
 use crate::interrupt::{self, Interrupt};
 use crate::output::shell;
@@ -261,7 +260,7 @@ impl Report<'_> {
 
         // A named session resumes by itself. It needs another command only if the input has grown.
         if let Some(name) = self.session {
-            let has_failed = outcome.error.as_ref().is_some_and(|error| !spares_other_keys(error));
+            let has_failed = outcome.error.as_ref().is_some_and(|error| !is_about_one_key(error));
             let is_over = outcome.error.as_ref().is_some_and(|error| explain_session_error(name, error).is_some());
             let rest = stats.rest.as_ref().and_then(|rest| rest.command.as_ref());
             if let (Some(Difference::Grown { .. }), Some(command)) = (&outcome.difference, rest) {

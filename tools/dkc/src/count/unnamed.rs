@@ -15,10 +15,10 @@ mod groups;
 mod merging;
 
 use crate::args::ResolveId;
-use crate::count::spares_other_keys;
 use crate::input::progress::ReadState;
 use crate::input::sink::{
     ClusterSink, EndReason, InputPosition, Outcome, REQUEST_KEYS, Sink, Stopped, WINDOW, depends_on_count,
+    is_about_one_key,
 };
 use dkc::client::ClientError;
 use dkc::client::blocking::{Client, Tally};
@@ -202,7 +202,7 @@ impl<'a> Unnamed<'a> {
 
     /// Keeps the first error, and the first that ends the run.
     fn note_error(&mut self, error: ClientError) {
-        if self.error.is_none() || (!self.has_failed() && !spares_other_keys(&error)) {
+        if self.error.is_none() || (!self.has_failed() && !is_about_one_key(&error)) {
             self.error = Some(error);
         }
     }
@@ -257,7 +257,7 @@ impl ClusterSink for Unnamed<'_> {
     }
 
     fn has_failed(&self) -> bool {
-        self.error.as_ref().is_some_and(|error| !spares_other_keys(error))
+        self.error.as_ref().is_some_and(|error| !is_about_one_key(error))
     }
 
     fn finish(mut self, _: EndReason) -> Outcome {

@@ -118,9 +118,9 @@ pub(crate) enum Difference {
     OtherPeriod { since: String, at: String },
 }
 
-/// Whether an error concerns only the count of one key, so that other keys can still be counted.
+/// Whether an error concerns only the count or the name of one key, so that other keys can still be counted.
 pub(crate) fn is_about_one_key(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused { code, .. } if depends_on_count(*code))
+    matches!(error, ClientError::Refused { code, .. } if depends_on_count(*code) || *code == ErrorCode::OmitsGroup)
 }
 
 /// Whether an increment is refused with this code because of the key's count.
