@@ -202,6 +202,12 @@ impl<'a> Finder<'a> {
                 state.deadline = deadline.deadline().map_err(|reason| out.refusal(line, reason))?;
             }
         }
+        // Many programs omit a field instead of writing null.
+        let missing = self.fields[..options.keys.len()].iter().position(|field| field.kind == Kind::Missing);
+        if let Some(index) = missing {
+            let reason = || with_fields(format!("there is no field {}", column_name(&names[index])));
+            return out.no_key(line, state.count, reason);
+        }
         match self.find_key(out) {
             Ok(()) => out.exact_key(line, &self.key, state),
             Err(problem) => out.bad(line, || with_fields(problem)),
@@ -229,12 +235,11 @@ impl<'a> Finder<'a> {
             self.key.extend((index > 0).then_some(b'\t'));
             let is = |what| format!("field {} is {what}", column_name(name));
             match &field.kind {
-                Kind::Missing => return Err(format!("there is no field {}", column_name(name))),
                 Kind::Other(what) => return Err(is(*what)),
                 Kind::Number(number) if may_be_rounded(number) => {
                     return Err(is("a number that is too large to be read exactly"));
                 }
-                Kind::Null => {}
+                Kind::Missing | Kind::Null => {}
                 Kind::Text => self.key.extend_from_slice(out.trimmed(field.text.as_bytes())),
                 Kind::Bool(value) => self.key.extend_from_slice(if *value { b"true" } else { b"false" }),
                 Kind::Number(number) => write!(self.key, "{number}").expect("a Vec takes everything"),

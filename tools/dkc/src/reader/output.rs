@@ -135,11 +135,7 @@ impl<'a> Output<'a> {
             (Unit::Rows, 0) if self.options.keys.is_empty() => {
                 Err(self.refusal(line, "the key is empty; with --key-column, such rows are skipped"))
             }
-            (Unit::Rows, 0) => {
-                self.keyless.add(line, || Some("the key is empty; check --key-column".to_owned()));
-                self.keyless_sum += i128::from(count);
-                Ok(())
-            }
+            (Unit::Rows, 0) => self.no_key(line, count, || "the key is empty; check --key-column".to_owned()),
             (Unit::Rows, _) => {
                 Err(self.refusal(line, format!("a key of {length} bytes; 1 to {KEY_BYTES_MAX} are allowed")))
             }
@@ -160,6 +156,16 @@ impl<'a> Output<'a> {
         let reason = (self.bad.rows < REASONS_MAX).then(reason);
         self.bad.add(line, || reason.clone());
         self.send(Event::NoField { line, reason: reason.as_deref() })
+    }
+
+    /// Skips a row that lacks the key which the user has selected.
+    pub(super) fn no_key(&mut self, line: u64, count: i64, reason: impl FnOnce() -> String) -> Result<(), Error> {
+        if !self.options.is_import() {
+            return self.bad(line, reason);
+        }
+        self.keyless.add(line, || Some(reason()));
+        self.keyless_sum += i128::from(count);
+        Ok(())
     }
 
     /// Handles a row of an import that has no count.

@@ -36,6 +36,8 @@ pub(super) struct Doubts<'a> {
     padding: Option<Padding>,
     /// In a table without quotes: whether the last row that had a quote has left its last cell open.
     is_quote_open: bool,
+    /// In an import without quotes: the last line in which a cell begins a quote and does not end it.
+    open_quote_line: Option<u64>,
     has_plain_backslash: bool,
     /// The refusal for the first key that looks escaped, unless the file has a plain backslash.
     if_escaped: Option<Error>,
@@ -54,6 +56,7 @@ impl<'a> Doubts<'a> {
             is_bare,
             padding: (!is_settled && !is_exact).then(|| Padding::new(options.is_import())),
             is_quote_open: false,
+            open_quote_line: None,
             decodes: options.is_import() && !options.reading.plain && !options.reading.unescape,
             is_first: true,
             has_plain_backslash: false,
@@ -76,12 +79,23 @@ impl<'a> Doubts<'a> {
             let reason = format!("{shown} seems to have a part of a quoted cell; {IF_QUOTED}; {IF_UNQUOTED}");
             return Err(Error::at(row.line, reason));
         }
+        let may_have_quotes = !self.table.dialect.has_quotes && !self.options.is_quoting_given();
+        if self.options.is_import() && may_have_quotes && row.cells().any(opens_quote) {
+            self.open_quote_line = Some(row.line);
+        }
         let reading = &self.options.reading;
         let is_table = self.table.dialect.separator != Separator::Spaces;
         if is_table && !reading.plain && !reading.unescape && memchr(b'\\', &row.text).is_some() {
             (0..row.width()).try_for_each(|index| self.check_backslashes(row, index))?;
         }
         Ok(())
+    }
+
+    /// Advice for a row of an import that does not fit, if quotes that the sample lacked may explain that. It is empty,
+    /// or begins with a semicolon.
+    pub(super) fn quote_advice(&self) -> String {
+        let advice = |line| format!("; a quoted cell seems to begin in line {line}; {IF_QUOTED}");
+        self.open_quote_line.map(advice).unwrap_or_default()
     }
 
     fn quote_doubt(&self, row: &Row<'_>) -> Option<String> {
@@ -130,14 +144,11 @@ impl<'a> Doubts<'a> {
         if !is_table || dialect.has_quotes || self.options.is_import() || self.options.is_quoting_given() {
             return false;
         }
-        let is_odd = |cell: &[u8]| memchr_iter(b'"', cell).count() % 2 == 1;
-        let opens = |cell: &[u8]| cell.starts_with(b"\"") && is_odd(cell);
-        let closes = |cell: &[u8]| cell.ends_with(b"\"") && is_odd(cell);
-        let is_open = row.cells().last().is_some_and(opens);
+        let is_open = row.cells().last().is_some_and(opens_quote);
         let was_open = std::mem::replace(&mut self.is_quote_open, is_open);
-        let has_separator = row.cells().skip_while(|cell| !opens(cell)).skip(1).any(closes);
+        let has_separator = row.cells().skip_while(|cell| !opens_quote(cell)).skip(1).any(closes_quote);
         match row.width().cmp(&columns.width) {
-            Ordering::Less => is_open || (was_open && closes(row.cell(0))),
+            Ordering::Less => is_open || (was_open && closes_quote(row.cell(0))),
             Ordering::Equal => false,
             Ordering::Greater => has_separator,
         }
@@ -273,6 +284,18 @@ impl<'a> Doubts<'a> {
         (if self.has_plain_backslash { self.if_plain } else { self.if_escaped }).map_or(Ok(()), Err)?;
         self.padding.map_or(Ok(()), |padding| padding.finish(out))
     }
+}
+
+fn opens_quote(cell: &[u8]) -> bool {
+    cell.starts_with(b"\"") && has_unpaired_quote(cell)
+}
+
+fn closes_quote(cell: &[u8]) -> bool {
+    cell.ends_with(b"\"") && has_unpaired_quote(cell)
+}
+
+fn has_unpaired_quote(cell: &[u8]) -> bool {
+    memchr_iter(b'"', cell).count() % 2 == 1
 }
 
 fn backslash_doubt(line: u64, cell: &[u8]) -> Error {

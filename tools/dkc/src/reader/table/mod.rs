@@ -93,7 +93,10 @@ impl Table {
         let Some(count) = self.columns.count.map(|index| row.cell(index)) else {
             // Lines of text may differ in their number of fields.
             let is_table = self.header.is_some() || (self.dialect.has_quotes && !has_spaces);
-            let is_shifted = row.filled > width || (is_short && (has_spaces || row.width() == 1));
+            // A single cell may be a footer, or a row with another separator. In a list, it is the only item.
+            let is_list = self.header.is_none() && options.separator.is_some();
+            let is_lone = row.width() == 1 && (!is_list || is_comment(row.cell(0)));
+            let is_shifted = row.filled > width || (is_short && (has_spaces || is_lone));
             let is_directive = !is_table && options.has_header.is_none() && is_w3c_directive(&row.text);
             let is_misfit = !has_key || is_broken || is_directive || (is_table && is_shifted);
             return if is_misfit { Found::Misfit } else { Found::Data(key(), b"") };
@@ -226,6 +229,8 @@ impl Table {
                  otherwise remove the empty cells after column {width} from all rows",
                 columns()
             )
+        } else if !options.is_import() && self.header.is_none() {
+            format!("{}; if lines may have any number of fields, use --format text", columns())
         } else {
             columns()
         };
@@ -303,7 +308,8 @@ impl Rows<'_> {
         match found {
             Found::Data(key, count) => {
                 let count = match table.columns.count {
-                    Some(_) => counts::parse(count).map_err(|reason| Error::at(line, reason + &table.advice))?,
+                    Some(_) => counts::parse(count)
+                        .map_err(|reason| Error::at(line, reason + &self.doubts.quote_advice() + &table.advice))?,
                     None => 1,
                 };
                 // An escaped label is not that of a total, so the label is taken before the key is decoded.
@@ -321,7 +327,7 @@ impl Rows<'_> {
             Found::NoCount => out.no_count(line, || format!("{} has no count", excerpt(trim(&row.text)))),
             Found::Misfit => {
                 self.totals.release(out)?;
-                out.bad(line, || table.misfit(row, options))
+                out.bad(line, || table.misfit(row, options) + &self.doubts.quote_advice())
             }
         }
     }

@@ -121,11 +121,9 @@ fn objects_without_a_count_are_skipped_if_the_count_field_is_chosen() {
 
     assert_refused("--key-column tea --count-column cups t.json", &lines, &["no row has a count", r#""order.cups""#]);
     assert_refused("--key-column tea t.json", r#"{"tea":"mate"}"#, &[r#"line 1: field "count" is missing"#]);
-    for (line, error) in [
-        (r#"{"order":{"cups":1}}"#, r#"there is no field "tea""#),
-        (r#"{"tea":"chai","order":{"cups":"1.2k"}}"#, "a count is"),
-        (r#"{"tea":"chai","ord"#, "is not JSON"),
-    ] {
+    for (line, error) in
+        [(r#"{"tea":"chai","order":{"cups":"1.2k"}}"#, "a count is"), (r#"{"tea":"chai","ord"#, "is not JSON")]
+    {
         assert_refused(by_name, &format!("{lines}\n{line}"), &["line 6", error]);
     }
 }
@@ -269,11 +267,48 @@ fn other_rows_without_a_key_are_refused() {
     assert_refused(options, &table("70,,a,b"), &["line 3: the table has 3 columns, but this row has 4"]);
     assert_refused(options, &table("many,,"), &["line 3: a count is"]);
     assert_refused(options, &table("70,,\"x\n1,chai,\"y\""), &["line 3: the quotes"]);
-    assert_refused(
-        "--key-column tea t.jsonl",
-        "{\"tea\":\"a\",\"count\":1}\n{\"count\":1}\n",
-        &["line 2", "there is no field"],
-    );
+}
+
+#[test]
+fn an_object_that_omits_the_chosen_key_field_is_skipped_like_one_with_null() {
+    let options = "--key-column customer --count-column n t.json";
+    let objects = [r#"{"customer":"acme","plan":"pro","n":5}"#, r#"{"plan":"pro","n":2}"#];
+    let lines = objects.join("\n");
+    let note = "1 row has no key and is skipped, with a total count of 2";
+    assert_read(options, &lines, &[("acme", 5)], &[&format!("{note}: line 2")]);
+    assert_read(options, &format!("[{}]", objects.join(",")), &[("acme", 5)], &[&format!("{note}: object 2")]);
+    assert_read(&format!("--key-column plan {options}"), &lines, &[("pro\tacme", 5)], &[note]);
+
+    // A misspelled field is missing from all objects.
+    for keys in ["--key-column client", "--key-column plan --key-column client"] {
+        let expected = ["no row has a key", r#"there is no field "client"; the fields are "customer""#];
+        assert_refused(&format!("{keys} --count-column n t.json"), &lines, &expected);
+    }
+    assert_refused("t.jsonl", "{\"key\":\"a\",\"count\":1}\n{\"count\":1}\n", &["line 2", "is expected"]);
+}
+
+#[test]
+fn a_quoted_cell_after_the_sample_is_refused_with_the_option_that_reads_it() {
+    let options = "--key-column item --count-column n";
+    for (header, plain, quoted, key) in [
+        ("item\tnote\tn", "bolt\tsmall\t1", "nut\t\"two\nlines\"\t5", "nut"),
+        ("item\tn\tnote", "bolt\t1\tsmall", "nut\t5\t\"three\nshort\nlines\"", "nut"),
+        ("item\tnote\tn", "bolt\tsmall\t1", "nut\t\"a\ttab\"\t5", "nut"),
+        ("item\tnote\tn", "bolt\tsmall\t1", "nut\t\"a\ttab and\na line\"\t5", "nut"),
+        ("item\tn", "long bolt\t1", "\"two\nlines\"\t5", "two\nlines"),
+        ("item n", "long-bolt 1", "\"wing nut\" 5", "wing nut"),
+    ] {
+        let text = format!("{header}\n{}{quoted}\n", format!("{plain}\n").repeat(3_000));
+        assert_refused(&format!("{options} t.tsv"), &text, &["begin in line 3002", "use --format csv"]);
+        let (rows, _) = import(&format!("{options} --format csv t.tsv"), &text).expect(quoted);
+        assert_eq!((rows.len(), rows.last()), (3_001, Some(&(key.into(), 5))), "{quoted}");
+    }
+
+    // An open quote is not a fault by itself, and a row without one gets no such advice.
+    let table = |row: &str| format!("item\tnote\tn\n{}{row}\n", "bolt\tsmall\t1\n".repeat(3_000));
+    let read = |row| import(&format!("{options} t.tsv"), &table(row)).map(|(rows, _)| rows.len());
+    assert_eq!(read("nut\t\"as new\t5"), Ok(3_001));
+    assert!(read("nut\t5").is_err_and(|error| !error.contains("--format csv")));
 }
 
 #[test]

@@ -185,6 +185,31 @@ fn a_row_with_other_columns_than_its_table_is_skipped() {
 }
 
 #[test]
+fn a_list_with_a_given_separator_may_have_a_single_item() {
+    for (name, separator) in [("comma", ","), ("semicolon", ";"), ("tab", "\t"), ("pipe", "|")] {
+        let text = "tea,ink,jam\ntea\nink,jam\n".replace(',', separator);
+        for file in ["-", "t.txt", "t.csv"] {
+            assert_found(&format!("--field 1 --separator {name} {file}"), &text, &["tea", "tea", "ink"]);
+        }
+        assert_found(&format!("--field 2 --separator {name} -"), &text, &["ink", "<skipped 2: there is no", "jam"]);
+    }
+
+    // In other tables, a single cell is more likely a footer.
+    let footer = "tea,5\n(1 row)\n";
+    assert_found("--field 1 t.csv", footer, &["tea", "<skipped 2"]);
+    assert_found("--field item --separator comma -", &format!("item,n\n{footer}"), &["tea", "<skipped 3"]);
+    assert_found("--field 1 --separator comma -", "tea,5\n# end\n", &["tea", "<skipped 2"]);
+}
+
+#[test]
+fn a_row_that_is_wider_than_the_first_is_skipped_with_the_option_that_counts_it() {
+    let text = "tea,5\nink,5\ntea,5,jam\n";
+    let found = events("--field 1 --separator comma -", text, ALL);
+    assert!(found[2].starts_with("<skipped 3") && found[2].ends_with("use --format text>"), "{found:?}");
+    assert_found("--field 1 --separator comma --format text -", text, &["tea", "ink", "tea"]);
+}
+
+#[test]
 fn ambiguous_input_is_refused_before_the_first_key() {
     let table = "tea,cups\nmate,2\n";
     assert_refused("--field 1 t.csv", table, r#"line 1 may be a header: it has the fields 1 "tea", 2 "cups""#);
