@@ -6,8 +6,8 @@
 //!
 //! This crate gives the crates in `src/` one name, `dkc`; `docs/internals/architecture.md` shows how they depend on each
 //! other. Its own code is the module `runtime` (feature `server`), which does all I/O of the server with glommio and
-//! io_uring, and `node_file`, the format of `node.toml`. The runtime may not decide the result of a request: that is the
-//! engine's job.
+//! io_uring, `node_file`, the format of `node.toml`, and `at`, the times that select a period. The runtime may not decide
+//! the result of a request: that is the engine's job.
 
 #[doc(inline)]
 pub use {dkc_client as client, dkc_types as types, dkc_wire as wire};
@@ -35,6 +35,9 @@ pub use {
 };
 
 // Only rustdoc sees `hidden`, so that the lint for missing documentation still covers these modules.
+#[cfg(feature = "node-file")]
+#[cfg_attr(doc, doc(hidden))]
+pub mod at;
 #[cfg(feature = "node-file")]
 #[cfg_attr(doc, doc(hidden))]
 pub mod node_file;

@@ -16,7 +16,7 @@ pub(crate) const ENGINE: &[(&str, &[&str])] = &[
 ];
 
 /// The modules of the root package. All other folders in `src` are crates.
-const ROOT_MODULES: &[&str] = &["node_file", "runtime"];
+const ROOT_MODULES: &[&str] = &["at", "node_file", "runtime"];
 
 /// What the modules of the engine import, in the terms of [`ENGINE`], each with a place in the source where it is.
 pub(crate) fn engine_imports(files: &[Source]) -> BTreeMap<(String, String), String> {

@@ -15,6 +15,7 @@ mod watch;
 
 pub use backups::{BackupArgs, InspectBackupArgs, RestoreArgs};
 pub use columns::{Column, ColumnArgs, FieldArgs, FieldFormat, Separator};
+pub use dkc::at::At;
 pub use event::{
     CallKeyArgs, CorrectArgs, EventArgs, HoldArgs, LookupArgs, OneKeyArgs, ReleaseArgs, ReserveArgs, SettleArgs,
     UsageArgs,
@@ -24,7 +25,7 @@ pub use hot::HotArgs;
 pub use nodes::{KeyArgs, NewNodes, NodeCommand, PlanArgs, SettingArgs, Switch};
 pub use reading::{ReadingArgs, TextEncoding, TotalRows};
 pub use resolve_id::ResolveId;
-pub use scope::{At, Every, NamespaceCommand, ScopeArgs, ScopeUse};
+pub use scope::{Every, NamespaceCommand, ScopeArgs, ScopeUse};
 pub use throttle::{Rate, ThrottleArgs};
 pub use users::{SetUserArgs, UserCommand, refuse_paired_permissions};
 pub use watch::WatchArgs;

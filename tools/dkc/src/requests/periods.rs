@@ -15,7 +15,6 @@ use jiff::Timestamp;
 
 /// The key that is read to learn the present period. It need not exist.
 const PROBE_KEY: &str = "period";
-const DAY_SECONDS: u64 = 86_400;
 
 /// The periods of a namespace that can be read now.
 #[derive(Clone, Debug)]
@@ -106,36 +105,12 @@ pub(crate) fn time_of_option(
 
 /// [`time_of_option`] for a namespace that need not exist. `now` reads the cluster's time.
 pub(crate) fn time_at(
-    mut now: impl FnMut() -> Result<UnixSeconds, ClientError>,
+    now: impl FnOnce() -> Result<UnixSeconds, ClientError>,
     periods: Periods,
     calendar: Option<&Calendar>,
     (option, at): (&str, At),
 ) -> anyhow::Result<u64> {
-    let days = |seconds: u64| (seconds / DAY_SECONDS) as i64;
-    let offsets = calendar.map(|calendar| &calendar.offsets);
-    let day_start = |day: i64| {
-        offsets.map_or(UnixSeconds(day.max(0).cast_unsigned() * DAY_SECONDS), |offsets| offsets.day_start(day))
-    };
-    let dates = |first: i64, last: i64| (day_start(first), UnixSeconds(day_start(last + 1).0.saturating_sub(1)));
-    let date_before = |now: UnixSeconds, count: i64| {
-        let day = offsets.map_or(days(now.0), |offsets| offsets.day_of(now)) - count;
-        dates(day, day)
-    };
-    let instant = |time: UnixSeconds| (time, time);
-
-    let (first, last) = match at {
-        At::Month(first, last) => dates(days(first.0), days(last.0)),
-        At::Date(start) => dates(days(start.0), days(start.0)),
-        At::ZonedDate(first, last) => (first, last),
-        At::DaysAgo(count) => date_before(now()?, count.into()),
-        // No calendar period is shorter than a day, which can have 23 or 25 hours.
-        At::Local(time) if offsets.is_some() => instant(day_start(days(time.0))),
-        At::Ago(ago) if offsets.is_some() && ago.as_secs().is_multiple_of(DAY_SECONDS) => {
-            instant(date_before(now()?, days(ago.as_secs())).0)
-        }
-        At::Time(time) | At::Local(time) => instant(time),
-        At::Ago(ago) => instant(UnixSeconds(now()?.0.saturating_sub(ago.as_secs()))),
-    };
+    let (first, last) = at.span(calendar, now)?;
     let [first, last, next] = [first, last, UnixSeconds(last.0.saturating_add(1))]
         .map(|time| calendar.map_or(time, |calendar| calendar.start(time, 0)));
     if periods.number(first) != periods.number(last) {
