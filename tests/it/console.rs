@@ -2,9 +2,12 @@
 
 use std::io::{self, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
-use dkc::client::Credentials;
+use dkc::client::blocking::{Client, Surveyor};
+use dkc::client::{Credentials, Options};
 use dkc::types::user::Token;
+use dkc::wire::calls::hot_keys::SampleKeys;
 
 use crate::admin::{get, metric};
 use crate::harness::server::{Server, await_that, bare_command, run_dkc, stdout};
@@ -76,6 +79,34 @@ fn ten_tabs_share_one_view_and_foreign_hosts_get_none() {
 }
 
 #[test]
+fn reads_include_queries_but_not_those_of_the_console() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path(), &["--shards=1"]);
+    let dkc = |line: &str| stdout(&run_dkc(&server, &Vec::from_iter(line.split(' '))));
+    for line in ["namespace create tokens --metered --max 700", "-n tokens incr acme 412", "incr ann"] {
+        dkc(line);
+    }
+    let mut client = Client::with_options(&Options::new(std::slice::from_ref(&server.address)));
+    let reads = || {
+        let options = Options::new(std::slice::from_ref(&server.address));
+        let survey = Surveyor::new(options).survey().unwrap();
+        survey.statuses().flat_map(|status| &status.stores).map(|store| store.keys_read).sum::<u64>()
+    };
+    let before = reads();
+
+    client.control(SampleKeys::begin(60)).unwrap();
+    await_text(&server, "/console/keys?namespace=1&last=300", None, r#""limit":"700""#);
+    assert_eq!(client.control(SampleKeys::READ).unwrap().keys, []);
+    assert_eq!(reads(), before);
+
+    client.top_k(10).unwrap();
+    client.top_recent(10, Duration::from_secs(60)).unwrap();
+    client.rank("ann").unwrap();
+    client.get(&["ann", "bob"]).unwrap();
+    assert_eq!(reads(), before + 5);
+}
+
+#[test]
 fn keys_need_the_right_read_in_their_namespace() {
     let folder = tempfile::tempdir().unwrap();
     let [data, admin_file] = ["data", "admin.pem"].map(|name| folder.path().join(name));
@@ -104,6 +135,7 @@ fn keys_need_the_right_read_in_their_namespace() {
     assert_eq!([&salaries, &missing, DEFAULT_KEYS].map(|path| code(path, reader)), [404; 3]);
     await_text(&server, "/console/namespaces", reader, "\r\n\r\n[{\"id\":1,\"name\":\"views\"}]");
     await_text(&server, &views, reader, "\"highest\"");
+    await_text(&server, "/console/permissions", reader, r#""user":"web""#);
     assert_eq!([None, reader].map(|token| code("/console/cluster", token)), [401, 403]);
     let cluster = await_text(&server, "/console/cluster", monitor, "All 2 shards have a leader");
     assert!(!cluster.contains("salaries"), "{cluster}");

@@ -167,7 +167,7 @@ test("a cluster of three nodes", async (t) => {
 
     await t.test("leaves a trending key room beside a long count and its bound", async () => {
         const row = { key: "page:checkout", count: "1234567890123456", error: "1234567890123" };
-        const list = { rows: [row], keys: null, sum: null, since: 0, unlisted_max: "0", age_micros: 0 };
+        const list = { rows: [row], keys: 1, sum: row.count, since: 0, unlisted_max: "0", is_stale: false };
         await page.route("**/console/keys?*", (route) => route.fulfill({ json: { highest: list, trending: list } }));
         await page.setViewportSize({ width: 390, height: 900 });
         await shows(page, "#trending .key", row.key);
@@ -241,14 +241,14 @@ test("a cluster of three nodes", async (t) => {
         await shows(page, ".banner.critical", "6 of 6 shards have no leader; 1 of 3 nodes is reachable.");
         await page.reload();
         await shows(page, ".findings li", "Start the unreachable nodes");
-        await shows(page, "#lists", /after the failover.*may be out of date/);
+        await shows(page, "#keys", /may be out of date.*after the failover/s);
         assert.equal(await page.locator(".square.leaderless").count(), 6);
         await checkLayout(page, "two-killed");
     });
 
     await t.test("does not pretend to be live when its own node is killed", async () => {
         cluster.kill(1);
-        await shows(page, ".banner", "This node is not responding. The data shown is from");
+        await shows(page, ".banner", /This node is not responding\. The data shown is from.*Every other node/);
         await page.locator("#cluster.stale").waitFor();
     });
     assert.deepEqual(faults, []);
@@ -299,8 +299,17 @@ async function testNamespaces(t, nodes) {
         await cluster.dkc("namespace", "reopen", "usage", "--at", earlier);
         await shows(page, "#highest .badge", "Open");
 
-        await page.goto(`${cluster.url}?at=${last}#usage`);
-        await shows(page, "#highest", /Closed.*acme/);
+        for (const at of [last, `${last}-15`, `${last}-15T10:00:00+01:00`]) {
+            await page.goto(`${cluster.url}?at=${at}#usage`);
+            await shows(page, "#highest", /Closed.*acme/);
+            assert.equal(await selected("#period"), `${last} (closed)`);
+        }
+        await page.goto(`${cluster.url}?at=yesterday#usage`);
+        await shows(page, "#highest", /of this month|acme/);
+        for (const [at, reason] of Object.entries({ "2099-01": "has not begun", soon: "cannot be read: expected" })) {
+            await page.goto(`${cluster.url}?at=${at}#usage`);
+            await shows(page, "#highest", reason);
+        }
 
         await page.goto(`${cluster.url}?at=1999-12#usage`);
         await shows(page, "#lists", "This period has expired");
@@ -312,7 +321,21 @@ async function testNamespaces(t, nodes) {
         await shows(page, "#highest", /Open.*of this month/);
     });
 
-    await t.test("shows a key's limit beside its count", async () => {
+    await t.test("suggests only commands that an empty namespace accepts", async () => {
+        for (const [number, suffix] of ["", ":limits", ":topups"].entries()) {
+            await cluster.dkc("namespace", "create", `new-${number}`, "--metered", "--every", "month");
+            await page.goto(`${cluster.url}#new-${number}${suffix}`);
+            await shows(page, "#highest code", `-n new-${number}${suffix} `);
+            for (const command of await page.locator("#highest code").allTextContents())
+                await cluster.dkc(...command.split(" ").slice(1));
+            await shows(page, "#highest .key", "acme");
+        }
+        await cluster.dkc("namespace", "create", "debts", "--max", "0");
+        await page.goto(`${cluster.url}#debts`);
+        await shows(page, "#highest", "The maximum of this namespace refuses increments.");
+    });
+
+    await t.test("adds up only customers, and shows each key's limit beside its count", async () => {
         await cluster.dkc("namespace", "create", "tokens", "--metered", "--every", "month", "--max", "100");
         await cluster.dkc("-n", "tokens:limits", "set", "acme", "7000");
         for (const [key, count] of Object.entries({ acme: "3220", globex: "60" }))
@@ -320,7 +343,12 @@ async function testNamespaces(t, nodes) {
         const team = ["--also", "acme/team:red", "--id", "a"];
         await cluster.dkc("-n", "tokens", "incr", "acme", "900", ...team, "--at", new Date().toISOString());
         await page.goto(`${cluster.url}#tokens`);
-        await shows(page, "#highest", /acme4,120of 7,000acme\/team:red900globex60of 100/);
+        await shows(page, "#highest", /2 customers, sum 4,180acme4,120of 7,000globex60of 100$/);
+        await shows(page, "#sub-keys", /acme\/team:red900$/);
+        await cluster.dkc("-n", "tokens:limits", "set", "acme/team:red", "900");
+        await cluster.dkc("-n", "tokens:limits", "set", "globex", "59");
+        await shows(page, "#highest li.critical", "globexOver limit60of 59");
+        await shows(page, "#sub-keys", /acme\/team:red900of 900$/);
         await checkLayout(page, `limits-${nodes}`);
 
         await cluster.dkc("namespace", "create", "credit", "--metered");
@@ -329,7 +357,27 @@ async function testNamespaces(t, nodes) {
         await cluster.dkc("-n", "credit", "incr", "acme", "20", ...team);
         await cluster.dkc("-n", "credit", "incr", "acme", "5");
         await page.goto(`${cluster.url}#credit`);
-        await shows(page, "#highest", /acme25of 500acme\/team:red20of 30/);
+        await shows(page, "#lists", /acme25of 500.*acme\/team:red20of 30/);
+    });
+
+    await t.test("finds customers below many sub-keys, and says when its sum is of the highest only", async () => {
+        const rows = (/** @type {string} */ prefix, /** @type {number} */ count) =>
+            Array.from({ length: 1_100 }, (_, number) => `${prefix}${number},${count}\n`).join("");
+        const load = (/** @type {string} */ text) =>
+            cluster.dkc("-n", "seats", "import", cluster.save("seats.csv", text));
+        await cluster.dkc("namespace", "create", "seats", "--metered");
+        await load(`acme,5500\nglobex,3\n${rows("acme/user:", 5)}`);
+        await page.goto(`${cluster.url}#seats`);
+        await shows(page, "#highest small", /^2 customers, sum 5,503$/);
+        await load(rows("shop-", 10));
+        await shows(page, "#highest small", "the highest 1,000 customers, sum 15,490");
+    });
+
+    await t.test("shows a command in a note as code", async () => {
+        await page.route("**/console/keys?*", (route) => route.fulfill({ status: 503, body: "run `dkc status`" }));
+        await shows(page, "#keys-note code", /^dkc status$/);
+        await page.unroute("**/console/keys?*");
+        await page.locator("#keys-note").waitFor({ state: "hidden" });
     });
 
     await t.test("follows a link without escapes, and says when its namespace is missing", async () => {
@@ -419,6 +467,7 @@ async function testLogins(t, nodes) {
         await signIn(monitor);
         await shows(page, ".banner.good", /the node is reachable|3 of 3 nodes are reachable/);
         await shows(page, "#login", "This user does not have the read permission");
+        await shows(page, "#user", "Signed in as prometheus");
         assert.ok(!(await has(/views|salaries/)));
     });
 
@@ -433,7 +482,7 @@ async function testLogins(t, nodes) {
             assert.equal(await page.title(), "Healthy · DistributedKeyCounter");
             await end();
             await shows(page, "#login", "Viewing the status requires");
-            assert.equal(await page.title(), "DistributedKeyCounter");
+            assert.deepEqual([await page.title(), await page.textContent("#user")], ["DistributedKeyCounter", ""]);
         }
     });
 
@@ -548,6 +597,44 @@ for (const [name, suite] of Object.entries({ "several namespaces": testNamespace
         await Promise.all(["1", "3"].map((nodes) => t.test(`with --nodes ${nodes}`, (t) => suite(t, nodes))));
     });
 }
+
+test("without a majority, a reader keeps the limits and sees that they may be out of date", async (t) => {
+    const cluster = await startCluster(t, "--nodes", "3", "--shards", "1", "--tls", "always");
+    await cluster.logIn();
+    await cluster.dkc("namespace", "create", "tokens", "--metered", "--every", "month", "--max", "700");
+    await cluster.dkc("-n", "tokens", "incr", "acme", "412");
+    const reader = await cluster.dkc("user", "create", "web", "--may", "read", "--namespace", "tokens");
+    const { page, faults } = await newTab(t, cluster.url);
+    await page.goto(cluster.url);
+    await page.fill("#token", reader);
+    await page.click("#login button");
+    await shows(page, "#highest li", "acme412of 700");
+
+    for (const node of [2, 3]) cluster.kill(node);
+    /** @type {{rows?: {limit?: string}[], is_stale?: boolean}} */
+    let list = {};
+    while (!list.is_stale) {
+        const reply = await page.waitForResponse((reply) => reply.url().includes("/keys?") && reply.status() === 200);
+        list = (await reply.json()).highest;
+        assert.equal(list.rows?.[0]?.limit, "700");
+    }
+    await shows(page, "#keys", /may be out of date.*acme412of 700/s);
+    await checkLayout(page, "stale-limits");
+
+    // A view that begins now has never known the limit.
+    await page.goto(`${cluster.url}?at=today#tokens`);
+    await shows(page, "#keys", /may be out of date.*acme412limit unknown/s);
+    assert.deepEqual(faults, []);
+});
+
+test("a single server that is killed does not advise another node", async (t) => {
+    const cluster = await startCluster(t, "--nodes", "1");
+    const { page } = await newTab(t, cluster.url);
+    await page.goto(cluster.url);
+    await shows(page, ".banner.good", "Healthy");
+    cluster.kill(1);
+    await shows(page, ".banner", /not responding\. The data shown is from [^.]*\.$/);
+});
 
 test("a node that crashes fails the test", async () => {
     const cluster = new Cluster(["--nodes", "1"]);

@@ -15,13 +15,13 @@ use super::requests::finalize::LOST_AFTER_MICROS;
 use super::requests::refusals::{LEVEL_TOO_LOW, MIGRATING};
 use super::top::passed::{PassedRound, RoundResult};
 use super::top::round::{Asker, Member};
-use super::{ConnectionId, Gateway};
+use super::{CONSOLE_CLIENT_NAME, ConnectionId, Gateway};
 use crate::store::part::PartResult;
 use dkc_mutant::mutant;
 use dkc_types::error::ErrorCode;
 use dkc_types::ids::{FormatLevel, Micros};
 use dkc_types::session::Credentials;
-use dkc_types::user::Token;
+use dkc_types::user::{OPERATOR, Token};
 use dkc_wire::calls::AnyControl;
 use dkc_wire::client::{
     Hello, IncrementRequest, Keys, NamespacesRequest, PROTOCOL_VERSION, Request, Welcome, decode_request,
@@ -39,7 +39,7 @@ impl Gateway {
     /// Handles one whole frame of a client.
     pub fn request(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> Admission {
         let mut context = ReplyContext::new(now, connection, frame.request_id, frame.kind, frame.payload.len());
-        context.is_metered = connection != ConnectionId::PROBE;
+        context.is_metered = self.connections.meter.is_application(connection);
         self.handle(context, frame.payload, decode_request(frame.kind, frame.payload))
     }
 
@@ -108,11 +108,14 @@ impl Gateway {
         let charged_bytes = self.in_flight.charged_bytes();
 
         // A request counts for its user, whatever becomes of it. A greeting may change the user first.
-        context.info.keys = request.as_ref().map_or(0, keys_of);
+        let is_application = self.connections.meter.is_application(context.connection);
+        if is_application && let Ok(request) = &request {
+            (context.info.keys, context.info.reads) = (keys_of(request), reads_of(request));
+        }
         if !matches!(request, Ok(Request::Hello(_) | Request::Login(..))) {
             self.count_request(&context);
         }
-        if self.sampler.is_on() {
+        if is_application && self.sampler.is_on() {
             self.sample_keys(context.connection, &request);
         }
 
@@ -164,7 +167,7 @@ impl Gateway {
     fn sample_keys(&mut self, connection: ConnectionId, request: &Result<Request<'_>, PayloadError>) {
         let is_sampling = self.sampler.advance(self.now);
         let Ok(request) = request else { return };
-        let Some(keys) = keys_in(request).filter(|_| is_sampling && connection != ConnectionId::PROBE) else { return };
+        let Some(keys) = keys_in(request).filter(|_| is_sampling) else { return };
         let is_allowed =
             || self.access.caller(self.now, &self.view, connection).authorize(request, request.spec().access).is_ok();
         self.sampler.sample(request.scope().namespace, keys, is_allowed);
@@ -484,8 +487,15 @@ impl Gateway {
             return Err(Denial { code: ErrorCode::Unsupported, text });
         }
 
+        // Another user must not be able to hide its load behind the console's name.
+        let mut is_console = hello.client_name == CONSOLE_CLIENT_NAME && !self.is_logged_in(connection);
         if let Some(token) = token {
-            self.set_user(connection, self.view.authenticate(token))?;
+            let user = self.view.authenticate(token);
+            is_console &= user.as_ref().is_ok_and(|user| user.name == OPERATOR);
+            self.set_user(connection, user)?;
+        }
+        if is_console {
+            self.connections.meter.add_console(connection);
         }
 
         let config = &self.view.config;
@@ -515,6 +525,18 @@ impl Gateway {
 
 fn keys_of(request: &Request<'_>) -> u32 {
     keys_in(request).map_or(0, |keys| keys.len() as u32)
+}
+
+/// See [`RequestInfo::reads`](super::RequestInfo::reads).
+#[inline]
+fn reads_of(request: &Request<'_>) -> u32 {
+    match request {
+        Request::Get(get) => get.keys.len() as u32,
+        Request::Call(AnyControl::ReadRankings(call)) => call.queries.len() as u32,
+        Request::TopK { .. } | Request::TopRecent { .. } | Request::Scan { .. } => 1,
+        Request::Call(AnyControl::ReadRows(_)) => 1,
+        _ => 0,
+    }
 }
 
 #[inline]

@@ -99,7 +99,7 @@ use timers::{Timers, earlier};
 pub use timing::GatewayTiming;
 use top::rounds::TopRounds;
 use user_load::LoadMeter;
-pub use user_load::NodeLoad;
+pub use user_load::{CONSOLE_CLIENT_NAME, NodeLoad};
 use view::GatewayView;
 pub use wait::Wait;
 

@@ -20,6 +20,8 @@ pub struct RequestInfo {
     pub kind: u8,
     /// Number of keys in it.
     pub keys: u32,
+    /// What it adds to the rate of reads: its keys, or its queries if it names no keys. 0 for the console's requests.
+    pub reads: u32,
     /// When it arrived.
     pub since: Micros,
     /// The number of the shard that replied last. With 16 bits it fits into the padding.
@@ -32,7 +34,7 @@ impl RequestInfo {
     /// A request that has just arrived.
     #[must_use]
     pub fn new(kind: u8, keys: u32, since: Micros) -> RequestInfo {
-        RequestInfo { kind, keys, since, last_shard: 0, wait: Wait::Shard }
+        RequestInfo { kind, keys, reads: 0, since, last_shard: 0, wait: Wait::Shard }
     }
 }
 

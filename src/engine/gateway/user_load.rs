@@ -11,7 +11,7 @@
 //! The memory is bounded by the connections of a store, and by the users of the cluster.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,6 +24,9 @@ use dkc_types::ids::{Micros, Revision};
 use dkc_types::limits::BUSIEST_USERS_MAX;
 use dkc_types::load::{Load, UserLoad};
 use dkc_wire::calls::user_load::UserLoadList;
+
+/// The name of the client with which a node's console reads keys. Its requests are left out of the load that it shows.
+pub const CONSOLE_CLIENT_NAME: &str = "dkc-console";
 
 /// How long a busy gateway keeps its counts to itself.
 const PUBLISH_MICROS: u64 = 50_000;
@@ -159,6 +162,8 @@ pub(crate) struct LoadMeter {
     /// The connections with unpublished counts. Some may have ended.
     unpublished: Vec<ConnectionId>,
     publish_at: Micros,
+    /// The connections of the console.
+    consoles: BTreeSet<ConnectionId>,
 }
 
 struct Tally {
@@ -190,7 +195,19 @@ impl Tally {
 impl LoadMeter {
     pub(crate) fn new(node: Arc<NodeLoad>) -> LoadMeter {
         let anonymous = node.totals_of("", Revision(0));
-        LoadMeter { node, anonymous, tallies: BTreeMap::new(), unpublished: Vec::new(), publish_at: Micros(0) }
+        let (tallies, unpublished, consoles) = Default::default();
+        LoadMeter { node, anonymous, tallies, unpublished, publish_at: Micros(0), consoles }
+    }
+
+    /// Marks a connection as the console's, until it logs in again or ends.
+    pub(crate) fn add_console(&mut self, connection: ConnectionId) {
+        self.consoles.insert(connection);
+    }
+
+    /// Whether the requests of a connection come from an application, rather than from the node itself.
+    #[inline]
+    pub(crate) fn is_application(&self, connection: ConnectionId) -> bool {
+        connection != ConnectionId::PROBE && !self.consoles.contains(&connection)
     }
 
     /// The counts of a connection that is open.
@@ -214,6 +231,7 @@ impl LoadMeter {
 
     /// The connection has ended, or has become anonymous.
     pub(crate) fn log_out(&mut self, connection: ConnectionId) {
+        self.consoles.remove(&connection);
         if let Some(mut tally) = self.tallies.remove(&connection) {
             tally.publish();
         }

@@ -27,9 +27,9 @@ pub(super) struct HttpRequest {
 }
 
 impl HttpRequest {
-    /// The value of a parameter in the query, with its percent-encoding.
-    pub(super) fn parameter(&self, name: &str) -> Option<&str> {
-        self.query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+    /// The decoded value of a parameter in the query.
+    pub(super) fn parameter(&self, name: &str) -> Option<String> {
+        self.query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')).map(unescaped)
     }
 
     /// Whether the query has this parameter, with or without a value.
@@ -139,7 +139,7 @@ fn date(seconds: u64) -> String {
     DateTimePrinter::new().timestamp_to_rfc9110_string(&time).unwrap_or_default()
 }
 
-/// Decodes percent-encoding in a path (RFC 3986, section 2.1). Invalid escapes stay as they are.
+/// Decodes percent-encoding (RFC 3986, section 2.1). Invalid escapes stay as they are.
 fn unescaped(path: &str) -> String {
     let mut bytes = Vec::with_capacity(path.len());
     let mut rest = path.as_bytes();
@@ -207,7 +207,7 @@ mod tests {
             request.expect("it is valid").expect("it is complete")
         };
         let request = parse("");
-        assert_eq!(["a", "ab", "c"].map(|name| request.parameter(name)), [Some("2"), Some("1"), None]);
+        assert_eq!(["a", "ab", "c"].map(|name| request.parameter(name)), [Some("2".into()), Some("1".into()), None]);
         assert_eq!(["a", "b", "c"].map(|name| request.has_flag(name)), [true, false, true]);
         let hosts = ["", "HOST: a:1\r\n", "Host: a\r\nHost: b\r\n"].map(|headers| parse(headers).host);
         assert_eq!(hosts, [None, Some("a:1".into()), None]);

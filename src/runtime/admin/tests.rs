@@ -164,7 +164,7 @@ impl<'a> World<'a> {
         let answer = Rc::new(async move |request: &HttpRequest, client: &Client| {
             let mut response = admin.route(&console, &access, request, client).await;
             let bytes = request.parameter("bytes").and_then(|bytes| bytes.parse().ok()).unwrap_or(0);
-            response.body += &suffix(request.parameter("id").unwrap_or_default(), bytes);
+            response.body += &suffix(&request.parameter("id").unwrap_or_default(), bytes);
             shared.arrivals.update(|count| count + 1);
             while shared.is_closed.get() {
                 tasks::sleep(1).await;

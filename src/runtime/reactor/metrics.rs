@@ -131,6 +131,8 @@ pub struct Metrics {
     answers: [CodeCounts; KINDS.len() + 1],
     /// Keys in requests that were not refused, by kind.
     keys: [u64; KINDS.len() + 1],
+    /// Keys and queries in reads that were not refused.
+    reads: u64,
     /// Times of increments, gets and TopKs, from reading the request until its answer was ready.
     requests: [DurationHistogram; 3],
     /// Times of writes to the log, until they were durable.
@@ -245,6 +247,7 @@ impl Metrics {
             self.answers[kind].0[code as usize] += 1;
             if frame.refused.is_none() {
                 self.keys[kind] += u64::from(frame.asked.keys);
+                self.reads += u64::from(frame.asked.reads);
             }
             if let Some(durations) =
                 kind.checked_sub(FrameKind::Increment as usize).and_then(|at| self.requests.get_mut(at))
@@ -309,7 +312,8 @@ impl Metrics {
 
     /// Adds the load of the store's clients to its status.
     pub fn add_load(&self, status: &mut StoreStatus) {
-        [status.keys_incremented, status.keys_read] = self.keys().map(|(_, count)| count);
+        status.keys_incremented = self.keys[FrameKind::Increment as usize];
+        status.keys_read = self.reads;
         status.increment_latency = self.requests[0].coarse();
     }
 

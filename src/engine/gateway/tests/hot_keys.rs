@@ -1,8 +1,8 @@
 //! The sample of the most requested keys.
 
 use super::rights::{DROPPED, FOREIGN, OWN, TOKEN, cluster, gateway, limited, log_in};
-use crate::gateway::NodeLoad;
 use crate::gateway::tests::*;
+use crate::gateway::{CONSOLE_CLIENT_NAME, NodeLoad};
 use dkc_types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
 use dkc_types::user::{Right, Rights};
 use dkc_wire::calls::Payload;
@@ -93,6 +93,24 @@ fn probes_callers_without_the_right_and_dropped_namespaces_are_left_out() {
         team.gateway.request(Micros(0), connection, frame);
     }
     assert_eq!(read(admin, 1), (1, vec![]));
+}
+
+#[test]
+fn a_user_cannot_hide_behind_the_name_of_the_console() {
+    let [admin, team] = &mut node();
+    call(admin, 0, SampleKeys::begin(5));
+    let hello = Hello::new(CONSOLE_CLIENT_NAME);
+    let greet = |team: &mut Subject, token| team.send(|encoder, out| encoder.login(out, 0, &hello, token));
+
+    greet(team, Some(TOKEN));
+    increment(team, OWN, "in the login", 3);
+    greet(team, None);
+    increment(team, OWN, "after the login", 2);
+    team.gateway.log_out(CLIENT);
+    greet(team, None);
+    log_in(team, Some(TOKEN));
+    increment(team, OWN, "before the login", 1);
+    assert_eq!(read(admin, 1).1, ["own in the login 3", "own after the login 2", "own before the login 1"]);
 }
 
 #[test]

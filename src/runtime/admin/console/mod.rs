@@ -3,12 +3,12 @@
 //! | route | reply | needs |
 //! |---|---|---|
 //! | `/console` | the page, without any data | nothing; TLS if the port needs it |
-//! | `/console/permissions` | which of the other routes the user may request | nothing, or a valid token |
+//! | `/console/permissions` | the user's name, and which of the other routes it may request | nothing, or a valid token |
 //! | `/console/cluster` | health, load, nodes, shards, quotas and users (`cluster`) | on a secure server, the right `monitor` |
 //! | `/console/namespaces` | the namespaces that the user may read | the right `read` |
 //! | `/console/keys?namespace=ID&last=SECONDS` | highest and trending keys (`keys`) | `read` in that namespace |
 //!
-//! In a namespace with periods, `at=SECONDS` selects the period of that time (`periods`). `tab=NUMBER` tells the
+//! In a namespace with periods, `at=TIME` selects the period of that time (`periods`). `tab=NUMBER` tells the
 //! requests of one page from those of others, so that a view which it has left makes room for its next one.
 //!
 //! The last two routes need no token only if the admin port is on loopback and the client port is open. Then every program
@@ -36,16 +36,18 @@ use super::connections::Client;
 use super::http::{HttpRequest, Response};
 use crate::client::blocking::{self, Surveyor};
 use crate::client::{Credentials, Options};
+use crate::gateway::CONSOLE_CLIENT_NAME;
 use crate::gateway::login::Identity;
 use crate::runtime::net::Security;
 use crate::runtime::os::clock::Clock;
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase};
 use crate::store::peer::handshake::PortSecurity;
 use crate::types::escape::escape_for_display;
-use crate::types::ids::{NamespaceId, NodeId, UnixSeconds};
+use crate::types::ids::{NamespaceId, NodeId};
+use crate::types::metering::Metering;
 use crate::types::user::{OPERATOR, Right, Token};
-use feed::{Feeds, Update};
-use keys::KeysView;
+use feed::{Feeds, Update, Visitor};
+use keys::{KeysReader, KeysView};
 
 /// The path of the page. The other routes are below it.
 pub const PATH: &str = "/console";
@@ -53,7 +55,7 @@ pub const PATH: &str = "/console";
 /// The time windows of trending keys that the page offers, seconds.
 const WINDOWS_SECONDS: [u32; 4] = [60, 300, 3_600, 86_400];
 /// How many views of keys a node reads at a time.
-const KEY_FEEDS_MAX: usize = 8;
+const KEY_FEEDS_MAX: usize = 64;
 /// How long the console waits for a node or a shard.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -76,7 +78,7 @@ impl OwnCluster {
     fn options(&self, token: Option<Token>) -> Options {
         let options = Options::new(&[reachable(self.address).to_string()])
             .timeout(TIMEOUT)
-            .client_name("console")
+            .client_name(CONSOLE_CLIENT_NAME)
             .top_parts(false);
         let Some(token) = token else { return options };
         let credentials = Credentials::new(&self.ca).with_login(OPERATOR, token);
@@ -173,7 +175,8 @@ impl Console {
                 let has = |right| user.as_ref().is_some_and(|user| user.is_provisional || user.rights.has(right));
                 let monitor = !access.needs_token() || has(Right::Monitor);
                 let read = has(Right::Read) || (user.is_none() && !self.keys_need_token);
-                Ok(Response::json(json!({ "monitor": monitor, "read": read }).to_string()))
+                let name = user.as_ref().map(|user| escape_for_display(user.name.as_bytes()));
+                Ok(Response::json(json!({ "user": name, "monitor": monitor, "read": read }).to_string()))
             }
             "/cluster" => {
                 let needs_token = access.needs_token();
@@ -187,7 +190,7 @@ impl Console {
     }
 
     fn cluster(&self) -> Response {
-        self.cluster.latest((), None, || {
+        self.cluster.latest((), Visitor::default(), || {
             let logins = Arc::clone(&self.own.logins);
             let mut viewer = cluster::Viewer::new(self.own.node);
             self.own.source(
@@ -209,6 +212,13 @@ impl Console {
             if namespace.periods.is_some() {
                 object["has_periods"] = json!(true);
             }
+            match namespace.metering {
+                Metering::Usage => object["kind"] = json!("usage"),
+                Metering::Limits => object["kind"] = json!("limits"),
+                Metering::TopUps => object["kind"] = json!("topups"),
+                Metering::Off if namespace.bounds.maximum < 1 => object["kind"] = json!("capped"),
+                Metering::Off => {}
+            }
             if let Some(calendar) = state.namespaces().calendars().get(&namespace.id) {
                 object["zone"] = json!(calendar.zone);
             }
@@ -223,7 +233,7 @@ impl Console {
         let usage = || {
             Response::text(
                 400,
-                format!("expected ?namespace=ID&last=SECONDS[&at=SECONDS], with last in {WINDOWS_SECONDS:?}\n"),
+                format!("expected ?namespace=ID&last=SECONDS[&at=TIME], with last in {WINDOWS_SECONDS:?}\n"),
             )
         };
         let (id, last_seconds) = wanted.map(|(id, last)| (NamespaceId(id), last)).ok_or_else(usage)?;
@@ -235,17 +245,15 @@ impl Console {
         }
 
         // A namespace with periods has no time windows.
-        let view = match namespace.and_then(|namespace| periods::Schedule::of(state.namespaces(), namespace.id)) {
+        let view = match namespace.and_then(|namespace| namespace.periods) {
             None => KeysView::Trending(id, last_seconds),
-            Some(schedule) => {
-                let at = request.parameter("at").map(|_| number("at").ok_or_else(usage)).transpose()?;
-                KeysView::Period(id, at.map(|at| schedule.start(UnixSeconds(at.into()))))
-            }
+            Some(_) => KeysView::Period(id, request.parameter("at")),
         };
-        Ok(self.keys.latest(view, number("tab"), || {
-            let logins = Arc::clone(&self.own.logins);
+        let visitor = Visitor { user: user.map(|user| user.name.clone()), tab: number("tab") };
+        Ok(self.keys.latest(view.clone(), visitor, || {
+            let (logins, mut reader) = (Arc::clone(&self.own.logins), KeysReader::default());
             let connect = |options| blocking::Client::with_options(&options);
-            self.own.source(connect, move |client| keys::read(client, view, logins.cluster().namespaces()))
+            self.own.source(connect, move |client| reader.read(client, &view, logins.cluster().namespaces()))
         }))
     }
 }

@@ -19,14 +19,15 @@
  *     findings_omitted: number, load: ?Load, splits_pending: number, is_balancing: boolean,
  *     nodes: (ReachableNode | UnreachableNode)[], shards: Shard[], electing: number[], quotas: Quota[],
  *     users: Users}} Cluster
- * @typedef {{monitor: boolean, read: boolean}} Permissions
- * @typedef {{id: number, name: string, has_periods?: true, zone?: string}} Namespace
- * @typedef {{key: string, count: string, error: string, limit?: ?string}} KeyRow
- * @typedef {{rows: KeyRow[], keys: ?number, sum: ?string, since: ?number, unlisted_max: ?string,
- *     age_micros: number}} KeyList
+ * @typedef {{user: ?string, monitor: boolean, read: boolean}} Permissions
+ * @typedef {{id: number, name: string, has_periods?: true, zone?: string,
+ *     kind?: "usage" | "limits" | "topups" | "capped"}} Namespace
+ * @typedef {{key: string, count: string, error: string, limit?: ?string, is_limit_unknown?: true}} KeyRow
+ * @typedef {{rows: KeyRow[], sub_keys?: KeyRow[], keys: number, sum: string, is_partial?: boolean, since?: ?number,
+ *     unlisted_max?: ?string, is_stale: boolean}} KeyList
  * @typedef {[start: number, name: string, state: "open" | "closing" | "closed"]} Period
  * @typedef {{highest: KeyList | {error: string}, trending?: KeyList | {error: string}, periods?: Period[],
- *     period?: number}} Keys
+ *     period?: ?number}} Keys
  */
 
 /**
@@ -48,11 +49,8 @@ const GAP_MILLIS = 8000;
 /** With more shards, the squares have no numbers. */
 const LABELLED_SHARDS_MAX = 32;
 const MOVES_LISTED_MAX = 4;
-/** Older keys are marked as out of date. */
-const FRESH_MICROS = 5_000_000;
 /** Colors of nodes. Red and amber are left for problems. */
 const COLORS = ["#2f6fde", "#0d8a7b", "#8455d6", "#64748b", "#b04aa6", "#4c8a2f", "#1783a8", "#4a4fb0"];
-const NO_PERIOD = "This period has expired, or has not begun.";
 const TOKEN_ITEM = "dkc-token";
 const TITLE = document.title;
 /** Tells the node which views this tab has left. */
@@ -312,7 +310,7 @@ function health() {
     if (failure?.code === 401 || cluster.isRefused || permissions.value?.monitor === false) return false;
     if (failure) {
         const age = view ? ` The data shown is from ${showTime(cluster.at)}.` : "";
-        const advice = permissions.isRefused ? "" : " Every other node has a console, too.";
+        const advice = view && view.nodes.length > 1 ? " Every other node has a console, too." : "";
         return banner("notice", `${capitalized(failure.text)}.${age}${advice}`, []);
     }
     if (!view) return empty("Reading the status of all nodes…");
@@ -450,7 +448,7 @@ function nodeRow(node, led) {
     const zone = node.zone && `zone ${node.zone}`;
     if (node.state === "unreachable") {
         const seen = node.last_seen_seconds === null ? "" : `last seen ${showSeconds(node.last_seen_seconds)} ago`;
-        return row([zone], seen, [h("td", { class: "reason", colspan: NODE_COLUMNS.length }, node.error)]);
+        return row([zone], seen, [h("td", { class: "reason", colspan: NODE_COLUMNS.length }, ...prose(node.error))]);
     }
     const [[used, limit], [free, size]] = [node.memory, node.disk];
     const cells = [
@@ -680,20 +678,14 @@ function linkedName() {
     }
 }
 
-/** A time within the period in the address, in seconds, or the name of a period. Empty for the current period. */
-const linkedPeriod = () => new URLSearchParams(location.search).get("at") ?? "";
-
-/** The time of `linkedPeriod`. A name is known once the periods are listed. */
-function linkedTime() {
-    const text = linkedPeriod();
-    return /^\d*$/.test(text) ? text : String(periods.find(([, name]) => name === text)?.[0] ?? "");
-}
+/** A time within the period in the address, or nothing for the current period. A `+` belongs to its UTC offset. */
+const linkedPeriod = () => new URLSearchParams(location.search.replaceAll("+", "%2B")).get("at") ?? "";
 
 /** @param {string} hash @param {string} time */
 function link(hash, time) {
-    const query = new URLSearchParams(time ? { at: time } : {});
-    if (!windowSelect.selectedOptions[0]?.defaultSelected) query.set("last", windowSelect.value);
-    history.replaceState(null, "", `${location.pathname}${query.size ? `?${query}` : ""}${hash}`);
+    const query = time ? [`at=${encodeURIComponent(time)}`] : [];
+    if (!windowSelect.selectedOptions[0]?.defaultSelected) query.push(`last=${windowSelect.value}`);
+    history.replaceState(null, "", `${location.pathname}${query.length ? "?" : ""}${query.join("&")}${hash}`);
 }
 
 /** The default namespace has no name, but another one may be named like its label. @param {string} name */
@@ -720,7 +712,7 @@ function onNamespaces() {
 }
 
 function restartKeys() {
-    const at = linkedTime() && `&at=${encodeURIComponent(linkedTime())}`;
+    const at = linkedPeriod() && `&at=${encodeURIComponent(linkedPeriod())}`;
     if (chosen) void keys.start(`keys?namespace=${chosen.id}&last=${windowSelect.value}${at}&tab=${TAB}`);
     else keys.stop();
     drawKeys();
@@ -730,7 +722,7 @@ function restartKeys() {
 function drawChoices() {
     part("period-label").hidden = !chosen?.has_periods;
     part("window-label").hidden = !chosen || chosen.has_periods === true;
-    const start = linkedTime() ? String(keys.value?.period ?? linkedTime()) : linkedPeriod();
+    const start = linkedPeriod() && String(keys.value?.period ?? linkedPeriod());
     const position = start ? periods.findIndex((period) => String(period[0]) === start) : 0;
     const option = (/** @type {Period} */ [start, name, state], /** @type {number} */ age) =>
         h(
@@ -742,7 +734,7 @@ function drawChoices() {
     draw(
         periodSelect,
         ...periods.map(option),
-        // Without it, an address with a malformed time would be a dead end.
+        // The periods are listed with the first reply.
         periods.length === 0 && h("option", { value: "" }, "current"),
         !isListed && start !== "" && h("option", { value: "none", disabled: "" }, "–"),
     );
@@ -757,18 +749,21 @@ function isolated(key) {
     return /^[ -~]*$/.test(key) ? [key] : parts.map((text, index) => (index % 2 ? text : h("bdi", {}, text)));
 }
 
-/** @param {KeyList} list @param {string} sign */
-function bars({ rows }, sign) {
+/** @param {KeyRow[]} rows @param {string} sign */
+function bars(rows, sign) {
     const highest = Number(rows[0]?.count);
-    const row = (/** @type {KeyRow} */ { key, count, error, limit }) => {
+    const row = (/** @type {KeyRow} */ { key, count, error, limit, is_limit_unknown }) => {
+        const isOver = typeof limit === "string" && BigInt(count) > BigInt(limit);
         const bound = `${sign}${WHOLE.format(BigInt(count) + BigInt(error))}`;
         return h(
             "li",
-            { "--share": percent(Number(count), Math.max(highest, 0)) },
+            { class: isOver ? "critical" : "", "--share": percent(Number(count), Math.max(highest, 0)) },
             h("bdi", { class: "key", dir: "ltr" }, ...isolated(key)),
+            isOver && h("span", { class: "badge" }, "Over limit"),
             h("span", { class: "count" }, `${sign}${WHOLE.format(BigInt(count))}`),
             typeof limit === "string" &&
                 h("small", { title: "The limit, including top-ups." }, `of ${WHOLE.format(BigInt(limit))}`),
+            is_limit_unknown === true && h("small", {}, "limit unknown"),
             error !== "0" && h("small", { title: "The increase is between these two numbers." }, `to ${bound}`),
         );
     };
@@ -792,21 +787,32 @@ function periodTitle({ period }) {
 /** @param {Keys} view */
 function highestKeys(view) {
     const list = view.highest;
-    const title = h("h3", {}, "Highest counts", ...periodTitle(view));
+    const kind = chosen?.kind;
+    const titles = { usage: "Customers", limits: "Highest limits", topups: "Highest top-ups", capped: "" };
+    const title = h("h3", {}, (kind && titles[kind]) || "Highest counts", ...periodTitle(view));
     const head = (/** @type {string} */ note) => h("div", { class: "heading" }, title, h("small", {}, note));
-    if ("error" in list) {
-        const isRetained = periods.some(([start]) => start === view.period);
-        return [head(""), empty(isRetained ? capitalized(list.error) : NO_PERIOD)];
-    }
-    const totals =
-        list.keys === null || list.sum === null
-            ? ""
-            : `${counted(list.keys, "key")}, sum ${WHOLE.format(BigInt(list.sum))}`;
-    if (list.rows.length > 0) return [head(totals), bars(list, "")];
-    if (view.period !== periods[0]?.[0]) return [head(totals), empty("This period has no keys.")];
+    if ("error" in list) return [head(""), empty(`${capitalized(list.error)}.`)];
+    const amount = counted(list.keys, kind === "usage" ? "customer" : "key");
+    const sum = `${amount}, sum ${WHOLE.format(BigInt(list.sum))}`;
+    // The limit of a sub-key is a part of its customer's, so limits do not add up.
+    const totals = kind === "limits" || kind === "topups" ? amount : list.is_partial ? `the highest ${sum}` : sum;
+    if (list.rows.length > 0) return [head(totals), bars(list.rows, "")];
+    if (list.sub_keys?.length) return [head(totals), empty("There are only sub-keys.")];
+    return [head(totals), empty(view.period === periods[0]?.[0] ? firstStep() : "This period has no keys.")];
+}
+
+/** Suggests a command that the empty namespace accepts. */
+function firstStep() {
     const name = chosen?.name ?? "";
-    const scope = name && ` -n ${/^\w[\w.:-]*$/.test(name) ? name : "NAMESPACE"}`;
-    return [head(totals), empty(`No keys yet. Count one: \`dkc${scope} incr hello\``)];
+    const dkc = (/** @type {string} */ suffix, /** @type {string} */ words) =>
+        `\`dkc${name && ` -n ${/^\w[\w.:-]*$/.test(name) ? name : "NAMESPACE"}${suffix}`} ${words}\``;
+    return {
+        plain: `No keys yet. Count one: ${dkc("", "incr hello")}`,
+        capped: "No keys yet. The maximum of this namespace refuses increments.",
+        usage: `No usage yet. Give a customer a limit, and count: ${dkc(":limits", "set acme 1000")} ${dkc("", "incr acme")}`,
+        limits: `No limits yet. Set one: ${dkc("", "set acme 1000")}`,
+        topups: `No top-ups yet. Add one: ${dkc("", "incr acme 1000")}`,
+    }[chosen?.kind ?? "plain"];
 }
 
 /** @param {KeyList | {error: string}} list */
@@ -817,7 +823,7 @@ function trendingKeys(list) {
     const bound = WHOLE.format(BigInt(list.unlisted_max ?? 0));
     if (list.rows.length > 0) {
         const others = bound === "0" ? "" : `; other keys up to +${bound}`;
-        return [heading("h3", "Trending", since + others), bars(list, "+")];
+        return [heading("h3", "Trending", since + others), bars(list.rows, "+")];
     }
     const flat = `No key stands out. Each may have increased by up to ${bound}.`;
     return [heading("h3", "Trending", since), empty(bound === "0" ? "No count has increased in this time." : flat)];
@@ -827,11 +833,14 @@ function drawKeys() {
     drawLogin();
     const { value, failure } = keys;
     part("keys").hidden = !namespaces.value;
-    part("keys").classList.toggle("stale", failure?.code === 0);
-    const time = linkedTime();
+    const list = value && "rows" in value.highest ? value.highest : null;
+    const note = failure
+        ? `These keys are from ${showTime(keys.at)}: ${failure.text}`
+        : "A replica has no contact with its leader, so these figures may be out of date.";
+    const isStale = value !== null && (failure !== null || list?.is_stale === true);
+    draw(part("keys-note"), ...(isStale ? prose(note) : []));
+    part("lists").classList.toggle("stale", isStale);
     periods = value?.periods ?? periods;
-    // The address names a period, whose time was unknown so far.
-    if (linkedTime() !== time) return restartKeys();
     drawChoices();
     if (!namespaces.value) return draw(part("lists"));
     if (!chosen) {
@@ -840,16 +849,14 @@ function drawKeys() {
         return draw(part("lists"), linkedName() ? missing : empty("This user cannot read any existing namespace."));
     }
     if (!value) return draw(part("lists"), empty(failure ? `No keys: ${failure.text}` : "Reading the keys…"));
-    if (chosen.has_periods && linkedPeriod() && !linkedTime()) return draw(part("lists"), empty(NO_PERIOD));
-    const isOld = "age_micros" in value.highest && value.highest.age_micros > FRESH_MICROS;
-    const note = failure
-        ? `These keys are from ${showTime(keys.at)}: ${failure.text}`
-        : "A replica has no contact with its leader, so these counts may be out of date.";
+    const subKeys = list?.sub_keys ?? [];
+    const isAlone = !value.trending && subKeys.length === 0;
     draw(
         part("lists"),
-        h("div", { id: "highest", class: value.trending ? "" : "wide" }, ...highestKeys(value)),
+        h("div", { id: "highest", class: isAlone ? "wide" : "" }, ...highestKeys(value)),
+        subKeys.length > 0 &&
+            h("div", { id: "sub-keys" }, heading("h3", "Sub-keys", "not added to the sum"), bars(subKeys, "")),
         value.trending !== undefined && h("div", { id: "trending" }, ...trendingKeys(value.trending)),
-        (failure !== null || isOld) && h("p", { class: "state warning" }, note),
     );
 }
 
@@ -874,6 +881,8 @@ function drawLogin() {
             : "Viewing keys requires the `read` permission.";
     const denied = "This user does not have the `read` permission, so no keys are shown.";
     const secure = `https://${location.host}${location.pathname}`;
+    const user = permissions.value?.user;
+    draw(part("user"), ...(user ? ["Signed in as ", h("strong", {}, h("bdi", {}, user))] : []));
     part("sign-out").hidden = !isSignedIn;
     part("login").hidden = permissions.value?.read !== false;
     part("login-form").hidden = !isPrivate;

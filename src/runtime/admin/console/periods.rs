@@ -5,6 +5,7 @@ use std::iter;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use crate::at::{At, parse_at};
 use crate::cluster::namespaces::Namespaces;
 use crate::types::calendar::{Calendar, CalendarUnit};
 use crate::types::closing::Closing;
@@ -13,6 +14,8 @@ use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::namespace::Periods;
 
 const DAY_SECONDS: u32 = 86_400;
+/// The name of a week is this, and its first day.
+const WEEK_OF: &str = "week of ";
 
 /// When the periods of a namespace begin, and which of them are closed.
 pub(super) struct Schedule<'a> {
@@ -30,16 +33,42 @@ impl Schedule<'_> {
     }
 
     /// The start of the period that contains a time.
-    pub(super) fn start(&self, time: UnixSeconds) -> UnixSeconds {
+    fn start(&self, time: UnixSeconds) -> UnixSeconds {
         UnixSeconds(period_of(time, self.periods, self.calendar).start)
+    }
+
+    /// The start of the retained period that a link selects: by a time as for `dkc --at`, by its name, or by Unix
+    /// seconds. `now` reads the cluster's clock. The error says why there is none.
+    pub(super) fn select(
+        &self,
+        text: &str,
+        current: UnixSeconds,
+        now: impl FnOnce() -> Result<UnixSeconds, String>,
+    ) -> Result<UnixSeconds, String> {
+        let at = match text.parse::<u32>() {
+            Ok(seconds) => At::Time(UnixSeconds(seconds.into())),
+            Err(_) => parse_at(text.strip_prefix(WEEK_OF).unwrap_or(text))
+                .map_err(|reason| format!("the time in the address cannot be read: {reason}"))?,
+        };
+        let (first, last) = at.span(self.calendar, now)?;
+        match self.start(first) {
+            start if start != self.start(last) => Err("the time in the address spans several periods; choose one"),
+            start if start > current => Err("this period has not begun"),
+            start if !self.retained(current).any(|retained| retained == start) => Err("this period has expired"),
+            start => Ok(start),
+        }
+        .map_err(str::to_owned)
     }
 
     /// The periods that are retained, from the `current` one backwards: start, name, and state.
     pub(super) fn list(&self, current: UnixSeconds) -> Value {
+        self.retained(current).map(|start| json!([start.0, self.name(start), self.state(start)])).collect()
+    }
+
+    fn retained(&self, current: UnixSeconds) -> impl Iterator<Item = UnixSeconds> {
         let kept = self.calendar.map_or(self.periods.kept, |calendar| calendar.kept);
         let previous = |start: &UnixSeconds| Some(self.start(UnixSeconds(start.0.checked_sub(1)?)));
-        let starts = iter::successors(Some(current), previous).take(kept as usize + 1);
-        starts.map(|start| json!([start.0, self.name(start), self.state(start)])).collect()
+        iter::successors(Some(current), previous).take(kept as usize + 1)
     }
 
     fn state(&self, start: UnixSeconds) -> &'static str {
@@ -54,7 +83,7 @@ impl Schedule<'_> {
     fn name(&self, start: UnixSeconds) -> String {
         let format = match (self.calendar.map(|calendar| calendar.unit), self.periods.seconds) {
             (Some(CalendarUnit::Month), _) => "%Y-%m",
-            (Some(CalendarUnit::Week), _) => "week of %F",
+            (Some(CalendarUnit::Week), _) => &format!("{WEEK_OF}%F"),
             (Some(_), _) => "%F",
             (None, seconds) if seconds.is_multiple_of(DAY_SECONDS) => "%F",
             (None, seconds) if seconds.is_multiple_of(60) => "%F %H:%M",
@@ -107,6 +136,38 @@ mod tests {
             names(weeks.slots(), Some(&weeks), Closing::default()),
             ["week of 2027-01-04", "week of 2026-12-28"]
         );
+    }
+
+    #[test]
+    fn a_link_selects_a_period_by_any_time_in_it_or_says_why_not() {
+        let offsets = || UtcOffsets::new([(0, 36)]).expect("valid");
+        let [months, weeks, days] = [CalendarUnit::Month, CalendarUnit::Week, CalendarUnit::Day]
+            .map(|unit| Some(Calendar::new(unit, 2, "Asia/Tokyo", offsets())));
+        for (calendar, text, expected) in [
+            (&months, "2026-12", "2026-12"),
+            (&months, "2026-12-15", "2026-12"),
+            (&months, "yesterday", "2027-01"),
+            (&months, "2026-12-31T14:59:00Z", "2026-12"),
+            (&months, "2026-12-31T16:00:00+01:00", "2027-01"),
+            (&months, "1796000000", "2026-11"),
+            (&months, "2026-10-31", "this period has expired"),
+            (&months, "2027-02", "this period has not begun"),
+            (&months, "9999-12-31", "this period has not begun"),
+            (&months, "soon", "the time in the address cannot be read"),
+            (&weeks, "week of 2026-12-28", "week of 2026-12-28"),
+            (&days, "yesterday", "2027-01-04"),
+            (&days, "2d", "2027-01-03"),
+            (&days, "2027-01", "the time in the address spans several periods"),
+            (&None, "2027-01-05 11:00", "2027-01-05 11:00"),
+            (&None, "90m", "2027-01-05 10:00"),
+        ] {
+            let periods = calendar.as_ref().map_or(Periods { seconds: 3_600, kept: 2 }, Calendar::slots);
+            let schedule = Schedule { periods, calendar: calendar.as_ref(), closing: Closing::default() };
+            match schedule.select(text, schedule.start(NOW), || Ok(NOW)) {
+                Ok(start) => assert_eq!(schedule.name(start), expected, "{text}"),
+                Err(reason) => assert!(reason.starts_with(expected), "{text}: {reason}"),
+            }
+        }
     }
 
     #[test]
