@@ -54,15 +54,23 @@ impl FromStr for Cursor {
             let at = (at != u64::MAX).then_some(UnixSeconds(at));
             Some(Cursor { scope: Scope { namespace, at }, scan: Scan::of_numbers(scan)? })
         };
-        parse().ok_or_else(|| refused(ErrorCode::Malformed, "the cursor is not from a listing"))
+        parse().ok_or_else(foreign_cursor)
     }
 }
+
+pub(super) fn foreign_cursor() -> ClientError {
+    refused(ErrorCode::Malformed, "the cursor is not from this kind of listing")
+}
+
+/// The keys about which a report asks in one request. They fit at any length.
+pub(super) const PORTION_KEYS: usize = 512;
 
 /// Reads a [`Page`].
 #[derive(Debug)]
 pub struct PageReport {
     scope: Scope,
     prefix: Vec<u8>,
+    is_wanted: fn(&[u8]) -> bool,
     seed: u64,
     /// Whether the first read asks for all keys with the prefix.
     reads_whole: bool,
@@ -84,12 +92,26 @@ impl PageReport {
         Ok(PageReport {
             scope,
             prefix: prefix.to_vec(),
+            is_wanted: |_| true,
             seed: process::seed(),
             reads_whole: scan.is_none() && !prefix.is_empty(),
             scan,
             continues_shard,
             page: Page::default(),
         })
+    }
+
+    /// Leaves out the other keys. Filtering each piece on arrival keeps every step short, however large the page is.
+    #[must_use]
+    pub fn only(self, is_wanted: fn(&[u8]) -> bool) -> PageReport {
+        PageReport { is_wanted, ..self }
+    }
+
+    fn add_rows<'a>(&mut self, rows: impl Iterator<Item = (&'a [u8], i64)>) {
+        for (key, count) in rows.filter(|(key, _)| (self.is_wanted)(key)) {
+            self.page.keys.push(key);
+            self.page.counts.push(count);
+        }
     }
 }
 
@@ -108,7 +130,8 @@ impl Report for PageReport {
         if std::mem::take(&mut self.reads_whole) {
             let RowList { keys, counts, period, needs_scan, .. } = result?.into_reply::<ReadRows>()?;
             if !needs_scan {
-                return Ok(Some(Page { keys, counts, next: None }));
+                self.add_rows(keys.iter().zip(counts));
+                return Ok(Some(std::mem::take(&mut self.page)));
             }
             self.scope.at = period;
             self.scan = Some(Scan::new(shards, self.seed)?);
@@ -128,20 +151,15 @@ impl Report for PageReport {
         }
 
         let piece = scan.advance(result?)?;
-        let page = &mut self.page;
+        let next = scan.current().map(|_| Cursor { scope: self.scope, scan: scan.clone() });
         self.continues_shard &= !piece.last;
-        for (key, state) in Scan::rows(&piece) {
-            page.keys.push(key);
-            page.counts.push(state.count);
-        }
+        self.add_rows(piece.keys.iter().zip(piece.counts.iter().copied()));
 
         // A page ends after the last shard, when it is full, or at the end of a shard unless it is still empty.
-        if scan.current().is_none() {
-            return Ok(Some(std::mem::take(page)));
-        }
+        let page = &mut self.page;
         let is_full = page.keys.size_bytes() + size_of_val(page.counts.as_slice()) >= LIST_PAGE_BYTES;
-        let ends = is_full || (piece.last && !page.keys.is_empty());
-        Ok(ends.then(|| Page { next: Some(Cursor { scope: self.scope, scan: scan.clone() }), ..std::mem::take(page) }))
+        let ends = next.is_none() || is_full || (piece.last && !page.keys.is_empty());
+        Ok(ends.then(|| Page { next, ..std::mem::take(page) }))
     }
 }
 
@@ -155,9 +173,6 @@ pub(super) struct KeyWalk {
 }
 
 impl KeyWalk {
-    /// Keys of a portion. They fit a request at any length.
-    const PORTION_KEYS: usize = 512;
-
     pub(super) fn new(scope: Scope, prefix: &[u8]) -> Result<Box<KeyWalk>, ClientError> {
         let listing = Listing::new(scope, prefix);
         Ok(Box::new(KeyWalk { report: listing.report().transpose()?, listing }))
@@ -186,7 +201,7 @@ impl KeyWalk {
     /// [`KeyWalk::request`] has to fetch the next page first.
     pub(super) fn next_portion(&mut self, is_wanted: impl Fn(&[u8]) -> bool) -> Result<Vec<Vec<u8>>, ClientError> {
         let keys = std::iter::from_fn(|| self.listing.next_row()).map(|(key, _)| key);
-        let portion: Vec<_> = keys.filter(|key| is_wanted(key)).take(KeyWalk::PORTION_KEYS).collect();
+        let portion: Vec<_> = keys.filter(|key| is_wanted(key)).take(PORTION_KEYS).collect();
         if portion.is_empty() && self.report.is_none() {
             self.report = self.listing.report().transpose()?;
         }

@@ -54,6 +54,8 @@ pub use settings::ClosingReport;
 pub use top::TopOfPeriods;
 pub use usage::{Usage, UsageFilter};
 #[doc(hidden)]
+pub use usage::{UsageCursor, UsagePage, UsagePageReport};
+#[doc(hidden)]
 pub use {
     around::AroundReport, creation::CreationReport, erase::EraseReport, holds::HoldsReport,
     namespaces::NamespacesReport, range::RangeReport, rank::RankReport, rank::RanksReport, scan::Scan,

@@ -270,6 +270,16 @@ fn a_listing_has_each_key_once_after_lost_scans_a_split_and_midnight() {
 }
 
 #[test]
+fn a_cursor_of_usage_survives_its_text_form_and_no_other_text_passes_for_one() {
+    for text in ["5-86400-1", "5-18446744073709551615-3-7.18446744073709551615.1.2.3.4.5"] {
+        assert_eq!(text.parse::<UsageCursor>().unwrap().to_string(), text);
+    }
+    for text in ["", "5-86400", "5-86400-0", "5-86400-4", "5-86400-1-", "7.0.1.2.3.4.5"] {
+        assert_eq!(text.parse::<UsageCursor>().unwrap_err().code(), Some(ErrorCode::Malformed), "{text}");
+    }
+}
+
+#[test]
 fn ranks_and_ranges_are_exact_at_any_depth() {
     let counts = table((0..12_000).map(|number| number % 5));
     let (_server, mut client) = daily(&counts);

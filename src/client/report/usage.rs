@@ -1,14 +1,21 @@
 //! Lists the keys of a metered namespace with their limits. It lists the keys that have a count, a stored limit or a
 //! top-up, and looks them up, so each row is from one moment.
+//!
+//! [`UsagePageReport`] holds one page at a time, and each of its steps is short. [`UsageReport`] sorts all pages.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::str::FromStr;
+use std::{fmt, mem};
 
-use super::items::KeyWalk;
-use super::{Report, ShardStarts, refused};
+use super::items::{PORTION_KEYS, foreign_cursor};
+use super::{Cursor, Page, PageReport, Report, ShardStarts, get, refused};
 use crate::core::{Answer, AnyOp, Op};
 use crate::{ClientError, Lookup, LookupBatch, Metering, Scope};
 use dkc_types::error::ErrorCode;
+use dkc_types::ids::{NamespaceId, UnixSeconds};
+use dkc_types::keys::PackedKeys;
 use dkc_types::metering::{is_default_limit, is_group};
 use dkc_wire::client::{GetReply, NamespacesRequest};
 
@@ -22,6 +29,14 @@ pub struct UsageFilter {
     pub above_percent: Option<u32>,
     /// Only keys without a `/`.
     pub groups_only: bool,
+}
+
+impl UsageFilter {
+    fn passes(&self, Lookup { count, held, limit, .. }: &Lookup) -> bool {
+        let used = i128::from(*count) + i128::from(*held);
+        let reaches = |percent| limit.is_some_and(|limit| used * 100 >= i128::from(limit) * i128::from(percent));
+        self.above_percent.is_none_or(reaches)
+    }
 }
 
 /// A key of a metered namespace.
@@ -44,10 +59,54 @@ impl Usage {
         let used = self.count as f64 + self.held as f64;
         self.limit.map(|limit| if limit > 0 { used / limit as f64 } else { f64::INFINITY })
     }
+}
 
-    fn reaches(&self, percent: u32) -> bool {
-        let used = i128::from(self.count) + i128::from(self.held);
-        self.limit.is_some_and(|limit| used * 100 >= i128::from(limit) * i128::from(percent))
+/// Some rows of a listing of usage, by column and in no particular order. Any page can be empty.
+#[derive(Debug, Default)]
+pub struct UsagePage {
+    /// The keys.
+    pub keys: PackedKeys,
+    /// Their counts.
+    pub counts: Vec<i64>,
+    /// The sums of their holds.
+    pub held: Vec<i64>,
+    /// Their limits. `i64::MAX` stands for no limit.
+    pub limits: Vec<i64>,
+    /// `None` on the last page.
+    pub next: Option<UsageCursor>,
+}
+
+/// Where a listing of usage continues. Like [`Cursor`], it has a text form.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UsageCursor {
+    scope: Scope,
+    /// Whose keys are listed: those of the metered namespace, or of a companion.
+    role: Metering,
+    /// `None` before their first page.
+    keys: Option<Cursor>,
+}
+
+impl fmt::Display for UsageCursor {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let at = self.scope.at.map_or(u64::MAX, |at| at.0);
+        write!(formatter, "{}-{at}-{}", self.scope.namespace.0, self.role as u8)?;
+        self.keys.iter().try_for_each(|keys| write!(formatter, "-{keys}"))
+    }
+}
+
+impl FromStr for UsageCursor {
+    type Err = ClientError;
+
+    fn from_str(text: &str) -> Result<UsageCursor, ClientError> {
+        let parse = || {
+            let mut fields = text.splitn(4, '-');
+            let namespace = NamespaceId(fields.next()?.parse().ok()?);
+            let at = Some(UnixSeconds(fields.next()?.parse().ok()?)).filter(|at| at.0 != u64::MAX);
+            let role = Metering::of_number(fields.next()?.parse().ok()?).filter(|role| *role != Metering::Off)?;
+            let keys = fields.next().map(str::parse).transpose().ok()?;
+            Some(UsageCursor { scope: Scope { namespace, at }, role, keys })
+        };
+        parse().ok_or_else(foreign_cursor)
     }
 }
 
@@ -57,38 +116,72 @@ enum Stage {
     Namespaces,
     /// Fixes the period.
     Period,
-    /// Lists the keys of the namespace with this role.
-    Keys(Metering, Box<KeyWalk>),
+    /// Reads a page of keys.
+    Keys(Box<PageReport>),
+    /// Asks which of these keys with top-ups have a stored limit.
+    StoredLimits(PackedKeys),
+    Lookups(LookupBatch),
 }
 
-/// Reads the [`Usage`] of keys.
+/// Reads a [`UsagePage`]. After it has returned one, it continues with the next.
+///
+/// It remembers no keys. A companion's key is left out if it exists in a namespace that was listed earlier, so a key
+/// that is created or deleted there during the listing may be missed or repeated.
 #[derive(Debug)]
-pub struct UsageReport {
+pub struct UsagePageReport {
     scope: Scope,
     filter: UsageFilter,
+    role: Metering,
+    /// Whether a key has a row for each namespace that it is in.
+    repeats_keys: bool,
     stage: Stage,
-    /// The keys to look up before the listing continues.
-    lookups: LookupBatch,
-    rows: BTreeMap<Vec<u8>, Usage>,
+    listed: Page,
+    /// The positions in `listed` that have not been asked about.
+    unasked: Range<usize>,
+    page: UsagePage,
 }
 
-impl UsageReport {
-    /// For the period of `scope`.
-    #[must_use]
-    pub fn new(scope: Scope, filter: UsageFilter) -> UsageReport {
-        UsageReport { scope, filter, stage: Stage::Namespaces, lookups: LookupBatch::new(), rows: BTreeMap::new() }
+impl UsagePageReport {
+    /// For the period of `scope`, which a cursor replaces.
+    pub fn new(scope: Scope, filter: UsageFilter, cursor: Option<UsageCursor>) -> Result<UsagePageReport, ClientError> {
+        let mut report = UsagePageReport::first(scope, filter);
+        cursor.map_or(Ok(()), |cursor| report.list(cursor))?;
+        Ok(report)
     }
 
-    fn list(&mut self, role: Metering) -> Result<(), ClientError> {
-        let scope = Scope { namespace: role.id(self.scope.namespace), ..self.scope };
-        self.stage = Stage::Keys(role, KeyWalk::new(scope, &self.filter.prefix)?);
+    fn first(scope: Scope, filter: UsageFilter) -> UsagePageReport {
+        UsagePageReport {
+            scope,
+            filter,
+            role: Metering::Usage,
+            repeats_keys: false,
+            stage: Stage::Namespaces,
+            listed: Page::default(),
+            unasked: 0..0,
+            page: UsagePage::default(),
+        }
+    }
+
+    fn scope_of(&self, role: Metering) -> Scope {
+        Scope { namespace: role.id(self.scope.namespace), ..self.scope }
+    }
+
+    fn list(&mut self, UsageCursor { scope, role, keys }: UsageCursor) -> Result<(), ClientError> {
+        (self.scope, self.role) = (scope, role);
+        let report = PageReport::new(self.scope_of(role), &self.filter.prefix, keys)?;
+        // A default limit is always that of sub-keys.
+        self.stage = Stage::Keys(Box::new(match role {
+            _ if self.filter.groups_only => report.only(is_group),
+            Metering::Limits => report.only(|key| !is_default_limit(key)),
+            _ => report,
+        }));
         Ok(())
     }
 
     /// The reply to a lookup. Fails if the filter needs limits, and the period has ended.
-    fn checked(&self, answer: Answer) -> Result<GetReply, ClientError> {
+    fn checked(filter: &UsageFilter, answer: Answer) -> Result<GetReply, ClientError> {
         let reply = answer.into_counts()?;
-        if self.filter.above_percent.is_some() && reply.extra().limits.is_empty() {
+        if filter.above_percent.is_some() && reply.extra().limits.is_empty() {
             let text = "the period has ended, and limits have no history, so usage cannot be compared with them; \
                         list it without a percentage, or select the current period";
             return Err(refused(ErrorCode::Refused, text));
@@ -96,33 +189,42 @@ impl UsageReport {
         Ok(reply)
     }
 
-    fn add_rows(&mut self, answer: Answer) -> Result<(), ClientError> {
-        let (batch, reply) = (std::mem::take(&mut self.lookups), self.checked(answer)?);
-        for (key, Lookup { count, held, limit, .. }) in batch.keys().iter().zip(Lookup::all_of(&reply)?) {
-            let row = Usage { key: key.to_vec(), count, held, limit };
-            if self.filter.above_percent.is_none_or(|percent| row.reaches(percent)) {
-                self.rows.insert(key.to_vec(), row);
-            }
+    /// Asks about the next portion of the listed keys. After the last one, it returns the page.
+    fn advance(&mut self) -> Result<Option<UsagePage>, ClientError> {
+        let mut portion = PackedKeys::default();
+        self.unasked.by_ref().take(PORTION_KEYS).for_each(|position| portion.push(self.listed.keys.key(position)));
+        if !portion.is_empty() {
+            self.stage = match self.role {
+                Metering::TopUps if !self.repeats_keys => Stage::StoredLimits(portion),
+                _ => Stage::Lookups(lookups(portion.iter())?),
+            };
+            return Ok(None);
         }
-        Ok(())
-    }
 
-    fn sorted_rows(&mut self) -> Vec<Usage> {
-        let mut rows = Vec::from_iter(std::mem::take(&mut self.rows).into_values());
-        rows.sort_by(|a, b| b.share().partial_cmp(&a.share()).unwrap_or(Ordering::Equal));
-        rows
+        let keys = mem::take(&mut self.listed).next;
+        let role = if keys.is_some() { Some(self.role) } else { Metering::of_number(self.role as u8 + 1) };
+        let next = role.map(|role| UsageCursor { scope: self.scope, role, keys });
+        next.clone().map_or(Ok(()), |next| self.list(next))?;
+        Ok(Some(UsagePage { next, ..mem::take(&mut self.page) }))
     }
 }
 
-impl Report for UsageReport {
-    type Output = Vec<Usage>;
+fn lookups<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> Result<LookupBatch, ClientError> {
+    let mut batch = LookupBatch::new();
+    keys.try_for_each(|key| batch.push(key, None))?;
+    Ok(batch)
+}
+
+impl Report for UsagePageReport {
+    type Output = UsagePage;
 
     fn request(&self) -> (Scope, AnyOp) {
         let op = match &self.stage {
             Stage::Namespaces => Op::Namespaces(NamespacesRequest::List),
             Stage::Period => Op::Lookup(LookupBatch::single(b"?", None).expect("a valid key")),
-            Stage::Keys(_, walk) if let Some(request) = walk.request() => return request,
-            Stage::Keys(..) => Op::Lookup(self.lookups.clone()),
+            Stage::Keys(report) => return report.request(),
+            Stage::StoredLimits(keys) => return (self.scope_of(Metering::Limits), get(keys).into()),
+            Stage::Lookups(batch) => Op::Lookup(batch.clone()),
         };
         (self.scope, op.into())
     }
@@ -131,7 +233,7 @@ impl Report for UsageReport {
         &mut self,
         result: Result<Answer, ClientError>,
         shards: &ShardStarts,
-    ) -> Result<Option<Vec<Usage>>, ClientError> {
+    ) -> Result<Option<UsagePage>, ClientError> {
         match &mut self.stage {
             Stage::Namespaces => {
                 let wanted = (self.scope.namespace, Metering::Usage);
@@ -140,25 +242,81 @@ impl Report for UsageReport {
                     return Err(refused(ErrorCode::Refused, text));
                 }
                 self.stage = Stage::Period;
+                return Ok(None);
             }
             Stage::Period => {
-                self.scope.at = self.checked(result?)?.period;
-                self.list(Metering::Usage)?;
+                let scope = Scope { at: Self::checked(&self.filter, result?)?.period, ..self.scope };
+                return self.list(UsageCursor { scope, role: Metering::Usage, keys: None }).map(|()| None);
             }
-            Stage::Keys(_, walk) if self.lookups.is_empty() => walk.step(result, shards)?,
-            Stage::Keys(..) => self.add_rows(result?)?,
+            Stage::Keys(report) => {
+                let Some(listed) = report.step(result, shards)? else { return Ok(None) };
+                (self.unasked, self.listed) = (0..listed.keys.len(), listed);
+            }
+            Stage::StoredLimits(keys) => {
+                let rows = keys.iter().zip(result?.into_counts()?.found);
+                let batch = lookups(rows.filter(|&(key, found)| found == 0 || is_default_limit(key)).map(|row| row.0))?;
+                if !batch.is_empty() {
+                    self.stage = Stage::Lookups(batch);
+                    return Ok(None);
+                }
+            }
+            Stage::Lookups(batch) => {
+                let reply = Self::checked(&self.filter, result?)?;
+                let skips_counted = self.role != Metering::Usage && !self.repeats_keys;
+                for ((key, &found), row) in batch.keys().iter().zip(&reply.found).zip(Lookup::all_of(&reply)?) {
+                    if self.filter.passes(&row) && !(skips_counted && found == 1) {
+                        self.page.keys.push(key);
+                        self.page.counts.push(row.count);
+                        self.page.held.push(row.held);
+                        self.page.limits.push(row.limit.unwrap_or(i64::MAX));
+                    }
+                }
+            }
         }
+        self.advance()
+    }
+}
 
-        let Stage::Keys(role, walk) = &mut self.stage else { return Ok(None) };
-        let is_pattern = |key: &[u8]| *role == Metering::Limits && is_default_limit(key);
-        for key in walk.next_portion(|key| (!self.filter.groups_only || is_group(key)) && !is_pattern(key))? {
-            self.lookups.push(&key, None)?;
+/// Reads the [`Usage`] of all keys, and sorts it.
+#[derive(Debug)]
+pub struct UsageReport {
+    pages: UsagePageReport,
+    rows: BTreeMap<Vec<u8>, (i64, i64, Option<i64>)>,
+}
+
+impl UsageReport {
+    /// For the period of `scope`.
+    #[must_use]
+    pub fn new(scope: Scope, filter: UsageFilter) -> UsageReport {
+        // The map merges repeated keys, so a key that exists throughout is never missed.
+        let pages = UsagePageReport { repeats_keys: true, ..UsagePageReport::first(scope, filter) };
+        UsageReport { pages, rows: BTreeMap::new() }
+    }
+}
+
+impl Report for UsageReport {
+    type Output = Vec<Usage>;
+
+    fn request(&self) -> (Scope, AnyOp) {
+        self.pages.request()
+    }
+
+    fn step(
+        &mut self,
+        result: Result<Answer, ClientError>,
+        shards: &ShardStarts,
+    ) -> Result<Option<Vec<Usage>>, ClientError> {
+        let Some(page) = self.pages.step(result, shards)? else { return Ok(None) };
+        for (row, key) in page.keys.iter().enumerate() {
+            let limit = Some(page.limits[row]).filter(|limit| *limit != i64::MAX);
+            self.rows.insert(key.to_vec(), (page.counts[row], page.held[row], limit));
         }
-        match role {
-            _ if !self.lookups.is_empty() || walk.request().is_some() => Ok(None),
-            Metering::Usage => self.list(Metering::Limits).map(|()| None),
-            Metering::Limits => self.list(Metering::TopUps).map(|()| None),
-            _ => Ok(Some(self.sorted_rows())),
+        if page.next.is_some() {
+            return Ok(None);
         }
+        let rows = mem::take(&mut self.rows).into_iter();
+        let mut rows = Vec::from_iter(rows.map(|(key, (count, held, limit))| Usage { key, count, held, limit }));
+        rows.sort_by(|a, b| b.share().partial_cmp(&a.share()).unwrap_or(Ordering::Equal));
+        Ok(Some(rows))
     }
 }

@@ -38,6 +38,7 @@ pub(crate) const MORE: u32 = 256;
 pub(crate) const MORE_PER_CONNECTION: u32 = 512;
 pub(crate) const YIELD: u32 = 1024;
 pub(crate) const FAIL_FAST: u32 = 2048;
+pub(crate) const CHECK_ONLY: u32 = 65536;
 pub(crate) const METERED: u32 = 4096;
 pub(crate) const GROUPS: u32 = 8192;
 

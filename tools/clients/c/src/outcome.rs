@@ -15,7 +15,6 @@ use dkc::types::error::ErrorCode;
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::BATCH_KEYS_MAX;
 use dkc::types::limits::EVENT_TTL_SECONDS_DEFAULT;
-use dkc::types::metering::is_group;
 use dkc::types::operation::{Outcome as OperationOutcome, Verdict};
 use dkc::types::update::{Bounds, Update};
 use dkc::wire::client::{GetReply, IncrementReply, TopKReply};
@@ -238,6 +237,13 @@ impl From<Vec<NamespaceInfo>> for Outcome {
     }
 }
 
+impl From<Page> for Outcome {
+    fn from(Page { keys, counts, next }: Page) -> Outcome {
+        let cursor = next.and_then(|cursor| c_string(&cursor.to_string()));
+        Outcome::of_listing(counts, Listing { keys, cursor, ..Listing::default() })
+    }
+}
+
 impl From<TopOfPeriods> for Outcome {
     fn from(top: TopOfPeriods) -> Outcome {
         Outcome { since: top.since.0, ..Outcome::of_ranked(&top.rows) }
@@ -367,18 +373,6 @@ impl Outcome {
         let mut keys = PackedKeys::default();
         rows.iter().for_each(|(key, _)| keys.push(key));
         Outcome::of_listing(rows.iter().map(|(_, count)| *count).collect(), Listing { keys, ..Listing::default() })
-    }
-
-    pub(crate) fn of_page(Page { mut keys, mut counts, next }: Page, groups_only: bool) -> Outcome {
-        if groups_only {
-            let (all_keys, all_counts) = (std::mem::take(&mut keys), std::mem::take(&mut counts));
-            for (key, count) in all_keys.iter().zip(all_counts).filter(|(key, _)| is_group(key)) {
-                keys.push(key);
-                counts.push(count);
-            }
-        }
-        let cursor = next.and_then(|cursor| c_string(&cursor.to_string()));
-        Outcome::of_listing(counts, Listing { keys, cursor, ..Listing::default() })
     }
 
     pub(crate) fn of_series(series: &Series, calendar: Option<&Calendar>) -> Outcome {

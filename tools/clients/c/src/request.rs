@@ -61,6 +61,8 @@ pub(crate) struct Parameters<'a> {
     pub(crate) yields: bool,
     /// `DKC_FAIL_FAST`.
     pub(crate) fails_fast: bool,
+    /// `DKC_CHECK_ONLY`.
+    pub(crate) is_check: bool,
     /// Memory for the request's batch.
     pub(crate) buffers: BatchBuffers,
 }
@@ -298,14 +300,22 @@ impl<'a> Parameters<'a> {
     }
 
     pub(crate) fn usage(&self, prefix: &[u8], above_percent: i64) -> Result<Request<'a>, Failure> {
+        Ok(self.with_work(Work::Usage(self.usage_filter(prefix, above_percent)?), Kind::Read, 0))
+    }
+
+    pub(crate) fn usage_page(&self, prefix: &[u8], above: i64, cursor: Option<&str>) -> Result<Request<'a>, Failure> {
+        let cursor = cursor.map(str::parse).transpose().map_err(Failure::invalid)?;
+        Ok(self.with_work(Work::UsagePage(self.usage_filter(prefix, above)?, cursor.map(Box::new)), Kind::Read, 0))
+    }
+
+    fn usage_filter(&self, prefix: &[u8], above_percent: i64) -> Result<UsageFilter, Failure> {
         self.allow(GROUPS, false)?;
         let percent = (above_percent != -1).then(|| above_percent.try_into()).transpose();
-        let filter = UsageFilter {
+        Ok(UsageFilter {
             prefix: prefix.to_vec(),
             above_percent: percent.map_err(|_| Failure::usage(format!("{above_percent} is not a valid percentage")))?,
             groups_only: self.has(GROUPS),
-        };
-        Ok(self.with_work(Work::Usage(filter), Kind::Read, 0))
+        })
     }
 
     pub(crate) fn erase(&self, key: &[u8]) -> Result<Request<'a>, Failure> {

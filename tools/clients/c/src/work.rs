@@ -5,11 +5,13 @@ use crate::request::At;
 use dkc::client::core::{Answer, AnyOp, Op};
 use dkc::client::report::{
     AroundReport, ClosingReport, CreationReport, Cursor, EraseReport, HoldsReport, NamespacesReport, PageReport,
-    RangeReport, RankReport, RanksReport, Report, SeriesReport, ShardStarts, TopReport, UsageFilter, UsageReport,
+    RangeReport, RankReport, RanksReport, Report, SeriesReport, ShardStarts, TopReport, UsageCursor, UsageFilter,
+    UsagePageReport, UsageReport,
 };
 use dkc::client::{ClientError, Namespace, NamespaceChange, NamespaceInfo, Scope};
 use dkc::types::consistency::ReadConsistency::Local;
 use dkc::types::keys::PackedKeys;
+use dkc::types::metering::is_group;
 use dkc::wire::client::NamespacesRequest;
 use std::ops::ControlFlow;
 
@@ -45,6 +47,7 @@ pub(crate) enum Work {
         key: Vec<u8>,
     },
     Usage(UsageFilter),
+    UsagePage(UsageFilter, Option<Box<UsageCursor>>),
     Erase {
         key: Vec<u8>,
     },
@@ -87,6 +90,7 @@ impl Work {
             self,
             Work::SetNamespace(_)
                 | Work::Usage(_)
+                | Work::UsagePage(_, None)
                 | Work::ClosePeriods { .. }
                 | Work::Reopen
                 | Work::ClearNamespace
@@ -129,11 +133,14 @@ impl Work {
             Work::Around { key, rows } => return start_report(AroundReport::new(scope, &key, rows)),
             Work::Range { offset, k } => return start_report(RangeReport::new(scope, offset, k)),
             Work::Page { prefix, cursor, groups_only } => {
-                let report = PageReport::new(scope, &prefix, cursor).map_err(Failure::of_arguments)?;
-                return Ok(Start::of_report(report, move |page| Outcome::of_page(page, groups_only)));
+                let report = PageReport::new(scope, &prefix, cursor);
+                return start_report(report.map(|report| if groups_only { report.only(is_group) } else { report }));
             }
             Work::Holds { key } => return start_report(HoldsReport::new(scope, &key)),
             Work::Usage(filter) => return start_report(Ok(UsageReport::new(scope, filter))),
+            Work::UsagePage(filter, cursor) => {
+                return start_report(UsagePageReport::new(scope, filter, cursor.map(|cursor| *cursor)));
+            }
             Work::Erase { key } => {
                 let report = EraseReport::new(id, &key).map_err(Failure::of_arguments)?;
                 return Ok(Start::of_report(report, |removed| Outcome::of_rows(vec![removed.cast_signed()])));

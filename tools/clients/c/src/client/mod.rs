@@ -89,8 +89,9 @@ struct Pending {
     unsent_read: Option<Box<Named>>,
 }
 
-/// A result that C may be reading.
-struct Exposed {
+/// A result that C may be reading. A pointer to it is also one to its view.
+#[repr(C)]
+pub(crate) struct Exposed {
     view: DkcResult,
     owner: Outcome,
 }
@@ -268,6 +269,11 @@ impl Client {
         let (tag, outcome) = self.ready.pop_front()?;
         self.result.replace(tag, outcome);
         Some(&self.result.view)
+    }
+
+    /// Gives up the result that was taken last. Its columns stay where they are.
+    pub(crate) fn keep_result(&mut self) -> Box<Exposed> {
+        Box::new(std::mem::replace(&mut self.result, Exposed::empty()))
     }
 
     /// Waits until a result is ready, the timeout has passed, or a signal handler has run.

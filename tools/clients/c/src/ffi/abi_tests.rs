@@ -56,7 +56,7 @@ macro_rules! c_functions {
     )* };
 }
 
-c_functions!(() (A) (A B) (A B C) (A B C D) (A B C D E) (A B C D E F));
+c_functions!(() (A) (A B) (A B C) (A B C D) (A B C D E) (A B C D E F) (A B C D E F G));
 
 fn name_of<T: CType>(_: &T) -> String {
     T::name()
@@ -108,6 +108,7 @@ fn render() -> Vec<String> {
         TOP_KEYS_MAX = TOP_KEYS_MAX, ID_BYTES_MAX = EVENT_ID_BYTES_MAX, EVENT_OVERHEAD_BYTES = abi::EVENT_OVERHEAD_BYTES,
         AT_DATE = abi::AT_DATE, DAY = CalendarUnit::Day, WEEK = CalendarUnit::Week, MONTH = CalendarUnit::Month,
         MORE = abi::MORE, MORE_PER_CONNECTION = abi::MORE_PER_CONNECTION, YIELD = abi::YIELD, FAIL_FAST = abi::FAIL_FAST,
+        CHECK_ONLY = abi::CHECK_ONLY,
         LAST_CHANCE_US = dkc::types::limits::CLIENT_LAST_CHANCE_MICROS,
         CODE_HOLDS_REMAIN = Code::HoldsRemain, CODE_OMITS_GROUP = Code::OmitsGroup,
         CODE_OMITS_HELD_KEY = Code::OmitsHeldKey,
@@ -136,7 +137,7 @@ fn render() -> Vec<String> {
         dkc_version() dkc_code_text(_) dkc_open(_, _) dkc_close(_) dkc_error(_) dkc_add(_, _, _, _, _)
         dkc_increment(_, _, _, _) dkc_get(_, _, _, _) dkc_delete(_, _, _, _) dkc_set(_, _, _, _) dkc_expire(_, _, _, _)
         dkc_top(_, _, _, _) dkc_resolve(_, _, _, _) dkc_create_namespace(_, _, _, _, _) dkc_next(_, _) dkc_pending(_)
-        dkc_timeout_us(_)
+        dkc_timeout_us(_) dkc_usage_page(_, _, _, _, _, _, _) dkc_keep_result(_) dkc_free_result(_)
         dkc_cancel(_, _) dkc_shard_of(_, _, _, _) dkc_fd(_)
         dkc_series(_, _, _, _, _, _) dkc_top_of_periods(_, _, _, _, _) dkc_rank(_, _, _, _, _)
         dkc_list(_, _, _, _, _, _) dkc_list_namespaces(_, _, _) dkc_set_namespace(_, _, _, _)

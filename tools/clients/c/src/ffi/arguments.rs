@@ -4,7 +4,7 @@
 //! during the call.
 
 use crate::abi::{
-    AT_DATE, DkcAlso, DkcBatch, DkcBucket, DkcEventIds, DkcHold, DkcOptions, DkcRequest, FAIL_FAST, MORE,
+    AT_DATE, CHECK_ONLY, DkcAlso, DkcBatch, DkcBucket, DkcEventIds, DkcHold, DkcOptions, DkcRequest, FAIL_FAST, MORE,
     MORE_PER_CONNECTION, YIELD,
 };
 use crate::options::Settings;
@@ -146,9 +146,10 @@ pub(super) unsafe fn parameters<'a>(
     // SAFETY: the caller passes the struct.
     let request = unsafe { read_struct(request) }?;
     Ok(Parameters {
-        flags: request.flags & !(AT_DATE | MORE | MORE_PER_CONNECTION | YIELD | FAIL_FAST),
+        flags: request.flags & !(AT_DATE | MORE | MORE_PER_CONNECTION | YIELD | FAIL_FAST | CHECK_ONLY),
         yields: request.flags & YIELD != 0,
         fails_fast: request.flags & FAIL_FAST != 0,
+        is_check: request.flags & CHECK_ONLY != 0,
         // SAFETY: the caller passes the string in it.
         namespace: unsafe { text(request.namespace_name, "namespace_name") }?,
         at: positive(request.at).map(UnixSeconds).map(if request.flags & AT_DATE == 0 { At::Time } else { At::Date }),

@@ -8,7 +8,7 @@ mod abi_tests;
 mod arguments;
 
 use crate::abi::{DkcBatch, DkcBucket, DkcEventIds, DkcHold, DkcOptions, DkcRequest, DkcResult, Status};
-use crate::client::{Client, describe_panic};
+use crate::client::{Client, Exposed, describe_panic};
 use crate::outcome::{Failure, Outcome};
 use crate::request::{Columns, Parameters, Request};
 use crate::work::Work;
@@ -65,9 +65,9 @@ unsafe fn submit<'a>(
 ) -> Status {
     // SAFETY: the caller passes a client and a request.
     unsafe {
-        with_status(client, |client| {
-            let request = parameters(request, client.spare_buffers()).and_then(build);
-            Ok(client.submit(request, tag)?)
+        with_status(client, |client| match parameters(request, client.spare_buffers()) {
+            Ok(parameters) if parameters.is_check => Ok(build(parameters).map(drop)?),
+            parameters => Ok(client.submit(parameters.and_then(build), tag)?),
         })
     }
 }
@@ -339,6 +339,24 @@ unsafe extern "C" fn dkc_usage(
 ) -> Status {
     // SAFETY: the caller passes a client, a prefix and a request.
     unsafe { submit(client, request, tag, |parameters| parameters.usage(key_of(prefix, prefix_bytes)?, above_percent)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_usage_page(
+    client: *mut Client,
+    prefix: *const c_void,
+    prefix_bytes: usize,
+    above_percent: i64,
+    cursor: *const c_char,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a prefix, a string and a request.
+    unsafe {
+        submit(client, request, tag, |parameters| {
+            parameters.usage_page(key_of(prefix, prefix_bytes)?, above_percent, text(cursor, "cursor")?)
+        })
+    }
 }
 
 #[unsafe(no_mangle)]
@@ -628,6 +646,21 @@ unsafe extern "C" fn dkc_next(client: *mut Client, timeout_us: i64) -> *const Dk
     // A panic makes the results of all requests ready.
     client.enter(|client| client.wait(timeout));
     client.take_result().map_or(std::ptr::null(), std::ptr::from_ref)
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_keep_result(client: *mut Client) -> *const DkcResult {
+    // SAFETY: the caller passes a client.
+    let Some(client) = (unsafe { client.as_mut() }) else { return std::ptr::null() };
+    Box::into_raw(client.keep_result()).cast()
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_free_result(result: *const DkcResult) {
+    if !result.is_null() {
+        // SAFETY: the pointer comes from `dkc_keep_result`, and the caller does not use it again.
+        drop(unsafe { Box::from_raw(result.cast::<Exposed>().cast_mut()) });
+    }
 }
 
 #[unsafe(no_mangle)]

@@ -1,8 +1,8 @@
 //! The results of reserves, releases and lookups, and the lists of holds and of usage.
 
-use super::{Failure, Listing, NO_LIMIT, Outcome, column, row_code};
+use super::{Failure, Listing, NO_LIMIT, Outcome, c_string, column, row_code};
 use crate::abi::{DkcResult, HANDLE_BYTES, Status};
-use dkc::client::report::Usage;
+use dkc::client::report::{Usage, UsagePage};
 use dkc::client::{Calls, IdState, Limit, ListedHold, ReleaseBatch, ReserveOptions};
 use dkc::types::error::ErrorCode;
 use dkc::types::update::Update;
@@ -61,16 +61,24 @@ impl From<Vec<ListedHold>> for Outcome {
     }
 }
 
+impl From<UsagePage> for Outcome {
+    fn from(UsagePage { keys, counts, held, limits, next }: UsagePage) -> Outcome {
+        let cursor = next.and_then(|cursor| c_string(&cursor.to_string()));
+        let quotas = Some(Box::new(Quotas { held, limits, ..Quotas::default() }));
+        Outcome { quotas, ..Outcome::of_listing(counts, Listing { keys, cursor, ..Listing::default() }) }
+    }
+}
+
 impl From<Vec<Usage>> for Outcome {
     fn from(rows: Vec<Usage>) -> Outcome {
-        let (mut listing, mut quotas) = (Listing::default(), Quotas::default());
-        for row in &rows {
-            listing.keys.push(&row.key);
-            quotas.held.push(row.held);
-            quotas.limits.push(row.limit.unwrap_or(i64::MAX));
+        let mut page = UsagePage::default();
+        for Usage { key, count, held, limit, .. } in rows {
+            page.keys.push(&key);
+            page.counts.push(count);
+            page.held.push(held);
+            page.limits.push(limit.unwrap_or(i64::MAX));
         }
-        let counts = rows.iter().map(|row| row.count).collect();
-        Outcome { quotas: Some(Box::new(quotas)), ..Outcome::of_listing(counts, listing) }
+        page.into()
     }
 }
 
