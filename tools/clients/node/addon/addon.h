@@ -42,6 +42,9 @@ bool export_requests(napi_env env, napi_value exports);
 /* A JavaScript copy of a result. */
 napi_value reply_of(napi_env env, const dkc_result *result);
 
+/* The same for the result that dkc_next() has just returned. A page of a listing is taken over instead of copied. */
+napi_value take_reply(napi_env env, dkc_client *client, const dkc_result *result);
+
 /* A reply for a failure of the addon itself. */
 napi_value failure_of(napi_env env, int32_t status, uint32_t code, const char *text);
 

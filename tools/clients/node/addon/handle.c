@@ -160,7 +160,7 @@ static napi_value next_reply(napi_env env, napi_callback_info info) {
     if (!self) return NULL;
     const dkc_result *result = dkc_next(self->client, 0);
     update_busy(self);
-    return result ? reply_of(env, result) : NULL;
+    return result ? take_reply(env, self->client, result) : NULL;
 }
 
 static napi_value cancel_request(napi_env env, napi_callback_info info) {

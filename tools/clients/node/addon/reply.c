@@ -1,18 +1,51 @@
 /* Copies a dkc_result into a JavaScript object. Fields that are 0 and columns that are NULL are left out.
  *
- * A column becomes a typed array, which takes one memcpy however long it is. Allocating one would be the largest cost
- * of a small call, so a column with a single row is just that value. */
+ * A column becomes a typed array. Allocating one would be the largest cost of a small call, so a column with a single
+ * row is just that value. Copying a page of many megabytes would block the event loop, so its arrays point into it. */
 
 #include "addon.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 #define SAFE_INTEGER_MAX ((INT64_C(1) << 53) - 1)
 
+/* Results with more bytes of keys are not copied. */
+enum { COPIED_KEY_BYTES_MAX = 64 << 10 };
+
+/* A result that was taken over. Each array that points into it is an owner, and so is `take_reply` while it runs. */
+typedef struct {
+    const dkc_result *result;
+    int owners;
+} kept_result;
+
 typedef struct {
     napi_env env;
     napi_value object;
+    kept_result *kept; /* NULL if columns are copied. */
 } writer;
+
+static void let_go(napi_env env, void *data, void *hint) {
+    (void)env, (void)data;
+    kept_result *kept = hint;
+    if (--kept->owners > 0) return;
+    dkc_free_result(kept->result);
+    free(kept);
+}
+
+/* An ArrayBuffer with the bytes of a column. NULL after a failure. */
+static napi_value buffer_of(writer out, const void *data, size_t bytes) {
+    napi_value buffer = NULL;
+    void *copy = NULL;
+    if (out.kept) {
+        /* Whether a failed call runs the finalizer depends on its cause, so a failure may leak, but never frees twice. */
+        out.kept->owners++;
+        napi_create_external_arraybuffer(out.env, (void *)data, bytes, let_go, out.kept, &buffer);
+    } else if (napi_create_arraybuffer(out.env, bytes, &copy, &buffer) == napi_ok && bytes > 0) {
+        memcpy(copy, data, bytes);
+    }
+    return buffer;
+}
 
 /* A number if that is exact, and otherwise a bigint. */
 static void put_signed(writer out, const char *name, int64_t number) {
@@ -42,17 +75,14 @@ static void put_text(writer out, const char *name, const char *text) {
 
 static void put_bytes(writer out, const char *name, const void *data, size_t bytes) {
     napi_value value = NULL;
-    napi_create_buffer_copy(out.env, bytes, data, NULL, &value);
+    node_api_create_buffer_from_arraybuffer(out.env, buffer_of(out, data, bytes), 0, bytes, &value);
     napi_set_named_property(out.env, out.object, name, value);
 }
 
 static void put_array(writer out, const char *name, napi_typedarray_type type, const void *data, size_t count,
                       size_t size) {
-    napi_value buffer = NULL, array = NULL;
-    void *copy = NULL;
-    if (napi_create_arraybuffer(out.env, count * size, &copy, &buffer) != napi_ok) return;
-    memcpy(copy, data, count * size);
-    napi_create_typedarray(out.env, type, count, buffer, 0, &array);
+    napi_value array = NULL;
+    napi_create_typedarray(out.env, type, count, buffer_of(out, data, count * size), 0, &array);
     napi_set_named_property(out.env, out.object, name, array);
 }
 
@@ -100,15 +130,15 @@ static void put_columns(writer out, const dkc_result *result, size_t count) {
     if (result->handles) put_bytes(out, "handles", result->handles, count * DKC_HANDLE_BYTES);
 }
 
-napi_value reply_of(napi_env env, const dkc_result *result) {
-    writer out = {.env = env};
-    napi_create_object(env, &out.object);
+static napi_value write_reply(writer out, const dkc_result *result) {
+    napi_create_object(out.env, &out.object);
     put_unsigned(out, "tag", result->tag);
     put_unsigned(out, "count", result->count);
     if (result->count > 0) put_columns(out, result, result->count);
     put_unsigned(out, "fate", result->fate);
     put_unsigned(out, "refused", result->refused);
     put_unsigned(out, "rank", result->rank);
+    put_unsigned(out, "since", result->since);
     put_text(out, "cursor", result->cursor);
     if (result->status == DKC_OK) return out.object;
 
@@ -120,6 +150,20 @@ napi_value reply_of(napi_env env, const dkc_result *result) {
     put_signed(out, "maximum", result->maximum);
     put_unsigned(out, "resetsAt", result->resets_at);
     return out.object;
+}
+
+napi_value reply_of(napi_env env, const dkc_result *result) {
+    return write_reply((writer){.env = env}, result);
+}
+
+napi_value take_reply(napi_env env, dkc_client *client, const dkc_result *result) {
+    bool is_large = result->keys && result->count > 0 && result->ends[result->count - 1] > COPIED_KEY_BYTES_MAX;
+    kept_result *kept = is_large ? malloc(sizeof *kept) : NULL;
+    if (!kept) return reply_of(env, result);
+    *kept = (kept_result){.result = dkc_keep_result(client), .owners = 1};
+    napi_value reply = write_reply((writer){.env = env, .kept = kept}, kept->result);
+    let_go(env, NULL, kept);
+    return reply;
 }
 
 napi_value failure_of(napi_env env, int32_t status, uint32_t code, const char *text) {

@@ -187,7 +187,7 @@ static void read_arguments(reader *in, const napi_value *values, arguments *out)
     X(holds, KEY)                                      \
     X(release_handle, KEY STRING)                      \
     X(erase, KEY)                                      \
-    X(usage, KEY I64(0))                               \
+    X(usage_page, KEY I64(0) STRING)                   \
     X(throttle, BATCH BUCKET)                          \
     X(get, BATCH)                                      \
     X(delete, BATCH)                                   \
@@ -234,7 +234,7 @@ static napi_value submit(napi_env env, napi_callback_info info) {
     uint64_t tag = (uint64_t)read_integer(&in, values[TAG]);
     read_arguments(&in, values, &with);
     if (in.is_too_large) {
-        const char *text = "the request is too large: a batch can have up to 16,384 keys and 1 MiB; send smaller ones";
+        const char *text = "a key, an id, a name or a list of linked keys is far too long";
         return failure_of(env, DKC_REFUSED, DKC_CODE_TOO_LARGE, text);
     }
     if (in.is_invalid) return failure_of(env, DKC_FAILED, 0, "the addon cannot read the arguments; report this");

@@ -14,9 +14,9 @@ type ColumnName =
     | ("held" | "states" | "ranks" | "limits" | "keyIndexes" | "deadlines" | "periodSeconds" | "periodsKept")
     | ("minimums" | "maximums" | "units" | "zoneEnds" | "closedThrough" | "reopened" | "idTtlSeconds" | "roles");
 
-/** A copy of a `dkc_result`. A missing field is 0, so a success has no `status`. The driver adds `isAborted`. */
+/** A `dkc_result`. A missing field is 0, so a success has no `status`. The driver adds `isAborted`. */
 export type Reply = Partial<
-    Record<"tag" | "status" | "code" | "count" | "fate" | "refused" | "rank" | "resetsAt", number> &
+    Record<"tag" | "status" | "code" | "count" | "fate" | "refused" | "rank" | "since" | "resetsAt", number> &
         Record<"text" | "requestId" | "cursor", string> &
         Record<"isAborted", boolean> &
         Record<"minimum" | "maximum", Integer> &
@@ -27,7 +27,7 @@ export type Reply = Partial<
 /** A function of libdkc that submits a request, without its prefix `dkc_`. */
 export type Operation =
     | ("increment" | "increment_once" | "reserve" | "settle" | "release" | "correct" | "lookup" | "holds" | "erase")
-    | ("release_handle" | "usage" | "throttle" | "get" | "delete" | "set" | "expire" | "top" | "top_of_periods")
+    | ("release_handle" | "usage_page" | "throttle" | "get" | "delete" | "set" | "expire" | "top" | "top_of_periods")
     | ("range" | "series" | "rank" | "ranks" | "around" | "list" | "resolve" | "list_namespaces" | "set_namespace")
     | ("create_namespace" | "create_calendar_namespace" | "close_periods" | "force_close_periods" | "reopen_period")
     | ("reopen_all_periods" | "clear_namespace" | "drop_namespace");

@@ -41,6 +41,8 @@ interface Call<N> {
     abortListener: Disposable | undefined;
 }
 
+export type Send<N> = (request: Request) => Promise<Rows<N>>;
+
 /** `N` is the type of counts. */
 export class Driver<N> {
     readonly #isBigint: boolean;
@@ -53,6 +55,8 @@ export class Driver<N> {
     readonly #freeTags: number[] = [];
     /** The calls that wait for a slot, the oldest first. */
     readonly #queue = new Set<Call<N>>();
+    /** The running calls of `series`. */
+    #series = 0;
     #closing: PromiseWithResolvers<void> | undefined;
 
     constructor(options: ClientOptions & { bigint?: boolean }) {
@@ -82,9 +86,29 @@ export class Driver<N> {
 
     /** A failure is a reply too, so the promise is never rejected. */
     send(request: Request): Promise<Rows<N>> {
-        if (this.#closing || request.signal?.aborted) {
-            return Promise.resolve(new Rows(request, this.#closing ? CLOSED : ABORTED, this.#isBigint));
+        return this.#closing ? Promise.resolve(new Rows(request, CLOSED, this.#isBigint)) : this.#send(request);
+    }
+
+    /** Runs a call that may take several requests. If it has begun before `close`, that waits for it. */
+    async series<T>(call: (send: Send<N>) => Promise<T>): Promise<T> {
+        if (this.#closing) return await call((request) => this.send(request));
+        this.#series++;
+        try {
+            return await call((request) => this.#send(request));
+        } finally {
+            this.#series--;
+            this.#closeIfIdle();
         }
+    }
+
+    /** Throws if libdkc would refuse the arguments of a request. Sends nothing. */
+    check(request: Request): void {
+        const refusal = request.submit(this.#handle, 0, dkc.CHECK_ONLY, 0);
+        if (refusal) new Rows(request, refusal, this.#isBigint).checked();
+    }
+
+    #send(request: Request): Promise<Rows<N>> {
+        if (request.signal?.aborted) return Promise.resolve(new Rows(request, ABORTED, this.#isBigint));
         return new Promise((resolve) => {
             const call: Call<N> = {
                 tag: this.#freeTags.pop() ?? this.#calls.length,
@@ -189,7 +213,7 @@ export class Driver<N> {
     }
 
     #closeIfIdle(): void {
-        if (!this.#closing || this.#pending() > 0) return;
+        if (!this.#closing || this.#pending() + this.#series > 0) return;
         addon.close(this.#handle);
         this.#closing.resolve();
     }

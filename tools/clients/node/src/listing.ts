@@ -3,10 +3,7 @@
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { Driver } from "./driver.ts";
 import type { Request } from "./request.ts";
-import type { Read } from "./rows.ts";
-
-/** The event loop gets a turn after this many rows. `for await` alone runs only microtasks. */
-const ROWS_PER_TURN = 512;
+import { type Read, ROWS_PER_TURN } from "./rows.ts";
 
 /** Holds one page at a time, and reads each row when it is needed. */
 export async function* listing<N, T>(

@@ -2,11 +2,12 @@
 
 import type { Operation } from "./addon.ts";
 import { COUNT_MAX, checkNames, duration, flag, list, quantity, text, time } from "./arguments.ts";
+import { batch } from "./batch.ts";
 import type { Driver } from "./driver.ts";
 import { HANDLE_BYTES, SATURATE } from "./header.ts";
 import { listing } from "./listing.ts";
 import { type Options, Request, type Scope, takes } from "./request.ts";
-import { count, counted, countIfExists, exists, found, item, packed, reserved, small } from "./rows.ts";
+import { count, counted, countIfExists, exists, found, item, packed, rank, reserved, small } from "./rows.ts";
 import type * as t from "./types.ts";
 
 const { MAX_SAFE_INTEGER } = Number;
@@ -31,6 +32,19 @@ function addKey(request: Request, key: t.Key): void {
     request.key(key);
 }
 
+function addDelta(request: Request, pair: readonly [t.Key, t.Integer]): void {
+    list("each element of deltas", pair);
+    request.key(pair[0]).amount("delta", pair[1]);
+}
+
+function addEvent(request: Request, event: t.Identity & { key: t.Key; delta: t.Integer }): void {
+    request.key(event.key).amount("delta", event.delta).identity(event);
+}
+
+function addRelease(request: Request, hold: t.Identity & { key: t.Key }): void {
+    request.key(hold.key).identity(hold);
+}
+
 function addAmount(request: Request, row: Amount): void {
     request.key(row.key).amount("amount", row.amount).identity(row);
 }
@@ -45,8 +59,11 @@ function addQuestion(request: Request, { key, id }: Question): Request {
  * A set of counters. Get one from `Client.namespace`; the client itself is the default namespace.
  *
  * Each call retries until its timeout, and a write is applied once however often it is retried. A call with event ids
- * is also safe to repeat after any error. A batch is one request with up to 16,384 keys and 1 MiB. It is not atomic:
- * its results are in the order of its rows, and if rows fail, it throws a `PartialError`.
+ * is also safe to repeat after any error.
+ *
+ * A batch is not atomic: its results are in the order of its rows, and if rows fail, it throws a `PartialError`. Beyond
+ * about 16,384 keys or 1 MiB, it is sent in several requests, each with the full timeout. Such a batch is read over
+ * several turns of the event loop, so do not change its rows until the call has ended.
  */
 export class Namespace<N extends t.Integer = number> {
     readonly #driver: Driver<N>;
@@ -88,12 +105,8 @@ export class Namespace<N extends t.Integer = number> {
         deltas: Iterable<readonly [t.Key, t.Integer]>,
         options: t.BoundsOptions & t.TtlOptions = {},
     ): Promise<N[]> {
-        const request = this.#request("increment", options, INCREMENT);
-        request.rows("deltas", deltas, (_, pair) => {
-            list("each element of deltas", pair);
-            request.key(pair[0]).amount("delta", pair[1]);
-        });
-        return (await this.#driver.send(request)).each(count);
+        const create = (): Request => this.#request("increment", options, INCREMENT);
+        return await batch(this.#driver, deltas, { name: "deltas", create, add: addDelta, read: count });
     }
 
     /** Adds to a count once for this id, even if other processes send it too. A refusal is remembered as well. */
@@ -111,11 +124,8 @@ export class Namespace<N extends t.Integer = number> {
         events: Iterable<t.Identity & { key: t.Key; delta: t.Integer }>,
         options: t.BoundsOptions & t.IdTtlOptions = {},
     ): Promise<t.Counted<N>[]> {
-        const request = this.#request("increment_once", options, EVENTS);
-        request.rows("events", events, (_, event) =>
-            request.key(event.key).amount("delta", event.delta).identity(event),
-        );
-        return (await this.#driver.send(request)).each(counted);
+        const create = (): Request => this.#request("increment_once", options, EVENTS);
+        return await batch(this.#driver, events, { name: "events", create, add: addEvent, read: counted });
     }
 
     /**
@@ -140,8 +150,8 @@ export class Namespace<N extends t.Integer = number> {
 
     /** `reserve` for a batch. If some rows fail, the others keep their holds. */
     async reserveMany(holds: Iterable<Amount>, options: t.ReserveOptions): Promise<t.Reserved<N>[]> {
-        const request = this.#request("reserve", options, RESERVES).rows("holds", holds, addAmount);
-        return (await this.#driver.send(request)).each(reserved);
+        const create = (): Request => this.#request("reserve", options, RESERVES);
+        return await batch(this.#driver, holds, { name: "holds", create, add: addAmount, read: reserved });
     }
 
     /** Ends the hold of an id, and counts the true amount once and in full, even if the hold is gone. */
@@ -152,8 +162,8 @@ export class Namespace<N extends t.Integer = number> {
 
     /** `settle` for a batch. */
     async settleMany(holds: Iterable<Amount>, options: t.IdTtlOptions = {}): Promise<t.Counted<N>[]> {
-        const request = this.#request("settle", options, SETTLES).rows("holds", holds, addAmount);
-        return (await this.#driver.send(request)).each(counted);
+        const create = (): Request => this.#request("settle", options, SETTLES);
+        return await batch(this.#driver, holds, { name: "holds", create, add: addAmount, read: counted });
     }
 
     /** Ends a hold without counting, and returns whether there was one. A `handle` comes from `holds`. */
@@ -168,9 +178,8 @@ export class Namespace<N extends t.Integer = number> {
 
     /** `release` for a batch. */
     async releaseMany(holds: Iterable<t.Identity & { key: t.Key }>, options: t.CallOptions = {}): Promise<boolean[]> {
-        const request = this.#request("release", options, PLAIN);
-        request.rows("holds", holds, (_, hold) => request.key(hold.key).identity(hold));
-        return (await this.#driver.send(request)).each(exists);
+        const create = (): Request => this.#request("release", options, PLAIN);
+        return await batch(this.#driver, holds, { name: "holds", create, add: addRelease, read: exists });
     }
 
     /** Returns a key's count, holds and limit, and what became of an event id. A missing key counts 0. */
@@ -181,8 +190,8 @@ export class Namespace<N extends t.Integer = number> {
 
     /** `lookup` for a batch. */
     async lookupMany(keys: Iterable<Question>, options: t.CallOptions = {}): Promise<t.Lookup<N>[]> {
-        const request = this.#request("lookup", options, PLAIN).rows("keys", keys, addQuestion);
-        return (await this.#driver.send(request)).each(found);
+        const create = (): Request => this.#request("lookup", options, PLAIN);
+        return await batch(this.#driver, keys, { name: "keys", create, add: addQuestion, read: found });
     }
 
     /** Returns the live holds of a key. */
@@ -196,13 +205,13 @@ export class Namespace<N extends t.Integer = number> {
     }
 
     /**
-     * Lists the keys of a metered namespace, those closest to their limits first. It sorts them in one step, which
-     * blocks the event loop for long if there are very many. With `above`, it lists only keys whose count and holds
-     * reach that percentage of their limit.
+     * Lists the keys of a metered namespace that have a count, a stored limit or a top-up, in no particular order. With
+     * `above`, it lists only keys whose count and holds reach that percentage of their limit. A key that gains or loses
+     * one of the three during the listing may be missed or repeated.
      */
     usage(options: t.ListOptions & { above?: number | undefined } = {}): AsyncGenerator<t.Usage<N>, void, void> {
         const create = (): Request => {
-            const request = this.#listRequest("usage", options, takes("prefix", "groups", "above"));
+            const request = this.#listRequest("usage_page", options, takes("prefix", "groups", "above"));
             return request.with([options.above === undefined ? -1 : quantity("above", options.above)]);
         };
         return listing(this.#driver, create, (rows, row) => ({
@@ -258,8 +267,8 @@ export class Namespace<N extends t.Integer = number> {
 
     /** `get` for a batch. */
     async getMany(keys: Iterable<t.Key>, options: t.ReadOptions = {}): Promise<(N | null)[]> {
-        const request = this.#request("get", options, READ).rows("keys", keys, addKey);
-        return (await this.#driver.send(request)).each(countIfExists);
+        const create = (): Request => this.#request("get", options, READ);
+        return await batch(this.#driver, keys, { name: "keys", create, add: addKey, read: countIfExists });
     }
 
     /** Returns the `k` keys with the highest counts, highest first. `k` can be up to 10,000. */
@@ -307,8 +316,8 @@ export class Namespace<N extends t.Integer = number> {
 
     /** `rank` for a batch. */
     async ranks(keys: Iterable<t.Key>, options: t.CallOptions = {}): Promise<(number | null)[]> {
-        const request = this.#request("ranks", options, PLAIN).rows("keys", keys, addKey);
-        return (await this.#driver.send(request)).each(({ reply }, row) => small(reply.ranks, row) || null);
+        const create = (): Request => this.#request("ranks", options, PLAIN);
+        return await batch(this.#driver, keys, { name: "keys", create, add: addKey, read: rank });
     }
 
     /** Returns a key and up to `n` keys on either side of it in `top`, or nothing if the key does not exist. */
@@ -356,8 +365,8 @@ export class Namespace<N extends t.Integer = number> {
 
     /** `delete` for a batch. */
     async deleteMany(keys: Iterable<t.Key>, options: t.CallOptions = {}): Promise<(N | null)[]> {
-        const request = this.#request("delete", options, PLAIN).rows("keys", keys, addKey);
-        return (await this.#driver.send(request)).each(countIfExists);
+        const create = (): Request => this.#request("delete", options, PLAIN);
+        return await batch(this.#driver, keys, { name: "keys", create, add: addKey, read: countIfExists });
     }
 
     #request(operation: Operation, options: Options, known: readonly string[]): Request {

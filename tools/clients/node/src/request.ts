@@ -21,6 +21,11 @@ export function takes(...names: string[]): readonly string[] {
     return [...names, "timeoutMs", "signal"];
 }
 
+/** The most keys and bytes of a valid row. */
+const ROW_KEYS_MAX = 1 + dkc.ALSO_KEYS_MAX;
+const LINKED_OVERHEAD_BYTES = dkc.EVENT_OVERHEAD_BYTES + 1;
+const ROW_BYTES_MAX = ROW_KEYS_MAX * (dkc.KEY_BYTES_MAX + dkc.ID_BYTES_MAX + LINKED_OVERHEAD_BYTES);
+
 export class Request {
     readonly operation: Operation;
     readonly signal: AbortSignal | undefined;
@@ -35,7 +40,7 @@ export class Request {
     also: Key[] | undefined;
     text: string | undefined;
     numbers: number[] | undefined;
-    readonly #scope: Scope;
+    scope: Scope;
     readonly #minimum: Integer = 0;
     readonly #maximum: Integer = 0;
     readonly #idTtlSeconds: number;
@@ -43,6 +48,7 @@ export class Request {
     #alsoPerRow: number[] | undefined;
     /** The index in `also` at which each row's keys begin. */
     #alsoStarts: number[] | undefined;
+    #bytes = 0;
 
     constructor(operation: Operation, scope: Scope, options: Options, known: readonly string[]) {
         checkNames(options, known);
@@ -52,7 +58,7 @@ export class Request {
         }
         this.operation = operation;
         this.signal = signal;
-        this.#scope = scope;
+        this.scope = scope;
         this.timeoutUs = optionalDuration("timeoutMs", options.timeoutMs, 1e6);
         this.ttlMs = optionalDuration("ttlMs", options.ttlMs, 1e3);
         this.#idTtlSeconds = optionalDuration("idTtlMs", options.idTtlMs, 1);
@@ -102,14 +108,17 @@ export class Request {
         return this;
     }
 
-    /** Adds a row for each element. */
-    rows<T>(name: string, rows: Iterable<T>, add: (request: this, row: T) => void): this {
-        for (const row of list(name, rows)) {
-            add(this, row);
-            // The request is refused anyway, and the iterable may be endless.
-            if (this.keys.length > dkc.BATCH_KEYS_MAX) break;
+    /** Call it after each row of a batch. Returns whether another row might exceed the limits of dkc.h. */
+    endRow(): boolean {
+        const row = this.keys.length - 1;
+        const id = this.ids?.[row];
+        const plainOverhead = this.ttlMs ? dkc.TTL_KEY_OVERHEAD_BYTES : dkc.KEY_OVERHEAD_BYTES;
+        const overhead = id === undefined ? plainOverhead : Buffer.byteLength(id) + LINKED_OVERHEAD_BYTES;
+        for (let index = 0; index <= (this.#alsoPerRow?.[row] ?? 0); index++) {
+            this.#bytes += Buffer.byteLength(this.keyOf(row, index) ?? "") + overhead;
         }
-        return this;
+        const keys = this.keys.length + (this.also?.length ?? 0) + (id === undefined ? 1 : ROW_KEYS_MAX);
+        return keys > dkc.BATCH_KEYS_MAX || this.#bytes + ROW_BYTES_MAX > dkc.BATCH_BYTES_MAX;
     }
 
     /** Sets the operation's other arguments. */
@@ -130,8 +139,8 @@ export class Request {
             handle,
             tag,
             this.flags | flags,
-            this.#scope.namespace,
-            this.#scope.at,
+            this.scope.namespace,
+            this.scope.at,
             this.#minimum,
             this.#maximum,
             this.ttlMs,

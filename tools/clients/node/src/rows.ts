@@ -18,6 +18,9 @@ const STATES: Record<number, State> = {
     [dkc.STATE_REFUSED]: "refused",
 };
 
+/** The event loop gets a turn after this many rows of a reply. `await` alone runs only microtasks. */
+export const ROWS_PER_TURN = 256;
+
 /** Turns a row into a result. */
 export type Read<N, T> = (rows: Rows<N>, row: number) => T;
 
@@ -71,31 +74,18 @@ export class Rows<N> {
         return Array.from({ length: this.checked().length }, (_, row) => read(this, row));
     }
 
-    /** The results of a batch, whose rows succeed or fail individually. */
-    each<T>(read: Read<N, T>): T[] {
-        if (this.#request.keys.length === 0) return [];
+    /** The error of a batch, unless its rows have succeeded or failed individually. */
+    batchError(): Error | undefined {
         const { status, isAborted } = this.reply;
-        if (this.length === 0 || status === dkc.UNREACHABLE || (isAborted && status !== dkc.PARTIAL)) this.checked();
-        const results: (T | undefined)[] = [];
-        const failed = new Map<number, errors.DkcError>();
-        for (let row = 0; row < this.length; row++) {
-            const code = small(this.reply.codes, row);
-            try {
-                if (code !== dkc.CODE_OK && code !== dkc.CODE_NO_KEY) {
-                    throw this.#refusal(row, code, addon.codeText(code));
-                }
-                results.push(read(this, row));
-            } catch (error) {
-                results.push(undefined);
-                failed.set(row, error as errors.DkcError);
-            }
-        }
+        const isWhole = this.length === 0 || status === dkc.UNREACHABLE || (isAborted && status !== dkc.PARTIAL);
+        return status && isWhole ? this.#failure() : undefined;
+    }
 
-        const [first] = failed.values();
-        if (!first) return results as T[];
-        const message = `${failed.size} of ${this.length} rows failed; the first: ${first.message}`;
-        const mayBeApplied = status !== dkc.REFUSED;
-        throw Object.assign(new errors.PartialError(message), { mayBeApplied, results, errors: failed });
+    /** The result of a row of a batch. Throws if that row has failed. */
+    row<T>(read: Read<N, T>, row: number): T {
+        const code = small(this.reply.codes, row);
+        if (code !== dkc.CODE_OK && code !== dkc.CODE_NO_KEY) throw this.#refusal(row, code, addon.codeText(code));
+        return read(this, row);
     }
 
     /** A count, in the client's type. */
@@ -188,6 +178,10 @@ export function reserved<N>(rows: Rows<N>, row: number): Reserved<N> {
 
 export function found<N>(rows: Rows<N>, row: number): Lookup<N> {
     return { ...reserved(rows, row), limit: rows.bound(rows.reply.limits, row, COUNT_MAX) };
+}
+
+export function rank<N>(rows: Rows<N>, row: number): number | null {
+    return small(rows.reply.ranks, row) || null;
 }
 
 export function item<N>(rows: Rows<N>, row: number): Item<N> {

@@ -102,15 +102,11 @@ test("a listed key names the same counter, even if it is not UTF-8", async () =>
     assert.deepEqual(await counters.getMany(listed), [10, 9, 8, 7, 6, 5]);
 });
 
-test("a request that is too large is refused as a whole", async () => {
+test("a call with an argument that is too large is refused as a whole", async () => {
     const key = unique();
-    const endless = function* () {
-        for (;;) yield [key, 1];
-    };
     const huge = "😀".repeat(1 << 20);
     const calls = [
-        client.incrementMany(endless()),
-        client.incrementMany([[key, 1], ...Array(1500).fill(["k".repeat(1000), 1])]),
+        client.incrementMany([...Array(20_000).fill([key, 1]), ["k".repeat(1025), 1]]),
         client.incrementMany([key, huge, huge].map((each) => [each, 1])),
         client.increment(""),
         client.increment("k".repeat(1025)),
@@ -123,5 +119,4 @@ test("a request that is too large is refused as a whole", async () => {
         assert.deepEqual([error.name, error.code], ["RefusedError", "TOO_LARGE"], error.message);
     }
     assert.equal(await client.get(key), null);
-    assert.equal((await client.incrementMany(endless().take(16_384))).at(-1), 16_384);
 });

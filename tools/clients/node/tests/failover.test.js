@@ -5,6 +5,9 @@ import { test } from "node:test";
 import { Client } from "distributed-key-counter";
 import { control, HOUR_MS, unique } from "./fixture.js";
 
+// Other tests get a longer timeout. This one must hold with the default.
+delete process.env.DKC_TIMEOUT;
+
 const CALLERS = 500;
 const CUSTOMERS = 50;
 

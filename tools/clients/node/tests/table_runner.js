@@ -41,6 +41,9 @@ function verbs(client, words) {
         erase: async () => void (await counters.erase(key)),
         usage: async () => {
             const rows = await Array.fromAsync(counters.usage({ above: optional(above, Number), groups: !!groups }));
+            // The table has the order of the clients that sort.
+            const share = ({ count, held, limit }) => (limit === null ? -1 : Number(count + held) / Number(limit));
+            rows.sort((a, b) => share(b) - share(a));
             return rows.map(({ key, count, held, limit }) => `${key}=${count}+${held}/${limit ?? ""}`).join(" ");
         },
         list: async () => items(await Array.fromAsync(counters.items({ prefix: key, groups: !!groups }))),
