@@ -23,11 +23,8 @@ impl MeteredWorld {
         if let Some(node) = self.site.host.down.first().copied() {
             return self.start(node);
         }
-        if self.prng.chance(1, 2) {
-            self.give_memory()?;
-        }
         let node = self.random_node();
-        match self.prng.below(20) {
+        match self.prng.below(16) {
             0..=4 => {
                 // Otherwise a log write is rarely under way.
                 (0..self.prng.below(4)).for_each(|_| self.write());
@@ -48,12 +45,29 @@ impl MeteredWorld {
                 let mut prng = Prng::new(self.prng.bits());
                 self.site.host.lose(move |_| prng.chance(1, 10));
             }
-            9 | 10 => self.set_clock_wrong(),
-            11 | 12 => self.restart_with_little_memory(node)?,
             _ => {
                 self.site.host.heal();
                 self.check_node(node)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Wrong clocks and full memory have a draw of their own, so that they do not make the other faults rarer.
+    pub(super) fn disturb_machine(&mut self) -> Result<(), String> {
+        if !self.site.host.down.is_empty() {
+            return Ok(());
+        }
+        if self.prng.chance(1, 2) {
+            self.give_memory()?;
+        }
+        match self.prng.below(10) {
+            0 => self.set_clock_wrong(),
+            1 => {
+                let node = self.random_node();
+                self.restart_with_little_memory(node)?;
+            }
+            _ => {}
         }
         Ok(())
     }

@@ -118,6 +118,7 @@ impl MeteredWorld {
                 0..=15 => self.client_event(),
                 16 => self.fault()?,
                 17 | 18 if event >= upgrade_begins => self.finalize(),
+                19 => self.disturb_machine()?,
                 _ => self.quiet_event(),
             }
             self.observe()?;
