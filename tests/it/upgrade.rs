@@ -10,6 +10,7 @@ mod many_stores;
 mod metering;
 mod mixed;
 mod secure;
+mod write_path;
 
 use std::path::Path;
 use std::process::{Command, Output};
