@@ -11,6 +11,7 @@ mod metering;
 mod mixed;
 mod one_shard;
 mod secure;
+mod write_path;
 
 use std::path::Path;
 use std::process::{Command, Output};

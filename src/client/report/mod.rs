@@ -56,6 +56,8 @@ pub use settings::ClosingReport;
 pub use top::TopOfPeriods;
 pub use usage::{Usage, UsageFilter};
 #[doc(hidden)]
+pub use usage::{UsageCursor, UsagePage, UsagePageReport};
+#[doc(hidden)]
 pub use {
     around::AroundReport, creation::CreationReport, erase::EraseReport, holds::HoldsReport, key_count::KeyCountReport,
     namespaces::NamespacesReport, range::RangeReport, rank::RankReport, rank::RanksReport, scan::Scan,
