@@ -257,7 +257,7 @@ impl Quotas {
             lines.join("; ")
         );
         if let Some(Namespace { name, .. }) =
-            self.one_shard_filler(high[0]).filter(|one| viewer.may_see(Some(&one.name)))
+            self.one_shard_filler(&high[0]).filter(|one| viewer.may_see(Some(&one.name)))
         {
             text += &format!(
                 ". The namespace {name:?} lives in one shard, so it gets only one store's share of the quota; to spread \

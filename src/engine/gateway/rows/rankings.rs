@@ -114,6 +114,13 @@ impl PendingRankings {
     pub(crate) fn merge(&mut self, shard: ShardId, answer: PartResult) {
         match answer {
             PartResult::Rankings(list) => self.replies.push((shard, list)),
+            // The one-shard namespaces of other shards can still be read.
+            PartResult::Refused { code: code @ ErrorCode::Unavailable }
+                if self.running.iter().any(|query| query.scope.is_one_shard)
+                    && let Some(positions) = self.asked.get(&shard) =>
+            {
+                self.replies.push((shard, RankingList(vec![Err(code); positions.len()])));
+            }
             other => self.refused.note_answer(&other),
         }
     }
