@@ -364,6 +364,11 @@ impl Gateway {
                 rankings.reply(&mut self.reply_to(context));
                 return false;
             }
+            RequestState::Scan(scan) if parts == 0 => {
+                self.in_flight.abandon(ticket);
+                scan.reply_empty(&mut self.reply_to(context));
+                return false;
+            }
             RequestState::Finalize(finalization) if finalization.seeks_lost_nodes() => {
                 self.in_flight.add_deadline(ticket, self.now.plus(LOST_AFTER_MICROS));
             }
