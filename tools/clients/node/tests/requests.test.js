@@ -62,6 +62,13 @@ test("a call that omits a key is refused with its code", async () => {
     assert.equal((await failure(month.settle("a", 20, { id: "1" }))).code, "OMITS_HELD_KEY");
 });
 
+test("the settings say that a namespace lives in one shard", async () => {
+    const name = unique();
+    await client.createNamespace(name, { oneShard: true });
+    await using exact = new Client({ bigint: true });
+    assert.equal((await exact.namespaces()).get(name).oneShard, true);
+});
+
 test("a new metered namespace refuses unknown customers, unless its maximum is null", async () => {
     const credit = await client.createNamespace(unique(), { metered: true });
     assert.equal((await failure(credit.increment("a", 1))).limit, 0);
@@ -164,7 +171,7 @@ test("a date is in the zone of the namespace, whose settings can be read and cha
     await using exact = new Client({ bigint: true });
     assert.deepEqual((await exact.namespaces()).get(name), {
         ...{ every: "day", zone, everyMs: null, keep: 9, minimum: 0n, maximum: null },
-        ...{ idTtlMs: 2 * HOUR_MS, closedThrough: start, reopened: null, role: null },
+        ...{ idTtlMs: 2 * HOUR_MS, closedThrough: start, reopened: null, role: null, oneShard: false },
     });
 });
 
