@@ -89,7 +89,7 @@ impl Server {
     /// Creates a sorted set, if its first write would create it with another layout.
     pub(super) fn prepare_set(&mut self, name: &str) -> anyhow::Result<()> {
         if let (Some(client), Running::Dkc { has_one_shard_sets: true, .. }) = (&mut self.client, &self.running) {
-            client.create_namespace(Namespace { name: name.to_owned(), ..Namespace::default() })?;
+            client.create_namespace(Namespace { name: name.to_owned(), is_one_shard: true, ..Namespace::default() })?;
         }
         Ok(())
     }
