@@ -149,13 +149,6 @@ impl Positions {
             Place::Key(_) => None,
         }
     }
-
-    /// How many of the keys precede a row, if they have these counts.
-    #[must_use]
-    pub fn keys_before(&self, ties: TieOrder, counts: &[Option<i64>], row: (i64, &[u8])) -> u64 {
-        let existing = counts.iter().zip(self.keys.iter()).filter_map(|(count, key)| Some(((*count)?, key)));
-        existing.filter(|other| ties.compare(*other, row).is_lt()).count() as u64
-    }
 }
 
 /// Asks for the rows on either side of a key, or of a count.
