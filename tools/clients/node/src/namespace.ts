@@ -62,7 +62,7 @@ function addQuestion(request: Request, { key, id }: Question): Request {
  * is also safe to repeat after any error.
  *
  * A batch is not atomic: its results are in the order of its rows, and if rows fail, it throws a `PartialError`. Beyond
- * about 16,384 keys or 1 MiB, it is sent in several requests, each with the full timeout. Such a batch is read over
+ * 4,096 keys or about 1 MiB, it is sent in several requests, each with the full timeout. Such a batch is read over
  * several turns of the event loop, so do not change its rows until the call has ended.
  */
 export class Namespace<N extends t.Integer = number> {

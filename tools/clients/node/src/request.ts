@@ -21,10 +21,11 @@ export function takes(...names: string[]): readonly string[] {
     return [...names, "timeoutMs", "signal"];
 }
 
-/** The most keys and bytes of a valid row. */
-const ROW_KEYS_MAX = 1 + dkc.ALSO_KEYS_MAX;
+/** A request is built, checked or sent without a pause. With the 16,384 keys that fit, that would take too long. */
+const REQUEST_KEYS = 4096;
 const LINKED_OVERHEAD_BYTES = dkc.EVENT_OVERHEAD_BYTES + 1;
-const ROW_BYTES_MAX = ROW_KEYS_MAX * (dkc.KEY_BYTES_MAX + dkc.ID_BYTES_MAX + LINKED_OVERHEAD_BYTES);
+/** The size of the largest valid row. */
+const ROW_BYTES_MAX = (1 + dkc.ALSO_KEYS_MAX) * (dkc.KEY_BYTES_MAX + dkc.ID_BYTES_MAX + LINKED_OVERHEAD_BYTES);
 
 export class Request {
     readonly operation: Operation;
@@ -108,7 +109,7 @@ export class Request {
         return this;
     }
 
-    /** Call it after each row of a batch. Returns whether another row might exceed the limits of dkc.h. */
+    /** Call it after each row of a batch. Returns whether the request is full. */
     endRow(): boolean {
         const row = this.keys.length - 1;
         const id = this.ids?.[row];
@@ -117,8 +118,8 @@ export class Request {
         for (let index = 0; index <= (this.#alsoPerRow?.[row] ?? 0); index++) {
             this.#bytes += Buffer.byteLength(this.keyOf(row, index) ?? "") + overhead;
         }
-        const keys = this.keys.length + (this.also?.length ?? 0) + (id === undefined ? 1 : ROW_KEYS_MAX);
-        return keys > dkc.BATCH_KEYS_MAX || this.#bytes + ROW_BYTES_MAX > dkc.BATCH_BYTES_MAX;
+        const keys = this.keys.length + (this.also?.length ?? 0);
+        return keys >= REQUEST_KEYS || this.#bytes + ROW_BYTES_MAX > dkc.BATCH_BYTES_MAX;
     }
 
     /** Sets the operation's other arguments. */

@@ -11,7 +11,7 @@ after(() => client.close());
 const times = (length, row) => Array.from({ length }, (_, number) => row(number));
 
 test("a batch with too many keys or bytes is split, and keeps the order of its rows", async () => {
-    const counters = await client.createNamespace(unique(), { everyMs: 10_000 * HOUR_MS });
+    const counters = await client.createNamespace(unique(), { everyMs: 366 * 24 * HOUR_MS });
     const key = (number) => `${number % 16_384}`;
     const counts = times(16_385, (number) => (number < 16_384 ? 1 : 2));
     assert.deepEqual(await counters.incrementMany(times(16_385, (number) => [key(number), 1])), counts);
@@ -76,7 +76,8 @@ test("usage has every key once, whichever of a count, a stored limit and a top-u
     const customers = times(4000, (number) => ({ key: `${number}`.padEnd(500), number }));
     const having = (bit) => customers.filter(({ number }) => number & bit).map(({ key }) => key);
     await meter.incrementMany(having(1).map((key) => [key, 1]));
-    await client.namespace(`${name}:limits`).incrementMany([...having(2), "1/user:*"].map((key) => [key, 10]));
+    const limits = client.namespace(`${name}:limits`);
+    await Promise.all([...having(2), "1/user:*"].map((key) => limits.set(key, 10)));
     const topUps = client.namespace(`${name}:topups`).at(Date.now());
     await topUps.incrementEvents(having(4).map((key) => ({ key, delta: 100, id: "1" })));
 

@@ -297,13 +297,14 @@ impl Client {
         let mut late_turns = 0;
         while self.ready.is_empty() {
             let wakeup = self.polled.turn(until);
-            self.collect();
+            let has_continued_report = self.collect();
             let is_late = until.is_some_and(|until| until <= Instant::now());
             late_turns += usize::from(is_late);
             if is_late && wakeup == Wakeup::Timeout {
                 return;
             }
-            if wakeup == Wakeup::Signal || late_turns == LATE_TURNS_MAX {
+            // A step of a report can take a millisecond, and a fast server would keep an event loop here for many.
+            if wakeup == Wakeup::Signal || late_turns == LATE_TURNS_MAX || (is_late && has_continued_report) {
                 // Events may be left, and an edge-triggered poller would not report them again.
                 self.wake = true;
                 return;
@@ -394,8 +395,9 @@ impl Client {
         })
     }
 
-    /// Handles the operations that have ended.
-    fn collect(&mut self) {
+    /// Handles the operations that have ended. Returns whether a report has sent its next one.
+    fn collect(&mut self) -> bool {
+        let mut has_continued_report = false;
         while let Some((id, result)) = self.polled.try_done() {
             let mut returned = self.polled.take_request(id);
             if let Some(lookup) = self.lookup.take_if(|lookup| lookup.id == id) {
@@ -413,7 +415,10 @@ impl Client {
                 self.spares.keep(batch);
             }
 
-            let Some(outcome) = self.advance(id, result) else { continue };
+            let Some(outcome) = self.advance(id, result) else {
+                has_continued_report = true;
+                continue;
+            };
             let pending = self.in_flight.remove(&id).expect("it was found");
             if let Kind::Creating { name } = &pending.kind {
                 // The new namespace may replace a dropped one, whose id is still cached.
@@ -422,6 +427,7 @@ impl Client {
             self.finish(&pending, outcome);
             self.spares.keep_box(pending);
         }
+        has_continued_report
     }
 
     /// Gives a result to its request. Returns the outcome if that ends it.
