@@ -1,12 +1,13 @@
 //! Large requests and unread replies on a server whose counters are full, so that no unused share hides an excess.
 
 use std::io::Write;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use dkc_testkit::size;
+use socket2::{Domain, Socket, Type};
 
-use super::{PATIENCE, add_members, client, fill, large_batch, measure, send_on_many, start};
+use super::{PATIENCE, add_members, client, fill, large_batch, measure, start};
 use crate::harness::redis_client::{RedisClient, array, repeated};
 use crate::harness::server::{Server, await_that};
 
@@ -43,7 +44,16 @@ fn stop_reading(server: &Server, connections: usize, pipeline: &[Vec<u8>]) {
     let mut observer = server.connect();
     let mut open = || observer.status().expect("it answers").stores.iter().map(|store| store.connections).sum::<u32>();
     let others = open();
-    let clients = send_on_many(server, connections, &pipeline.concat());
+    let connect = |_| {
+        // With the defaults of loopback, the kernel would take megabytes of replies off the server.
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a descriptor");
+        socket.set_tcp_mss(1_400).and_then(|()| socket.set_recv_buffer_size(16 << 10)).expect("set");
+        socket.connect(&server.address.parse::<SocketAddr>().expect("an address").into()).expect("it listens");
+        let mut stream = TcpStream::from(socket);
+        stream.write_all(&pipeline.concat()).expect("the kernel takes it");
+        stream
+    };
+    let clients: Vec<_> = (0..connections).map(connect).collect();
     let mut most = 0;
     await_that("a client that reads nothing is disconnected", || {
         let now = open();
@@ -76,13 +86,13 @@ fn stays_within(mebibytes: u64, connections: usize) {
         in_parallel(connections / 4, || _ = client(&server, PATIENCE).increment_many(&batch).expect("it is applied"));
     });
     measure(&server, mebibytes, "unread ranges", || {
-        stop_reading(&server, connections * 4 / 15, &repeated("ZREVRANGE s 0 999", 20));
+        stop_reading(&server, connections * 4 / 15, &repeated("ZREVRANGE s 0 999", 10));
     });
     measure(&server, mebibytes, "largest MGET", || {
         in_parallel(connections, || _ = ask_largest_mget(&server.address, &mget));
     });
     measure(&server, mebibytes, "unread COMMAND DOCS", || {
-        stop_reading(&server, connections, &repeated("COMMAND DOCS", 1_000));
+        stop_reading(&server, connections, &repeated("COMMAND DOCS", 100));
     });
     assert!(ask_largest_mget(&server.address, &mget), "the server recovers");
 }

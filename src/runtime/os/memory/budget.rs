@@ -25,6 +25,9 @@ const STORE_ACCOUNT_BYTES: usize = 23 << 20;
 pub(in crate::runtime) const ACCOUNT_BYTES_MIN: usize = NODE_ACCOUNT_BYTES + STORE_ACCOUNT_BYTES;
 /// The most that a store adds to the account.
 const STORE_ACCOUNT_BYTES_MAX: usize = 2 * STORE_REQUEST_BYTES_MAX + STORE_REPLY_BYTES_MAX;
+/// This fraction of what the account could have is left for the allocator's holes between its buffers.
+const HOLES_DIVISOR: usize = 8;
+
 const CACHE_BYTES_MIN: usize = 2 * REQUEST_BYTES_MAX;
 
 /// The budget of a node, in bytes.
@@ -44,8 +47,8 @@ impl MemoryBudget {
         let (spare, stores) = (usize::try_from(spare).unwrap_or(usize::MAX), usize::from(stores.max(1)));
         let extra = spare.saturating_sub(buffer_bytes_needed(stores)) / stores;
         let cache_bytes = (CACHE_BYTES_MIN + extra / 4).min(STORE_CACHE_BYTES_MAX);
-        let account_bytes =
-            spare.saturating_sub(cache_bytes * stores).clamp(ACCOUNT_BYTES_MIN, STORE_ACCOUNT_BYTES_MAX * stores);
+        let rest = spare.saturating_sub(cache_bytes * stores);
+        let account_bytes = (rest - rest / HOLES_DIVISOR).clamp(ACCOUNT_BYTES_MIN, STORE_ACCOUNT_BYTES_MAX * stores);
         MemoryBudget { account_bytes, cache_bytes }
     }
 
@@ -103,7 +106,7 @@ mod tests {
             let budget = MemoryBudget::new(limit * MIB, default_for_counters(limit * MIB, stores), stores);
             [budget.account_bytes, budget.cache_bytes].map(|bytes| bytes >> 20)
         };
-        assert_eq!(mebibytes(256, 1), [111, 6]);
+        assert_eq!(mebibytes(256, 1), [99, 6]);
         assert_eq!(mebibytes(1 << 20, 2), [2_048, 64]);
         let smallest = MemoryBudget { account_bytes: ACCOUNT_BYTES_MIN, cache_bytes: CACHE_BYTES_MIN };
         assert_eq!(MemoryBudget::new(256 * MIB, u64::MAX, 4), smallest);
