@@ -20,7 +20,6 @@ fn subject(shards: u32, is_one_shard: bool) -> Subject {
     state.apply(&ClusterCommand::Change(ClusterChange::CreateNamespace(namespace))).expect("created");
     let mut subject = Subject::of(FoundingMap::even(9, NodeId(1), 2, shards), 0);
     subject.gateway.cluster_changed(&Arc::new(state));
-    subject.encoder.within(SCOPE);
     subject.greet()
 }
 
@@ -48,9 +47,10 @@ fn reads() -> Vec<Encode> {
     let mut all: Vec<Encode> = queries.clone().map(|wanted| list(vec![wanted])).collect();
     all.push(list(queries.collect()));
     all.extend(rows.map(|wanted| call(read(SCOPE.namespace, TieOrder::Ascending, wanted).into())));
-    for k in [0, 10, 10_000] {
-        all.push(Box::new(move |encoder, out| encoder.top_k(out, 1, k, ReadConsistency::Linearizable)));
+    for k in [10, 10_000] {
+        all.push(Box::new(move |encoder, out| encoder.within(SCOPE).top_k(out, 1, k, ReadConsistency::Linearizable)));
     }
+    all.push(Box::new(|encoder, out| encoder.within(SCOPE).size(out, 1, ReadConsistency::Linearizable)));
     all
 }
 
@@ -115,6 +115,7 @@ fn every_read_takes_one_part_and_one_more_for_each_split_that_it_meets() {
 #[test]
 fn a_write_of_many_keys_takes_one_part() {
     let mut subject = subject(48, true);
+    subject.encoder.within(SCOPE);
     subject.increment(1, &keys(500));
     subject.only_part();
 }
@@ -125,7 +126,7 @@ fn a_scan_asks_only_the_shard_of_the_namespace() {
         let mut subject = subject(4, is_one_shard);
         for shard in (1..=4).map(ShardId) {
             let scan = ScanRequest { shard, scan: 1, piece: 0, cursor: 0 };
-            subject.send(|encoder, out| encoder.scan(out, shard.0.into(), &scan, &[]));
+            subject.send(|encoder, out| encoder.within(SCOPE).scan(out, shard.0.into(), &scan, &[]));
         }
         let (replies, parts) = subject.output();
         assert_eq!((parts.len(), replies.len()), (asked, 4 - asked));

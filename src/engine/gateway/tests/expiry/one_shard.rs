@@ -60,23 +60,15 @@ fn compare_through_splits_and_restarts() {
     rig.pass_tick();
     for round in 0..8 {
         // The first round reads tables that do not exist.
-        for ties in [TieOrder::Ascending, TieOrder::Descending] {
-            let queries: Vec<_> = (0..25).map(|_| random_query(&mut prng)).collect();
-            let all = scopes.iter().flat_map(|scope| queries.iter().map(|wanted| (*scope, wanted.clone())));
-            let call = ReadRankings { ties, queries: all.collect() }.into();
-            let Reply::Call(reply) = rig.ask(|encoder, out, id| encoder.control(out, id, &call)) else {
-                panic!("it is read")
+        for number in 0..60 {
+            let (ties, wanted) = (TieOrder::of(prng.chance(1, 2)), random_query(&mut prng));
+            let queries = [scopes[0], scopes[1 + number % 2]].map(|scope| (scope, wanted.clone())).to_vec();
+            let call = ReadRankings { ties, queries }.into();
+            let RankingList(answers) = match rig.ask(|encoder, out, id| encoder.control(out, id, &call)) {
+                Reply::Call(reply) => RankingList::decode(&reply).expect("valid"),
+                other => panic!("round {round}, {wanted:?}: {other:?}"),
             };
-            let RankingList(answers) = RankingList::decode(&reply).expect("valid");
-            for (number, answer) in answers.iter().enumerate() {
-                let first = number % queries.len();
-                assert!(
-                    answer.is_ok() && *answer == answers[first],
-                    "{:?}: {answer:?}, not {:?}",
-                    queries[first],
-                    answers[first]
-                );
-            }
+            assert!(answers[0].is_ok() && answers[0] == answers[1], "round {round}, {wanted:?}: {answers:?}");
         }
 
         let mut operations = Operations::default();
