@@ -9,7 +9,6 @@ mod lookups;
 mod lost_nodes;
 mod lost_shards;
 mod neighbours;
-mod one_shard;
 mod operators;
 mod overload;
 mod pacing;

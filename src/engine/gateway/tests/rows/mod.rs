@@ -1,5 +1,6 @@
 //! Reads by rank and by prefix, against sorted shards that split, change, and answer in any order or twice.
 
+mod one_shard;
 mod rankings;
 
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! Which parts the requests about a one-shard namespace take. `expiry::one_shard` checks their replies.
 
-use super::rows::read;
+use super::read;
 use crate::gateway::tests::*;
 use dkc_types::ids::HashRange;
 use dkc_types::ranking::{Around, Place, Positions, RankWindow, Ranking, TieOrder, Wanted};
