@@ -135,13 +135,12 @@ fn follow_the_way_out(memory: &str, quota: Option<&str>) {
     let (members, error) = fill(&server, 0);
     assert!(error.starts_with("-OOM ") && error.contains("lives in one shard") && error.contains(way_out), "{error}");
     assert_refused(&run_dkc(&server, &["-n", "board", "--timeout", "1", "incr", &"new".repeat(300)]), way_out);
-    await_that("the status explains it", || {
-        let status = run_dkc(&server, &["status"]);
-        let text = String::from_utf8_lossy(&[status.stdout, status.stderr].concat()).into_owned();
-        text.contains("\"board\"") && text.contains(way_out)
+    await_that("the store explains it", || {
+        let warnings = server.connect().status().unwrap().stores.into_iter().flat_map(|store| store.warnings);
+        let texts = String::from_iter(warnings.map(|warning| warning.text));
+        assert!(!texts.contains("add a node"), "{texts}");
+        texts.contains("\"board\"") && texts.contains(way_out)
     });
-    let warnings = server.connect().status().unwrap().stores.into_iter().flat_map(|store| store.warnings);
-    assert!(warnings.into_iter().all(|warning| !warning.text.contains("add a node")));
 
     let file = file.display();
     for line in [

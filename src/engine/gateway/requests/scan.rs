@@ -38,13 +38,19 @@ impl PendingScan {
     /// If the shard does not exist now, the part comes back and is refused.
     pub(crate) fn start(sender: &mut PartSender<'_>, request: ScanRequest, scope: PartScope, prefix: &[u8]) -> Self {
         // Clients scan every shard, but a one-shard namespace must not depend on the others.
-        let (location, reply) = match request.shard != ShardId::META && sender.map().excludes(request.shard, scope) {
-            true => {
-                (sender.ticket.origin, Some(ScanReply { shard: request.shard, last: true, ..ScanReply::default() }))
-            }
-            false => (sender.send(0, request.shard, PartBody::Scan(request, prefix.to_vec()).within(scope)), None),
+        let location = match request.shard != ShardId::META && sender.map().excludes(request.shard, scope) {
+            true => sender.ticket.origin,
+            false => sender.send(0, request.shard, PartBody::Scan(request, prefix.to_vec()).within(scope)),
         };
-        Self { request, scope, prefix: prefix.to_vec(), location, search: None, reply, refused: Refusals::default() }
+        Self {
+            request,
+            scope,
+            prefix: prefix.to_vec(),
+            location,
+            search: None,
+            reply: None,
+            refused: Refusals::default(),
+        }
     }
 
     pub(crate) fn merge(&mut self, answer: PartResult) {
@@ -77,6 +83,12 @@ impl PendingScan {
                 true
             }
         }
+    }
+
+    /// The reply if no part was sent, because the shard cannot have keys of the namespace.
+    pub(crate) fn reply_empty(&self, to: &mut Responder<'_>) {
+        let reply = ScanReply { shard: self.request.shard, last: true, ..ScanReply::default() };
+        to.send(|encoder, out, id| encoder.scan_reply(out, id, &reply));
     }
 
     pub(crate) fn reply(self, to: &mut Responder<'_>, tracker: &mut ScanTracker, router: &mut Router) {
