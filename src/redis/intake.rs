@@ -1,5 +1,7 @@
 //! Takes the commands that have arrived: into one request if they are all plain, and otherwise into a batch.
 
+pub(super) mod partial;
+
 use super::batch::Batch;
 use super::command::{Command, Local};
 use super::prepare::{Preparer, Queued, Shared, Transaction};
@@ -9,11 +11,28 @@ use super::{BATCH_STEPS_MAX, COMMAND_BYTES, Gathered, Node, REPLY_BYTES_AHEAD_MA
 use super::{node, parse, reply, unsupported, work};
 use dkc_mutant::mutant;
 use dkc_types::ids::Micros;
+use dkc_types::limits::BEFORE_LOGIN_BYTES_MAX;
 use dkc_types::load::RefusalReason;
 use dkc_types::user::Right;
-use dkc_wire::resp::{self, Parsed, Replies, Words};
+use dkc_wire::resp::{self, COMMAND_BYTES_MAX, Parsed, Replies, Words};
+use partial::Partial;
 
 impl Session {
+    /// Searches the new bytes of a large, incomplete command, and raises `wanted` if its end is not among them.
+    #[inline(never)]
+    pub(super) fn search_end(&mut self, bytes: &[u8]) {
+        if bytes.len() > BEFORE_LOGIN_BYTES_MAX && !self.is_skipping() && !mutant!("partial-commands-parsed-again") {
+            self.partial = Partial::search(self.partial, bytes);
+            self.wanted = self.partial.map_or(1, |partial| partial.bytes_min().max(bytes.len() + 1));
+        }
+    }
+
+    /// The probable upper bound on the size of the incomplete command in `bytes`.
+    #[must_use]
+    pub fn command_bytes_max(&mut self, bytes: &[u8]) -> usize {
+        self.search_end(bytes);
+        self.partial.map_or(bytes.len(), Partial::bytes_max).max(self.wanted).min(COMMAND_BYTES_MAX)
+    }
     /// The fast path: if all whole commands are plain increments, or all are `GET`, gathers them for one request.
     pub(super) fn gather_plain(
         &mut self,

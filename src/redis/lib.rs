@@ -16,9 +16,7 @@
 //! | `prepare`, `counter` | how expiry, `SET` and transactions become conditional operations |
 //! | `scores`, `throttle` | the operations and the replies of `ZADD` and `CL.THROTTLE` |
 //! | `script` | what scripts may do |
-//! | `partial` | when a large command has arrived |
-//! | `intake` | which commands form the next request or batch |
-//! | `plain` | how the fast path replies |
+//! | `intake` | when a large command has arrived, and which commands form the next request or batch |
 //! | `order` | which commands of a pipeline depend on each other |
 //! | `batch` | when requests are sent, and replies written |
 //! | `task`, `keyspace`, `sorted_set`, `event` | which requests a command needs |
@@ -60,8 +58,7 @@ mod login;
 mod node;
 mod order;
 mod parse;
-mod partial;
-mod plain;
+
 mod prepare;
 mod reply;
 mod request;
@@ -89,13 +86,13 @@ use dkc_types::load::{Load, RefusalReason};
 use dkc_wire::client::{IncrementReply, Reply, decode_reply};
 use dkc_wire::frame::Frame;
 use dkc_wire::resp::{self, Parsed, Replies, RespError, Skip, Words};
+use intake::partial::Partial;
 use local::ConnectionState;
 use login::LoginFailure;
 pub use node::Node;
-use partial::Partial;
-use plain::Unwritten;
 use prepare::{Shared, Transaction};
-use reply::{Effect, Failure};
+use reply::plain::{self, Unwritten};
+use reply::{Effect, Failure, NO_MEMORY};
 pub use request::Next;
 use request::{Call, RequestScratch};
 pub use script::Scripts;
@@ -106,10 +103,6 @@ const REPLY_BYTES_AHEAD_MAX: usize = 256 << 10;
 const COMMAND_BYTES: usize = 256;
 /// How much work preparing the commands of a batch may take. Then other connections get their turn.
 const BATCH_STEPS_MAX: usize = 8 * script::STEPS_MAX;
-/// The error of a command that is shed.
-const NO_MEMORY: &str =
-    "UNAVAILABLE the server is short of memory, and the command was not applied; try again, or send less at a time";
-
 const NOT_HTTP: &str = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\n\r\n\
                         This is the client port, which does not speak HTTP. Metrics and status are on the admin port, \
                         usually 2000 above this one.\n";
@@ -566,8 +559,9 @@ impl Session {
     ) {
         match &mut self.running {
             &mut Running::Plain { effect, count, .. } if request_id == self.last_request => {
-                self.running =
-                    self.reply_to_plain((effect, count), answer, out).map_or(Running::Nothing, Running::Replying);
+                let replies = &mut Replies::new(out, self.connection.version);
+                self.running = plain::write((effect, count), answer, replies, (&mut self.load, &mut self.refused))
+                    .map_or(Running::Nothing, Running::Replying);
             }
             Running::Batch(batch) => {
                 batch.answered(now, request_id, &answer, out);

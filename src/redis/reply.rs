@@ -1,5 +1,7 @@
 //! The results and errors of requests, and how they look in the Redis protocol.
 
+pub(super) mod plain;
+
 use core::fmt::NumBuffer;
 use std::borrow::Cow;
 
@@ -16,6 +18,10 @@ use dkc_wire::resp::{Replies, RespVersion};
 
 /// The first word of the error for a missing right.
 pub(super) const LACKS_RIGHT: &str = "NOPERM";
+
+/// The error of a command for which there is no memory.
+pub(super) const NO_MEMORY: &str =
+    "UNAVAILABLE the server is short of memory, and the command was not applied; try again, or send less at a time";
 
 /// The result of a request for one key.
 #[derive(Clone, Copy, Debug)]

@@ -5,10 +5,10 @@
 //! but only counts the commands. Their errors are written when the client reads, behind the replies to earlier commands.
 
 use super::command::{Command, Local};
-use super::plain::REPLIES_AT_ONCE;
 use super::prepare::Transaction;
-use super::reply::Failure;
-use super::{NO_MEMORY, Read, Scratch, Session, Shed, Skipping, unsupported};
+use super::reply::plain::REPLIES_AT_ONCE;
+use super::reply::{Failure, NO_MEMORY};
+use super::{Read, Scratch, Session, Shed, Skipping, unsupported};
 use dkc_types::error::ErrorCode;
 use dkc_types::limits::BEFORE_LOGIN_BYTES_MAX;
 use dkc_wire::resp::{Replies, Skip};

@@ -11,10 +11,9 @@ mod ranking;
 
 use std::ops::ControlFlow;
 
-use super::NO_MEMORY;
 use super::event::NO_NAMESPACE;
 use super::node::{Context, may_be_companion, period_start};
-use super::reply::{self, Failure, KeyResult, Outcome, ReadKind};
+use super::reply::{self, Failure, KeyResult, NO_MEMORY, Outcome, ReadKind};
 use super::request::{Arguments, Call};
 use super::sorted_set::around;
 use super::sorted_set::query::{Found, Query};

@@ -39,7 +39,12 @@ fn can_show_memory() -> bool {
 
 /// Starts a server that sees this much memory. `None` if the test has to be skipped.
 fn start(folder: &Path, mebibytes: u64, stores: u16) -> Option<Server> {
+    start_with(folder, mebibytes, stores, &[])
+}
+
+fn start_with(folder: &Path, mebibytes: u64, stores: u16, flags: &[&str]) -> Option<Server> {
     let mut server = showing_memory(mebibytes, folder, &command(&folder.join("data")));
+    server.args(flags);
     can_show_memory().then(|| Server::await_ready(server.arg(format!("--stores={stores}")).arg("--shards=64")))
 }
 

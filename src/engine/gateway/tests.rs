@@ -4,14 +4,14 @@ mod classes;
 mod clock;
 mod expiry;
 mod hot_keys;
-mod hung;
+
 mod lookups;
 mod lost_nodes;
 mod lost_shards;
 mod neighbours;
 mod operators;
 mod overload;
-mod pacing;
+
 mod periods;
 mod rights;
 mod routes;

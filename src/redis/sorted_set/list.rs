@@ -8,16 +8,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::named::NamedMembers;
-use super::query::{Found, Query, Standing};
+use super::query::{Found, Query, Standing, TIES};
 use super::timeline::Moment;
 use dkc_types::ids::{NamespaceId, UnixSeconds};
 use dkc_types::limits::{KEY_BYTES_MAX, POSITION_KEYS_MAX, TOP_KEYS_MAX};
 use dkc_types::namespace::Scope;
-use dkc_types::ranking::{Around, Place, Positions, Ranking, TieOrder, Wanted};
+use dkc_types::ranking::{Around, Place, Positions, Ranking, Wanted};
 use dkc_types::update::Bounds;
 use dkc_wire::calls::rankings::{QUERY_ROWS_MAX, QueryCost, ReadRankings};
-
-pub(super) const TIES: TieOrder = TieOrder::Descending;
 
 /// The most that a row takes in a reply, with its score, and that all rows of a list do.
 const ROW_BYTES_MAX: usize = KEY_BYTES_MAX + 40;

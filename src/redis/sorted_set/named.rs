@@ -1,6 +1,6 @@
 //! The members that a query for positions names. Shards leave them out, so each reply has to add those before its place.
 
-use super::list::TIES;
+use super::query::TIES;
 use super::timeline::Moment;
 use dkc_types::keys::PackedKeys;
 

@@ -1,7 +1,10 @@
 //! What a command asks of a ranking, and what it gets.
 
-use dkc_types::ranking::Ranking;
+use dkc_types::ranking::{Ranking, TieOrder};
 use dkc_types::update::Bounds;
+
+/// The order of equal scores in Redis, from the highest score on.
+pub(super) const TIES: TieOrder = TieOrder::Descending;
 
 /// What a command reads. A member is that of the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -398,3 +398,19 @@ fn the_connection_closes_after_sending_its_pending_replies() {
         assert!(subject.is_closed && subject.counts[&b"a"[..]] == 2);
     }
 }
+
+#[test]
+fn the_parser_is_not_called_before_a_large_command_is_whole() {
+    let check = || {
+        let array = format!("*3001\r\n$4\r\nMGET\r\n{}", "$9\r\n123456789\r\n".repeat(3_000));
+        for command in [array, format!("MGET {}\r\n", "key ".repeat(9_000))] {
+            let mut session = crate::Session::new(1);
+            for end in (5_000..command.len()).step_by(7).chain([command.len() - 1, command.len()]) {
+                session.search_end(&command.as_bytes()[..end]);
+                assert_eq!(session.can_read(&command.as_bytes()[..end]), end == command.len());
+            }
+        }
+    };
+    check();
+    dkc_testkit::mutant::assert_caught("partial-commands-parsed-again", check);
+}

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::gateway::ReadRoom;
-use crate::runtime::os::free_memory;
+use crate::runtime::os::memory::trim;
 use crate::types::ids::Micros;
 use crate::types::limits::{
     CONNECTION_RECEIVE_BYTES, CONNECTION_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, STORE_REDIS_COMMANDS,
@@ -222,7 +222,7 @@ impl StoreAccount {
             self.seen = balance;
             self.terms = Terms::new(self.node.size_bytes, balance);
             if balance.used_bytes > self.node.size_bytes / TRIM_DIVISOR {
-                free_memory::return_soon();
+                trim::return_soon();
             }
         }
     }

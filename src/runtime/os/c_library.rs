@@ -1,4 +1,4 @@
-//! What the server asks the C library instead of rustix, so that it runs under valgrind.
+//! What the server asks the C library: for its heap, and instead of rustix, so that it runs under valgrind.
 //!
 //! For clocks and system parameters, rustix gets the address of the vDSO from the kernel, and reads there. Valgrind has
 //! unmapped that memory.
@@ -31,4 +31,13 @@ pub(crate) fn page_bytes() -> usize {
 pub(crate) fn ticks_per_second() -> u64 {
     // SAFETY: the call takes no pointer. Every Linux has this parameter, so it does not fail.
     unsafe { libc::sysconf(libc::_SC_CLK_TCK) as u64 }
+}
+
+/// Returns the free memory of the heap to the kernel. Only glibc keeps much of it.
+pub(super) fn trim_heap() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call takes no pointer, and releases only memory that is free.
+    unsafe {
+        libc::malloc_trim(0);
+    }
 }

@@ -20,6 +20,7 @@
 //! When the pool shrinks, the kernel gets the memory behind them back (`MADV_DONTNEED`).
 
 pub mod budget;
+pub(in crate::runtime) mod trim;
 
 use std::path::{Path, PathBuf};
 

@@ -9,7 +9,7 @@ pub(crate) mod durable_directory;
 pub mod executors;
 pub(crate) mod file_reader;
 pub mod file_system;
-pub(super) mod free_memory;
+
 pub(crate) mod helper_thread;
 pub mod journal;
 pub mod memory;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dkc_testkit::size;
 use socket2::{Domain, Socket, Type};
 
-use super::{PATIENCE, add_members, client, fill, large_batch, measure, start};
+use super::{PATIENCE, add_members, client, fill, large_batch, measure, start_with};
 use crate::harness::redis_client::{RedisClient, array, repeated};
 use crate::harness::server::{Server, await_that};
 
@@ -66,7 +66,8 @@ fn stop_reading(server: &Server, connections: usize, pipeline: &[Vec<u8>]) {
 
 fn stays_within(mebibytes: u64, connections: usize) {
     let folder = tempfile::tempdir().unwrap();
-    let Some(server) = start(folder.path(), mebibytes, 2) else { return };
+    // Unread replies that leave the account some room stay until this timeout.
+    let Some(server) = start_with(folder.path(), mebibytes, 2, &["--reply-timeout=7s"]) else { return };
     add_members(&mut RedisClient::connect(&server.address), "s", 1_000, 1_000);
     let mut filler = client(&server, Duration::from_secs(5));
     measure(&server, mebibytes, "full counters", || {

@@ -2,6 +2,9 @@
 
 use std::collections::VecDeque;
 
+mod hung;
+mod pacing;
+
 use super::*;
 use crate::gateway::GatewayTiming;
 use crate::gateway::in_flight::stalled::GRACE_BYTES;

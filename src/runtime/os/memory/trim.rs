@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use super::helper_thread;
+use crate::runtime::os::{c_library, helper_thread};
 
 const INTERVAL: Duration = Duration::from_millis(50);
 
@@ -18,11 +18,7 @@ static TRIMMER: LazyLock<Option<Thread>> = LazyLock::new(|| {
         loop {
             thread::park();
             thread::sleep(INTERVAL);
-            // SAFETY: the call takes no pointer, and releases only memory that is free.
-            #[cfg(target_env = "gnu")]
-            unsafe {
-                libc::malloc_trim(0);
-            }
+            c_library::trim_heap();
         }
     };
     let spawned = helper_thread::spawn::<()>("dkc-trim", trim_on_demand);
