@@ -100,8 +100,13 @@ fn replies(cluster: &Cluster, commands: &[String]) -> Vec<String> {
     let mut redis = RedisClient::connect(&cluster.endpoints()[0]);
     let pipeline = Vec::from_iter(commands.iter().map(|command| array(command.split(' '))));
     let replies = pipeline.chunks(100).flat_map(|commands| redis.pipeline(commands));
-    let shorten = |reply: String| if reply.starts_with(OUT_OF_BOUNDS) { OUT_OF_BOUNDS.to_owned() } else { reply };
-    replies.map(shorten).collect()
+    let shorten = |(command, reply): (&String, String)| {
+        // If an overflow also leaves the bounds, either version names the one or the other, depending on whether the
+        // command has shared an operation with others of its pipeline.
+        let is_either = command.starts_with("ZINCRBY") && reply.ends_with("would overflow");
+        if is_either || reply.starts_with(OUT_OF_BOUNDS) { OUT_OF_BOUNDS.to_owned() } else { reply }
+    };
+    commands.iter().zip(replies).map(shorten).collect()
 }
 
 #[track_caller]
