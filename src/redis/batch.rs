@@ -326,6 +326,9 @@ impl Batch {
         let keys = first..self.words.len() as u32;
         self.load.keys += (keys.len() * work.results_per_key()) as u64;
         self.has_operations |= matches!(work, Work::Throttle(_));
+        if let Work::Commands(query) = &work {
+            self.held_bytes += query.memory_bytes();
+        }
         let name = CommandName::new(name);
         self.entries.push(Entry::Unfinished(Unfinished { name, task: Task::new(work), set, keys, version, wave: 0 }));
     }

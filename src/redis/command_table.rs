@@ -356,6 +356,15 @@ impl CommandQuery {
         })
     }
 
+    /// The memory of its list, which can be much longer than the command.
+    pub(super) fn memory_bytes(&self) -> usize {
+        match self {
+            CommandQuery::Count | CommandQuery::List => 0,
+            CommandQuery::Info(entries) => entries.capacity() * size_of::<&CommandEntry>(),
+            CommandQuery::Docs(entries) => entries.capacity() * size_of::<&CommandEntry>(),
+        }
+    }
+
     /// Writes the reply, with the fields of Redis 7.
     pub(super) fn answer(&self, replies: &mut Replies<'_>) {
         match self {
