@@ -92,7 +92,7 @@ impl Server {
                 Some((id, Unencoded::Increment(reply))) => self.session.incremented(now, id, &reply, out),
                 Some((id, Unencoded::Read(reply))) => self.session.read_answered(now, id, &reply, out),
                 Some((id, Unencoded::PartlyRead(reply, unavailable))) => {
-                    self.session.partly_read(now, id, &reply, &unavailable, out)
+                    self.session.partly_read(now, id, &reply, &unavailable, out);
                 }
                 None => self.session.answered(now, &bytes, out),
             }

@@ -15,9 +15,10 @@ fn key(number: u64) -> Vec<u8> {
 
 impl Rig {
     fn try_create(&mut self, namespace: Namespace) -> Result<Namespace, String> {
-        let request = NamespacesRequest::Create(namespace.clone());
+        let name = namespace.name.clone();
+        let request = NamespacesRequest::Create(namespace);
         match self.ask(|encoder, out, id| encoder.namespaces(out, id, &request)) {
-            Reply::Namespaces(all) => Ok(all.into_iter().find(|one| one.name == namespace.name).expect("it is listed")),
+            Reply::Namespaces(all) => Ok(all.into_iter().find(|one| one.name == name).expect("it is listed")),
             Reply::Error { text, .. } => Err(text),
             other => panic!("{other:?}"),
         }

@@ -75,7 +75,7 @@ impl World {
                 Some((id, Unencoded::Increment(reply))) => session.incremented(now, id, &reply, out),
                 Some((id, Unencoded::Read(reply))) => session.read_answered(now, id, &reply, out),
                 Some((id, Unencoded::PartlyRead(reply, unavailable))) => {
-                    session.partly_read(now, id, &reply, &unavailable, out)
+                    session.partly_read(now, id, &reply, &unavailable, out);
                 }
                 None => session.answered(now, &bytes, out),
             }
