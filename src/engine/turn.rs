@@ -29,8 +29,9 @@ use dkc_types::limits::{SUSPENDED_MICROS_MIN, TURN_WORK_MAX};
 use dkc_types::location::StoreLocation;
 use dkc_wal::DiskOp;
 
-/// The replies of a turn may have this many bytes for each unit of its work budget. That is 1 MiB.
-const REPLY_BYTES_PER_WORK: usize = 256;
+/// The replies of a turn may have this many bytes for each unit of its work budget. That is 128 KiB: the results of
+/// about as many operations as a turn applies.
+const REPLY_BYTES_PER_WORK: usize = 32;
 
 /// The surroundings of a [`Core`]: disk, other stores and clients. No method waits.
 pub trait Host {
