@@ -26,7 +26,7 @@ use crate::harness::tls::{Keys, TlsStream};
 
 /// After this time without a reply, redis-py sends its pipeline again.
 const LIBRARY_TIMEOUT: Duration = Duration::from_secs(5);
-/// What the keys and sessions of the crowd may take in a store.
+/// The room for the keys and sessions of the crowd in a store. When they need more, new keys are refused.
 const CROWD_BYTES: u64 = 6 << 20;
 const COMMANDS: &str = "INCR OWN, GET OWN, INCR OWN, MGET OWN a b, ZINCRBY board 1 OWN, ZSCORE board OWN, INCR OWN, \
                         ZREVRANK board OWN, ZREVRANGE board 0 9, SET OWN:# 5 EX 60, TTL OWN:#, EXISTS OWN:#, DEL OWN:#, \
@@ -90,7 +90,7 @@ fn pipeline_in_redis(
     tally.replies += commands.len();
     for command in commands {
         let reply = client.reply().expect("a client that reads is not disconnected");
-        let is_refused = reply.starts_with("-UNAVAILABLE") || reply.starts_with("-EXECABORT");
+        let is_refused = ["-UNAVAILABLE", "-EXECABORT", "-OOM"].iter().any(|error| reply.starts_with(error));
         let is_unknown = reply.starts_with("-UNKNOWN");
         assert!(!reply.starts_with('-') || is_refused || is_unknown, "{reply}");
         tally.refused += usize::from(is_refused);
@@ -137,8 +137,9 @@ fn pipeline_in_frames(stream: &mut dyn Stream, decoder: &mut Decoder, number: us
             Reply::Error { code, .. } => code,
             _ => ErrorCode::Ok,
         };
-        assert!(matches!(code, ErrorCode::Ok | ErrorCode::Overloaded | ErrorCode::Unavailable | ErrorCode::Unknown));
-        tally.refused += usize::from(code != ErrorCode::Ok && code != ErrorCode::Unknown);
+        let is_refused = matches!(code, ErrorCode::Overloaded | ErrorCode::Unavailable | ErrorCode::MemoryFull);
+        assert!(is_refused || matches!(code, ErrorCode::Ok | ErrorCode::Unknown), "{code:?}");
+        tally.refused += usize::from(is_refused);
         tally.applied += i64::from(id < INCREMENTS && code == ErrorCode::Ok);
         tally.unknown += i64::from(id < INCREMENTS && code == ErrorCode::Unknown);
     }
@@ -216,6 +217,7 @@ fn longest_native_wait(cluster: &Cluster, has_ended: &AtomicBool) -> Duration {
 /// Fills the counters, except for the room that the crowd's own keys need.
 fn fill(cluster: &Cluster) {
     let mut client = cluster.client(PATIENCE);
+    client.increment("witness", 1).expect("there is room");
     let room_bytes = |node| {
         let stores = cluster.connect(node).status().expect("it answers").stores;
         stores.iter().map(|store| store.memory_bytes_max.saturating_sub(store.memory_bytes)).min().expect("a store")

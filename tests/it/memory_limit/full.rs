@@ -11,6 +11,9 @@ use super::{PATIENCE, add_members, client, fill, large_batch, measure, start_wit
 use crate::harness::redis_client::{RedisClient, array, repeated};
 use crate::harness::server::{Server, await_that};
 
+/// One for each store.
+const SIDE_CONNECTIONS_MAX: u32 = 2;
+
 /// An `MGET` of 16,000 keys and 900 KB.
 pub(super) fn largest_mget() -> Vec<u8> {
     array(["MGET".to_owned()].into_iter().chain((0..16_000).map(|key| format!("{key:049}"))))
@@ -61,7 +64,8 @@ fn stop_reading(server: &Server, connections: usize, pipeline: &[Vec<u8>]) {
         now < most && most > others
     });
     drop(clients);
-    await_that("the connections end", || open() <= others);
+    // The client of `measure` connects to a store when it first needs to.
+    await_that("the connections end", || open() <= others + SIDE_CONNECTIONS_MAX);
 }
 
 fn stays_within(mebibytes: u64, connections: usize) {
