@@ -42,6 +42,7 @@ const UNUSED_MICROS_MAX: u64 = 30_000_000;
 
 const READ_PROBE: u16 = 0;
 const WRITE_PROBE: u16 = 1;
+const REDIRECTED_PROBE: u16 = 2;
 
 /// A shard that is being probed.
 struct Suspect {
@@ -84,7 +85,9 @@ impl HungShards {
 
     fn suspect(&mut self, now: Micros, shard: ShardId, is_read: bool) {
         let fresh = Suspect { since: now, used_at: now, owes_read: true, owes_write: false, is_hung: false };
-        self.suspects.entry(shard).or_insert(fresh).owes_write |= !is_read && shard != ShardId::META;
+        let suspect = self.suspects.entry(shard).or_insert(fresh);
+        suspect.owes_read |= is_read;
+        suspect.owes_write |= !is_read && shard != ShardId::META;
     }
 
     /// A request of a Redis client has given up.
@@ -173,6 +176,15 @@ impl Gateway {
             self.hung.note_timeout(now);
         }
         overdue.into_iter().for_each(|ticket| self.give_up_keys(ticket));
+    }
+
+    /// Sends a read probe on to the leader, as a client's read would be: the nearest replica may be out of service.
+    pub(super) fn redirect_probe(&mut self, mut part: PartRequest) {
+        if part.ticket.slot == Ticket::PROBE_SLOT && part.ticket.part == READ_PROBE {
+            part.ticket.part = REDIRECTED_PROBE;
+            let leader = self.router.routes.route_to_leader(self.now, part.shard);
+            self.router.send_to(leader, part);
+        }
     }
 
     /// Replies to a request with keys, so that those in other shards get their results.

@@ -30,6 +30,10 @@ impl Gateway {
     pub fn begin_turn(&mut self, reply_bytes_max: usize) {
         self.connections.turn_bytes_left =
             if mutant!("replies-ignore-the-budget") { usize::MAX } else { reply_bytes_max };
+        // These come first, or small replies could spend the budget of every turn.
+        if !self.owed_replies.is_empty() {
+            self.make_owed_replies();
+        }
     }
 
     /// Replies to a request that has all its answers, now or in a later turn.

@@ -71,7 +71,7 @@ impl Gateway {
         }
 
         // A few redirects are normal. With more, or without a leader, the request counts as waiting for a leader.
-        let Some(pending) = self.in_flight.get(part.ticket) else { return };
+        let Some(pending) = self.in_flight.get(part.ticket) else { return self.redirect_probe(part) };
         let redirects = pending.redirects.entry(part.ticket.part).or_default();
         *redirects += 1;
         let redirects = *redirects;

@@ -174,6 +174,35 @@ fn a_shard_with_hung_disks_is_still_read() {
 }
 
 #[test]
+fn a_shard_that_later_stops_reading_too_costs_one_more_wait() {
+    let mut rig = Rig::new(Fault::OnlyReads);
+    rig.write();
+    rig.fault = Fault::Silent;
+    assert_ne!(rig.read().0, 0);
+    assert_eq!(rig.read(), at_once(ErrorCode::Unavailable));
+}
+
+#[test]
+fn a_read_probe_follows_one_redirect() {
+    let mut rig = Rig::new(Fault::Silent);
+    rig.read();
+    let leader = StoreLocation { node: NodeId(1), store: StoreId(0) };
+    let redirect = |rig: &mut Rig, PartRequest { ticket, shard, body, .. }| {
+        let body = PartResult::Redirect { leader: Some(leader), members: Vec::new(), body: Box::new(body) };
+        rig.subject.gateway.on_reply(PartReply { ticket, shard, body });
+        rig.subject.gateway.take_output().parts
+    };
+    rig.subject.gateway.leader_changed(HUNG, leader);
+    let (_, probe) = rig.subject.gateway.take_output().parts.pop().expect("a probe");
+    let (to, probe) = redirect(&mut rig, probe).pop().expect("it is sent on");
+    assert_eq!(to, leader);
+    assert!(redirect(&mut rig, probe.clone()).is_empty());
+    rig.answer(&probe);
+    rig.fault = Fault::None;
+    assert_eq!(rig.read(), at_once(ErrorCode::Ok));
+}
+
+#[test]
 fn a_slow_shard_is_not_refused() {
     let mut rig = Rig::new(Fault::Slow(2_200_000));
     (0..5).for_each(|_| assert_eq!(rig.write(), (2_200_000, vec![ErrorCode::Ok])));

@@ -16,6 +16,9 @@ fn turns(subject: &mut Subject) -> Vec<usize> {
         }
         assert_eq!(output.deadline, Some(subject.now), "the next turn is due");
         subject.gateway.begin_turn(BUDGET_BYTES);
+        // Small replies spend whatever is left.
+        subject.gateway.connections.turn_bytes_left = 0;
+        assert!(turns.len() < 100, "the large replies starve");
     }
 }
 
