@@ -1,9 +1,8 @@
 //! Takes the commands that have arrived: into one request if they are all plain, and otherwise into a batch.
 
-pub(super) mod partial;
-
 use super::batch::Batch;
 use super::command::{Command, Local};
+use super::parse::partial::Partial;
 use super::prepare::{Preparer, Queued, Shared, Transaction};
 use super::reply::Effect;
 use super::request::RequestScratch;
@@ -15,7 +14,6 @@ use dkc_types::limits::BEFORE_LOGIN_BYTES_MAX;
 use dkc_types::load::RefusalReason;
 use dkc_types::user::Right;
 use dkc_wire::resp::{self, COMMAND_BYTES_MAX, Parsed, Replies, Words};
-use partial::Partial;
 
 impl Session {
     /// Searches the new bytes of a large, incomplete command, and raises `wanted` if its end is not among them.
@@ -33,6 +31,7 @@ impl Session {
         self.search_end(bytes);
         self.partial.map_or(bytes.len(), Partial::bytes_max).max(self.wanted).min(COMMAND_BYTES_MAX)
     }
+
     /// The fast path: if all whole commands are plain increments, or all are `GET`, gathers them for one request.
     pub(super) fn gather_plain(
         &mut self,

@@ -1,6 +1,7 @@
 //! Parses the words of a command. A command has a standard name only if its standard meaning holds in full.
 
 mod event;
+pub(super) mod partial;
 pub(super) mod sorted_set;
 
 use super::command::{Command, Local};

@@ -18,7 +18,7 @@ pub(crate) struct Partial {
 impl Partial {
     /// Searches the bytes that are new since `before`. `None` if it is the parser's turn, because the command is whole,
     /// malformed or too large.
-    pub(super) fn search(before: Option<Partial>, bytes: &[u8]) -> Option<Partial> {
+    pub(crate) fn search(before: Option<Partial>, bytes: &[u8]) -> Option<Partial> {
         let begin = || Skip::of_incomplete(bytes).map(|(searched, rest)| Partial { searched, rest });
         let mut partial = before.or_else(begin)?;
         let (count, has_ended) = partial.rest.advance(bytes.get(partial.searched..)?).ok()?;
@@ -28,13 +28,13 @@ impl Partial {
     }
 
     /// The least size of the command.
-    pub(super) fn bytes_min(self) -> usize {
+    pub(crate) fn bytes_min(self) -> usize {
         self.bytes_with(WORD_BYTES_MIN).unwrap_or(self.searched + 1)
     }
 
     /// Its size if all remaining words are keys of the maximum length. A command announces only the number of its
     /// words, and the size of the next one.
-    pub(super) fn bytes_max(self) -> usize {
+    pub(crate) fn bytes_max(self) -> usize {
         self.bytes_with(KEY_WORD_BYTES_MAX).unwrap_or(INLINE_BYTES_MAX)
     }
 
