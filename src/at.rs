@@ -24,7 +24,7 @@ pub enum At {
     Date(UnixSeconds),
     /// A date in a named time zone, by its first and its last second.
     ZonedDate(UnixSeconds, UnixSeconds),
-    /// The date of today, or of so many days before.
+    /// The date this many days ago. Zero is today.
     DaysAgo(u8),
     /// A month, by its first and its last second, as if they were in UTC.
     Month(UnixSeconds, UnixSeconds),

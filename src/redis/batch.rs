@@ -8,7 +8,7 @@
 //! a command whose reply can be long runs only when it is the oldest. Reads of rankings may run together with it, up
 //! to a limit of rows (`rankings`).
 //!
-//! **Failures.** If a request has waited in vain for a leader or an answer, the commands that were not sent yet are
+//! **Failures.** If a request has timed out waiting for a leader or a reply, the commands that were not sent yet are
 //! refused. Otherwise each wave would wait again, until the library sends the whole pipeline once more. And a later write
 //! could overtake one that is still under way. A shard that is known to hang is refused without a wait, which affects
 //! no other command. A lookup of namespaces changes nothing, and needs only the meta shard. If it fails, so do the

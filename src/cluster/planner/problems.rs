@@ -59,7 +59,7 @@ pub(super) enum Problem {
     Surplus(Obstacle),
     /// The node has a store that is almost full, and nothing can leave it.
     Full(NodeNumber),
-    /// The same, and it would stay so with any number of nodes, because this shard is so much larger than the others.
+    /// Like `Full`, but adding nodes would not help, because this shard is much larger than the others.
     Oversized(NodeNumber),
     /// The node has the only replica of every shard, and the other nodes get none.
     SingleServer(NodeNumber),

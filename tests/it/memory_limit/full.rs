@@ -24,7 +24,7 @@ pub(super) fn in_parallel(threads: usize, each: impl Fn() + Sync) {
     std::thread::scope(|scope| {
         for _ in 0..threads {
             let yielding = || {
-                // Otherwise so many threads leave the server hardly any CPU time.
+                // Lower the priority, so that these threads do not starve the server of CPU time.
                 rustix::process::nice(19).expect("any thread may yield");
                 each();
             };

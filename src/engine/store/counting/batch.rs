@@ -212,7 +212,7 @@ impl CountingShard {
             self.tables.charge(PART_WORK);
         }
 
-        // The erasure of a retry was prepared in vain.
+        // A duplicate request is not applied, so its prepared erasure is unused.
         if let Some(unused) = self.erasure.take() {
             self.tables.free_holds(unused.holds);
         }

@@ -38,7 +38,7 @@ impl Schedule<'_> {
     }
 
     /// The start of the retained period that a link selects: by a time as for `dkc --at`, by its name, or by Unix
-    /// seconds. `now` reads the cluster's clock. The error says why there is none.
+    /// seconds. `now` reads the cluster's clock. The error says why no period matches.
     pub(super) fn select(
         &self,
         text: &str,
