@@ -66,7 +66,7 @@ func TestSeveralCallsAreGatheredAndALoneCallIsNot(t *testing.T) {
 }
 
 func TestAnOldLibraryIsRefused(t *testing.T) {
-	equal(t, matches(t, checkLibraryVersion(10_003), ErrFailed).Message, "libdkc 0.10.3 is too old; install 0.12.0 or later")
+	equal(t, matches(t, checkLibraryVersion(12_003), ErrFailed).Message, "libdkc 0.12.3 is too old; install 0.13.0 or later")
 	check(t, checkLibraryVersion(minLibraryVersion))
 	check(t, checkLibraryVersion(1_000_000))
 }

@@ -166,7 +166,7 @@ const (
 const lastChance = C.DKC_LAST_CHANCE_US * time.Microsecond
 
 // minLibraryVersion is the oldest libdkc that behaves as this module documents, as dkc_version() returns it.
-const minLibraryVersion = 12_000
+const minLibraryVersion = 13_000
 
 func checkLibraryVersion(version uint32) error {
 	if version >= minLibraryVersion {
