@@ -44,6 +44,8 @@ use dkc_types::namespace::{Limit, Scope};
 use dkc_types::operation::{KeyState, Operations};
 use dkc_types::update::Bounds;
 use dkc_types::user::Right;
+use dkc_wire::calls::rankings::RankingList;
+use dkc_wire::calls::rows::RowList;
 use dkc_wire::client::{IncrementReply, Reply};
 use dkc_wire::resp::{Replies, RespVersion};
 
@@ -66,6 +68,8 @@ pub(super) enum Answer<'a> {
     Other(&'a Reply),
     /// The reply to a read of counts, and whether each key's shard was unavailable.
     PartlyRead(&'a Reply, &'a [bool]),
+    Rows(&'a RowList),
+    Rankings(&'a RankingList),
 }
 
 impl Answer<'_> {
@@ -111,7 +115,7 @@ impl Answer<'_> {
                     KeyResult { code: found(*is_found != 0), value: *count, held, id_state, deadline, time }
                 })
             }
-            Answer::Other(_) | Answer::PartlyRead(..) => None,
+            Answer::Other(_) | Answer::PartlyRead(..) | Answer::Rows(_) | Answer::Rankings(_) => None,
         };
         result.unwrap_or(KeyResult::of(ErrorCode::Unknown, 0))
     }
@@ -127,7 +131,7 @@ impl Answer<'_> {
                 let maximum = *reply.extra.as_ref()?.limits.get(first)?;
                 Some(Limit { bounds: Bounds { maximum, ..Bounds::NONE }, resets_at: None })
             }
-            Answer::Other(_) | Answer::PartlyRead(..) => None,
+            Answer::Other(_) | Answer::PartlyRead(..) | Answer::Rows(_) | Answer::Rankings(_) => None,
         }
     }
 }
@@ -667,7 +671,7 @@ impl Batch {
             Err(Failure::NoClusterTime) => true,
             Ok(Answer::Written(reply)) => (0..reply.outcomes.len()).any(|at| is_stalled(reply.outcome(at))),
             Ok(Answer::PartlyRead(..)) => has_waited,
-            Err(_) | Ok(Answer::Other(_)) => false,
+            Err(_) | Ok(Answer::Other(_) | Answer::Rows(_) | Answer::Rankings(_)) => false,
         };
         if has_stalled && request.call == Call::Lookup {
             self.lookup_failure = answer.as_ref().err().cloned();
@@ -741,7 +745,8 @@ impl Batch {
                         Outcome::Keys(&results, None)
                     }
                     Ok(Answer::Other(reply)) => Outcome::Reply(reply),
-                    Ok(Answer::Written(_) | Answer::PartlyRead(..)) => {
+                    Ok(Answer::Rows(rows)) => Outcome::Rows(rows),
+                    Ok(Answer::Written(_) | Answer::PartlyRead(..) | Answer::Rankings(_)) => {
                         Outcome::Failed(&Failure::Code(ErrorCode::Unknown))
                     }
                 };

@@ -82,6 +82,8 @@ use dkc_types::error::{ErrorCode, NO_CLUSTER_TIME};
 use dkc_types::ids::{Micros, NamespaceId};
 use dkc_types::limits::REDIS_REPLY_MICROS_MAX;
 use dkc_types::load::{Load, RefusalReason};
+use dkc_wire::calls::rankings::RankingList;
+use dkc_wire::calls::rows::RowList;
 use dkc_wire::client::{IncrementReply, Reply, decode_reply};
 use dkc_wire::frame::Frame;
 use dkc_wire::resp::{self, Parsed, Replies, RespError, Skip, Words};
@@ -546,6 +548,16 @@ impl Session {
         out: &mut Vec<u8>,
     ) {
         self.take_answer(now, request_id, Ok(batch::Answer::PartlyRead(reply, unavailable)), out);
+    }
+
+    /// The same for the answer to a `ReadRows`, which always comes without a frame.
+    pub fn rows_read(&mut self, now: Micros, request_id: u64, rows: &RowList, out: &mut Vec<u8>) {
+        self.take_answer(now, request_id, Ok(batch::Answer::Rows(rows)), out);
+    }
+
+    /// The same for the answer to a `ReadRankings`.
+    pub fn rankings_read(&mut self, now: Micros, request_id: u64, list: &RankingList, out: &mut Vec<u8>) {
+        self.take_answer(now, request_id, Ok(batch::Answer::Rankings(list)), out);
     }
 
     /// Answers to requests that have timed out are ignored.

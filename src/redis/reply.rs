@@ -13,6 +13,7 @@ use dkc_types::namespace::Limit;
 use dkc_types::operation::KeyState;
 use dkc_types::reservation::IdState;
 use dkc_types::user::Right;
+use dkc_wire::calls::rows::RowList;
 use dkc_wire::client::{Reply, Resolution, ResolveReply, TopKReply};
 use dkc_wire::resp::{Replies, RespVersion};
 
@@ -62,6 +63,7 @@ pub(super) enum Outcome<'a> {
     /// A result for each of its keys, and the namespace's limit if that refused any.
     Keys(&'a [KeyResult], Option<Limit>),
     Reply(&'a Reply),
+    Rows(&'a RowList),
     /// Its share of the answer to a query.
     Found(&'a Found<'a>),
     Failed(&'a Failure),

@@ -312,7 +312,7 @@ impl Task {
             (Work::Range(range), Outcome::Found(Found::Rows(rows))) => return range.take_rows(rows, replies),
             (Work::Scores(range), Outcome::Found(Found::Rows(rows))) => return range.take_rows(rows, replies),
             (Work::Rank(rank), outcome) => rank.take(outcome, replies),
-            (Work::Range(range), Outcome::Reply(reply)) => return range.take(call, reply, replies),
+            (Work::Range(range), Outcome::Reply(_) | Outcome::Rows(_)) => return range.take(call, outcome, replies),
             (_, Outcome::Failed(failure)) => failure.write(effect, replies),
             (work, outcome) => write_reply(work, outcome, arguments.set.is_some(), replies),
         }
@@ -352,7 +352,7 @@ impl Task {
                 }
             }
             (_, Outcome::Failed(failure)) => failure.count(self.keys(arguments), load),
-            (_, Outcome::Reply(_) | Outcome::Found(_)) => {}
+            (_, Outcome::Reply(_) | Outcome::Rows(_) | Outcome::Found(_)) => {}
         }
     }
 

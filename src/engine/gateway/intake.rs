@@ -57,12 +57,12 @@ impl Gateway {
         self.handle(ReplyContext { is_framed: false, ..context }, &[], request.map(Request::Increment))
     }
 
-    /// Handles a frame that was translated from another protocol. The reply to a read of counts or a TopK is not
-    /// encoded, unless it is an error.
+    /// Handles a frame that was translated from another protocol. The reply to a read of counts, rows or a TopK is
+    /// not encoded, unless it is an error.
     pub fn translated(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> Admission {
         let Frame { request_id: id, kind, payload } = frame;
         let request = decode_request(kind, payload);
-        let is_framed = !matches!(request, Ok(Request::Get(_) | Request::TopK { .. } | Request::TopRecent { .. }));
+        let is_framed = !request.as_ref().is_ok_and(|request| matches!(request, Request::Get(_)) || is_top(request));
         let context = ReplyContext { is_framed, ..ReplyContext::new(now, connection, id, kind, payload.len()) };
         let admission = self.handle(context, payload, request);
         if kind == FrameKind::Hello as u8
@@ -189,12 +189,7 @@ impl Gateway {
         let this_turn = shard_bytes + if spec.is_long { 0 } else { spec.reply_bytes };
 
         // A TopK that waits for memory needs no room for its reply yet. A small TopK may skip the queue.
-        let is_top = matches!(
-            request,
-            Request::TopK { .. }
-                | Request::TopRecent { .. }
-                | Request::Call(AnyControl::ReadRows(_) | AnyControl::ReadRankings(_))
-        );
+        let is_top = is_top(&request);
         let awaits_memory = is_top && !self.in_flight.has_room_for_top(bytes);
         if !self.check_admission(context, &request, &spec, if awaits_memory { payload_bytes } else { bytes }) {
             return 0;
@@ -553,6 +548,16 @@ fn keys_in<'a>(request: &'a Request<'_>) -> Option<&'a Keys<'a>> {
         Request::Get(get) => Some(&get.keys),
         _ => None,
     }
+}
+
+/// Whether a request reads rows in the order of their counts. Such a read can wait for memory.
+fn is_top(request: &Request<'_>) -> bool {
+    matches!(
+        request,
+        Request::TopK { .. }
+            | Request::TopRecent { .. }
+            | Request::Call(AnyControl::ReadRows(_) | AnyControl::ReadRankings(_))
+    )
 }
 
 /// Whether a request goes through the write queue.

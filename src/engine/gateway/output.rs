@@ -11,6 +11,8 @@ use crate::store::part::PartRequest;
 use dkc_types::error::ErrorCode;
 use dkc_types::ids::{Micros, StoreId};
 use dkc_types::location::StoreLocation;
+use dkc_wire::calls::rankings::RankingList;
+use dkc_wire::calls::rows::RowList;
 use dkc_wire::client::{IncrementReply, Reply};
 
 /// What a request was, for the metrics and the slow log.
@@ -68,6 +70,10 @@ pub enum Unencoded {
     Read(Arc<Reply>),
     /// To a read of counts for which only some shards were available, and whether each key is in one of the others.
     PartlyRead(Box<Reply>, Vec<bool>),
+    /// To a `ReadRows`. Encoding and decoding it would hold three more copies than its request has reserved.
+    Rows(Box<RowList>),
+    /// To a `ReadRankings`, for the same reason.
+    Rankings(RankingList),
 }
 
 impl Unencoded {
@@ -79,6 +85,8 @@ impl Unencoded {
             Unencoded::Read(reply) if let Reply::TopK(top) = &**reply => {
                 top.keys.size_bytes() + top.counts.len() * NUMBER_BYTES
             }
+            Unencoded::Rows(rows) => rows.keys.size_bytes() + rows.counts.len() * NUMBER_BYTES,
+            Unencoded::Rankings(list) => list.bytes(),
             _ => keys as usize * NUMBER_BYTES,
         }
     }

@@ -24,9 +24,7 @@ use dkc_types::ids::Micros;
 use dkc_types::limits::RANKING_QUERIES_MAX;
 use dkc_types::namespace::Scope;
 use dkc_types::operation::Operations;
-use dkc_wire::calls::Payload;
 use dkc_wire::calls::rankings::RankingList;
-use dkc_wire::client::Reply;
 
 impl Batch {
     /// `None` if the command is finished.
@@ -172,8 +170,8 @@ impl Batch {
     ) {
         let unknown = Failure::Code(ErrorCode::Unknown);
         let answers = match answer {
-            Ok(Answer::Other(Reply::Call(encoded))) => RankingList::decode(encoded).unwrap_or_default().0,
-            _ => Vec::new(),
+            Ok(Answer::Rankings(RankingList(answers))) => &answers[..],
+            _ => &[],
         };
 
         let (mut division, mut repeated) = (list.divide(), BTreeSet::new());

@@ -29,8 +29,7 @@ use dkc_types::error::ErrorCode;
 use dkc_types::ids::{NamespaceId, UnixSeconds};
 use dkc_types::limits::TOP_KEYS_MAX;
 use dkc_types::ranking::Ranking;
-use dkc_wire::calls::Payload;
-use dkc_wire::calls::rows::{RowList, WantedRows, top_for_range};
+use dkc_wire::calls::rows::{WantedRows, top_for_range};
 use dkc_wire::client::Reply;
 use dkc_wire::resp::Replies;
 use query::{Found, Query, Standing};
@@ -134,17 +133,15 @@ impl RankRange {
     }
 
     /// Takes the reply to its call. Breaks if it has written its own.
-    pub(super) fn take(&mut self, call: &Call, reply: &Reply, replies: &mut Replies<'_>) -> ControlFlow<()> {
-        let list;
-        let ranked = match (call, reply) {
-            (&Call::TopDescending { k, .. }, Reply::TopK(top)) => {
+    pub(super) fn take(&mut self, call: &Call, outcome: Outcome<'_>, replies: &mut Replies<'_>) -> ControlFlow<()> {
+        let ranked = match (call, outcome) {
+            (&Call::TopDescending { k, .. }, Outcome::Reply(Reply::TopK(top))) => {
                 // The totals may include due keys, but a short list is the whole set.
                 let found = top.counts.len() as u64;
                 let members = if found == u64::from(k) { top.totals.keys.max(found) } else { found };
                 self.cut(members, 0, top.counts.len(), |place| (top.keys.key(place), top.counts[place]))
             }
-            (Call::Rows(..), Reply::Call(encoded)) if let Ok(decoded) = RowList::decode(encoded) => {
-                list = decoded;
+            (Call::Rows(..), Outcome::Rows(list)) => {
                 let row = |place| (list.keys.key(place), list.counts[place]);
                 self.cut(list.total, list.preceding as usize, list.counts.len(), row)
             }
@@ -227,7 +224,7 @@ impl MemberRank {
     /// Writes the reply for the outcome of its call.
     pub(super) fn take(&self, outcome: Outcome<'_>, replies: &mut Replies<'_>) {
         match outcome {
-            Outcome::Reply(Reply::Call(encoded)) if let Ok(row) = RowList::decode(encoded) => {
+            Outcome::Rows(row) => {
                 self.reply(
                     row.counts.first().map(|score| Standing {
                         position: row.preceding,

@@ -109,7 +109,7 @@ impl Task {
         match outcome {
             Outcome::Keys(results, _) if results.iter().all(KeyResult::was_taken) => return false,
             Outcome::Keys(results, _) => self.read_before = results.into(),
-            Outcome::Reply(_) | Outcome::Found(_) | Outcome::Failed(_) => {}
+            Outcome::Reply(_) | Outcome::Rows(_) | Outcome::Found(_) | Outcome::Failed(_) => {}
         }
         self.form = Form::Refused;
         true

@@ -33,7 +33,7 @@ use dkc_types::session::{Credentials, Opened};
 use dkc_types::totals::Totals;
 use dkc_types::update::Update;
 use dkc_types::user::{LoginError, Right, Token};
-use dkc_wire::calls::{AnyControl, Payload as _};
+use dkc_wire::calls::AnyControl;
 use dkc_wire::client::{
     Encoder, GetReply, IncrementReply, IncrementRequest, NamespacesRequest, Part, Request, ResolveReply, Status,
     TopKReply, decode_request,
@@ -252,10 +252,11 @@ impl Subject {
                 encoder.get_reply(&mut out, id, &reply);
             }
             (Request::Call(AnyControl::ReadRows(call)), Some(table)) => {
-                encoder.call_reply(&mut out, id, &ranks::read_rows(table, &call).encode());
+                return self.session.rows_read(self.now, id, &ranks::read_rows(table, &call), &mut self.out);
             }
             (Request::Call(AnyControl::ReadRankings(call)), _) => {
-                encoder.call_reply(&mut out, id, &ranks::read_rankings(&self.sets, &call).encode());
+                let list = ranks::read_rankings(&self.sets, &call);
+                return self.session.rankings_read(self.now, id, &list, &mut self.out);
             }
             (Request::TopK { k, ties, .. }, Some(table)) => {
                 let reply = TopKReply { expiring: self.deadlines.len() as u64, ..top(table, k, ties) };

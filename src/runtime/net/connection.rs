@@ -9,7 +9,7 @@ use super::account::{RoomWait, UNLIMITED};
 use super::buffered_socket::{BufferedSocket, Received};
 use super::last_pipeline::{ClientWrite, LastPipeline};
 use super::partial_frames::PartialFrame;
-use super::redis_front::RedisFront;
+use super::redis_front::{self, RedisFront};
 use super::undelivered::Undelivered;
 use crate::gateway::{ClientOrigin, ConnectionId, Gateway, Unencoded};
 use crate::redis;
@@ -433,11 +433,7 @@ impl Connection {
 
     /// Queues an answer of the gateway that has no frame.
     pub(super) fn reply_unencoded(&mut self, now: Micros, request_id: u64, reply: &Unencoded) {
-        self.tell_session(|session, out| match reply {
-            Unencoded::Increment(reply) => session.incremented(now, request_id, reply, out),
-            Unencoded::Read(reply) => session.read_answered(now, request_id, reply, out),
-            Unencoded::PartlyRead(reply, unavailable) => session.partly_read(now, request_id, reply, unavailable, out),
-        });
+        self.tell_session(|session, out| redis_front::deliver(session, now, request_id, reply, out));
     }
 
     /// The queue for replies.

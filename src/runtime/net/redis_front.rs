@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::cut_off::CutOffDetector;
-use crate::gateway::{ConnectionId, Gateway};
+use crate::gateway::{ConnectionId, Gateway, Unencoded};
 use crate::redis::facts::Statistics;
 use crate::redis::{self, Next, Scratch, Scripts, Session, Shed, unsupported};
 use crate::types::calendar::Calendar;
@@ -148,6 +148,18 @@ impl RedisFront {
     #[inline]
     pub(super) fn take_refused(&self, session: &mut Session) {
         self.shared.take_refused(session);
+    }
+}
+
+/// Gives a session an answer of the gateway that has no frame.
+#[inline]
+pub(super) fn deliver(session: &mut Session, now: Micros, request_id: u64, reply: &Unencoded, out: &mut Vec<u8>) {
+    match reply {
+        Unencoded::Increment(reply) => session.incremented(now, request_id, reply, out),
+        Unencoded::Read(reply) => session.read_answered(now, request_id, reply, out),
+        Unencoded::PartlyRead(reply, unavailable) => session.partly_read(now, request_id, reply, unavailable, out),
+        Unencoded::Rows(rows) => session.rows_read(now, request_id, rows, out),
+        Unencoded::Rankings(list) => session.rankings_read(now, request_id, list, out),
     }
 }
 

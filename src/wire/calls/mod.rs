@@ -236,7 +236,11 @@ fn unknown_call(kind: u16) -> PayloadError {
 /// The bytes of a flatbuffer with this root table.
 fn finish<T>(mut builder: FlatBufferBuilder<'_>, table: WIPOffset<T>) -> Vec<u8> {
     builder.finish_minimal(table);
-    builder.finished_data().to_vec()
+    // A reply can have megabytes, so it moves to the front of the builder's buffer instead of being copied.
+    let (mut bytes, start) = builder.collapse();
+    bytes.drain(..start);
+    bytes.shrink_to_fit();
+    bytes
 }
 
 impl Encoder {

@@ -11,8 +11,8 @@ use super::{PATIENCE, add_members, client, fill, large_batch, measure, start_wit
 use crate::harness::redis_client::{RedisClient, array, repeated};
 use crate::harness::server::{Server, await_that};
 
-/// One for each store.
-const SIDE_CONNECTIONS_MAX: u32 = 2;
+/// The observer's connection, and one to each store for the client that fills and for that of `measure`.
+const SIDE_CONNECTIONS_MAX: u32 = 5;
 
 /// An `MGET` of 16,000 keys and 900 KB.
 pub(super) fn largest_mget() -> Vec<u8> {
@@ -46,26 +46,24 @@ pub(super) fn ask_largest_mget(address: &str, command: &[u8]) -> bool {
 fn stop_reading(server: &Server, connections: usize, pipeline: &[Vec<u8>]) {
     let mut observer = server.connect();
     let mut open = || observer.status().expect("it answers").stores.iter().map(|store| store.connections).sum::<u32>();
-    let others = open();
+    // A connection of the previous load that ends late would pass for one of these.
+    await_that("earlier connections end", || open() <= SIDE_CONNECTIONS_MAX);
     let connect = |_| {
         // With the defaults of loopback, the kernel would take megabytes of replies off the server.
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a descriptor");
         socket.set_tcp_mss(1_400).and_then(|()| socket.set_recv_buffer_size(16 << 10)).expect("set");
         socket.connect(&server.address.parse::<SocketAddr>().expect("an address").into()).expect("it listens");
         let mut stream = TcpStream::from(socket);
-        stream.write_all(&pipeline.concat()).expect("the kernel takes it");
+        // With its first command it may move to another store, and meanwhile none counts it.
+        assert_eq!(RedisClient::over(&mut stream).ask("PING"), "+PONG");
         stream
     };
-    let clients: Vec<_> = (0..connections).map(connect).collect();
-    let mut most = 0;
-    await_that("a client that reads nothing is disconnected", || {
-        let now = open();
-        most = most.max(now);
-        now < most && most > others
-    });
+    let mut clients: Vec<_> = (0..connections).map(connect).collect();
+    let before = open();
+    clients.iter_mut().for_each(|client| client.write_all(&pipeline.concat()).expect("the kernel takes it"));
+    await_that("a client that reads nothing is disconnected", || open() < before);
     drop(clients);
-    // The client of `measure` connects to a store when it first needs to.
-    await_that("the connections end", || open() <= others + SIDE_CONNECTIONS_MAX);
+    await_that("the connections end", || open() <= SIDE_CONNECTIONS_MAX);
 }
 
 fn stays_within(mebibytes: u64, connections: usize) {

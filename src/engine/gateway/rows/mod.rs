@@ -19,6 +19,7 @@ use std::mem;
 use std::sync::Arc;
 
 use super::connections::Responder;
+use super::output::Unencoded;
 use super::requests::refusals::Refusals;
 use super::routing::PartSender;
 use crate::store::part::{PartBody, PartResult, ShardQueries};
@@ -176,7 +177,12 @@ impl PendingRows {
     }
 
     pub(crate) fn reply(self, to: &mut Responder<'_>) {
-        let reply = RowList { period: self.scope.period_start(), ..self.reply }.encode();
+        let rows = RowList { period: self.scope.period_start(), ..self.reply };
+        if !to.context.is_framed {
+            return to.send_unencoded(Unencoded::Rows(Box::new(rows)));
+        }
+        let reply = rows.encode();
+        drop(rows);
         to.send(|encoder, out, id| encoder.call_reply(out, id, &reply));
     }
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use super::search::{Search, Settings};
 use super::step::{Asks, Progress};
 use crate::gateway::connections::Responder;
+use crate::gateway::output::Unencoded;
 use crate::gateway::requests::refusals::Refusals;
 use crate::gateway::routing::PartSender;
 use crate::gateway::view::GatewayView;
@@ -191,7 +192,12 @@ impl PendingRankings {
         {
             return to.error(code, code.advice());
         }
-        let reply = RankingList(mem::take(&mut self.answers)).encode();
+        let list = RankingList(mem::take(&mut self.answers));
+        if !to.context.is_framed {
+            return to.send_unencoded(Unencoded::Rankings(list));
+        }
+        let reply = list.encode();
+        drop(list);
         to.send(|encoder, out, id| encoder.call_reply(out, id, &reply));
     }
 }

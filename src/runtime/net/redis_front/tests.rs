@@ -11,7 +11,7 @@ mod user_load;
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::gateway::{GatewayConfig, Unencoded};
+use crate::gateway::GatewayConfig;
 use crate::host::{ClusterHost, SECRET};
 use crate::store::part::PartBody;
 use crate::types::clock::WallClock;
@@ -89,11 +89,7 @@ impl Server {
         for (frame, bytes) in self.cluster.frames.drain(..) {
             match frame.unencoded.and_then(|_| unencoded.next()) {
                 _ if frame.connection != self.connection => continue,
-                Some((id, Unencoded::Increment(reply))) => self.session.incremented(now, id, &reply, out),
-                Some((id, Unencoded::Read(reply))) => self.session.read_answered(now, id, &reply, out),
-                Some((id, Unencoded::PartlyRead(reply, unavailable))) => {
-                    self.session.partly_read(now, id, &reply, &unavailable, out);
-                }
+                Some((id, reply)) => deliver(&mut self.session, now, id, &reply, out),
                 None => self.session.answered(now, &bytes, out),
             }
             self.is_closed |= frame.close;

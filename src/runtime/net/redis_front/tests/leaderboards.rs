@@ -72,11 +72,7 @@ impl World {
             let number = (frame.connection.0 as usize).wrapping_sub(1);
             let Some(Connection { session, out, .. }) = self.connections.get_mut(number) else { continue };
             match reply {
-                Some((id, Unencoded::Increment(reply))) => session.incremented(now, id, &reply, out),
-                Some((id, Unencoded::Read(reply))) => session.read_answered(now, id, &reply, out),
-                Some((id, Unencoded::PartlyRead(reply, unavailable))) => {
-                    session.partly_read(now, id, &reply, &unavailable, out);
-                }
+                Some((id, reply)) => deliver(session, now, id, &reply, out),
                 None => session.answered(now, &bytes, out),
             }
         }
