@@ -10,9 +10,9 @@
 //!
 //! **Failures.** If a request has timed out waiting for a leader or a reply, the commands that were not sent yet are
 //! refused. Otherwise each wave would wait again, until the library sends the whole pipeline once more. And a later write
-//! could overtake one that is still under way. A shard that is known to hang is refused without a wait, which affects
-//! no other command. A lookup of namespaces changes nothing, and needs only the meta shard. If it fails, so do the
-//! commands that need it, and no others.
+//! could overtake one that is still under way. A shard that is known to hang is refused without a wait. That stops other
+//! commands only if it refuses a numbered increment, which the client will send again. A lookup of namespaces changes
+//! nothing, and needs only the meta shard. If it fails, so do the commands that need it, and no others.
 //!
 //! **Time.** A command may need many rounds, so the limit is on the time between two replies, not on a request.
 

@@ -10,8 +10,9 @@
 //! ```
 //!
 //! The probes tell a hung shard from a slow request, and from the healthy shards of a TopK. They have no keys. The one
-//! for writes goes through the log, because a shard with hung disks still answers reads. Native clients retry safely,
-//! so they go on waiting.
+//! for writes goes through the log, because a shard with hung disks still answers most reads. Its reads are refused
+//! too once one has given up, as that of an expired key does: it waits for the key's deletion. Native clients retry
+//! safely, so they go on waiting.
 
 use std::collections::BTreeMap;
 
@@ -53,6 +54,8 @@ struct Suspect {
     owes_read: bool,
     owes_write: bool,
     is_hung: bool,
+    /// Whether a read has given up.
+    has_held_read: bool,
 }
 
 /// The shards that keep Redis clients waiting.
@@ -84,10 +87,10 @@ impl HungShards {
     }
 
     fn suspect(&mut self, now: Micros, shard: ShardId, is_read: bool) {
-        let fresh = Suspect { since: now, used_at: now, owes_read: true, owes_write: false, is_hung: false };
-        let suspect = self.suspects.entry(shard).or_insert(fresh);
-        suspect.owes_read |= is_read;
-        suspect.owes_write |= !is_read && shard != ShardId::META;
+        let owes_write = shard != ShardId::META;
+        let fresh =
+            Suspect { since: now, used_at: now, owes_read: true, owes_write, is_hung: false, has_held_read: false };
+        self.suspects.entry(shard).or_insert(fresh).owes_read |= is_read;
     }
 
     /// A request of a Redis client has given up.
@@ -97,13 +100,17 @@ impl HungShards {
         }
     }
 
+    fn note_held_read(&mut self, shard: ShardId) {
+        self.suspects.entry(shard).and_modify(|suspect| suspect.has_held_read = true);
+    }
+
     /// Whether a part of a Redis client is refused.
     fn refuses(&mut self, now: Micros, part: &PartRequest) -> bool {
         // The store answers some parts for the meta shard itself, such as those of `INFO`.
         let is_for_shard = || part.body.spec().target != Target::Store;
         self.suspects.get_mut(&part.shard).is_some_and(|suspect| {
             suspect.used_at = now;
-            suspect.is_hung && (suspect.owes_read || !part.body.is_read()) && is_for_shard()
+            suspect.is_hung && (suspect.owes_read || suspect.has_held_read || !part.body.is_read()) && is_for_shard()
         })
     }
 
@@ -166,6 +173,9 @@ impl Gateway {
             let give_up_at = pending.started.plus(GIVE_UP_MICROS);
             if may_give_up && before < give_up_at && give_up_at <= now {
                 overdue.push(ticket);
+                if pending.context.is_read {
+                    pending.state.awaited_shards(map).into_iter().for_each(|shard| self.hung.note_held_read(shard));
+                }
             }
         }
 
@@ -178,12 +188,16 @@ impl Gateway {
         overdue.into_iter().for_each(|ticket| self.give_up_keys(ticket));
     }
 
+    /// A Redis session has given up its requests. It may do so first, because its time runs from its last reply.
+    pub fn redis_timed_out(&mut self, now: Micros) {
+        self.hung.note_timeout(now);
+    }
+
     /// Sends a read probe on to the leader, as a client's read would be: the nearest replica may be out of service.
     pub(super) fn redirect_probe(&mut self, mut part: PartRequest) {
         if part.ticket.slot == Ticket::PROBE_SLOT && part.ticket.part == READ_PROBE {
             part.ticket.part = REDIRECTED_PROBE;
-            let leader = self.router.routes.route_to_leader(self.now, part.shard);
-            self.router.send_to(leader, part);
+            self.router.send_to(self.router.routes.leader(part.shard), part);
         }
     }
 

@@ -344,9 +344,10 @@ impl Gateway {
 
         // Some requests have sent no parts yet, or need a second deadline.
         match &mut state {
-            &mut RequestState::AwaitsRound { kind, k, wants_parts } => {
+            &mut RequestState::AwaitsRound { ref mut kind, k, wants_parts } => {
+                kind.is_translated = !context.is_framed;
                 let member = Member { ticket, k, asker: Asker::Client { wants_parts } };
-                self.top_rounds.join(self.now, &mut self.in_flight, &mut self.router, kind, member);
+                self.top_rounds.join(self.now, &mut self.in_flight, &mut self.router, *kind, member);
                 // The round stands for its parts.
                 parts = 1;
             }
@@ -393,7 +394,7 @@ impl Gateway {
     /// Lets a round of another gateway join the open round of its kind. That gateway has checked its requests, and has
     /// reserved their memory.
     pub(super) fn join_passed_round(&mut self, passed: PassedRound) {
-        let PassedRound { ticket: first, kind, k, since, is_translated } = passed;
+        let PassedRound { ticket: first, kind, k, since } = passed;
         if !self.in_flight.has_room(0) {
             let refusal = GatewayMessage::RoundEnded(first, RoundResult::refused(ErrorCode::Overloaded));
             return self.router.neighbours.send(first.origin.store, refusal);
@@ -405,7 +406,7 @@ impl Gateway {
         self.top_rounds.join(self.now, &mut self.in_flight, &mut self.router, kind, member);
         let context = ReplyContext::new(since, ConnectionId::PASSED_ROUND, 0, FrameKind::TopK as u8, 0);
         let pending = Pending {
-            context: ReplyContext { is_read: true, is_bulk: true, is_framed: !is_translated, ..context },
+            context: ReplyContext { is_read: true, is_bulk: true, is_framed: !kind.is_translated, ..context },
             state: RequestState::AwaitsRound { kind, k, wants_parts: false },
             audit: None,
             started: self.now,

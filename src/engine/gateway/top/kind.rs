@@ -21,6 +21,8 @@ pub(crate) struct RoundKind {
     /// Whether the shards wait only for due keys that can be in the answer.
     has_floor: bool,
     pub(super) ties: TieOrder,
+    /// Redis commands have their own rounds, because they wait less for a leader, and not at all for a hung shard.
+    pub(crate) is_translated: bool,
     /// `k`, rounded up to a power of two. A round reads the highest `k` of its requests, and a much higher one would
     /// delay the others.
     pub(crate) k_max: u32,
@@ -35,6 +37,7 @@ impl RoundKind {
             is_size,
             has_floor: false,
             ties: TieOrder::Ascending,
+            is_translated: false,
             is_local: reading == ReadConsistency::Local,
             k_max: k.next_power_of_two(),
         }

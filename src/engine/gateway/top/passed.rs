@@ -16,10 +16,8 @@ pub struct PassedRound {
     pub(crate) kind: RoundKind,
     /// The highest `k` of its requests.
     pub(crate) k: u32,
-    /// When its newest request arrived, and whether that is a Redis command. Both decide how long it waits for a
-    /// leader.
+    /// When its newest request arrived. That decides how long a Redis command waits for a leader.
     pub(crate) since: Micros,
-    pub(crate) is_translated: bool,
 }
 
 /// What a round has found. All its requests share it, also those at other gateways.

@@ -71,8 +71,7 @@ impl TopRound {
     ) -> (TopRound, usize) {
         let k = others.iter().fold(newest.k, |k, other| k.max(other.k));
         if let Some(runner) = router.neighbours.round_runner(kind.hash()) {
-            let is_translated = !context.is_framed;
-            let passed = PassedRound { ticket: newest.ticket, kind, k, since: context.info.since, is_translated };
+            let passed = PassedRound { ticket: newest.ticket, kind, k, since: context.info.since };
             router.neighbours.send(runner, GatewayMessage::Round(passed));
             let source = Source::Runner(RoundResult::refused(ErrorCode::Unavailable));
             return (TopRound { kind, k, source, newest, others }, 1);

@@ -93,7 +93,10 @@ impl Clients {
                 connection.state = ConnectionPhase::Closing;
                 connection.take_input();
             }
-            Timeout::Answer => _ = connection.tell_session(|session, out| session.time_out(now, out)),
+            Timeout::Answer => {
+                gateway.redis_timed_out(now);
+                connection.tell_session(|session, out| session.time_out(now, out));
+            }
         }
 
         if let Some(connection) = connection_mut(&mut self.slots, id) {

@@ -15,6 +15,8 @@ enum Fault {
     Silent,
     /// Its disks hang.
     OnlyReads,
+    /// Its disks hang, and all its keys have expired, so it answers only reads without keys.
+    OnlyEmptyReads,
     /// It answers everything after this time.
     Slow(u64),
 }
@@ -71,8 +73,9 @@ impl Rig {
             match if part.shard == HUNG { self.fault } else { Fault::None } {
                 Fault::Silent => {}
                 Fault::OnlyReads if !part.body.is_read() => {}
+                Fault::OnlyEmptyReads if !matches!(&part.body, PartBody::Get { keys, .. } if keys.is_empty()) => {}
                 Fault::Slow(micros) => self.delayed.push((now.plus(micros), part)),
-                Fault::None | Fault::OnlyReads => self.delayed.push((now, part)),
+                Fault::None | Fault::OnlyReads | Fault::OnlyEmptyReads => self.delayed.push((now, part)),
             }
         }
         let due: Vec<_> = self.delayed.extract_if(.., |(at, _)| *at <= now).collect();
@@ -183,9 +186,47 @@ fn a_shard_that_later_stops_reading_too_costs_one_more_wait() {
 }
 
 #[test]
+fn reads_that_wait_for_hung_disks_cost_one_wait() {
+    let mut rig = Rig::new(Fault::OnlyEmptyReads);
+    assert_ne!(rig.read().0, 0);
+    rig.pass(1_000_000);
+    assert_eq!(rig.read(), at_once(ErrorCode::Unavailable));
+
+    rig.fault = Fault::None;
+    rig.pass(120_000);
+    assert_eq!(rig.read(), at_once(ErrorCode::Ok));
+}
+
+#[test]
+fn a_session_that_gives_up_before_the_gateway_waits_only_once() {
+    let mut rig = Rig::new(Fault::Silent);
+    translate(&mut rig.subject, |encoder, out| encoder.increment(out, 1, &all_keys(), &[1; 40], true, None));
+    rig.pass(2_000_000);
+    rig.subject.gateway.redis_timed_out(rig.subject.now);
+    assert_eq!(rig.write(), at_once(ErrorCode::Unavailable));
+}
+
+#[test]
+fn a_redis_top_is_refused_at_once_and_a_native_one_of_the_same_turn_is_not() {
+    const NATIVE: ConnectionId = ConnectionId(CLIENT.0 + 1);
+    let mut rig = Rig::new(Fault::Silent);
+    rig.write();
+    rig.subject.gateway.connections.open(NATIVE);
+    let mut top = Vec::new();
+    rig.subject.encoder.top_k(&mut top, 1, 10, ReadConsistency::Linearizable);
+    let frame = Frame::parse(&top, REQUEST_BYTES_MAX).expect("intact").expect("whole");
+    rig.subject.gateway.translated(rig.subject.now, CLIENT, frame);
+    rig.subject.gateway.request(rig.subject.now, NATIVE, frame);
+
+    let parts = rig.subject.gateway.take_output().parts;
+    let for_hung_shard = parts.iter().filter(|(_, part)| part.shard == HUNG).count();
+    assert_eq!((parts.len(), for_hung_shard), (7, 1));
+}
+
+#[test]
 fn a_read_probe_follows_one_redirect() {
     let mut rig = Rig::new(Fault::Silent);
-    rig.read();
+    rig.write();
     let leader = StoreLocation { node: NodeId(1), store: StoreId(0) };
     let redirect = |rig: &mut Rig, PartRequest { ticket, shard, body, .. }| {
         let body = PartResult::Redirect { leader: Some(leader), members: Vec::new(), body: Box::new(body) };
@@ -193,7 +234,7 @@ fn a_read_probe_follows_one_redirect() {
         rig.subject.gateway.take_output().parts
     };
     rig.subject.gateway.leader_changed(HUNG, leader);
-    let (_, probe) = rig.subject.gateway.take_output().parts.pop().expect("a probe");
+    let (_, probe) = rig.subject.gateway.take_output().parts.swap_remove(0);
     let (to, probe) = redirect(&mut rig, probe).pop().expect("it is sent on");
     assert_eq!(to, leader);
     assert!(redirect(&mut rig, probe.clone()).is_empty());
