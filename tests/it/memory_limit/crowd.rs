@@ -145,33 +145,40 @@ fn pipeline_in_frames(stream: &mut dyn Stream, decoder: &mut Decoder, number: us
     }
 }
 
+/// Connects and logs in. The decoder is for the replies of a native client.
+fn log_in(address: &str, keys: Option<&Keys>, is_native: bool) -> (Box<dyn Stream>, Option<Decoder>) {
+    let mut stream = connect(address, keys);
+    if !is_native {
+        let reply = RedisClient::over(&mut stream).ask(&greeting(keys));
+        assert!(reply.starts_with('+'), "{reply}");
+        return (stream, None);
+    }
+    let (mut decoder, mut login) = (Decoder::new(REPLY_BYTES_MAX), Vec::new());
+    Encoder::new().login(&mut login, 0, &Hello::new("crowd"), keys.map(|keys| keys.token));
+    stream.write_all(&login).expect("the server reads");
+    let welcome = next_reply(&mut *stream, &mut decoder).1;
+    assert!(matches!(welcome, Reply::Welcome(_)), "{welcome:?}");
+    (stream, Some(decoder))
+}
+
 /// Runs one client. A client that stalls returns its connection, so that it stays open.
 fn run_client(
     number: usize,
-    (address, keys): (&str, Option<&Keys>),
+    (mut stream, decoder): (Box<dyn Stream>, Option<Decoder>),
     stalls: bool,
     start: &Barrier,
 ) -> (Tally, Option<RedisClient<Box<dyn Stream>>>) {
     // This lowers the priority of one thread. Otherwise thousands of them leave the servers hardly any CPU time.
     rustix::process::nice(19).expect("any thread may yield");
-    let mut stream = connect(address, keys);
     let (mut tally, rounds) = (Tally::default(), variable("DKC_ROUNDS", 3));
-    if is_native(number) && !stalls {
-        let (mut decoder, mut login) = (Decoder::new(REPLY_BYTES_MAX), Vec::new());
-        Encoder::new().login(&mut login, 0, &Hello::new("crowd"), keys.map(|keys| keys.token));
-        stream.write_all(&login).expect("the server reads");
-        let welcome = next_reply(&mut *stream, &mut decoder).1;
+    if let Some(mut decoder) = decoder {
         start.wait();
-        assert!(matches!(welcome, Reply::Welcome(_)), "{welcome:?}");
         (0..rounds).for_each(|_| pipeline_in_frames(&mut *stream, &mut decoder, number, &mut tally));
         return (tally, None);
     }
 
-    let mut client = RedisClient::over(stream);
-    let greeting = client.try_ask(&greeting(keys));
-    let commands = redis_commands(number);
+    let (mut client, commands) = (RedisClient::over(stream), redis_commands(number));
     start.wait();
-    assert!(greeting.as_ref().is_ok_and(|reply| reply.starts_with('+')), "{greeting:?}");
     match (stalls, number % 10 < 5) {
         (false, _) => (0..rounds).for_each(|_| pipeline_in_redis(&mut client, number, &commands, &mut tally)),
         // If all its ranges are refused, it has no unread replies. So it also stops inside a command.
@@ -265,16 +272,19 @@ fn serve_a_crowd(mebibytes: u64, nodes: usize, has_stalls: bool) {
 
     fill(&cluster);
     let (connections, terms_before) = (variable("DKC_CONNECTIONS", 4_000), terms(&cluster));
+    let stalls = |number: usize| has_stalls && number % 5 == 4;
+    // A server allows ten seconds for a login, and one of thousands of threads may wait longer than that for a CPU.
+    let log_in =
+        |number: usize| log_in(&addresses[number % nodes], keys.as_ref(), is_native(number) && !stalls(number));
+    let logged_in: Vec<_> = (0..connections).map(log_in).collect();
     let (start, has_ended) = (Barrier::new(connections), AtomicBool::new(false));
     let (clients, silence, native_wait): (Vec<_>, _, _) = std::thread::scope(|scope| {
-        let spawn = |number: usize| {
-            let (server, start) = ((&*addresses[number % nodes], keys.as_ref()), &start);
-            let run = move || run_client(number, server, has_stalls && number % 5 == 4, start);
-            // A TLS handshake takes CPU time, and the server limits the time until the login.
-            std::thread::sleep(Duration::from_millis(2));
+        let spawn = |(number, connection)| {
+            let start = &start;
+            let run = move || run_client(number, connection, stalls(number), start);
             std::thread::Builder::new().stack_size(512 << 10).spawn_scoped(scope, run).expect("a thread")
         };
-        let threads: Vec<_> = (0..connections).map(spawn).collect();
+        let threads: Vec<_> = logged_in.into_iter().enumerate().map(spawn).collect();
         let witness = scope.spawn(|| longest_silence(&addresses[0], keys.as_ref(), &has_ended));
         let native_witness = scope.spawn(|| longest_native_wait(&cluster, &has_ended));
         let ended: Vec<_> = threads.into_iter().map(|thread| thread.join()).collect();
