@@ -84,7 +84,7 @@ use dkc_types::clock::WallClock;
 use dkc_types::disk_io::DiskIo;
 use dkc_types::error::ErrorCode;
 use dkc_types::ids::{ClusterId, FormatLevel, Micros, NodeId, ShardId, StoreId};
-use dkc_types::limits::REQUEST_BYTES_MAX;
+use dkc_types::limits::{REQUEST_BYTES_MAX, REQUEST_WAIT_MICROS_MAX};
 use dkc_types::load::Load;
 use dkc_types::location::{StoreAddress, StoreLocation};
 use dkc_types::namespace::Namespace;
@@ -229,6 +229,14 @@ impl Gateway {
         if self.hung.deadline(self.in_flight.next_timeout()).is_some_and(|due| due <= self.now) {
             self.check_hung_shards();
         }
+    }
+
+    /// Whether a request has been in flight for a second, which is over a third of the time that a Redis client has.
+    pub fn is_behind(&mut self, now: Micros) -> bool {
+        const BEHIND_MICROS: u64 = 1_000_000;
+        self.in_flight
+            .next_timeout()
+            .is_some_and(|timeout| timeout.plus(BEHIND_MICROS) <= now.plus(REQUEST_WAIT_MICROS_MAX))
     }
 
     /// Everything to be done since the last call.

@@ -18,7 +18,7 @@
 //! need, so a request that has begun never waits for memory.
 //!
 //! A large account has room for more Redis commands than a store can answer in time. So each store also limits the
-//! commands in flight.
+//! commands in flight, and more so while it is behind.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -41,6 +41,10 @@ const SHARE_BYTES_MIN: usize = 1 << 10;
 const COPIES: usize = 2;
 /// While more than this fraction of the account is in use, freed buffers are returned to the kernel.
 const TRIM_DIVISOR: usize = 4;
+
+/// A store that is behind has this fraction of [`STORE_REDIS_COMMANDS`]. That many take a second only if they are
+/// cheap, and if the store has its core to itself.
+pub(super) const BEHIND_DIVISOR: usize = 8;
 
 /// The share of a connection while memory is not short.
 pub(super) const UNLIMITED: usize = usize::MAX;
@@ -140,6 +144,8 @@ pub(super) struct StoreAccount {
     /// The number of Redis pipeline batches in flight, and of the commands in them.
     pub(super) batches: usize,
     pub(super) commands: usize,
+    /// Whether a request has been in flight for long.
+    pub(super) is_behind: bool,
     /// What the gateway has reserved for requests in flight.
     pub(super) request_bytes: usize,
     pub(super) scan_bytes: usize,
@@ -161,6 +167,7 @@ impl StoreAccount {
             connection_bytes: 0,
             batches: 0,
             commands: 0,
+            is_behind: false,
             request_bytes: 0,
             scan_bytes: 0,
             published_bytes: 0,
@@ -194,7 +201,8 @@ impl StoreAccount {
     /// How many commands the next batch of a Redis connection may have.
     #[inline]
     pub(super) fn batch_commands_max(&self) -> usize {
-        if self.commands < STORE_REDIS_COMMANDS { UNLIMITED } else { STORE_REDIS_COMMANDS / self.batches }
+        let commands_max = STORE_REDIS_COMMANDS / if self.is_behind { BEHIND_DIVISOR } else { 1 };
+        if self.commands < commands_max { UNLIMITED } else { commands_max / self.batches }
     }
 
     #[inline]

@@ -34,6 +34,7 @@ impl Clients {
     #[inline]
     pub(super) fn settle_account(&mut self, now: Micros, gateway: &mut Gateway) {
         self.account.settle();
+        self.account.is_behind = gateway.is_behind(now);
         gateway.set_read_room(self.account.terms.read_room);
         if self.account.terms.is_short() || gateway.awaits_memory() {
             self.review_at.get_or_insert(now.plus(REVIEW_MICROS));

@@ -6,6 +6,7 @@ use socket2::SockRef;
 use super::closing::{TestStore, await_kernel};
 use super::redis::sockets;
 use super::*;
+use crate::runtime::net::account::BEHIND_DIVISOR;
 use crate::runtime::net::cause::Cause;
 use crate::store::command::{Batch, CommandPart};
 use crate::store::part::PartBody;
@@ -160,14 +161,32 @@ fn whole_pipelines_that_exceed_the_account_together_are_all_answered() {
 
 #[test]
 fn with_ample_memory_a_crowd_of_pipelines_still_waits_outside_the_store() {
+    assert!(commands_taken_from_a_crowd(900_000, STORE_REDIS_COMMANDS) < 2 * STORE_REDIS_COMMANDS);
+}
+
+#[test]
+fn a_store_that_is_behind_takes_fewer_commands() {
+    assert!(commands_taken_from_a_crowd(1_000_000, STORE_REDIS_COMMANDS / BEHIND_DIVISOR) < STORE_REDIS_COMMANDS / 2);
+}
+
+/// The crowd arrives when an earlier command has waited for `waited_micros`.
+fn commands_taken_from_a_crowd(waited_micros: u64, commands_max: usize) -> usize {
     const CALLERS: usize = 80;
     let mut node = Node::new(1 << 30);
+    let mut early = node.connect("INCR a\r\n");
+    await_kernel(|| {
+        early.write();
+        node.store.turn();
+        node.store.clients.connections().any(|one| one.waiting > 0)
+    });
+    node.store.now = node.store.now.plus(waited_micros);
+    node.store.turn();
     let mut callers: Vec<Caller> = (0..CALLERS).map(|_| node.connect("INCR a\r\nPING\r\n".repeat(1_000))).collect();
     let _idle_pool: Vec<Caller> = (0..10).map(|_| node.connect("")).collect();
 
     // The shard answers nothing yet.
     let batches = |node: &Node| {
-        Vec::from_iter(node.store.clients.connections().map(|one| one.charged_commands).filter(|count| *count > 0))
+        Vec::from_iter(node.store.clients.connections().map(|one| one.charged_commands).filter(|count| *count > 1))
     };
     await_kernel(|| {
         callers.iter_mut().for_each(|caller| _ = caller.write());
@@ -175,12 +194,13 @@ fn with_ample_memory_a_crowd_of_pipelines_still_waits_outside_the_store() {
         batches(&node).len() == CALLERS
     });
     let batches = batches(&node);
-    assert!((STORE_REDIS_COMMANDS..2 * STORE_REDIS_COMMANDS).contains(&batches.iter().sum()), "{batches:?}");
-    assert_eq!(batches.iter().min(), Some(&(STORE_REDIS_COMMANDS / (CALLERS - 1))));
+    assert!(batches.iter().sum::<usize>() >= commands_max, "{batches:?}");
+    assert_eq!(batches.iter().min(), Some(&(commands_max / CALLERS)));
 
     node.run_until(0, |_| callers.iter_mut().map(Caller::advance).sum::<usize>() == CALLERS * 2_000);
     assert!(callers.iter().all(|caller| caller.lines() == [":1", "+PONG"].repeat(1_000)));
-    assert_eq!((node.applied, node.causes()), (CALLERS * 1_000, vec![]));
+    assert_eq!((node.applied, node.causes()), (CALLERS * 1_000 + 1, vec![]));
+    batches.iter().sum()
 }
 
 /// Writes this many pairs of a long `ECHO` and an increment before it reads. Returns the number of refused commands.
