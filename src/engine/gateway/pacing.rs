@@ -1,4 +1,4 @@
-//! Limits the bytes of replies that a gateway makes in one turn.
+//! Limits the bytes of replies that a gateway merges and makes in one turn.
 //!
 //! One answer can complete many requests: those of a TopK round, or all that have waited for one shard. A large reply
 //! is begun only while the turn's budget is not spent. The others wait in their slots, with their memory reserved.
@@ -20,6 +20,8 @@ const SMALL_REQUEST_BYTES_MAX: usize = 4 << 10;
 /// Replies that wait for a later turn.
 pub(super) enum OwedReply {
     Request(Ticket),
+    /// A read by rank that has the answers of a step.
+    Step(Ticket),
     /// The remaining requests of a TopK round.
     Round(Box<EndedRound>),
 }
@@ -39,9 +41,29 @@ impl Gateway {
     /// Replies to a request that has all its answers, now or in a later turn.
     #[inline]
     pub(super) fn finish(&mut self, ticket: Ticket) {
-        if (self.connections.turn_bytes_left > 0 && self.owed_replies.is_empty()) || !self.postpone_reply(ticket) {
+        if self.has_budget() || !self.postpone_reply(ticket) {
             self.reply(ticket);
         }
+    }
+
+    /// Merges the answers that a read by rank has got in a step, now or in a later turn.
+    pub(super) fn finish_step(&mut self, ticket: Ticket) {
+        let is_large = |pending: &mut Pending| pending.state.unmerged_bytes() > SMALL_REQUEST_BYTES_MAX;
+        match !self.has_budget() && self.in_flight.get(ticket).is_some_and(is_large) {
+            true => self.postpone(ticket, OwedReply::Step),
+            false => self.continue_rows(ticket),
+        }
+    }
+
+    #[inline]
+    fn has_budget(&self) -> bool {
+        self.connections.turn_bytes_left > 0 && self.owed_replies.is_empty()
+    }
+
+    fn postpone(&mut self, ticket: Ticket, owed: fn(Ticket) -> OwedReply) {
+        // A read can be answered twice. With a new ticket, the second answer finds no request.
+        let ticket = self.in_flight.renew(ticket, self.now.plus(REQUEST_WAIT_MICROS_MAX));
+        self.owed_replies.push_back(owed(ticket));
     }
 
     /// Queues the reply to a request if it may be large. Returns whether it did.
@@ -55,9 +77,7 @@ impl Gateway {
         };
         let Some(pending) = self.in_flight.get(ticket).filter(is_large) else { return false };
         pending.parts_outstanding = 0;
-        // A read can be answered twice. With a new ticket, the second answer finds no request.
-        let ticket = self.in_flight.renew(ticket, self.now.plus(REQUEST_WAIT_MICROS_MAX));
-        self.owed_replies.push_back(OwedReply::Request(ticket));
+        self.postpone(ticket, OwedReply::Request);
         true
     }
 
@@ -69,6 +89,7 @@ impl Gateway {
         {
             match owed {
                 OwedReply::Request(ticket) => self.reply(ticket),
+                OwedReply::Step(ticket) => self.continue_rows(ticket),
                 OwedReply::Round(round) => self.reply_to_round(*round),
             }
         }

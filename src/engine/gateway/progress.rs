@@ -170,8 +170,8 @@ impl Gateway {
             RequestState::SessionList(list) => {
                 list.next_step(sender, &self.access.caller(self.now, &self.view, pending.context.connection))
             }
-            RequestState::Rows(rows) if rows.may_continue() => return self.continue_rows(ticket),
-            RequestState::Rankings(rankings) if !rankings.refused.is_any() => return self.continue_rows(ticket),
+            RequestState::Rows(rows) if rows.may_continue() => return self.finish_step(ticket),
+            RequestState::Rankings(rankings) if !rankings.refused.is_any() => return self.finish_step(ticket),
             RequestState::Scan(scan) => {
                 if mutant!("scans-are-not-searched") || !scan.start_search(&mut self.router, ticket) {
                     return self.finish(ticket);
@@ -191,8 +191,9 @@ impl Gateway {
 
     /// Each step of a read by rank has a new ticket. A read that was sent again can be answered twice, and the late
     /// answer must not be taken for one of a later step.
-    fn continue_rows(&mut self, ticket: Ticket) {
-        let Some(&mut Pending { started, context, .. }) = self.in_flight.get(ticket) else { return };
+    pub(super) fn continue_rows(&mut self, ticket: Ticket) {
+        let Some(&mut Pending { started, context, ref state, .. }) = self.in_flight.get(ticket) else { return };
+        self.connections.turn_bytes_left = self.connections.turn_bytes_left.saturating_sub(state.unmerged_bytes());
         if self.connections.get(context.connection).is_none() {
             return self.time_out(ticket);
         }

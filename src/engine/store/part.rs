@@ -418,7 +418,13 @@ impl PartReply {
     /// Bytes of keys and counts in it: the cost of merging and sending it.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        match &self.body {
+        self.body.bytes()
+    }
+}
+
+impl PartResult {
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
             PartResult::Incremented { values, .. } => size_of_val(values.as_slice()),
             PartResult::Counts { counts, .. } => size_of_val(counts.as_slice()),
             PartResult::Top { keys, counts, .. } | PartResult::Scanned(ScanReply { keys, counts, .. }) => {

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use hashbrown::HashTable;
 
 use crate::store::Store;
-use crate::store::budget::Job;
+use crate::store::budget::{Job, work_of_bytes};
 use crate::store::counting::expiry::{ConfirmedRead, ReadOutcome};
 use crate::store::counting::memory_use::MemoryUse;
 use crate::store::counting::namespaces::ReadObstacle;
@@ -513,6 +513,8 @@ impl Store {
             LongReadKind::Call(ref call) => (Some(self.read_call(position, call)), page_work),
         };
         self.memory.update(&mut self.replicas[position]);
+        // The tables count keys, whatever their length.
+        let work = work.max(work_of_bytes(body.as_ref().map_or(0, PartResult::bytes)));
 
         // A TopK with a floor learns only from its answer which due keys it waits for. An unfinished read goes to the
         // back of the queue.

@@ -249,6 +249,15 @@ impl RequestState {
         }
     }
 
+    /// The size of the rows that its next step merges.
+    pub(crate) fn unmerged_bytes(&self) -> usize {
+        match self {
+            Self::Rows(rows) => rows.unmerged_bytes(),
+            Self::Rankings(rankings) => rankings.unmerged_bytes(),
+            _ => 0,
+        }
+    }
+
     /// The parts of a request with keys. The split of a shard divides them.
     pub(crate) fn key_parts(&mut self) -> Option<KeyParts<'_>> {
         match self {

@@ -130,6 +130,11 @@ impl PendingRows {
         reply.counts.extend(rows.counts);
     }
 
+    /// The size of the keys that the next step merges.
+    pub(crate) fn unmerged_bytes(&self) -> usize {
+        self.windows.iter().map(|(_, window)| window.keys.size_bytes()).sum()
+    }
+
     /// Whether [`PendingRows::next_step`] may send more parts.
     pub(crate) fn may_continue(&self) -> bool {
         !self.refused.is_any() && matches!(self.stage, Stage::Owner(_) | Stage::Range(_))

@@ -126,6 +126,11 @@ impl PendingRankings {
         }
     }
 
+    /// The size of the replies that the next step merges.
+    pub(crate) fn unmerged_bytes(&self) -> usize {
+        self.replies.iter().map(|(_, list)| list.bytes()).sum()
+    }
+
     /// Sends the parts of the next step. Returns false if the reply is complete.
     pub(crate) fn next_step(&mut self, sender: &mut PartSender<'_>) -> bool {
         // A step may have no part: the only shard of a search has nobody to ask about its pivot.

@@ -2,6 +2,7 @@
 
 use crate::host::{ClusterHost, Outbox, location};
 use crate::store::StoreConfig;
+use crate::store::budget::work_of_bytes;
 use crate::store::checkpoint::CheckpointConfig;
 use crate::store::counting::tables::Tables;
 use crate::store::input::Input;
@@ -20,6 +21,7 @@ use dkc_types::keys::PackedKeys;
 use dkc_types::limits::{ENTRY_KEYS_TARGET, PAGE_KEYS_MAX, TURN_WORK_MAX};
 use dkc_types::location::StoreLocation;
 use dkc_types::operation::{Case, CountEffect, DeadlineEffect, Guard};
+use dkc_types::ranking::TieOrder;
 use dkc_wal::WalConfig;
 
 pub(super) const SHARD: ShardId = ShardId(1);
@@ -266,6 +268,25 @@ fn bulk_gets_that_are_confirmed_together_are_served_in_several_turns() {
     };
     test();
     assert_caught("confirmed-gets-ignore-the-budget", test);
+}
+
+#[test]
+fn the_tops_of_long_keys_are_charged_by_their_bytes() {
+    const REPLY_BYTES: usize = 200 * 1_000;
+    let (mut cluster, leader) = start(1, |config| config);
+    cluster.ask_shard(leader, SHARD, part(0..200, 1_000));
+    cluster.settle();
+    cluster.replies.clear();
+
+    let top = PartBody::TopK { k: 200, reading: ReadConsistency::Local, floor: None, ties: TieOrder::Ascending };
+    let ticket = Ticket { origin: StoreLocation::default(), slot: 0, generation: 0, part: 0 };
+    (0..40).for_each(|_| cluster.submit(leader, PartRequest::new(ticket, SHARD, top.clone())));
+    for _ in 0..1_000 {
+        let before = cluster.replies.len();
+        cluster.turn(leader);
+        assert!(work_of_bytes((cluster.replies.len() - before).saturating_sub(1) * REPLY_BYTES) <= TURN_WORK_MAX);
+    }
+    assert_eq!(cluster.replies.iter().filter(|reply| reply.bytes() >= REPLY_BYTES).count(), 40);
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! The replies of a turn stay within its budget.
 
 use super::*;
+use dkc_types::ranking::{Ranking, TieOrder, Wanted};
+use dkc_wire::calls::rankings::{RankingList, ReadRankings};
 
 const BUDGET_BYTES: usize = 100_000;
 
@@ -52,7 +54,28 @@ fn requests_that_have_waited_for_one_shard_are_answered_in_several_turns() {
 }
 
 #[test]
-fn so_are_the_requests_of_a_top_k_round() {
+fn ranges_that_are_answered_together_are_merged_in_several_turns() {
+    let mut subject = Subject::greeted(1);
+    let queries = vec![(Scope::default(), Wanted::Range { start: 0, rows: 50 })];
+    let call = ReadRankings { ties: TieOrder::Ascending, queries }.into();
+    (0..20).for_each(|id| subject.send(|encoder, out| encoder.control(out, id, &call)));
+    let (_, parts) = subject.output();
+
+    let mut rows = Ranking { total: 50, counts: vec![1; 50], positions: vec![0], ..Ranking::default() };
+    (0..50).for_each(|key| rows.keys.push(format!("{key:01000}").as_bytes()));
+    let list = RankingList(vec![Ok(rows)]);
+    subject.gateway.begin_turn(BUDGET_BYTES);
+    for PartRequest { ticket, shard, .. } in parts.iter().chain(&parts) {
+        let body = PartResult::Rankings(list.clone());
+        subject.gateway.on_reply(PartReply { ticket: *ticket, shard: *shard, body });
+    }
+    let unmerged = subject.gateway.in_flight.iter().filter(|(_, pending)| pending.state.unmerged_bytes() > 0);
+    assert_eq!(unmerged.count(), 19, "merging and encoding the first one spends the budget");
+    assert_paced(&turns(&mut subject), 20);
+}
+
+#[test]
+fn the_requests_of_a_top_k_round_are_answered_in_several_turns() {
     let mut subject = Subject::greeted(1);
     (0..50).for_each(|id| subject.send(|encoder, out| encoder.top_k(out, id, 60, ReadConsistency::Linearizable)));
     let (_, parts) = subject.output();
