@@ -97,6 +97,18 @@ fn a_node_that_loses_large_packets_is_found_whichever_shard_it_leads() {
     run_seeds([1_785_821_366]);
 }
 
+#[test]
+fn a_one_shard_table_keeps_the_sums_of_its_trends_in_the_upper_child() {
+    run_seeds([472_259_053]);
+}
+
+/// In the first two, a write arrives before the server has read its clock again. In the third, a backup has a period
+/// that only the wrong clock has reached.
+#[test]
+fn a_single_metered_server_follows_its_wrong_clock() {
+    run_seeds([1_000_118_064_768, 1_000_118_064_900, 1_000_118_064_892]);
+}
+
 fn run_seeds(seeds: impl IntoIterator<Item = u64>) {
     for seed in seeds {
         let report = || run(seed).unwrap_or_else(|violation| panic!("{violation}"));

@@ -97,7 +97,7 @@ impl<'a> History<'a> {
         }
     }
 
-    /// The shard is the upper child of a split. Its lower sibling keeps all changes so far in its sums.
+    /// The shard is a child of a split, and its sibling keeps all changes so far in its sums.
     pub(super) fn restart_sums(&mut self) {
         self.first_summed = self.changes.len();
     }

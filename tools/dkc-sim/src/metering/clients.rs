@@ -79,7 +79,7 @@ impl MeteredWorld {
     pub(super) fn write(&mut self) {
         let write = self.workload.next(self.site.current_period());
         self.report.linked_calls += write.calls.iter().filter(|call| call.keys.len() > 1).count() as u64;
-        let number = self.logs.begin_write(write, self.site.unix_micros());
+        let number = self.logs.begin_write(write, self.site.host.now, self.site.unix_micros());
         self.clients.unanswered.insert(number);
         self.send_write(number);
     }

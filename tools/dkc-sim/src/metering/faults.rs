@@ -76,6 +76,7 @@ impl MeteredWorld {
     fn set_clock_wrong(&mut self) {
         let is_single = self.nodes() == 1;
         let most = if is_single { SINGLE_CLOCK_ERROR_MICROS_MAX } else { 1 << (20 + self.prng.below(28)) };
+        self.logs.note_jump(self.site.host.now, self.site.unix_micros());
         let host = &mut self.site.host;
         let shown = self.true_clock.unix_micros(host.now) - most + self.prng.below(2 * most);
         let clock = Some(WallClock::showing(host.now, shown));

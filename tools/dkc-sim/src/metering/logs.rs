@@ -15,7 +15,7 @@ use dkc_cluster::codec::Encode;
 use dkc_engine::store::command::{self, Batch, Command, CommandPart, HoldSweep, Obeys};
 use dkc_raft::Entry;
 use dkc_types::hasher::KeyHasher;
-use dkc_types::ids::{FormatLevel, Index, NamespaceId, ShardId};
+use dkc_types::ids::{FormatLevel, Index, Micros, NamespaceId, ShardId};
 use dkc_types::limits::CLOCK_SKEW_MICROS_MAX;
 use dkc_types::metering::Metering;
 use dkc_types::namespace::NamespaceList;
@@ -44,7 +44,9 @@ pub(super) struct Logs {
     /// For each write: the earliest time that the right clocks have shown since it was first sent, in microseconds.
     earliest: Vec<u64>,
     /// The latest time that they have ever shown.
-    latest: u64,
+    pub(super) latest: u64,
+    /// When they were last set, and what they showed until then. A server reads its clock once per millisecond.
+    last_jump: Option<(Micros, u64)>,
     /// The format levels that a node may take for that of the cluster.
     pub(super) levels: RangeInclusive<FormatLevel>,
     pub(super) late_events: u64,
@@ -71,6 +73,7 @@ impl Logs {
             is_prepaid: site.is_prepaid,
             writes: Vec::new(),
             earliest: Vec::new(),
+            last_jump: None,
             latest: site.unix_micros(),
             levels: site.host.hosts[0].config.level..=site.host.hosts[0].config.level,
             late_events: 0,
@@ -81,10 +84,16 @@ impl Logs {
     }
 
     /// A write is sent for the first time, at this time. Returns its number.
-    pub(super) fn begin_write(&mut self, write: Write, unix_micros: u64) -> usize {
+    pub(super) fn begin_write(&mut self, write: Write, now: Micros, unix_micros: u64) -> usize {
         self.writes.push(Rc::new(write));
-        self.earliest.push(unix_micros);
+        let unnoticed = self.last_jump.filter(|(at, _)| now <= at.plus(1_000));
+        self.earliest.push(unnoticed.map_or(unix_micros, |(_, before)| before.min(unix_micros)));
         self.writes.len() - 1
+    }
+
+    /// The right clocks are about to be set. They show this time.
+    pub(super) fn note_jump(&mut self, now: Micros, unix_micros: u64) {
+        self.last_jump = Some((now, unix_micros));
     }
 
     /// The right clocks show this time.

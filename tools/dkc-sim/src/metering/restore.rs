@@ -39,7 +39,8 @@ impl MeteredWorld {
         self.heal()?;
 
         self.note(|| "the backup is restored".to_owned());
-        let mut target = Site::found(&mut self.prng, 1, self.site.unix_micros(), FormatLevel::NEWEST);
+        // A single server's clock may have been ahead, and the periods of that time must have begun.
+        let mut target = Site::found(&mut self.prng, 1, self.logs.latest, FormatLevel::NEWEST);
         target.watch(0);
         target.create_namespace(self.prng.below(4), 0, self.site.is_prepaid)?;
         restore(&mut target, &file)?;

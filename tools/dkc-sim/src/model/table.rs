@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::deadlines::{ClockLog, Deadlines, KeyOutcome, ModelBuckets};
 use crate::events::{ModelIds, ModelTimes};
+use crate::hashes::is_one_shard;
 use crate::lineage::owns;
 use crate::replay::AppliedIncrement;
 use crate::trending::History;
@@ -82,7 +83,12 @@ impl<'a> ModelTable<'a> {
         self.counts.retain(|key, _| owns(map, child, namespace, key));
         self.deadlines.retain(|key, _| self.counts.contains_key(key));
         self.ids.holds.divide(map, child, namespace);
-        if map.is_upper_child(child) {
+        // A table that lives in one shard is not divided: it goes to its child with its sums.
+        let has_sums = match is_one_shard(map, namespace) {
+            true => owns(map, child, namespace, b""),
+            false => !map.is_upper_child(child),
+        };
+        if !has_sums {
             self.history.restart_sums();
         }
     }
